@@ -1,4 +1,5 @@
-//! Requests of operators to a cluster. Every node answers these requests on its peer port.
+//! Requests of operators to a cluster. Every node answers these requests on its peer port. An application can also
+//! serve them on a port of its own, with [`AdminGrpcService`].
 //!
 //! [`AdminService`] is the server side, which a running node implements. [`AdminClient`] is the client side, for
 //! command line tools.
@@ -17,9 +18,7 @@ use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
-use tonic::{Request, Response, Status};
-
-use crate::peer::certificate::PeerInfo;
+use tonic::{Extensions, Request, Response, Status};
 
 pub use durahub_proto::peer as messages;
 
@@ -61,13 +60,14 @@ pub trait AdminService: Send + Sync + 'static {
 /// Decides which operators may send which requests.
 pub trait AdminAuthorizer: Send + Sync + 'static {
     /// Returns an error if the operator may not call `method`. `subject` names the object of the request, such as
-    /// `node 3`.
+    /// `node 3`. At the peer port, `extensions` contains the [`PeerInfo`](crate::peer::certificate::PeerInfo) of the
+    /// connection.
     fn admit(
         &self,
         method: &str,
         subject: &str,
         headers: &MetadataMap,
-        connection: &PeerInfo,
+        extensions: &Extensions,
     ) -> Result<(), Status>;
 }
 
@@ -76,16 +76,17 @@ pub trait AdminAuthorizer: Send + Sync + 'static {
 pub struct AllowAll;
 
 impl AdminAuthorizer for AllowAll {
-    fn admit(&self, _: &str, _: &str, _: &MetadataMap, _: &PeerInfo) -> Result<(), Status> {
+    fn admit(&self, _: &str, _: &str, _: &MetadataMap, _: &Extensions) -> Result<(), Status> {
         Ok(())
     }
 }
 
 /// gRPC service that authorizes requests and passes them to an [`AdminService`].
-pub(crate) struct AdminGrpcService(Arc<dyn AdminService>, Arc<dyn AdminAuthorizer>);
+pub struct AdminGrpcService(Arc<dyn AdminService>, Arc<dyn AdminAuthorizer>);
 
 impl AdminGrpcService {
-    pub(crate) fn server(
+    /// Creates the gRPC service for the requests of operators.
+    pub fn server(
         service: Arc<dyn AdminService>,
         authorizer: Arc<dyn AdminAuthorizer>,
     ) -> AdminServer<Self> {
@@ -93,8 +94,7 @@ impl AdminGrpcService {
     }
 
     fn admit<T>(&self, method: &str, subject: &str, request: &Request<T>) -> Result<(), Status> {
-        let connection = request.extensions().get::<PeerInfo>().cloned().unwrap_or_default();
-        self.1.admit(method, subject, request.metadata(), &connection)
+        self.1.admit(method, subject, request.metadata(), request.extensions())
     }
 }
 

@@ -84,9 +84,10 @@ pub struct Options {
     pub replication_factor: u32,
     /// Transport that sends the calls of this node to other nodes.
     pub transport: Arc<dyn Transport>,
-    /// Function that the node calls when the cluster rejects the node, for example because an operator has removed it.
-    /// The argument is one sentence with the reason. The node must not continue, so the default function ends the
-    /// process.
+    /// Function that the node calls when the cluster rejects the node, for example because its data folder is new. The
+    /// argument is one sentence with the reason. The node must not continue, so the default function ends the process.
+    /// If an operator removes the node while it runs, the node does not call this function; see
+    /// [`Node::removed`](crate::Node::removed).
     pub expelled: ExpelledHook,
     /// Limits for the log entries and the proposals of each Raft group.
     pub limits: BatchLimits,

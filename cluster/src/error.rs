@@ -145,6 +145,20 @@ pub enum StartError {
         /// Id of the cluster that the node should join.
         wanted: String,
     },
+    /// Another process runs the same node with another copy of the data folder.
+    #[error(
+        "another process at {address} uses the node id {node}, and the data folder {} is a copy of its folder: stop \
+         the process that is not needed. To make a separate cluster from copied folders, run `durahub cluster new-id`",
+        .path.display()
+    )]
+    SecondProcess {
+        /// Path of the data folder.
+        path: PathBuf,
+        /// Id of the node.
+        node: u64,
+        /// Peer address of the other process.
+        address: String,
+    },
     /// The configured number of partitions differs from the number in the data folder. The number cannot change after
     /// the first start.
     #[error(
@@ -225,8 +239,8 @@ pub enum StartError {
     },
     /// The database cannot be read.
     #[error(
-        "the data in {} cannot be read ({source}): restore the folder from a backup, or move it away and let this \
-         node join as a new one",
+        "the data in {} cannot be read ({source}): remove this node from the cluster, and let it join as a new one \
+         with an empty folder. Only the folder of a single node may be restored from a backup",
         .path.display()
     )]
     Broken {
@@ -234,6 +248,20 @@ pub enum StartError {
         path: PathBuf,
         /// Error of the database.
         source: std::io::Error,
+    },
+    /// The stored data of a partition is damaged, and no other node has a copy of it.
+    #[error(
+        "the data of partition {group} in {} is damaged: {reason}. The disk has changed or lost data that this node had \
+         written. Restore the whole folder from a backup, or see \"Damaged data\" in deploy/RUNBOOK.md",
+        .path.display()
+    )]
+    Damaged {
+        /// Path of the data folder.
+        path: PathBuf,
+        /// Number of the Raft group. 0 is the metadata of the cluster.
+        group: u32,
+        /// Description of the damage.
+        reason: String,
     },
     /// The Raft group of a partition did not start.
     #[error("partition {group} does not start: {reason}")]

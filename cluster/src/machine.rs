@@ -91,6 +91,10 @@ pub trait StateMachine: Send + Sync + 'static {
     /// Type of the effects. An effect is a hint for the leader that there is something to do now.
     type Effect: Send + 'static;
 
+    /// Version of the set of commands that this state machine knows. A program increases it when it adds a command. It
+    /// must not propose this command before [`Partition::all_nodes_know`](crate::Partition::all_nodes_know) is true.
+    const COMMAND_SET: u32 = 0;
+
     /// Applies one command. Each replica calls it once per command, in log order.
     fn apply(&self, rows: &dyn Rows, stamp: Stamp, command: &Bytes) -> ApplyOutcome<Self::Effect>;
 

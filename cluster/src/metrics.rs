@@ -46,6 +46,8 @@ table! {
             "Log writes that were waiting when the last flush round began";
         PENDING_DELETIONS = "durahub_log_pending_deletions", Count,
             "Purged log entries that waited for deletion after the last purge";
+        CLOCK_SKEW = "durahub_clock_skew_seconds", Seconds,
+            "Time by which the clock of this node is ahead of most other nodes, negative if it is behind";
         SIZE_ON_DISK = "durahub_store_size_bytes", Bytes,
             "Size of the database on disk";
     }
@@ -57,14 +59,14 @@ table! {
         quarantined = "durahub_replica_quarantined", Count,
             "1 if this replica was stopped because its state differs from most other replicas";
         leader_term = "durahub_leader_term", Count,
-            "Term in which this node leads the partition, 0 if it does not";
+            "Term in which this node leads the partition, 0 if it does not lead or has no quorum";
     }
 }
 
 /// Sets the gauges of a partition to 0 after its replica was removed from this node. Otherwise, the gauges would keep
 /// their last values.
 pub(crate) fn reset_replica_gauges(group: u32) {
-    for gauge in [log_tail_bytes(group), apply_lag(group), leader_term(group), quarantined(group)] {
+    for gauge in [log_tail_bytes(group), apply_lag(group), quarantined(group)] {
         gauge.set(0.0);
     }
 }

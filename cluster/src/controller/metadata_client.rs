@@ -128,7 +128,14 @@ impl<M: StateMachine> MetadataClient<M> {
     /// Watches the cluster metadata. After each change, updates the cached copy, the addresses of the transport and the
     /// list of other members.
     pub(crate) async fn run(self: Arc<Self>) {
-        let Ok(group) = self.group.group() else { return };
+        let group = loop {
+            // If the metadata on this node is damaged, the replica is missing until the leader has replaced it.
+            match self.group.group() {
+                Ok(group) => break group,
+                Err(_) => tokio::time::sleep(WATCH_INTERVAL).await,
+            }
+        };
+        let mut is_published = false;
         loop {
             let changed = group.shared_state().cluster_command_applied.notified();
             tokio::pin!(changed);
@@ -136,8 +143,14 @@ impl<M: StateMachine> MetadataClient<M> {
             // change between these two steps.
             changed.as_mut().enable();
             let metadata = self.read_stale();
-            if metadata.settings.is_some() && metadata != **self.cached.read() {
+            let is_changed = !is_published || metadata != **self.cached.read();
+            if metadata.settings.is_some() && is_changed {
                 self.publish(metadata);
+                is_published = true;
+                // After a restart, the node needs the metadata before its replica has applied the log.
+                if let Err(error) = self.group.store_rows().await {
+                    tracing::debug!(%error, "the cluster metadata is not written to disk yet");
+                }
             }
             let _ = tokio::time::timeout(WATCH_INTERVAL, changed).await;
         }

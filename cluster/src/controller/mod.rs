@@ -10,10 +10,12 @@
 //!
 //! - [`metadata_client`]: reads and changes the nodes and settings of the cluster;
 //! - [`reports`]: collects reports of the nodes about their replicas;
+//! - [`clock_skew`]: compares the clocks of the nodes;
 //! - [`plan`]: chooses the next step;
 //! - [`replica_changes`]: requests and executes changes of members, replicas and leaders;
 //! - [`divergence`]: compares the state of the replicas.
 
+pub(crate) mod clock_skew;
 pub(crate) mod divergence;
 pub(crate) mod metadata_client;
 pub(crate) mod plan;
@@ -90,7 +92,7 @@ impl<M: StateMachine> Controller<M> {
             if leadership.wait_for(is_leader).await.is_err() {
                 return;
             }
-            tracing::info!("this node runs the controller of the cluster");
+            tracing::debug!("this node runs the controller of the cluster");
             let mut state = ControllerState { last_transfer: Instant::now(), tried: Vec::new() };
             while is_leader(&leadership.borrow()) {
                 let pause = match self.run_step(&mut state).await {
@@ -127,7 +129,7 @@ impl<M: StateMachine> Controller<M> {
             }
             state.last_transfer = Instant::now();
         }
-        tracing::info!(?step, "the controller executes a step");
+        tracing::info!("the controller {step}");
         let result = self.execute_step(step.clone(), &view).await;
         // A successful answer only means that the leader transfer has started. The transfer may still fail.
         if result.is_err() || matches!(step, Step::HandOver { .. }) {
@@ -219,6 +221,7 @@ fn cluster_view(metadata: &Metadata, reports: &BTreeMap<u64, NodeReport>) -> Clu
                 begun: own.begun,
                 is_catching_up: own.growing,
                 is_quarantined: own.quarantined,
+                is_damaged: own.damaged,
             };
             Some((*node, replica))
         });

@@ -126,16 +126,21 @@ impl<M: StateMachine> ReplicaChanges<M> {
                     Some(Change::DropReplica(replica)) => {
                         return self.remove_replica_at(partition, *replica).await;
                     }
-                    Some(Change::AddLearner(Member { node, .. }))
-                        if partition.id() != GroupId::METADATA =>
-                    {
-                        self.create_replica_at(partition, *node).await?;
+                    Some(Change::AddLearner(Member { node, .. })) => {
+                        let created = self.create_replica_at(partition, *node).await;
+                        // Every node creates its replica of the metadata group itself. It accepts the request only if
+                        // the data of this replica is damaged.
+                        if partition.id() != GroupId::METADATA {
+                            created?;
+                        }
                     }
                     _ => {}
                 }
                 partition.active_replica()?.group.change_replicas(request).await
             }
-            Method::BeginReplica | Method::DropReplica if partition.id() == GroupId::METADATA => {
+            Method::BeginReplica | Method::DropReplica
+                if partition.id() == GroupId::METADATA && !partition.is_damaged() =>
+            {
                 let text = "every node always has a replica of the metadata group";
                 Err(Error::Unavailable(text.into()))
             }

@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use prost::Message;
 
 use crate::admission::{AdmissionCheck, AdmissionClass};
+use crate::controller::clock_skew::{ClockSkew, clock_lead};
 use crate::controller::metadata_client::MetadataClient;
 use crate::machine::{GroupId, StateMachine};
 use crate::metadata::Metadata;
@@ -37,6 +38,9 @@ pub(crate) struct ReportCollector<M: StateMachine> {
     is_draining: AtomicBool,
     /// Leader and members of each partition, according to the last reports.
     leads: Mutex<Vec<Lead>>,
+    /// The last known [`StateMachine::COMMAND_SET`] of each other node.
+    command_sets: Mutex<BTreeMap<u64, u32>>,
+    pub(crate) clock_skew: ClockSkew,
 }
 
 impl<M: StateMachine> ReportCollector<M> {
@@ -47,8 +51,17 @@ impl<M: StateMachine> ReportCollector<M> {
         admit: AdmissionCheck,
         store_bytes: Arc<AtomicU64>,
     ) -> Self {
-        let (is_draining, leads) = (AtomicBool::new(false), Mutex::default());
-        Self { groups, transport, metadata, admit, store_bytes, is_draining, leads }
+        Self {
+            groups,
+            transport,
+            metadata,
+            admit,
+            store_bytes,
+            is_draining: AtomicBool::new(false),
+            leads: Mutex::default(),
+            command_sets: Mutex::default(),
+            clock_skew: ClockSkew::default(),
+        }
     }
 
     /// Marks this node as draining in its reports. The controller then transfers no leadership to this node.
@@ -66,7 +79,15 @@ impl<M: StateMachine> ReportCollector<M> {
             draining: self.is_draining.load(Ordering::Acquire),
             short: (self.admit)(AdmissionClass::Growth).is_err(),
             parts: true,
+            clock: self.now(),
+            command_set: M::COMMAND_SET,
+            records_starts: true,
         }
+    }
+
+    /// Time of this node's clock in nanoseconds since the Unix epoch.
+    fn now(&self) -> i64 {
+        (self.groups[0].inner.context.stamp)().0
     }
 
     /// Requests the reports of all other nodes. Returns the reports that arrive in time, and the report of this node.
@@ -85,6 +106,8 @@ impl<M: StateMachine> ReportCollector<M> {
 
     /// Requests the reports of all other nodes, and returns those that arrive within `timeout`. The function `payload`
     /// returns the content of the request for one node: an encoded [`Leads`] message with the leaders of partitions.
+    ///
+    /// Also compares the clocks and the command sets of the nodes.
     pub(crate) async fn collect_from_others(
         &self,
         metadata: &Metadata,
@@ -92,16 +115,37 @@ impl<M: StateMachine> ReportCollector<M> {
         payload: impl Fn(u64) -> Vec<u8>,
     ) -> BTreeMap<u64, NodeReport> {
         let others = metadata.nodes.values().filter(|node| self.metadata.is_other_member(node));
-        let requests = others.map(|node| {
+        let requests = others.clone().map(|node| {
             let peer = Peer { id: node.node, address: node.address.clone() };
             let (group, payload) = (GroupId::METADATA, Bytes::from(payload(node.node)));
             let call = Call { group, method: Method::Report, payload };
             async move {
+                let sent = self.now();
                 let answer = self.transport.call(&peer, call, timeout).await.ok()?;
-                Some((peer.id, NodeReport::decode(answer).ok()?))
+                let received = self.now();
+                let report = NodeReport::decode(answer).ok()?;
+                // Nodes of older versions do not report their time.
+                let has_clock = report.clock != 0;
+                let lead = has_clock.then(|| clock_lead(sent, report.clock, received));
+                Some((peer.id, report, lead))
             }
         });
-        join_all(requests).await.into_iter().flatten().collect()
+        let answers: Vec<_> = join_all(requests).await.into_iter().flatten().collect();
+        self.clock_skew.update(answers.iter().filter_map(|(_, _, lead)| *lead).collect());
+        let mut known = self.command_sets.lock();
+        known.extend(answers.iter().map(|(node, report, _)| (*node, report.command_set)));
+        // A node that is down may have sent no report since the start of this node. If the metadata contains a start of
+        // that node, the node knows at least command set 1, because the same version introduced both.
+        for node in metadata.starts.keys() {
+            known.entry(*node).or_insert(1);
+        }
+        // Without the metadata, for example before it has joined, this node does not know all nodes.
+        let common = match metadata.nodes.contains_key(&self.metadata.node_id) {
+            true => common_command_set(M::COMMAND_SET, others.map(|node| node.node), &known),
+            false => 0,
+        };
+        self.groups[0].inner.context.common_command_set.store(common, Ordering::Relaxed);
+        answers.into_iter().map(|(node, report, _)| (node, report)).collect()
     }
 
     /// Stores the leaders of partitions that another node has reported. This node needs this information for partitions
@@ -118,7 +162,13 @@ impl<M: StateMachine> ReportCollector<M> {
 
 /// Creates the report about the replica of this node. Returns `None` if this node has no replica of the group.
 fn group_report<M: StateMachine>(partition: &Partition<M>) -> Option<GroupReport> {
-    let group = partition.group().ok()?;
+    let Ok(group) = partition.group() else {
+        // A damaged replica does not run. Controllers of older versions know only the field `quarantined`.
+        let group = partition.id().0;
+        let report =
+            GroupReport { group, quarantined: true, damaged: true, ..GroupReport::default() };
+        return partition.is_damaged().then_some(report);
+    };
     let (progress, is_quarantined) = (group.progress(), group.is_quarantined());
     let followers = progress.followers.into_iter();
     Some(GroupReport {
@@ -132,6 +182,7 @@ fn group_report<M: StateMachine>(partition: &Partition<M>) -> Option<GroupReport
         learners: progress.learners,
         membership_index: progress.membership_index,
         quarantined: is_quarantined,
+        damaged: false,
         without_quorum: !progress.has_quorum,
         growing: !group.has_caught_up(),
         begun: partition.replica_record().map(|record| record.epoch),
@@ -163,4 +214,29 @@ pub(crate) fn leader_report(
         (report.leader == Some(*node)).then_some((*node, report))
     });
     leaders.max_by_key(|(_, report)| report.term)
+}
+
+/// Returns the newest command set that all nodes know. `own` is the command set of this node, and `known` contains the
+/// last reports of other nodes. A node that has never reported a command set may have an older version.
+fn common_command_set(
+    own: u32,
+    others: impl Iterator<Item = u64>,
+    known: &BTreeMap<u64, u32>,
+) -> u32 {
+    others.map(|node| known.get(&node).copied().unwrap_or(0)).fold(own, u32::min)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn new_commands_wait_until_all_nodes_have_reported_that_they_know_them() {
+        let known = BTreeMap::from([(1, 2), (2, 3), (3, 1)]);
+        let common = |others: &[u64]| common_command_set(2, others.iter().copied(), &known);
+        assert_eq!(common(&[]), 2, "a single node");
+        assert_eq!(common(&[1, 2]), 2);
+        assert_eq!(common(&[1, 2, 3]), 1, "node 3 has an older version");
+        assert_eq!(common(&[1, 4]), 0, "node 4 has not reported anything yet");
+    }
 }

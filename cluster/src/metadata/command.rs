@@ -9,13 +9,14 @@ use bytes::Bytes;
 use prost::{Message, Oneof};
 
 use super::incarnations::check_incarnation;
-use super::{MemberState, Metadata, NodeRecord, SettingsRecord, node_key, settings_key};
+use super::starts::StartHistory;
+use super::{MemberState, Metadata, NodeRecord, SettingsRecord, node_key, settings_key, start_key};
 use crate::machine::{Changes, Rows};
 
 /// Stored form of a [`MetadataCommand`].
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct CommandRecord {
-    #[prost(oneof = "MetadataCommand", tags = "1, 2, 3, 4, 5, 6")]
+    #[prost(oneof = "MetadataCommand", tags = "1, 2, 3, 4, 5, 6, 7")]
     pub(crate) command: Option<MetadataCommand>,
 }
 
@@ -41,6 +42,10 @@ pub(crate) enum MetadataCommand {
     /// hashes. This is the only cluster command in the log of a partition. The others occur only in the metadata group.
     #[prost(message, tag = "6")]
     HashPoint(HashPoint),
+    /// Records the newest start of a node. Refused if the data folder of the node is a copy. A node proposes the command
+    /// only when all nodes know it, because the replicas of older versions would store another result.
+    #[prost(message, tag = "7")]
+    RecordStart(RecordStart),
 }
 
 /// Content of [`MetadataCommand::HashPoint`]. The command has no parameters.
@@ -63,6 +68,15 @@ pub(crate) struct SetState {
     pub(crate) node: u64,
     #[prost(enumeration = "MemberState", tag = "2")]
     pub(crate) state: i32,
+}
+
+/// All known starts of the data folder of one node.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct RecordStart {
+    #[prost(uint64, tag = "1")]
+    pub(crate) node: u64,
+    #[prost(message, optional, tag = "2")]
+    pub(crate) history: Option<StartHistory>,
 }
 
 /// Reply to a [`MetadataCommand`].
@@ -130,6 +144,15 @@ fn decide(now: &Metadata, command: MetadataCommand, changes: &mut Changes) -> Re
             };
             put_if_changed(changes, known, NodeRecord { state, ..started });
             Ok(known.node)
+        }
+        MetadataCommand::RecordStart(RecordStart { node, history }) => {
+            let (node, history) = (find(now, node)?.node, history.unwrap_or_default());
+            let recorded = now.starts.get(&node);
+            history.check(recorded)?;
+            if let Some(start) = history.newest(node).filter(|start| recorded != Some(start)) {
+                changes.insert(start_key(node), Some(start.encode_to_vec().into()));
+            }
+            Ok(node)
         }
         MetadataCommand::Join(new) => {
             // A node repeats its request to join if it has not received the reply. Then the node gets the same id
@@ -340,6 +363,32 @@ mod tests {
         let refused = rows.apply(MetadataCommand::RegisterNode(node(2, 20))).refused;
         assert!(refused.contains("was removed"), "{refused}");
         assert!(rows.apply(MetadataCommand::Join(node(2, 22))).refused.contains("not used again"));
+    }
+
+    #[test]
+    fn the_start_of_a_copied_folder_is_refused() {
+        let mut rows = TestRows::bootstrapped();
+        let record = |node, runs: &[u64]| {
+            let history = StartHistory { starts: runs.len() as u64, runs: runs.to_vec() };
+            MetadataCommand::RecordStart(RecordStart { node, history: Some(history) })
+        };
+        rows.apply_accepted(record(2, &[1]));
+        rows.apply_accepted(record(2, &[1, 2]));
+        rows.apply_accepted(record(2, &[1, 2]));
+        rows.apply_accepted(record(3, &[1]));
+        for copy in [&[1][..], &[1, 3], &[1, 3, 4]] {
+            assert_eq!(
+                rows.apply(record(2, copy)).refused,
+                "the data folder of node 2 is an older or a second copy, because it lacks start 2 of this node: start \
+                 the node with the folder that it used last. If that folder is lost, remove node 2 from the cluster, \
+                 and start it with an empty folder, with --join and without --node-id. To make a separate cluster \
+                 from copied folders, run `durahub cluster new-id`"
+            );
+        }
+        // Other commands keep the recorded start.
+        rows.apply_accepted(MetadataCommand::RegisterNode(node(2, 20)));
+        assert_eq!(Metadata::read(&rows.0).starts[&2].run, 2);
+        assert!(rows.apply(record(9, &[1])).refused.contains("not a member"));
     }
 
     #[test]

@@ -2,6 +2,7 @@
 //!
 //! A node that has lost its data folder has also lost its votes. Under its old id, it could vote twice in the same
 //! term. Therefore each data folder has a random number, its incarnation, and each node id belongs to one incarnation.
+//! A copy of a data folder has the same incarnation. [`starts`](super::starts) recognizes it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,6 +10,7 @@ use std::sync::Arc;
 use durahub_proto::peer::Hello;
 use parking_lot::{Mutex, RwLock};
 
+use super::starts::StartHistory;
 use super::{MemberState, Metadata, NodeRecord};
 
 /// Finds the incarnation (random number of the data folder) of each node id. The incarnations of registered nodes come
@@ -26,14 +28,24 @@ impl IncarnationRegistry {
         Self { metadata, first_greetings: Mutex::default() }
     }
 
-    /// Returns an error if the calling node was removed from the cluster, or if it has another data folder than before.
+    /// Returns an error if the calling node was removed from the cluster, if it has another data folder than before, or
+    /// if its data folder is a copy.
     pub(crate) fn check(&self, hello: &Hello) -> Result<(), String> {
         let known = self.registered(hello.node).unwrap_or_else(|| {
             let mut first_greetings = self.first_greetings.lock();
             let incarnation = *first_greetings.entry(hello.node).or_insert(hello.incarnation);
             NodeRecord { node: hello.node, incarnation, ..NodeRecord::default() }
         });
-        check_incarnation(&known, hello.incarnation)
+        if known.state() != MemberState::Removed && has_other_folder(&known, hello.incarnation) {
+            let node = known.node;
+            return Err(format!(
+                "node {node} is known with another data folder: start it with the folder that it used last, and never \
+                 with an older copy. If that folder is lost, remove node {node} from the cluster, and start this one \
+                 with --join and without --node-id"
+            ));
+        }
+        check_incarnation(&known, hello.incarnation)?;
+        StartHistory::of(hello).check(self.metadata.read().starts.get(&hello.node))
     }
 
     /// Returns the incarnation of a node id, or 0 if this node knows no incarnation. Every node sends its incarnation
@@ -66,13 +78,24 @@ pub(crate) fn check_incarnation(known: &NodeRecord, incarnation: u64) -> Result<
              start it with --join and without --node-id"
         ));
     }
-    if known.incarnation != 0 && known.incarnation != incarnation {
+    if has_other_folder(known, incarnation) {
         return Err(format!(
             "node {node} is known with another data folder: restore that folder, or remove node {node} from \
              the cluster and start this one with --join and without --node-id"
         ));
     }
     Ok(())
+}
+
+/// Whether the node has registered itself with another incarnation.
+fn has_other_folder(known: &NodeRecord, incarnation: u64) -> bool {
+    known.incarnation != 0 && known.incarnation != incarnation
+}
+
+/// Whether the error text of [`check_incarnation`] means that the node was removed. The text is the same in all
+/// versions.
+pub(crate) fn is_removal(refusal: &str) -> bool {
+    refusal.contains(" was removed from the cluster, ")
 }
 
 #[cfg(test)]
@@ -91,7 +114,7 @@ mod tests {
         assert_eq!(registry.incarnation(2), 7);
         let known = NodeRecord { node: 2, incarnation: 8, ..NodeRecord::default() };
         let nodes = BTreeMap::from([(2, known)]);
-        *metadata.write() = Arc::new(Metadata { settings: None, nodes });
+        *metadata.write() = Arc::new(Metadata { nodes, ..Metadata::default() });
         registry.check(&hello(2, 8)).unwrap();
         registry.check(&hello(2, 7)).unwrap_err();
         assert_eq!(registry.incarnation(2), 8);

@@ -10,6 +10,7 @@
 
 pub(crate) mod command;
 pub(crate) mod incarnations;
+pub(crate) mod starts;
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -18,11 +19,13 @@ use bytes::Bytes;
 use prost::Message;
 
 use crate::machine::Rows;
+use starts::StartRecord;
 
 /// First byte of all keys that belong to the cluster itself.
 pub(crate) const RESERVED: u8 = 0xff;
 const NODE: u8 = b'n';
 const SETTINGS: u8 = b's';
+const START: u8 = b'r';
 
 /// Key of the row that contains the settings of the cluster.
 pub(crate) fn settings_key() -> Vec<u8> {
@@ -32,6 +35,13 @@ pub(crate) fn settings_key() -> Vec<u8> {
 /// Key of the row that describes one node.
 pub(crate) fn node_key(node: u64) -> Vec<u8> {
     let mut key = vec![RESERVED, NODE];
+    key.extend_from_slice(&node.to_be_bytes());
+    key
+}
+
+/// Key of the row that contains the newest start of one node.
+pub(crate) fn start_key(node: u64) -> Vec<u8> {
+    let mut key = vec![RESERVED, START];
     key.extend_from_slice(&node.to_be_bytes());
     key
 }
@@ -85,6 +95,9 @@ pub(crate) struct Metadata {
     /// `None` until the cluster is bootstrapped.
     pub(crate) settings: Option<SettingsRecord>,
     pub(crate) nodes: BTreeMap<u64, NodeRecord>,
+    /// The newest start of each node. The starts are not part of [`NodeRecord`], because versions that do not know them
+    /// would remove them from the rows.
+    pub(crate) starts: BTreeMap<u64, StartRecord>,
 }
 
 impl Metadata {
@@ -97,7 +110,14 @@ impl Metadata {
             }
             ControlFlow::Continue(())
         });
-        Self { settings, nodes }
+        let mut starts = BTreeMap::new();
+        rows.scan(&[RESERVED, START], &[RESERVED, START + 1], &mut |_, value| {
+            if let Some(start) = decode::<StartRecord>(Bytes::copy_from_slice(value)) {
+                starts.insert(start.node, start);
+            }
+            ControlFlow::Continue(())
+        });
+        Self { settings, nodes, starts }
     }
 }
 

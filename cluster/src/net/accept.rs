@@ -1,9 +1,10 @@
 //! Accepts the TCP connections of a port.
 //!
 //! Each connection needs a permit of the port's [`ConnectionLimiter`]. If the limiter gives no permit, the connection
-//! is closed at once. The handshake of each connection runs in its own task, so a slow client does not delay other
-//! clients.
+//! is closed at once. The limiter can also close a connection later, to replace it by a new one. The handshake of each
+//! connection runs in its own task, so a slow client does not delay other clients.
 
+use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -34,7 +35,7 @@ pub struct Connection<I> {
     preface_timeout: PrefaceTimeout,
     /// The permit of an accepted connection. It is released when the connection is dropped. A connection that this node
     /// has opened has no permit.
-    _permit: Option<ConnectionPermit>,
+    permit: Option<ConnectionPermit>,
 }
 
 impl<I> Connection<I> {
@@ -44,7 +45,7 @@ impl<I> Connection<I> {
         info: I,
     ) -> Self {
         let preface_timeout = PrefaceTimeout::default();
-        Self { stream: Box::new(stream), info, preface_timeout, _permit: None }
+        Self { stream: Box::new(stream), info, preface_timeout, permit: None }
     }
 
     /// Sets a time limit for the client to begin HTTP/2. The connection is closed if the client has not sent the
@@ -91,7 +92,8 @@ where
                     continue;
                 }
             };
-            let Some(permit) = limiter.try_acquire(remote.ip()) else { continue };
+            let Some(mut permit) = limiter.try_acquire(remote.ip()) else { continue };
+            permit.wait_for_replaced().await;
             let (sender, handshake) = (sender.clone(), handshake.clone());
             tokio::spawn(async move {
                 let _ = tcp.set_nodelay(true);
@@ -102,9 +104,13 @@ where
                         _ => handshake(tcp, remote).await,
                     }
                 };
-                match tokio::time::timeout(timeout, connecting).await {
+                let result = tokio::select! {
+                    result = tokio::time::timeout(timeout, connecting) => result,
+                    () = poll_fn(|cx| permit.poll_replaced(cx)) => return,
+                };
+                match result {
                     Ok(Ok(mut connection)) => {
-                        connection._permit = Some(permit);
+                        connection.permit = Some(permit);
                         drop(sender.send(connection).await);
                     }
                     Ok(Err(error)) => {
@@ -148,7 +154,10 @@ impl<I: Unpin> AsyncRead for Connection<I> {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let Self { stream, preface_timeout, .. } = self.get_mut();
+        let Self { stream, preface_timeout, permit, .. } = self.get_mut();
+        if permit.as_mut().is_some_and(|permit| permit.poll_replaced(cx).is_ready()) {
+            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
+        }
         preface_timeout.poll_read(cx, buf, |cx, buf| Pin::new(stream).poll_read(cx, buf))
     }
 }

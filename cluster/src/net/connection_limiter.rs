@@ -4,12 +4,22 @@
 //! An accepted connection gets a permit before the node reads any data from it. The permit is released when the
 //! connection is dropped. An IPv6 client can choose the lower 64 bits of its address. So all addresses with the same
 //! upper 64 bits count as one address.
+//!
+//! When a limit is reached, a port refuses new connections, or it closes the oldest connection for each new one
+//! ([`ConnectionLimits::closes_oldest`]).
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::{IpAddr, Ipv6Addr};
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+/// Maximum time for which a new connection waits until the connection that it replaces is closed.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Limits for the open connections of a port. The value 0 means no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -18,9 +28,12 @@ pub struct ConnectionLimits {
     pub total: usize,
     /// Maximum number of open connections from one client address.
     pub per_address: usize,
+    /// What happens when a limit is reached. If false, the port refuses new connections. If true, each new connection
+    /// replaces the oldest one, so that a client with a short request always gets an answer.
+    pub closes_oldest: bool,
 }
 
-/// Reason why a connection was refused: one of the two connection limits was reached.
+/// Reason why a connection was refused or replaced: one of the two connection limits was reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LimitReached {
     /// The port has reached its maximum number of connections.
@@ -36,84 +49,156 @@ pub struct ConnectionLimiter(Arc<Shared>);
 
 #[derive(Default)]
 struct Shared {
-    counts: Mutex<ConnectionCounts>,
+    open: Mutex<OpenConnections>,
     on_refused: Option<Box<dyn Fn(IpAddr, LimitReached) + Send + Sync>>,
 }
 
 #[derive(Default)]
-struct ConnectionCounts {
+struct OpenConnections {
     limits: ConnectionLimits,
-    total: usize,
-    by_address: HashMap<IpAddr, usize>,
+    /// Number of the next connection. Later connections have higher numbers.
+    next_number: u64,
+    all: BTreeMap<u64, OpenConnection>,
+    /// Numbers of the connections from each client address.
+    by_address: HashMap<IpAddr, BTreeSet<u64>>,
+}
+
+struct OpenConnection {
+    address: IpAddr,
+    /// Tells the connection that another one replaces it.
+    replace: oneshot::Sender<()>,
+    /// Ends when the connection is closed.
+    closed: oneshot::Receiver<()>,
 }
 
 /// The permit of one open connection. The connection counts towards the limits until its permit is dropped.
 pub struct ConnectionPermit {
     limiter: ConnectionLimiter,
-    address: IpAddr,
+    number: u64,
+    /// Receives a message when another connection replaces this one. `None` if the port replaces no connections.
+    replaced: Option<oneshot::Receiver<()>>,
+    is_replaced: bool,
+    /// Ends when the connection that this one replaces is closed.
+    replaces: Option<oneshot::Receiver<()>>,
+    /// Tells the limiter that the connection is closed, when it is dropped with the permit.
+    _open: oneshot::Sender<()>,
 }
 
 impl ConnectionLimiter {
-    /// Creates a limiter. For each refused connection, the limiter calls `on_refused` with the client address and the
-    /// reached limit.
+    /// Creates a limiter. For each refused or replaced connection, the limiter calls `on_refused` with the address of
+    /// the new client and the reached limit.
     pub fn new(
         limits: ConnectionLimits,
         on_refused: impl Fn(IpAddr, LimitReached) + Send + Sync + 'static,
     ) -> ConnectionLimiter {
-        let counts = Mutex::new(ConnectionCounts { limits, ..ConnectionCounts::default() });
-        ConnectionLimiter(Arc::new(Shared { counts, on_refused: Some(Box::new(on_refused)) }))
+        let open = Mutex::new(OpenConnections { limits, ..OpenConnections::default() });
+        ConnectionLimiter(Arc::new(Shared { open, on_refused: Some(Box::new(on_refused)) }))
     }
 
     /// Replaces the limits. Connections that are already open stay open.
     pub fn set_limits(&self, limits: ConnectionLimits) {
-        self.0.counts.lock().limits = limits;
+        self.0.open.lock().limits = limits;
     }
 
     /// Returns the number of open connections.
     pub fn open_connections(&self) -> usize {
-        self.0.counts.lock().total
+        self.0.open.lock().all.len()
     }
 
-    /// Returns a permit for a new connection from this address, or `None` if a limit is reached.
+    /// Returns a permit for a new connection from this address. If a limit is reached, the new connection replaces the
+    /// oldest one, or the result is `None`.
     pub fn try_acquire(&self, from: IpAddr) -> Option<ConnectionPermit> {
-        let address = limit_key(from);
-        match self.acquire(address) {
-            Ok(()) => Some(ConnectionPermit { limiter: self.clone(), address }),
-            Err(reached) => {
-                if let Some(on_refused) = &self.0.on_refused {
-                    on_refused(from, reached);
+        let (permit, reached) = {
+            let open = &mut *self.0.open.lock();
+            let address = limit_key(from);
+            let full = open.find_full(address);
+            match full {
+                Some((reached, _)) if !open.limits.closes_oldest => (None, Some(reached)),
+                _ => {
+                    let replaces = full.and_then(|(_, oldest)| open.remove(oldest)).map(|oldest| {
+                        // Sending fails if the connection is closing already.
+                        let _ = oldest.replace.send(());
+                        oldest.closed
+                    });
+                    let permit = open.add(address, self.clone(), replaces);
+                    (Some(permit), full.map(|(reached, _)| reached))
                 }
-                None
+            }
+        };
+        if let (Some(reached), Some(on_refused)) = (reached, &self.0.on_refused) {
+            on_refused(from, reached);
+        }
+        permit
+    }
+}
+
+impl OpenConnections {
+    /// Returns the limit that prevents a new connection from this address, and the number of the oldest connection that
+    /// counts towards this limit.
+    fn find_full(&self, address: IpAddr) -> Option<(LimitReached, u64)> {
+        let is_full = |count: usize, limit: usize| limit > 0 && count >= limit;
+        let of_address = self.by_address.get(&address);
+        if let Some(numbers) = of_address.filter(|it| is_full(it.len(), self.limits.per_address)) {
+            return Some((LimitReached::Address, *numbers.first()?));
+        }
+        let is_full = is_full(self.all.len(), self.limits.total);
+        is_full.then_some((LimitReached::Total, *self.all.first_key_value()?.0))
+    }
+
+    fn add(
+        &mut self,
+        address: IpAddr,
+        limiter: ConnectionLimiter,
+        replaces: Option<oneshot::Receiver<()>>,
+    ) -> ConnectionPermit {
+        let number = self.next_number;
+        self.next_number += 1;
+        let (replace, replaced) = oneshot::channel();
+        let (open, closed) = oneshot::channel();
+        self.all.insert(number, OpenConnection { address, replace, closed });
+        self.by_address.entry(address).or_default().insert(number);
+        let replaced = self.limits.closes_oldest.then_some(replaced);
+        ConnectionPermit { limiter, number, replaced, is_replaced: false, replaces, _open: open }
+    }
+
+    /// Removes a connection. `None` if another connection has replaced it.
+    fn remove(&mut self, number: u64) -> Option<OpenConnection> {
+        let connection = self.all.remove(&number)?;
+        if let Some(numbers) = self.by_address.get_mut(&connection.address) {
+            numbers.remove(&number);
+            if numbers.is_empty() {
+                self.by_address.remove(&connection.address);
             }
         }
+        Some(connection)
+    }
+}
+
+impl ConnectionPermit {
+    /// Waits until the connection that this one replaces is closed, so that the number of open files stays limited.
+    pub(super) async fn wait_for_replaced(&mut self) {
+        if let Some(closed) = self.replaces.take() {
+            let _ = tokio::time::timeout(CLOSE_TIMEOUT, closed).await;
+        }
     }
 
-    fn acquire(&self, address: IpAddr) -> Result<(), LimitReached> {
-        let counts = &mut *self.0.counts.lock();
-        let is_full = |count: usize, limit: usize| limit > 0 && count >= limit;
-        let count = counts.by_address.get(&address).copied().unwrap_or(0);
-        if is_full(count, counts.limits.per_address) {
-            return Err(LimitReached::Address);
+    /// Ready if another connection has replaced this one. The connection must then be closed.
+    pub(super) fn poll_replaced(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        match &mut self.replaced {
+            _ if self.is_replaced => {}
+            None => return Poll::Pending,
+            Some(replaced) => {
+                let _ = ready!(Pin::new(replaced).poll(cx));
+                self.is_replaced = true;
+            }
         }
-        if is_full(counts.total, counts.limits.total) {
-            return Err(LimitReached::Total);
-        }
-        counts.by_address.insert(address, count + 1);
-        counts.total += 1;
-        Ok(())
+        Poll::Ready(())
     }
 }
 
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        let counts = &mut *self.limiter.0.counts.lock();
-        counts.total -= 1;
-        if let Some(count) = counts.by_address.get_mut(&self.address) {
-            *count -= 1;
-            if *count == 0 {
-                counts.by_address.remove(&self.address);
-            }
-        }
+        self.limiter.0.open.lock().remove(self.number);
     }
 }
 
@@ -132,6 +217,7 @@ fn limit_key(address: IpAddr) -> IpAddr {
 #[cfg(test)]
 mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
+    use std::task::Waker;
 
     use super::*;
 
@@ -139,7 +225,7 @@ mod tests {
     fn connections_are_limited_per_address_and_in_total() {
         let on_refused = Arc::new(AtomicUsize::new(0));
         let counted = on_refused.clone();
-        let limits = ConnectionLimits { total: 3, per_address: 2 };
+        let limits = ConnectionLimits { total: 3, per_address: 2, closes_oldest: false };
         let limiter = ConnectionLimiter::new(limits, move |_, reached| {
             counted
                 .fetch_add(if reached == LimitReached::Total { 100 } else { 1 }, Ordering::Relaxed);
@@ -158,6 +244,29 @@ mod tests {
         limiter.set_limits(ConnectionLimits::default());
         assert!(enter("fd00::6").is_some());
         drop((other, second));
-        assert!(limiter.0.counts.lock().by_address.is_empty() && limiter.open_connections() == 0);
+        assert!(limiter.0.open.lock().by_address.is_empty() && limiter.open_connections() == 0);
+    }
+
+    #[tokio::test]
+    async fn new_connection_replaces_the_oldest_one() {
+        let limits = ConnectionLimits { total: 3, per_address: 2, closes_oldest: true };
+        let limiter = ConnectionLimiter::new(limits, |_, _| ());
+        let enter = |address: &str| limiter.try_acquire(address.parse().unwrap()).unwrap();
+        let is_replaced = |permit: &mut ConnectionPermit| {
+            permit.poll_replaced(&mut Context::from_waker(Waker::noop())).is_ready()
+        };
+        let (mut other, mut first, mut second) =
+            (enter("10.0.0.2"), enter("10.0.0.1"), enter("10.0.0.1"));
+        let mut third = enter("10.0.0.1");
+        assert!(is_replaced(&mut first) && !is_replaced(&mut other) && !is_replaced(&mut second));
+        // The new connection waits until the old one is closed.
+        let mut wait = Box::pin(third.wait_for_replaced());
+        assert!(futures::poll!(&mut wait).is_pending());
+        drop(first);
+        wait.await;
+        let _fourth = enter("10.0.0.3");
+        assert!(is_replaced(&mut other), "the oldest connection of all addresses");
+        drop(other);
+        assert_eq!(limiter.open_connections(), 3);
     }
 }

@@ -14,13 +14,17 @@ use crate::controller::reports::leader_report;
 use crate::error::Error;
 use crate::machine::{GroupId, StateMachine};
 use crate::metadata::command::{MetadataCommand, MetadataReply, SetState};
-use crate::metadata::{MemberState, NodeRecord};
+use crate::metadata::{MemberState, Metadata, NodeRecord};
 use crate::node::NodeServices;
 
 /// Time limit for a leader transfer that an operator has requested. It includes repeated attempts.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause between two attempts to transfer the leadership of a Raft group.
 pub(crate) const TRANSFER_RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// If a leader has no quorum, the status asks again this number of times, because a single heartbeat may be late.
+const QUORUM_RETRIES: usize = 2;
+/// Pause before the status asks again. A leader sends a heartbeat every 250 ms.
+const QUORUM_RETRY_PAUSE: Duration = Duration::from_millis(300);
 
 impl<M: StateMachine> NodeServices<M> {
     async fn propose(&self, command: MetadataCommand) -> Result<u64, AdminError> {
@@ -33,21 +37,45 @@ impl<M: StateMachine> NodeServices<M> {
     }
 
     async fn current_status(&self) -> Result<StatusResponse, AdminError> {
-        let metadata = self.metadata.read_stale();
-        let reports = self.reports.collect(&metadata).await;
+        let mut metadata = self.metadata.read_stale_or_initial();
+        let mut reports = self.reports.collect(&metadata).await;
+        for _ in 0..QUORUM_RETRIES {
+            let led = |group| leader_report(group, &reports);
+            if (0..=self.identity.partitions).filter_map(led).all(|(_, it)| !it.without_quorum) {
+                break;
+            }
+            tokio::time::sleep(QUORUM_RETRY_PAUSE).await;
+            reports = self.reports.collect(&metadata).await;
+        }
+        let (own_id, is_removed) = (self.identity.node, self.removal.is_removed());
+        if is_removed && let Some(own) = metadata.nodes.get_mut(&own_id) {
+            own.state = MemberState::Removed.into();
+        }
         let settings = metadata.settings.clone().unwrap_or_default();
         let groups: Vec<GroupStatus> =
             (0..=self.identity.partitions).map(|group| group_status(group, &reports)).collect();
-        let present = metadata.nodes.values().filter(|node| node.state() != MemberState::Removed);
-        let nodes = present.map(|node| node_status(node, &reports, &groups)).collect();
+        // Only the removed node itself lists a removed node, so that an operator learns why the node serves no clients.
+        let is_listed =
+            |node: &&NodeRecord| node.state() != MemberState::Removed || node.node == own_id;
+        let listed = metadata.nodes.values().filter(is_listed);
+        let nodes = listed.map(|node| node_status(node, &reports, &groups)).collect();
         Ok(StatusResponse {
             cluster: self.identity.cluster.clone(),
-            node: self.identity.node,
+            node: own_id,
             partitions: self.identity.partitions,
             replication_factor: settings.replication_factor,
             nodes,
+            outdated: is_removed || groups[0].leader.is_none(),
             groups,
         })
+    }
+
+    /// Refuses the removal of a node if the cluster would lose data or a quorum.
+    async fn check_removal(&self, node: u64) -> Result<(), AdminError> {
+        let metadata = self.metadata.read_stale();
+        let reports = self.reports.collect(&metadata).await;
+        removal_obstacle(node, &metadata, &reports)
+            .map_or(Ok(()), |it| Err(AdminError::Refused(it)))
     }
 
     /// Transfers the leadership of a Raft group to the node `to`, and waits until that node reports that it leads.
@@ -100,7 +128,10 @@ impl<M: StateMachine> AdminService for NodeServices<M> {
     }
 
     fn remove_node(&self, node: u64) -> BoxFuture<'_, Result<(), AdminError>> {
-        Box::pin(self.set_state(node, MemberState::Leaving))
+        Box::pin(async move {
+            self.check_removal(node).await?;
+            self.set_state(node, MemberState::Leaving).await
+        })
     }
 
     fn transfer_leader(&self, group: u32, to: u64) -> BoxFuture<'_, Result<(), AdminError>> {
@@ -149,8 +180,52 @@ fn node_status(
     }
 }
 
+/// Returns the reason why a member of the cluster cannot be removed now.
+fn removal_obstacle(
+    node: u64,
+    metadata: &Metadata,
+    reports: &BTreeMap<u64, NodeReport>,
+) -> Option<String> {
+    let members = metadata
+        .nodes
+        .values()
+        .filter(|node| matches!(node.state(), MemberState::Active | MemberState::Draining));
+    let (leaving, others): (Vec<_>, Vec<_>) = members.partition(|member| member.node == node);
+    if leaving.is_empty() || others.is_empty() {
+        // Nothing depends on this node, or the metadata group refuses the removal of the last node.
+        return None;
+    }
+    let settings = metadata.settings.clone().unwrap_or_default();
+    let silent: Vec<String> = others
+        .iter()
+        .filter(|other| !reports.contains_key(&other.node))
+        .map(|other| format!("node {}", other.node))
+        .collect();
+    let votes = others.len().min(settings.replication_factor.max(1) as usize);
+    if others.len() - silent.len() < votes / 2 + 1 {
+        let silent = silent.join(", ");
+        return Some(format!(
+            "without node {node} the partitions would have no quorum, because {silent} does not answer: start or \
+             remove {silent} first"
+        ));
+    }
+    let has_copy = |group: u32| {
+        let groups = reports.values().flat_map(|report| &report.groups);
+        groups.filter(|it| it.group == group).any(|it| !it.quarantined && !it.growing)
+    };
+    let lost = (1..=settings.partitions).find(|group| !has_copy(*group))?;
+    (!reports.contains_key(&node)).then(|| {
+        format!(
+            "node {node} does not answer, and no other node that answers has a copy of partition {lost}: start node \
+             {node} first, so that the cluster can move its data"
+        )
+    })
+}
+
 fn group_status(group: u32, reports: &BTreeMap<u64, NodeReport>) -> GroupStatus {
     let led = leader_report(group, reports);
+    // A leader without a quorum may have been replaced already by nodes that this node does not reach.
+    let confirmed = led.filter(|(_, report)| !report.without_quorum);
     // If the group has no leader, its members come from the report with the highest term. This report is the newest
     // one.
     let known = led.map(|(_, report)| report).or_else(|| {
@@ -164,7 +239,7 @@ fn group_status(group: u32, reports: &BTreeMap<u64, NodeReport>) -> GroupStatus 
         let report = reports.get(&node);
         let own = report.and_then(|report| report.groups.iter().find(|own| own.group == group));
         let applied = own.and_then(|own| own.applied_index);
-        let lag = led.and_then(|(_, leader)| {
+        let lag = confirmed.and_then(|(_, leader)| {
             Some(leader.last_index?.saturating_sub(applied.unwrap_or(0))).filter(|_| own.is_some())
         });
         ReplicaStatus {
@@ -178,8 +253,71 @@ fn group_status(group: u32, reports: &BTreeMap<u64, NodeReport>) -> GroupStatus 
     });
     GroupStatus {
         group,
-        leader: led.map(|(leader, _)| leader),
+        leader: confirmed.map(|(leader, _)| leader),
+        last_leader: match (confirmed, led) {
+            (Some(_), _) => None,
+            (None, Some((leader, _))) => Some(leader),
+            (None, None) => known.leader,
+        },
         term: known.term,
         replicas: replicas.collect(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use durahub_proto::peer::GroupReport;
+
+    use super::*;
+    use crate::metadata::SettingsRecord;
+
+    fn group(group: u32, leader: u64, without_quorum: bool) -> GroupReport {
+        let (leader, voters) = (Some(leader), vec![1, 2, 3]);
+        GroupReport { group, leader, without_quorum, voters, term: 7, ..GroupReport::default() }
+    }
+
+    fn reports(answering: &[(u64, &[GroupReport])]) -> BTreeMap<u64, NodeReport> {
+        let report = |(node, groups): &(u64, &[GroupReport])| {
+            let groups = groups.to_vec();
+            (*node, NodeReport { node: *node, groups, ..NodeReport::default() })
+        };
+        answering.iter().map(report).collect()
+    }
+
+    #[test]
+    fn status_names_a_leader_only_if_a_quorum_confirms_it() {
+        let status = |leader, without_quorum| {
+            let status = group_status(1, &reports(&[(1, &[group(1, leader, without_quorum)])]));
+            (status.leader, status.last_leader, status.replicas.len())
+        };
+        assert_eq!(status(1, false), (Some(1), None, 3));
+        assert_eq!(status(1, true), (None, Some(1), 3));
+        assert_eq!(status(2, false), (None, Some(2), 3), "node 2 does not answer");
+    }
+
+    #[test]
+    fn removal_is_refused_if_data_or_the_quorum_would_be_lost() {
+        let cluster = |nodes, replication_factor| {
+            let state = MemberState::Active.into();
+            let record = |node| (node, NodeRecord { node, state, ..NodeRecord::default() });
+            let settings = Some(SettingsRecord { replication_factor, partitions: 2 });
+            let nodes = (1..=nodes).map(record).collect();
+            Metadata { settings, nodes, ..Metadata::default() }
+        };
+        let both = [group(1, 1, false), group(2, 1, false)];
+        let (first, second) = both.split_at(1);
+        let all = reports(&[(1, &both), (2, &both), (3, &both)]);
+        assert_eq!(removal_obstacle(3, &cluster(3, 3), &all), None);
+        let without_3 = reports(&[(1, &both), (2, &both)]);
+        assert_eq!(removal_obstacle(3, &cluster(3, 3), &without_3), None, "it does not come back");
+        let obstacle = removal_obstacle(2, &cluster(3, 3), &without_3).unwrap();
+        assert!(obstacle.contains("no quorum, because node 3 does not answer"), "{obstacle}");
+        // Each partition has one copy: partition 1 on node 1, and partition 2 on node 2.
+        let single = reports(&[(1, first), (2, second), (3, &[])]);
+        assert_eq!(removal_obstacle(2, &cluster(3, 1), &single), None, "the data can move");
+        let without_2 = reports(&[(1, first), (3, &[])]);
+        let obstacle = removal_obstacle(2, &cluster(3, 1), &without_2).unwrap();
+        assert!(obstacle.contains("has a copy of partition 2"), "{obstacle}");
+        assert_eq!(removal_obstacle(9, &cluster(3, 1), &without_2), None, "not a member");
     }
 }

@@ -3,7 +3,8 @@
 //! ```text
 //! <data>/node      identity of the node and whether the database was created (JSON, synced to disk)
 //! <data>/lock      locked exclusively while a process uses the folder
-//! <data>/sled/     the database, in a numbered folder; the file `current` contains its number
+//! <data>/sled/     the database, in a numbered folder; the file `current` contains its number, and the file `log-ends`
+//!                  the ends of all logs
 //! <data>/snap/     snapshot files, one folder per group
 //! ```
 //!
@@ -21,7 +22,8 @@ use durahub_proto::peer::Hello;
 use serde::{Deserialize, Serialize};
 
 use crate::error::StartError;
-use crate::store::sled::{missing_file, sync_dir};
+use crate::metadata::starts::StartHistory;
+use crate::store::sled::{LOG_ENDS, missing_file, sync_dir};
 use crate::transport::PROTOCOL;
 
 /// Newest format of the data folder that this version can read. New folders get this format.
@@ -84,9 +86,9 @@ mod hex {
 }
 
 impl NodeIdentity {
-    /// Creates the `Hello` message of this node for the node `to`. This message contains the identity of this node. It
-    /// is the first message of each connection.
-    pub(crate) fn greeting(&self, to: u64) -> Hello {
+    /// Creates the `Hello` message of this node for the node `to`. This message contains the identity of this node and
+    /// the starts of its data folder. It is the first message of each connection.
+    pub(crate) fn greeting(&self, to: u64, history: &StartHistory) -> Hello {
         Hello {
             version: PROTOCOL,
             cluster: self.cluster.clone(),
@@ -94,6 +96,8 @@ impl NodeIdentity {
             to,
             incarnation: self.incarnation,
             partitions: self.partitions,
+            starts: history.starts,
+            runs: history.runs.clone(),
         }
     }
 
@@ -178,6 +182,11 @@ impl DataDir {
         self.path.join(DATABASE)
     }
 
+    /// File that contains the ends of all logs.
+    pub(crate) fn log_ends(&self) -> PathBuf {
+        self.database().join(LOG_ENDS)
+    }
+
     pub(crate) fn snapshots(&self) -> PathBuf {
         self.path.join("snap")
     }
@@ -219,6 +228,26 @@ fn check_database(path: &Path) -> Result<(), StartError> {
         Ok(Some(missing)) => Err(StartError::Incomplete { path: path.to_owned(), missing }),
         Err(source) => Err(StartError::Broken { path: path.to_owned(), source }),
     }
+}
+
+/// Gives copied data folders of one cluster a new cluster id, so that their nodes form a separate cluster. Returns the
+/// new identities of the nodes.
+pub fn set_cluster_id(folders: &[PathBuf], cluster: u128) -> Result<Vec<NodeIdentity>, StartError> {
+    let mut opened: Vec<DataDir> = Vec::new();
+    for path in folders {
+        let Some(identity) = DataDir::read_identity(path)? else {
+            let source = io::Error::new(io::ErrorKind::NotFound, "it contains no node");
+            return Err(StartError::Folder { path: path.clone(), source });
+        };
+        let expected = opened.first().map_or(&identity, DataDir::identity).cluster.clone();
+        opened.push(DataDir::open(path, NodeIdentity { cluster: expected, ..identity })?);
+    }
+    for DataDir { path, record, .. } in &mut opened {
+        record.identity.cluster = format!("{cluster:032x}");
+        write_record(path, record)
+            .map_err(|source| StartError::Folder { path: path.clone(), source })?;
+    }
+    Ok(opened.iter().map(|folder| folder.identity().clone()).collect())
 }
 
 fn check_identity(
@@ -356,6 +385,37 @@ mod tests {
         let error = refused(NodeIdentity { cluster: "ff".repeat(16), ..wanted() });
         assert!(error.contains(&format!("belongs to cluster {CLUSTER}")), "{error}");
         assert_eq!(contents(dir.path()), before);
+    }
+
+    #[test]
+    fn copied_folders_of_one_cluster_get_a_new_cluster_id() {
+        let dir = tempfile::tempdir().unwrap();
+        let folders = [1, 2].map(|node| dir.path().join(node.to_string()));
+        for (folder, node) in folders.iter().zip(1..) {
+            drop(DataDir::open(folder, NodeIdentity { node, ..wanted() }).unwrap());
+        }
+        let new = format!("{:032x}", 7);
+        let changed = set_cluster_id(&folders, 7).unwrap();
+        assert_eq!(changed.iter().map(|it| it.node).collect::<Vec<_>>(), [1, 2]);
+        for (folder, identity) in folders.iter().zip(changed) {
+            assert_eq!(identity.cluster, new);
+            assert_eq!(DataDir::read_identity(folder).unwrap(), Some(identity));
+        }
+
+        // Nothing is changed if one of the folders belongs to another cluster, is in use, or has no node.
+        let other = dir.path().join("3");
+        let in_use = DataDir::open(&other, NodeIdentity { node: 3, ..wanted() }).unwrap();
+        let refused = |folder: &Path| {
+            let folders = [folders[0].clone(), folder.to_owned()];
+            let error = set_cluster_id(&folders, 8).unwrap_err().to_string();
+            let kept = DataDir::read_identity(&folders[0]).unwrap().unwrap();
+            assert_eq!(kept.cluster, new);
+            error
+        };
+        assert!(refused(&other).contains("in use by another process"));
+        drop(in_use);
+        assert!(refused(&other).contains(&format!("belongs to cluster {CLUSTER}")));
+        assert!(refused(&dir.path().join("4")).contains("contains no node"));
     }
 
     #[test]

@@ -8,6 +8,8 @@
 //!   not start: it may have lost its old data folder, and with it the votes that it has given.
 //! - A node that joins a running cluster gets its node id and the cluster id from a member. The controller gives the
 //!   new node replicas and votes later.
+//! - A node that starts again has its ids in its data folder. The list of members may contain new addresses, so that the
+//!   nodes find each other after all of them have moved.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,9 +18,10 @@ use durahub_proto::peer::{IdentifyRequest, JoinRequest};
 use futures::future::join_all;
 use tokio::time::Instant;
 
-use crate::config::{NodeConfig, Options};
+use crate::config::{NodeConfig, Options, Storage};
 use crate::error::StartError;
 use crate::hash::mix;
+use crate::metadata::Metadata;
 use crate::node::data_dir::{FORMAT, NodeIdentity};
 use crate::peer::PeerError;
 
@@ -35,11 +38,8 @@ pub(crate) async fn determine_identity(
     if let Some(known) = known {
         let node = if config.node_id == 0 { known.node } else { config.node_id };
         check_members(node, members)?;
-        if known.joined {
-            return Ok(NodeIdentity { node, ..known });
-        }
-        let cluster = cluster_of_list.unwrap_or(known.cluster);
-        return Ok(NodeIdentity { node, cluster, partitions: config.partitions, ..known });
+        let partitions = if known.joined { known.partitions } else { config.partitions };
+        return Ok(NodeIdentity { node, partitions, ..known });
     }
     let random = || mix((config.stamp)().1);
     let incarnation = random() | 1;
@@ -89,9 +89,61 @@ async fn check_with_members(
         }
         if answer.known_incarnation != 0 {
             return refused(format!(
-                "node {node} was in the cluster before with another data folder: restore that folder, or remove node \
-                 {node} from the cluster and start this one with --join and without --node-id"
+                "node {node} was in the cluster before with another data folder: start it with the folder that it \
+                 used last, and never with an older copy. If that folder is lost, remove node {node} from the \
+                 cluster, and start this one with --join and without --node-id"
             ));
+        }
+    }
+    Ok(())
+}
+
+/// Checks the addresses of a node that starts again.
+///
+/// - No other process may run the same node. Such a process answers at the address that the node had before.
+/// - The list of initial members may differ from the list with which the cluster was created, because nodes can move.
+///   But the nodes in it must not belong to another cluster.
+///
+/// `stored` is the metadata in the data folder. It is empty if the cluster was not bootstrapped yet, or if an older
+/// version wrote the folder.
+pub(crate) async fn check_addresses(
+    config: &NodeConfig,
+    identity: &NodeIdentity,
+    stored: &Metadata,
+) -> Result<(), StartError> {
+    let Storage::Folder(path) = &config.storage else { return Ok(()) };
+    let Options { initial_members: listed, peer_address, transport, .. } = &config.options;
+    let is_unchanged = listed.len() <= 1 || cluster_of_members(listed) == identity.cluster;
+    let is_stored = |(node, address): &(&u64, &String)| {
+        stored.nodes.get(*node).is_some_and(|known| known.address == **address)
+    };
+    let moved: Vec<_> = listed.iter().filter(|it| !is_unchanged && !is_stored(it)).collect();
+    let unknown = moved.iter().find(|(node, _)| !stored.nodes.contains_key(*node));
+    if let Some((node, _)) = unknown.filter(|_| !stored.nodes.is_empty()) {
+        // This is no error: the other node may have joined while this node was down.
+        tracing::warn!(
+            peer = **node,
+            "--initial-cluster names a node that this node does not know; a new node joins only with --join"
+        );
+    }
+    let others = moved.into_iter().filter(|(node, _)| **node != identity.node);
+    let former = stored.nodes.get(&identity.node).map(|known| &known.address);
+    let former = former.filter(|address| !address.is_empty() && *address != peer_address);
+    let asked = others.map(|(_, address)| (address, true)).chain(former.map(|it| (it, false)));
+    let requests = asked.map(|(address, is_listed)| async move {
+        let request = IdentifyRequest { cluster: identity.cluster.clone(), node: identity.node };
+        Some((address, is_listed, transport.identify(address, request).await.ok()?))
+    });
+    for (address, is_listed, answer) in join_all(requests).await.into_iter().flatten() {
+        let path = path.clone();
+        if answer.cluster != identity.cluster {
+            if is_listed {
+                let (found, wanted) = (identity.cluster.clone(), answer.cluster);
+                return Err(StartError::OtherCluster { path, found, wanted });
+            }
+        } else if answer.node == identity.node {
+            let (node, address) = (answer.node, address.clone());
+            return Err(StartError::SecondProcess { path, node, address });
         }
     }
     Ok(())

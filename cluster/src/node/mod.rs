@@ -11,6 +11,7 @@
 //! - [`data_dir`]: the data folder and the identity of the node;
 //! - [`join`]: determines the node id and the cluster id;
 //! - [`registration`]: registers the node in the cluster metadata;
+//! - [`removal`]: notices that the cluster has removed the node;
 //! - [`peer_requests`]: answers the calls of other nodes;
 //! - [`admin_requests`]: answers the requests of operators;
 //! - [`reachability`]: finds the groups whose leader this node cannot reach;
@@ -22,11 +23,12 @@ pub mod join;
 pub(crate) mod peer_requests;
 pub(crate) mod reachability;
 pub(crate) mod registration;
+pub(crate) mod removal;
 pub(crate) mod startup;
 pub(crate) mod store_tasks;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use durahub_proto::peer::Hello;
@@ -46,7 +48,8 @@ use crate::error::StartError;
 use crate::hash::mix;
 use crate::machine::{GroupId, StateMachine};
 use crate::metadata::incarnations::IncarnationRegistry;
-use crate::metadata::{MemberState, Metadata, NodeRecord};
+use crate::metadata::starts::StartHistory;
+use crate::metadata::{MemberState, NodeRecord};
 use crate::metrics;
 use crate::partition::Partition;
 use crate::peer::application::{ApplicationHandler, PeerClient};
@@ -57,8 +60,10 @@ use crate::store::KeyValueEngine;
 use crate::store::log::flusher::Flusher;
 use admin_requests::TRANSFER_RETRY_PAUSE;
 use data_dir::{DataDir, NodeIdentity};
+use join::check_addresses;
 use reachability::Reachability;
-use registration::register;
+use registration::Registration;
+use removal::{Removal, refusal_hook};
 use store_tasks::{measure_store, run_compaction};
 
 /// Time limit for the start of a single node. If the node does not lead all Raft groups within this time, the start
@@ -79,6 +84,8 @@ pub struct Node<M: StateMachine> {
 /// Answers the calls of other nodes ([`peer_requests`]) and the requests of operators ([`admin_requests`]).
 pub(crate) struct NodeServices<M: StateMachine> {
     identity: NodeIdentity,
+    /// Starts of the data folder, including this one.
+    history: StartHistory,
     incarnations: Arc<IncarnationRegistry>,
     /// One handle per Raft group: index 0 is the metadata group, and the other indexes are the partitions.
     groups: Arc<[Partition<M>]>,
@@ -86,6 +93,7 @@ pub(crate) struct NodeServices<M: StateMachine> {
     metadata: Arc<MetadataClient<M>>,
     reports: Arc<ReportCollector<M>>,
     replica_changes: Arc<ReplicaChanges<M>>,
+    removal: Arc<Removal>,
 }
 
 impl<M: StateMachine> Node<M> {
@@ -100,17 +108,31 @@ impl<M: StateMachine> Node<M> {
         let partitions = identity.partitions;
         let (engine, flusher) = startup::open_store(&config, partitions, data_dir.as_mut()).await?;
 
-        let cached_metadata = Arc::<RwLock<Arc<Metadata>>>::default();
-        let incarnations = Arc::new(IncarnationRegistry::new(Arc::clone(&cached_metadata)));
-        let registry = Arc::clone(&incarnations);
-        let check = Arc::new(move |hello: &Hello| registry.check(hello));
-        let expelled = Arc::clone(&config.options.expelled);
-        config.options.transport.set_identity(identity.greeting(0), check, expelled);
+        let (stored_metadata, mut history) = startup::read_stored_state(&engine, &config)?;
+        check_addresses(&config, &identity, &stored_metadata).await?;
+        if let Some(address_book) = config.options.transport.addresses() {
+            address_book.set_configured(config.options.initial_members.clone());
+        }
 
         // The session is a number in all proposal ids of this node, and it changes with each start. It is computed from
         // the node id and a random number. So two nodes have different sessions, even if their random numbers are
-        // equal.
+        // equal. The same number identifies this start of the data folder.
         let session = mix((config.stamp)().1 ^ identity.node.rotate_left(48)) | 1;
+        if data_dir.is_some() {
+            history.add(session);
+        }
+
+        // This node must refuse copied data folders of other nodes from the beginning. So it uses the stored metadata
+        // until its replica of the metadata group runs.
+        let cached_metadata = Arc::new(RwLock::new(Arc::new(stored_metadata)));
+        let incarnations = Arc::new(IncarnationRegistry::new(Arc::clone(&cached_metadata)));
+        let registry = Arc::clone(&incarnations);
+        let check = Arc::new(move |hello: &Hello| registry.check(hello));
+        let removal = Arc::<Removal>::default();
+        let refused = refusal_hook(Arc::clone(&removal), Arc::clone(&config.options.expelled));
+        let greeting = identity.greeting(0, &history);
+        config.options.transport.set_identity(greeting, check, Arc::clone(&refused));
+
         let context = ReplicaContext {
             node: identity.node,
             cluster: identity.cluster_bytes().unwrap_or_default(),
@@ -127,12 +149,14 @@ impl<M: StateMachine> Node<M> {
             snapshot_every: config.options.snapshot_every,
             keep_entries: config.options.keep_entries,
             fault: config.options.fault.clone(),
+            expelled: Arc::clone(&config.options.expelled),
             limits: config.options.limits.clone(),
             stamp: Arc::clone(&config.stamp),
             session,
             admit: Arc::clone(&config.options.admit),
+            common_command_set: AtomicU32::new(0),
         };
-        let groups = startup::open_groups(context, partitions).await?;
+        let groups = startup::open_groups(context, partitions, data_dir.as_ref()).await?;
 
         let (node_id, options) = (identity.node, config.options);
         let store_bytes = Arc::<AtomicU64>::default();
@@ -165,12 +189,14 @@ impl<M: StateMachine> Node<M> {
         let must_lead = options.initial_members.len() <= 1 && !identity.joined;
         let services = NodeServices {
             identity,
+            history: history.clone(),
             incarnations,
             groups: Arc::clone(&groups),
             transport,
             metadata: Arc::clone(&metadata),
             reports: Arc::clone(&reports),
             replica_changes: Arc::clone(&replica_changes),
+            removal: Arc::clone(&removal),
         };
         let node = Self {
             services: Arc::new(services),
@@ -191,8 +217,24 @@ impl<M: StateMachine> Node<M> {
                 state: MemberState::Active.into(),
                 incarnation,
             };
-            let registration =
-                register(record, Arc::clone(&metadata), Arc::clone(&options.expelled));
+            let registration = Registration {
+                record,
+                history,
+                groups: Arc::clone(&groups),
+                flusher: Arc::clone(&node.flusher),
+                metadata: Arc::clone(&metadata),
+                reports: Arc::clone(&reports),
+                refused,
+            };
+            let services = Arc::clone(&node.services);
+            let membership = async move {
+                if registration.register().await {
+                    removal.note_accepted();
+                    let NodeServices { identity, metadata, transport, .. } = &*services;
+                    let watching = removal.watch(identity, metadata, &**transport);
+                    tokio::join!(registration.record_start(), watching);
+                }
+            };
             let controller = Controller::new(
                 partitions,
                 &options,
@@ -203,7 +245,7 @@ impl<M: StateMachine> Node<M> {
             let comparison = compare_replicas(groups, Arc::clone(&metadata), options.compare_every);
             node.tasks.lock().extend([
                 tokio::spawn(metadata.run()),
-                tokio::spawn(registration),
+                tokio::spawn(membership),
                 tokio::spawn(controller.run()),
                 tokio::spawn(comparison),
             ]);
@@ -242,16 +284,36 @@ impl<M: StateMachine> Node<M> {
         }
     }
 
-    /// Returns a function that updates the metric `apply_lag` of all Raft groups. The caller must call that function
-    /// before it reads the metrics.
+    /// Time in nanoseconds by which the clock of this node is ahead of the clocks of most other nodes. Negative if the
+    /// clock is behind, and 0 if the difference is too small to be measured. [`Node::reachability`] measures it.
+    pub fn clock_skew(&self) -> i64 {
+        self.services.reports.clock_skew.nanos()
+    }
+
+    /// Returns a future that ends when the cluster has removed this node. The node can no longer serve clients then. It
+    /// still answers operators until [`Node::stop`].
+    pub fn removed(&self) -> impl Future<Output = ()> + Send + 'static {
+        let removal = Arc::clone(&self.services.removal);
+        async move { removal.wait().await }
+    }
+
+    /// Returns a function that updates the metrics `apply_lag` and `leader_term` of all Raft groups, and the metric of
+    /// the clock skew. The caller must call that function before it reads the metrics.
     pub fn gauge_updater(&self) -> impl Fn() + Send + Sync + 'static {
         let groups = Arc::clone(&self.services.groups);
+        let reports = Arc::clone(&self.services.reports);
         move || {
+            metrics::CLOCK_SKEW.set(reports.clock_skew.nanos() as f64 / 1e9);
             for group in groups.iter() {
-                let progress = group.progress();
+                let (id, progress) = (group.id().0, group.progress());
                 let (last, applied) = (progress.last_index, progress.applied_index);
                 let lag = last.unwrap_or(0).saturating_sub(applied.unwrap_or(0));
-                metrics::apply_lag(group.id().0).set(lag as f64);
+                metrics::apply_lag(id).set(lag as f64);
+                let term = match *group.leadership().borrow() {
+                    Leadership::Leader { term } if progress.has_quorum => term,
+                    _ => 0,
+                };
+                metrics::leader_term(id).set(term as f64);
             }
         }
     }
@@ -327,6 +389,10 @@ impl<M: StateMachine> Node<M> {
             task.abort();
         }
         self.services.replica_changes.set_application(None);
+        // The next start reads the metadata before the replica has applied its log.
+        if let Err(error) = self.group(GroupId::METADATA).store_rows().await {
+            tracing::warn!(%error, "could not write the cluster metadata to disk");
+        }
         join_all(self.services.groups.iter().map(Partition::stop)).await;
         let (engine, flusher) = (Arc::clone(&self.engine), Arc::clone(&self.flusher));
         let close = tokio::task::spawn_blocking(move || {
@@ -337,7 +403,7 @@ impl<M: StateMachine> Node<M> {
             tracing::error!(%error, "could not close the database");
         }
         drop(self.data_dir.lock().take());
-        tracing::info!(node = self.services.identity.node, "the node has stopped");
+        tracing::debug!(node = self.services.identity.node, "the node has stopped");
     }
 
     /// Waits until this node leads every Raft group in which it is the only voter. In all other groups, another node

@@ -16,6 +16,7 @@ use crate::controller::divergence;
 use crate::error::Error;
 use crate::machine::{GroupId, StateMachine};
 use crate::metadata::command::MetadataCommand;
+use crate::metadata::incarnations::is_removal;
 use crate::metadata::{MemberState, NodeRecord};
 use crate::node::NodeServices;
 use crate::partition::Partition;
@@ -53,7 +54,7 @@ impl<M: StateMachine> NodeServices<M> {
 
 impl<M: StateMachine> PeerService for NodeServices<M> {
     fn greet(&self, hello: &Hello) -> Result<Hello, GreetingError> {
-        let (own, id) = (self.identity.greeting(hello.node), self.identity.node);
+        let (own, id) = (self.identity.greeting(hello.node, &self.history), self.identity.node);
         let mismatch = |text: String| Err(GreetingError::Mismatch(text));
         if hello.version != own.version {
             return mismatch(format!(
@@ -79,7 +80,13 @@ impl<M: StateMachine> PeerService for NodeServices<M> {
                 own.partitions, hello.partitions
             ));
         }
-        self.incarnations.check(hello).map_err(GreetingError::Expelled)?;
+        self.incarnations.check(hello).map_err(|reason| {
+            // A removed node runs until an operator stops it. Until then, it often tries to connect.
+            if !is_removal(&reason) {
+                tracing::warn!(peer = hello.node, %reason, "refused a process that uses the id of a member");
+            }
+            GreetingError::Expelled(reason)
+        })?;
         Ok(own)
     }
 

@@ -1,34 +1,108 @@
-//! Registers this node in the cluster metadata after each start.
+//! Registers this node and its newest start in the cluster metadata.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use prost::Message as _;
+
 use crate::controller::metadata_client::MetadataClient;
-use crate::machine::StateMachine;
+use crate::controller::reports::ReportCollector;
+use crate::machine::{GroupId, StateMachine};
 use crate::metadata::NodeRecord;
-use crate::metadata::command::MetadataCommand;
+use crate::metadata::command::{MetadataCommand, RecordStart};
+use crate::metadata::starts::StartHistory;
+use crate::partition::Partition;
 use crate::peer::ExpelledHook;
+use crate::store::keys;
+use crate::store::log::flusher::Flusher;
 
 /// Pause between two attempts to register this node.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// Pause between two checks whether all nodes can record starts.
+const CHECK_PAUSE: Duration = Duration::from_secs(1);
+/// Time limit for the reports of other nodes.
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(400);
 
-/// Registers this node in the cluster metadata. Repeats the request until the cluster accepts or refuses the node. If
-/// the cluster refuses the node, this function calls `expelled` with the reason.
-pub(crate) async fn register<M: StateMachine>(
-    record: NodeRecord,
-    metadata: Arc<MetadataClient<M>>,
-    expelled: ExpelledHook,
-) {
-    loop {
-        if metadata.cached().settings.is_some() {
-            match metadata.propose(MetadataCommand::RegisterNode(record.clone())).await {
-                Ok(reply) if reply.refused.is_empty() => return,
-                Ok(reply) => return expelled(&reply.refused),
-                Err(error) => {
-                    tracing::debug!(%error, "this node is not yet registered in the cluster")
+/// The registration of this node after its start.
+pub(crate) struct Registration<M: StateMachine> {
+    pub(crate) record: NodeRecord,
+    /// Starts of the data folder, including this one. Empty if the node stores its data in memory.
+    pub(crate) history: StartHistory,
+    pub(crate) groups: Arc<[Partition<M>]>,
+    pub(crate) flusher: Arc<Flusher>,
+    pub(crate) metadata: Arc<MetadataClient<M>>,
+    pub(crate) reports: Arc<ReportCollector<M>>,
+    /// The function receives the reason if the cluster refuses this node.
+    pub(crate) refused: ExpelledHook,
+}
+
+impl<M: StateMachine> Registration<M> {
+    /// Registers this node. Returns whether the cluster accepts the node.
+    pub(crate) async fn register(&self) -> bool {
+        self.propose(MetadataCommand::RegisterNode(self.record.clone())).await
+    }
+
+    /// Records the start of a registered node.
+    pub(crate) async fn record_start(&self) {
+        if self.history.starts == 0 {
+            return;
+        }
+        // A copied data folder must not be recorded before the leaders can notice that it lacks log entries. Otherwise
+        // the cluster would later refuse the right folder.
+        while !self.groups.iter().all(Partition::is_log_confirmed) {
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+        while !self.can_all_nodes_record_starts().await {
+            tokio::time::sleep(CHECK_PAUSE).await;
+        }
+        // The data folder must contain the start before the cluster records it. Otherwise a node that is killed in
+        // between could not start again.
+        let key = keys::pointer(keys::STARTS, GroupId::METADATA.0);
+        let stored = self.flusher.write(vec![(key, Some(self.history.encode_to_vec()))]).await;
+        if stored.is_err() {
+            // The flusher has reported the error, or the node is stopping.
+            return;
+        }
+        let (node, history) = (self.record.node, Some(self.history.clone()));
+        if self.propose(MetadataCommand::RecordStart(RecordStart { node, history })).await {
+            tracing::debug!(start = self.history.starts, "the cluster has recorded this start");
+        }
+    }
+
+    /// Proposes a command until the cluster accepts or refuses it. Returns true if the cluster accepts the command.
+    /// Otherwise, this function calls `refused` with the reason.
+    async fn propose(&self, command: MetadataCommand) -> bool {
+        loop {
+            if self.metadata.cached().settings.is_some() {
+                match self.metadata.propose(command.clone()).await {
+                    Ok(reply) if reply.refused.is_empty() => return true,
+                    Ok(reply) => {
+                        (self.refused)(&reply.refused);
+                        return false;
+                    }
+                    Err(error) => {
+                        tracing::debug!(%error, "this node is not yet registered in the cluster")
+                    }
                 }
             }
+            tokio::time::sleep(RETRY_PAUSE).await;
         }
-        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+
+    /// Whether all members can apply the command that records a start. A member that does not answer can do so if an
+    /// earlier start of it was recorded.
+    async fn can_all_nodes_record_starts(&self) -> bool {
+        let metadata = self.metadata.read_stale();
+        if !metadata.nodes.contains_key(&self.record.node) {
+            // The metadata on this node was damaged. Until it is replaced, this node does not know all members.
+            return false;
+        }
+        let reports = self.reports.collect_from_others(&metadata, ANSWER_TIMEOUT, |_| Vec::new());
+        let reports = reports.await;
+        let mut others = metadata.nodes.values().filter(|node| self.metadata.is_other_member(node));
+        others.all(|node| match reports.get(&node.node) {
+            Some(report) => report.records_starts,
+            None => metadata.starts.contains_key(&node.node),
+        })
     }
 }

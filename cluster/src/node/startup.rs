@@ -1,13 +1,17 @@
 //! Steps at the start of a node: open the data folder, the database, and the replicas of all Raft groups.
 
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures::future::join_all;
+use prost::Message as _;
 
 use crate::config::{NodeConfig, Storage};
 use crate::error::StartError;
 use crate::machine::{GroupId, StateMachine};
+use crate::metadata::Metadata;
+use crate::metadata::starts::StartHistory;
 use crate::node::data_dir::{DataDir, NodeIdentity};
 use crate::node::join::determine_identity;
 use crate::partition::Partition;
@@ -15,7 +19,8 @@ use crate::raft::group::ReplicaContext;
 use crate::store::log::flusher::Flusher;
 use crate::store::memory::MemoryEngine;
 use crate::store::sled::SledEngine;
-use crate::store::{KeyValueEngine, is_full};
+use crate::store::state::rows::StateRows;
+use crate::store::{FaultHook, KeySpace, KeyValueEngine, is_damaged, is_full, keys};
 
 /// Determines the identity of the node, and then opens or creates its data folder. If the node stores its data in
 /// memory, there is no data folder.
@@ -38,6 +43,7 @@ pub(crate) async fn open_store(
     data_dir: Option<&mut DataDir>,
 ) -> Result<(Arc<dyn KeyValueEngine>, Arc<Flusher>), StartError> {
     let path = data_dir.as_ref().map(|dir| dir.path().to_owned()).unwrap_or_default();
+    let log_ends = data_dir.as_ref().map(|dir| dir.log_ends());
     let open = async {
         let mut engine: Arc<dyn KeyValueEngine> = Arc::new(MemoryEngine::default());
         if let Some(data_dir) = data_dir {
@@ -47,6 +53,7 @@ pub(crate) async fn open_store(
             data_dir.note_database()?;
         }
         let flusher = Flusher::start(Arc::clone(&engine), config.options.fault.clone())?;
+        log_ends.map_or(Ok(()), |path| flusher.log_ends().open(&path))?;
         Ok((engine, Arc::new(flusher)))
     };
     open.await.map_err(|source: io::Error| match is_full(&source) {
@@ -55,10 +62,40 @@ pub(crate) async fn open_store(
     })
 }
 
-/// Opens the handles of the metadata group and of all partitions, and starts the replicas of this node.
+/// Reads what the database contains before the replicas run: the cluster metadata, and the earlier starts of the data
+/// folder.
+pub(crate) fn read_stored_state(
+    engine: &Arc<dyn KeyValueEngine>,
+    config: &NodeConfig,
+) -> Result<(Metadata, StartHistory), StartError> {
+    let group = GroupId::METADATA.0;
+    let read = |prefix| engine.get(KeySpace::Log, &keys::pointer(prefix, group));
+    let read = || {
+        let history = read(keys::STARTS)?.map(StartHistory::decode).transpose();
+        let history = history.map_err(io::Error::other)?.unwrap_or_default();
+        // While a snapshot is being installed, the rows are incomplete.
+        if read(keys::INSTALL)?.is_some() {
+            return Ok((Metadata::default(), history));
+        }
+        // Damaged rows are no fault here. The replica of the group finds them when it starts.
+        let rows = StateRows::new(Arc::clone(engine), group, FaultHook::new(|_| ()));
+        Ok((rows.read(Metadata::read), history))
+    };
+    read().map_err(|source: io::Error| {
+        let path = match &config.storage {
+            Storage::Folder(path) => path.clone(),
+            Storage::Memory => PathBuf::new(),
+        };
+        StartError::Broken { path, source }
+    })
+}
+
+/// Opens the handles of the metadata group and of all partitions, and starts the replicas of this node. Each replica
+/// first checks its stored data. `data_dir` is the data folder, if there is one.
 pub(crate) async fn open_groups<M: StateMachine>(
     context: ReplicaContext<M>,
     partitions: u32,
+    data_dir: Option<&DataDir>,
 ) -> Result<Arc<[Partition<M>]>, StartError> {
     let context = Arc::new(context);
     let starts = (0..=partitions).map(|id| {
@@ -75,9 +112,27 @@ pub(crate) async fn open_groups<M: StateMachine>(
             Ok(partition) => groups.push(partition),
             Err(error) => {
                 join_all(groups.iter().map(Partition::stop)).await;
-                return Err(StartError::Group { group: id as u32, reason: error.to_string() });
+                let (group, reason) = (id as u32, error.to_string());
+                return Err(match data_dir {
+                    Some(data_dir) if is_damaged(&error) => {
+                        StartError::Damaged { path: data_dir.path().to_owned(), group, reason }
+                    }
+                    _ => StartError::Group { group, reason },
+                });
             }
         }
+    }
+    if let Some(data_dir) = data_dir {
+        // All rows now have checksums. They must be on disk before the next start relies on them.
+        let (flusher, path) = (&context.flusher, data_dir.log_ends());
+        let create = async {
+            flusher.sync().await?;
+            flusher.log_ends().create(&path)
+        };
+        create.await.map_err(|source: io::Error| match is_full(&source) {
+            true => StartError::Full { path: data_dir.path().to_owned() },
+            false => StartError::Folder { path: path.clone(), source },
+        })?;
     }
     Ok(groups.into())
 }

@@ -76,12 +76,15 @@ impl<M: StateMachine> Partition<M> {
         let (mut named_leader, mut asked_leader, mut turn) = (None, None, 0);
         let mut leadership = self.leadership();
         let is_repeatable = repetition != Repetition::Forbidden;
+        let mut is_own_replica_silent = false;
         loop {
             let known_leader = leadership.borrow_and_update().known_leader(own_id);
             // The known leader may be outdated. So after a failed attempt, this node asks another member before it asks
             // the known leader again. There is one exception: if this node itself leads, it asks itself again. It may
-            // refuse a request during a leader transfer, but then the other members would refuse the request too.
-            let ask_known_leader = asked_leader != known_leader || known_leader == Some(own_id);
+            // refuse a request during a leader transfer, but then the other members would refuse the request too. But
+            // if it does not answer, for example because its disk hangs, it may not know yet that another node leads.
+            let ask_itself = known_leader == Some(own_id) && !is_own_replica_silent;
+            let ask_known_leader = asked_leader != known_leader || ask_itself;
             let node = named_leader
                 .take()
                 .or_else(|| known_leader.filter(|_| ask_known_leader))
@@ -108,6 +111,7 @@ impl<M: StateMachine> Partition<M> {
                 Ok(answer) => return Ok(answer),
                 Err(Error::NotLeader { leader }) => named_leader = leader,
                 Err(Error::Unavailable(reason)) if is_repeatable => {
+                    is_own_replica_silent = node == Some(own_id);
                     unknown_outcome = Some(reason);
                     if repetition == Repetition::UntilKnown {
                         deadline = begin + self.inner.context.limits.timeout;

@@ -239,6 +239,18 @@ impl<M: StateMachine> Partition<M> {
         })
     }
 
+    /// Whether all nodes of the cluster know the commands of this [`StateMachine::COMMAND_SET`]. During an upgrade,
+    /// some nodes may not know a new command yet. They would reject the command, and their rows would then differ from
+    /// those of the other replicas.
+    pub fn all_nodes_know(&self, command_set: u32) -> bool {
+        let context = &self.inner.context;
+        let common_command_set = match context.transport.has_peers() {
+            true => context.common_command_set.load(Ordering::Relaxed),
+            false => M::COMMAND_SET,
+        };
+        common_command_set >= command_set
+    }
+
     /// Calls `f` with rows that contain everything that was committed before this call. Returns [`Error::NotLeader`] if
     /// the group has no quorum, or if this node has no replica that is up to date.
     ///
@@ -298,6 +310,20 @@ impl<M: StateMachine> Partition<M> {
     /// Like [`Partition::read_stale`], but returns `None` if this node has no readable replica.
     pub fn try_read_stale<T>(&self, f: impl FnOnce(&dyn Rows) -> T) -> Option<T> {
         self.readable_replica()?.rows.read_if_present(f)
+    }
+
+    /// Writes the changed rows of this node's replica to disk. Normally, they stay in memory for some time.
+    pub(crate) async fn store_rows(&self) -> io::Result<()> {
+        let Ok(replica) = self.local_replica() else { return Ok(()) };
+        let write = tokio::task::spawn_blocking(move || replica.rows.flush_buffer());
+        write.await.map_err(io::Error::other)??;
+        self.inner.context.flusher.sync().await
+    }
+
+    /// Whether a leader has confirmed after the start of this node that its replica lacks no acknowledged log entries.
+    /// True if the node has no replica of the group.
+    pub(crate) fn is_log_confirmed(&self) -> bool {
+        self.group().map_or(true, |group| group.is_log_confirmed() || group.is_quarantined())
     }
 
     /// Watches whether this node leads the group, and which node is the last known leader. If this node has no replica,

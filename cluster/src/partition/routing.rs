@@ -91,11 +91,18 @@ impl<M: StateMachine> Partition<M> {
         let attempt = |node| {
             let command = command.clone();
             async move {
-                if node == self.own_id() {
-                    self.propose_here(command, Some(id), kind).await
-                } else {
-                    self.forward_proposal(node, command, id, kind).await
+                if node != self.own_id() {
+                    return self.forward_proposal(node, command, id, kind).await;
                 }
+                // If the disk of this node hangs, its replica does not answer and does not notice that another node
+                // leads. So the attempt has the same time limit as a request to another node.
+                let payload = command.clone();
+                let call = Call { group: self.id(), method: Method::Propose, payload };
+                let timeout = call.timeout(RESPONSE_TIMEOUT);
+                let proposal = self.propose_here(command, Some(id), kind);
+                tokio::time::timeout(timeout, proposal).await.unwrap_or_else(|_| {
+                    Err(Error::unavailable("the replica of this node did not answer in time"))
+                })
             }
         };
         self.call_leader(SEARCH_TIMEOUT, Repetition::UntilKnown, attempt).await

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,12 +16,15 @@ use openraft::async_runtime::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, Fatal, LinearizableReadError, RaftError};
 use openraft::raft::ClientWriteResponse;
+use openraft::storage::RaftStateMachine as _;
 use openraft::{BasicNode, Config, Raft, ReadPolicy, ServerState, SnapshotPolicy};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
+use super::codec::{self, AppliedState};
 use super::leadership::Leadership;
 use super::log_storage::{LogStorage, position};
+use super::lost_entries::LostEntryCheck;
 use super::network::{self, Network};
 use super::snapshots::SnapshotStore;
 use super::state_machine::{ReplicatedState, SharedGroupState};
@@ -31,7 +34,7 @@ use crate::config::{BatchLimits, StampSource};
 use crate::error::Error;
 use crate::machine::{GroupId, StateMachine};
 use crate::metrics;
-use crate::peer::{Call, Method, SnapshotBody, Transport};
+use crate::peer::{Call, ExpelledHook, Method, SnapshotBody, Transport};
 use crate::store::log::flusher::Flusher;
 use crate::store::replica_record::{ReplicaRecord, ReplicaState};
 use crate::store::state::rows::StateRows;
@@ -69,17 +72,33 @@ pub(crate) struct ReplicaContext<M: StateMachine> {
     pub(crate) snapshot_every: u64,
     pub(crate) keep_entries: u64,
     pub(crate) fault: FaultHook,
+    /// The function receives the reason if this node must not take part in the cluster.
+    pub(crate) expelled: ExpelledHook,
     pub(crate) limits: BatchLimits,
     pub(crate) stamp: StampSource,
     /// Random number that the node chose at its last start. It is part of the ids of its proposals.
     pub(crate) session: u64,
     pub(crate) admit: AdmissionCheck,
+    /// The newest [`StateMachine::COMMAND_SET`] that all nodes of the cluster know. 0 until they have reported it.
+    pub(crate) common_command_set: AtomicU32,
 }
 
 impl<M: StateMachine> ReplicaContext<M> {
     /// Folder for the snapshots of one group.
     pub(crate) fn snapshots_of(&self, group: GroupId) -> Option<PathBuf> {
         self.snapshots.as_ref().map(|folder| folder.join(group.to_string()))
+    }
+}
+
+/// Whether other nodes vote in a group, according to the data of this node. The data may be damaged.
+pub(crate) fn has_other_voters<M: StateMachine>(context: &ReplicaContext<M>, id: GroupId) -> bool {
+    let applied = context.engine.get(KeySpace::State(id.0), keys::APPLIED).ok().flatten();
+    let applied = applied.and_then(|bytes| codec::decode("applied record", &bytes).ok());
+    match applied {
+        Some(AppliedState { membership, .. }) => {
+            membership.voter_ids().any(|node| node != context.node)
+        }
+        None => context.joined || context.initial_members.len() > 1,
     }
 }
 
@@ -94,6 +113,7 @@ pub(crate) struct Group<M: StateMachine> {
     quarantined: AtomicBool,
     /// True if the replica has applied everything that was committed when it was created. Only then may it vote.
     has_caught_up: AtomicBool,
+    lost_entry_check: LostEntryCheck,
 }
 
 impl<M: StateMachine> Group<M> {
@@ -114,12 +134,14 @@ impl<M: StateMachine> Group<M> {
             )));
         }
         let (engine, flusher) = (Arc::clone(engine), Arc::clone(flusher));
-        let log = LogStorage::open(id.0, engine.clone(), Arc::clone(&flusher), context.tail_limit)?;
+        let is_volatile = engine.is_volatile();
+        let log = LogStorage::open(id.0, engine.clone(), Arc::clone(&flusher), context.tail_limit)?
+            .keep_applied_entries(Arc::clone(&rows), Arc::clone(&context.expelled));
         let folder = context.snapshots_of(id);
         let snapshots =
             SnapshotStore::new(context.cluster, id, folder, engine, Arc::clone(&flusher));
         let (snapshots, shared) = (Arc::new(snapshots), Arc::<SharedGroupState>::default());
-        let state = ReplicatedState::open(
+        let mut state = ReplicatedState::open(
             id,
             Arc::clone(&context.machine),
             rows,
@@ -128,6 +150,7 @@ impl<M: StateMachine> Group<M> {
             Arc::clone(&shared),
         )
         .await?;
+        log.check_complete(state.applied_state().await?.0)?;
         let transport = Arc::clone(&context.transport);
         let network = Network { node: context.node, group: id, transport };
         let has_caught_up = record.stage() == ReplicaState::Active;
@@ -153,6 +176,11 @@ impl<M: StateMachine> Group<M> {
             flusher,
             quarantined: AtomicBool::new(false),
             has_caught_up: AtomicBool::new(has_caught_up),
+            lost_entry_check: LostEntryCheck::new(
+                id,
+                has_caught_up && !is_volatile,
+                Arc::clone(&context.expelled),
+            ),
         };
         // Only the initial members of a cluster write the first membership of a group. A replica that was created later
         // receives the membership with the log of the other replicas.
@@ -261,6 +289,11 @@ impl<M: StateMachine> Group<M> {
         self.raft.runtime_config().elect(true);
     }
 
+    /// Whether this node leads the group, or a leader has confirmed that the log lacks no acknowledged entries.
+    pub(crate) fn is_log_confirmed(&self) -> bool {
+        self.lost_entry_check.is_done() || self.raft.is_leader()
+    }
+
     pub(crate) fn is_quarantined(&self) -> bool {
         self.quarantined.load(Ordering::Acquire)
     }
@@ -314,7 +347,7 @@ impl<M: StateMachine> Group<M> {
         if !matches!(call.method, Method::Append) && !self.has_caught_up() {
             return Err(io::Error::other("this replica is still catching up and cannot vote"));
         }
-        network::handle_call(&self.raft, call).await
+        network::handle_call(&self.raft, &self.lost_entry_check, call).await
     }
 
     pub(crate) fn incoming_snapshot_path(&self) -> io::Result<Option<PathBuf>> {
@@ -436,19 +469,20 @@ async fn watch_leadership<M: StateMachine>(
     sender: watch::Sender<Leadership>,
 ) {
     let mut server = raft.server_metrics();
-    let gauge = metrics::leader_term(id.0);
     let report = |leadership: Leadership| {
         let is_new = |known: &mut Leadership| std::mem::replace(known, leadership) != leadership;
         if sender.send_if_modified(is_new) {
+            // A node without other nodes always leads, so this is no news for its operator.
+            let is_alone = raft.voter_ids().count() <= 1;
             match leadership {
-                Leadership::Leader { term } => {
-                    gauge.set(term as f64);
-                    tracing::info!(partition = id.0, term, "leading");
-                }
-                Leadership::Follower { leader } => {
-                    gauge.set(0.0);
-                    tracing::info!(partition = id.0, ?leader, "following");
-                }
+                Leadership::Leader { term } => match is_alone {
+                    true => tracing::debug!(partition = id.0, term, "leading"),
+                    false => tracing::info!(partition = id.0, term, "leading"),
+                },
+                Leadership::Follower { leader } => match is_alone {
+                    true => tracing::debug!(partition = id.0, leader, "following"),
+                    false => tracing::info!(partition = id.0, leader, "following"),
+                },
             }
         }
     };

@@ -9,11 +9,13 @@ use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{EntryPayload, LogState, OptionalSend, RaftLogReader};
 use parking_lot::Mutex;
 
-use super::codec;
+use super::codec::{self, AppliedState};
 use super::types::{CommittedLeaderId, Entry, LogId, Membership, Proposal, TypeConfig, Vote};
+use crate::peer::ExpelledHook;
 use crate::store::log::GroupLog;
 use crate::store::log::flusher::Flusher;
 use crate::store::log::record::{LogEntry, LogPosition};
+use crate::store::state::rows::StateRows;
 use crate::store::{KeySpace, KeyValueEngine, keys};
 
 /// Maximum size of the entries in one replication message, in bytes. A single longer entry is sent alone.
@@ -36,6 +38,15 @@ pub(crate) struct LogStorage {
     vote: Arc<Mutex<Option<Vote>>>,
     /// Log index of the committed position that was saved last.
     saved_committed: Option<u64>,
+    applied: Option<AppliedEntries>,
+}
+
+/// Protects the log entries that the replica has applied. They are committed, so a leader must never replace them.
+#[derive(Clone)]
+struct AppliedEntries {
+    rows: Arc<StateRows>,
+    /// The function receives the reason if the leader replaces applied entries.
+    expelled: ExpelledHook,
 }
 
 impl LogStorage {
@@ -49,7 +60,38 @@ impl LogStorage {
         let vote = engine.get(KeySpace::Log, &keys::pointer(keys::VOTE, group))?;
         let vote = vote.map(|bytes| codec::decode("vote", &bytes)).transpose()?;
         let (log, vote) = (Arc::new(log), Arc::new(Mutex::new(vote)));
-        Ok(Self { group, log, engine, flusher, vote, saved_committed: None })
+        Ok(Self { group, log, engine, flusher, vote, saved_committed: None, applied: None })
+    }
+
+    /// Refuses to delete log entries that were applied to `rows`, and calls `expelled` in this case.
+    pub(crate) fn keep_applied_entries(self, rows: Arc<StateRows>, expelled: ExpelledHook) -> Self {
+        Self { applied: Some(AppliedEntries { rows, expelled }), ..self }
+    }
+
+    /// Returns an error if entries after `last` were applied. Then the other nodes have elected a leader that lacks
+    /// committed entries, because one of them has lost its data or runs with an older copy.
+    fn check_truncation(&self, last: Option<&LogId>) -> io::Result<()> {
+        let Some(AppliedEntries { rows, expelled }) = &self.applied else { return Ok(()) };
+        let Some(applied) = rows.applied()? else { return Ok(()) };
+        let applied: AppliedState = codec::decode("applied record", &applied)?;
+        let (applied, last) = (applied.last.as_ref().map(LogId::index), last.map(LogId::index));
+        if applied <= last {
+            return Ok(());
+        }
+        let text = format!(
+            "this node has acknowledged work that the other nodes have lost: in partition {}, the leader replaces \
+             committed log entries after entry {}. Another node runs with an older copy of its data folder. This node \
+             has kept its data. See \"Copies of data folders\" in deploy/RUNBOOK.md",
+            self.group,
+            last.unwrap_or(0)
+        );
+        expelled(&text);
+        Err(io::Error::other(text))
+    }
+
+    /// Checks that no log entry after `applied` is missing. `applied` is the last entry that the stored rows contain.
+    pub(crate) fn check_complete(&self, applied: Option<LogId>) -> io::Result<()> {
+        self.log.check_complete(applied.map(|applied| applied.index()))
     }
 
     async fn read(&self, from: u64, to: u64, max_bytes: usize) -> io::Result<Vec<Entry>> {
@@ -186,6 +228,7 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
+        self.check_truncation(last.as_ref())?;
         self.log.truncate_after(last.as_ref().map(position));
         Ok(())
     }
@@ -193,5 +236,41 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
         self.log.purge(position(&upto));
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::machine::Changes;
+    use crate::store::FaultHook;
+    use crate::store::memory::MemoryEngine;
+
+    #[tokio::test]
+    async fn applied_entries_are_never_truncated() {
+        let engine: Arc<dyn KeyValueEngine> = Arc::<MemoryEngine>::default();
+        let fault = FaultHook::new(|message| panic!("{message}"));
+        let flusher = Arc::new(Flusher::start(Arc::clone(&engine), fault.clone()).unwrap());
+        let rows = Arc::new(StateRows::new(Arc::clone(&engine), 1, fault));
+        let position = |index| LogPosition { term: 1, index };
+        let applied = AppliedState { last: Some(log_id(position(5))), ..AppliedState::default() };
+        rows.write(Changes::new(), codec::encode(&applied).unwrap()).unwrap();
+        let reasons = Arc::new(Mutex::new(Vec::new()));
+        let expelled = Arc::clone(&reasons);
+        let mut log = LogStorage::open(1, engine, flusher, 1 << 20).unwrap().keep_applied_entries(
+            rows,
+            Arc::new(move |reason| expelled.lock().push(reason.to_owned())),
+        );
+        log.truncate_after(Some(log_id(position(5)))).await.unwrap();
+        assert_eq!(*reasons.lock(), [""; 0]);
+        log.truncate_after(Some(log_id(position(4)))).await.unwrap_err();
+        log.truncate_after(None).await.unwrap_err();
+        let first = reasons.lock()[0].clone();
+        assert!(
+            first.contains(
+                "in partition 1, the leader replaces committed log entries after entry 4"
+            ),
+            "{first}"
+        );
     }
 }

@@ -6,6 +6,7 @@
 //! - [`deduplication`]: stores replies by proposal id, so that a repeated proposal is not applied again;
 //! - [`state_machine`]: applies committed log entries to the rows of a group;
 //! - [`state_hash`]: a running hash over all changes of a replica, to find replicas with a different state;
+//! - [`lost_entries`]: detects a replica that has lost acknowledged log entries;
 //! - [`log_storage`]: gives openraft access to the log of a group;
 //! - [`snapshots`]: lets openraft purge the log, and sends and installs snapshots;
 //! - [`membership`]: changes the members of a group, one step at a time;
@@ -27,6 +28,7 @@ pub(crate) mod deduplication;
 pub(crate) mod group;
 pub(crate) mod leadership;
 pub(crate) mod log_storage;
+mod lost_entries;
 pub(crate) mod membership;
 pub(crate) mod network;
 pub(crate) mod runtime;

@@ -20,6 +20,7 @@ use openraft::{BasicNode, OptionalSend, Raft, RaftNetworkFactory, RaftNetworkV2}
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::lost_entries::LostEntryCheck;
 use super::snapshots::SnapshotStore;
 use super::state_machine::ReplicatedState;
 use super::types::{Snapshot, SnapshotMeta, TypeConfig, Vote};
@@ -172,12 +173,19 @@ impl RaftNetworkV2<TypeConfig> for Connection {
 }
 
 /// Executes a Raft call of another node and returns the encoded response.
-pub(crate) async fn handle_call<M: StateMachine>(
+pub(super) async fn handle_call<M: StateMachine>(
     raft: &Raft<TypeConfig, ReplicatedState<M>>,
+    lost_entry_check: &LostEntryCheck,
     call: &Call,
 ) -> io::Result<Bytes> {
     match call.method {
-        Method::Append => answer(call, |request| raft.append_entries(request)).await,
+        Method::Append => {
+            let append = async |request: AppendEntriesRequest<TypeConfig>| -> Result<_, BoxError> {
+                lost_entry_check.run(raft, &request).await?;
+                Ok(raft.append_entries(request).await?)
+            };
+            answer(call, append).await
+        }
         Method::Vote => answer(call, |request| raft.vote(request)).await,
         Method::PreVote => answer(call, |request| raft.pre_vote(request)).await,
         Method::TransferLeader => {

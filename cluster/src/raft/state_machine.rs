@@ -70,8 +70,8 @@ pub(crate) struct SharedGroupState {
 type CommittedEntry = (Entry, Option<ApplyResponder<TypeConfig>>);
 
 impl<M: StateMachine> ReplicatedState<M> {
-    /// Opens the stored state. If the process ended during the installation of a snapshot, the installation is repeated
-    /// first.
+    /// Opens the stored state, and checks that it is not damaged. If the process ended during the installation of a
+    /// snapshot, the installation is repeated first.
     pub(crate) async fn open(
         group: GroupId,
         machine: Arc<M>,
@@ -81,6 +81,7 @@ impl<M: StateMachine> ReplicatedState<M> {
         shared: Arc<SharedGroupState>,
     ) -> io::Result<Self> {
         snapshots.resume_install(&rows).await?;
+        snapshots.verify_rows(&rows).await?;
         let applied = match rows.applied()? {
             Some(bytes) => codec::decode("applied record", &bytes)?,
             None => AppliedState::default(),

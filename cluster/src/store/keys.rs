@@ -12,12 +12,14 @@
 //! 'I' group:u32                     name of the snapshot file whose installation has begun and not ended
 //! 'Q' group:u32                     reason for a quarantine: the replica differs from most others and must not run
 //! 'H' group:u32                     state of the node's replica (replica_record.rs)
+//! 'S' 0:u32                         starts of the data folder (metadata/starts.rs)
 //! ```
 //!
 //! Keys of the state space of one group:
 //!
 //! ```text
 //! 0x00                              applied record: position, membership, group time
+//! 0x00 0x01                         checksum of all other keys of the group (checksum.rs)
 //! 0x01 key                          row: 0x00 value, or 0x01 length:u32 for a row in chunks
 //! 0x02 key n:u32                    chunk n of a row
 //! ```
@@ -40,9 +42,13 @@ pub(crate) const QUARANTINE: u8 = b'Q';
 pub(crate) const REPLICA_RECORD: u8 = b'H';
 /// First byte of the keys that name the snapshot file of an unfinished installation.
 pub(crate) const INSTALL: u8 = b'I';
+/// First byte of the key that holds the starts of the data folder. There is only one such key, for group 0.
+pub(crate) const STARTS: u8 = b'S';
 
 /// Key of the applied record, which contains the position of the last applied log entry. Each group has one.
 pub(crate) const APPLIED: &[u8] = &[0x00];
+/// Key of the checksum of all other keys in the state space of a group.
+pub(crate) const CHECKSUM: &[u8] = &[0x00, 0x01];
 /// First byte of the keys of state rows.
 pub(crate) const ROW: u8 = 0x01;
 /// First byte of the keys that hold chunks of large state rows.
@@ -62,8 +68,13 @@ pub(crate) fn record(group: u32, index: u64) -> Vec<u8> {
 
 /// Index of the log entry whose record has this key. `None` if `key` is not the key of a log record.
 pub(crate) fn index_of_record(key: &[u8]) -> Option<u64> {
-    let index = key.strip_prefix(&[RECORD])?.get(4..)?;
-    Some(u64::from_be_bytes(index.try_into().ok()?))
+    position_of_record(key).map(|(_, index)| index)
+}
+
+/// Group and index of the log entry whose record has this key. `None` if `key` is not the key of a log record.
+pub(crate) fn position_of_record(key: &[u8]) -> Option<(u32, u64)> {
+    let (group, index) = key.strip_prefix(&[RECORD])?.split_first_chunk()?;
+    Some((u32::from_be_bytes(*group), u64::from_be_bytes(index.try_into().ok()?)))
 }
 
 /// Key of chunk `n` of the log entry at `index`.
@@ -104,9 +115,11 @@ mod tests {
         assert_eq!(pointer(VOTE, 7), b"V\0\0\0\x07");
         assert_eq!(record(1, 258), b"L\0\0\0\x01\0\0\0\0\0\0\x01\x02");
         assert_eq!(chunk(1, 2, 3), b"X\0\0\0\x01\0\0\0\0\0\0\0\x02\0\x03");
+        assert_eq!((APPLIED, CHECKSUM), (&b"\0"[..], &b"\0\x01"[..]));
         assert_eq!(row(b"k"), b"\x01k");
         assert_eq!(row_chunk(b"k", 5), b"\x02k\0\0\0\x05");
         assert_eq!(index_of_record(&record(1, 258)), Some(258));
+        assert_eq!(position_of_record(&record(1, 258)), Some((1, 258)));
         assert_eq!(index_of_record(&chunk(1, 258, 0)), None);
         assert_eq!(index_of_record(b"L"), None);
     }

@@ -158,9 +158,24 @@ pub(crate) fn delete_keys(
     Ok(batch)
 }
 
+/// Reason why stored data cannot be used: the database file has lost or changed data that the node has written.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct Damage(String);
+
+/// The error for damaged data. `text` is a part of a sentence that names the damage.
+pub(crate) fn damaged(text: impl Into<String>) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, Damage(text.into()))
+}
+
 /// The error for stored data that cannot be decoded.
 pub(crate) fn corrupt(what: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("a stored {what} is corrupt"))
+    damaged(format!("a stored {what} is corrupt"))
+}
+
+/// True if an error means that the stored data is damaged. Another replica may still have the data.
+pub(crate) fn is_damaged(error: &io::Error) -> bool {
+    error.get_ref().is_some_and(|reason| reason.is::<Damage>())
 }
 
 /// The error that a closed engine returns.

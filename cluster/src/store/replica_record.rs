@@ -43,6 +43,8 @@ pub(crate) enum ReplicaState {
     Deleting = 3,
     /// The node has no replica of the group. It may still store a vote.
     Deleted = 4,
+    /// The data of the replica is damaged, so the replica does not run. The leader will replace it.
+    Damaged = 5,
 }
 
 impl ReplicaRecord {
@@ -116,6 +118,7 @@ mod tests {
             ReplicaState::CatchingUp,
             ReplicaState::Deleting,
             ReplicaState::Deleted,
+            ReplicaState::Damaged,
         ] {
             let record = ReplicaRecord::new(stage, 7, 9);
             write(record);
@@ -129,7 +132,7 @@ mod tests {
             ReplicaRecord::new(ReplicaState::CatchingUp, 7, 9).encode_to_vec(),
             [8, 2, 16, 7, 24, 9]
         );
-        write(ReplicaRecord { stage: 5, epoch: 1, catch_up_index: 1 });
+        write(ReplicaRecord { stage: 6, epoch: 1, catch_up_index: 1 });
         assert!(ReplicaRecord::load(&engine, 1, true).is_err());
     }
 }

@@ -12,11 +12,13 @@ use durahub_proto::peer::peer_client::PeerClient;
 use durahub_proto::peer::{Cancel, Frame, Hello, Request};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
+use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 
 use super::reassembly::Reassembler;
 use super::send_queue::SendQueue;
 use super::{CONNECT_TIMEOUT, FRAME_BYTES, Identity, Shared, connect, next_message};
+use crate::metadata::incarnations::is_removal;
 use crate::peer::application::MessageChannel;
 use crate::peer::{Call, Method, Peer, PeerError};
 
@@ -53,6 +55,9 @@ struct Failure {
     pause: Duration,
     retry_at: Instant,
 }
+
+/// An open connection after the handshake, or the reason why there is none.
+type Greeting = Result<(Arc<LinkSession>, Streaming<Frame>), String>;
 
 /// One open connection to the other node, and the calls that use this connection.
 struct LinkSession {
@@ -137,20 +142,25 @@ impl PeerLink {
     }
 
     async fn connect(self: Arc<Self>, to: Peer, last: Failure) {
-        let address = self.shared.address_book.find(&to);
-        match self.greet(&address).await {
+        let (address, greeting, is_down) = self.greet_at_any_address(&to).await;
+        match greeting {
             Ok((session, frames)) => {
                 tracing::info!(peer = self.peer, %address, "connected to a node");
                 self.set_state(LinkState::Up(Arc::clone(&session)));
                 let reason = session.receive(frames).await;
-                tracing::info!(peer = self.peer, %reason, "lost the connection to a node");
+                tracing::debug!(peer = self.peer, %reason, "lost the connection to a node");
                 // This node must mark the connection as broken before the waiting calls fail. Otherwise, a caller that
                 // repeats its call could get the broken connection again.
                 self.set_state(LinkState::down(reason.clone(), FIRST_PAUSE));
                 session.end(&reason);
             }
             Err(reason) => {
-                if reason != last.reason {
+                // A node that is down is normal during a restart. If it stays down, the program reports all missing
+                // nodes together. The program also reports the removal of this node. Any other reason, for example a
+                // wrong certificate, needs the attention of an operator.
+                if is_down {
+                    tracing::debug!(peer = self.peer, %address, %reason, "a node is down");
+                } else if reason != last.reason && !is_removal(&reason) {
                     tracing::warn!(peer = self.peer, %address, %reason, "cannot connect to a node");
                 }
                 let pause = (2 * last.pause).clamp(FIRST_PAUSE, MAX_PAUSE);
@@ -159,14 +169,39 @@ impl PeerLink {
         }
     }
 
-    /// Connects to the other node and performs the handshake, in which both nodes send a `Hello` message.
-    async fn greet(&self, address: &str) -> Result<(Arc<LinkSession>, Streaming<Frame>), String> {
+    /// Connects to the other node at the first address at which it answers. Returns this address. Otherwise returns one
+    /// of the addresses with its error, and whether the node is down.
+    async fn greet_at_any_address(&self, to: &Peer) -> (String, Greeting, bool) {
+        let Shared { address_book, security, .. } = &*self.shared;
+        let mut result =
+            (String::new(), Err("the address of the node is unknown".to_owned()), true);
+        for (position, address) in address_book.candidates(to).into_iter().enumerate() {
+            let (greeting, is_down) = match connect(security, self.peer, &address).await {
+                Ok(channel) => (self.greet(channel, &address).await, false),
+                Err(error) => (Err(error.reason), error.is_down),
+            };
+            let is_connected = greeting.is_ok();
+            if is_connected && position > 0 {
+                // Snapshots use only the best address, so this address becomes the best one.
+                address_book.extend([(self.peer, address.clone())]);
+            }
+            // If nothing answers at an address, this error must not replace the error of a better address.
+            if position == 0 || !is_down {
+                result = (address, greeting, is_down);
+            }
+            if is_connected {
+                break;
+            }
+        }
+        result
+    }
+
+    /// Performs the handshake on a new connection. In the handshake, both nodes send a `Hello` message.
+    async fn greet(&self, channel: Channel, address: &str) -> Greeting {
         let Some(Identity { hello: local, greeting_check, expelled }) = self.shared.identity.get()
         else {
             return Err("this node has no identity yet".into());
         };
-        let channel = connect(&self.shared.security, self.peer, address).await;
-        let channel = channel.map_err(|error| error.reason())?;
         let (send_queue, outgoing) = SendQueue::new(Hello { to: self.peer, ..local.clone() });
         let greeting = async {
             let mut frames = PeerClient::new(channel).link(outgoing).await?.into_inner();

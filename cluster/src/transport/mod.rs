@@ -199,14 +199,29 @@ async fn next_message(
     }
 }
 
+/// Error of an attempt to connect to another node.
+struct ConnectError {
+    peer: u64,
+    reason: String,
+    /// True if the node has not answered at all. False if the connection failed for another reason, for example because
+    /// of a wrong certificate.
+    is_down: bool,
+}
+
+impl From<ConnectError> for PeerError {
+    fn from(error: ConnectError) -> Self {
+        Self::Unreachable { peer: error.peer, reason: error.reason }
+    }
+}
+
 async fn connect(
     security: &Arc<dyn PeerSecurity>,
     peer: u64,
     address: &str,
-) -> Result<Channel, PeerError> {
-    let unreachable = |reason: String| PeerError::Unreachable { peer, reason };
+) -> Result<Channel, ConnectError> {
+    let failed = |reason, is_down| ConnectError { peer, reason, is_down };
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
-        .map_err(|_| unreachable(format!("{address:?} is not HOST:PORT")))?
+        .map_err(|_| failed(format!("{address:?} is not HOST:PORT"), false))?
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
@@ -215,8 +230,12 @@ async fn connect(
     let dialer = stream::Dialer { security: Arc::clone(security), address: address.to_owned() };
     let connecting = endpoint.connect_with_connector(dialer);
     match tokio::time::timeout(CONNECT_TIMEOUT, connecting).await {
-        Ok(connected) => connected.map_err(|error| unreachable(error_chain(&error))),
-        Err(_) => Err(unreachable(format!("{address} does not answer within {CONNECT_TIMEOUT:?}"))),
+        Ok(connected) => {
+            connected.map_err(|error| failed(error_chain(&error), stream::is_tcp_error(&error)))
+        }
+        Err(_) => {
+            Err(failed(format!("{address} does not answer within {CONNECT_TIMEOUT:?}"), true))
+        }
     }
 }
 

@@ -18,6 +18,8 @@ use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, JoinHandle};
+use tonic::body::Body as HttpBody;
+use tonic::service::Routes;
 use tonic::transport::Server;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -38,6 +40,10 @@ use crate::peer::{Call, GreetingError, PeerService};
 /// When the server stops, it waits at most this time until the open connections have ended. Then it aborts the
 /// connections that are still open.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Answer to calls of clients and workers, which have connected to the wrong port.
+const WRONG_PORT: &str = "this is the peer port (by default 8083), which serves only nodes and operators; connect to the \
+    gRPC port (by default 8080)";
 
 /// The running server for the calls of other nodes, on the peer port. All its connections are closed when it is
 /// dropped.
@@ -71,13 +77,17 @@ impl PeerServer {
         });
         let accepting = incoming.accepting.clone();
         let peer = PeerGrpcService { service, stopping: stopping.clone() };
+        let mut services = Routes::new(peer_server::PeerServer::new(peer))
+            .add_service(AdminGrpcService::server(admin, authorizer));
+        let router = std::mem::take(services.axum_router_mut());
+        *services.axum_router_mut() =
+            router.fallback(async || Status::unimplemented(WRONG_PORT).into_http::<HttpBody>());
         let serving = Server::builder()
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
             .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
             .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
-            .add_service(peer_server::PeerServer::new(peer))
-            .add_service(AdminGrpcService::server(admin, authorizer))
+            .add_routes(services)
             .serve_with_incoming_shutdown(incoming, wait_for_stop(stopping));
         Self { running, serving: tokio::spawn(serving), accepting }
     }

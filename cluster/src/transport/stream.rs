@@ -1,6 +1,7 @@
 //! Opens and secures the TCP connections between nodes. The application can provide its own [`PeerSecurity`], for
 //! example with TLS.
 
+use std::error::Error;
 use std::io;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -59,6 +60,19 @@ impl PeerSecurity for Unencrypted {
     }
 }
 
+/// Marks an error as a failure of the TCP connection, so that [`is_tcp_error`] recognizes it. The text stays the same.
+fn tcp_error(error: io::Error) -> io::Error {
+    io::Error::new(io::ErrorKind::HostUnreachable, error)
+}
+
+/// Whether an error means that no TCP connection was possible: the host name is unknown, or nobody listens at the
+/// address. Other errors occur later, for example during the TLS handshake.
+pub(super) fn is_tcp_error(error: &(dyn Error + 'static)) -> bool {
+    let is_marked = |error: &io::Error| error.kind() == io::ErrorKind::HostUnreachable;
+    std::iter::successors(Some(error), |error| (*error).source())
+        .any(|error| error.downcast_ref().is_some_and(is_marked))
+}
+
 /// Opens TCP connections to one node. The host name is resolved for each connection, because the IP address may change.
 #[derive(Clone)]
 pub(super) struct Dialer {
@@ -78,7 +92,7 @@ impl Service<http::Uri> for Dialer {
     fn call(&mut self, _: http::Uri) -> Self::Future {
         let dialer = self.clone();
         Box::pin(async move {
-            let tcp = TcpStream::connect(&dialer.address).await?;
+            let tcp = TcpStream::connect(&dialer.address).await.map_err(tcp_error)?;
             tcp.set_nodelay(true)?;
             let host = dialer.address.rsplit_once(':').map_or("", |(host, _)| host);
             Ok(TokioIo::new(dialer.security.connect(tcp, host).await?))

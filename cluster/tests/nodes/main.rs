@@ -8,6 +8,7 @@
 
 mod application;
 mod crash;
+mod damage;
 mod divergence;
 mod membership;
 mod network;

@@ -1,10 +1,12 @@
 //! Tests with three nodes that communicate over TCP: replication, long log entries, broken connections, new addresses
 //! and snapshots.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::support::tcp_cluster::TcpCluster;
 use crate::support::{number, propose, rows, wait_until_purged};
+use crate::wait::until;
 use bytes::Bytes;
 use durahub_cluster::{Error, GroupId};
 
@@ -38,6 +40,26 @@ async fn long_entry_is_replicated_without_an_election() {
     assert_eq!(cluster.wait_until_converged(P1).await, 2);
     assert_eq!(cluster.wait_until_converged(GroupId(2)).await, 50);
     assert_eq!(cluster.group(leader, P1).progress().term, term);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn node_with_a_wrong_clock_notices_the_difference() {
+    const HOUR: i64 = 3_600_000_000_000;
+    let cluster = TcpCluster::start(false, |config| {
+        let stamp = Arc::clone(&config.stamp);
+        let ahead = if config.node_id == 3 { HOUR } else { 0 };
+        config.stamp = Arc::new(move || (stamp().0 + ahead, stamp().1));
+    })
+    .await;
+    for (id, skew) in [(1, 0), (2, 0), (3, HOUR)] {
+        let node = &cluster.nodes[&id].node;
+        let compare = async || {
+            node.reachability()().await;
+            if node.clock_skew() == skew { Ok(()) } else { Err(node.clock_skew()) }
+        };
+        until(format!("node {id} knows the difference"), compare).await;
+    }
     cluster.stop().await;
 }
 

@@ -132,6 +132,22 @@ async fn unknown_outcome_is_reported_whatever_later_attempts_return() {
     cluster.stop().await;
 }
 
+/// The disk of the leader hangs. Its replica does not answer and does not notice that another node leads. A caller on
+/// this node must reach the new leader through the other members.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn call_leaves_a_leader_that_does_not_answer() {
+    let cluster = TcpCluster::start(false, |_| {}).await;
+    let leader = cluster.leader(P1, None).await;
+    let attempt = |node| {
+        let silent = Error::Unavailable("no answer".into());
+        std::future::ready(if node == leader { Err(silent) } else { Ok(node) })
+    };
+    let group = cluster.group(leader, P1);
+    let answered = group.call_leader(REQUEST_SEARCH_TIMEOUT, Repetition::UntilKnown, attempt).await;
+    assert_ne!(answered.expect("another member answers"), leader);
+    cluster.stop().await;
+}
+
 /// A node sends a request to the old leader, and learns during the call that another node leads. Some requests must not
 /// be sent twice. For such a request, the node must wait until the old leader refuses it. Then the node can safely send
 /// the request to the next leader.

@@ -12,6 +12,7 @@ use crate::support::{Counters, config, number, propose, rows, same_rows, wait_un
 use crate::wait::{until, within};
 use bytes::Bytes;
 use durahub_cluster::{GroupId, Leadership, Node, Storage};
+use parking_lot::Mutex;
 
 const P1: GroupId = GroupId(1);
 
@@ -24,13 +25,16 @@ struct Cluster {
     filter: Arc<CallFilter>,
     dir: Option<tempfile::TempDir>,
     nodes: BTreeMap<u64, Node<Counters>>,
+    /// The reasons for which nodes were expelled from the cluster.
+    expelled: Arc<Mutex<Vec<String>>>,
 }
 
 impl Cluster {
     async fn start(on_disk: bool) -> Self {
         let dir = on_disk.then(|| tempfile::tempdir().unwrap());
         let (network, filter) = (LocalNetwork::new(), Arc::default());
-        let mut cluster = Self { network, filter, dir, nodes: BTreeMap::new() };
+        let (nodes, expelled) = (BTreeMap::new(), Arc::default());
+        let mut cluster = Self { network, filter, dir, nodes, expelled };
         for id in 1..=3 {
             cluster.start_node(id).await;
         }
@@ -49,6 +53,8 @@ impl Cluster {
         config.options.transport = Arc::new(FilteredTransport { inner, filter });
         config.options.snapshot_every = 200;
         config.options.keep_entries = 10;
+        let expelled = Arc::clone(&self.expelled);
+        config.options.expelled = Arc::new(move |reason| expelled.lock().push(reason.to_owned()));
         let node = Node::start(config, Arc::new(Counters::default()));
         let node = within(format!("node {id} starts"), node).await.unwrap();
         self.network.join(id, &node.service());
@@ -182,6 +188,38 @@ async fn cut_off_follower_catches_up_by_snapshot_in_memory() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn stopped_follower_catches_up_by_snapshot_on_disk() {
     stopped_follower_catches_up(true).await;
+}
+
+/// The data folder of a node is replaced by an older copy while the other nodes run.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn node_that_has_lost_acknowledged_entries_is_expelled() {
+    let mut cluster = Cluster::start(true).await;
+    let (leader, follower) = cluster.wait_until_balanced().await;
+    cluster.nodes.remove(&follower).unwrap().stop().await;
+    let folder = cluster.dir.as_ref().unwrap().path().join(follower.to_string());
+    let older = folder.with_extension("older");
+    let copied = std::process::Command::new("cp").arg("-r").args([&folder, &older]).status();
+    assert!(copied.unwrap().success());
+
+    cluster.start_node(follower).await;
+    // At least one of the groups keeps its leader during this test. This leader knows what the node has acknowledged.
+    let groups = [GroupId(0), P1, GroupId(2)];
+    for group in groups {
+        propose(cluster.nodes[&leader].group(group), "add n 1").await;
+        cluster.wait_until_converged(group, None).await;
+    }
+    cluster.nodes.remove(&follower).unwrap().stop().await;
+    for group in groups {
+        propose(cluster.nodes[&leader].group(group), "add n 1").await;
+    }
+    assert_eq!(*cluster.expelled.lock(), [""; 0], "a restarted node was expelled");
+    std::fs::remove_dir_all(&folder).unwrap();
+    std::fs::rename(&older, &folder).unwrap();
+    cluster.start_node(follower).await;
+    let reason = async || cluster.expelled.lock().first().cloned();
+    let reason = until("the node is expelled", reason).await;
+    assert!(reason.contains("its data folder is an older copy"), "{reason}");
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]

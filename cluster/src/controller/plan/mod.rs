@@ -11,7 +11,7 @@
 //!    leaving node may also move to an active node that is short of disk or memory.
 //! 3. Add each node to the metadata group, at least as a learner.
 //! 4. Give votes to replicas so that each partition has enough voters, in different zones and evenly on all nodes. Only
-//!    replicas that have caught up get a vote.
+//!    replicas that have caught up get a vote. A node whose replica was damaged loses its vote.
 //! 5. Move a leader without a vote to a node with a vote.
 //! 6. Remove learners that are not needed. Delete replicas on nodes that are not members of the group. Remove leaving
 //!    nodes that are in no group any more.
@@ -25,6 +25,7 @@
 //! moving, because it must know the final distribution of the votes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 use crate::metadata::MemberState;
 
@@ -90,14 +91,20 @@ pub(crate) struct LocalReplica {
     pub(crate) begun: Option<u64>,
     /// True if the replica does not vote yet, because it still has to apply older log entries.
     pub(crate) is_catching_up: bool,
-    /// True if the replica was stopped because its state differs from that of the other replicas.
+    /// True if the replica was stopped: its state differs from that of the other replicas, or its data is damaged.
     pub(crate) is_quarantined: bool,
+    /// True if the stored data of the replica is damaged. Its node accepts a new replica, which replaces this one.
+    pub(crate) is_damaged: bool,
 }
 
 impl GroupView {
     fn is_member(&self, node: u64) -> bool {
         let target = self.joint_target.as_ref().is_some_and(|target| target.contains(&node));
         self.voters.contains(&node) || self.learners.contains(&node) || target
+    }
+
+    fn is_damaged(&self, node: u64) -> bool {
+        self.replicas.get(&node).is_some_and(|replica| replica.is_damaged)
     }
 
     /// Whether the replica on `node` may get a vote.
@@ -120,6 +127,30 @@ pub(crate) enum Step {
     Drop { group: u32, node: u64, begun: u64 },
     HandOver { group: u32, to: u64 },
     Remove { node: u64 },
+}
+
+/// The second half of a sentence about the controller, for its log.
+impl fmt::Display for Step {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Step::AddLearner { group, node, .. } => {
+                write!(f, "creates a replica of partition {group} on node {node}")
+            }
+            Step::SetVoters { group, voters } => {
+                write!(f, "changes the voters of partition {group} to the nodes {voters:?}")
+            }
+            Step::RemoveLearner { group, node } => {
+                write!(f, "removes the replica without a vote of partition {group} on node {node}")
+            }
+            Step::Drop { group, node, .. } => {
+                write!(f, "deletes an old replica of partition {group} on node {node}")
+            }
+            Step::HandOver { group, to } => {
+                write!(f, "transfers the leadership of partition {group} to node {to}")
+            }
+            Step::Remove { node } => write!(f, "removes node {node} from the cluster"),
+        }
+    }
 }
 
 impl ClusterView {
@@ -213,11 +244,13 @@ fn add_metadata_replica(view: &ClusterView, id: u32, group: &GroupView) -> Optio
     (id == METADATA).then_some(Step::AddLearner { group: id, node, address })
 }
 
-/// Changes the voters of a group if their number is wrong, or if one of them is on a node that leaves the cluster.
+/// Changes the voters of a group if their number is wrong, if one of them is on a node that leaves the cluster, or if the
+/// data of one of them is damaged.
 fn place_votes(view: &ClusterView, id: u32, group: &GroupView) -> Option<Step> {
     let target = view.target_votes();
-    let mut voters: BTreeSet<u64> =
-        group.voters.iter().copied().filter(|voter| view.remains(*voter)).collect();
+    let is_damaged = |voter: &u64| group.is_damaged(*voter);
+    let remaining = group.voters.iter().copied().filter(|voter| view.remains(*voter));
+    let mut voters: BTreeSet<u64> = remaining.filter(|voter| !is_damaged(voter)).collect();
     while voters.len() < target {
         match best_new_voter(view, group, &voters) {
             Some(node) => voters.insert(node),
@@ -229,8 +262,10 @@ fn place_votes(view: &ClusterView, id: u32, group: &GroupView) -> Option<Step> {
         voters.remove(&worst_voter(view, group, &voters)?);
     }
     // Maybe too few replicas have caught up to give the partition all of its votes. In this case, the voters only
-    // change if their number increases.
-    let keeps_votes = voters.len() == target || voters.len() > group.voters.len();
+    // change if their number increases. The vote of a damaged replica is useless, so it is removed in any case.
+    let keeps_votes = voters.len() == target
+        || voters.len() > group.voters.len()
+        || group.voters.iter().any(is_damaged);
     (keeps_votes && voters != group.voters && !voters.is_empty())
         .then_some(Step::SetVoters { group: id, voters })
 }
@@ -360,7 +395,8 @@ fn remove_learner(view: &ClusterView, id: u32, group: &GroupView) -> Option<Step
         }
         !is_short && move_benefit(view, id, group, node).is_some()
     };
-    let is_removable = |node: &u64| id != METADATA && view.is_reachable(*node);
+    let is_removable =
+        |node: &u64| (id != METADATA || group.is_damaged(*node)) && view.is_reachable(*node);
     let mut others = group.learners.iter().filter(|node| group.leader != Some(**node));
     let node =
         *others.find(|node| !view.remains(**node) || (is_removable(node) && !is_wanted(**node)))?;

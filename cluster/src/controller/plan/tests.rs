@@ -2,8 +2,12 @@
 
 use super::*;
 
-const VOTING_REPLICA: LocalReplica =
-    LocalReplica { begun: Some(1), is_catching_up: false, is_quarantined: false };
+const VOTING_REPLICA: LocalReplica = LocalReplica {
+    begun: Some(1),
+    is_catching_up: false,
+    is_quarantined: false,
+    is_damaged: false,
+};
 
 fn view(nodes: &[(u64, &str, MemberState)], groups: u32, voters: &[u64]) -> ClusterView {
     let nodes = nodes.iter().map(|(id, zone, state)| {
@@ -134,6 +138,37 @@ fn assert_placed(view: &ClusterView, replica_count: usize) {
 fn balanced_cluster_is_left_alone() {
     let mut view = view(&[(1, "", A), (2, "", A), (3, "", A)], 9, &[1, 2, 3]);
     assert_eq!(run(&mut view), []);
+}
+
+/// A node stops its replica if the stored data is damaged. The other replicas then send the data to a new replica.
+#[test]
+fn a_damaged_replica_is_replaced() {
+    let mut view = view(&[(1, "", A), (2, "", A), (3, "", A)], 3, &[1, 2, 3]);
+    let damaged = [METADATA, 1];
+    for id in damaged {
+        let replica = LocalReplica {
+            begun: None,
+            is_catching_up: false,
+            is_quarantined: true,
+            is_damaged: true,
+        };
+        view.groups.get_mut(&id).unwrap().replicas.insert(3, replica);
+    }
+    let steps = run(&mut view);
+    let expected = damaged.map(|group| {
+        [
+            Step::SetVoters { group, voters: BTreeSet::from([1, 2]) },
+            Step::RemoveLearner { group, node: 3 },
+            Step::AddLearner { group, node: 3, address: "node-3:1".into() },
+            Step::SetVoters { group, voters: BTreeSet::from([1, 2, 3]) },
+        ]
+    });
+    assert_eq!(steps.len(), expected.as_flattened().len(), "{steps:?}");
+    for expected in expected {
+        let positions = expected.map(|step| steps.iter().position(|taken| *taken == step));
+        assert!(positions.is_sorted() && positions[0].is_some(), "{steps:?}");
+    }
+    assert_placed(&view, 3);
 }
 
 #[test]

@@ -22,10 +22,10 @@ use crate::machine::StateMachine;
 use crate::metrics;
 use crate::partition::replica::Replica;
 use crate::partition::{Partition, PartitionState};
-use crate::raft::group::Group;
-use crate::store::keys;
+use crate::raft::group::{Group, has_other_voters};
 use crate::store::replica_record::{ReplicaRecord, ReplicaState};
 use crate::store::state::erase::erase;
+use crate::store::{is_damaged, keys};
 
 /// Time limit for one check whether a replica has caught up.
 const CATCH_UP_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
@@ -53,12 +53,34 @@ impl<M: StateMachine> Partition<M> {
     /// Continues the work on this node's replica after a restart of the node. Depending on the stored record, either
     /// starts the replica or continues to delete its data.
     pub(crate) async fn resume(&self, record: ReplicaRecord) -> io::Result<()> {
-        if record.has_replica() {
-            self.run(record).await?;
+        if record.has_replica()
+            && let Err(error) = self.run(record).await
+        {
+            // A replica that is still catching up was created by a leader on another node. In all other cases, another
+            // voter is necessary, because learners alone cannot elect the leader that replaces this replica.
+            let is_replaceable = record.stage() == ReplicaState::CatchingUp
+                || has_other_voters(&self.inner.context, self.id());
+            if !is_damaged(&error) || !is_replaceable {
+                return Err(error);
+            }
+            return self.set_damaged(record, &error).await;
         }
         if record.stage() == ReplicaState::Deleting {
             tokio::spawn(self.clone().delete_data(record));
         }
+        Ok(())
+    }
+
+    /// Records that the data of this replica is damaged. The node continues without the replica, and reports the damage
+    /// to the controller. The controller removes the node from the group, and adds it again with an empty replica.
+    async fn set_damaged(&self, record: ReplicaRecord, error: &io::Error) -> io::Result<()> {
+        tracing::error!(
+            partition = %self.id(), %error,
+            "the data of this replica is damaged; the node replaces it by a copy from the other nodes"
+        );
+        let damaged = ReplicaRecord::new(ReplicaState::Damaged, record.epoch, 0);
+        self.write(damaged).await?;
+        *self.inner.record.lock().await = damaged;
         Ok(())
     }
 
@@ -78,6 +100,11 @@ impl<M: StateMachine> Partition<M> {
         Some(*self.inner.record.try_lock().ok()?)
     }
 
+    /// Whether this node has stopped its replica because the stored data is damaged.
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.replica_record().is_some_and(|record| record.stage() == ReplicaState::Damaged)
+    }
+
     /// Creates a replica at the request of the leader. The new replica may vote after it has applied everything that
     /// was committed at the time of the request.
     ///
@@ -92,17 +119,19 @@ impl<M: StateMachine> Partition<M> {
                 return Err(Error::Unavailable(text.into()));
             }
             ReplicaState::Active => ReplicaState::Active,
-            ReplicaState::CatchingUp | ReplicaState::Deleted => ReplicaState::CatchingUp,
+            ReplicaState::CatchingUp | ReplicaState::Deleted | ReplicaState::Damaged => {
+                ReplicaState::CatchingUp
+            }
         };
         let catch_up_index = match state {
             ReplicaState::Active => 0,
             _ => record.catch_up_index.max(request.committed_index),
         };
         let next = ReplicaRecord::new(state, record.epoch + 1, catch_up_index);
-        let is_new = record.stage() == ReplicaState::Deleted;
+        let is_new = matches!(record.stage(), ReplicaState::Deleted | ReplicaState::Damaged);
         if is_new {
-            // Tasks of the previous replica may have written rows after its data was deleted. The new replica must
-            // start without rows, so the data is deleted again.
+            // The new replica must start without rows. The data of a damaged replica still exists. And after the data
+            // of a removed replica was deleted, tasks of this replica may have written rows.
             if !self.erase_all().await.map_err(Error::unavailable)? {
                 return Err(Error::Stopping);
             }
@@ -244,6 +273,7 @@ impl<M: StateMachine> Partition<M> {
         context.flusher.cancel_deletions(self.id().0);
         let erasure = tokio::task::spawn_blocking(move || {
             let stop = || partition.inner.is_stopping.load(Ordering::Acquire);
+            context.flusher.log_ends().forget(partition.id().0)?;
             erase(context.engine.as_ref(), partition.id().0, &stop)
         });
         erasure.await.map_err(io::Error::other)?

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
+use std::sync::atomic::AtomicU32;
 
 use bytes::Bytes;
 use durahub_proto::peer::change_replicas::Change;
@@ -18,7 +19,7 @@ use crate::raft::leadership::Leadership;
 use crate::store::log::flusher::Flusher;
 use crate::store::memory::MemoryEngine;
 use crate::store::sled::SledEngine;
-use crate::store::{FaultHook, KeySpace, KeyValueEngine};
+use crate::store::{FaultHook, KeySpace, KeyValueEngine, delete_keys};
 use crate::wait::{until, within};
 
 const P1: GroupId = GroupId(1);
@@ -65,6 +66,7 @@ fn new_context(engine: Arc<dyn KeyValueEngine>) -> Arc<ReplicaContext<Echo>> {
         snapshot_every: 1_000,
         keep_entries: 10,
         fault,
+        expelled: Arc::new(|reason| panic!("{reason}")),
         limits: BatchLimits {
             command_bytes: 1 << 20,
             entry_bytes: 1 << 20,
@@ -76,6 +78,7 @@ fn new_context(engine: Arc<dyn KeyValueEngine>) -> Arc<ReplicaContext<Echo>> {
         stamp: Arc::new(|| (1, 2)),
         session: 1,
         admit: admit_all(),
+        common_command_set: AtomicU32::new(0),
     })
 }
 
@@ -288,6 +291,56 @@ async fn an_interrupted_removal_continues_after_a_restart() {
     let restarted = open(&context).await;
     assert!(!restarted.has_replica());
     wait_for_state(&restarted, ReplicaState::Deleted).await;
+    assert_eq!(stored_kinds(engine.as_ref()), b"HV");
+    restarted.stop().await;
+}
+
+/// Deletes the first row in the engine, like a damaged database file that sled opens without an error.
+fn damage_rows(context: &ReplicaContext<Echo>, dir: &tempfile::TempDir) {
+    context.flusher.log_ends().create(&dir.path().join("log-ends")).unwrap();
+    let (space, rows) = (KeySpace::State(1), vec![keys::ROW]..vec![keys::ROW_CHUNK]);
+    let deletion = delete_keys(context.engine.as_ref(), space, &rows, 1).unwrap();
+    context.engine.write(space, deletion).unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_damaged_replica_does_not_start_if_no_other_node_votes() {
+    let context = new_context(Arc::<MemoryEngine>::default());
+    let partition = create_with_rows(&context).await;
+    let learner = Change::AddLearner(Member { node: 2, address: "node-2:1".into() });
+    let request = ChangeReplicas { planned_from: 0, change: Some(learner) };
+    partition.group().unwrap().change_replicas(request).await.unwrap();
+    partition.stop().await;
+    damage_rows(&context, &tempfile::tempdir().unwrap());
+    let refused = Partition::open(P1, Arc::clone(&context)).await.err().unwrap();
+    assert!(is_damaged(&refused));
+    assert_eq!(refused.to_string(), "it has 100 records instead of 101");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_damaged_replica_waits_for_a_new_one_if_other_nodes_have_its_data() {
+    let engine: Arc<dyn KeyValueEngine> = Arc::<MemoryEngine>::default();
+    create_with_rows(&new_context(Arc::clone(&engine))).await.stop().await;
+    let mut context = new_context(Arc::clone(&engine));
+    let members = [1, 2].map(|node| (node, format!("node-{node}:1")));
+    Arc::get_mut(&mut context).unwrap().initial_members = BTreeMap::from(members);
+    damage_rows(&context, &tempfile::tempdir().unwrap());
+    // Without the applied record, only the configuration tells that node 2 votes.
+    engine.write(KeySpace::State(1), vec![(keys::APPLIED.to_vec(), None)]).unwrap();
+    // The second start finds the stored state of the replica, and does not check the data again.
+    for _ in 0..2 {
+        let restarted = open(&context).await;
+        assert!(restarted.group().is_err() && !restarted.has_replica());
+        let record = *restarted.inner.record.lock().await;
+        assert_eq!(record, ReplicaRecord::new(ReplicaState::Damaged, 0, 0));
+        restarted.stop().await;
+    }
+    // The new replica begins without data. Only the vote is kept.
+    let restarted = open(&context).await;
+    restarted.create(BeginReplica { committed_index: 50 }).await.unwrap();
+    assert!(restarted.group().is_ok() && !restarted.has_replica());
+    let record = *restarted.inner.record.lock().await;
+    assert_eq!(record, ReplicaRecord::new(ReplicaState::CatchingUp, 1, 50));
     assert_eq!(stored_kinds(engine.as_ref()), b"HV");
     restarted.stop().await;
 }

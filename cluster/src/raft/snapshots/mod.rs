@@ -31,7 +31,7 @@ use crate::machine::GroupId;
 use crate::store::log::flusher::Flusher;
 use crate::store::state::rows::StateRows;
 use crate::store::state::snapshot::{self, SnapshotBody, SnapshotHeader};
-use crate::store::{KeySpace, KeyValueEngine, keys};
+use crate::store::{KeySpace, KeyValueEngine, damaged, keys};
 
 /// Creates, sends and installs the snapshots of one Raft group.
 pub(crate) struct SnapshotStore {
@@ -155,6 +155,18 @@ impl SnapshotStore {
         self.load_rows(rows, &applied, &body).await?;
         remove_files(folder);
         Ok(())
+    }
+
+    /// Reads all stored rows and compares them with their checksum.
+    pub(crate) async fn verify_rows(&self, rows: &Arc<StateRows>) -> io::Result<()> {
+        let (rows, has_checksum) = (Arc::clone(rows), self.flusher.log_ends().has_file());
+        let verify = tokio::task::spawn_blocking(move || rows.verify(has_checksum));
+        verify.await.unwrap_or_else(|error| match error.is_panic() {
+            // sled panics if some of its pages contradict each other.
+            true => Err(damaged(error.to_string())),
+            // The process is ending, so the rows were not read.
+            false => Err(io::Error::other(error)),
+        })
     }
 
     /// Path for a snapshot that another node is about to send. `None` means that the snapshot is kept in memory.

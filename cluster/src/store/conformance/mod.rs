@@ -10,7 +10,7 @@ use super::log::flusher::Flusher;
 use super::memory::MemoryEngine;
 use super::sled::SledEngine;
 use super::state::rows::StateRows;
-use super::{FaultHook, KEY_LIMIT, KeySpace, KeyValueEngine, VALUE_LIMIT, keys};
+use super::{FaultHook, KEY_LIMIT, KeySpace, KeyValueEngine, VALUE_LIMIT, is_damaged, keys};
 
 /// An engine under test, and the temporary folder of its files, if it has any.
 struct TestEngine {
@@ -91,6 +91,8 @@ on_both_engines! {
     buffered_rows_hide_stored_rows
     write_buffer_is_bounded
     shrunken_row_leaves_no_chunks
+    damaged_rows_are_found
+    rows_of_older_versions_get_a_checksum
     dump_shows_one_moment
     snapshot_restores_all_rows
     changed_snapshot_is_refused

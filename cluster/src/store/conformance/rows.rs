@@ -66,8 +66,9 @@ pub(crate) fn buffered_rows_hide_stored_rows(fixture: TestEngine) {
     rows.flush_buffer().unwrap();
     assert_eq!(sizes(&stored), newest);
     assert_eq!(stored.applied().unwrap().as_deref(), Some(&b"3"[..]));
-    // The engine contains two rows, three chunks and the applied record. Nothing remains of the rows "b" and "d".
-    assert_eq!(fixture.stored_keys(KeySpace::State(1)), 2 + 3 + 1);
+    // The engine contains two rows, three chunks, the applied record and the checksum. Nothing remains of the rows "b"
+    // and "d".
+    assert_eq!(fixture.stored_keys(KeySpace::State(1)), 2 + 3 + 2);
 }
 
 /// The buffered changes are written to the engine when they reach one of three limits: number of writes, number of
@@ -100,14 +101,64 @@ pub(crate) fn shrunken_row_leaves_no_chunks(fixture: TestEngine) {
         &[(b"a", Some(50_000)), (b"a\0\0\0\0", Some(9000)), (b"b", Some(5000))];
     rows.write(changes(large), Vec::new()).unwrap();
     rows.flush_buffer().unwrap();
-    assert_eq!(fixture.stored_keys(KeySpace::State(1)), 4 + 13 + 3 + 2);
+    assert_eq!(fixture.stored_keys(KeySpace::State(1)), 5 + 13 + 3 + 2);
     rows.write(changes(&[(b"a", Some(9000)), (b"b", None)]), Vec::new()).unwrap();
     rows.flush_buffer().unwrap();
     assert_eq!(sizes(&rows), [(b"a".to_vec(), 9000), (b"a\0\0\0\0".to_vec(), 9000)]);
-    assert_eq!(fixture.stored_keys(KeySpace::State(1)), 3 + 3 + 3);
+    assert_eq!(fixture.stored_keys(KeySpace::State(1)), 4 + 3 + 3);
     rows.write(changes(&[(b"a", Some(10)), (b"a\0\0\0\0", None)]), Vec::new()).unwrap();
     rows.flush_buffer().unwrap();
-    assert_eq!(fixture.stored_keys(KeySpace::State(1)), 2);
+    assert_eq!(fixture.stored_keys(KeySpace::State(1)), 3);
+    fixture.rows(1).verify(true).unwrap();
+}
+
+/// Each case changes the stored rows like a damaged database file, which sled opens without an error.
+pub(crate) fn damaged_rows_are_found(fixture: TestEngine) {
+    let rows = fixture.rows(1);
+    rows.write(changes(&[(b"a", Some(10)), (b"b", Some(9000)), (b"c", None)]), b"1".to_vec())
+        .unwrap();
+    rows.flush_buffer().unwrap();
+    let space = KeySpace::State(1);
+    let get = |key: &[u8]| fixture.engine.get(space, key).unwrap().map(|value| value.to_vec());
+    let old = get(keys::CHECKSUM);
+    rows.write(changes(&[(b"a", Some(11)), (b"d", Some(5))]), b"2".to_vec()).unwrap();
+    rows.flush_buffer().unwrap();
+    let damages = [
+        (keys::row(b"a"), Some(b"\0old".to_vec()), "some of its 7 records have wrong values"),
+        (keys::row(b"d"), None, "it has 6 records instead of 7"),
+        (keys::row(b"c"), Some(b"\0".to_vec()), "it has 8 records instead of 7"),
+        (keys::row_chunk(b"b", 1), None, "it has 6 records instead of 7"),
+        (keys::APPLIED.to_vec(), Some(b"1".to_vec()), "some of its 7 records have wrong values"),
+        (keys::CHECKSUM.to_vec(), old, "it has 7 records instead of 6"),
+        (keys::CHECKSUM.to_vec(), None, "the checksum of its records is missing"),
+    ];
+    for (key, damaged, expected) in damages {
+        let undamaged = get(&key);
+        fixture.engine.write(space, vec![(key.clone(), damaged)]).unwrap();
+        let error = fixture.rows(1).verify(true).unwrap_err();
+        assert!(is_damaged(&error));
+        assert_eq!(error.to_string(), expected);
+        fixture.engine.write(space, vec![(key, undamaged)]).unwrap();
+        fixture.rows(1).verify(true).unwrap();
+    }
+    fixture.rows(2).verify(true).unwrap();
+}
+
+/// Older versions write rows and no checksum. If a newer version ran before, its checksum is wrong then.
+pub(crate) fn rows_of_older_versions_get_a_checksum(fixture: TestEngine) {
+    let space = KeySpace::State(1);
+    for number in 1..3 {
+        let row = (keys::row(&[number]), Some(vec![0, number]));
+        let applied = (keys::APPLIED.to_vec(), Some(vec![number]));
+        fixture.engine.write(space, vec![row, applied]).unwrap();
+        assert!(is_damaged(&fixture.rows(1).verify(true).unwrap_err()));
+        fixture.rows(1).verify(false).unwrap();
+        let rows = fixture.rows(1);
+        rows.verify(true).unwrap();
+        rows.write(changes(&[(&[number], Some(20))]), vec![number + 1]).unwrap();
+        rows.flush_buffer().unwrap();
+        fixture.rows(1).verify(true).unwrap();
+    }
 }
 
 fn sample(fixture: &TestEngine) -> (Arc<StateRows>, SnapshotHeader) {
@@ -188,6 +239,7 @@ pub(crate) fn dump_shows_one_moment(fixture: TestEngine) {
         }
     }
     assert_eq!(compared, 2);
+    fixture.rows(1).verify(true).unwrap();
     // When all rows are replaced, the running dumps must fail.
     let mut dump = rows.dump().unwrap();
     rows.replace(b"new".to_vec(), || Ok(None)).unwrap();
@@ -205,6 +257,7 @@ pub(crate) fn snapshot_restores_all_rows(fixture: TestEngine) {
     assert_eq!(sizes(&target), sizes(&rows));
     assert_eq!(target.applied().unwrap(), Some(header.applied));
     assert_eq!(fixture.stored_keys(KeySpace::State(2)), fixture.stored_keys(KeySpace::State(1)));
+    fixture.rows(2).verify(true).unwrap();
 }
 
 pub(crate) fn changed_snapshot_is_refused(fixture: TestEngine) {

@@ -5,6 +5,7 @@
 //! after it was written to the store.
 
 pub(crate) mod flusher;
+pub(crate) mod log_ends;
 pub(crate) mod record;
 
 use std::collections::VecDeque;
@@ -16,7 +17,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::{KeySpace, KeyValueEngine, WriteBatch, keys};
+use super::{KeySpace, KeyValueEngine, WriteBatch, damaged, keys};
 use crate::metrics;
 use flusher::{Flusher, LogWrite};
 use record::{LogEntry, LogPosition};
@@ -60,8 +61,8 @@ impl LogTail {
         if let Some(last) = self.last
             && entry.index != last.index + 1
         {
-            let text = format!("the log has a gap between {} and {}", last.index, entry.index);
-            return Err(io::Error::new(io::ErrorKind::InvalidData, text));
+            let text = format!("its log has a gap between {} and {}", last.index, entry.index);
+            return Err(damaged(text));
         }
         self.bytes += entry.memory_size();
         self.last = Some(entry.position());
@@ -135,6 +136,21 @@ impl GroupLog {
     pub(crate) fn bounds(&self) -> (Option<LogPosition>, Option<LogPosition>) {
         let tail = self.tail.lock();
         (tail.purged, tail.last)
+    }
+
+    /// Checks that neither entries between the rows and the log are missing, nor entries at the end of the log that were
+    /// synced before. `applied` is the index of the last entry that the stored rows contain.
+    pub(crate) fn check_complete(&self, applied: Option<u64>) -> io::Result<()> {
+        let (start, end) = {
+            let tail = self.tail.lock();
+            (tail.start(), tail.end())
+        };
+        let next = applied.map_or(0, |applied| applied + 1);
+        if next < start {
+            let text = format!("its rows lack the log entries {next} to {}", start - 1);
+            return Err(damaged(text));
+        }
+        self.flusher.log_ends().check(self.group, end.max(next))
     }
 
     /// Appends consecutive entries. When this method returns, the entries can be read. `done` is called when they are

@@ -14,6 +14,8 @@ const CURRENT: &str = "current";
 const CURRENT_NEW: &str = "current.new";
 /// File that contains the rows of a database.
 const ROWS: &str = "db";
+/// File that contains the ends of all logs. See [`LogEnds`](crate::store::log::log_ends::LogEnds).
+pub(crate) const LOG_ENDS: &str = "log-ends";
 
 /// The database folders of one node.
 pub(crate) struct DatabaseFolders {
@@ -91,13 +93,13 @@ impl DatabaseFolders {
         Ok(())
     }
 
-    /// Removes all files and folders except the current database.
+    /// Removes all files and folders except the current database and the ends of the logs.
     pub(crate) fn remove_others(&self) -> io::Result<()> {
         let current = self.current.to_string();
         for entry in fs::read_dir(&self.path)? {
             let entry = entry?;
             let name = entry.file_name();
-            if name == CURRENT || *name == *current {
+            if name == CURRENT || name == LOG_ENDS || *name == *current {
                 continue;
             }
             if entry.file_type()?.is_dir() {
@@ -150,12 +152,13 @@ mod tests {
         fs::write(folder.join("db"), b"new").unwrap();
         databases.switch(number).unwrap();
         fs::write(dir.path().join(CURRENT_NEW), b"half").unwrap();
+        fs::write(dir.path().join(LOG_ENDS), b"ends").unwrap();
         let again = DatabaseFolders::open(dir.path()).unwrap();
         assert_eq!(again.current(), folder);
         let names = fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().file_name());
         let mut names: Vec<_> = names.collect();
         names.sort();
-        assert_eq!(names, ["2", "current"]);
+        assert_eq!(names, ["2", "current", "log-ends"]);
     }
 
     #[test]

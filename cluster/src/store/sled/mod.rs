@@ -26,8 +26,8 @@ use parking_lot::{Mutex, RwLock};
 use sled::{Db, Tree};
 
 use self::databases::DatabaseFolders;
-pub(crate) use self::databases::missing_file;
-use super::{KeySpace, KeyValueEngine, RowVisitor, WriteBatch, check_limits, closed};
+pub(crate) use self::databases::{LOG_ENDS, missing_file};
+use super::{KeySpace, KeyValueEngine, RowVisitor, WriteBatch, check_limits, closed, damaged};
 
 const LOG_TREE: &str = "raft";
 
@@ -301,6 +301,7 @@ fn to_io(error: sled::Error) -> io::Error {
             io::Error::new(error.kind(), format!("{}: {advice}", error.kind()))
         }
         sled::Error::Io(error) => error,
+        sled::Error::Corruption { .. } => damaged("a page of the database is corrupt"),
         other => io::Error::other(other.to_string()),
     }
 }

@@ -1,11 +1,13 @@
 //! State rows of one group.
 //!
 //! - [`rows`]: reads and writes rows of any size;
+//! - [`checksum`]: finds damaged rows at the start of a replica;
 //! - [`overlay`]: the rows that a command reads: stored rows, merged with the changes of earlier commands;
 //! - [`dump`]: a consistent copy of the rows, read while the rows change;
 //! - [`snapshot`]: the state of a group as one stream with checksums;
 //! - [`erase`]: deletes all rows of a group, and all data of a removed replica.
 
+pub(crate) mod checksum;
 pub(crate) mod dump;
 pub(crate) mod erase;
 pub(crate) mod overlay;

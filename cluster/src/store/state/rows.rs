@@ -12,6 +12,9 @@
 //!
 //! A value that is longer than [`INLINE_LIMIT`] is stored in chunks. The chunks have their own key range, so that scans
 //! over rows stay ordered. Old chunks are deleted in the same batch that replaces or deletes their row.
+//!
+//! Each batch also contains the new checksum of all stored keys. At the start of a replica, [`StateRows::verify`] reads
+//! all rows and compares them with this checksum.
 
 use std::io;
 use std::ops::ControlFlow;
@@ -19,13 +22,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock, RwLockUpgradableReadGuard};
+use prost::Message;
 
+use super::checksum::Checksum;
 use super::dump::{Dump, Dumps};
 use super::erase::erase_rows;
 use super::overlay::scan_under;
 use crate::machine::{Changes, NO_ROWS, Rows};
 use crate::store::{
-    FaultHook, KeySpace, KeyValueEngine, VALUE_LIMIT, WriteBatch, closed, corrupt, keys,
+    FaultHook, KeySpace, KeyValueEngine, VALUE_LIMIT, WriteBatch, closed, corrupt, damaged, keys,
     push_chunks, read_chunks,
 };
 
@@ -52,6 +57,8 @@ pub(crate) struct StateRows {
     /// The running dumps of the rows. The lock is held while the stored rows change or a dump reads them. Code that
     /// needs both locks must lock `buffer` first.
     pub(super) dumps: Mutex<Dumps>,
+    /// Checksum of the stored rows and their chunks. The stored checksum also covers the applied record.
+    checksum: Mutex<Checksum>,
     fault: FaultHook,
 }
 
@@ -76,8 +83,50 @@ impl WriteBuffer {
 
 impl StateRows {
     pub(crate) fn new(engine: Arc<dyn KeyValueEngine>, group: u32, fault: FaultHook) -> Self {
-        let buffer = RwLock::new(Some(WriteBuffer::default()));
-        Self { engine, space: KeySpace::State(group), buffer, dumps: Mutex::default(), fault }
+        let (buffer, space) = (RwLock::new(Some(WriteBuffer::default())), KeySpace::State(group));
+        Self { engine, space, buffer, dumps: Mutex::default(), checksum: Mutex::default(), fault }
+    }
+
+    /// Reads all stored rows and compares them with their checksum. If the engine contains rows, this method must be
+    /// called before the first write.
+    ///
+    /// Older versions write no checksum, and do not update an existing one. If an older version may have written the
+    /// rows, `has_checksum` is false. Then the rows are accepted, and get a new checksum.
+    ///
+    /// # Errors
+    /// The rows are damaged, or cannot be read.
+    pub(crate) fn verify(&self, has_checksum: bool) -> io::Result<()> {
+        let (mut found, mut stored, mut applied) = (Checksum::default(), None, None);
+        self.engine.scan(self.space, &[], keys::STATE_END, &mut |key, value| {
+            match key {
+                keys::APPLIED => applied = Some(value.to_vec()),
+                keys::CHECKSUM => {
+                    stored = Some(Checksum::decode(value).map_err(|_| corrupt("checksum"))?);
+                }
+                _ => found.add(key, value),
+            }
+            Ok(ControlFlow::Continue(()))
+        })?;
+        *self.checksum.lock() = found;
+        if let Some(applied) = &applied {
+            found.add(keys::APPLIED, applied);
+        }
+        if found == stored.unwrap_or_default() {
+            return Ok(());
+        }
+        if has_checksum {
+            return Err(damaged(match stored {
+                None => "the checksum of its records is missing".to_owned(),
+                Some(Checksum { keys, .. }) if keys == found.keys => {
+                    format!("some of its {keys} records have wrong values")
+                }
+                Some(Checksum { keys, .. }) => {
+                    format!("it has {} records instead of {keys}", found.keys)
+                }
+            }));
+        }
+        let row = (keys::CHECKSUM.to_vec(), Some(found.encode_to_vec()));
+        self.engine.write(self.space, vec![row])
     }
 
     /// Calls `f` with a consistent view of the rows. Writers wait until `f` returns. `f` must not start another read,
@@ -146,16 +195,62 @@ impl StateRows {
                 dumps.save_old_value(key, || self.get_stored(key))?;
             }
         }
-        let mut batch = WriteBatch::with_capacity(buffer.changes.len() + 1);
-        let chunks_exist = self.chunks_exist()?;
+        let mut batch = WriteBatch::with_capacity(buffer.changes.len() + 2);
+        let mut checksum = *self.checksum.lock();
         for (key, value) in &buffer.changes {
-            let chunks = push_row(&mut batch, key, value.as_ref());
-            if chunks_exist {
-                self.push_old_chunks(&mut batch, key, chunks)?;
+            self.push_change(&mut batch, &mut checksum, key, value.as_ref())?;
+        }
+        self.write_with_applied(batch, checksum, applied)
+    }
+
+    /// Adds the change of one row to the batch, and updates the checksum. Also adds the deletions of old chunks that the
+    /// new value does not replace.
+    fn push_change(
+        &self,
+        batch: &mut WriteBatch,
+        checksum: &mut Checksum,
+        key: &[u8],
+        value: Option<&Bytes>,
+    ) -> io::Result<()> {
+        let row = keys::row(key);
+        let old = self.engine.get(self.space, &row)?;
+        if old.is_none() && value.is_none() {
+            // The row was created and deleted in memory.
+            return Ok(());
+        }
+        let start = batch.len();
+        let chunks = push_row(batch, key, value);
+        checksum.add_written(&batch[start..]);
+        let Some(old) = old else { return Ok(()) };
+        checksum.remove(&row, &old);
+        let old_chunks =
+            chunked_length(&old)?.map_or(0, |length| length.div_ceil(VALUE_LIMIT as u32));
+        for n in 0..old_chunks {
+            let chunk = keys::row_chunk(key, n);
+            let old = self.engine.get(self.space, &chunk)?.ok_or_else(|| corrupt("chunk"))?;
+            checksum.remove(&chunk, &old);
+            if n >= chunks {
+                batch.push((chunk, None));
             }
         }
+        Ok(())
+    }
+
+    /// Writes a batch together with the applied record and the new checksum. `checksum` covers the rows after this
+    /// write, without the applied record.
+    fn write_with_applied(
+        &self,
+        mut batch: WriteBatch,
+        checksum: Checksum,
+        applied: Vec<u8>,
+    ) -> io::Result<()> {
+        let mut with_applied = checksum;
+        with_applied.add(keys::APPLIED, &applied);
         batch.push((keys::APPLIED.to_vec(), Some(applied)));
-        self.engine.write(self.space, batch)
+        batch.push((keys::CHECKSUM.to_vec(), Some(with_applied.encode_to_vec())));
+        self.engine.write(self.space, batch)?;
+        *self.checksum.lock() = checksum;
+        Ok(())
     }
 
     /// Begins a dump of the current rows.
@@ -184,40 +279,19 @@ impl StateRows {
         *buffer.as_mut().ok_or_else(closed)? = WriteBuffer::default();
         self.dumps.lock().fail_all();
         erase_rows(self.engine.as_ref(), self.space)?;
-        let mut batch = WriteBatch::new();
+        let (mut batch, mut checksum) = (WriteBatch::new(), Checksum::default());
         let mut bytes = 0;
         while let Some((key, value)) = next()? {
             bytes += key.len() + value.len();
             push_row(&mut batch, &key, Some(&value));
             if bytes > LOAD_BYTES {
+                checksum.add_written(&batch);
                 self.engine.write(self.space, std::mem::take(&mut batch))?;
                 bytes = 0;
             }
         }
-        batch.push((keys::APPLIED.to_vec(), Some(applied)));
-        self.engine.write(self.space, batch)
-    }
-
-    /// True if any row is stored in chunks. This is rare. If no row has chunks, a write need not search for old chunks.
-    fn chunks_exist(&self) -> io::Result<bool> {
-        let mut found = false;
-        self.engine.scan(self.space, &[keys::ROW_CHUNK], keys::STATE_END, &mut |_, _| {
-            found = true;
-            Ok(ControlFlow::Break(()))
-        })?;
-        Ok(found)
-    }
-
-    /// Adds deletions of the stored chunks of a row to the batch, beginning with chunk number `from`.
-    fn push_old_chunks(&self, batch: &mut WriteBatch, key: &[u8], from: u32) -> io::Result<()> {
-        for n in from.. {
-            let chunk = keys::row_chunk(key, n);
-            if self.engine.get(self.space, &chunk)?.is_none() {
-                break;
-            }
-            batch.push((chunk, None));
-        }
-        Ok(())
+        checksum.add_written(&batch);
+        self.write_with_applied(batch, checksum, applied)
     }
 
     fn get_stored(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
@@ -230,8 +304,7 @@ impl StateRows {
 
     /// Reads a row that is stored in chunks. `stub` is the value under the key of the row. It contains only the length.
     fn read_large(&self, key: &[u8], stub: &[u8]) -> io::Result<Bytes> {
-        let [CHUNKED, length @ ..] = stub else { return Err(corrupt("row")) };
-        let length = u32::from_le_bytes(length.try_into().map_err(|_| corrupt("row"))?);
+        let length = chunked_length(stub)?.ok_or_else(|| corrupt("row"))?;
         read_chunks(&*self.engine, self.space, length, |n| keys::row_chunk(key, n))
     }
 
@@ -260,6 +333,19 @@ impl StateRows {
             }
             T::default()
         })
+    }
+}
+
+/// Returns the length of a row that is stored in chunks. Returns `None` if the row is stored without chunks. `stored` is
+/// the value under the key of the row.
+fn chunked_length(stored: &[u8]) -> io::Result<Option<u32>> {
+    match stored {
+        [INLINE, ..] => Ok(None),
+        [CHUNKED, length @ ..] => {
+            let length = length.try_into().map_err(|_| corrupt("row"))?;
+            Ok(Some(u32::from_le_bytes(length)))
+        }
+        _ => Err(corrupt("row")),
     }
 }
 

@@ -33,6 +33,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
+use super::log_ends::LogEnds;
 use super::record::LogPosition;
 use crate::metrics;
 use crate::store::{FaultHook, KeySpace, KeyValueEngine, WriteBatch, delete_keys, keys};
@@ -75,6 +76,7 @@ struct Shared {
     /// Purged log entries that are still on disk: one range of log indexes per group. The lock is held during a flush
     /// round.
     purged: Mutex<BTreeMap<u32, Range<u64>>>,
+    log_ends: Mutex<LogEnds>,
     fault: FaultHook,
 }
 
@@ -106,6 +108,7 @@ impl Flusher {
             work_available: Condvar::new(),
             closed_signal: Condvar::new(),
             purged: Mutex::default(),
+            log_ends: Mutex::default(),
             fault,
         });
         metrics::PENDING_DELETIONS.set(0.0);
@@ -167,6 +170,11 @@ impl Flusher {
     /// entries under the same keys.
     pub(crate) fn cancel_deletions(&self, group: u32) {
         self.shared.purged.lock().remove(&group);
+    }
+
+    /// The ends of all logs at their last sync.
+    pub(crate) fn log_ends(&self) -> MutexGuard<'_, LogEnds> {
+        self.shared.log_ends.lock()
     }
 
     /// Writes and syncs all queued jobs, and then ends the threads. Blocks the calling thread.
@@ -244,13 +252,22 @@ impl Shared {
         let mut purged = self.purged.lock();
         let engine = self.engine.as_ref();
         let mut batch = deferred;
+        // Groups with new log entries, and the new ends of their logs.
+        let mut log_ends = Vec::new();
         for write in writes {
             match write {
-                LogWrite::Keys(writes) => batch.extend(writes),
+                LogWrite::Keys(writes) => {
+                    // If this is an append, the last key is the record of the last entry.
+                    let last = writes.last().and_then(|(key, _)| keys::position_of_record(key));
+                    log_ends.extend(last.map(|(group, index)| (group, index + 1)));
+                    batch.extend(writes);
+                }
                 LogWrite::Truncate { group, from } => {
                     // A truncation deletes the keys that it finds in the store. So the appends before it must be
                     // written first.
                     engine.write_in_order(KeySpace::Log, std::mem::take(&mut batch))?;
+                    log_ends.retain(|(appended, _)| *appended != group);
+                    self.log_ends.lock().forget(group)?;
                     let mut deletions = WriteBatch::new();
                     for keys in keys::log_entries(group, from, u64::MAX) {
                         deletions.extend(delete_keys(engine, KeySpace::Log, &keys, usize::MAX)?);
@@ -279,6 +296,7 @@ impl Shared {
                 metrics::FLUSH_SECONDS.record(started.elapsed().as_secs_f64());
                 metrics::FLUSH_RECORDS.record(records as f64);
                 metrics::FLUSH_BYTES.record(bytes as f64);
+                self.log_ends.lock().record(&log_ends)?;
             }
         }
         Ok(())

@@ -1,0 +1,125 @@
+//! Recognizes data folders that are copies.
+//!
+//! Each data folder counts its starts, and keeps a random number, the *run*, of each of the last starts. The cluster
+//! records the newest start of each node in its metadata. If a data folder does not contain the recorded start, it is an
+//! older copy, or another copy of the folder was started in the meantime. Such a folder may lack votes and log entries
+//! on which the cluster relies. Therefore the cluster refuses its node.
+
+use durahub_proto::peer::Hello;
+use prost::Message;
+
+/// Number of runs that a data folder keeps.
+const RUNS_LIMIT: usize = 256;
+
+/// The starts of a data folder.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct StartHistory {
+    /// Number of all starts. 0 if the node stores its data in memory, or if its version does not count starts.
+    #[prost(uint64, tag = "1")]
+    pub(crate) starts: u64,
+    /// Runs (random numbers) of the last starts, oldest first.
+    #[prost(fixed64, repeated, tag = "2")]
+    pub(crate) runs: Vec<u64>,
+}
+
+/// The newest start of a node, as recorded in the metadata.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub(crate) struct StartRecord {
+    #[prost(uint64, tag = "1")]
+    pub(crate) node: u64,
+    /// Position of this start in the history of the data folder. The first start has the number 1.
+    #[prost(uint64, tag = "2")]
+    pub(crate) number: u64,
+    #[prost(fixed64, tag = "3")]
+    pub(crate) run: u64,
+}
+
+impl StartHistory {
+    /// Adds a start with the random number `run`.
+    pub(crate) fn add(&mut self, run: u64) {
+        self.starts += 1;
+        self.runs.push(run);
+        let surplus = self.runs.len().saturating_sub(RUNS_LIMIT);
+        self.runs.drain(..surplus);
+    }
+
+    /// Returns the starts of the node that has sent this greeting.
+    pub(crate) fn of(hello: &Hello) -> Self {
+        Self { starts: hello.starts, runs: hello.runs.clone() }
+    }
+
+    /// Returns the newest start, or `None` if the history is empty.
+    pub(crate) fn newest(&self, node: u64) -> Option<StartRecord> {
+        self.runs.last().map(|run| StartRecord { node, number: self.starts, run: *run })
+    }
+
+    /// Returns an error if the data folder lacks the start that the cluster has recorded for its node.
+    ///
+    /// Replicas store the error text, so it must never change; see [`command`](super::command).
+    pub(crate) fn check(&self, recorded: Option<&StartRecord>) -> Result<(), String> {
+        let Some(StartRecord { node, number, run }) = recorded.filter(|_| self.starts > 0) else {
+            return Ok(());
+        };
+        let contains = match self.starts.checked_sub(*number) {
+            // The folder keeps only the last runs. An earlier start cannot be compared.
+            Some(later) => self.runs.iter().rev().nth(later as usize).is_none_or(|own| own == run),
+            None => false,
+        };
+        if contains {
+            return Ok(());
+        }
+        Err(format!(
+            "the data folder of node {node} is an older or a second copy, because it lacks start {number} of this \
+             node: start the node with the folder that it used last. If that folder is lost, remove node {node} from \
+             the cluster, and start it with an empty folder, with --join and without --node-id. To make a separate \
+             cluster from copied folders, run `durahub cluster new-id`"
+        ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn history(runs: &[u64]) -> StartHistory {
+        let mut history = StartHistory::default();
+        runs.iter().for_each(|run| history.add(*run));
+        history
+    }
+
+    #[test]
+    fn only_folders_with_the_recorded_start_are_accepted() {
+        let recorded = history(&[1, 2, 3]).newest(7);
+        assert_eq!(recorded, Some(StartRecord { node: 7, number: 3, run: 3 }));
+        let check = |runs: &[u64]| history(runs).check(recorded.as_ref());
+        check(&[1, 2, 3]).unwrap();
+        check(&[1, 2, 3, 4]).unwrap();
+        check(&[1, 2, 3, 4, 5, 6]).unwrap();
+        let older = check(&[1, 2]).unwrap_err();
+        assert!(
+            older.contains("node 7 is an older or a second copy, because it lacks start 3"),
+            "{older}"
+        );
+        check(&[1, 2, 9]).unwrap_err();
+        // A second copy stays refused, however often it is started.
+        check(&[1, 2, 9, 10, 11]).unwrap_err();
+    }
+
+    #[test]
+    fn nothing_is_refused_without_a_recorded_start_or_a_history() {
+        history(&[1]).check(None).unwrap();
+        StartHistory::default().check(history(&[1]).newest(7).as_ref()).unwrap();
+    }
+
+    #[test]
+    fn a_folder_keeps_a_limited_number_of_runs() {
+        let runs: Vec<u64> = (1..=300).collect();
+        let long = history(&runs);
+        assert_eq!((long.starts, long.runs.len()), (300, RUNS_LIMIT));
+        let recorded = |number, run| StartRecord { node: 1, number, run };
+        long.check(Some(&recorded(45, 45))).unwrap();
+        long.check(Some(&recorded(45, 9))).unwrap_err();
+        long.check(Some(&recorded(44, 9))).unwrap();
+        assert!(long.encode_to_vec().len() < crate::store::VALUE_LIMIT);
+    }
+}
