@@ -13,6 +13,12 @@ use super::state::{InstanceKey, Position};
 /// Format version that this build stores with each command.
 const VERSION: u32 = 1;
 
+/// Version of the set of commands that this build knows. It increases with each new command. A leader must not propose
+/// a new command before all nodes know it (`Partition::all_nodes_know`). A node of an older version would reject the
+/// command, and its rows would differ from those of the other replicas. The same applies to a new field that changes the
+/// result of a command.
+pub const COMMAND_SET: u32 = RecordLostDelivery::COMMAND_SET;
+
 /// Time, random seed and sequence number that the leader adds to a command. The engine uses no other clock and no other
 /// source of randomness.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -32,7 +38,7 @@ struct Envelope {
     version: u32,
     #[prost(
         oneof = "Command",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 40, 41, 42, 43"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 40, 41, 42, 43, 70"
     )]
     command: Option<Command>,
     /// Instance limits for this command. Unset means [`InstanceLimits::DEFAULT`].
@@ -56,6 +62,9 @@ pub enum Command {
     /// Stores the result of an activity.
     #[prost(message, tag = "5")]
     CompleteActivity(CompleteActivity),
+    /// Stores how many deliveries of an activity have ended without a result.
+    #[prost(message, tag = "70")]
+    RecordLostDelivery(RecordLostDelivery),
     /// Fires the timers that are due.
     #[prost(message, tag = "6")]
     FireTimers(FireTimers),
@@ -244,6 +253,23 @@ pub struct CompleteActivity {
     /// Failure details. They are set only if the activity failed.
     #[prost(message, optional, tag = "3")]
     pub failure: Option<wire::TaskFailureDetails>,
+}
+
+/// Stores how many deliveries of an activity have ended without a result, unless the activity already has a result. A
+/// leader proposes this command only if `limits.max_deliveries` is set.
+#[derive(Clone, Eq, PartialEq, prost::Message)]
+pub struct RecordLostDelivery {
+    /// The activity.
+    #[prost(message, required, tag = "1")]
+    pub task: TaskId,
+    /// Number of deliveries that have ended without a result. So a repeated command counts a delivery only once.
+    #[prost(uint32, tag = "2")]
+    pub lost_deliveries: u32,
+}
+
+impl RecordLostDelivery {
+    /// The first [`COMMAND_SET`] that contains this command.
+    pub const COMMAND_SET: u32 = 1;
 }
 
 /// Identifies a scheduled activity.
@@ -482,6 +508,11 @@ pub struct CompleteBatch {
     /// Maximum length, in characters, of the instance ids in the actions. 0 means no limit.
     #[prost(uint32, tag = "6")]
     pub id_length: u32,
+}
+
+impl CompleteBatch {
+    /// The first [`COMMAND_SET`] in which the orchestrations that `actions` start can have tags.
+    pub const TAGS_COMMAND_SET: u32 = 1;
 }
 
 /// Deletes the states of entities (R2.90).

@@ -16,6 +16,8 @@ pub enum Effect {
         at: InstanceKey,
         /// Name and version of the orchestration. Workers can filter by them.
         class: FilterKey,
+        /// Whether the termination of the orchestration was requested.
+        terminating: bool,
     },
     /// An activity waits for a worker.
     ActivityReady {
@@ -82,7 +84,8 @@ impl Effect {
     pub(crate) fn turn_ready(at: &InstanceKey, record: &InstanceRecord) -> Option<Effect> {
         record.is_dispatchable().then(|| {
             let (name, version) = (record.name.clone(), record.filter_version().to_owned());
-            Effect::TurnReady { at: at.clone(), class: FilterKey { name, version } }
+            let class = FilterKey { name, version };
+            Effect::TurnReady { at: at.clone(), class, terminating: record.terminating }
         })
     }
 

@@ -120,6 +120,13 @@ pub enum Event {
         /// Name, input and other data of the activity that a worker receives.
         task: Box<TaskRecord>,
     },
+    /// A delivery of an activity has ended without a result.
+    DeliveryLost {
+        /// Key of the activity.
+        item: ActionKey,
+        /// Record of the activity with the new number of lost deliveries.
+        task: Box<TaskRecord>,
+    },
     /// An activity received its result, or its orchestration no longer needs the result.
     TaskClosed {
         /// Key of the activity.

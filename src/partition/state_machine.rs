@@ -34,6 +34,8 @@ impl EngineStateMachine {
 impl StateMachine for EngineStateMachine {
     type Effect = Effect;
 
+    const COMMAND_SET: u32 = engine::command::COMMAND_SET;
+
     fn apply(&self, rows: &dyn Rows, stamp: Stamp, command: &Bytes) -> ApplyOutcome<Effect> {
         let stamp = engine::Stamp { now: stamp.now, seed: stamp.seed, sequence: stamp.sequence };
         let applied = engine::apply(&EngineView(rows), stamp, command);

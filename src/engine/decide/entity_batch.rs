@@ -160,6 +160,7 @@ fn execute_action(
                 version: action.version,
                 input: action.input,
                 scheduled_start_timestamp: action.scheduled_time,
+                tags: action.tags,
                 parent_trace_context: action.parent_trace_context,
                 ..Default::default()
             };

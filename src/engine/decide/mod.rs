@@ -38,6 +38,7 @@ pub(super) fn decide(plan: &mut Plan<'_>, command: Command) -> CommandResult {
         Command::CompleteTurn(command) => turn::complete_turn(plan, command),
         Command::FailTurn(command) => turn::fail_turn(plan, command),
         Command::CompleteActivity(command) => activity::complete_activity(plan, command),
+        Command::RecordLostDelivery(command) => activity::record_lost_delivery(plan, command),
         Command::FireTimers(command) => timers::fire_timers(plan, command),
         Command::RaiseEvent(command) => raise_event::raise_event(plan, command),
         Command::Terminate(command) => terminate::terminate(plan, command),

@@ -204,6 +204,7 @@ impl TurnCommit {
             execution_id: self.record.execution_id.clone(),
             filter_version,
             scheduled: self.now,
+            lost_deliveries: 0,
         };
         plan.push(Event::TaskOpened { item: item.clone(), task: Box::new(task) });
         plan.emit(Effect::ActivityReady { item, class });

@@ -51,7 +51,9 @@ pub(crate) fn evolve(view: &dyn View, event: &Event, changes: &mut Changes) {
             events.iter().for_each(|event| chunk.push(event));
             HISTORY.put_raw(changes, (at, generation, first), chunk.freeze());
         }
-        Event::TaskOpened { item, task } => TASKS.put(changes, item, task),
+        Event::TaskOpened { item, task } | Event::DeliveryLost { item, task } => {
+            TASKS.put(changes, item, task);
+        }
         Event::TaskClosed { item } => TASKS.delete(changes, item),
         Event::TimerArmed { item, timer } => {
             TIMERS.put(changes, item, timer);

@@ -50,11 +50,7 @@ pub(super) fn state_of(
         last_updated_timestamp: Some(timestamp(record.updated)),
         execution_id: Some(record.execution_id.as_str().into()),
         completed_timestamp: record.completed.map(timestamp),
-        parent_instance_id: record
-            .parent
-            .as_ref()
-            .and_then(|parent| parent.orchestration_instance.as_ref())
-            .map(|parent| parent.instance_id.as_str().into()),
+        parent_instance_id: record.parent_instance().map(Text::from),
         tags: record.tags.clone(),
         ..Default::default()
     };

@@ -9,6 +9,7 @@ mod hubs;
 mod inbox;
 mod instance;
 mod list;
+mod open_steps;
 mod open_work;
 mod outbox;
 pub(crate) mod query;
@@ -32,7 +33,8 @@ pub use hubs::{deleted_hubs, has_instances, hub, hubs};
 pub(crate) use inbox::{first_event, first_position, inbox, inbox_positions};
 pub(crate) use instance::{active, completion, input};
 pub use instance::{head, state};
-pub use list::{ListFilter, ListOrder, ListSlice, list, listed_state};
+pub use list::{ListFilter, ListOrder, ListSlice, list, listed_state, newest_first};
+pub use open_steps::{OpenActivity, OpenCall, OpenSteps, RepeatedFailure};
 pub use open_work::{OpenItem, OpenWorkScan, open_work};
 pub(crate) use outbox::delivered;
 pub use outbox::{message, outbox_after};
@@ -45,5 +47,5 @@ pub(crate) use tombstones::{
     deletable_rows, entity_ranges, generation_ranges, tombstone_rows, tombstones,
 };
 pub use tree::{TreeNode, TreeNodeRef, tree_node};
-pub use turn::{Turn, TurnBudget, TurnTooLarge, turn, turn_is_current};
+pub use turn::{Turn, TurnBudget, TurnTooLarge, termination, turn, turn_is_current};
 pub(crate) use turn::{current_turn, is_rewound};

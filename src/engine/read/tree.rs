@@ -2,13 +2,17 @@
 
 use std::ops::ControlFlow;
 
+use durahub_proto::wire::OrchestrationStatus;
+use durahub_proto::wire::history_event::EventType;
 use prost::Message as _;
 
 use super::head;
-use crate::engine::InstanceKey;
 use crate::engine::command::PurgeTarget;
+use crate::engine::event::event_type;
+use crate::engine::state::keys::Raw;
 use crate::engine::state::message::ChildRef;
-use crate::engine::state::tables::CHILDREN;
+use crate::engine::state::tables::{CHILDREN, HISTORY};
+use crate::engine::state::{ChunkEvents, InstanceKey, InstanceRecord};
 use crate::engine::view::View;
 
 /// Identifies an orchestration in a tree.
@@ -48,6 +52,11 @@ pub struct TreeNode {
     /// Number of the first child that this node does not contain. `None` if the node contains all children.
     #[prost(uint64, optional, tag = "4")]
     pub more: Option<u64>,
+    /// If the orchestration has not ended: whether its termination was requested. If it has ended: whether it was
+    /// terminated together with its descendants. They may still run, because each of them ends in a turn of its own.
+    /// Older versions always return false.
+    #[prost(bool, tag = "5")]
+    pub terminating: bool,
 }
 
 /// Returns an orchestration and its children, beginning with the child number `from`. The list of children ends when it
@@ -69,8 +78,10 @@ pub fn tree_node(
     }
     let generation = record.generation;
     let target = PurgeTarget { instance: at.instance.clone(), generation };
-    let mut seen =
-        TreeNode { target, ended: record.is_terminal(), children: Vec::new(), more: None };
+    let ended = record.is_terminal();
+    let terminating =
+        if ended { was_terminated_recursively(view, &at, &record) } else { record.terminating };
+    let mut seen = TreeNode { target, ended, children: Vec::new(), more: None, terminating };
     let mut size = 0;
     let children = CHILDREN.with((&at, generation)).from((&at, generation, from));
     children.visit(view, |item, child| {
@@ -85,4 +96,18 @@ pub fn tree_node(
         ControlFlow::Continue(())
     });
     Some(seen)
+}
+
+/// Whether an ended orchestration was terminated together with its descendants. The events of the last turn tell this.
+fn was_terminated_recursively(view: &dyn View, at: &InstanceKey, record: &InstanceRecord) -> bool {
+    if record.status() != OrchestrationStatus::Terminated {
+        return false;
+    }
+    let last_turn = HISTORY.get(view, (at, record.generation, record.last_chunk));
+    last_turn.is_some_and(|Raw(row)| {
+        ChunkEvents::of(row).any(|event| match event_type(&event) {
+            Some(EventType::ExecutionTerminated(terminated)) => terminated.recurse,
+            _ => false,
+        })
+    })
 }

@@ -3,17 +3,18 @@
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use durahub_proto::wire;
 use durahub_proto::wire::history_event::EventType;
+use durahub_proto::wire::orchestrator_action::OrchestratorActionType;
+use durahub_proto::{Text, wire};
 
 use super::history::events;
 use super::inbox::{InboxEvents, inbox_through};
 use super::instance::{active, head};
-use crate::engine::command::TurnId;
-use crate::engine::event::{EventCategory, event_type, orchestrator_started, time_of};
+use crate::engine::command::{Command, CompleteTurn, ForceTerminate, TurnId};
+use crate::engine::event::{EventCategory, NO_ID, event_type, orchestrator_started, time_of};
 use crate::engine::state::keys::Raw;
-use crate::engine::state::tables::INBOX;
-use crate::engine::state::{InstanceKey, InstanceRecord, Position};
+use crate::engine::state::tables::{HISTORY, INBOX};
+use crate::engine::state::{ChunkEvents, InstanceKey, InstanceRecord, Position};
 use crate::engine::view::{View, continue_if};
 
 /// A turn: the work item with which a worker continues an orchestration.
@@ -58,6 +59,10 @@ pub struct TurnBudget {
 
 /// Maximum number of additional bytes for each event in a message.
 const EVENT_OVERHEAD: u64 = 6;
+
+/// Maximum size of the inbox events that the server moves to the history when it ends an orchestration without a worker,
+/// in bytes. A turn of a worker contains about as much.
+const TERMINATION_BYTES: u64 = 4 << 20;
 
 /// Creates the next turn of an orchestration. The turn contains as many inbox events as fit into `budget`. `now` is the
 /// current time in nanoseconds since the Unix epoch. Returns `None` if the orchestration has no turn to run.
@@ -140,6 +145,50 @@ pub fn turn(
         new_events: new,
         span: record.span,
     }))
+}
+
+/// Returns the command that ends an orchestration whose termination was requested. So the server can end it if no worker
+/// does. The inbox events before the termination become part of the history, but no worker reacts to them. `now` is the
+/// current time in nanoseconds since the Unix epoch.
+///
+/// Returns `None` if no termination was requested, or if too many other events wait before the termination. Workers then
+/// process these events first.
+pub fn termination(view: &dyn View, at: &InstanceKey, now: i64) -> Option<Command> {
+    let record = head(view, at).filter(|record| record.terminating)?;
+    // The command contains no events, and the history is not needed.
+    let budget = TurnBudget { bytes: TERMINATION_BYTES, history_bytes: Some(0) };
+    if let Some(Ok(Turn { id, new_events, .. })) = turn(view, at, now, budget, None)
+        && let Some(result) = termination_output(new_events)
+    {
+        let end = wire::CompleteOrchestrationAction {
+            orchestration_status: wire::OrchestrationStatus::Terminated.into(),
+            result,
+            ..Default::default()
+        };
+        let end = Some(OrchestratorActionType::CompleteOrchestration(end));
+        let action = wire::OrchestratorAction { id: NO_ID, orchestrator_action_type: end };
+        let custom_status = record.custom_status;
+        let end =
+            CompleteTurn { turn: id, actions: vec![action], custom_status, ..Default::default() };
+        return Some(Command::CompleteTurn(end));
+    }
+    // A Go worker returns no actions while the orchestration is suspended, not even for a termination (R4.65). Its turn
+    // has moved the termination to the history.
+    if record.suspension.is_none() || record.critical_section.is_some() {
+        return None;
+    }
+    let Raw(last_turn) = HISTORY.get(view, (at, record.generation, record.last_chunk))?;
+    let reason = termination_output(ChunkEvents::of(last_turn))?;
+    let instances = vec![at.instance.clone()];
+    Some(Command::ForceTerminate(ForceTerminate { hub: at.hub, instances, reason }))
+}
+
+/// Returns the output that the first termination among these events contains. `None` if there is no termination.
+fn termination_output(events: impl IntoIterator<Item = Bytes>) -> Option<Option<Text>> {
+    events.into_iter().find_map(|event| match event_type(&event)? {
+        EventType::ExecutionTerminated(terminated) => Some(terminated.input),
+        _ => None,
+    })
 }
 
 /// Whether the engine would accept the completion of this turn.

@@ -172,6 +172,12 @@ impl InstanceRecord {
         Some(Parent { info: self.parent.clone()?, link: self.link? })
     }
 
+    /// Instance id of the parent, if an orchestration started this one.
+    pub fn parent_instance(&self) -> Option<&str> {
+        let parent = self.parent.as_ref()?.orchestration_instance.as_ref()?;
+        Some(parent.instance_id.as_str())
+    }
+
     /// Whether the orchestration `parent` has started this orchestration as the child `link`.
     pub fn is_child(&self, parent: &str, link: ChildRef) -> bool {
         self.parent().is_some_and(|own| own.instance() == parent && own.link == link)

@@ -38,4 +38,8 @@ pub struct TaskRecord {
     /// Time at which the activity was scheduled, in nanoseconds since the Unix epoch.
     #[prost(int64, tag = "10")]
     pub scheduled: i64,
+    /// How often a worker received the activity and returned no result, because the worker was lost or its lease
+    /// expired. The number is only counted if `limits.max_deliveries` is set.
+    #[prost(uint32, tag = "70")]
+    pub lost_deliveries: u32,
 }

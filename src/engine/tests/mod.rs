@@ -7,14 +7,14 @@
 //! - [`instance_limits`] checks that an instance that reaches a limit fails or accepts no further events.
 //! - [`golden`] checks that the encodings of commands, stored records, queries and replies never change.
 
-mod builders;
+pub(crate) mod builders;
 pub(crate) mod counting_partition;
 mod golden;
 mod index_checks;
 mod instance_limits;
 mod lock_simulation;
 mod message_simulation;
-mod partition;
+pub(crate) mod partition;
 mod payloads;
 mod random;
 mod scripts;

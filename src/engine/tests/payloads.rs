@@ -258,3 +258,35 @@ fn failure_details_pass_unchanged() {
     let state = partition.state("a");
     assert_eq!((state.output, state.failure_details), (None, Some(failure)), "R4.51");
 }
+
+/// R2.9, R5.24: an orchestration that an entity starts has the tags of the action.
+#[test]
+fn an_entity_passes_tags_to_the_orchestration_that_it_starts() {
+    let mut partition = TestPartition::default();
+    let signal = wire::SignalEntityRequest {
+        instance_id: "@e@1".into(),
+        name: "go".into(),
+        ..Default::default()
+    };
+    partition.propose(Command::SignalEntity(command::SignalEntity { hub: HUB, request: signal }));
+    let budget = read::BatchBudget { operations: 9, operation_bytes: 1 << 20, bytes: 1 << 20 };
+    let batch = read::batch(&partition.rows, &key("@e@1"), budget).expect("an operation waits");
+    let tags: BTreeMap<String, String> = [("k".to_owned(), "v".to_owned())].into();
+    let start = wire::StartNewOrchestrationAction {
+        instance_id: "a".into(),
+        name: "N".into(),
+        tags: tags.clone(),
+        ..Default::default()
+    };
+    let start = wire::operation_action::OperationActionType::StartNewOrchestration(start);
+    partition.propose(Command::CompleteBatch(command::CompleteBatch {
+        batch: batch.expect("the batch fits").id,
+        results: vec![wire::OperationResult::default()],
+        actions: vec![wire::OperationAction { id: 0, operation_action_type: Some(start) }],
+        ..Default::default()
+    }));
+    let messages = super::partition::outbox(&partition.rows, |_, _| true).collect();
+    partition.propose(Command::Deliver(command::Deliver { from: 1, messages }));
+    assert_eq!(partition.state("a").tags, tags);
+    assert_eq!(started_event(&turn(&partition).new_events).tags, tags);
+}

@@ -3,6 +3,8 @@
 //! The engine returns a list in slices, so that a query does not block a busy partition. Usually a slice reads about as
 //! many index rows as it returns orchestrations. An orchestration keeps its position as long as it is in the list.
 //! Therefore a client that reads all pages receives each orchestration once.
+//!
+//! A list by time can also begin with the newest orchestrations ([`EarlierRows`]).
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -17,7 +19,7 @@ use crate::engine::view::{View, continue_if};
 /// Number of index rows that a query reads at once for each status.
 const SCAN_ROWS: usize = 8;
 /// Maximum number of instance records that a slice reads. A list by time reads these records only if it is filtered by
-/// name or tags.
+/// name, tags, parent or last update.
 const RECORDS_MAX: usize = 128;
 
 /// Order of a list of orchestrations. The numbers of the variants never change, because page tokens and queries of
@@ -63,6 +65,12 @@ pub struct ListFilter {
     /// Lists only orchestrations that have all of these tags with these values. Empty means no condition.
     #[prost(btree_map = "string, string", tag = "8")]
     pub tags: BTreeMap<String, String>,
+    /// Lists only child orchestrations of the instance with this id. Empty means no condition.
+    #[prost(string, tag = "9")]
+    pub parent: String,
+    /// Lists only orchestrations whose last update was before this time, in nanoseconds since the Unix epoch.
+    #[prost(int64, optional, tag = "10")]
+    pub updated_before: Option<i64>,
 }
 
 /// A part of a list of orchestrations.
@@ -77,6 +85,10 @@ pub struct ListSlice {
     /// Number of rows that the query has read.
     #[prost(uint64, tag = "3")]
     pub rows: u64,
+    /// Whether the newest orchestrations come first. Older versions never set this field, because they ignore the
+    /// request for this order.
+    #[prost(bool, tag = "4")]
+    pub newest_first: bool,
 }
 
 impl ListFilter {
@@ -106,6 +118,8 @@ impl ListFilter {
             && at.instance.starts_with(&self.prefix)
             && self.includes_status(record.status())
             && self.includes_name_and_tags(&record.name, &record.tags)
+            && self.includes_parent(record.parent_instance())
+            && self.includes_update(record.updated)
     }
 
     /// Whether an orchestration with this name and these tags meets the conditions for them.
@@ -114,10 +128,23 @@ impl ListFilter {
             && self.tags.iter().all(|(key, value)| tags.get(key) == Some(value))
     }
 
-    /// Whether a list by time must read the records of the instances. It must do so for names and tags, because the
-    /// index rows do not contain them.
+    /// Whether an orchestration with this parent meets the condition for the parent.
+    pub fn includes_parent(&self, parent: Option<&str>) -> bool {
+        self.parent.is_empty() || parent == Some(self.parent.as_str())
+    }
+
+    /// Whether an orchestration with this time of the last update meets the condition for it.
+    pub fn includes_update(&self, updated: i64) -> bool {
+        self.updated_before.is_none_or(|before| updated < before)
+    }
+
+    /// Whether a list by time must read the records of the instances. It must do so for names, tags, parents and times
+    /// of the last update, because the index rows do not contain them.
     fn needs_record(&self) -> bool {
-        !self.name.is_empty() || !self.tags.is_empty()
+        !self.name.is_empty()
+            || !self.tags.is_empty()
+            || !self.parent.is_empty()
+            || self.updated_before.is_some()
     }
 
     /// Position of an orchestration in this list.
@@ -139,8 +166,23 @@ pub fn list(
     limit: usize,
 ) -> ListSlice {
     match list.order() {
-        ListOrder::Created => by_time(view, list, &INSTANCES_BY_CREATION, after, limit),
-        ListOrder::Ended => by_time(view, list, &INSTANCES_BY_END, after, limit),
+        ListOrder::Created => by_time(view, list, &INSTANCES_BY_CREATION, after, limit, false),
+        ListOrder::Ended => by_time(view, list, &INSTANCES_BY_END, after, limit, false),
+        ListOrder::Id => by_id(view, list, after, limit),
+    }
+}
+
+/// Like [`list`], but the newest orchestrations come first. Orchestrations with equal times are still ordered by id. A
+/// list that is ordered by id stays the same.
+pub fn newest_first(
+    view: &dyn View,
+    list: &ListFilter,
+    after: Option<&ListCursor>,
+    limit: usize,
+) -> ListSlice {
+    match list.order() {
+        ListOrder::Created => by_time(view, list, &INSTANCES_BY_CREATION, after, limit, true),
+        ListOrder::Ended => by_time(view, list, &INSTANCES_BY_END, after, limit, true),
         ListOrder::Id => by_id(view, list, after, limit),
     }
 }
@@ -169,14 +211,18 @@ fn listed_record(
     is_listed.then_some((at, record))
 }
 
+type IndexRows = Rows<(u32, u32, ListCursor), ()>;
+
 /// Reads the index rows of one status, a few at a time.
-struct StatusScan {
+struct StatusScan<'a> {
     buffer: VecDeque<ListCursor>,
     /// The index rows that follow those in `buffer`. `None` if there are no further rows.
-    rest: Option<Rows<(u32, u32, ListCursor), ()>>,
+    rest: Option<IndexRows>,
+    /// The index rows that follow those in `rest`, if the newest orchestrations come first.
+    earlier: Option<EarlierRows<'a>>,
 }
 
-impl StatusScan {
+impl StatusScan<'_> {
     /// Returns the next orchestration of this status without removing it.
     fn peek(&mut self, view: &dyn View, rows: &mut u64) -> Option<&ListCursor> {
         if self.buffer.is_empty()
@@ -189,8 +235,91 @@ impl StatusScan {
             }
             self.buffer = found.into_iter().map(|(_, _, cursor)| cursor).collect();
         }
+        if self.buffer.is_empty()
+            && let Some(earlier) = &mut self.earlier
+        {
+            (self.buffer, self.rest) = earlier.next_block(view, rows);
+        }
         self.buffer.front()
     }
+}
+
+/// Index rows of one status whose times are from `from` to `end`, without `end`. They are returned in blocks, the newest
+/// block first.
+///
+/// A view has only forward scans, because sled 0.34 can loop forever in a backward scan. So this type reads a short time
+/// range before `end`. If the range contains too many rows, the newest ones are found by bisection. The number of steps
+/// depends on the number of bits in a time, and not on the number of rows.
+struct EarlierRows<'a> {
+    index: &'a ListIndex,
+    /// Task hub and status.
+    prefix: (u32, u32),
+    from: i64,
+    end: i64,
+    /// Length of the time range that is read next, in nanoseconds.
+    span: u64,
+}
+
+impl EarlierRows<'_> {
+    /// Returns the newest rows, and removes them from the time range. If more than [`SCAN_ROWS`] rows have the same
+    /// time, the second value contains those that the first value lacks. If the first value is empty, there are no
+    /// further rows.
+    fn next_block(
+        &mut self,
+        view: &dyn View,
+        rows: &mut u64,
+    ) -> (VecDeque<ListCursor>, Option<IndexRows>) {
+        while self.from < self.end {
+            let start = self.end.saturating_sub_unsigned(self.span).max(self.from);
+            let length = self.end.abs_diff(start);
+            let range = self.rows_from(start, SCAN_ROWS + 1);
+            let found = range.keys(view);
+            *rows += found.len() as u64;
+            let is_full = found.len() > SCAN_ROWS;
+            if let ([(_, _, first), .., (_, _, last)], true) = (&found[..], is_full && length > 1) {
+                // The distance of these rows is an estimate for the length of a range with one block.
+                self.span = first.time.abs_diff(last.time).clamp(1, length / 2);
+                self.skip_empty_end(view, last.time, rows);
+                continue;
+            }
+            self.end = start;
+            if found.len() <= SCAN_ROWS / 2 {
+                self.span = self.span.saturating_mul(2);
+            }
+            if !found.is_empty() {
+                let rest = is_full.then(|| range.limit(SCAN_ROWS).after(found.last()));
+                let mut block: Vec<_> = found.into_iter().map(|(_, _, cursor)| cursor).collect();
+                block.sort_by(|a, b| sort_key(a, true).cmp(&sort_key(b, true)));
+                return (block.into(), rest);
+            }
+        }
+        Default::default()
+    }
+
+    /// Moves `end` so close to the newest row that the distance is at most `span`. `known` is the time of any row.
+    fn skip_empty_end(&mut self, view: &dyn View, mut known: i64, rows: &mut u64) {
+        while self.end.abs_diff(known) > self.span {
+            let middle = known.saturating_add_unsigned(self.end.abs_diff(known).div_ceil(2));
+            match self.rows_from(middle, 1).first_key(view) {
+                Some((_, _, cursor)) => {
+                    known = cursor.time;
+                    *rows += 1;
+                }
+                None => self.end = middle,
+            }
+        }
+    }
+
+    fn rows_from(&self, start: i64, limit: usize) -> IndexRows {
+        let rows = self.index.with(self.prefix).from((self.prefix, start));
+        rows.before((self.prefix, self.end)).limit(limit)
+    }
+}
+
+/// Sort key of an orchestration in a list by time.
+fn sort_key(cursor: &ListCursor, newest_first: bool) -> (i64, &str) {
+    // The bitwise complement reverses the order of the times, and it cannot overflow.
+    (if newest_first { !cursor.time } else { cursor.time }, &cursor.instance)
 }
 
 fn by_time(
@@ -199,11 +328,12 @@ fn by_time(
     index: &ListIndex,
     after: Option<&ListCursor>,
     limit: usize,
+    newest_first: bool,
 ) -> ListSlice {
     use OrchestrationStatus::{Completed, Failed, Pending, Running, Suspended, Terminated};
     let statuses = [Pending, Running, Suspended, Completed, Failed, Terminated];
     let statuses = statuses.into_iter().filter(|status| list.includes_status(*status));
-    let mut scans: Vec<StatusScan> = statuses
+    let mut scans: Vec<StatusScan<'_>> = statuses
         .map(|status| {
             let prefix = (list.hub, status as u32);
             let mut rows = index.with(prefix).after(after.map(|after| (prefix, after)));
@@ -213,15 +343,28 @@ fn by_time(
             if let Some(before) = list.before {
                 rows = rows.before((prefix, before));
             }
-            StatusScan { buffer: VecDeque::new(), rest: Some(rows.limit(SCAN_ROWS)) }
+            let (rows, buffer) = (rows.limit(SCAN_ROWS), VecDeque::new());
+            if !newest_first {
+                return StatusScan { buffer, rest: Some(rows), earlier: None };
+            }
+            // The orchestrations with the same time as `after` come first, then those with an earlier time.
+            let rest = after.map(|after| rows.before((prefix, after.time.saturating_add(1))));
+            let end = list.before.unwrap_or(i64::MAX);
+            let end = after.map_or(end, |after| end.min(after.time));
+            let from = list.from.unwrap_or(i64::MIN);
+            let earlier = Some(EarlierRows { index, prefix, from, end, span: u64::MAX });
+            StatusScan { buffer, rest, earlier }
         })
         .collect();
-    let (mut slice, mut reached, mut records) = (ListSlice::default(), None, 0);
+    let mut slice = ListSlice { newest_first, ..Default::default() };
+    let (mut reached, mut records) = (None, 0);
     while slice.cursors.len() < limit && records < RECORDS_MAX {
         let mut first: Option<(usize, ListCursor)> = None;
         for (index, scan) in scans.iter_mut().enumerate() {
             if let Some(cursor) = scan.peek(view, &mut slice.rows)
-                && first.as_ref().is_none_or(|(_, first)| cursor < first)
+                && first.as_ref().is_none_or(|(_, first)| {
+                    sort_key(cursor, newest_first) < sort_key(first, newest_first)
+                })
             {
                 first = Some((index, cursor.clone()));
             }

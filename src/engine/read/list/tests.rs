@@ -1,7 +1,8 @@
 //! Tests for lists of orchestrations: order, conditions, cost, and changes between two pages.
 
 use super::*;
-use crate::engine::tests::counting_partition::CountingPartition;
+use crate::engine::state::message::{ChildRef, MessageBody, Parent, StartMessage};
+use crate::engine::tests::counting_partition::{CountingPartition, deliver_message};
 
 impl CountingPartition {
     /// Returns the instance ids of all pages of a list. Each page has at most `limit` instances.
@@ -20,6 +21,19 @@ impl CountingPartition {
 
     fn all(&self, list: &ListFilter) -> String {
         self.pages(list, 2).concat().join(" ")
+    }
+}
+
+/// Returns the instance ids of all pages of a list that begins with the newest instance.
+fn newest(partition: &CountingPartition, list: &ListFilter, limit: usize) -> Vec<String> {
+    let (mut ids, mut after) = (Vec::new(), None);
+    loop {
+        let slice = super::newest_first(partition, list, after.as_ref(), limit);
+        ids.extend(slice.cursors.into_iter().map(|cursor| cursor.instance));
+        after = slice.reached;
+        if after.is_none() {
+            return ids;
+        }
     }
 }
 
@@ -85,6 +99,102 @@ fn lists_are_in_order_and_all_conditions_hold_together() {
     assert_eq!(partition.all(&ListFilter { prefix: "@".into(), ..id.clone() }), "");
     let list = ListFilter { statuses: vec![Completed.into()], from: Some(2), ..id };
     assert_eq!(partition.all(&list), "c");
+}
+
+#[test]
+fn a_list_by_parent_contains_only_its_children() {
+    let mut partition = some();
+    for (number, child, parent) in [(100, "z", "a"), (101, "y", "a"), (102, "x", "b")] {
+        let instance =
+            wire::OrchestrationInstance { instance_id: parent.into(), ..Default::default() };
+        let info = wire::ParentInstanceInfo {
+            orchestration_instance: Some(instance),
+            ..Default::default()
+        };
+        let parent = Some(Parent { info, link: ChildRef::default() });
+        let start = StartMessage { parent, ..Default::default() };
+        deliver_message(&mut partition.rows, number, child, MessageBody::Start(start));
+    }
+    let children = |order, parent: &str| {
+        partition.all(&ListFilter { parent: parent.into(), ..everything(order) })
+    };
+    assert_eq!(children(ListOrder::Created, "a"), "z y");
+    assert_eq!(children(ListOrder::Id, "a"), "y z");
+    assert_eq!(children(ListOrder::Created, "b"), "x");
+    assert_eq!(children(ListOrder::Ended, "a"), "", "no child has ended");
+    assert_eq!(children(ListOrder::Created, "c"), "", "no children");
+}
+
+#[test]
+fn newest_first_lists_have_the_same_instances_in_the_opposite_order() {
+    let mut partition = some();
+    for order in [ListOrder::Created, ListOrder::Ended] {
+        let all = everything(order);
+        let statuses = vec![OrchestrationStatus::Completed.into()];
+        for list in [
+            ListFilter { from: Some(2), ..all.clone() },
+            ListFilter { before: Some(7), ..all.clone() },
+            ListFilter { from: Some(7), before: Some(8), ..all.clone() },
+            ListFilter { updated_before: Some(7), ..all.clone() },
+            ListFilter { statuses, ..all.clone() },
+            ListFilter { hub: 2, ..all.clone() },
+            all,
+        ] {
+            let mut expected = partition.pages(&list, 9).concat();
+            expected.reverse();
+            for limit in 1..5 {
+                assert_eq!(newest(&partition, &list, limit), expected, "{list:?}");
+            }
+        }
+    }
+    assert_eq!(newest(&partition, &everything(ListOrder::Id), 2).join(" "), "a b c d", "by id");
+
+    // Instances that were created at the same time are ordered by id, even if they fill several blocks.
+    for number in 0..3 * SCAN_ROWS {
+        let cursor = ListCursor { time: 100, instance: format!("same{number:02}") };
+        let status = OrchestrationStatus::Running as u32;
+        partition
+            .rows
+            .insert(INSTANCES_BY_CREATION.key((1u32, status, cursor)), Default::default());
+    }
+    for limit in [1, 5, 100] {
+        let ids = newest(&partition, &everything(ListOrder::Created), limit);
+        assert!(ids[..3 * SCAN_ROWS].is_sorted() && ids[0] == "same00", "{ids:?}");
+        assert_eq!(ids[3 * SCAN_ROWS..], ["d", "c", "a", "b"]);
+    }
+}
+
+/// The newest instances are found by bisection, so the cost depends on the logarithm of the number of instances.
+#[test]
+fn a_page_of_the_newest_instances_reads_few_rows() {
+    const SECOND: i64 = 1_000_000_000;
+    let status = OrchestrationStatus::Running as u32;
+    let mut most = Vec::new();
+    for count in [100, 100_000] {
+        let mut partition = CountingPartition::default();
+        for number in 0..count {
+            // The instances arrive in groups, with long pauses between the groups.
+            let time = 1_700_000_000 * SECOND + number / 1000 * 3600 * SECOND + number % 1000 * 999;
+            let cursor = ListCursor { time, instance: format!("i{number:06}") };
+            let row = INSTANCES_BY_CREATION.key((1u32, status, cursor));
+            partition.rows.insert(row, Default::default());
+        }
+        let list = everything(ListOrder::Created);
+        let (mut after, mut next, mut rows) = (None, count, 0);
+        for _page in 0..4 {
+            partition.read.set(0);
+            let slice = super::newest_first(&partition, &list, after.as_ref(), 25);
+            assert_eq!(slice.rows as usize, partition.read.get(), "the slice says what it read");
+            for cursor in &slice.cursors {
+                next -= 1;
+                assert_eq!(cursor.instance, format!("i{next:06}"));
+            }
+            rows = rows.max(slice.rows);
+            after = slice.reached;
+        }
+        most.push(rows);
+    }
+    assert!(most.iter().all(|rows| *rows < 100), "{most:?}");
 }
 
 #[test]
@@ -187,9 +297,10 @@ fn a_page_reads_about_as_many_rows_as_it_returns() {
     assert_eq!(partition.pages(&list, 25).concat().len(), 100);
 }
 
-/// The index has no names or tags. Therefore a slice reads a limited number of records, even if no instance matches.
+/// The index has no names, tags or parents. Therefore a slice reads a limited number of records, even if no instance
+/// matches.
 #[test]
-fn a_list_by_name_or_tag_reads_few_records_at_a_time() {
+fn a_list_by_name_tag_or_parent_reads_few_records_at_a_time() {
     let mut partition = CountingPartition::default();
     (0..300).for_each(|n| partition.start(&format!("i{n:03}")));
     let (_, record) = listed_record(
@@ -202,7 +313,9 @@ fn a_list_by_name_or_tag_reads_few_records_at_a_time() {
         let with = |name: &str| ListFilter { name: name.into(), ..everything(order) };
         assert_eq!(partition.pages(&with(&record.name), 100).concat().len(), 300);
         let tags = [("team".to_owned(), "blue".to_owned())].into();
-        for other in [with("Other"), ListFilter { tags, ..everything(order) }] {
+        let by_tag = ListFilter { tags, ..everything(order) };
+        let by_parent = ListFilter { parent: "i000".into(), ..everything(order) };
+        for other in [with("Other"), by_tag, by_parent] {
             assert_eq!(partition.all(&other), "");
             partition.read.set(0);
             let slice = super::list(&partition, &other, None, 9);

@@ -12,8 +12,8 @@ use durahub_proto::wire;
 use prost::Message as _;
 
 use super::{
-    EntityListFilter, EntityLock, EntitySlice, HistoryPart, ListFilter, ListSlice, TreeNode,
-    TreeNodeRef,
+    EntityListFilter, EntityLock, EntitySlice, HistoryPart, ListFilter, ListSlice, OpenSteps,
+    TreeNode, TreeNodeRef,
 };
 use crate::engine::state::{InstanceKey, InstanceRecord, ListCursor};
 use crate::engine::view::View;
@@ -111,6 +111,9 @@ pub struct GetHead {
     /// The orchestration.
     #[prost(message, required, tag = "1")]
     pub at: InstanceKey,
+    /// Whether the response includes the unfinished steps of the orchestration.
+    #[prost(bool, tag = "2")]
+    pub steps: bool,
 }
 
 /// Response to [`GetHead`].
@@ -119,11 +122,17 @@ pub struct HeadAnswer {
     /// The record. Unset if the orchestration does not exist.
     #[prost(message, optional, tag = "1")]
     pub record: Option<InstanceRecord>,
+    /// The unfinished steps, if the query requests them. Older versions never set this field.
+    #[prost(message, optional, tag = "2")]
+    pub steps: Option<OpenSteps>,
 }
 
 impl GetHead {
     fn answer(&self, view: &dyn View) -> HeadAnswer {
-        HeadAnswer { record: super::head(view, &self.at) }
+        let record = super::head(view, &self.at);
+        let steps = record.as_ref().filter(|_| self.steps);
+        let steps = steps.map(|record| super::open_steps::open_steps(view, &self.at, record));
+        HeadAnswer { record, steps }
     }
 }
 
@@ -175,11 +184,16 @@ pub struct ListInstances {
     /// Maximum number of orchestrations.
     #[prost(uint32, tag = "3")]
     pub limit: u32,
+    /// Whether the newest orchestrations come first. A list that is ordered by id ignores this field. Older versions
+    /// ignore it too, so the sender must check [`ListSlice::newest_first`].
+    #[prost(bool, tag = "4")]
+    pub newest_first: bool,
 }
 
 impl ListInstances {
     fn answer(&self, view: &dyn View) -> ListSlice {
-        super::list(view, &self.list, self.after.as_ref(), self.limit as usize)
+        let read = if self.newest_first { super::newest_first } else { super::list };
+        read(view, &self.list, self.after.as_ref(), self.limit as usize)
     }
 }
 

@@ -32,9 +32,11 @@ fn local_and_remote_queries_have_the_same_result() {
     }
     partition.end("i3", Completed);
     let (rows, at) = (&partition.rows, InstanceKey::new(1, "i3"));
-    let head = ask(rows, GetHead { at: at.clone() }).record.expect("is there");
+    let head = ask(rows, GetHead { at: at.clone(), steps: true });
+    assert!(head.steps.is_some());
+    let head = head.record.expect("is there");
     assert_eq!(head.status(), Completed);
-    assert_eq!(ask(rows, GetHead { at: InstanceKey::new(2, "i3") }).record, None);
+    assert_eq!(ask(rows, GetHead { at: InstanceKey::new(2, "i3"), steps: true }).record, None);
     let query = GetState { at: at.clone(), payloads: true, limit: 1 << 20 };
     let state = ask(rows, query).state.expect("is there");
     assert_eq!(state.output, Some("out".into()));
@@ -63,12 +65,19 @@ fn local_and_remote_queries_have_the_same_result() {
         ..created.clone()
     };
     for (list, count) in [(ended, 1), (created, 9), (by_id, 9)] {
-        let slice = ask(rows, ListInstances { list: list.clone(), after: None, limit: 20 });
+        let slice = ask(
+            rows,
+            ListInstances { list: list.clone(), after: None, limit: 20, newest_first: false },
+        );
         assert_eq!((slice.cursors.len(), slice.reached), (count, None), "{list:?}");
         let listed = GetListedStates { list: list.clone(), cursors: slice.cursors, payloads: true };
         assert_eq!(ask(rows, listed).states.len(), count);
-        let first = ask(rows, ListInstances { list: list.clone(), after: None, limit: 4 });
-        let rest = ask(rows, ListInstances { list, after: first.reached, limit: 20 });
+        let first = ask(
+            rows,
+            ListInstances { list: list.clone(), after: None, limit: 4, newest_first: false },
+        );
+        let rest =
+            ask(rows, ListInstances { list, after: first.reached, limit: 20, newest_first: false });
         assert!(count == 1 || first.cursors.len() + rest.cursors.len() == count);
     }
     let known = ["i3", "i4", "nobody"].map(|id| TreeNodeRef::root(id.to_owned())).to_vec();
@@ -98,8 +107,9 @@ fn a_response_contains_at_least_one_state_and_has_a_limited_size() {
         partition.apply(crate::engine::Command::Start(start)).0.expect("started");
     }
     let list = ListFilter { hub: 1, order: ListOrder::Created.into(), ..Default::default() };
-    let cursors =
-        ListInstances { list: list.clone(), after: None, limit: 9 }.run(&partition.rows).cursors;
+    let cursors = ListInstances { list: list.clone(), after: None, limit: 9, newest_first: false }
+        .run(&partition.rows)
+        .cursors;
     assert_eq!(cursors.len(), 5);
     let all = GetListedStates { list, cursors: cursors.clone(), payloads: true };
     assert_eq!(all.run(&partition.rows).states.len(), 3);
@@ -173,7 +183,7 @@ fn queries_of_newer_versions_are_not_answered() {
     let list = ListFilter { hub: 1, order: 1, ..Default::default() };
     let ask = |list: ListFilter| {
         let listed = GetListedStates { list: list.clone(), cursors: Vec::new(), payloads: false };
-        let slice = ListInstances { list, after: None, limit: 9 };
+        let slice = ListInstances { list, after: None, limit: 9, newest_first: false };
         [slice.into_bytes(), listed.into_bytes()].map(|query| answer(&rows, &query).is_some())
     };
     assert_eq!(ask(list.clone()), [true, true]);

@@ -9,9 +9,9 @@ use super::{Entry, TIME, bytes, entities, name_of};
 use crate::engine::Command;
 use crate::engine::command::{
     ClearHub, CompleteActivity, CompleteTurn, CreateHub, DeleteHub, Deliver, Delivery, FailTurn,
-    FireTimers, ForceTerminate, ForgetHub, Purge, PurgeTarget, RaiseEvent, Restart, Resume,
-    RetentionTime, Rewind, SetRetention, Start, Suspend, Sweep, TaskId, Terminate, TruncateOutbox,
-    TurnId,
+    FireTimers, ForceTerminate, ForgetHub, Purge, PurgeTarget, RaiseEvent, RecordLostDelivery,
+    Restart, Resume, RetentionTime, Rewind, SetRetention, Start, Suspend, Sweep, TaskId, Terminate,
+    TruncateOutbox, TurnId,
 };
 
 pub(crate) const HUB: u32 = 7;
@@ -92,6 +92,9 @@ pub(crate) fn table() -> Vec<Entry> {
             ..Default::default()
         }, &[
             "08012a24 0a0f080712026f31188080808080202005 12050a036f7574 1a0a0a044f6f707312026e6f",
+        ]),
+        command(Command::RecordLostDelivery, RecordLostDelivery { task: task(), lost_deliveries: 3, ..Default::default() }, &[
+            "0801b20413 0a0f080712026f31188080808080202005 1003",
         ]),
         command(Command::FireTimers, FireTimers { up_to: -2, ..Default::default() }, &["0801320b 08feffffffffffffffff01"]),
         command(Command::RaiseEvent, RaiseEvent {

@@ -12,7 +12,8 @@ use crate::engine::read::query::{
 };
 use crate::engine::read::{
     EntityListFilter, EntityLock, EntitySlice, HistoryPart, ListFilter, ListOrder, ListSlice,
-    ListedEntity, LockParty, TreeNode, TreeNodeRef,
+    ListedEntity, LockParty, OpenActivity, OpenCall, OpenSteps, RepeatedFailure, TreeNode,
+    TreeNodeRef,
 };
 use crate::engine::state::message::ChildRef;
 use crate::engine::{InstanceKey, InstanceRecord, ListCursor};
@@ -36,6 +37,34 @@ fn list() -> ListFilter {
         prefix: "o".into(),
         name: "O".into(),
         tags: [("t".to_owned(), "v".to_owned())].into(),
+        parent: "p".into(),
+        updated_before: Some(4),
+    }
+}
+
+fn open_activity() -> OpenActivity {
+    OpenActivity { number: 1, name: "A".into(), since: 2 }
+}
+
+fn open_call() -> OpenCall {
+    OpenCall { request_id: "r".into(), entity: "@a@1".into(), operation: "add".into(), since: 2 }
+}
+
+fn repeated_failure() -> RepeatedFailure {
+    let (error_type, error_message) = ("E".into(), "m".into());
+    RepeatedFailure { name: "A".into(), count: 2, error_type, error_message }
+}
+
+fn open_steps() -> OpenSteps {
+    OpenSteps {
+        activities: vec![open_activity()],
+        timers: vec![3],
+        children: vec!["c".into()],
+        calls: vec![open_call()],
+        turn_since: Some(4),
+        suspended_since: Some(5),
+        suspension_reason: "s".into(),
+        failures: Some(repeated_failure()),
     }
 }
 
@@ -79,7 +108,13 @@ fn tree_node_ref() -> TreeNodeRef {
 }
 
 fn tree_node() -> TreeNode {
-    TreeNode { target: target(), ended: true, children: vec![tree_node_ref()], more: Some(5) }
+    TreeNode {
+        target: target(),
+        ended: true,
+        children: vec![tree_node_ref()],
+        more: Some(5),
+        terminating: true,
+    }
 }
 
 fn part() -> HistoryPart {
@@ -96,8 +131,23 @@ pub(crate) fn table() -> Vec<Entry> {
     vec![
         record(at(), &["0801 12026f31"]),
         record(cursor(), &["08fbffffffffffffffff01 12026f31"]),
-        record(GetHead { at: at() }, &["0a06080112026f31"]),
-        record(HeadAnswer { record: Some(instance) }, &["0a0312014e"]),
+        record(GetHead { at: at(), steps: true }, &["0a06080112026f31", "0a06080112026f31 1001"]),
+        record(
+            HeadAnswer { record: Some(instance), steps: Some(open_steps()) },
+            &[
+                "0a0312014e",
+                "0a0312014e 12350a07080112014118021201031a016322100a01721204406140311a036164642002280430053a0173420b0a014110021a014522016d",
+            ],
+        ),
+        record(
+            open_steps(),
+            &[
+                "0a0708011201411802 120103 1a0163 22100a01721204406140311a036164642002 2804 3005 3a0173 420b0a014110021a014522016d",
+            ],
+        ),
+        record(open_activity(), &["0801 120141 1802"]),
+        record(open_call(), &["0a0172 120440614031 1a03616464 2002"]),
+        record(repeated_failure(), &["0a0141 1002 1a0145 22016d"]),
         record(
             GetState { at: at(), payloads: true, limit: 9 },
             &["0a06080112026f31 1001", "0a06080112026f31 1001 1809"],
@@ -112,19 +162,31 @@ pub(crate) fn table() -> Vec<Entry> {
                 "0801 1002 1a020103 2002 2803 32016f",
                 "0801 1002 1a020103 2002 2803 32016f 3a014f",
                 "0801 1002 1a020103 2002 2803 32016f 3a014f 42060a0174120176",
+                "0801 1002 1a020103 2002 2803 32016f 3a014f 42060a0174120176 4a0170",
+                "0801 1002 1a020103 2002 2803 32016f 3a014f 42060a0174120176 4a0170 5004",
             ],
         ),
         record(
-            ListInstances { list: list(), after: Some(cursor()), limit: 9 },
+            ListInstances { list: list(), after: Some(cursor()), limit: 9, newest_first: true },
             &[
                 "0a0f080110021a0201032002280332016f 120f08fbffffffffffffffff0112026f31 1809",
                 "0a12080110021a0201032002280332016f3a014f 120f08fbffffffffffffffff0112026f31 1809",
                 "0a1a080110021a0201032002280332016f3a014f42060a0174120176 120f08fbffffffffffffffff0112026f31 1809",
+                "0a1d080110021a0201032002280332016f3a014f42060a01741201764a0170 120f08fbffffffffffffffff0112026f31 1809",
+                "0a1f080110021a0201032002280332016f3a014f42060a01741201764a01705004 120f08fbffffffffffffffff0112026f31 1809 2001",
             ],
         ),
         record(
-            ListSlice { cursors: vec![cursor()], reached: Some(cursor()), rows: 3 },
-            &["0a0f08fbffffffffffffffff0112026f31 120f08fbffffffffffffffff0112026f31 1803"],
+            ListSlice {
+                cursors: vec![cursor()],
+                reached: Some(cursor()),
+                rows: 3,
+                newest_first: true,
+            },
+            &[
+                "0a0f08fbffffffffffffffff0112026f31 120f08fbffffffffffffffff0112026f31 1803",
+                "0a0f08fbffffffffffffffff0112026f31 120f08fbffffffffffffffff0112026f31 1803 2001",
+            ],
         ),
         record(
             GetListedStates { list: list(), cursors: vec![cursor()], payloads: true },
@@ -132,6 +194,8 @@ pub(crate) fn table() -> Vec<Entry> {
                 "0a0f080110021a0201032002280332016f 120f08fbffffffffffffffff0112026f31 1801",
                 "0a12080110021a0201032002280332016f3a014f 120f08fbffffffffffffffff0112026f31 1801",
                 "0a1a080110021a0201032002280332016f3a014f42060a0174120176 120f08fbffffffffffffffff0112026f31 1801",
+                "0a1d080110021a0201032002280332016f3a014f42060a01741201764a0170 120f08fbffffffffffffffff0112026f31 1801",
+                "0a1f080110021a0201032002280332016f3a014f42060a01741201764a01705004 120f08fbffffffffffffffff0112026f31 1801",
             ],
         ),
         record(
@@ -181,6 +245,7 @@ pub(crate) fn table() -> Vec<Entry> {
             &[
                 "0a0b0a026f3110808080808020 1001 1a0d0a026f311201701a0408011002",
                 "0a0b0a026f3110808080808020 1001 1a0d0a026f311201701a0408011002 2005",
+                "0a0b0a026f3110808080808020 1001 1a0d0a026f311201701a0408011002 2005 2801",
             ],
         ),
         record(
@@ -188,6 +253,7 @@ pub(crate) fn table() -> Vec<Entry> {
             &[
                 "0a1e0a0b0a026f311080808080802010011a0d0a026f311201701a0408011002",
                 "0a200a0b0a026f311080808080802010011a0d0a026f311201701a04080110022005 1001",
+                "0a220a0b0a026f311080808080802010011a0d0a026f311201701a040801100220052801 1001",
             ],
         ),
         record(GetHubUsage { hub: 1 }, &["0801"]),

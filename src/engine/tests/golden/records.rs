@@ -229,10 +229,13 @@ pub(crate) fn table() -> Vec<Entry> {
             execution_id: "e1".into(),
             filter_version: "v2".into(),
             scheduled: TIME,
+            lost_deliveries: 3,
             ..Default::default()
         }, &[
             "0801 10fcffffffffffffffff01 1a055361794869 22040a027631 2a040a02696e 32040a027470 \
              3a060a0161120131 3a060a0162120132 42026531 4a027632 50959a97ece39fe7cb17",
+            "0801 10fcffffffffffffffff01 1a055361794869 22040a027631 2a040a02696e 32040a027470 \
+             3a060a0161120131 3a060a0162120132 42026531 4a027632 50959a97ece39fe7cb17 b00403",
         ]),
         record(TimerRecord {
             format: 1,

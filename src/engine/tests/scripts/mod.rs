@@ -146,6 +146,16 @@ impl goldenscript::Runner for ScriptPartition {
                 let complete = command::CompleteActivity { task, result, failure };
                 Ok(self.propose(Command::CompleteActivity(complete)))
             }
+            "lose" => {
+                let instance = args.next()?;
+                let head = read::head(&self.partition.rows, &key(&instance));
+                let generation = head.ok_or("no such instance")?.generation;
+                let number = args.next()?.parse()?;
+                let task = command::TaskId { hub: HUB, instance, generation, number };
+                let lost_deliveries = args.next()?.parse()?;
+                let record = command::RecordLostDelivery { task, lost_deliveries };
+                Ok(self.propose(Command::RecordLostDelivery(record)))
+            }
 
             // Commands of the partition's leader.
             "wait" => {

@@ -167,6 +167,9 @@ pub(crate) fn show_event(event: &Event) -> Option<String> {
             events.collect::<Vec<_>>().join("\n")
         }
         Event::TaskOpened { item: i, task } => format!("task {} {} opened", item(i), task.name),
+        Event::DeliveryLost { item: i, task } => {
+            format!("task {} has {} lost deliveries", item(i), task.lost_deliveries)
+        }
         Event::TaskClosed { item: i } => format!("task {} closed", item(i)),
         Event::TimerArmed { item: i, timer } => {
             format!("timer {} set for {}", item(i), seconds(timer.due))
@@ -245,7 +248,9 @@ fn show_message(message: &MessageRecord) -> String {
 
 pub(crate) fn show_effect(effect: &Effect) -> String {
     match effect {
-        Effect::TurnReady { at, class } => format!("turn ready: {} {}", at.instance, class.name),
+        Effect::TurnReady { at, class, .. } => {
+            format!("turn ready: {} {}", at.instance, class.name)
+        }
         Effect::ActivityReady { item, class } => {
             format!("activity ready: {}/{} {}", item.at.instance, item.number, class.name)
         }
