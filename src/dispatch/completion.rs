@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use durahub_cluster::Error;
 use durahub_proto::wire;
+use durahub_proto::wire::operation_action::OperationActionType;
 
 use super::dispatcher::Dispatcher;
 use super::queue::{
@@ -188,7 +189,7 @@ impl CompletionHandler {
     pub(crate) async fn commit_batch(
         &self,
         hub: u32,
-        result: wire::EntityBatchResult,
+        mut result: wire::EntityBatchResult,
     ) -> Result<(), CompletionError> {
         // The result contains no instance id. Only the token identifies the batch (R3.45).
         let target = self.find_leased_work(hub, &result.completion_token).await?;
@@ -201,6 +202,11 @@ impl CompletionHandler {
             return self.return_item(&target, "the worker has lost the entity state").await;
         }
         let Some(guard) = self.claim_lease(&target).await? else { return Ok(()) };
+        // A node of an older version does not know these tags. Its rows would differ from those of the other replicas.
+        let partition = self.of(hub, target.key.instance());
+        if !partition.all_nodes_know(CompleteBatch::TAGS_COMMAND_SET) {
+            remove_tags(&mut result.actions);
+        }
         let rules = self.policy.get();
         let command = match rules.limits.check_batch(&result, self.dispatcher.item_bytes) {
             Ok(()) => Command::CompleteBatch(CompleteBatch {
@@ -482,5 +488,40 @@ impl CompletionHandler {
             );
         }
         Ok(())
+    }
+}
+
+/// Removes the tags of the orchestrations that an entity batch starts.
+fn remove_tags(actions: &mut [wire::OperationAction]) {
+    for action in actions {
+        if let Some(OperationActionType::StartNewOrchestration(start)) =
+            &mut action.operation_action_type
+        {
+            start.tags.clear();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The version before `TAGS_COMMAND_SET` decodes such an action without its tags.
+    #[test]
+    fn an_action_without_tags_keeps_its_other_fields() {
+        let start = |tags: &[(&str, &str)]| {
+            let tags = tags.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned()));
+            let start = wire::StartNewOrchestrationAction {
+                instance_id: "a".into(),
+                name: "N".into(),
+                tags: tags.collect(),
+                ..Default::default()
+            };
+            let start = Some(OperationActionType::StartNewOrchestration(start));
+            wire::OperationAction { id: 1, operation_action_type: start }
+        };
+        let mut actions = [start(&[("k", "v")])];
+        remove_tags(&mut actions);
+        assert_eq!(actions, [start(&[])]);
     }
 }

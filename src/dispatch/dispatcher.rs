@@ -11,16 +11,18 @@ use tokio::sync::watch;
 
 use super::hub_metrics::{HubMetrics, seconds};
 use super::leader_terms::LeaderTerms;
-use super::queue::{Assignment, HubQueue, LeaseEnd, WorkKey};
+use super::queue::{Assignment, HubQueue, LeaseEnd, WorkKey, WorkKind};
 use super::streams::StreamTarget;
 use super::streams::worker_stream::{DispatchedItem, ItemSource};
 use super::token::CompletionToken;
 use super::work_item::{ItemOptions, TooLargeItem, read_work_item};
 use super::work_queues::WorkQueues;
 use crate::clock::Clock;
-use crate::engine::{Effect, FilterKey};
+use crate::engine::{Effect, FilterKey, InstanceKey, read};
 use crate::partition::Partitions;
+use crate::partition::state_machine::EngineView;
 use crate::partition::watch::InstanceWatchers;
+use crate::policy::PolicyHandle;
 use crate::telemetry::spans::{ItemOutcome, SpanRecorder};
 
 /// Sends the work items of the partitions that this node leads.
@@ -29,6 +31,8 @@ pub(crate) struct Dispatcher {
     pub(super) item_bytes: usize,
     /// Maximum size in bytes of a history that is sent as part of a turn.
     pub(super) stream_history_above: usize,
+    /// Contains the maximum number of deliveries of an activity.
+    pub(super) policy: PolicyHandle,
     pub(crate) clock: Clock,
     pub(crate) partitions: Partitions,
     pub(crate) queues: Arc<WorkQueues>,
@@ -87,7 +91,12 @@ impl Dispatcher {
                 self.queues.with_hub(hub, |hub| hub.mark_ready(key, class, since));
                 return Some(hub);
             }
-            Effect::InstanceChanged { at, status } => self.watchers.notify_changed(&at, status),
+            Effect::InstanceChanged { at, status } => {
+                if status == wire::OrchestrationStatus::Terminated {
+                    self.remove_ended_turn(&at);
+                }
+                self.watchers.notify_changed(&at, status);
+            }
             Effect::InstanceGone { at } => self.watchers.notify_deleted(&at),
             Effect::HubGone { hub } => {
                 self.queues.delete_hub(hub);
@@ -103,6 +112,26 @@ impl Dispatcher {
             | Effect::RetentionSet => {}
         }
         None
+    }
+
+    /// Removes the waiting turn of an orchestration that was terminated without a worker. Otherwise the turn would count
+    /// as open work until a worker accepts it, and perhaps no worker does.
+    fn remove_ended_turn(&self, at: &InstanceKey) {
+        let partition = self.partitions.of(at.hub, &at.instance);
+        if self.terms.leading_term(partition).is_none() {
+            return;
+        }
+        // A new orchestration with the same id may have started in the meantime.
+        let head = partition.read_stale(|rows| read::head(&EngineView(rows), at));
+        if head.is_none_or(|head| head.is_terminal()) {
+            let (instance, now) = (at.instance.as_str().into(), self.clock.now());
+            self.queues.with_hub(at.hub, |hub| hub.remove_waiting(WorkKey::Turn { instance }, now));
+        }
+    }
+
+    /// Whether all nodes of the cluster know the commands of this command set.
+    pub(super) fn all_nodes_know(&self, command_set: u32) -> bool {
+        self.partitions.all().iter().all(|partition| partition.all_nodes_know(command_set))
     }
 
     /// Sends ready items of a task hub until no worker can accept another one. Then the function reports to the
@@ -235,11 +264,26 @@ impl Dispatcher {
                 () = self.clock.sleep_until(deadline.unwrap_or_default()), if deadline.is_some() => {}
                 () = self.queues.earlier_deadline.notified() => continue,
             }
-            let now = self.clock.now();
+            let (now, delivery_limit) = (self.clock.now(), self.delivery_limit());
             for hub in self.queues.hub_ids() {
-                let (expired, spans) = self.queues.with_hub(hub, |hub| {
-                    (hub.process_deadlines(now), std::mem::take(&mut hub.expired_spans))
+                let (expired, lost, spans) = self.queues.with_hub(hub, |hub| {
+                    let expired = hub.process_deadlines(now);
+                    let activities = expired.iter().filter(|key| key.kind() == WorkKind::Activity);
+                    // No worker may get these activities before their lost deliveries are recorded.
+                    let lost: Vec<_> = activities
+                        .filter(|_| delivery_limit > 0)
+                        .filter_map(|key| Some((key.clone(), hub.restore_expired_lease(key)?)))
+                        .collect();
+                    (expired, lost, std::mem::take(&mut hub.expired_spans))
                 });
+                for (key, lease) in lost {
+                    tokio::spawn(self.clone().record_lost_delivery(
+                        hub,
+                        key,
+                        lease,
+                        delivery_limit,
+                    ));
+                }
                 for span in spans {
                     self.spans.end_item(span, None, ItemOutcome::LeaseExpired);
                 }
@@ -267,7 +311,7 @@ impl Dispatcher {
 /// can filter by. `None` if the effect does not report a work item.
 pub(super) fn work_key(effect: Effect) -> Option<(u32, WorkKey, FilterKey)> {
     Some(match effect {
-        Effect::TurnReady { at, class } => {
+        Effect::TurnReady { at, class, .. } => {
             (at.hub, WorkKey::Turn { instance: at.instance.into() }, class)
         }
         Effect::ActivityReady { item, class } => {

@@ -24,6 +24,7 @@ use super::completion::CompletionError;
 use super::leader_request::LeaderRequest;
 use super::leader_service::{DONE, LeaderService, WAIT_TIMEOUT, run_detached};
 use super::queue::WorkKind;
+use super::worker_sdk::{restore_activity_token, restore_turn_token};
 use crate::engine::InstanceKey;
 use crate::partition::Partitions;
 use crate::partition::watch::WaitCondition;
@@ -49,9 +50,10 @@ impl LeaderClient {
     pub(crate) async fn complete_turn(
         self: &Arc<Self>,
         hub: u32,
-        response: wire::OrchestratorResponse,
+        mut response: wire::OrchestratorResponse,
         permit: impl Send + 'static,
     ) -> Result<(), CompletionError> {
+        restore_turn_token(&mut response);
         self.complete(hub, LeaderRequest::Turn(response), permit).await
     }
 
@@ -63,9 +65,10 @@ impl LeaderClient {
     pub(crate) async fn complete_activity(
         self: &Arc<Self>,
         hub: u32,
-        response: wire::ActivityResponse,
+        mut response: wire::ActivityResponse,
         permit: impl Send + 'static,
     ) -> Result<(), CompletionError> {
+        restore_activity_token(&mut response);
         self.complete(hub, LeaderRequest::Activity(response), permit).await
     }
 

@@ -49,6 +49,10 @@ impl LeaderService {
             About::WorkOf(WorkOf { partitions }) => {
                 return Ok(Outcome::Work(self.local_backlog(hub, &partitions)?.into()));
             }
+            About::ItemsOf(request) => {
+                return Ok(Outcome::ItemStates(self.item_states(hub, &request)));
+            }
+            About::WorkersOf(_) => return Ok(Outcome::WorkerReport(self.worker_report(hub))),
             about => {
                 let Some(request) = LeaderRequest::decode(about) else { return Ok(DONE) };
                 let Some(instance) = request.instance() else { return Ok(DONE) };

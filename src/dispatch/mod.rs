@@ -32,8 +32,11 @@
 //!
 //! - [`work_queues`]: the queues of all task hubs, and the table of worker streams;
 //! - [`leader_terms`]: the term and the leader transfer of each partition;
+//! - [`delivery_limit`]: activities that repeatedly end their worker;
 //! - [`leader_request`], [`leader_service`]: requests to the leader; requests and channels of other nodes;
+//! - [`worker_sdk`]: special treatment of the Java SDK and the Go SDK;
 //! - [`backlog`]: number of open work items, for autoscalers;
+//! - [`worker_reports`]: connected workers and the state of work items, for operators;
 //! - [`hub_metrics`], [`item_spans`]: metrics and tracing spans of work items.
 //!
 //! Lock order: first the queues ([`WorkQueues::with_hub`]), then [`WorkQueues::stream_registry`]. Both locks are held
@@ -43,6 +46,7 @@ mod token;
 
 pub(crate) mod backlog;
 pub(crate) mod completion;
+mod delivery_limit;
 pub(crate) mod dispatcher;
 pub(crate) mod hub_metrics;
 pub(crate) mod item_spans;
@@ -57,6 +61,8 @@ pub(crate) mod streams;
 mod tests;
 pub(crate) mod work_item;
 pub(crate) mod work_queues;
+pub(crate) mod worker_reports;
+mod worker_sdk;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -84,6 +90,7 @@ pub use backlog::HubBacklog;
 pub use completion::CompletionError;
 pub use queue::{LeaseTimes, WorkKind};
 pub use streams::worker_stream::{NodeStopping, StreamRequest, WorkerStream};
+pub use worker_reports::WorkerInfo;
 
 /// Settings of [`Dispatch`].
 #[derive(Clone, Debug)]
@@ -97,7 +104,7 @@ pub struct DispatchSettings {
     /// Maximum size in bytes of a history that is sent as part of a turn. A worker that supports it requests a larger
     /// history separately (R3.30).
     pub stream_history_above: usize,
-    /// Size limits and retention of instances. They can change while the node runs.
+    /// Size limits, maximum number of deliveries, and retention of instances. They can change while the node runs.
     pub rules: PolicyHandle,
     /// Records tracing spans of work items if a collector is configured.
     pub spans: SpanRecorder,
@@ -139,6 +146,7 @@ impl Dispatch {
         let dispatcher = Arc::new(Dispatcher {
             item_bytes,
             stream_history_above,
+            policy: rules.clone(),
             clock,
             partitions: partitions.clone(),
             queues: queues.clone(),

@@ -5,7 +5,8 @@
 //! - passes work to the dispatcher, which sends it to workers;
 //! - fires timers that are due;
 //! - runs the [`outbox`] delivery, which sends messages to other instances;
-//! - runs the [`sweeper`], which deletes the rows of purged instances.
+//! - runs the [`sweeper`], which deletes the rows of purged instances;
+//! - ends terminated orchestrations that no worker ends ([`termination`]).
 //!
 //! A new leader finds all open work in the rows of the partition. Afterwards, the engine reports new work with effects,
 //! and the [`EffectRouter`] passes them to the leader. On the other nodes, effects only notify waiting calls and end
@@ -19,6 +20,7 @@ pub(crate) mod hub_deletion;
 pub(crate) mod outbox;
 pub(crate) mod retention;
 pub(crate) mod sweeper;
+mod termination;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -127,6 +129,8 @@ pub(crate) struct PartitionLeader {
     pub(crate) next_due: Option<i64>,
     outbox_delivery: Option<LeaderTask>,
     sweeper: Option<LeaderTask>,
+    /// The task that ends terminated orchestrations, and the channel to it.
+    terminations: Option<(mpsc::UnboundedSender<termination::Terminated>, JoinSet<()>)>,
     /// The command that fires timers. The future is terminated if no such command is in flight.
     pub(crate) timer_command: Fuse<BoxFuture<'static, ()>>,
 }
@@ -141,6 +145,7 @@ impl PartitionLeader {
             next_due: None,
             outbox_delivery: None,
             sweeper: None,
+            terminations: None,
             timer_command: Fuse::terminated(),
         }
     }
@@ -230,15 +235,22 @@ impl PartitionLeader {
                 terms.begin_term(&self.partition, None, queues.next_id());
                 return;
             }
-            tracing::info!(
+            tracing::debug!(
                 partition = %self.partition.id(),
                 open = open.len(),
                 told = leases.len(),
                 "this node now leads the partition and distributes its work"
             );
             metrics::gauge!(names::PARTITIONS_LED).increment(1.0);
+            let (sender, terminated) = mpsc::unbounded_channel();
+            let (partition, clock) = (self.partition.clone(), self.dispatcher.clock.clone());
+            let mut task = JoinSet::new();
+            task.spawn(termination::run(partition, clock, terminated));
+            // This includes the turns that workers already have. `install_leases` removes them from the open work.
+            open.iter().for_each(|open| termination::watch(&sender, &open.effect));
             let open = self.lease_transfer.install_leases(&self.partition, leases, open);
             self.apply_effects(open.into_iter().map(|open| (open.effect, open.since)));
+            self.terminations = Some((sender, task));
             self.dispatcher.terms.set_queue_complete(&self.partition, new_term);
             self.refresh_next_timer();
             let (partition, partitions) = (&self.partition, &self.dispatcher.partitions);
@@ -284,6 +296,7 @@ impl PartitionLeader {
         self.timer_command = Fuse::terminated();
         self.outbox_delivery = None;
         self.sweeper = None;
+        self.terminations = None;
         let Dispatcher { partitions, queues, clock, .. } = &*self.dispatcher;
         for hub in queues.hub_ids() {
             let is_affected = partitions.instance_filter(&self.partition, hub);
@@ -305,7 +318,12 @@ impl PartitionLeader {
                 Effect::MessageSent => {
                     self.outbox_delivery.iter().for_each(|task| task.wake.notify_one());
                 }
-                effect => hubs.extend(self.dispatcher.handle_effect(effect, since)),
+                effect => {
+                    if let Some((terminated, _)) = &self.terminations {
+                        termination::watch(terminated, &effect);
+                    }
+                    hubs.extend(self.dispatcher.handle_effect(effect, since));
+                }
             }
         }
         hubs.into_iter().for_each(|hub| self.dispatcher.dispatch_ready(hub));
@@ -327,8 +345,9 @@ async fn fire_timers(dispatcher: Arc<Dispatcher>, partition: Partition, earliest
     dispatcher.wait_until_resumed().await;
     let command = Command::FireTimers(FireTimers { up_to: dispatcher.clock.now() });
     if let Err(error) = partition.propose(command.into_bytes()).await {
-        // The timers are still stored. This node or the next leader fires them later.
-        tracing::warn!(
+        // The timers are still stored. This node or the next leader fires them later. If the partition has lost its
+        // quorum, `node/readiness.rs` reports that.
+        tracing::debug!(
             partition = %partition.id(),
             %error,
             "cannot fire timers now; the leader will try again"

@@ -160,7 +160,7 @@ impl RetentionTask {
                         // The next pass tries again. If another node leads the partition by then, that node purges the
                         // instances.
                         Err(error) => {
-                            tracing::warn!(
+                            tracing::debug!(
                                 partition = %partition.id(),
                                 %error,
                                 "cannot purge expired instances now"

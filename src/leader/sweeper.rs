@@ -27,7 +27,7 @@ pub(crate) async fn run(partition: Partition, new_tombstone: Arc<Notify>) {
             let began = Instant::now();
             if let Err(error) = partition.propose(Command::Sweep(Sweep {}).into_bytes()).await {
                 let partition = partition.id();
-                tracing::warn!(
+                tracing::debug!(
                     %partition,
                     %error,
                     "cannot delete the rows of purged instances now"

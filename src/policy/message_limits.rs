@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 
+use durahub_proto::wire::operation_action::OperationActionType;
 use durahub_proto::wire::orchestrator_action::OrchestratorActionType as Action;
 use durahub_proto::{Text, wire};
 use prost::Message as _;
@@ -111,6 +112,7 @@ impl MessageLimits {
                 self.check_call(&it.name, &it.version, &it.input, &it.tags)
             }
             Some(Action::SendEvent(it)) => {
+                check_event_target(it)?;
                 self.check_name("name", &it.name)?;
                 self.check_payload("data", it.data.as_ref())
             }
@@ -161,6 +163,11 @@ impl MessageLimits {
         }
         for (index, action) in result.actions.iter().enumerate() {
             self.check_message(&format!("action {index}"), action.encoded_len())?;
+            if let Some(OperationActionType::StartNewOrchestration(start)) =
+                &action.operation_action_type
+            {
+                self.check_tags(&format!("action {index}, tags"), &start.tags)?;
+            }
         }
         self.check_failure("failureDetails", result.failure_details.as_ref())
     }
@@ -197,6 +204,20 @@ fn check_bytes(field: &str, bytes: usize, limit: usize, key: &str) -> Result<(),
     Err(format!(
         "{field}: takes {bytes} bytes, the limit is {limit} ({key}); send less, or keep the data elsewhere \
          and send a reference"
+    ))
+}
+
+/// Refuses an event for an entity. A worker that sends such events uses an older form of entity operations, which this
+/// server does not support (R5.35).
+fn check_event_target(event: &wire::SendEventAction) -> Result<(), String> {
+    let target = event.instance.as_ref().map_or("", |target| target.instance_id.as_str());
+    if !engine::is_entity(target) {
+        return Ok(());
+    }
+    Err(format!(
+        "sendEvent to the entity {target}: this worker sends entity operations in an older form, which this server \
+         does not support; in .NET, configure the worker with UseDurableTaskScheduler of the package \
+         Microsoft.DurableTask.Worker.AzureManaged instead of UseGrpc"
     ))
 }
 
@@ -268,6 +289,21 @@ mod tests {
         let custom_status = Some("12345".into());
         let status = wire::OrchestratorResponse { custom_status, ..response(timer) };
         assert!(limits().check_turn(&status).is_err_and(|text| text.starts_with("customStatus")));
+    }
+
+    /// R5.35: a worker that sends entity operations as events learns how to send them in the supported form.
+    #[test]
+    fn an_event_for_an_entity_is_refused_with_the_remedy() {
+        let send = |instance_id: &str| {
+            let instance_id = instance_id.to_owned();
+            let instance = Some(wire::OrchestrationInstance { instance_id, execution_id: None });
+            let event = wire::SendEventAction { instance, name: "op".into(), data: None };
+            limits().check_turn(&response(Action::SendEvent(event)))
+        };
+        assert_eq!(send("o1"), Ok(()));
+        let refused = send("@counter@a").expect_err("the older form");
+        assert!(refused.starts_with("action 3, sendEvent to the entity @counter@a"), "{refused}");
+        assert!(refused.contains("UseDurableTaskScheduler"), "{refused}");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Size limits and retention times of instances. They can change while the node runs.
+//! Limits and retention times of instances. They can change while the node runs.
 
 pub(crate) mod message_limits;
 pub(crate) mod retention;
@@ -10,13 +10,15 @@ use tokio::sync::watch;
 pub(crate) use message_limits::MessageLimits;
 pub(crate) use retention::Retention;
 
-/// Size limits and retention times of instances.
+/// Limits and retention times of instances.
 #[derive(Clone, Copy, Debug)]
 pub struct InstancePolicy {
     /// Size limits of one instance.
     pub limits: MessageLimits,
     /// Maximum length of an instance id, in characters (R2.3).
     pub instance_id_length: usize,
+    /// Maximum number of times that an activity is sent to a worker without a result. 0 means no limit.
+    pub max_deliveries: u32,
     /// Retention times for task hubs that do not set their own.
     pub retention: Retention,
 }

@@ -1,5 +1,6 @@
 //! Retention times of ended instances.
 
+use std::fmt;
 use std::time::Duration;
 
 use durahub_proto::wire::OrchestrationStatus;
@@ -15,6 +16,18 @@ pub struct Retention {
     pub failed: Option<Duration>,
     /// Retention time of terminated instances.
     pub terminated: Option<Duration>,
+}
+
+impl fmt::Display for Retention {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let time = |time: Option<Duration>| match time {
+            Some(time) => humantime::format_duration(time).to_string(),
+            None => "forever".to_owned(),
+        };
+        let [completed, failed, terminated] =
+            [self.completed, self.failed, self.terminated].map(time);
+        write!(f, "completed: {completed}, failed: {failed}, terminated: {terminated}")
+    }
 }
 
 impl Retention {

@@ -37,7 +37,7 @@ impl HubQueue {
     }
 
     /// Leases a ready item to a worker stream. The kinds of work take turns. The function prefers the stream with the
-    /// most free credit, and selects the oldest item that this stream accepts.
+    /// fewest unfinished items, and selects the oldest item that this stream accepts.
     pub(crate) fn assign(&mut self, now: i64, lease: LeaseId) -> Option<Assignment> {
         (0..WorkKind::COUNT).find_map(|turn| {
             let index = (self.next_kind + turn) % WorkKind::COUNT;
@@ -52,10 +52,13 @@ impl HubQueue {
         if queue.len() == 0 {
             return None;
         }
-        // Streams with the same filter accept the same items, so each filter is checked once.
+        // Streams with the same filter accept the same items, except items that were refused before one of them opened.
+        // So each filter is checked only once between two refusals.
+        let refusals = queue.refusals();
         let mut checked = Vec::new();
         let (first, key) = self.streams.with_credit(kind).find_map(|(stream, it)| {
-            let filter = (Arc::as_ptr(&it.filter), it.streams_history);
+            let last_refusal = refusals.range(..stream).next_back();
+            let filter = (Arc::as_ptr(&it.filter), it.streams_history, last_refusal);
             if checked.contains(&filter) {
                 return None;
             }
@@ -63,6 +66,7 @@ impl HubQueue {
             queue.pop(|ready_key| it.accepts(kind, ready_key)).map(|key| (stream, key))
         })?;
         let Some(ItemState::Ready(mut item)) = self.items.remove(&key) else { return None };
+        self.end_retry_delay(&key, &mut item);
         let abandoned_by = item.retry_history.as_ref().and_then(|past| past.abandoned_by);
         let stream = match abandoned_by {
             // An item that was abandoned goes to another worker stream if possible (R3.63).
@@ -102,6 +106,7 @@ impl HubQueue {
         let lease = Lease {
             id,
             stream,
+            begun: now,
             item,
             delivery_number: 0,
             original: None,
@@ -153,7 +158,7 @@ impl HubQueue {
         let Assignment { key, lease: id, .. } = to;
         let Some(lease) = lease_mut(&mut self.items, key, *id) else { return false };
         let ready_key =
-            ReadyKey { class: lease.item.ready_key.class.clone(), needs_history_streaming: true };
+            ReadyKey { needs_history_streaming: true, ..ReadyKey::clone(&lease.item.ready_key) };
         if !self.streams.all().any(|stream| stream.accepts(key.kind(), &ready_key)) {
             return false;
         }

@@ -7,8 +7,8 @@ use prost::Message as _;
 
 use super::item::ItemState;
 use super::{
-    ClaimResult, CompletionParts, HubQueue, LeaseId, LeasedWork, NO_STREAM, StoreResult, WorkKey,
-    index_of, lease_mut, nanos,
+    ClaimResult, CompletionParts, HubQueue, LeaseEnd, LeaseId, LeasedWork, NO_STREAM, StoreResult,
+    WorkKey, index_of, lease_mut, nanos,
 };
 
 /// How long a lease remains after a completion with an unknown outcome. During this time, the worker or its gateway can
@@ -30,14 +30,37 @@ impl HubQueue {
             Some(ItemState::Ready(item))
                 if item.retry_history.as_ref().is_some_and(|it| it.expired_lease == Some(id)) =>
             {
-                self.queues[key.kind() as usize].remove(&item.ready_key, item.age);
-                if let Some(ItemState::Ready(item)) = self.items.remove(key) {
-                    self.add_lease(key.clone(), item, NO_STREAM, id, 0);
-                }
+                self.restore_expired_lease(key);
                 self.claim(key, id)
             }
             Some(ItemState::Leased(_)) => ClaimResult::Stale,
             _ => ClaimResult::Unleased,
+        }
+    }
+
+    /// Restores the expired lease of a ready item, so that no worker gets the item. The restored lease belongs to no
+    /// worker stream and does not expire, so the caller must end it. Returns the id of the lease, or `None` if the item
+    /// has no expired lease.
+    pub(crate) fn restore_expired_lease(&mut self, key: &WorkKey) -> Option<LeaseId> {
+        let Some(ItemState::Ready(item)) = self.items.get(key) else { return None };
+        let id = item.retry_history.as_ref()?.expired_lease?;
+        self.queues[key.kind() as usize].remove(&item.ready_key, item.age);
+        if let Some(ItemState::Ready(item)) = self.items.remove(key) {
+            self.add_lease(key.clone(), item, NO_STREAM, id, 0);
+        }
+        Some(id)
+    }
+
+    /// Ends a lease, unless a completion under this lease is being committed. In that case, the completion ends it.
+    pub(crate) fn end_unclaimed_lease(
+        &mut self,
+        key: &WorkKey,
+        id: LeaseId,
+        end: LeaseEnd,
+        now: i64,
+    ) {
+        if lease_mut(&mut self.items, key, id).is_some_and(|lease| !lease.completing) {
+            self.end_lease(key, id, end, now);
         }
     }
 

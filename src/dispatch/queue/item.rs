@@ -76,6 +76,9 @@ pub(crate) struct RetryHistory {
     /// The worker stream that was the last to abandon the item. Other streams are preferred for the next attempt
     /// (R3.63).
     pub(crate) abandoned_by: Option<StreamId>,
+    /// End of the retry delay of an abandoned item, in nanoseconds since the Unix epoch. Until then, only streams that
+    /// are newer than [`ReadyKey::refused_up_to`] accept the item. `None` if there is no delay.
+    pub(crate) retry_at: Option<i64>,
     /// Id of the last lease, if that lease has expired. A completion under this lease is accepted until another worker
     /// gets the item (R3.50).
     pub(crate) expired_lease: Option<LeaseId>,
@@ -87,6 +90,19 @@ pub(crate) struct RetryHistory {
 impl QueuedItem {
     pub(crate) fn retry_history_mut(&mut self) -> &mut RetryHistory {
         self.retry_history.get_or_insert_default()
+    }
+
+    /// End of the retry delay, if the item was abandoned and waits.
+    pub(crate) fn retry_at(&self) -> Option<i64> {
+        self.retry_history.as_ref()?.retry_at
+    }
+
+    /// Lets only streams accept the item that are newer than the stream `newest`. 0 stands for all streams.
+    pub(crate) fn set_refused_up_to(&mut self, newest: StreamId) {
+        if self.ready_key.refused_up_to != newest {
+            let ready_key = ReadyKey::clone(&self.ready_key);
+            self.ready_key = Arc::new(ReadyKey { refused_up_to: newest, ..ready_key });
+        }
     }
 
     /// Deletes the record of earlier attempts, because they do not apply to the new work of the item.

@@ -48,7 +48,8 @@ pub(crate) enum LeaseEnd {
     Retry,
     /// The lease has expired. The item is ready again at once.
     Expired,
-    /// The worker has abandoned the item. The item is ready again after a delay, which doubles each time (R3.62).
+    /// The worker has abandoned the item. New worker streams can receive it at once. The present ones can receive it
+    /// after a delay, which doubles each time (R3.62).
     Abandoned,
     /// The item cannot be sent now. It is ready again after a short delay.
     Deferred,
@@ -57,6 +58,8 @@ pub(crate) enum LeaseEnd {
 pub(crate) struct Lease {
     pub(crate) id: LeaseId,
     pub(crate) stream: StreamId,
+    /// Time at which this leader created the lease, in nanoseconds since the Unix epoch.
+    pub(crate) begun: i64,
     pub(crate) item: QueuedItem,
     /// Delivery number: 1 for the first item that is sent to the worker stream, 2 for the second one, and so on. 0
     /// until the item is sent.

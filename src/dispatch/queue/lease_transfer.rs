@@ -45,6 +45,7 @@ impl HubQueue {
                 Some(ItemState::Leased(lease)) if lease.work.is_some() => sent.push(key),
                 // If the transfer fails, an abandoned item must still wait until its delay is over.
                 Some(ItemState::Delayed(_)) => {}
+                Some(ItemState::Ready(item)) if item.retry_at().is_some() => {}
                 // The other items wait in the queue, or have a lease while their message is still being built. The item
                 // is removed together with its lease. So `begin_delivery` finds no lease later, and no message is sent.
                 _ => self.remove_item(key, now),

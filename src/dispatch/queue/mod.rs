@@ -17,7 +17,11 @@
 //! R3.51). If new work arrives for a leased item, the item becomes ready again after the lease.
 //!
 //! The oldest item comes first, whatever its instance and partition are. The kinds of work alternate, so many items of
-//! one kind do not delay the others (R3.21). The stream with the most free credit comes first.
+//! one kind do not delay the others (R3.21). The stream with the fewest unfinished items of all kinds comes first.
+//!
+//! A worker can abandon an item, for example because it does not support the version of the orchestration. The item
+//! then waits before the connected workers receive it again (R3.62). A worker that connects in the meantime receives it
+//! at once.
 //!
 //! Some workers return no completion token (R3.44). The leader then finds the lease by instance id and task id. After a
 //! task hub has had such a worker, its queue never leases two activities with the same ids at the same time. If the
@@ -31,13 +35,15 @@
 //! - [`ready`]: ready items in order of age; [`filter`]: which items a worker stream accepts;
 //! - [`completion`]: completions of workers; [`completion_parts`]: completions that arrive in several parts;
 //! - [`credit`]: credit that this leader requests from gateways and returns to them;
-//! - [`lease_transfer`]: leases that move to the next leader.
+//! - [`lease_transfer`]: leases that move to the next leader;
+//! - [`inspect`]: descriptions of work items for operators.
 
 mod assign;
 pub(crate) mod completion;
 pub(crate) mod completion_parts;
 pub(crate) mod credit;
 pub(crate) mod filter;
+mod inspect;
 mod item;
 mod lease;
 pub(crate) mod lease_transfer;
@@ -225,7 +231,12 @@ impl HubQueue {
                 past.abandoned += 1;
                 (past.abandoned_by, past.expired_lease) = (Some(lease.stream), None);
                 let until = now.saturating_add(nanos(doubled.min(ABANDON_DELAY_MAX)));
-                self.delay(key, item, until);
+                past.retry_at = Some(until);
+                // A worker that connects later may accept what the present workers refuse, for example because it runs
+                // another version. So it gets the item without a delay.
+                item.set_refused_up_to(self.streams.newest());
+                self.deadlines.insert((until, key.clone()));
+                self.enqueue(key.clone(), item);
             }
             LeaseEnd::Deferred => self.delay(key, item, now.saturating_add(nanos(RETRY_DELAY))),
         }
@@ -253,10 +264,25 @@ impl HubQueue {
                         self.enqueue(key, delayed.item);
                     }
                 }
-                Some(ItemState::Ready(_)) | None => {}
+                Some(ItemState::Ready(item)) => {
+                    self.queues[key.kind() as usize].remove(&item.ready_key, item.age);
+                    if let Some(ItemState::Ready(mut item)) = self.items.remove(&key) {
+                        self.end_retry_delay(&key, &mut item);
+                        self.enqueue(key, item);
+                    }
+                }
+                None => {}
             }
         }
         expired
+    }
+
+    /// Ends the retry delay of an item that a worker has abandoned. All streams may accept the item again.
+    fn end_retry_delay(&mut self, key: &WorkKey, item: &mut QueuedItem) {
+        if let Some(until) = item.retry_history.as_mut().and_then(|past| past.retry_at.take()) {
+            self.deadlines.remove(&(until, key.clone()));
+            item.set_refused_up_to(0);
+        }
     }
 
     /// Removes the tracing span from the lease of an item. `None` if the lease has ended or has no span.
@@ -283,10 +309,19 @@ impl HubQueue {
         self.items.keys().filter(|key| is_affected(key.instance())).cloned().collect()
     }
 
+    /// Removes an item that waits for a worker, because its work is no longer open. If a worker has the item, its lease
+    /// remains.
+    pub(crate) fn remove_waiting(&mut self, key: WorkKey, now: i64) {
+        if !matches!(self.items.get(&key), Some(ItemState::Leased(_))) {
+            self.remove_item(key, now);
+        }
+    }
+
     fn remove_item(&mut self, key: WorkKey, now: i64) {
         match self.items.remove(&key) {
-            Some(ItemState::Ready(item)) => {
+            Some(ItemState::Ready(mut item)) => {
                 self.queues[key.kind() as usize].remove(&item.ready_key, item.age);
+                self.end_retry_delay(&key, &mut item);
             }
             Some(ItemState::Delayed(delayed)) => {
                 self.delayed[key.kind() as usize] -= 1;

@@ -4,9 +4,10 @@
 //! queue compares only the oldest items of the groups. So the search stays fast even if no connected worker accepts
 //! most of the items. All items of a group share one copy of the name and version.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
+use super::StreamId;
 use crate::engine::FilterKey;
 
 /// Age of a work item; smaller values are older. The first number is the time at which the item became ready, in
@@ -21,6 +22,9 @@ pub(crate) struct ReadyKey {
     pub(crate) class: FilterKey,
     /// Whether the history is so large that the worker must request it separately (R3.30).
     pub(crate) needs_history_streaming: bool,
+    /// A worker has refused the item when the stream with this id was the newest one. Until the retry delay is over,
+    /// only newer streams accept the item. 0 if all streams may accept the item.
+    pub(crate) refused_up_to: StreamId,
 }
 
 impl ReadyKey {
@@ -29,7 +33,7 @@ impl ReadyKey {
         if class.name.chars().any(char::is_uppercase) {
             class.name = class.name.to_lowercase();
         }
-        ReadyKey { class, needs_history_streaming: false }
+        ReadyKey { class, needs_history_streaming: false, refused_up_to: 0 }
     }
 }
 
@@ -77,6 +81,11 @@ impl<K> ReadyQueue<K> {
         item
     }
 
+    /// The different values of [`ReadyKey::refused_up_to`], except 0.
+    pub(crate) fn refusals(&self) -> BTreeSet<StreamId> {
+        self.groups.keys().map(|key| key.refused_up_to).filter(|id| *id > 0).collect()
+    }
+
     /// Age of the oldest item.
     pub(crate) fn oldest(&self) -> Option<Age> {
         self.groups.values().filter_map(BTreeMap::first_key_value).map(|(age, _)| *age).min()
@@ -86,6 +95,12 @@ impl<K> ReadyQueue<K> {
     pub(crate) fn count_accepted(&self, accepts: impl Fn(&ReadyKey) -> bool) -> usize {
         let accepted = self.groups.iter().filter(|(key, _)| accepts(key));
         accepted.map(|(_, items)| items.len()).sum()
+    }
+
+    /// All groups, each with the number of its items and the age of the oldest one.
+    pub(crate) fn groups(&self) -> impl Iterator<Item = (&ReadyKey, usize, Age)> {
+        let groups = self.groups.iter();
+        groups.filter_map(|(key, items)| Some((&**key, items.len(), *items.first_key_value()?.0)))
     }
 
     /// How many items are ready.

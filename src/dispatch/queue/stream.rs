@@ -34,27 +34,36 @@ pub(crate) struct StreamOffer {
 }
 
 pub(crate) struct StreamState {
+    id: StreamId,
     /// Work items that the worker accepts. Worker streams with equal filters share one copy of the filter.
     pub(crate) filter: Arc<WorkItemFilter>,
     pub(crate) streams_history: bool,
     is_remote: bool,
     credit: [Credit; WorkKind::COUNT],
     leases: [HashSet<WorkKey>; WorkKind::COUNT],
+    /// Number of the last assignment to this stream, counted over all streams. 0 if there was none.
+    last_assignment: u64,
     /// How many items were sent to the connection of the worker, and how many of them the connection has accepted. The
     /// connection accepts items in the order in which they were sent.
     sent: u64,
     accepted: u64,
     /// Total size of the items that were sent and not yet accepted, in bytes.
     in_flight_bytes: usize,
-    /// For each kind of work: the free credit of this stream, as stored in [`StreamLists::free`]. `None` if that list
-    /// does not contain this stream.
-    listed: [Option<usize>; WorkKind::COUNT],
+    /// For each kind of work: the rank of this stream in [`StreamLists::free`]. `None` if that list does not contain
+    /// this stream.
+    listed: [Option<StreamRank>; WorkKind::COUNT],
 }
 
 impl StreamState {
     pub(crate) fn accepts(&self, kind: WorkKind, ready_key: &ReadyKey) -> bool {
-        (self.streams_history || !ready_key.needs_history_streaming)
+        self.id > ready_key.refused_up_to
+            && (self.streams_history || !ready_key.needs_history_streaming)
             && self.filter.accepts(kind, &ready_key.class)
+    }
+
+    /// Position of this stream among the streams that can take an item.
+    fn rank(&self) -> StreamRank {
+        (self.leases.iter().map(HashSet::len).sum(), self.last_assignment, self.id)
     }
 
     fn is_full(&self) -> bool {
@@ -90,11 +99,16 @@ struct Credit {
     owed: usize,
 }
 
+/// Order in which streams receive items; smaller values come first. The first number counts the unfinished items of
+/// all kinds, because some workers handle only one item at a time. The second number is
+/// [`StreamState::last_assignment`], so streams with equally many items take turns.
+type StreamRank = (usize, u64, StreamId);
+
 /// Lists of worker streams for one kind of work. The credit of a stream decides which lists contain it.
 #[derive(Default)]
 struct StreamLists {
-    /// Worker streams with free credit, sorted by the amount.
-    free: BTreeSet<(usize, StreamId)>,
+    /// Worker streams with free credit, in the order in which they receive items.
+    free: BTreeSet<StreamRank>,
     /// Worker streams without free credit. This leader has not asked their gateways for more credit yet.
     exhausted: BTreeSet<StreamId>,
     /// Worker streams whose gateway has been asked for more credit.
@@ -111,6 +125,8 @@ pub(crate) type CreditAmounts = BTreeMap<(StreamId, WorkKind), usize>;
 pub(crate) struct StreamTable {
     all: BTreeMap<StreamId, StreamState>,
     lists: [StreamLists; WorkKind::COUNT],
+    /// How many items were assigned to all streams so far.
+    assignments: u64,
     /// Credit that must be returned to gateways.
     returned: CreditAmounts,
     /// Credit that is in use by leases from the previous leader. This leader has not reported it to the gateways yet.
@@ -122,11 +138,13 @@ impl StreamTable {
         let equal = self.all.values().find(|stream| *stream.filter == offer.filter);
         let filter = equal.map_or_else(|| Arc::new(offer.filter), |stream| stream.filter.clone());
         let stream = StreamState {
+            id,
             filter,
             streams_history: offer.streams_history,
             is_remote: offer.is_remote,
             credit: offer.credit.map(|granted| Credit { granted, ..Credit::default() }),
             leases: Default::default(),
+            last_assignment: 0,
             sent: 0,
             accepted: 0,
             in_flight_bytes: 0,
@@ -140,7 +158,7 @@ impl StreamTable {
     pub(crate) fn close(&mut self, id: StreamId) -> impl Iterator<Item = WorkKey> + use<> {
         let stream = self.all.remove(&id);
         for (lists, listed) in self.lists.iter_mut().zip(stream.iter().flat_map(|it| it.listed)) {
-            listed.map(|free| lists.free.remove(&(free, id)));
+            listed.map(|rank| lists.free.remove(&rank));
             for list in [&mut lists.exhausted, &mut lists.requested, &mut lists.revoked] {
                 list.remove(&id);
             }
@@ -158,18 +176,34 @@ impl StreamTable {
         self.all.values()
     }
 
+    /// Id of the newest open worker stream. 0 if there is none.
+    pub(crate) fn newest(&self) -> StreamId {
+        self.all.last_key_value().map_or(0, |(id, _)| *id)
+    }
+
+    /// How many leased items of each kind the worker streams have. Streams without leased items are omitted.
+    pub(crate) fn lease_counts(&self) -> impl Iterator<Item = (StreamId, [u32; WorkKind::COUNT])> {
+        let counts = self.all.iter().map(|(id, stream)| {
+            (
+                *id,
+                stream.leases.each_ref().map(|leases| leases.len().try_into().unwrap_or(u32::MAX)),
+            )
+        });
+        counts.filter(|(_, counts)| *counts != [0; WorkKind::COUNT])
+    }
+
     /// How many worker streams are open at the gateway of this node.
     pub(crate) fn local(&self) -> usize {
         self.all.values().filter(|stream| !stream.is_remote).count()
     }
 
-    /// Worker streams with free credit for a kind of work. The stream with the most free credit comes first.
+    /// Worker streams with free credit for a kind of work. The stream with the fewest unfinished items comes first.
     pub(crate) fn with_credit(
         &self,
         kind: WorkKind,
     ) -> impl Iterator<Item = (StreamId, &StreamState)> {
-        let ids = self.lists[kind as usize].free.iter().rev();
-        ids.filter_map(|(_, id)| Some((*id, self.all.get(id)?)))
+        let ids = self.lists[kind as usize].free.iter();
+        ids.filter_map(|(.., id)| Some((*id, self.all.get(id)?)))
     }
 
     /// Worker streams without free credit for a kind of work. Streams whose gateway was already asked for more are not
@@ -189,7 +223,12 @@ impl StreamTable {
 
     /// Records that an item is leased to a worker stream.
     pub(crate) fn add_lease(&mut self, id: StreamId, key: &WorkKey) {
-        self.change(id, |stream| stream.leases[key.kind() as usize].insert(key.clone()));
+        self.assignments += 1;
+        let number = self.assignments;
+        self.change(id, |stream| {
+            stream.last_assignment = number;
+            stream.leases[key.kind() as usize].insert(key.clone());
+        });
     }
 
     /// Records that a worker has an item from the previous leader. The lease of the item uses credit that the gateway
@@ -250,7 +289,7 @@ impl StreamTable {
     fn change<T>(&mut self, id: StreamId, change: impl FnOnce(&mut StreamState) -> T) -> Option<T> {
         let stream = self.all.get_mut(&id)?;
         let result = change(stream);
-        let is_full = stream.is_full();
+        let (is_full, rank) = (stream.is_full(), stream.rank());
         for (kind, lists) in self.lists.iter_mut().enumerate() {
             let (credit, leased) = (stream.credit[kind], stream.leases[kind].len());
             let is_exhausted = credit.granted <= leased && credit.requested == 0;
@@ -266,11 +305,11 @@ impl StreamTable {
                     list.remove(&id)
                 };
             }
-            let free = (!is_full && credit.granted > leased).then(|| credit.granted - leased);
-            let listed = std::mem::replace(&mut stream.listed[kind], free);
-            if listed != free {
-                listed.map(|free| lists.free.remove(&(free, id)));
-                free.map(|free| lists.free.insert((free, id)));
+            let rank = (!is_full && credit.granted > leased).then_some(rank);
+            let listed = std::mem::replace(&mut stream.listed[kind], rank);
+            if listed != rank {
+                listed.map(|rank| lists.free.remove(&rank));
+                rank.map(|rank| lists.free.insert(rank));
             }
         }
         Some(result)

@@ -1,5 +1,6 @@
 //! The gateway of a worker stream uses a credit pool to divide the credit of the stream between the leaders. Each kind
-//! of work has its own pool.
+//! of work has its own pool. But some workers limit the items of all kinds together. Such a stream has a single pool,
+//! in which each leader counts once for each kind of work ([`CreditHolder`]).
 //!
 //! Credit is the number of work items that a leader may send to the stream. The worker requests a total number, and the
 //! gateway divides it between the leaders. So the worker never has more items than it requested. There is one
@@ -17,7 +18,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::dispatch::queue::CreditChange;
+use crate::dispatch::queue::{CreditChange, WorkKind};
 
 /// A message to a leader about its credit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,8 +37,11 @@ pub(crate) enum CreditOrder {
 /// The leaders on one node, identified by the node id.
 pub(crate) type LeaderNode = u64;
 
+/// A participant of a credit pool: the leaders on one node, for one kind of work.
+pub(crate) type CreditHolder = (LeaderNode, WorkKind);
+
 /// Messages that the leaders must receive after a change of their credit.
-pub(crate) type CreditOrders = Vec<(LeaderNode, CreditOrder)>;
+pub(crate) type CreditOrders<L = CreditHolder> = Vec<(L, CreditOrder)>;
 
 /// If a leader has less than its fair share, the gateway revokes credit of other leaders for it. This is the maximum
 /// amount that it revokes at once.
@@ -52,22 +56,22 @@ struct LeaderCredit {
     owed: usize,
 }
 
-/// The credit of one worker stream for one kind of work.
-pub(crate) struct CreditPool {
+/// The credit of one worker stream, for one kind of work or for all kinds together. `L` identifies a leader.
+pub(crate) struct CreditPool<L = CreditHolder> {
     total: usize,
     free: usize,
     /// Amount by which the credit of all leaders together exceeds `total`. Returned credit first reduces this amount.
     excess: usize,
-    by_leader: BTreeMap<LeaderNode, LeaderCredit>,
+    by_leader: BTreeMap<L, LeaderCredit>,
     /// Leaders that request more credit, with the amount. The leader that has waited longest comes first.
-    requests: VecDeque<(LeaderNode, usize)>,
+    requests: VecDeque<(L, usize)>,
     /// Whether all credit is being revoked, and no more is granted.
     is_closing: bool,
 }
 
-impl CreditPool {
+impl<L: Copy + Ord> CreditPool<L> {
     /// Divides the credit evenly between the leaders. The first leader also gets the remainder.
-    pub(crate) fn new(total: usize, leaders: &[LeaderNode]) -> CreditPool {
+    pub(crate) fn new(total: usize, leaders: &[L]) -> CreditPool<L> {
         let share = total / leaders.len().max(1);
         let mut by_leader: BTreeMap<_, _> = leaders
             .iter()
@@ -88,8 +92,18 @@ impl CreditPool {
     }
 
     /// How much credit a leader has.
-    pub(crate) fn granted(&self, to: LeaderNode) -> usize {
+    pub(crate) fn granted(&self, to: L) -> usize {
         self.by_leader.get(&to).map_or(0, |credit| credit.count)
+    }
+
+    /// Whether the pool can give credit to this leader.
+    pub(crate) fn contains(&self, leader: L) -> bool {
+        self.by_leader.contains_key(&leader)
+    }
+
+    /// How many work items the worker accepts at the same time.
+    pub(crate) fn total(&self) -> usize {
+        self.total
     }
 
     /// Whether any leader has credit.
@@ -98,12 +112,12 @@ impl CreditPool {
     }
 
     /// Adds a leader without credit. The leader can now request credit.
-    pub(crate) fn add_leader(&mut self, leader: LeaderNode) {
+    pub(crate) fn add_leader(&mut self, leader: L) {
         self.by_leader.entry(leader).or_default();
     }
 
     /// Removes a leader whose connection is lost. Its credit is free again.
-    pub(crate) fn remove_leader(&mut self, leader: LeaderNode) -> CreditOrders {
+    pub(crate) fn remove_leader(&mut self, leader: L) -> CreditOrders<L> {
         let count = self.by_leader.remove(&leader).map_or(0, |credit| credit.count);
         self.reclaim(count);
         self.requests.retain(|(requesting, _)| *requesting != leader);
@@ -111,7 +125,7 @@ impl CreditPool {
     }
 
     /// Processes a message of a leader about its credit.
-    pub(crate) fn apply(&mut self, leader: LeaderNode, change: CreditChange) -> CreditOrders {
+    pub(crate) fn apply(&mut self, leader: L, change: CreditChange) -> CreditOrders<L> {
         match change {
             CreditChange::Requested(count) => self.request(leader, count),
             CreditChange::Returned(count) => self.return_credit(leader, count),
@@ -120,7 +134,7 @@ impl CreditPool {
     }
 
     /// Stores how much more credit a leader requests. Ignores a late request of a leader that was removed.
-    fn request(&mut self, leader: LeaderNode, count: usize) -> CreditOrders {
+    fn request(&mut self, leader: L, count: usize) -> CreditOrders<L> {
         if self.is_closing || !self.by_leader.contains_key(&leader) {
             return Vec::new();
         }
@@ -133,7 +147,7 @@ impl CreditPool {
     }
 
     /// Takes back credit that a leader returns.
-    fn return_credit(&mut self, leader: LeaderNode, count: usize) -> CreditOrders {
+    fn return_credit(&mut self, leader: L, count: usize) -> CreditOrders<L> {
         let Some(credit) = self.by_leader.get_mut(&leader) else { return Vec::new() };
         let count = count.min(credit.count);
         credit.count -= count;
@@ -155,7 +169,7 @@ impl CreditPool {
 
     /// Records that a leader has received leases from the previous leader. These leases use credit that the gateway has
     /// not granted. If there is not enough free credit, the gateway revokes the missing amount from the leaders.
-    fn claim(&mut self, leader: LeaderNode, count: usize) -> CreditOrders {
+    fn claim(&mut self, leader: L, count: usize) -> CreditOrders<L> {
         let Some(credit) = self.by_leader.get_mut(&leader) else { return Vec::new() };
         credit.count += count;
         let free = self.free.min(count);
@@ -171,13 +185,13 @@ impl CreditPool {
     }
 
     /// Revokes all credit. No credit is granted after this call.
-    pub(crate) fn revoke_all(&mut self) -> CreditOrders {
+    pub(crate) fn revoke_all(&mut self) -> CreditOrders<L> {
         self.is_closing = true;
         self.requests.clear();
         self.orders()
     }
 
-    fn orders(&mut self) -> CreditOrders {
+    fn orders(&mut self) -> CreditOrders<L> {
         let mut orders = self.grant_free();
         orders.extend(self.revoke_excess());
         orders
@@ -185,11 +199,11 @@ impl CreditPool {
 
     /// Grants the free credit, one unit at a time. Leaders with less than their fair share come first, then the leader
     /// that has waited longest.
-    fn grant_free(&mut self) -> CreditOrders {
-        let mut granted: BTreeMap<LeaderNode, usize> = BTreeMap::new();
+    fn grant_free(&mut self) -> CreditOrders<L> {
+        let mut granted: BTreeMap<L, usize> = BTreeMap::new();
         let share = self.fair_share();
         while self.free > 0 {
-            let is_below_share = |(leader, _): &(LeaderNode, usize)| self.granted(*leader) < share;
+            let is_below_share = |(leader, _): &(L, usize)| self.granted(*leader) < share;
             let at = self.requests.iter().position(is_below_share).unwrap_or(0);
             let Some((leader, wanted)) = self.requests.remove(at) else { break };
             let Some(credit) = self.by_leader.get_mut(&leader) else { continue };
@@ -204,7 +218,7 @@ impl CreditPool {
     }
 
     /// Decides how much credit each leader must return. Returns messages only for leaders whose amount has changed.
-    fn revoke_excess(&mut self) -> CreditOrders {
+    fn revoke_excess(&mut self) -> CreditOrders<L> {
         self.divide_credit();
         let wanted = self.excess + self.requests.iter().map(|(_, wanted)| wanted).sum::<usize>();
         let mut orders = Vec::new();

@@ -97,7 +97,9 @@ impl WorkerStreams {
         let Some(kind) = WorkKind::from_number(credit.kind) else { return };
         let Some(hub) = self.queues.stream_registry.lock().hub_of(stream) else { return };
         let change = change(credit.count as usize);
-        self.update_credit(stream, hub, &[kind], |pool| pool.apply(link.node, change));
+        self.update_credit(stream, hub, &[kind], |pool, kind| {
+            pool.apply((link.node, kind), change)
+        });
     }
 
     /// Forwards a work item from a leader on another node to the worker.
@@ -127,17 +129,19 @@ impl WorkerStreams {
         stream: StreamId,
         hub: u32,
         kinds: &[WorkKind],
-        change: impl Fn(&mut CreditPool) -> CreditOrders,
+        change: impl Fn(&mut CreditPool, WorkKind) -> CreditOrders,
     ) {
         self.queues.with_hub(hub, |tables| {
             let mut registry = self.queues.stream_registry.lock();
-            kinds.iter().for_each(|kind| registry.update_credit(stream, *kind, tables, &change));
+            for kind in kinds {
+                registry.update_credit(stream, *kind, tables, |pool| change(pool, *kind));
+            }
         });
         self.dispatcher.dispatch_ready(hub);
     }
 
     /// Changes the credit of all workers that are connected to this node.
-    fn update_all_credit(&self, change: impl Fn(&mut CreditPool) -> CreditOrders) {
+    fn update_all_credit(&self, change: impl Fn(&mut CreditPool, WorkKind) -> CreditOrders) {
         let workers = self.queues.stream_registry.lock().workers();
         for (stream, hub) in workers {
             self.update_credit(stream, hub, &WorkKind::ALL, &change);
@@ -147,12 +151,12 @@ impl WorkerStreams {
     /// Frees the credit of the leaders on a node whose channel has closed.
     fn remove_leader(&self, node: LeaderNode) {
         self.queues.stream_registry.lock().disconnect_leader(node);
-        self.update_all_credit(|pool| pool.remove_leader(node));
+        self.update_all_credit(|pool, kind| pool.remove_leader((node, kind)));
     }
 
     /// Revokes the credit that leaders have for workers of this node. Then no leader sends more items to these workers.
     pub(crate) fn revoke_all_credit(&self) {
         self.queues.stream_registry.lock().stop_granting();
-        self.update_all_credit(CreditPool::revoke_all);
+        self.update_all_credit(|pool, _| pool.revoke_all());
     }
 }

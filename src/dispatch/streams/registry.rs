@@ -6,15 +6,17 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use durahub_proto::peer::{
-    CloseStream, GatewayItem, LeaderItem, OpenStream, Recall, Room, gateway_item, leader_item,
+    CloseStream, ConnectedWorker, GatewayItem, LeaderItem, OpenStream, Recall, Room, gateway_item,
+    leader_item,
 };
 use prost::Message as _;
 use tokio::sync::mpsc::UnboundedSender;
 
-use super::credit_pool::{CreditOrder, CreditOrders, CreditPool, LeaderNode};
+use super::credit_pool::{CreditHolder, CreditOrder, CreditOrders, CreditPool, LeaderNode};
 use super::{LeaderLink, SELF};
 use crate::dispatch::queue::{CreditChange, CreditNotice, HubQueue, StreamId, WorkKind};
 use crate::dispatch::streams::worker_stream::DispatchedItem;
+use crate::dispatch::worker_reports::{LocalStream, WorkerInfo};
 
 /// Destination of the work items for a worker stream.
 #[derive(Clone)]
@@ -36,13 +38,24 @@ struct RegisteredStream {
 /// the stream in this process.
 pub(crate) type GlobalStreamId = (u64, StreamId);
 
+/// How many work items a worker accepts at the same time.
+pub(crate) enum WorkerCapacity {
+    /// The limit for each kind of work.
+    PerKind([usize; WorkKind::COUNT]),
+    /// The limit for the items of all these kinds together. The worker gets no items of other kinds.
+    Total(usize, Vec<WorkKind>),
+}
+
 /// A worker that is connected to this node.
 struct LocalWorker {
     hub: u32,
+    info: WorkerInfo,
+    /// Time of the connection, in nanoseconds since the Unix epoch.
+    connected: i64,
     /// The encoded request of the worker. Other nodes receive it when the stream is announced to them.
     request: Bytes,
-    /// Credit of all leaders, for each kind of work.
-    credit_pools: [CreditPool; WorkKind::COUNT],
+    /// Credit of all leaders: a pool for each kind of work, or a single pool if the worker limits all kinds together.
+    credit_pools: Vec<CreditPool>,
 }
 
 /// All worker streams to which this node can send work items.
@@ -62,21 +75,31 @@ impl StreamRegistry {
     }
 
     /// Adds the stream of a worker that is connected to this node, and announces the stream to all other nodes.
-    /// `capacities` is the number of work items that the worker accepts at the same time, for each kind of work.
-    /// Returns how many of them the leaders on this node may send.
+    /// `worker` describes the worker, with the time of the connection in nanoseconds since the Unix epoch. Returns how
+    /// many work items of each kind the leaders on this node may send.
     pub(crate) fn open(
         &mut self,
         id: StreamId,
         hub: u32,
+        worker: (WorkerInfo, i64),
         request: Bytes,
-        capacities: [usize; WorkKind::COUNT],
+        capacity: WorkerCapacity,
         items: UnboundedSender<DispatchedItem>,
     ) -> [usize; WorkKind::COUNT] {
-        let leaders: Vec<LeaderNode> =
-            [SELF].into_iter().chain(self.links.keys().copied()).collect();
-        let credit_pools = capacities
-            .map(|capacity| CreditPool::new(if self.is_closing { 0 } else { capacity }, &leaders));
-        let worker = LocalWorker { hub, request, credit_pools };
+        let pool = |capacity: usize, kinds: &[WorkKind]| {
+            let leaders = [SELF].into_iter().chain(self.links.keys().copied());
+            let holders: Vec<CreditHolder> =
+                leaders.flat_map(|leader| kinds.iter().map(move |kind| (leader, *kind))).collect();
+            CreditPool::new(if self.is_closing { 0 } else { capacity }, &holders)
+        };
+        let credit_pools = match capacity {
+            WorkerCapacity::PerKind(capacities) => {
+                WorkKind::ALL.map(|kind| pool(capacities[kind as usize], &[kind])).into()
+            }
+            WorkerCapacity::Total(capacity, kinds) => vec![pool(capacity, &kinds)],
+        };
+        let (info, connected) = worker;
+        let worker = LocalWorker { hub, info, connected, request, credit_pools };
         for (leader, link) in &self.links {
             link.send(id, worker.announcement(self.run, *leader));
         }
@@ -133,6 +156,28 @@ impl StreamRegistry {
         self.all.get(&id)?.worker.as_ref().map(|worker| worker.hub)
     }
 
+    /// Describes the workers of a task hub that are connected to this node, at most `limit`.
+    pub(crate) fn connected_workers(&self, hub: u32, limit: usize) -> Vec<LocalStream> {
+        let streams =
+            self.all.values().filter_map(|it| Some((it.global_id, it.worker.as_deref()?)));
+        let streams = streams.filter(|(_, worker)| worker.hub == hub).take(limit);
+        let describe = |((run, stream), worker): (GlobalStreamId, &LocalWorker)| LocalStream {
+            description: ConnectedWorker {
+                run,
+                stream,
+                name: worker.info.name.clone(),
+                address: worker.info.address.clone(),
+                sdk: worker.info.sdk.clone(),
+                identity: worker.info.identity.clone(),
+                connected: worker.connected,
+                capacity: WorkKind::ALL.map(|kind| number(worker.capacity(kind))).into(),
+                accepted: Vec::new(),
+            },
+            request: worker.request.clone(),
+        };
+        streams.map(describe).collect()
+    }
+
     /// Streams and task hubs of all workers that are connected to this node.
     pub(crate) fn workers(&self) -> Vec<(StreamId, u32)> {
         self.all.keys().filter_map(|id| Some((*id, self.hub_of(*id)?))).collect()
@@ -142,7 +187,13 @@ impl StreamRegistry {
     pub(crate) fn connect_leader(&mut self, link: Arc<LeaderLink>) {
         for (id, stream) in &mut self.all {
             if let Some(worker) = &mut stream.worker {
-                worker.credit_pools.iter_mut().for_each(|pool| pool.add_leader(link.node));
+                for kind in WorkKind::ALL {
+                    let pool = worker.credit_pool(kind);
+                    // The leaders on this node are missing only if the worker gets no items of this kind.
+                    if pool.contains((SELF, kind)) {
+                        pool.add_leader((link.node, kind));
+                    }
+                }
                 link.send(*id, worker.announcement(self.run, link.node));
             }
         }
@@ -179,7 +230,7 @@ impl StreamRegistry {
     ) {
         let worker = self.all.get_mut(&id).and_then(|stream| stream.worker.as_mut());
         let Some(worker) = worker else { return };
-        for (leader, order) in change(&mut worker.credit_pools[kind as usize]) {
+        for ((leader, kind), order) in change(worker.credit_pool(kind)) {
             if leader == SELF {
                 match order {
                     CreditOrder::Grant(count) => hub.streams.grant_credit(id, kind, count),
@@ -209,7 +260,7 @@ impl StreamRegistry {
         let CreditNotice { stream, kind, change } = notice;
         match self.all.get(&stream).map(|stream| &stream.target) {
             Some(StreamTarget::Local(_)) => {
-                self.update_credit(stream, kind, hub, |pool| pool.apply(SELF, change));
+                self.update_credit(stream, kind, hub, |pool| pool.apply((SELF, kind), change));
             }
             Some(StreamTarget::Remote { sender, stream }) => {
                 let item = match change {
@@ -228,9 +279,23 @@ impl StreamRegistry {
 }
 
 impl LocalWorker {
+    /// The pool with the credit for a kind of work.
+    fn credit_pool(&mut self, kind: WorkKind) -> &mut CreditPool {
+        let index = kind as usize % self.credit_pools.len();
+        &mut self.credit_pools[index]
+    }
+
+    /// How many work items of a kind the worker accepts at the same time.
+    fn capacity(&self, kind: WorkKind) -> usize {
+        let pool = self.credit_pools.iter().find(|pool| pool.contains((SELF, kind)));
+        pool.map_or(0, CreditPool::total)
+    }
+
     /// Credit of the leaders on one node, for each kind of work.
     fn credit_of(&self, leader: LeaderNode) -> [usize; WorkKind::COUNT] {
-        self.credit_pools.each_ref().map(|pool| pool.granted(leader))
+        let granted =
+            |kind| self.credit_pools.iter().map(|pool| pool.granted((leader, kind))).sum();
+        WorkKind::ALL.map(granted)
     }
 
     /// The message that announces the stream of this worker to the leaders on a node.

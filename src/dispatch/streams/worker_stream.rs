@@ -21,12 +21,16 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, Sleep};
 
 use super::credit_pool::LeaderNode;
+use super::registry::WorkerCapacity;
 use super::{LeaderLink, WorkerStreams};
 use crate::dispatch::dispatcher::Dispatcher;
 use crate::dispatch::queue::filter::WorkItemFilter;
 use crate::dispatch::queue::{LeaseEnd, LeaseId, StreamId, StreamOffer, WorkKey, WorkKind};
+use crate::dispatch::worker_reports::WorkerInfo;
+use crate::dispatch::worker_sdk::{RESTORES_TOKENS, WorkerSdk};
 
-/// Maximum number of work items of each kind for a worker that states no limit (R3.2).
+/// Maximum number of work items of each kind for a worker that states no limit (R3.2). Such a worker runs all items at
+/// the same time, unless it uses the Java SDK.
 const DEFAULT_CAPACITY: usize = 100;
 
 /// Parameters of a new worker stream.
@@ -36,6 +40,10 @@ pub struct StreamRequest {
     pub hub: u32,
     /// The request of the worker.
     pub request: wire::GetWorkItemsRequest,
+    /// Value of the gRPC header `user-agent`. Empty if the worker has sent none.
+    pub user_agent: String,
+    /// Describes the worker for operators.
+    pub worker: WorkerInfo,
 }
 
 /// Error that ends a worker stream, because the node stops or the task hub was deleted.
@@ -63,6 +71,7 @@ pub struct WorkerStream {
     health_ping: Duration,
     hub: u32,
     id: StreamId,
+    sdk: WorkerSdk,
     items: mpsc::UnboundedReceiver<DispatchedItem>,
     ping: Pin<Box<Sleep>>,
     closing: Pin<Box<dyn Future<Output = ()> + Send>>,
@@ -76,25 +85,36 @@ impl WorkerStreams {
         options: StreamRequest,
         closing: impl Future<Output = ()> + Send + 'static,
     ) -> WorkerStream {
-        let StreamRequest { hub, request } = options;
+        let StreamRequest { hub, request, user_agent, worker } = options;
+        let sdk = WorkerSdk::detect(&user_agent, &request);
+        let worker = (worker, self.dispatcher.clock.now());
         let capacity = |stated: i32| match usize::try_from(stated) {
             Ok(stated @ 1..) => stated,
             _ => DEFAULT_CAPACITY,
         };
-        let capacities = WorkKind::ALL.map(|kind| {
-            capacity(match kind {
-                WorkKind::Turn => request.max_concurrent_orchestration_work_items,
-                WorkKind::Activity => request.max_concurrent_activity_work_items,
-                WorkKind::Entity => request.max_concurrent_entity_work_items,
-            })
-        });
+        let accepts = |kind: WorkKind| kind != WorkKind::Entity || sdk.accepts_entities(&request);
+        let capacity = match sdk {
+            // The worker handles one item at a time. With a second item in advance, that item could wait for a long
+            // activity while other workers are idle.
+            WorkerSdk::Java => {
+                let kinds = WorkKind::ALL.into_iter().filter(|kind| accepts(*kind));
+                WorkerCapacity::Total(1, kinds.collect())
+            }
+            _ => WorkerCapacity::PerKind(WorkKind::ALL.map(|kind| match kind {
+                _ if !accepts(kind) => 0,
+                WorkKind::Turn => capacity(request.max_concurrent_orchestration_work_items),
+                WorkKind::Activity => capacity(request.max_concurrent_activity_work_items),
+                WorkKind::Entity => capacity(request.max_concurrent_entity_work_items),
+            })),
+        };
         let queues = &self.queues;
         let id = queues.next_id();
         let (sender, items) = mpsc::unbounded_channel();
         let encoded = Bytes::from(request.encode_to_vec());
         let mut offer = stream_offer(request);
         queues.with_hub(hub, |tables| {
-            offer.credit = queues.stream_registry.lock().open(id, hub, encoded, capacities, sender);
+            offer.credit =
+                queues.stream_registry.lock().open(id, hub, worker, encoded, capacity, sender);
             tables.streams.open(id, offer);
         });
         self.dispatcher.dispatch_ready(hub);
@@ -103,6 +123,7 @@ impl WorkerStreams {
             health_ping: self.health_ping,
             hub,
             id,
+            sdk,
             items,
             // The first ping is sent at once, because a worker closes a stream that has been silent for too long, and
             // the time counts from the start of the stream (R1.28).
@@ -129,7 +150,7 @@ impl Stream for WorkerStream {
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let next_ping = Instant::now() + self.health_ping;
-        while let Poll::Ready(Some(dispatched)) = self.items.poll_recv(cx) {
+        while let Poll::Ready(Some(mut dispatched)) = self.items.poll_recv(cx) {
             let (hub, id) = (self.hub, self.id);
             match &dispatched.origin {
                 ItemSource::Local { .. } => {
@@ -149,6 +170,10 @@ impl Stream for WorkerStream {
                 }
             }
             self.ping.as_mut().reset(next_ping);
+            // The worker can send its completion to any node.
+            if self.sdk == WorkerSdk::Go && self.dispatcher.all_nodes_know(RESTORES_TOKENS) {
+                self.sdk.add_token(&mut dispatched.item);
+            }
             return Poll::Ready(Some(Ok(*dispatched.item)));
         }
         if self.closing.as_mut().poll(cx).is_ready() {

@@ -11,8 +11,10 @@ use durahub_proto::wire::orchestrator_action::OrchestratorActionType as Action;
 use super::test_node::{next, policy, start, start_dispatch};
 use crate::clock::Clock;
 use crate::dispatch::{Dispatch, StreamRequest};
-use crate::engine::command::{ClearHub, Command, CreateHub, Purge, PurgeTarget};
-use crate::engine::{View, read};
+use crate::engine::command::{
+    ClearHub, Command, CreateHub, Purge, PurgeTarget, RaiseEvent, Suspend, Terminate,
+};
+use crate::engine::{InstanceKey, View, read};
 use crate::leader::retention::RetentionTask;
 use crate::partition::state_machine::EngineView;
 use crate::policy::{PolicyHandle, Retention};
@@ -101,6 +103,91 @@ async fn a_deleted_hub_leaves_no_queue_behind() {
     dispatch.leader_client.complete_turn(1, response, ()).await.expect("is OK");
     until("the queue of the task hub is removed", async || dispatch.queues.hub_ids().is_empty())
         .await;
+    node.stop().await;
+}
+
+/// Requests the termination of the instance "a".
+async fn terminate(dispatch: &Dispatch) {
+    let output = Some("stop".into());
+    let request = wire::TerminateRequest { instance_id: "a".into(), output, recursive: false };
+    let terminate = Command::Terminate(Terminate { hub: 1, request });
+    dispatch.partitions.of(1, "a").propose(terminate.into_bytes()).await.expect("commits");
+}
+
+/// No worker accepts the orchestration. After its termination, it must not count as open work any more.
+#[tokio::test]
+async fn a_terminated_instance_leaves_no_waiting_turn() {
+    let (node, dispatch, _leading) = start_dispatch().await;
+    start(&dispatch).await;
+    let turns = || dispatch.queues.count_items(1).turns;
+    until("the turn waits", async || turns() == 1).await;
+    terminate(&dispatch).await;
+    until("no turn waits", async || turns() == 0).await;
+    node.stop().await;
+}
+
+/// R4.65: a Go worker returns no actions while the orchestration is suspended, not even for a termination.
+#[tokio::test]
+async fn a_termination_takes_effect_even_if_the_worker_returns_no_action() {
+    let (node, dispatch, _leading) = start_dispatch().await;
+    run(&dispatch, Vec::new()).await;
+    let request = wire::SuspendRequest { instance_id: "a".into(), reason: None };
+    let suspend = Command::Suspend(Suspend { hub: 1, request });
+    dispatch.partitions.of(1, "a").propose(suspend.into_bytes()).await.expect("commits");
+    terminate(&dispatch).await;
+    let options = StreamRequest { hub: 1, ..Default::default() };
+    let mut stream = dispatch.streams.open(options, futures::future::pending());
+    let response = wire::OrchestratorResponse {
+        instance_id: "a".into(),
+        completion_token: next(&mut stream).await.completion_token,
+        ..Default::default()
+    };
+    dispatch.leader_client.complete_turn(1, response, ()).await.expect("is OK");
+    let state = || {
+        let state = read_rows(&dispatch, |view| read::state(view, &InstanceKey::new(1, "a"), true));
+        state.expect("the instance exists")
+    };
+    let is_terminated =
+        async || state().orchestration_status() == wire::OrchestrationStatus::Terminated;
+    until("the instance is terminated", is_terminated).await;
+    assert_eq!(state().output, Some("stop".into()));
+    node.stop().await;
+}
+
+/// R2.54a: the only worker has a turn of the instance and does not answer. The termination takes effect nevertheless.
+#[tokio::test]
+async fn a_termination_does_not_need_a_free_worker() {
+    let (node, dispatch, _leading) = start_dispatch().await;
+    run(&dispatch, Vec::new()).await;
+    let instance_id = || "a".to_owned();
+    let raised =
+        wire::RaiseEventRequest { instance_id: instance_id(), name: "E".into(), input: None };
+    let raise = Command::RaiseEvent(RaiseEvent { hub: 1, request: raised });
+    let partition = dispatch.partitions.of(1, "a");
+    partition.propose(raise.into_bytes()).await.expect("commits");
+    let options = StreamRequest { hub: 1, ..Default::default() };
+    let mut stream = dispatch.streams.open(options, futures::future::pending());
+    let completion_token = next(&mut stream).await.completion_token;
+
+    terminate(&dispatch).await;
+    let state = || read_rows(&dispatch, |view| read::state(view, &InstanceKey::new(1, "a"), true));
+    let is_terminated = async || {
+        let state = state().expect("the instance exists");
+        state.orchestration_status() == wire::OrchestrationStatus::Terminated
+    };
+    until("the instance is terminated", is_terminated).await;
+    let terminated = state();
+    assert_eq!(terminated.as_ref().and_then(|state| state.output.clone()), Some("stop".into()));
+
+    // The late answer of the worker changes nothing.
+    let response = wire::OrchestratorResponse {
+        instance_id: instance_id(),
+        completion_token,
+        ..Default::default()
+    };
+    dispatch.leader_client.complete_turn(1, response, ()).await.expect("is OK");
+    assert_eq!(state(), terminated);
+    until("no work is left", async || !dispatch.queues.is_busy()).await;
     node.stop().await;
 }
 

@@ -11,6 +11,7 @@
 //! - [`trees`]: instances with very many children.
 
 mod background;
+mod inspect;
 mod lease_transfer;
 mod remote_leader;
 mod streams;
@@ -82,19 +83,25 @@ fn new_work_for_a_leased_item_waits_for_the_end_of_the_lease() {
     assert_eq!(hub.claim(&turn("a"), 9), ClaimResult::Unleased);
 }
 
+/// R3.21, R3.22: some workers handle one item at a time. A new item must not wait there behind an item of another kind.
 #[test]
-fn the_stream_with_the_most_free_credit_comes_first() {
+fn the_stream_with_the_fewest_unfinished_items_comes_first() {
     let mut hub = hub();
-    stream(&mut hub, 1, 1);
+    stream(&mut hub, 1, 10);
     stream(&mut hub, 2, 2);
-    for number in 0..5 {
+    hub.mark_ready(activity(0), class(), 0);
+    assert_eq!(assign(&mut hub, 0, 0), Some((activity(0), 1)));
+    hub.mark_ready(turn("a"), class(), 0);
+    assert_eq!(assign(&mut hub, 0, 1), Some((turn("a"), 2)), "stream 1 is busy");
+    for number in 1..=6 {
         hub.mark_ready(activity(number), class(), 0);
     }
-    let assigned: Vec<_> = (0..5).filter_map(|lease| assign(&mut hub, 0, lease)).collect();
-    assert_eq!(assigned, [(activity(0), 2), (activity(1), 2), (activity(2), 1)]);
-    hub.end_lease(&activity(2), 2, LeaseEnd::Done, 0);
-    assert_eq!(assign(&mut hub, 0, 9), Some((activity(3), 1)));
-    assert_eq!(hub.counts(WorkKind::Activity), (1, 3));
+    let streams: Vec<u64> =
+        (2..7).filter_map(|lease| Some(assign(&mut hub, 0, lease)?.1)).collect();
+    assert_eq!(streams, [1, 2, 1, 2, 1], "stream 2 accepts only 2 activities");
+    hub.end_lease(&activity(2), 3, LeaseEnd::Done, 0);
+    assert_eq!(assign(&mut hub, 0, 7), Some((activity(6), 2)));
+    assert_eq!(hub.counts(WorkKind::Activity), (0, 6));
 }
 
 #[test]

@@ -13,7 +13,7 @@ use durahub_cluster::net::ConnectionLimiter;
 use durahub_cluster::partition::leader_search::{REQUEST_SEARCH_TIMEOUT, Repetition};
 use durahub_cluster::transport::{GrpcTransport, PeerServer, Unencrypted};
 use durahub_cluster::{Error, GroupId, Leadership, NodeConfig};
-use durahub_proto::peer::{Lease, TakeOver};
+use durahub_proto::peer::{ItemPhase, Lease, TakeOver};
 use durahub_proto::wire;
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
@@ -170,6 +170,36 @@ async fn a_follower_rejects_completions_and_abandoned_items() {
         .await
         .expect("the leader commits the turn");
     assert_eq!(turns(&leader.dispatch), (0, 0));
+    leader.stop().await;
+    other.stop().await;
+}
+
+/// A worker is connected to one node, and the leader is on the other one. Each node can describe both.
+#[tokio::test]
+async fn each_node_can_describe_the_workers_and_work_of_all_nodes() {
+    let (leader, other) = start_two_nodes().await;
+    start(&leader.dispatch).await;
+    let mut stream = worker(&other.dispatch);
+    next(&mut stream).await;
+    for node in [&leader, &other] {
+        let client = &node.dispatch.leader_client;
+        let states = client.item_states(1, "a", Vec::new()).await.expect("the leader answers");
+        assert_eq!((states.streams, states.items[0].phase()), (1, ItemPhase::Leased));
+        let reports = client.worker_reports(1).await;
+        assert_eq!(reports.len(), 2);
+        let report = |node: &Member| {
+            let found = reports.iter().find(|(id, _)| *id == node.number);
+            found.and_then(|(_, report)| report.clone()).expect("both nodes answer")
+        };
+        let (connected, load) = (&report(&other).workers[0], &report(&leader).loads[0]);
+        let item = &states.items[0];
+        assert_eq!(
+            [(connected.run, connected.stream), (load.run, load.stream)],
+            [(item.run, item.stream); 2]
+        );
+        assert_eq!(load.leased, [1, 0, 0]);
+    }
+    drop(stream);
     leader.stop().await;
     other.stop().await;
 }

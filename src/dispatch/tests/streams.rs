@@ -6,7 +6,9 @@ use durahub_proto::wire;
 use futures::{FutureExt as _, StreamExt as _};
 use tokio::task::JoinHandle;
 
+use super::class;
 use super::test_node::{next, start, start_dispatch};
+use crate::dispatch::queue::WorkKey;
 use crate::dispatch::{Dispatch, StreamRequest, WorkKind, WorkerStream};
 use crate::wait::until;
 
@@ -29,7 +31,8 @@ fn worker(at: &Dispatch, turns: i32) -> WorkerStream {
         max_concurrent_orchestration_work_items: turns,
         ..Default::default()
     };
-    at.streams.open(StreamRequest { hub: 1, request }, futures::future::pending())
+    let options = StreamRequest { hub: 1, request, ..Default::default() };
+    at.streams.open(options, futures::future::pending())
 }
 
 fn response(item: &wire::WorkItem) -> wire::OrchestratorResponse {
@@ -81,6 +84,54 @@ async fn unsent_items_of_a_closed_stream_are_ready_at_once() {
     assert_eq!(turns(&leader), (0, 0));
     first.stop().await;
     second.stop().await;
+}
+
+/// R1.43: a Java worker handles one item at a time. So the leaders on all nodes together send it only one.
+#[tokio::test]
+async fn a_java_worker_gets_one_item_at_a_time_from_all_leaders() {
+    let (first, gateway, _one) = start_dispatch().await;
+    let (second, leader, _two) = start_dispatch().await;
+    let _channel = connect(&gateway, &leader);
+    start(&gateway).await;
+    start(&leader).await;
+    let is_ready = async || [&gateway, &leader].iter().all(|it| !it.queues.loads().is_empty());
+    until("both leaders have a turn", is_ready).await;
+    let user_agent = "grpc-java-netty/1.59.0".to_owned();
+    let options = StreamRequest { hub: 1, user_agent, ..Default::default() };
+    let mut stream = gateway.streams.open(options, futures::future::pending());
+    let item = next(&mut stream).await;
+    let (from, other) = match [&gateway, &leader].map(|it| turns(it).1) {
+        [1, 0] => (&gateway, &leader),
+        [0, 1] => (&leader, &gateway),
+        leased => panic!("one item is leased: {leased:?}"),
+    };
+    from.leader_client.complete_turn(1, response(&item), ()).await.expect("commits");
+    let item = next(&mut stream).await;
+    assert_eq!((turns(from), turns(other)), ((0, 0), (0, 1)));
+    other.leader_client.complete_turn(1, response(&item), ()).await.expect("commits");
+    first.stop().await;
+    second.stop().await;
+}
+
+/// R3.2: workers of the Java SDK and the Go SDK drop entity batches, unless they state a limit for them.
+#[tokio::test]
+async fn java_and_go_workers_get_no_entity_batches() {
+    let (node, dispatch, _leading) = start_dispatch().await;
+    let entity = WorkKey::Entity { instance: "@counter@a".into() };
+    dispatch.queues.with_hub(1, |hub| hub.mark_ready(entity, class(), 0));
+    let entities = || dispatch.queues.count_items(1).entities;
+    let open = |user_agent: &str| {
+        let options =
+            StreamRequest { hub: 1, user_agent: user_agent.to_owned(), ..Default::default() };
+        dispatch.streams.open(options, futures::future::pending())
+    };
+    let _java = open("grpc-java-netty/1.59.0");
+    let _go = open("grpc-go/1.60.1");
+    assert_eq!(entities(), 1);
+    // The entity has no rows. So the queue removes the item as soon as a worker accepts it.
+    let _python = open("grpc-python/1.60.0");
+    assert_eq!(entities(), 0);
+    node.stop().await;
 }
 
 /// A gateway that is being drained receives no new items. It is busy until its workers have completed their items.

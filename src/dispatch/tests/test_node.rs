@@ -66,6 +66,7 @@ pub(crate) fn policy() -> InstancePolicy {
             completion_bytes: 1 << 20,
         },
         instance_id_length: 100,
+        max_deliveries: 3,
         retention: Retention::default(),
     }
 }
@@ -212,5 +213,20 @@ async fn a_completion_keeps_its_permit_when_its_caller_disconnects() {
     assert_eq!(weak_permit.strong_count(), 1, "the completion still needs its memory");
     next(&mut stream).await;
     until("the completion releases its permit", async || weak_permit.strong_count() == 0).await;
+    node.stop().await;
+}
+
+/// Even if `limits.max_deliveries` is set, only lost deliveries need an additional log entry.
+#[tokio::test]
+async fn an_activity_with_a_result_needs_one_log_entry() {
+    let (node, dispatch, _leading) = start_dispatch().await;
+    let options = StreamRequest { hub: 1, ..Default::default() };
+    let mut stream = dispatch.streams.open(options, futures::future::pending());
+    let activity = activity(&dispatch, &mut stream).await;
+    let last_index = || dispatch.partitions.of(1, "a").progress().last_index.unwrap_or(0);
+    let before = last_index();
+    dispatch.leader_client.complete_activity(1, result(&activity), ()).await.expect("is OK");
+    next(&mut stream).await;
+    assert_eq!(last_index() - before, 1);
     node.stop().await;
 }

@@ -128,6 +128,31 @@ fn a_late_completion_is_accepted_until_another_worker_gets_the_item() {
     );
 }
 
+/// `limits.max_deliveries`: while the leader records a lost delivery, no other worker gets the activity, and a late
+/// result is still accepted.
+#[test]
+fn a_restored_lease_accepts_a_late_completion() {
+    let mut hub = hub();
+    stream(&mut hub, 1, 10);
+    for (number, lease) in [(1, 1), (2, 2)] {
+        hub.mark_ready(activity(number), class(), 0);
+        assert!(assign(&mut hub, 0, lease).is_some());
+    }
+    hub.close_stream(1, 0);
+    stream(&mut hub, 2, 10);
+    hub.process_deadlines(5 * SECOND);
+    assert_eq!(hub.restore_expired_lease(&activity(1)), Some(1));
+    assert_eq!(hub.restore_expired_lease(&activity(2)), Some(2));
+    assert_eq!(assign(&mut hub, 5 * SECOND, 3), None);
+    assert_eq!(hub.claim(&activity(1), 1), ClaimResult::Current);
+    for (number, lease) in [(1, 1), (2, 2)] {
+        hub.end_unclaimed_lease(&activity(number), lease, LeaseEnd::Expired, 5 * SECOND);
+    }
+    assert_eq!(assign(&mut hub, 5 * SECOND, 4), Some((activity(2), 2)));
+    assert_eq!(assign(&mut hub, 5 * SECOND, 5), None, "the completion ends the other lease");
+    assert_eq!(hub.restore_expired_lease(&activity(2)), None, "the lease has not expired");
+}
+
 #[test]
 fn an_abandoned_item_goes_to_another_stream_if_possible() {
     let mut hub = hub();
@@ -141,6 +166,39 @@ fn an_abandoned_item_goes_to_another_stream_if_possible() {
     stream(&mut hub, 2, 1);
     hub.process_deadlines(3 * SECOND);
     assert_eq!(assign(&mut hub, 3 * SECOND, 3), Some((turn("a"), 2)), "R3.63");
+}
+
+/// R3.62: the connected workers refuse the item, for example because of its version. A worker that connects later may
+/// accept it.
+#[test]
+fn a_new_stream_gets_an_abandoned_item_without_delay() {
+    let mut hub = hub();
+    stream(&mut hub, 1, 10);
+    stream(&mut hub, 2, 10);
+    hub.mark_ready(turn("a"), class(), 0);
+    assert!(assign(&mut hub, 0, 1).is_some());
+    hub.end_lease(&turn("a"), 1, LeaseEnd::Abandoned, 0);
+    assert_eq!(assign(&mut hub, 0, 2), None);
+    assert_eq!(hub.counts(WorkKind::Turn), (1, 0));
+    // The gateway of the new stream has not granted any credit yet.
+    stream(&mut hub, 3, 0);
+    assert_eq!(assign(&mut hub, 0, 2), None);
+    let request =
+        CreditNotice { stream: 3, kind: WorkKind::Turn, change: CreditChange::Requested(1) };
+    assert_eq!(hub.credit_notices(true), [request]);
+    hub.streams.grant_credit(3, WorkKind::Turn, 1);
+    assert_eq!(assign(&mut hub, 0, 2), Some((turn("a"), 3)));
+    assert_eq!(hub.next_deadline(), Some(300 * SECOND), "only the lease has a time limit");
+
+    hub.end_lease(&turn("a"), 2, LeaseEnd::Abandoned, 0);
+    assert_eq!(assign(&mut hub, 0, 3), None);
+    hub.process_deadlines(2 * SECOND - 1);
+    assert_eq!(assign(&mut hub, 0, 3), None, "the delay of the other streams has grown");
+    hub.process_deadlines(2 * SECOND);
+    let again = assign(&mut hub, 2 * SECOND, 3).expect("the delay is over");
+    assert_ne!(again.1, 3, "R3.63");
+    hub.end_lease(&turn("a"), 3, LeaseEnd::Retry, 0);
+    assert!(assign(&mut hub, 2 * SECOND, 4).is_some(), "all streams accept the item again");
 }
 
 #[test]

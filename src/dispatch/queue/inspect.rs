@@ -1,0 +1,70 @@
+//! Describes the content of a queue for operators: the state of single work items, and work that no worker accepts.
+
+use std::sync::Arc;
+
+use super::item::ItemState;
+use super::stream::StreamState;
+use super::{HubQueue, StreamId, WorkKey, WorkKind};
+use crate::engine::FilterKey;
+
+/// State of a work item.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ItemStatus {
+    /// The worker stream that has the item. `None` if the item waits for a worker.
+    pub(crate) leased_to: Option<StreamId>,
+    /// Time at which the worker received the item, or at which the waiting item became ready. In nanoseconds since the
+    /// Unix epoch.
+    pub(crate) since: i64,
+    /// How many worker streams accept the item.
+    pub(crate) accepting: usize,
+    /// How often workers have abandoned the item.
+    pub(crate) abandoned: u32,
+}
+
+/// Waiting work items of one kind with the same name and version.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct UnclaimedGroup {
+    pub(crate) kind: WorkKind,
+    pub(crate) class: FilterKey,
+    pub(crate) waiting: usize,
+    /// Time at which the oldest item became ready, in nanoseconds since the Unix epoch.
+    pub(crate) since: i64,
+}
+
+impl HubQueue {
+    /// Returns the state of a work item. `None` if the queue does not contain it.
+    pub(crate) fn item_status(&self, key: &WorkKey) -> Option<ItemStatus> {
+        let (item, since, leased_to) = match self.items.get(key)? {
+            ItemState::Ready(item) => (item, item.age.0, None),
+            ItemState::Delayed(delayed) => (&delayed.item, delayed.item.age.0, None),
+            ItemState::Leased(lease) => (&lease.item, lease.begun, Some(lease.stream)),
+        };
+        let accepts = |stream: &&StreamState| stream.accepts(key.kind(), &item.ready_key);
+        Some(ItemStatus {
+            leased_to,
+            since,
+            accepting: self.streams.all().filter(accepts).count(),
+            abandoned: item.retry_history.as_ref().map_or(0, |past| past.abandoned),
+        })
+    }
+
+    /// Returns ready work that no worker stream accepts, the oldest first. The result has at most `limit` groups.
+    pub(crate) fn unclaimed(&self, limit: usize) -> Vec<UnclaimedGroup> {
+        // Worker streams with the same filter accept the same items, so each filter is checked once.
+        let mut streams: Vec<&StreamState> = self.streams.all().collect();
+        streams.sort_by_key(|stream| (Arc::as_ptr(&stream.filter), stream.streams_history));
+        streams.dedup_by_key(|stream| (Arc::as_ptr(&stream.filter), stream.streams_history));
+        let mut unclaimed = Vec::new();
+        for kind in WorkKind::ALL {
+            for (key, waiting, (since, _)) in self.queues[kind as usize].groups() {
+                if !streams.iter().any(|stream| stream.accepts(kind, key)) {
+                    let class = key.class.clone();
+                    unclaimed.push(UnclaimedGroup { kind, class, waiting, since });
+                }
+            }
+        }
+        unclaimed.sort_by_key(|group| group.since);
+        unclaimed.truncate(limit);
+        unclaimed
+    }
+}

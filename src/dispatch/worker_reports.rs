@@ -1,0 +1,191 @@
+//! Reports for operators: which workers are connected, which work they have, and which work no worker accepts.
+//!
+//! Each node reports its own worker streams, and the work of the partitions that it leads. A node of an older version
+//! sends no reports. Then the result lacks its part, and the caller says so.
+
+use std::time::Duration;
+
+use durahub_cluster::Leadership;
+use durahub_proto::peer::ask::About;
+use durahub_proto::peer::ask_outcome::Outcome;
+use durahub_proto::peer::{
+    AcceptedNames, ActivityItem, Ask, AskOutcome, ConnectedWorker, ItemPhase, ItemState,
+    ItemStates, ItemsOf, StreamLoad, UnclaimedItems, WorkerReport, WorkersOf,
+};
+use durahub_proto::wire;
+use futures::future::join_all;
+use prost::Message as _;
+
+use super::leader_client::LeaderClient;
+use super::leader_request::encoded;
+use super::leader_service::LeaderService;
+use super::queue::{WorkKey, WorkKind};
+use crate::engine::is_entity;
+
+/// Timeout of a request to another node.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum number of workers in the report of one node.
+const WORKERS_MAX: usize = 5_000;
+/// Maximum number of accepted names of each kind that a report contains for one worker.
+const NAMES_MAX: usize = 100;
+/// When a report has reached this size in bytes, its further workers come without their accepted names.
+const NAMES_BYTES: usize = 1 << 20;
+/// Maximum number of names without a worker in the report of one node.
+const UNCLAIMED_MAX: usize = 200;
+
+/// The part of a worker stream's description that the gateway knows from the headers and the connection.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct WorkerInfo {
+    /// Name that the worker has chosen. Can be empty.
+    pub name: String,
+    /// Network address of the worker.
+    pub address: String,
+    /// Name and version of the SDK.
+    pub sdk: String,
+    /// Name of the caller in the credentials.
+    pub identity: String,
+}
+
+impl LeaderClient {
+    /// Asks the leader of an instance for the state of its next turn or entity batch, and of some of its activities.
+    /// `None` if the partition has no leader, or if the leader does not answer or has an older version.
+    pub(crate) async fn item_states(
+        &self,
+        hub: u32,
+        instance: &str,
+        activities: Vec<ActivityItem>,
+    ) -> Option<ItemStates> {
+        let request = ItemsOf { instance: instance.to_owned(), activities };
+        let leadership = *self.partitions.of(hub, instance).leadership().borrow();
+        match leadership {
+            Leadership::Leader { .. } => Some(self.service.item_states(hub, &request)),
+            Leadership::Follower { leader } => {
+                match self.ask(leader?, hub, About::ItemsOf(request)).await? {
+                    Outcome::ItemStates(states) => Some(states),
+                    _ => None,
+                }
+            }
+        }
+    }
+
+    /// Collects the reports of all nodes. The key is the id of the node. The value is `None` if the node does not answer
+    /// or has an older version.
+    pub(crate) async fn worker_reports(&self, hub: u32) -> Vec<(u64, Option<WorkerReport>)> {
+        let members = self.peers.members().borrow().clone();
+        let requests = members.into_iter().map(|node| async move {
+            let outcome = self.ask(node, hub, About::WorkersOf(WorkersOf {})).await;
+            let report = match outcome {
+                Some(Outcome::WorkerReport(report)) => Some(report),
+                _ => None,
+            };
+            (node, report)
+        });
+        let mut reports = join_all(requests).await;
+        reports.push((self.peers.node(), Some(self.service.worker_report(hub))));
+        reports
+    }
+
+    async fn ask(&self, node: u64, hub: u32, about: About) -> Option<Outcome> {
+        let request = encoded(&Ask { hub, about: Some(about) });
+        let response = self.peers.request(node, request, REQUEST_TIMEOUT).await.ok()?;
+        AskOutcome::decode(response).ok()?.outcome
+    }
+}
+
+impl LeaderService {
+    /// Returns the state of the next turn or entity batch of an instance, and of some of its activities.
+    pub(super) fn item_states(&self, hub: u32, request: &ItemsOf) -> ItemStates {
+        let instance = request.instance.as_str().into();
+        let first = match is_entity(&request.instance) {
+            true => WorkKey::Entity { instance },
+            false => WorkKey::Turn { instance },
+        };
+        let activities = request.activities.iter().map(|item| WorkKey::Activity {
+            instance: request.instance.as_str().into(),
+            generation: item.generation,
+            number: item.number,
+        });
+        let keys: Vec<_> = std::iter::once(first).chain(activities).collect();
+        let queues = &self.dispatcher.queues;
+        queues.with_hub(hub, |tables| {
+            let registry = queues.stream_registry.lock();
+            let state = |key| {
+                let Some(status) = tables.item_status(key) else { return ItemState::default() };
+                let phase = match status.leased_to {
+                    Some(_) => ItemPhase::Leased,
+                    None => ItemPhase::Waiting,
+                };
+                let stream = status.leased_to.and_then(|stream| registry.global_id(stream));
+                let (run, stream) = stream.unwrap_or_default();
+                ItemState {
+                    phase: phase.into(),
+                    since: status.since,
+                    accepting: status.accepting.try_into().unwrap_or(u32::MAX),
+                    run,
+                    stream,
+                    abandoned: status.abandoned,
+                }
+            };
+            ItemStates {
+                items: keys.iter().map(state).collect(),
+                streams: tables.streams.all().count().try_into().unwrap_or(u32::MAX),
+            }
+        })
+    }
+
+    /// Describes the workers of a task hub that are connected to this node, and the work of the leaders on this node.
+    pub(super) fn worker_report(&self, hub: u32) -> WorkerReport {
+        let queues = &self.dispatcher.queues;
+        let (streams, loads, unclaimed) = queues.with_hub(hub, |tables| {
+            let registry = queues.stream_registry.lock();
+            let loads = tables.streams.lease_counts().filter_map(|(stream, leased)| {
+                let (run, stream) = registry.global_id(stream)?;
+                Some(StreamLoad { run, stream, leased: leased.to_vec() })
+            });
+            let streams = registry.connected_workers(hub, WORKERS_MAX);
+            (streams, loads.collect(), tables.unclaimed(UNCLAIMED_MAX))
+        });
+        let (mut workers, mut bytes) = (Vec::with_capacity(streams.len()), 0);
+        for mut worker in streams {
+            if bytes < NAMES_BYTES {
+                worker.description.accepted = accepted_names(worker.request);
+            }
+            bytes += worker.description.encoded_len();
+            workers.push(worker.description);
+        }
+        let unclaimed = unclaimed.into_iter().map(|group| UnclaimedItems {
+            kind: group.kind as u32,
+            name: group.class.name,
+            version: group.class.version,
+            waiting: group.waiting as u64,
+            since: group.since,
+        });
+        WorkerReport { workers, loads, unclaimed: unclaimed.collect() }
+    }
+}
+
+/// A worker that is connected to this node.
+pub(crate) struct LocalStream {
+    /// The description without the accepted names.
+    pub(crate) description: ConnectedWorker,
+    /// The encoded request of the worker.
+    pub(crate) request: bytes::Bytes,
+}
+
+/// Returns the first names that a worker accepts, for each kind of work. The result is empty if the worker accepts all
+/// names (R3.8).
+fn accepted_names(request: bytes::Bytes) -> Vec<AcceptedNames> {
+    let request = wire::GetWorkItemsRequest::decode(request).unwrap_or_default();
+    let filters = request.work_item_filters.filter(|it| *it != wire::WorkItemFilters::default());
+    let Some(filters) = filters else { return Vec::new() };
+    WorkKind::ALL
+        .map(|kind| {
+            let names: Vec<String> = match kind {
+                WorkKind::Turn => filters.orchestrations.iter().map(|it| it.name.clone()).collect(),
+                WorkKind::Activity => filters.activities.iter().map(|it| it.name.clone()).collect(),
+                WorkKind::Entity => filters.entities.iter().map(|it| it.name.clone()).collect(),
+            };
+            AcceptedNames { names: names.into_iter().take(NAMES_MAX).collect() }
+        })
+        .to_vec()
+}

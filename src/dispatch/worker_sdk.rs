@@ -1,0 +1,214 @@
+//! Special treatment of SDKs whose workers do not tell the server what it must know.
+//!
+//! The gRPC library of a worker sends its name in the header `user-agent`. The name shows which SDK the worker uses:
+//!
+//! - **Java** handles one work item at a time, of whatever kind (R1.43). But its workers state no limits (R3.2), so
+//!   they would receive many items in advance, while other workers are idle.
+//! - **Go**, up to version 0.6, returns no completion tokens (R3.44). A late completion could therefore count for the
+//!   next work item of the same instance. So the gateway also puts the token into data that this SDK returns unchanged
+//!   and does not show to user code ([`WorkerSdk::add_token`]). The gateway that receives the completion moves the
+//!   token to its field ([`restore_turn_token`], [`restore_activity_token`]).
+//!
+//! Workers of both SDKs drop entity batches, unless they state a limit for them (R3.2). So they get none
+//! ([`WorkerSdk::accepts_entities`]). Otherwise each batch would wait until its lease expires.
+
+use durahub_proto::wire;
+use durahub_proto::wire::history_event::EventType;
+use durahub_proto::wire::orchestrator_action::OrchestratorActionType as Action;
+use durahub_proto::wire::work_item::Request;
+use prost::Message as _;
+
+use super::token::CompletionToken;
+
+/// The first command set whose version restores the tokens of Go workers. A node of an older version would take the
+/// token of a turn for the output of a termination.
+pub(crate) const RESTORES_TOKENS: u32 = 1;
+
+/// The SDK of a worker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum WorkerSdk {
+    Java,
+    Go,
+    /// All SDKs without special treatment.
+    Other,
+}
+
+impl WorkerSdk {
+    /// Finds the SDK of a worker. `user_agent` is the value of the header `user-agent`. A worker that states limits
+    /// needs no special treatment, because its SDK is newer or not one of the public SDKs.
+    pub(crate) fn detect(user_agent: &str, request: &wire::GetWorkItemsRequest) -> WorkerSdk {
+        let states_limits = request.max_concurrent_orchestration_work_items > 0
+            || request.max_concurrent_activity_work_items > 0;
+        match user_agent {
+            _ if states_limits => WorkerSdk::Other,
+            _ if user_agent.contains("grpc-java") => WorkerSdk::Java,
+            _ if user_agent.contains("grpc-go/") => WorkerSdk::Go,
+            _ => WorkerSdk::Other,
+        }
+    }
+
+    /// Whether the worker handles entity batches.
+    pub(crate) fn accepts_entities(self, request: &wire::GetWorkItemsRequest) -> bool {
+        self == WorkerSdk::Other || request.max_concurrent_entity_work_items > 0
+    }
+
+    /// Adds the completion token to the data that a Go worker returns. Does nothing for other workers.
+    ///
+    /// For an activity, the SDK returns the instance id. For a turn, the SDK converts `executionTerminated` to a
+    /// completion action with the same text, and executes the turn as without this event. The event is the last one, so
+    /// the ids of the other actions do not change.
+    ///
+    /// The SDK returns no such action if the worker does not know the orchestration, or if the orchestration is
+    /// suspended. These completions are found by their instance id.
+    pub(crate) fn add_token(self, item: &mut wire::WorkItem) {
+        if self != WorkerSdk::Go {
+            return;
+        }
+        let token = item.completion_token.as_str();
+        match &mut item.request {
+            Some(Request::OrchestratorRequest(turn)) => {
+                let input = Some(token.into());
+                let event = wire::ExecutionTerminatedEvent { input, recurse: false };
+                let event = wire::HistoryEvent {
+                    event_id: -1,
+                    timestamp: None,
+                    event_type: Some(EventType::ExecutionTerminated(event)),
+                };
+                turn.new_events.push(event.encode_to_vec().into());
+            }
+            Some(Request::ActivityRequest(activity)) => {
+                let instance = activity.orchestration_instance.get_or_insert_default();
+                token.clone_into(&mut instance.instance_id);
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Removes the action that contains the completion token of a turn, and moves the token to its field. Does nothing if
+/// there is no such action.
+pub(crate) fn restore_turn_token(response: &mut wire::OrchestratorResponse) {
+    let token_in = |action: &wire::OrchestratorAction| match &action.orchestrator_action_type {
+        Some(Action::CompleteOrchestration(end))
+            if end.orchestration_status() == wire::OrchestrationStatus::Terminated =>
+        {
+            let token = end.result.as_ref()?.as_str();
+            let work = CompletionToken::from_text(token)?.work?;
+            (**work.key().instance() == *response.instance_id).then(|| token.to_owned())
+        }
+        _ => None,
+    };
+    let mut actions = response.actions.iter().enumerate();
+    if let Some((index, token)) = actions.find_map(|(at, action)| Some((at, token_in(action)?))) {
+        response.actions.remove(index);
+        response.completion_token = token;
+    }
+}
+
+/// Moves the completion token of an activity from the instance id to its field. Does nothing if the instance id is not
+/// a token.
+pub(crate) fn restore_activity_token(response: &mut wire::ActivityResponse) {
+    let wire::ActivityResponse { instance_id, completion_token, .. } = response;
+    if completion_token.is_empty() && CompletionToken::from_text(instance_id).is_some() {
+        std::mem::swap(instance_id, completion_token);
+    } else if instance_id == completion_token {
+        instance_id.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::dispatch::token::{LeasedActivity, LeasedWork};
+    use crate::engine::command::{TaskId, TurnId};
+
+    fn token(work: LeasedWork) -> String {
+        CompletionToken { run: 1, lease: 2, work: Some(work) }.to_text()
+    }
+
+    #[test]
+    fn sdks_are_recognized_by_their_grpc_library() {
+        let request = wire::GetWorkItemsRequest::default();
+        let limited = wire::GetWorkItemsRequest {
+            max_concurrent_activity_work_items: 5,
+            ..Default::default()
+        };
+        for (user_agent, sdk) in [
+            ("grpc-java-netty/1.59.0", WorkerSdk::Java),
+            ("shop/2 grpc-go/1.60.1", WorkerSdk::Go),
+            ("grpc-node-js/1.14.0", WorkerSdk::Other),
+            ("", WorkerSdk::Other),
+        ] {
+            assert_eq!(WorkerSdk::detect(user_agent, &request), sdk, "{user_agent}");
+            assert_eq!(WorkerSdk::detect(user_agent, &limited), WorkerSdk::Other, "{user_agent}");
+            assert_eq!(sdk.accepts_entities(&request), sdk == WorkerSdk::Other, "{user_agent}");
+        }
+    }
+
+    /// R3.44: the SDK returns the last event of the turn as an action.
+    #[test]
+    fn the_token_of_a_turn_returns_in_an_action() {
+        let turn = TurnId { hub: 1, instance: "a".into(), ..Default::default() };
+        let token = token(LeasedWork::Turn(turn));
+        let request = wire::OrchestratorRequest { instance_id: "a".into(), ..Default::default() };
+        let mut item = wire::WorkItem {
+            request: Some(Request::OrchestratorRequest(request)),
+            completion_token: token.clone(),
+        };
+        let unchanged = item.clone();
+        WorkerSdk::Other.add_token(&mut item);
+        assert_eq!(item, unchanged);
+        WorkerSdk::Go.add_token(&mut item);
+        let Some(Request::OrchestratorRequest(turn)) = item.request else { panic!("a turn") };
+        let event = wire::HistoryEvent::decode(turn.new_events[0].clone()).expect("an event");
+        let Some(EventType::ExecutionTerminated(event)) = event.event_type else {
+            panic!("{event:?}")
+        };
+
+        let terminated = |id, result| {
+            let action = wire::CompleteOrchestrationAction {
+                orchestration_status: wire::OrchestrationStatus::Terminated.into(),
+                result,
+                ..Default::default()
+            };
+            let action = Some(Action::CompleteOrchestration(action));
+            wire::OrchestratorAction { id, orchestrator_action_type: action }
+        };
+        let real = terminated(0, Some("stopped by an operator".into()));
+        let mut response = wire::OrchestratorResponse {
+            instance_id: "a".into(),
+            actions: vec![terminated(1, event.input), real.clone()],
+            ..Default::default()
+        };
+        restore_turn_token(&mut response);
+        assert_eq!(response.actions, std::slice::from_ref(&real), "a real termination remains");
+        assert_eq!(response.completion_token, token);
+        restore_turn_token(&mut response);
+        assert_eq!((response.actions, response.completion_token), (vec![real], token));
+    }
+
+    #[test]
+    fn the_token_of_an_activity_returns_as_its_instance_id() {
+        let task = TaskId { hub: 1, instance: "a".into(), generation: 2, number: 3 };
+        let token = token(LeasedWork::Activity(LeasedActivity { task, task_id: 4 }));
+        let mut item = wire::WorkItem {
+            request: Some(Request::ActivityRequest(wire::ActivityRequest::default())),
+            completion_token: token.clone(),
+        };
+        WorkerSdk::Go.add_token(&mut item);
+        let Some(Request::ActivityRequest(activity)) = item.request else { panic!("an activity") };
+        let returned = activity.orchestration_instance.expect("an instance").instance_id;
+        // Some versions of the SDK return the token in its field, too.
+        for completion_token in [String::new(), token.clone()] {
+            let instance_id = returned.clone();
+            let mut response =
+                wire::ActivityResponse { instance_id, completion_token, ..Default::default() };
+            restore_activity_token(&mut response);
+            assert_eq!((response.instance_id.as_str(), &response.completion_token), ("", &token));
+        }
+        let plain = wire::ActivityResponse { instance_id: "a".into(), ..Default::default() };
+        let mut response = plain.clone();
+        restore_activity_token(&mut response);
+        assert_eq!(response, plain);
+    }
+}
