@@ -1,28 +1,60 @@
-//! `durahub cluster`: shows and changes a running cluster. The command can connect to the peer port of any node.
+//! `durahub cluster`: shows and changes a running cluster. The command can connect to the gRPC port or the peer port of
+//! any node. Only `durahub cluster new-id` changes data folders instead.
+
+use std::path::PathBuf;
 
 use anyhow::bail;
 use clap::{Args, Subcommand};
 use durahub_cluster::admin::messages::{NodeState, NodeStatus, StatusResponse};
 use durahub_cluster::admin::{AdminClient, AdminError};
+use durahub_cluster::node::data_dir::set_cluster_id;
 use serde_json::json;
 
 use super::client_args::ClientArgs;
-use super::connect::{self, Output};
-use super::failure::{Failure, Reason};
+use super::connect::{self, Output, ServerAddress};
+use super::failure::{EXIT_CODES, Failure, Reason};
 use super::output;
+use crate::clock;
 
 /// Arguments of `durahub cluster`.
 #[derive(Debug, Args)]
+#[command(after_help = EXIT_CODES)]
 pub(super) struct ClusterArgs {
     #[command(subcommand)]
-    command: ClusterCommand,
-    /// URL of the peer port of any node in the cluster.
-    #[arg(long, global = true, value_name = "URL", default_value = "http://127.0.0.1:8083")]
-    endpoint: String,
+    command: LocalOrRemote,
+    /// URL of the gRPC port of any node, or the connection string that the server prints. The peer port works as well.
+    #[arg(
+        long,
+        global = true,
+        value_name = "URL",
+        env = "DURAHUB_ENDPOINT",
+        default_value = "http://127.0.0.1:8080"
+    )]
+    endpoint: ServerAddress,
     #[command(flatten)]
     dial: ClientArgs,
 }
 
+#[derive(Debug, Subcommand)]
+enum LocalOrRemote {
+    #[command(flatten)]
+    Remote(ClusterCommand),
+    /// Make a separate cluster from copied data folders, for example for a test environment.
+    ///
+    /// The command gives the folders a new cluster id. Copy the folders of all nodes while the cluster is stopped, or
+    /// from snapshots of the same moment. Run the command before you start the copies. Then start them with their own
+    /// addresses in --initial-cluster.
+    NewId {
+        /// Copied data folder. Repeat the option for the folders of all nodes.
+        #[arg(long, value_name = "PATH", required = true)]
+        data_dir: Vec<PathBuf>,
+        /// New cluster id, if an earlier command has changed the folders of other nodes. Default: a random id.
+        #[arg(long, value_name = "ID", value_parser = parse_cluster_id)]
+        id: Option<u128>,
+    },
+}
+
+/// Commands for a running cluster.
 #[derive(Debug, Subcommand)]
 enum ClusterCommand {
     /// Show the nodes, partitions and leaders of the cluster.
@@ -45,11 +77,14 @@ enum ClusterCommand {
     },
     /// Remove a node from the cluster permanently.
     ///
-    /// The cluster first moves the replicas of the node to other nodes. Stop the node when durahub cluster status no
-    /// longer lists it.
+    /// The cluster first moves the replicas of the node to other nodes. The node then ends its calls. Stop the node
+    /// when durahub cluster status no longer lists it.
     RemoveNode {
         /// Id of the node.
         node_id: u64,
+        /// Remove the node even if only one copy of the data remains.
+        #[arg(long)]
+        yes: bool,
     },
     /// Transfer the leadership of a partition to another node.
     TransferLeader {
@@ -84,16 +119,33 @@ enum ClusterCommand {
 ///
 /// If the node does not respond or the cluster refuses the request.
 pub(super) async fn run(args: ClusterArgs) -> anyhow::Result<()> {
-    execute(args).await.map_err(|error| match error.downcast_ref::<AdminError>() {
-        Some(AdminError::Denied(text)) => Failure::new(Reason::Denied, text.clone()).into(),
-        _ => error,
-    })
+    let command = match args.command {
+        LocalOrRemote::Remote(command) => command,
+        LocalOrRemote::NewId { data_dir, id } => return output::print(&set_new_id(&data_dir, id)?),
+    };
+    execute(command, &args.endpoint, &args.dial).await.map_err(with_exit_code)
 }
 
-async fn execute(args: ClusterArgs) -> anyhow::Result<()> {
-    let channel = connect::channel(&args.endpoint, &args.dial).await?;
-    let mut client = AdminClient::new(channel, args.dial.authorization()?);
-    let result = match args.command {
+/// Gives the error of a request the exit code that it has in all commands.
+fn with_exit_code(error: anyhow::Error) -> anyhow::Error {
+    let reason = match error.downcast_ref::<AdminError>() {
+        Some(AdminError::Refused(_)) => Reason::Refused,
+        Some(AdminError::Unavailable(_)) => Reason::Unreachable,
+        Some(AdminError::Denied(_)) => Reason::Denied,
+        None => return error,
+    };
+    Failure::new(reason, error.to_string()).into()
+}
+
+async fn execute(
+    command: ClusterCommand,
+    endpoint: &ServerAddress,
+    dial: &ClientArgs,
+) -> anyhow::Result<()> {
+    let channel = connect::channel(&endpoint.url, dial).await?;
+    let authorization = dial.authorization().map_err(connect::invalid_argument)?;
+    let mut client = AdminClient::new(channel, authorization);
+    let result = match command {
         ClusterCommand::Status { output: Output::Table } => table(&client.status().await?),
         ClusterCommand::Status { output: Output::Json } => {
             return output::print_json(&as_json(&client.status().await?));
@@ -102,7 +154,10 @@ async fn execute(args: ClusterArgs) -> anyhow::Result<()> {
             let id = client.add_node(node_id, address, zone).await?;
             format!("reserved node id {id}; start the node with --join and --node-id {id}\n")
         }
-        ClusterCommand::RemoveNode { node_id } => {
+        ClusterCommand::RemoveNode { node_id, yes } => {
+            if !yes {
+                check_remaining_copies(&client.status().await?, node_id)?;
+            }
             client.remove_node(node_id).await?;
             format!(
                 "the cluster moves the replicas of node {node_id} to other nodes; stop the node when `durahub \
@@ -128,10 +183,52 @@ async fn execute(args: ClusterArgs) -> anyhow::Result<()> {
     output::print(&result)
 }
 
+/// Gives copied data folders a new cluster id. The id is random if `id` is `None`.
+fn set_new_id(folders: &[PathBuf], id: Option<u128>) -> anyhow::Result<String> {
+    let random = || u128::from(clock::entropy()) << 64 | u128::from(clock::entropy());
+    let changed = set_cluster_id(folders, id.unwrap_or_else(random))?;
+    let lines = changed.iter().zip(folders).map(|(identity, folder)| {
+        format!("node {} in {}: cluster {}\n", identity.node, folder.display(), identity.cluster)
+    });
+    let id = changed.first().map_or("", |identity| &identity.cluster);
+    Ok(format!(
+        "{}If other nodes belong to this copy, run the command for their folders with --id {id}. Then start the nodes \
+         with their own addresses in --initial-cluster.\n",
+        lines.collect::<String>()
+    ))
+}
+
+fn parse_cluster_id(text: &str) -> Result<u128, String> {
+    let is_valid = text.len() == 32 && text.bytes().all(|digit| digit.is_ascii_hexdigit());
+    let id = u128::from_str_radix(text, 16).ok().filter(|_| is_valid);
+    id.ok_or_else(|| "a cluster id has 32 hexadecimal digits".to_owned())
+}
+
+/// Returns an error if only one copy of the data remains without the node `removed`.
+fn check_remaining_copies(status: &StatusResponse, removed: u64) -> Result<(), Failure> {
+    let is_member =
+        |node: &&NodeStatus| matches!(node.state(), NodeState::Active | NodeState::Draining);
+    let (removed, others): (Vec<_>, Vec<_>) =
+        status.nodes.iter().filter(is_member).partition(|node| node.node == removed);
+    match (&removed[..], &others[..]) {
+        ([removed], [last]) if status.replication_factor > 1 => Err(Failure::new(
+            Reason::Usage,
+            format!(
+                "without node {}, only one copy of the data remains, on node {}: add --yes to remove the node anyway",
+                removed.node, last.node
+            ),
+        )),
+        _ => Ok(()),
+    }
+}
+
 /// Checks that the cluster contains only nodes with an address in `keep`. The check ignores a reserved node id if no
 /// node with this id votes in a partition.
 fn check_scale_in(status: &StatusResponse, keep: &[String]) -> anyhow::Result<String> {
-    let is_member = |node: &&NodeStatus| node.state() != NodeState::Expected || node.votes_in > 0;
+    let is_member = |node: &&NodeStatus| match node.state() {
+        NodeState::Expected => node.votes_in > 0,
+        state => state != NodeState::Removed,
+    };
     let others = status.nodes.iter().filter(is_member).filter(|node| !keep.contains(&node.address));
     let others: Vec<_> =
         others.map(|node| format!("node {} ({})", node.node, node.address)).collect();
@@ -183,7 +280,11 @@ fn table(status: &StatusResponse) -> String {
         let has_quarantined_replica = group.replicas.iter().any(|replica| replica.quarantined);
         [
             if group.group == 0 { "0 (metadata)".to_owned() } else { group.group.to_string() },
-            group.leader.map_or_else(|| "none".to_owned(), |leader| leader.to_string()),
+            match (group.leader, group.last_leader) {
+                (Some(leader), _) => leader.to_string(),
+                (None, Some(last)) => format!("none (was {last})"),
+                (None, None) => "none".to_owned(),
+            },
             group.term.to_string(),
             ids(true),
             ids(false),
@@ -191,10 +292,34 @@ fn table(status: &StatusResponse) -> String {
                 + if has_quarantined_replica { " QUARANTINED" } else { "" },
         ]
     });
+    let replication = match status.replication_factor {
+        0 => "not created yet".to_owned(),
+        factor => format!("replication factor {factor}"),
+    };
     format!(
-        "cluster {}, {} partitions, replication factor {}, seen by node {}\n\n{nodes}\n{partitions}",
-        status.cluster, status.partitions, status.replication_factor, status.node
+        "cluster {}, {} partitions, {replication}, seen by node {}\n{}\n{nodes}\n{partitions}",
+        status.cluster,
+        status.partitions,
+        status.node,
+        warning(status)
     )
+}
+
+/// Returns a line that explains why the status may be outdated. Returns an empty text if it is not.
+fn warning(status: &StatusResponse) -> String {
+    let id = status.node;
+    let is_removed = |node: &NodeStatus| node.node == id && node.state() == NodeState::Removed;
+    if status.nodes.iter().any(is_removed) {
+        format!(
+            "The cluster has removed node {id}. Stop its process, and ask another node for the status.\n"
+        )
+    } else if status.outdated {
+        format!(
+            "OUTDATED: node {id} reaches no quorum, so it shows the nodes that it knew before.\n"
+        )
+    } else {
+        String::new()
+    }
 }
 
 fn as_json(status: &StatusResponse) -> serde_json::Value {
@@ -226,6 +351,7 @@ fn as_json(status: &StatusResponse) -> serde_json::Value {
         json!({
             "partition": group.group,
             "leader": group.leader,
+            "lastLeader": group.last_leader,
             "term": group.term,
             "replicas": replicas.collect::<Vec<_>>(),
         })
@@ -233,6 +359,7 @@ fn as_json(status: &StatusResponse) -> serde_json::Value {
     json!({
         "cluster": status.cluster,
         "seenBy": status.node,
+        "outdated": status.outdated,
         "partitionCount": status.partitions,
         "replicationFactor": status.replication_factor,
         "nodes": nodes.collect::<Vec<_>>(),
@@ -261,8 +388,13 @@ mod tests {
         let voter =
             ReplicaStatus { node: 2, voter: true, lag: Some(0), ..ReplicaStatus::default() };
         let learner = ReplicaStatus { node: 5, lag: Some(17), ..ReplicaStatus::default() };
-        let with_leader =
-            GroupStatus { group: 1, leader: Some(2), term: 9, replicas: vec![voter, learner] };
+        let with_leader = GroupStatus {
+            group: 1,
+            leader: Some(2),
+            last_leader: None,
+            term: 9,
+            replicas: vec![voter, learner],
+        };
         let without_leader = GroupStatus { group: 0, ..GroupStatus::default() };
         StatusResponse {
             cluster: "c0".into(),
@@ -271,6 +403,7 @@ mod tests {
             replication_factor: 3,
             nodes: vec![node],
             groups: vec![without_leader, with_leader],
+            outdated: false,
         }
     }
 
@@ -285,6 +418,51 @@ mod tests {
              0 (metadata)  none    0     -       -         ?\n\
              1             2       9     2       5         17\n"
         );
+    }
+
+    #[test]
+    fn outdated_status_says_so_and_names_only_the_last_leader() {
+        let mut status = status();
+        status.outdated = true;
+        (status.groups[1].leader, status.groups[1].last_leader) = (None, Some(2));
+        let text = table(&status);
+        assert!(text.contains("OUTDATED: node 2 reaches no quorum"), "{text}");
+        assert!(text.contains("1             none (was 2)  9 "), "{text}");
+        status.nodes[0].state = NodeState::Removed.into();
+        let text = table(&status);
+        assert!(text.contains("The cluster has removed node 2. Stop its process"), "{text}");
+        status.replication_factor = 0;
+        assert!(table(&status).contains("1 partitions, not created yet, seen by node 2"));
+    }
+
+    #[test]
+    fn removal_that_leaves_one_copy_needs_a_confirmation() {
+        let mut status = status();
+        let mut add = |node, state: NodeState| {
+            let state = state.into();
+            status.nodes.push(NodeStatus { node, state, ..NodeStatus::default() });
+            status.clone()
+        };
+        let two = add(3, NodeState::Active);
+        let message = check_remaining_copies(&two, 3).unwrap_err().to_string();
+        assert!(message.contains("only one copy of the data remains, on node 2"), "{message}");
+        check_remaining_copies(&StatusResponse { replication_factor: 1, ..two }, 3).unwrap();
+        let with_reserved_id = add(4, NodeState::Expected);
+        check_remaining_copies(&with_reserved_id, 4).unwrap();
+        check_remaining_copies(&with_reserved_id, 3).unwrap_err();
+        check_remaining_copies(&add(5, NodeState::Active), 3).unwrap();
+    }
+
+    #[test]
+    fn errors_of_the_cluster_have_the_exit_codes_of_all_commands() {
+        for (error, reason) in [
+            (AdminError::Refused("x".to_owned()), Reason::Refused),
+            (AdminError::Unavailable("x".to_owned()), Reason::Unreachable),
+            (AdminError::Denied("x".to_owned()), Reason::Denied),
+        ] {
+            let failure = with_exit_code(error.into()).downcast::<Failure>().unwrap();
+            assert_eq!(failure, Failure::new(reason, "x"));
+        }
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! Connects to a running server. This module also defines the arguments that all commands for a running server share.
 
+use std::error::Error as _;
+use std::str::FromStr;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
@@ -9,8 +11,11 @@ use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status};
+use tonic_health::pb::HealthCheckRequest;
+use tonic_health::pb::health_client::HealthClient;
 
 use super::failure::{Failure, Reason, add_causes};
+use super::health;
 use crate::cli::client_args::ClientArgs;
 
 /// A connection to a server. It adds headers to each call: the credentials, and the name of the task hub if the command
@@ -36,7 +41,7 @@ const MAX_MESSAGE: usize = 64 << 20;
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Server")]
 pub(super) struct ServerArgs {
-    /// URL of the gRPC port of the server.
+    /// URL of the gRPC port of any node, or the connection string that the server prints.
     #[arg(
         long,
         global = true,
@@ -44,12 +49,46 @@ pub(super) struct ServerArgs {
         env = "DURAHUB_ENDPOINT",
         default_value = "http://127.0.0.1:8080"
     )]
-    endpoint: String,
+    endpoint: ServerAddress,
     /// Output format.
     #[arg(long, global = true, value_enum, default_value_t = Output::Table)]
     pub(super) output: Output,
     #[command(flatten)]
     dial: ClientArgs,
+}
+
+/// The value of `--endpoint`: a URL, or a connection string such as `Endpoint=URL;TaskHub=NAME`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct ServerAddress {
+    pub(super) url: String,
+    /// The task hub of a connection string.
+    task_hub: Option<String>,
+}
+
+impl FromStr for ServerAddress {
+    type Err = String;
+
+    /// Reads the keys of a connection string in any order, and ignores keys that only concern the SDKs.
+    fn from_str(text: &str) -> Result<ServerAddress, String> {
+        let text = text.trim();
+        let pairs = text.split(';').filter_map(|pair| pair.split_once('='));
+        let value_of = |name: &str| {
+            let mut found = pairs.clone().filter(|(key, _)| key.trim().eq_ignore_ascii_case(name));
+            found.next().map(|(_, value)| value.trim().to_owned())
+        };
+        match value_of("Endpoint") {
+            Some(url) => Ok(ServerAddress { url, task_hub: value_of("TaskHub") }),
+            None if text.contains(';') => Err("a connection string needs Endpoint=URL".to_owned()),
+            None => Ok(ServerAddress { url: text.to_owned(), task_hub: None }),
+        }
+    }
+}
+
+impl ServerAddress {
+    /// Returns the task hub for a command. `named` is the value of `--task-hub`.
+    pub(super) fn task_hub(&self, named: Option<&str>) -> String {
+        named.or(self.task_hub.as_deref()).unwrap_or("default").to_owned()
+    }
 }
 
 /// Output format of a command.
@@ -62,6 +101,11 @@ pub(super) enum Output {
 }
 
 impl ServerArgs {
+    /// Returns the task hub for a command. `named` is the value of `--task-hub`.
+    pub(super) fn task_hub(&self, named: Option<&str>) -> String {
+        self.endpoint.task_hub(named)
+    }
+
     /// Connects a client of the Durable Task service for one task hub.
     pub(super) async fn connect_to_hub(&self, task_hub: &str) -> Result<Rpc, Failure> {
         Ok(durable_task_client(self.connect(Some(task_hub)).await?))
@@ -70,7 +114,7 @@ impl ServerArgs {
     /// Connects to the services of the server, for one task hub or for all.
     pub(super) async fn connect(&self, task_hub: Option<&str>) -> Result<Connection, Failure> {
         let headers = Headers::new(task_hub, &self.dial)?;
-        Ok(InterceptedService::new(channel(&self.endpoint, &self.dial).await?, headers))
+        Ok(InterceptedService::new(channel(&self.endpoint.url, &self.dial).await?, headers))
     }
 }
 
@@ -81,20 +125,37 @@ pub(super) fn durable_task_client(connection: Connection) -> Rpc {
         .max_encoding_message_size(MAX_MESSAGE)
 }
 
-/// Opens a connection to the server at a URL.
+/// Opens a connection to the server at a URL. If the URL is that of an HTTP port, the error says so.
 pub(super) async fn channel(url: &str, args: &ClientArgs) -> Result<Channel, Failure> {
     let dialer = args.grpc_dialer().map_err(invalid_argument)?;
-    endpoint(url)?.connect_with_connector(dialer).await.map_err(|error| {
-        let mut text = format!("cannot connect to {url}");
-        add_causes(&mut text, &error);
-        Failure::new(Reason::Unreachable, text)
-    })
+    let error: Box<dyn std::error::Error + Send + Sync> =
+        match endpoint(url)?.connect_with_connector(dialer).await {
+            Err(error) => error.into(),
+            // An open connection does not show yet that the server speaks gRPC. Every gRPC server answers this call, if only
+            // with `UNIMPLEMENTED`. An answer has no source error.
+            Ok(channel) => {
+                let mut client = HealthClient::new(channel.clone());
+                match client.check(HealthCheckRequest::default()).await {
+                    Err(status) if status.source().is_some() => status.into(),
+                    _ => return Ok(channel),
+                }
+            }
+        };
+    if health::is_http_port(url, args).await {
+        let text = format!(
+            "{url} is the HTTP port of a node, for health and metrics; --endpoint must be its gRPC port (by default \
+             8080)"
+        );
+        return Err(Failure::new(Reason::Usage, text));
+    }
+    let mut text = format!("cannot connect to {url}");
+    add_causes(&mut text, &*error);
+    Err(Failure::new(Reason::Unreachable, text))
 }
 
 /// Returns the settings for connections to the server at a URL.
 pub(super) fn endpoint(url: &str) -> Result<Endpoint, Failure> {
-    let full_url = if url.contains("://") { url.to_owned() } else { format!("http://{url}") };
-    let endpoint = Endpoint::from_shared(full_url).map_err(|error| {
+    let endpoint = Endpoint::from_shared(with_scheme(url)).map_err(|error| {
         Failure::new(
             Reason::Usage,
             format!("--endpoint {url} is not valid ({error}); write http://HOST:PORT"),
@@ -108,7 +169,13 @@ pub(super) fn endpoint(url: &str) -> Result<Endpoint, Failure> {
         .keep_alive_timeout(KEEPALIVE_TIMEOUT))
 }
 
-fn invalid_argument(error: anyhow::Error) -> Failure {
+/// Adds `http://` to an address without a scheme.
+pub(super) fn with_scheme(url: &str) -> String {
+    if url.contains("://") { url.to_owned() } else { format!("http://{url}") }
+}
+
+/// Converts the error of an argument for TLS or authentication.
+pub(super) fn invalid_argument(error: anyhow::Error) -> Failure {
     Failure::new(Reason::Usage, format!("{error:#}"))
 }
 
@@ -152,5 +219,24 @@ impl Interceptor for Headers {
             }
         }
         Ok(request)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn endpoint_is_a_url_or_a_connection_string() {
+        for (text, url, hub) in [
+            ("http://a:8080", "http://a:8080", "default"),
+            ("Endpoint=http://a:1;TaskHub=orders;Authentication=None", "http://a:1", "orders"),
+            (" taskhub = b; endpoint = https://a ", "https://a", "b"),
+        ] {
+            let address: ServerAddress = text.parse().unwrap();
+            assert_eq!((address.url.as_str(), address.task_hub(None).as_str()), (url, hub));
+            assert_eq!(address.task_hub(Some("mine")), "mine");
+        }
+        "TaskHub=b;Authentication=None".parse::<ServerAddress>().unwrap_err();
     }
 }

@@ -1,4 +1,4 @@
-//! `durahub entity`: shows the state of entities and the owners of their locks.
+//! `durahub entity`: shows the state of entities and the owners of their locks, and signals entities.
 
 use clap::{Args, Subcommand};
 use durahub_proto::own::entity_service_client::EntityServiceClient;
@@ -8,8 +8,9 @@ use serde_json::{Value, json};
 
 use super::connect::{Output, ServerArgs};
 use super::failure::{EXIT_CODES, Failure, Reason};
-use super::instance::parse_time;
+use super::instance::{Input, parse_future_time, parse_time};
 use super::output;
+use crate::clock;
 
 /// Maximum number of entities that the command requests in one page.
 const PAGE_MAX: usize = 1000;
@@ -20,16 +21,15 @@ const PAGE_MAX: usize = 1000;
 pub(super) struct EntityArgs {
     #[command(subcommand)]
     command: EntityCommand,
-    /// Task hub that contains the entities.
+    /// Task hub that contains the entities. Default: that of the connection string, or default.
     #[arg(
         long,
         global = true,
         value_name = "NAME",
         env = "DURAHUB_TASK_HUB",
-        default_value = "default",
         help_heading = "Server"
     )]
-    task_hub: String,
+    task_hub: Option<String>,
     #[command(flatten)]
     server: ServerArgs,
 }
@@ -48,7 +48,8 @@ enum EntityCommand {
         /// List only entities whose id begins with this text, such as @account@.
         #[arg(long, value_name = "TEXT")]
         prefix: Option<String>,
-        /// List only entities that changed at this time or later, such as 2030-01-31T08:00:00Z.
+        /// List only entities that changed at this time or later: a time in UTC such as 2030-01-31T08:00:00Z, or a
+        /// duration before now such as 1h.
         #[arg(long, value_name = "TIME", value_parser = parse_time)]
         changed_from: Option<Timestamp>,
         /// List only entities that changed at this time or earlier.
@@ -64,6 +65,22 @@ enum EntityCommand {
         #[arg(long)]
         all: bool,
     },
+    /// Send an operation to an entity, without waiting for its result.
+    ///
+    /// The entity executes the operation after the operations that arrived before. If the entity does not exist, the
+    /// operation can create it.
+    Signal {
+        /// Id of the entity, as @name@key.
+        id: String,
+        /// Name of the operation.
+        operation: String,
+        #[command(flatten)]
+        input: Input,
+        /// Time of the operation: a time in UTC such as 2030-01-31T08:00:00Z, or a duration from now such as 10s.
+        /// Default: the entity executes the operation at once.
+        #[arg(long, value_name = "TIME", value_parser = parse_future_time)]
+        at: Option<Timestamp>,
+    },
     /// List locked entities, their lock owners and the waiting orchestrations.
     ///
     /// Use this command to find the orchestration that blocks an entity.
@@ -77,6 +94,7 @@ enum EntityCommand {
 /// Runs a command and prints its output.
 pub(super) async fn run(args: EntityArgs) -> anyhow::Result<()> {
     let EntityArgs { command, task_hub, server } = args;
+    let task_hub = server.task_hub(task_hub.as_deref());
     match command {
         EntityCommand::Get { id } => get(&server, &task_hub, &id).await,
         EntityCommand::List { prefix, changed_from, changed_to, transient, limit, all } => {
@@ -88,6 +106,18 @@ pub(super) async fn run(args: EntityArgs) -> anyhow::Result<()> {
                 ..Default::default()
             };
             list(&server, &task_hub, query, if all { usize::MAX } else { limit }).await
+        }
+        EntityCommand::Signal { id, operation, input, at } => {
+            let request = wire::SignalEntityRequest {
+                instance_id: id,
+                name: operation,
+                input: input.payload()?,
+                // The server applies only one signal with this id, even if it receives the call twice.
+                request_id: format!("{:016x}{:016x}", clock::entropy(), clock::entropy()),
+                scheduled_time: at,
+                ..Default::default()
+            };
+            signal(&server, &task_hub, request).await
         }
         EntityCommand::Locks { prefix } => locks(&server, &task_hub, prefix).await,
     }
@@ -123,10 +153,27 @@ async fn get(server: &ServerArgs, hub: &str, id: &str) -> anyhow::Result<()> {
     }
 }
 
+async fn signal(
+    server: &ServerArgs,
+    hub: &str,
+    request: wire::SignalEntityRequest,
+) -> anyhow::Result<()> {
+    let id = request.instance_id.clone();
+    let mut rpc = server.connect_to_hub(hub).await?;
+    rpc.signal_entity(request).await.map_err(Failure::from)?;
+    match server.output {
+        Output::Table => {
+            let id = output::escape_controls(&id);
+            output::print(&format!("{id}: the server has stored the signal\n"))
+        }
+        Output::Json => output::print_json(&json!({ "entityId": id })),
+    }
+}
+
 fn entity_json(entity: &wire::EntityMetadata) -> Value {
     let mut json = json!({
         "entityId": entity.instance_id,
-        "lastModifiedAt": output::time(entity.last_modified_time.as_ref()),
+        "lastModifiedAt": entity.last_modified_time.map_or_else(|| "-".to_owned(), |time| time.to_string()),
         "waitingOperations": entity.backlog_queue_size,
     });
     for (name, text) in [("lockedBy", &entity.locked_by), ("state", &entity.serialized_state)] {

@@ -11,20 +11,21 @@ use tonic::{Code, Status};
 pub(super) const EXIT_CODES: &str = "Exit codes:
   0  the command succeeded
   1  the command failed for a reason without a code of its own
-  2  the arguments are invalid
+  2  the arguments are invalid, or the confirmation --yes is missing
   3  the instance, entity or task hub does not exist
   4  the server refused the request, for example because of the state of the instance
   5  the server is not reachable or not ready
   6  the caller is not authenticated or has no permission
   7  the instance has ended, but its status is not Completed
-  8  the instance did not reach the awaited state within --timeout";
+  8  the instance did not reach the awaited state within --timeout
+  9  the command changed nothing, for example because the instance has already ended";
 
 /// Reason why a command failed. The number is the exit code of the process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Reason {
     /// The command failed for a reason that is not in this list.
     Other = 1,
-    /// The arguments contradict each other, or `--yes` is missing.
+    /// The arguments are invalid, or the confirmation `--yes` is missing.
     Usage = 2,
     /// The instance, entity or task hub does not exist.
     NotFound = 3,
@@ -38,6 +39,8 @@ pub(super) enum Reason {
     NotCompleted = 7,
     /// The instance did not reach the awaited state within `--timeout`.
     TimedOut = 8,
+    /// The command changed nothing, for example because the instance has already ended.
+    Unchanged = 9,
 }
 
 /// An error message with its exit code.
@@ -106,8 +109,17 @@ mod tests {
     #[test]
     fn help_text_lists_every_exit_code() {
         use Reason::*;
-        for reason in [Other, Usage, NotFound, Refused, Unreachable, Denied, NotCompleted, TimedOut]
-        {
+        for reason in [
+            Other,
+            Usage,
+            NotFound,
+            Refused,
+            Unreachable,
+            Denied,
+            NotCompleted,
+            TimedOut,
+            Unchanged,
+        ] {
             let line = format!("\n  {}  ", reason as u8);
             assert!(EXIT_CODES.contains(&line), "{reason:?}");
         }

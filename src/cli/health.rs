@@ -1,7 +1,11 @@
-//! `durahub health`: requests the health of a node from its HTTP port.
+//! `durahub health`: requests the health of a node, from its HTTP port or from its gRPC port.
+//!
+//! The HTTP port answers from the start of the process, and names the checks that fail. The gRPC port only says whether
+//! the node is ready.
 //!
 //! The container image of Durahub contains no other HTTP client, so health checks of containers run this command.
 
+use std::error::Error as _;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, ensure};
@@ -11,7 +15,11 @@ use clap::Args;
 use http_body_util::{BodyExt as _, Empty, Limited};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
+use tonic_health::pb::HealthCheckRequest;
+use tonic_health::pb::health_check_response::ServingStatus;
+use tonic_health::pb::health_client::HealthClient;
 
+use super::connect::{self, ServerAddress};
 use crate::cli::client_args::ClientArgs;
 
 /// Time limit for the complete response.
@@ -22,9 +30,15 @@ const MAX_RESPONSE_BYTES: usize = 64 << 10;
 /// Arguments of `durahub health`.
 #[derive(Debug, Args)]
 pub(super) struct HealthArgs {
-    /// URL of the HTTP port of the node. Use https:// if the node has a certificate.
-    #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:8082")]
-    endpoint: String,
+    /// URL of the HTTP port or the gRPC port of the node. Use https:// if the node has a certificate. Only the HTTP port
+    /// says why a node is not ready.
+    #[arg(
+        long,
+        value_name = "URL",
+        env = "DURAHUB_ENDPOINT",
+        default_value = "http://127.0.0.1:8082"
+    )]
+    endpoint: ServerAddress,
     /// Check only that the process responds. This check also succeeds while the node starts, drains or has no quorum.
     #[arg(long)]
     live: bool,
@@ -38,20 +52,57 @@ pub(super) struct HealthArgs {
 ///
 /// If the node does not respond within 5 seconds, or responds with another status than 200.
 pub(super) async fn run(args: &HealthArgs) -> anyhow::Result<String> {
-    let endpoint = args.endpoint.trim_end_matches('/');
-    let path = if args.live { "/livez" } else { "/readyz" };
-    let url = format!("{endpoint}{path}").parse::<Uri>().ok();
-    let url = url.filter(|url| matches!(url.scheme_str(), Some("http" | "https")));
-    let url = url.with_context(|| {
-        format!("--endpoint {endpoint} is not valid; write http://HOST:PORT or https://HOST:PORT")
-    })?;
-    let response = tokio::time::timeout(RESPONSE_TIMEOUT, get(&args.dial, &url)).await;
+    let url = page(&args.endpoint.url, if args.live { "/livez" } else { "/readyz" })?;
+    let response = async {
+        match get(&args.dial, &url).await {
+            Err(error) => check_grpc(args).await.unwrap_or(Err(error)),
+            response => response,
+        }
+    };
+    let response = tokio::time::timeout(RESPONSE_TIMEOUT, response).await;
     let response = response
         .unwrap_or_else(|_| Err(anyhow!("the node did not respond within {RESPONSE_TIMEOUT:?}")));
     let (status, body) = response.with_context(|| format!("cannot get {url}"))?;
     let text = body.trim_end().replace('\n', "; ");
     ensure!(status == StatusCode::OK, "{url} responded with {status}, not with status 200: {text}");
     Ok(body)
+}
+
+/// Returns whether a URL belongs to the HTTP port of a node.
+pub(super) async fn is_http_port(url: &str, dial: &ClientArgs) -> bool {
+    let Ok(url) = page(url, "/livez") else { return false };
+    let response = tokio::time::timeout(RESPONSE_TIMEOUT, get(dial, &url)).await;
+    response.is_ok_and(|response| response.is_ok_and(|(_, body)| body == "alive\n"))
+}
+
+/// Returns the URL of a page of the HTTP port.
+fn page(endpoint: &str, path: &str) -> anyhow::Result<Uri> {
+    let full_url = connect::with_scheme(endpoint);
+    let url = format!("{}{path}", full_url.trim_end_matches('/')).parse::<Uri>().ok();
+    let url = url.filter(|url| matches!(url.scheme_str(), Some("http" | "https")));
+    url.with_context(|| {
+        format!("--endpoint {endpoint} is not valid; write http://HOST:PORT or https://HOST:PORT")
+    })
+}
+
+/// Requests the health of a node from its gRPC port. Returns the status and the text that the HTTP port would return.
+/// Returns `None` if no gRPC server responds.
+async fn check_grpc(args: &HealthArgs) -> Option<anyhow::Result<(StatusCode, String)>> {
+    let dialer = args.dial.grpc_dialer().ok()?;
+    let endpoint = connect::endpoint(&args.endpoint.url).ok()?;
+    let mut client = HealthClient::new(endpoint.connect_with_connector(dialer).await.ok()?);
+    let checked = client.check(HealthCheckRequest::default()).await;
+    Some(match checked.map(|response| response.into_inner().status()) {
+        Ok(_) if args.live => Ok((StatusCode::OK, "alive\n".to_owned())),
+        Ok(ServingStatus::Serving) => Ok((StatusCode::OK, "ready\n".to_owned())),
+        Ok(_) => {
+            let text = "not ready; the HTTP port of the node (by default 8082) names the reason";
+            Ok((StatusCode::SERVICE_UNAVAILABLE, text.to_owned()))
+        }
+        // An error of the connection has a source, an error from a server has none.
+        Err(status) if status.source().is_some() => return None,
+        Err(status) => Err(anyhow!("{}", status.message())),
+    })
 }
 
 /// Sends a GET request. Returns the status and the body of the response.

@@ -24,6 +24,8 @@ pub(super) struct HubArgs {
 #[derive(Debug, Subcommand)]
 enum HubCommand {
     /// Create a task hub if it does not exist.
+    ///
+    /// The exit code is 0 even if the task hub exists, so that a setup script can run several times.
     Create {
         /// Name of the task hub: 1 to 64 letters, digits, '-' or '_'.
         name: String,
@@ -71,20 +73,27 @@ pub(super) async fn run(args: HubArgs) -> anyhow::Result<()> {
     match args.command {
         HubCommand::Create { name, recreate, yes } => {
             confirm(!recreate || yes, &name)?;
+            let existed = exists(&args.server, &name).await?;
             let request = wire::CreateTaskHubRequest { recreate_if_exists: recreate };
             let mut rpc = args.server.connect_to_hub(&name).await?;
             rpc.create_task_hub(request).await.map_err(Failure::from)?;
-            print_done(args.server.output, &name, "exists")
+            let result = match (existed, recreate) {
+                (true, true) => "deleted and created again",
+                (true, false) => "already exists; nothing has changed",
+                (false, _) => "created",
+            };
+            print_done(args.server.output, &name, result)
         }
         HubCommand::Delete { name, yes } => {
             confirm(yes, &name)?;
+            let existed = exists(&args.server, &name).await?;
             let mut rpc = args.server.connect_to_hub(&name).await?;
             rpc.delete_task_hub(wire::DeleteTaskHubRequest {}).await.map_err(Failure::from)?;
-            print_done(
-                args.server.output,
-                &name,
-                "is deleted; the server removes its data in the background",
-            )
+            let result = match existed {
+                true => "deleted; the server removes its data in the background",
+                false => "does not exist; nothing has changed",
+            };
+            print_done(args.server.output, &name, result)
         }
         HubCommand::List => {
             let hubs = list_hubs(&args.server).await?;
@@ -99,6 +108,10 @@ pub(super) async fn run(args: HubArgs) -> anyhow::Result<()> {
             }
         }
     }
+}
+
+async fn exists(server: &ServerArgs, name: &str) -> anyhow::Result<bool> {
+    Ok(list_hubs(server).await?.iter().any(|hub| hub.name == name))
 }
 
 /// Returns an error if the user did not confirm that the command deletes data.
@@ -196,7 +209,8 @@ fn print_hubs(output: Output, hubs: &[own::TaskHub]) -> anyhow::Result<()> {
                 true => format!("({})", format_retention(&time)),
                 false => format_retention(&time),
             });
-        [hub.name.clone(), creation_time(hub), completed, failed, terminated]
+        let created = output::time(Some(&output::nanos_to_timestamp(hub.created)));
+        [hub.name.clone(), created, completed, failed, terminated]
     }))
 }
 

@@ -8,12 +8,12 @@
 //! | --- | --- |
 //! | 1 | the command failed |
 //! | 2 | the arguments are invalid |
-//! | 3 to 8 | a command for a running server failed; [`failure`] defines the meaning of each code |
-//! | 78 | the data folder of the node is incomplete or damaged, or the cluster rejected the node |
+//! | 3 to 9 | a command for a running server failed; [`failure`] defines the meaning of each code |
+//! | 78 | the data folder of the node is incomplete, damaged or a copy, or the cluster rejected the node |
 //!
-//! The commands in [`hub`], [`instance`] and [`entity`] are clients of a running server. They use only its public gRPC
-//! port. These commands share three modules: [`connect`] opens connections, [`failure`] defines the exit codes and
-//! [`output`] formats the responses.
+//! The commands in [`hub`], [`instance`], [`entity`], [`worker`] and [`cluster`] are clients of a running server. They
+//! share three modules: [`connect`] opens connections, [`failure`] defines the exit codes and [`output`] formats the
+//! responses.
 
 mod bench;
 mod client_args;
@@ -25,8 +25,8 @@ mod health;
 mod hub;
 mod instance;
 pub(crate) mod output;
+mod worker;
 
-use std::io::{self, IsTerminal};
 use std::process::ExitCode;
 
 use anyhow::{Context, anyhow};
@@ -35,7 +35,7 @@ use durahub_cluster::StartError;
 use durahub_cluster::config::EXPELLED_EXIT_CODE;
 
 use self::output::print;
-use crate::config::{Config, Flags, LogFormat};
+use crate::config::{Config, ConfigErrors, Flags, UnlistedFlags};
 use crate::node::panics;
 use crate::node::shutdown::Signals;
 use crate::telemetry::logs::{self, LineFormat};
@@ -54,7 +54,8 @@ const MIN_THREADS: usize = 4;
     long_about = "A self-hosted, Raft-replicated scheduler for durable orchestrations: the server behind the \
         Durable Task SDKs.\n\nWithout a command, durahub runs a node. The default settings are for a single node \
         that stores its data on disk, accepts connections from this machine only, and has the task hub \"default\". \
-        A flag overrides a DURAHUB_* variable, and a variable overrides the TOML file.",
+        Every setting is a flag, a DURAHUB_* variable and a key of the TOML file; the first of these wins. \
+        `durahub serve --help` lists all settings.",
     args_conflicts_with_subcommands = true,
     max_term_width = 120
 )]
@@ -62,12 +63,15 @@ struct Cli {
     #[command(subcommand)]
     command: Option<Command>,
     #[command(flatten)]
-    serve: Flags,
+    serve: UnlistedFlags,
 }
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Run a node until SIGTERM or Ctrl-C. This is the default command.
+    /// Run a node (the default command). Its help lists all settings.
+    ///
+    /// The node runs until SIGTERM or Ctrl-C. A flag overrides a DURAHUB_* variable, and a variable overrides the TOML
+    /// file.
     Serve(Flags),
     /// Check the configuration, or print all settings.
     #[command(subcommand)]
@@ -77,14 +81,16 @@ enum Command {
     /// The exit code is 0 if the node is ready, otherwise 1. Use this command for the health checks of containers,
     /// which may contain no other HTTP client.
     Health(health::HealthArgs),
-    /// Show a running cluster, add and remove nodes, and transfer the leadership of partitions.
+    /// Show a cluster, add and remove nodes, and move leaders.
     Cluster(cluster::ClusterArgs),
     /// Create, list and delete task hubs, and set their retention.
     Hub(hub::HubArgs),
     /// Start, show and control orchestration instances.
     Instance(instance::InstanceArgs),
-    /// Show entities and their locks.
+    /// Show and signal entities, and show their locks.
     Entity(entity::EntityArgs),
+    /// Show the connected workers, and work without a worker.
+    Worker(worker::WorkerArgs),
     /// Print a completion script for a shell.
     #[command(after_help = "Bash: run source <(durahub completions bash)\n\
         Zsh:  write the script to a file named _durahub in a folder of $fpath\n\
@@ -124,14 +130,14 @@ enum TokenCommand {
 enum ConfigCommand {
     /// Check all settings, and print them as TOML or list the problems.
     ///
-    /// The check includes the files that the settings name, such as certificates, keys and tokens. The exit code is 1
-    /// if there is a problem.
+    /// The command accepts all flags of durahub serve. The check includes the files that the settings name, such as
+    /// certificates, keys and tokens. The exit code is 1 if there is a problem.
     Check {
         /// Check only the settings, not the files that they name. Use this when the files are on another machine.
         #[arg(long)]
         without_files: bool,
         #[command(flatten)]
-        flags: Flags,
+        flags: UnlistedFlags,
     },
     /// Print all settings with their defaults and explanations as a TOML file.
     Reference,
@@ -158,23 +164,25 @@ fn exit_code(error: &anyhow::Error) -> ExitCode {
         return ExitCode::from(failure.reason as u8);
     }
     match error.downcast_ref::<StartError>() {
-        Some(StartError::Incomplete { .. } | StartError::Identity { .. }) => {
-            ExitCode::from(EXPELLED_EXIT_CODE as u8)
-        }
+        Some(
+            StartError::Incomplete { .. }
+            | StartError::Identity { .. }
+            | StartError::SecondProcess { .. }
+            | StartError::Damaged { .. },
+        ) => ExitCode::from(EXPELLED_EXIT_CODE as u8),
         _ => ExitCode::FAILURE,
     }
 }
 
 fn run(cli: Cli) -> anyhow::Result<()> {
-    match cli.command.unwrap_or(Command::Serve(cli.serve)) {
+    match cli.command.unwrap_or(Command::Serve(cli.serve.0)) {
         Command::Serve(flags) => serve(flags),
         Command::Config(ConfigCommand::Check { without_files, flags }) => {
-            let config = load(&flags)?;
-            if !without_files {
-                node::check(&config)?;
-            }
+            let config = load(&flags.0)?;
+            let warnings = if without_files { Vec::new() } else { node::check(&config)? };
+            let warnings = warnings.iter().map(|it| format!("\n# Warning: {it}\n"));
             let unused = config.unused.iter().map(|it| format!("\n# Not used: {it}\n"));
-            print(&(config.to_toml() + &unused.collect::<String>()))
+            print(&(config.to_toml() + &warnings.chain(unused).collect::<String>()))
         }
         Command::Config(ConfigCommand::Reference) => print(&Config::default().to_toml()),
         Command::Health(args) => print(&runtime()?.block_on(health::run(&args))?),
@@ -182,6 +190,7 @@ fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Hub(args) => runtime()?.block_on(hub::run(args)),
         Command::Instance(args) => runtime()?.block_on(instance::run(args)),
         Command::Entity(args) => runtime()?.block_on(entity::run(args)),
+        Command::Worker(args) => runtime()?.block_on(worker::run(args)),
         Command::Completions { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Cli::command(), "durahub", &mut script);
@@ -195,16 +204,10 @@ fn run(cli: Cli) -> anyhow::Result<()> {
 }
 
 fn serve(flags: Flags) -> anyhow::Result<()> {
-    let variable = |name: &str| std::env::var(name).ok();
-    let file = Config::file(&flags, variable);
-    let source = node::ConfigSource::new(file, move || Config::load(&flags, variable));
+    let file = Config::file(&flags, |name| std::env::var(name).ok());
+    let source = node::ConfigSource::new(file, move || load(&flags));
     let config = source.load()?;
-    let style = match config.log_format {
-        LogFormat::Json => LineFormat::Json,
-        LogFormat::Text => LineFormat::Text,
-        LogFormat::Auto if io::stderr().is_terminal() => LineFormat::Text,
-        LogFormat::Auto => LineFormat::Json,
-    };
+    let style = if config.log_format.is_text() { LineFormat::Text } else { LineFormat::Json };
     logs::start(&config.log_level, style)?;
     runtime()?.block_on(async {
         let signals = Signals::listen().context("listen for signals")?;
@@ -229,8 +232,22 @@ fn new_token(name: &str, grants: &[String]) -> anyhow::Result<String> {
     ))
 }
 
-fn load(flags: &Flags) -> anyhow::Result<Config> {
-    Ok(Config::load(flags, |name| std::env::var(name).ok())?)
+fn load(flags: &Flags) -> Result<Config, ConfigErrors> {
+    let mut config = Config::load(flags, |name| std::env::var(name).ok())?;
+    let variables = std::env::vars_os().filter_map(|(name, value)| {
+        Some((name.into_string().ok()?, value.to_string_lossy().into_owned()))
+    });
+    let mut of_commands = Vec::new();
+    collect_variables(&Cli::command(), &mut of_commands);
+    config.unused.extend(Config::unknown_variables(variables, of_commands));
+    Ok(config)
+}
+
+/// Collects the names of the environment variables that a command and its subcommands read.
+fn collect_variables(command: &clap::Command, names: &mut Vec<String>) {
+    let variables = command.get_arguments().filter_map(clap::Arg::get_env);
+    names.extend(variables.map(|name| name.to_string_lossy().into_owned()));
+    command.get_subcommands().for_each(|command| collect_variables(command, names));
 }
 
 fn runtime() -> anyhow::Result<tokio::runtime::Runtime> {
@@ -260,7 +277,7 @@ mod tests {
             [&["durahub", "--partitions", "3"][..], &["durahub", "serve", "--partitions", "3"]]
         {
             let cli = Cli::try_parse_from(line).unwrap();
-            let Command::Serve(flags) = cli.command.unwrap_or(Command::Serve(cli.serve)) else {
+            let Command::Serve(flags) = cli.command.unwrap_or(Command::Serve(cli.serve.0)) else {
                 panic!("{line:?}")
             };
             assert_eq!(Config::load(&flags, |_| None).unwrap().partitions, 3);
@@ -269,8 +286,21 @@ mod tests {
     }
 
     #[test]
+    fn short_help_fits_one_screen() {
+        let help = Cli::command().term_width(80).render_help().to_string();
+        assert!(help.lines().count() <= 24, "{help}");
+        for command in ["serve", "instance", "cluster", "bench", "--config"] {
+            assert!(help.contains(&format!("  {command} ")), "{command} is missing in:\n{help}");
+        }
+        let check = Cli::command().find_subcommand_mut("config").unwrap().clone();
+        let help = check.find_subcommand("check").unwrap().clone().render_help().to_string();
+        assert!(help.lines().count() <= 24, "{help}");
+    }
+
+    #[test]
     fn help_names_flag_unit_default_and_variable_of_every_setting() {
-        let help = Cli::command().render_long_help().to_string();
+        let mut command = Cli::command();
+        let help = command.find_subcommand_mut("serve").unwrap().render_long_help().to_string();
         for part in [
             "--max-message-bytes <BYTES>",
             "[default: 64MiB] [env: DURAHUB_MAX_MESSAGE_BYTES]",

@@ -6,12 +6,17 @@
 
 use std::fmt::Write as _;
 use std::io::{self, Write as _};
+use std::time::Duration;
 
 use anyhow::Context as _;
-use durahub_proto::own::{Failure, Instance, InstanceStatus};
+use durahub_proto::own::{Failure, Instance, InstanceStatus, WaitingFor, WaitingReason};
 use prost_types::Timestamp;
 use serde::Serialize;
 use serde_json::{Value, json};
+
+use crate::clock;
+
+const NANOS_PER_MS: i32 = 1_000_000;
 
 /// Writes text to standard output. It is not an error if the reader has closed the pipe, as `| head` does.
 pub(crate) fn print(text: &str) -> anyhow::Result<()> {
@@ -91,9 +96,20 @@ pub(crate) fn status_name(status: InstanceStatus) -> &'static str {
     }
 }
 
-/// Formats a time in UTC. A missing time becomes a dash.
+/// Formats a time in UTC, with milliseconds. A missing time becomes a dash.
 pub(crate) fn time(time: Option<&Timestamp>) -> String {
-    time.map_or_else(|| "-".to_owned(), Timestamp::to_string)
+    let rounded =
+        |time: &Timestamp| Timestamp { nanos: time.nanos / NANOS_PER_MS * NANOS_PER_MS, ..*time };
+    time.map_or_else(|| "-".to_owned(), |time| rounded(time).to_string())
+}
+
+/// Formats the time since `time`, such as `14m`. A missing time becomes a dash.
+pub(crate) fn age(time: Option<&Timestamp>) -> String {
+    let age = |time: &Timestamp| {
+        let seconds = clock::now() / 1_000_000_000 - time.seconds;
+        clock::approximate(Duration::from_secs(seconds.max(0).unsigned_abs()))
+    };
+    time.map_or_else(|| "-".to_owned(), age)
 }
 
 /// Converts a time in nanoseconds since 1970.
@@ -104,13 +120,14 @@ pub(crate) fn nanos_to_timestamp(nanos: i64) -> Timestamp {
 
 /// Formats a list of instances as a table.
 pub(crate) fn instances(instances: &[Instance]) -> String {
-    let head = ["INSTANCE", "NAME", "STATUS", "CREATED", "UPDATED"];
+    let head = ["INSTANCE", "NAME", "STATUS", "AGE", "CREATED", "UPDATED"];
     let mut rows = vec![head.map(str::to_owned).to_vec()];
     rows.extend(instances.iter().map(|instance| {
         vec![
             escape_controls(&instance.instance_id),
             escape_controls(&instance.name),
             status_name(instance.status()).to_owned(),
+            age(instance.created.as_ref()),
             time(instance.created.as_ref()),
             time(instance.last_updated.as_ref()),
         ]
@@ -118,13 +135,14 @@ pub(crate) fn instances(instances: &[Instance]) -> String {
     table(&rows)
 }
 
-/// Formats all data of one instance for people.
-pub(crate) fn instance(instance: &Instance) -> String {
+/// Formats all data of one instance for people. `waiting` contains what the instance waits for.
+pub(crate) fn instance(instance: &Instance, waiting: &[WaitingReason]) -> String {
     let mut rows = vec![
         ("Instance", escape_controls(&instance.instance_id)),
         ("Name", escape_controls(&instance.name)),
         ("Status", status_name(instance.status()).to_owned()),
     ];
+    rows.extend(waiting.iter().map(|reason| ("Waiting", escape_controls(&reason.text))));
     let mut text = |name, value: Option<&String>| {
         rows.extend(value.map(|value| (name, escape_controls(value))));
     };
@@ -148,12 +166,41 @@ pub(crate) fn instance(instance: &Instance) -> String {
     text("Custom status", instance.custom_status.as_ref());
     text("Output", instance.output.as_ref());
     if let Some(failure) = &instance.failure {
-        rows.push((
-            "Failure",
-            escape_controls(&format!("{}: {}", failure.error_type, failure.error_message)),
-        ));
+        rows.push(("Failure", escape_controls(&failure_text(failure))));
     }
     pairs(&rows)
+}
+
+/// Formats a failure as one line: the error type and the message.
+pub(crate) fn failure_text(failure: &Failure) -> String {
+    format!("{}: {}", failure.error_type, failure.error_message)
+}
+
+/// Converts what an instance waits for to JSON. Unset fields are omitted.
+pub(crate) fn waiting_json(reason: &WaitingReason) -> Value {
+    let kind = match reason.kind() {
+        WaitingFor::Unspecified => "unknown",
+        WaitingFor::StartTime => "startTime",
+        WaitingFor::Resume => "resume",
+        WaitingFor::Lock => "lock",
+        WaitingFor::Worker => "worker",
+        WaitingFor::Result => "result",
+        WaitingFor::Child => "child",
+        WaitingFor::Timer => "timer",
+        WaitingFor::Event => "event",
+    };
+    let mut json = json!({ "kind": kind, "text": reason.text });
+    let texts =
+        [("name", &reason.name), ("instanceId", &reason.instance_id), ("worker", &reason.worker)];
+    for (name, text) in texts.into_iter().filter(|(_, text)| !text.is_empty()) {
+        json[name] = text.as_str().into();
+    }
+    for (name, at) in [("since", &reason.since), ("until", &reason.until)] {
+        if let Some(at) = at {
+            json[name] = at.to_string().into();
+        }
+    }
+    json
 }
 
 /// Converts all data of one instance to JSON. Unset fields are omitted.
@@ -227,6 +274,13 @@ mod tests {
         assert_eq!(escape_controls("a\u{1b}[2Jb\nc\u{9b}d"), "a\\u{1b}[2Jb\\nc\\u{9b}d");
         assert_eq!(escape_controls("\u{202e}txt"), "\\u{202e}txt");
         assert_eq!(escape_controls("{\"grüß\":1}"), "{\"grüß\":1}");
+    }
+
+    #[test]
+    fn tables_show_times_with_milliseconds() {
+        let at = Timestamp { seconds: 0, nanos: 123_456_789 };
+        assert_eq!(time(Some(&at)), "1970-01-01T00:00:00.123Z");
+        assert_eq!((time(None), age(None)), ("-".to_owned(), "-".to_owned()));
     }
 
     #[test]

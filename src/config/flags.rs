@@ -36,13 +36,14 @@ impl clap::FromArgMatches for Flags {
     }
 }
 
-impl clap::Args for Flags {
-    fn augment_args(command: Command) -> Command {
+impl Flags {
+    /// Adds the flags to a command. `is_listed` decides whether the help of the command lists them.
+    fn add_to(command: Command, is_listed: bool) -> Command {
         let config = Arg::new("config")
             .long("config")
             .value_name("FILE")
             .value_parser(clap::value_parser!(PathBuf))
-            .help(format!("TOML file with any of the settings below.\n[env: {CONFIG_VARIABLE}]"));
+            .help(format!("TOML file with settings. [env: {CONFIG_VARIABLE}]"));
         Config::default().settings().into_iter().fold(command.arg(config), |command, setting| {
             let default = match setting.value.to_string().trim_matches(['"', '[', ']']) {
                 "" => String::new(),
@@ -61,6 +62,7 @@ impl clap::Args for Flags {
                 .long(setting.flag())
                 .value_name(setting.placeholder)
                 .help_heading(heading)
+                .hide(!is_listed)
                 .help(format!("{}\n{default}[env: {}{also}]", setting.help(), setting.variable()));
             command.arg(match setting.value {
                 toml::Value::Boolean(_) => {
@@ -69,6 +71,37 @@ impl clap::Args for Flags {
                 _ => arg,
             })
         })
+    }
+}
+
+impl clap::Args for Flags {
+    fn augment_args(command: Command) -> Command {
+        Flags::add_to(command, true)
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        Self::augment_args(command)
+    }
+}
+
+/// The same flags for commands whose help does not list them, because they would hide everything else. The help of
+/// `durahub serve` lists them.
+#[derive(Clone, Debug, Default)]
+pub struct UnlistedFlags(pub Flags);
+
+impl clap::FromArgMatches for UnlistedFlags {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<UnlistedFlags, clap::Error> {
+        Flags::from_arg_matches(matches).map(UnlistedFlags)
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        self.0.update_from_arg_matches(matches)
+    }
+}
+
+impl clap::Args for UnlistedFlags {
+    fn augment_args(command: Command) -> Command {
+        Flags::add_to(command, false)
     }
 
     fn augment_args_for_update(command: Command) -> Command {

@@ -4,8 +4,8 @@
 //!
 //! 1. the TOML file of `--config` or `DURAHUB_CONFIG`; a missing file and unknown keys are errors;
 //! 2. variables of the managed service's emulator (`DTS_*`) and of OpenTelemetry (`OTEL_*`);
-//! 3. `DURAHUB_*` variables. Unknown variables are not errors, because Kubernetes sets some `DURAHUB_*` variables
-//!    itself if a Service has the name `durahub`;
+//! 3. `DURAHUB_*` variables. Unknown variables are only reported ([`Config::unknown_variables`]), because Kubernetes
+//!    sets some `DURAHUB_*` variables itself if a Service has the name `durahub`;
 //! 4. flags.
 //!
 //! An empty variable counts as not set. Only the winning value of a setting is checked, and all problems are reported
@@ -28,7 +28,7 @@ use std::path::{Path, PathBuf};
 use toml::Value;
 
 use declare::Setting;
-pub use flags::Flags;
+pub use flags::{Flags, UnlistedFlags};
 pub use problems::{ConfigErrors, Problem};
 pub use settings::{
     AuditConfig, AuthConfig, AuthMode, Config, JwtConfig, LimitsConfig, LogFormat, PeerTlsConfig,
@@ -74,12 +74,23 @@ impl Config {
             if (setting.set)(&value).is_none() {
                 let is_foreign = origin.starts_with("variable OTEL_");
                 let found = if is_foreign { &mut of_opentelemetry } else { &mut problems };
-                let remedy = format!("allowed is {}", setting.allowed);
+                let mut remedy = format!("allowed is {}", setting.allowed);
+                // A time without a unit is a frequent mistake.
+                let number = value.to_string().trim_matches('"').to_owned();
+                let with_unit = format!("{number}s").into();
+                if number.parse::<u64>().is_ok() && (setting.set)(&with_unit).is_some() {
+                    remedy += &format!("; write \"{number}s\" for {number} seconds");
+                }
                 found.push(Problem { key: setting.key, value: shown(&value), origin, remedy });
             }
         }
         match config.tracing.endpoint {
-            None => config.unused = of_opentelemetry,
+            None => {
+                let unused = of_opentelemetry.iter();
+                let unused =
+                    unused.map(|it| format!("{it}; it has no effect without tracing.endpoint"));
+                config.unused = unused.collect();
+            }
             Some(_) => problems.extend(of_opentelemetry),
         }
         for (key, remedy) in problems::conflicts(&config) {
@@ -108,6 +119,33 @@ impl Config {
         flags.config.clone().or_else(|| variable().map(PathBuf::from))
     }
 
+    /// Describes the `DURAHUB_*` variables that neither a setting nor a command reads. `variables` are the names and
+    /// values of all environment variables, and `of_commands` the names of those that commands read. Values may be
+    /// secrets, so the descriptions do not contain them.
+    pub fn unknown_variables(
+        variables: impl IntoIterator<Item = (String, String)>,
+        of_commands: Vec<String>,
+    ) -> Vec<String> {
+        // Kubernetes describes each Service of the namespace in such variables. If the Service `durahub` has the port
+        // `grpc`, these are DURAHUB_PORT=tcp://…, DURAHUB_SERVICE_PORT_GRPC, DURAHUB_PORT_8080_TCP_ADDR and others.
+        let is_of_kubernetes = |name: &str, value: &str| {
+            let is_url = name.ends_with("_PORT") && value.contains("://");
+            is_url || ["_SERVICE_", "_TCP", "_UDP"].iter().any(|part| name.contains(part))
+        };
+        let mut known = of_commands;
+        known.extend(Config::default().settings().iter().map(Setting::variable));
+        known.push(CONFIG_VARIABLE.to_owned());
+        let unknown = variables.into_iter().filter(|(name, value)| {
+            name.starts_with("DURAHUB_") && !known.contains(name) && !is_of_kubernetes(name, value)
+        });
+        let describe = |(name, _): (String, String)| {
+            let similar = problems::most_similar(&name, known.iter().map(String::as_str));
+            let remedy = similar.map(|similar| format!("; did you mean {similar}?"));
+            format!("unknown variable {name}{}", remedy.unwrap_or_default())
+        };
+        unknown.map(describe).collect()
+    }
+
     /// Compares this configuration with a newer one. Returns the keys of the changed settings that need a restart.
     #[must_use]
     pub fn restart_required(&self, newer: &Config) -> Vec<String> {
@@ -120,8 +158,10 @@ impl Config {
     /// Returns the configuration as a TOML file with comments. [`load`](Self::load) accepts this file.
     #[must_use]
     pub fn to_toml(&self) -> String {
-        let mut text =
-            String::from("# Durahub configuration. Every key is also a flag and a variable.\n");
+        let mut text = String::from(
+            "# Durahub configuration. Every key is also a flag and a variable. This file contains lists as [\"a\", \"b\"];\n\
+             # flags and variables separate the items with commas.\n",
+        );
         let mut table = String::new();
         for setting in self.clone().settings() {
             if setting.table() != table {
@@ -181,7 +221,7 @@ fn report_unknown(
                 report_unknown(&format!("{key}."), table, keys, report);
             }
             _ if keys.contains(&key) => {}
-            _ => report(key, value, format!("unknown key; allowed are {}", known.join(", "))),
+            _ => report(key, value, problems::unknown_key(name, &known, keys)),
         }
     }
 }

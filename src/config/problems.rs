@@ -5,6 +5,9 @@ use std::fmt;
 use super::{AuthMode, Config};
 use crate::admission::pressure::Watermark;
 
+/// Similarity of two names from which one is considered a misspelling of the other, from 0 to 1.
+const MIN_SIMILARITY: f64 = 0.7;
+
 /// A problem of the configuration, with the origin of the value and the remedy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
@@ -41,6 +44,36 @@ impl fmt::Display for ConfigErrors {
             }
         }
     }
+}
+
+/// Returns the remedy for an unknown key of a file. `known` are the keys and tables that are allowed in its place, and
+/// `keys` are all settings.
+pub(super) fn unknown_key(name: &str, known: &[&str], keys: &[String]) -> String {
+    if known.contains(&name) {
+        return "this is the name of a table, not of a setting".to_owned();
+    }
+    let tables = keys.iter().filter_map(|key| match key.rsplit_once('.') {
+        Some((table, last)) => (last == name).then(|| format!("in the table [{table}]")),
+        None => (key == name).then(|| "at the beginning of the file, before all tables".to_owned()),
+    });
+    let tables: Vec<_> = tables.collect();
+    if !tables.is_empty() {
+        return format!("this key belongs {}", tables.join(" or "));
+    }
+    match most_similar(name, known.iter().copied()) {
+        Some(similar) => format!("unknown key; did you mean {similar}?"),
+        None => format!("unknown key; allowed are {}", known.join(", ")),
+    }
+}
+
+/// Returns the name that a misspelt name probably means. `None` if no name is similar.
+pub(super) fn most_similar<'a>(
+    misspelt: &str,
+    names: impl Iterator<Item = &'a str>,
+) -> Option<&'a str> {
+    let rated = names.map(|name| (strsim::normalized_damerau_levenshtein(misspelt, name), name));
+    let (similarity, name) = rated.max_by(|(a, _), (b, _)| a.total_cmp(b))?;
+    (similarity >= MIN_SIMILARITY).then_some(name)
 }
 
 /// Finds settings that contradict other settings. Returns the key and the remedy for each of them.

@@ -14,6 +14,7 @@
 //! Kubernetes sets the variables `DURAHUB_PORT` and `DURAHUB_SERVICE_…` in the pods of its namespace.
 
 use std::collections::BTreeMap;
+use std::io::IsTerminal as _;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -21,7 +22,6 @@ use std::time::Duration;
 use clap::ValueEnum;
 use rustls_pki_types::ServerName;
 
-use super::Problem;
 use super::allowed::*;
 use super::declare::{Setting, settings};
 use super::values::{ByteSize, gib, kib, mib};
@@ -118,8 +118,9 @@ settings! {
         tracing: TracingConfig,
     }
     others {
-        /// Invalid `OTEL_*` variables. The node ignores them if no trace collector is configured.
-        unused: Vec<Problem>,
+        /// Environment variables without effect, each with the reason: invalid `OTEL_*` variables without a trace
+        /// collector, and unknown `DURAHUB_*` variables.
+        unused: Vec<String>,
     }
 
     /// Watermarks for the free space of the disk with the data folder.
@@ -178,6 +179,10 @@ settings! {
         /// Time that the node waits after a worker has lost its connection. Then the node sends the work items of this
         /// worker again. Raise it when workers need longer to connect again and send their results.
         redelivery_grace: Duration = 3 * SECOND, within(Duration::ZERO..=HOUR);
+        /// Maximum number of times that the node sends an activity to a worker without receiving a result; then the
+        /// activity fails. Set it when activities can end their worker, for example because they use too much memory.
+        /// Planned restarts of workers and nodes count too.
+        max_deliveries: u32 = 0, limit(), reload: true;
         /// Time without messages after which the node sends a health ping to a worker. Lower it when a proxy closes
         /// idle connections earlier.
         // The maximum is one minute, because some SDKs close a connection after two minutes without messages (R1.28).
@@ -212,8 +217,9 @@ settings! {
         /// Maximum time without progress while the node receives a request; after this time, the call fails with
         /// DEADLINE_EXCEEDED. Raise it for clients with slow connections.
         request_time: Duration = 30 * SECOND, within(SECOND..=HOUR), reload: true;
-        /// Maximum number of open connections at the gRPC port and at the HTTP port, counted separately; the node
-        /// closes further connections. Raise it for more clients and workers.
+        /// Maximum number of open connections at the gRPC port and at the HTTP port, counted separately. The gRPC port
+        /// refuses further connections, and the HTTP port closes its oldest connection instead. Raise it for more
+        /// clients and workers. The number is lower if this process may open too few files (ulimit -Hn).
         connections: u32 = 10_000, limit(), reload: true;
         /// Maximum number of open connections from one IP address (IPv6: from one /64 network). The limit applies
         /// separately to the gRPC port and the HTTP port. Raise it when many clients share an address, such as that of
@@ -366,6 +372,17 @@ pub enum LogFormat {
     Text,
     /// One JSON object for each event.
     Json,
+}
+
+impl LogFormat {
+    /// Whether the log consists of lines for people.
+    pub fn is_text(self) -> bool {
+        match self {
+            LogFormat::Auto => std::io::stderr().is_terminal(),
+            LogFormat::Text => true,
+            LogFormat::Json => false,
+        }
+    }
 }
 
 /// A way to authenticate.

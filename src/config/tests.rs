@@ -121,11 +121,63 @@ fn all_problems_are_reported_together_with_key_value_and_remedy() {
         "node_id = \"zero\" (variable DURAHUB_NODE_ID)",
         "task_hubs = \"a b\" (variable DTS_TASK_HUB_NAMES)",
         "partitons = 8 (file ",
-        "unknown key; allowed are data_dir, ",
-        "unknown key; allowed are max_message_bytes, ",
+        "unknown key; did you mean partitions?",
+        "unknown key; did you mean max_message_bytes?",
     ] {
         assert!(text.contains(part), "{part:?} is missing in:\n{text}");
     }
+}
+
+#[test]
+fn remedy_names_the_key_the_table_or_the_unit_that_is_meant() {
+    for (file, remedy) in [
+        ("log_levl = 'info'", "unknown key; did you mean log_level?"),
+        ("colour = 'red'", "unknown key; allowed are data_dir, "),
+        ("max_payload_bytes = '5MB'", "this key belongs in the table [limits]"),
+        ("[limits]\nlog_level = 'info'", "this key belongs at the beginning of the file, "),
+        ("key_file = 'a'", "this key belongs in the table [tls] or in the table [peer_tls]"),
+        ("limits = 5", "this is the name of a table, "),
+        (
+            "[limits]\nhealth_ping = 30",
+            "allowed is a time from 1s to 1m; write \"30s\" for 30 seconds",
+        ),
+        ("[limits]\nhealth_ping = 300", "allowed is a time from 1s to 1m"),
+    ] {
+        let problems = load(&Case { file: Some(file), ..Case::default() }).unwrap_err().problems;
+        assert_eq!(problems.len(), 1, "{file}");
+        let found = &problems[0].remedy;
+        let is_expected =
+            if remedy.ends_with(' ') { found.starts_with(remedy) } else { found == remedy };
+        assert!(is_expected, "{file}: {found}");
+    }
+}
+
+/// Kubernetes sets variables for each Service of a namespace, so these cause no warning.
+#[test]
+fn unknown_variables_are_reported_without_their_values() {
+    let variables = [
+        ("DURAHUB_LOG_LEVL", "debug"),
+        ("DURAHUB_TOKN", "secret"),
+        ("DURAHUB_GRPC_PORT", "9090"),
+        ("DURAHUB_LOG_LEVEL", "debug"),
+        ("DURAHUB_CONFIG", "durahub.toml"),
+        ("DURAHUB_TOKEN", "secret"),
+        ("PATH", "/bin"),
+        ("DURAHUB_PORT", "tcp://10.0.0.1:8080"),
+        ("DURAHUB_PORT_8080_TCP", "tcp://10.0.0.1:8080"),
+        ("DURAHUB_PORT_8080_TCP_ADDR", "10.0.0.1"),
+        ("DURAHUB_SERVICE_HOST", "10.0.0.1"),
+        ("DURAHUB_SERVICE_PORT_GRPC", "8080"),
+    ];
+    let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned()));
+    assert_eq!(
+        Config::unknown_variables(variables, vec!["DURAHUB_TOKEN".to_owned()]),
+        [
+            "unknown variable DURAHUB_LOG_LEVL; did you mean DURAHUB_LOG_LEVEL?",
+            "unknown variable DURAHUB_TOKN; did you mean DURAHUB_TOKEN?",
+            "unknown variable DURAHUB_GRPC_PORT; did you mean DURAHUB_GRPC_ADDR?",
+        ]
+    );
 }
 
 #[test]

@@ -63,7 +63,7 @@ fn parse_switch(text: &str) -> Option<bool> {
     }
 }
 
-/// A number of bytes, written as `5`, `64KiB`, `1MiB` or `2GiB`.
+/// A number of bytes, written as `5`, `64KiB`, `1MiB` or `2GiB`. The decimal units `KB`, `MB` and `GB` are also allowed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ByteSize(pub usize);
 
@@ -79,24 +79,26 @@ pub(super) const fn gib(number: usize) -> ByteSize {
     ByteSize(number << 30)
 }
 
-const BYTE_UNITS: [(&str, u32); 3] = [("GiB", 30), ("MiB", 20), ("KiB", 10)];
+const BINARY_UNITS: [(&str, usize); 3] = [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
+const DECIMAL_UNITS: [(&str, usize); 3] = [("GB", 1_000_000_000), ("MB", 1_000_000), ("KB", 1_000)];
 
 impl ByteSize {
     fn parse(text: &str) -> Option<ByteSize> {
         let text = text.to_ascii_lowercase();
-        let (digits, shift) = BYTE_UNITS
+        let (digits, bytes) = BINARY_UNITS
             .iter()
-            .find_map(|(unit, shift)| Some((text.strip_suffix(&unit.to_lowercase())?, *shift)))
-            .unwrap_or((&text, 0));
-        digits.trim_end().parse::<usize>().ok()?.checked_mul(1 << shift).map(ByteSize)
+            .chain(&DECIMAL_UNITS)
+            .find_map(|(unit, bytes)| Some((text.strip_suffix(&unit.to_lowercase())?, *bytes)))
+            .unwrap_or((&text, 1));
+        digits.trim_end().parse::<usize>().ok()?.checked_mul(bytes).map(ByteSize)
     }
 }
 
 impl fmt::Display for ByteSize {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let is_exact = |shift: u32| self.0 > 0 && self.0.is_multiple_of(1 << shift);
-        match BYTE_UNITS.iter().find(|(_, shift)| is_exact(*shift)) {
-            Some((unit, shift)) => write!(f, "{}{unit}", self.0 >> shift),
+        let is_exact = |bytes: usize| self.0 > 0 && self.0.is_multiple_of(bytes);
+        match BINARY_UNITS.iter().find(|(_, bytes)| is_exact(*bytes)) {
+            Some((unit, bytes)) => write!(f, "{}{unit}", self.0 / bytes),
             None => self.0.fmt(f),
         }
     }
@@ -128,13 +130,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_take_binary_units() {
-        for (written, number) in
-            [("5", 5), ("64MiB", 64 << 20), ("1 gib", 1 << 30), ("3KiB", 3 << 10)]
-        {
+    fn bytes_take_binary_and_decimal_units() {
+        for (written, number) in [
+            ("5", 5),
+            ("64MiB", 64 << 20),
+            ("1 gib", 1 << 30),
+            ("3KiB", 3 << 10),
+            ("5MB", 5_000_000),
+            ("1 kb", 1_000),
+        ] {
             assert_eq!(ByteSize::parse(written), Some(ByteSize(number)), "{written}");
         }
-        for bad in ["", "MiB", "-1", "1.5MiB", "64MB", "99999999999GiB"] {
+        for bad in ["", "MiB", "-1", "1.5MiB", "64Mb/s", "99999999999GiB"] {
             assert_eq!(ByteSize::parse(bad), None, "{bad}");
         }
         assert_eq!(

@@ -35,6 +35,37 @@ pub(super) struct Counters {
     pub(super) refused: AtomicU64,
 }
 
+/// A task hub that exists only while the benchmark runs.
+pub(super) struct TemporaryHub {
+    pub(super) name: String,
+    rpc: Rpc,
+}
+
+impl TemporaryHub {
+    pub(super) async fn create(args: &BenchArgs) -> anyhow::Result<TemporaryHub> {
+        let name = format!("bench-{:08x}", fastrand::u32(..));
+        let headers = Headers::new(Some(&name), &args.dial)?;
+        let channel = connect::channel(&args.endpoint.url, &args.dial).await?;
+        let mut rpc = connect::durable_task_client(InterceptedService::new(channel, headers));
+        let created = rpc.create_task_hub(wire::CreateTaskHubRequest::default()).await;
+        created.map_err(Failure::from).context(
+            "cannot create a task hub for the benchmark; to use an existing task hub, set --task-hub",
+        )?;
+        Ok(TemporaryHub { name, rpc })
+    }
+
+    /// Deletes the task hub with all instances. If this fails, the function prints how to delete the task hub.
+    #[allow(clippy::print_stderr)]
+    pub(super) async fn delete(mut self) {
+        if let Err(status) = self.rpc.delete_task_hub(wire::DeleteTaskHubRequest {}).await {
+            let (name, error) = (self.name, Failure::from(status));
+            eprintln!(
+                "the task hub of the benchmark still exists ({error}); to delete it, run durahub hub delete {name} --yes"
+            );
+        }
+    }
+}
+
 /// The server and the task hub that the benchmark measures.
 pub(super) struct Target {
     endpoint: Endpoint,
@@ -46,9 +77,9 @@ pub(super) struct Target {
 impl Target {
     /// Checks the arguments, and requests an instance that does not exist. The response shows whether the server can be
     /// reached and the task hub exists.
-    pub(super) async fn connect(args: &BenchArgs) -> anyhow::Result<Target> {
-        let url = &args.endpoint;
-        let headers = Headers::new(Some(&args.task_hub), &args.dial)?;
+    pub(super) async fn connect(task_hub: &str, args: &BenchArgs) -> anyhow::Result<Target> {
+        let url = &args.endpoint.url;
+        let headers = Headers::new(Some(task_hub), &args.dial)?;
         let channel = connect::channel(url, &args.dial).await?;
         let request =
             wire::GetInstanceRequest { instance_id: "durahub-bench".into(), ..Default::default() };

@@ -3,7 +3,7 @@
 //!
 //! A run connects to the server and starts the built-in worker (unless `--no-worker` is set). It then keeps
 //! `--concurrency` instances in flight until `--instances` instances have ended. It checks every result and prints a
-//! report.
+//! report. The instances are in a new task hub, unless `--task-hub` or `--no-worker` is set.
 //!
 //! - [`workload`] defines what an instance does and which result is correct. It also contains the orchestrators.
 //! - [`entities`] measures entity signals, calls and locks.
@@ -37,12 +37,12 @@ use clap::Args;
 use durahub_proto::wire;
 use tokio::task::JoinSet;
 
-use self::client::{Client, Target};
+use self::client::{Client, Target, TemporaryHub};
 use self::load::JobError;
 use self::report::Report;
 use self::workload::{Plan, Workload};
 use crate::cli::client_args::ClientArgs;
-use crate::cli::connect::{Output, Rpc};
+use crate::cli::connect::{Output, Rpc, ServerAddress};
 use crate::cli::output;
 
 /// Arguments of `durahub bench`.
@@ -54,17 +54,24 @@ pub(super) struct BenchArgs {
     #[arg(value_enum)]
     workload: Workload,
 
-    /// URL of the gRPC port of the server. The server can be any server for the Durable Task protocol.
-    #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:8080")]
-    endpoint: String,
+    /// URL of the gRPC port of the server, or its connection string. The server can be any server for the Durable Task
+    /// protocol.
+    #[arg(
+        long,
+        value_name = "URL",
+        env = "DURAHUB_ENDPOINT",
+        default_value = "http://127.0.0.1:8080"
+    )]
+    endpoint: ServerAddress,
 
     /// Arguments for TLS and authentication.
     #[command(flatten)]
     dial: ClientArgs,
 
-    /// Task hub for the instances. It must exist.
-    #[arg(long, value_name = "NAME", default_value = "default")]
-    task_hub: String,
+    /// Existing task hub for the instances. Default: a new task hub, which the command deletes at the end. With
+    /// --no-worker, the default is that of the connection string, or default.
+    #[arg(long, value_name = "NAME")]
+    task_hub: Option<String>,
 
     /// Number of instances. For the workload entities: a part with signals sends N signals, and each other part runs
     /// N/10 orchestrations.
@@ -127,9 +134,22 @@ pub(super) fn run(args: &BenchArgs) -> anyhow::Result<()> {
     runtime.context("start the async runtime of the benchmark")?.block_on(measure(args))
 }
 
-#[allow(clippy::print_stderr)]
 async fn measure(args: &BenchArgs) -> anyhow::Result<()> {
-    let target = Target::connect(args).await?;
+    if args.task_hub.is_some() || args.no_worker {
+        return measure_in(&args.endpoint.task_hub(args.task_hub.as_deref()), args).await;
+    }
+    // Workers of other applications may be connected to the existing task hubs. They would receive instances of the
+    // benchmark, which they cannot execute.
+    let hub = TemporaryHub::create(args).await?;
+    let result = measure_in(&hub.name, args).await;
+    hub.delete().await;
+    result
+}
+
+/// Runs the benchmark in an existing task hub.
+#[allow(clippy::print_stderr)]
+async fn measure_in(task_hub: &str, args: &BenchArgs) -> anyhow::Result<()> {
+    let target = Target::connect(task_hub, args).await?;
     // Dropping this set ends the worker streams.
     let mut workers = JoinSet::new();
     for number in 0..if args.no_worker { 0 } else { args.workers } {
@@ -164,7 +184,7 @@ async fn measure(args: &BenchArgs) -> anyhow::Result<()> {
         // The benchmark continues without the duration of `fdatasync`, because its other results are valid.
         eprintln!("the report contains no fdatasync duration: {error:#}");
     });
-    let report = Report::new(args, plan, result, &target.counters, cpu, fdatasync);
+    let report = Report::new(args, task_hub, plan, result, &target.counters, cpu, fdatasync);
     match args.output {
         Output::Table => output::print(&report.table())?,
         Output::Json => output::print_json(&report)?,

@@ -116,6 +116,7 @@ impl Latency {
 impl Report {
     pub(super) fn new(
         args: &BenchArgs,
+        task_hub: &str,
         plan: Plan,
         result: LoadResult,
         counters: &Counters,
@@ -128,8 +129,8 @@ impl Report {
         Report {
             version: env!("CARGO_PKG_VERSION"),
             workload: plan.kind,
-            endpoint: args.endpoint.clone(),
-            task_hub: args.task_hub.clone(),
+            endpoint: args.endpoint.url.clone(),
+            task_hub: task_hub.to_owned(),
             instances: args.instances,
             concurrency: args.concurrency,
             activities: plan.count,

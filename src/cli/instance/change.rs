@@ -4,18 +4,21 @@ use std::io::Read as _;
 use std::path::Path;
 
 use anyhow::Context as _;
+use durahub_proto::own::{Instance, InstanceStatus};
 use durahub_proto::{Text, wire};
 use serde_json::json;
+use tonic::{Code, Status};
 use wire::purge_instances_request::Request as Selection;
 
-use super::{Input, PurgeArgs, StartArgs, Until, read, statuses};
-use crate::cli::connect::{Output, Rpc};
+use super::{Input, PurgeArgs, StartArgs, StatusName, Until, read, statuses};
+use crate::cli::connect::{Connection, Output, Rpc, durable_task_client};
 use crate::cli::failure::{Failure, Reason};
 use crate::cli::output;
+use crate::telemetry::logs;
 
 impl Input {
     /// Reads the payload. Returns `None` if the arguments contain no payload.
-    fn payload(self) -> anyhow::Result<Option<Text>> {
+    pub(in crate::cli) fn payload(self) -> anyhow::Result<Option<Text>> {
         let Some(path) = self.input_file else { return Ok(self.input.map(Text::from)) };
         let text = if path == Path::new("-") {
             let mut text = String::new();
@@ -28,27 +31,71 @@ impl Input {
     }
 }
 
-pub(super) async fn start(mut rpc: Rpc, output: Output, args: StartArgs) -> anyhow::Result<()> {
-    let policy = (!args.replace.is_empty()).then(|| wire::OrchestrationIdReusePolicy {
-        replaceable_status: statuses(&args.replace),
-        ..Default::default()
-    });
+pub(super) async fn start(
+    connection: Connection,
+    output: Output,
+    args: StartArgs,
+) -> anyhow::Result<()> {
+    let mut rpc = durable_task_client(connection.clone());
+    let StartArgs { name, id, input, version_name, at, tags, mut replace, watch } = args;
+    let may_replace = !replace.is_empty();
+    if replace.iter().any(|status| status.is_active()) {
+        // The server replaces an active instance only if a terminated one may be replaced too (R2.19).
+        replace.push(StatusName::Terminated);
+    }
     let request = wire::CreateInstanceRequest {
-        instance_id: args.id.unwrap_or_default(),
-        name: args.name,
-        version: args.version_name.map(Text::from),
-        input: args.input.payload()?,
-        scheduled_start_timestamp: args.at,
-        orchestration_id_reuse_policy: policy,
-        tags: args.tags.into_iter().collect(),
+        instance_id: id.clone().unwrap_or_default(),
+        name,
+        version: version_name.map(Text::from),
+        input: input.payload()?,
+        scheduled_start_timestamp: at,
+        // Without a policy, the server would replace an ended instance (R2.15). With an empty policy, it replaces none
+        // (R2.17).
+        orchestration_id_reuse_policy: Some(wire::OrchestrationIdReusePolicy {
+            replaceable_status: statuses(&replace),
+            ..Default::default()
+        }),
+        tags: tags.into_iter().collect(),
         ..Default::default()
     };
-    let answer = rpc.start_instance(request).await.map_err(Failure::from)?.into_inner();
+    let answer = match rpc.start_instance(request).await {
+        Err(status) if status.code() == Code::AlreadyExists && !may_replace => {
+            return Err(explain_existing(&mut rpc, &id.unwrap_or_default(), status).await.into());
+        }
+        answer => answer.map_err(Failure::from)?.into_inner(),
+    };
     let id = answer.instance_id;
-    if args.watch {
-        return read::watch(rpc, output, &id, Until::End, true, args.wait.timeout).await;
+    if watch.watch {
+        return read::watch(connection, output, &id, Until::End, true, watch.timeout).await;
     }
     print_id(output, &id)
+}
+
+/// Returns the error for a start with the id of an existing instance. The error names the option that replaces it.
+async fn explain_existing(rpc: &mut Rpc, id: &str, status: Status) -> Failure {
+    let Ok(existing) = read::get_state(rpc, id, false).await else { return status.into() };
+    let status = output::status_name(existing.status());
+    let text = format!(
+        "instance {} exists and has the status {status}; choose another --id, or add --replace {} to delete it first",
+        output::escape_controls(id),
+        status.to_lowercase()
+    );
+    Failure::new(Reason::Refused, text)
+}
+
+/// Returns the instance. Returns an error if it has ended, because the command would then change nothing.
+async fn get_active(rpc: &mut Rpc, id: &str) -> Result<Instance, Failure> {
+    let state = read::get_state(rpc, id, false).await?;
+    if read::has_ended(&state) {
+        let status = output::status_name(state.status());
+        return Err(unchanged(id, &format!("has already ended with status {status}")));
+    }
+    Ok(state)
+}
+
+fn unchanged(id: &str, reason: &str) -> Failure {
+    let id = output::escape_controls(id);
+    Failure::new(Reason::Unchanged, format!("nothing has changed: instance {id} {reason}"))
 }
 
 /// Prints only the id, so that scripts can use the output: `id=$(durahub instance start Hello)`.
@@ -74,6 +121,7 @@ pub(super) async fn raise(
     data: Input,
 ) -> anyhow::Result<()> {
     let request = wire::RaiseEventRequest { instance_id: id.clone(), name, input: data.payload()? };
+    get_active(&mut rpc, &id).await?;
     rpc.raise_event(request).await.map_err(Failure::from)?;
     print_done(output, &id, "the server has stored the event")
 }
@@ -87,7 +135,7 @@ pub(super) async fn terminate(
 ) -> anyhow::Result<()> {
     let payload = payload.map(Text::from);
     let request = wire::TerminateRequest { instance_id: id.clone(), output: payload, recursive };
-    read::check_exists(&mut rpc, &id).await?;
+    get_active(&mut rpc, &id).await?;
     rpc.terminate_instance(request).await.map_err(Failure::from)?;
     print_done(output, &id, "termination requested")
 }
@@ -100,6 +148,9 @@ pub(super) async fn suspend(
 ) -> anyhow::Result<()> {
     let reason = reason.map(Text::from);
     let request = wire::SuspendRequest { instance_id: id.clone(), reason };
+    if get_active(&mut rpc, &id).await?.status() == InstanceStatus::Suspended {
+        return Err(unchanged(&id, "is already suspended").into());
+    }
     rpc.suspend_instance(request).await.map_err(Failure::from)?;
     print_done(output, &id, "suspension requested")
 }
@@ -112,6 +163,9 @@ pub(super) async fn resume(
 ) -> anyhow::Result<()> {
     let reason = reason.map(Text::from);
     let request = wire::ResumeRequest { instance_id: id.clone(), reason };
+    if get_active(&mut rpc, &id).await?.status() != InstanceStatus::Suspended {
+        return Err(unchanged(&id, "is not suspended").into());
+    }
     rpc.resume_instance(request).await.map_err(Failure::from)?;
     print_done(output, &id, "resumption requested")
 }
@@ -148,7 +202,8 @@ pub(super) async fn purge(mut rpc: Rpc, output: Output, args: PurgeArgs) -> anyh
         let text = "no instances are selected; pass instance ids, --status, --created-from, --created-to or --all";
         return Err(Failure::new(Reason::Usage, text).into());
     }
-    let selection = if args.ids.is_empty() {
+    let ids = args.ids;
+    let selection = if ids.is_empty() {
         let timeout = args.timeout.map(|time| {
             prost_types::Duration::try_from(time).map_err(|_| {
                 Failure::new(Reason::Usage, "--timeout is too long; use a shorter time")
@@ -161,15 +216,24 @@ pub(super) async fn purge(mut rpc: Rpc, output: Output, args: PurgeArgs) -> anyh
             timeout: timeout.transpose()?,
         })
     } else {
-        Selection::InstanceBatch(wire::InstanceBatch { instance_ids: args.ids })
+        Selection::InstanceBatch(wire::InstanceBatch { instance_ids: ids.clone() })
     };
     let request = wire::PurgeInstancesRequest {
         request: Some(selection),
         recursive: args.recursive,
         ..Default::default()
     };
+    let problems = find_unpurgeable(&mut rpc, &ids).await?;
     let answer = rpc.purge_instances(request).await.map_err(Failure::from)?.into_inner();
     let (count, complete) = (answer.deleted_instance_count, answer.is_complete.unwrap_or(true));
+    if !ids.is_empty() && count == 0 {
+        let is_missing = problems.iter().all(|problem| problem.reason == Reason::NotFound);
+        let reason = if is_missing { Reason::NotFound } else { Reason::Unchanged };
+        // The server does not say whether an entity existed. So an entity that does not exist has no problem here.
+        let texts = problems.iter().map(|problem| format!("; {problem}")).collect::<String>();
+        return Err(Failure::new(reason, format!("nothing was purged{texts}")).into());
+    }
+    problems.iter().for_each(|problem| logs::print_error(&format!("not purged: {problem}\n")));
     match output {
         Output::Table => {
             let hint = if complete {
@@ -183,4 +247,24 @@ pub(super) async fn purge(mut rpc: Rpc, output: Output, args: PurgeArgs) -> anyh
             output::print_json(&json!({ "deletedInstanceCount": count, "isComplete": complete }))
         }
     }
+}
+
+/// Explains for each instance why it cannot be purged, if it does not exist or has not ended.
+async fn find_unpurgeable(rpc: &mut Rpc, ids: &[String]) -> Result<Vec<Failure>, Failure> {
+    let mut problems = Vec::new();
+    // Entities can be purged at any time. Their ids begin with @.
+    for id in ids.iter().filter(|id| !id.starts_with('@')) {
+        match read::get_state(rpc, id, false).await {
+            Ok(state) if read::has_ended(&state) => {}
+            Ok(state) => {
+                let status = output::status_name(state.status());
+                let id = output::escape_controls(id);
+                let text = format!("instance {id} has the status {status} and must end first");
+                problems.push(Failure::new(Reason::Unchanged, text));
+            }
+            Err(failure) if failure.reason == Reason::NotFound => problems.push(failure),
+            Err(failure) => return Err(failure),
+        }
+    }
+    Ok(problems)
 }

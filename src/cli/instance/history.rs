@@ -2,7 +2,11 @@
 //!
 //! The protobuf descriptors determine the JSON form of each event. So new event types need no code here.
 
+use std::io::IsTerminal as _;
+use std::time::Duration;
+
 use anyhow::Context as _;
+use clap::Args;
 use durahub_proto::wire;
 use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor};
 use serde_json::{Value, json};
@@ -19,6 +23,9 @@ const DETAIL_FIELDS: &[&str] = &[
     "timerId",
     "fireAt",
     "instanceId",
+    "targetInstanceId",
+    "operation",
+    "lockSet",
     "requestId",
     "orchestrationStatus",
     "input",
@@ -26,16 +33,70 @@ const DETAIL_FIELDS: &[&str] = &[
     "output",
     "reason",
 ];
-/// Maximum number of characters that the table shows of each value.
+/// Maximum number of characters that the table shows of each value, unless the user wants complete texts.
 const MAX_VALUE_CHARS: usize = 60;
+/// With `--follow`, the command looks for new events after this time.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-pub(super) async fn show(
-    mut rpc: Rpc,
-    output: Output,
+/// Arguments of `durahub instance history`.
+#[derive(Args, Debug)]
+pub(super) struct HistoryArgs {
+    /// Id of the instance.
+    id: String,
+    /// Execution id of the history. Default: the current execution.
+    #[arg(long, value_name = "ID")]
+    execution: Option<String>,
+    /// Show complete texts. Otherwise the table shortens them on a terminal, but not in a file or pipe.
+    #[arg(long)]
+    full: bool,
+    /// Print new events until the instance ends.
+    #[arg(long, conflicts_with = "execution")]
+    follow: bool,
+}
+
+pub(super) async fn show(mut rpc: Rpc, output: Output, args: HistoryArgs) -> anyhow::Result<()> {
+    let max_chars = (!args.full && std::io::stdout().is_terminal()).then_some(MAX_VALUE_CHARS);
+    let (mut execution, mut printed, mut has_head) = (args.execution, 0, false);
+    loop {
+        // The server returns an empty history for an unknown instance (R2.93). The user probably mistyped the id.
+        let state = read::get_state(&mut rpc, &args.id, false).await?;
+        if args.follow && execution != state.execution_id {
+            (execution, printed) = (state.execution_id.clone(), 0);
+        }
+        let events = read_events(&mut rpc, &args.id, execution.clone()).await?;
+        let new = events.iter().enumerate().skip(printed);
+        match output {
+            Output::Table => {
+                let mut rows: Vec<_> =
+                    new.map(|(index, event)| row(index, event, max_chars)).collect();
+                if !std::mem::replace(&mut has_head, true) {
+                    rows.insert(0, ["#", "TIME", "ID", "EVENT", "DETAILS"].map(str::to_owned));
+                }
+                output::print(&output::table(&rows))?;
+            }
+            Output::Json if args.follow => {
+                for (_, event) in new {
+                    output::print(&format!("{event}\n"))?;
+                }
+            }
+            Output::Json => {
+                output::print_json(&json!({ "instanceId": args.id, "events": events }))?;
+            }
+        }
+        if !args.follow || read::has_ended(&state) {
+            return Ok(());
+        }
+        printed = events.len();
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Reads all events of a history as JSON.
+async fn read_events(
+    rpc: &mut Rpc,
     id: &str,
     execution: Option<String>,
-) -> anyhow::Result<()> {
-    read::check_exists(&mut rpc, id).await?;
+) -> anyhow::Result<Vec<Value>> {
     let pool = DescriptorPool::decode(durahub_proto::DESCRIPTORS)
         .context("read the protobuf descriptors")?;
     let kind = pool.get_message_by_name("HistoryEvent").context("read the protobuf descriptors")?;
@@ -52,14 +113,7 @@ pub(super) async fn show(
             events.push(as_json(&kind, event)?);
         }
     }
-    match output {
-        Output::Table => {
-            let head = ["#", "TIME", "ID", "EVENT", "DETAILS"];
-            let events: Vec<_> = events.iter().enumerate().collect();
-            output::print(&output::list(head, &events, |(index, event)| row(*index, event)))
-        }
-        Output::Json => output::print_json(&json!({ "instanceId": id, "events": events })),
-    }
+    Ok(events)
 }
 
 fn as_json(kind: &MessageDescriptor, event: bytes::Bytes) -> anyhow::Result<Value> {
@@ -67,31 +121,52 @@ fn as_json(kind: &MessageDescriptor, event: bytes::Bytes) -> anyhow::Result<Valu
     serde_json::to_value(&event).context("convert a history event to JSON")
 }
 
-fn row(index: usize, event: &Value) -> [String; 5] {
+/// Formats an event as a row of the table. `max_chars` limits the length of each value.
+fn row(index: usize, event: &Value, max_chars: Option<usize>) -> [String; 5] {
     let (name, body) = event
         .as_object()
         .and_then(|fields| fields.iter().find(|(_, value)| value.is_object()))
         .map_or(("?", &Value::Null), |(name, body)| (name.as_str(), body));
     let mut details: Vec<_> = DETAIL_FIELDS
         .iter()
-        .filter_map(|field| Some(format!("{field}={}", shorten(body.get(field)?))))
+        .filter_map(|field| Some(format!("{field}={}", format_value(body.get(field)?, max_chars))))
         .collect();
-    if let Some(failure) = body.get("failureDetails").and_then(|it| it.get("errorMessage")) {
-        details.push(format!("failure={}", shorten(failure)));
+    if let Some(failure) = body.get("failureDetails") {
+        let text = |field: &str| failure[field].as_str().unwrap_or_default();
+        let failure = format!("{}: {}", text("errorType"), text("errorMessage"));
+        details.push(format!("failure={}", shorten(&failure, max_chars)));
     }
+    let time = event["timestamp"].as_str().and_then(|time| time.parse().ok());
     [
         (index + 1).to_string(),
-        event["timestamp"].as_str().unwrap_or("-").to_owned(),
-        event["eventId"].as_i64().unwrap_or(0).to_string(),
+        output::time(time.as_ref()),
+        // Only events that an action has caused have an id. The others have the id -1.
+        match event["eventId"].as_i64().unwrap_or(0) {
+            -1 => "-".to_owned(),
+            id => id.to_string(),
+        },
         name.to_owned(),
         details.join(" "),
     ]
 }
 
-/// Shortens a value to [`MAX_VALUE_CHARS`].
-fn shorten(value: &Value) -> String {
-    let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-    let mut shortened: String = text.chars().take(MAX_VALUE_CHARS).collect();
+fn format_value(value: &Value, max_chars: Option<usize>) -> String {
+    let text = match value {
+        Value::String(text) => {
+            text.strip_prefix("ORCHESTRATION_STATUS_").unwrap_or(text).to_owned()
+        }
+        Value::Array(items) => {
+            let items: Vec<_> = items.iter().map(|item| item.as_str().unwrap_or("?")).collect();
+            items.join(",")
+        }
+        other => other.to_string(),
+    };
+    shorten(&text, max_chars)
+}
+
+/// Shortens a text to `max_chars` characters. `None` means no limit.
+fn shorten(text: &str, max_chars: Option<usize>) -> String {
+    let mut shortened: String = text.chars().take(max_chars.unwrap_or(usize::MAX)).collect();
     if shortened.len() < text.len() {
         shortened.push('…');
     }
@@ -101,26 +176,60 @@ fn shorten(value: &Value) -> String {
 #[cfg(test)]
 mod tests {
     use prost::Message as _;
+    use wire::history_event::EventType;
 
     use super::*;
 
-    #[test]
-    fn table_row_shows_a_shortened_event() {
+    /// Returns the row of an event in the table.
+    fn row_of(event: EventType, max_chars: Option<usize>) -> [String; 5] {
         let pool = DescriptorPool::decode(durahub_proto::DESCRIPTORS).unwrap();
         let kind = pool.get_message_by_name("HistoryEvent").unwrap();
+        let event = wire::HistoryEvent {
+            event_id: 3,
+            timestamp: Some("2030-01-31T08:00:00Z".parse().unwrap()),
+            event_type: Some(event),
+        };
+        let json = as_json(&kind, event.encode_to_vec().into()).unwrap();
+        row(0, &json, max_chars)
+    }
+
+    #[test]
+    fn table_row_shows_a_shortened_event() {
         let scheduled = wire::TaskScheduledEvent {
             name: "Hel\u{7}lo".into(),
             input: Some("x".repeat(100).into()),
             ..Default::default()
         };
-        let event = wire::HistoryEvent {
-            event_id: 3,
-            timestamp: Some("2030-01-31T08:00:00Z".parse().unwrap()),
-            event_type: Some(wire::history_event::EventType::TaskScheduled(scheduled)),
-        };
-        let json = as_json(&kind, event.encode_to_vec().into()).unwrap();
-        let line = row(0, &json);
+        let event = EventType::TaskScheduled(scheduled);
+        let line = row_of(event.clone(), Some(60));
         assert_eq!(line[..4], ["1", "2030-01-31T08:00:00Z", "3", "taskScheduled"]);
-        assert_eq!(line[4], format!("name=Hel\\u{{7}}lo input={}…", "x".repeat(MAX_VALUE_CHARS)));
+        assert_eq!(line[4], format!("name=Hel\\u{{7}}lo input={}…", "x".repeat(60)));
+        assert!(row_of(event, None)[4].ends_with(&"x".repeat(100)), "the complete text");
+    }
+
+    #[test]
+    fn rows_name_entities_operations_and_error_types() {
+        let called = wire::EntityOperationCalledEvent {
+            operation: "add".into(),
+            target_instance_id: Some("@counter@a".into()),
+            input: Some("1".into()),
+            ..Default::default()
+        };
+        let called = row_of(EventType::EntityOperationCalled(called), None);
+        assert!(called[4].starts_with("targetInstanceId=@counter@a operation=add "), "{called:?}");
+        let requested = wire::EntityLockRequestedEvent {
+            lock_set: vec!["@a@1".into(), "@b@2".into()],
+            ..Default::default()
+        };
+        let requested = row_of(EventType::EntityLockRequested(requested), None);
+        assert_eq!(requested[4], "lockSet=@a@1,@b@2");
+        let details = wire::TaskFailureDetails {
+            error_type: "KeyError".into(),
+            error_message: "'items'".into(),
+            ..Default::default()
+        };
+        let failed = wire::TaskFailedEvent { task_scheduled_id: 1, failure_details: Some(details) };
+        let failed = row_of(EventType::TaskFailed(failed), None);
+        assert_eq!(failed[4], "taskScheduledId=1 failure=KeyError: 'items'");
     }
 }

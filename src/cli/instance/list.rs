@@ -1,19 +1,22 @@
 //! `durahub instance list`: lists the instances of a task hub.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use clap::Args;
 use durahub_proto::own;
 use durahub_proto::own::instance_service_client::InstanceServiceClient;
 use serde_json::{Value, json};
 
-use super::{Filter, parse_tag, statuses};
+use super::{Filter, StatusName, parse_tag, statuses, time_before_now};
 use crate::cli::connect::{Connection, Output};
 use crate::cli::failure::{Failure, Reason};
 use crate::cli::output;
 
 /// Maximum number of instances that the command requests in one page.
 const PAGE_MAX: usize = 1000;
+/// Number of the newest field of `InstanceFilter` that this command sets.
+const NEEDED_FILTER_FIELD: u32 = 11;
 
 #[derive(Args, Debug)]
 pub(super) struct ListArgs {
@@ -28,6 +31,16 @@ pub(super) struct ListArgs {
     /// List only instances with this tag. If you repeat the option, an instance must have all of the tags.
     #[arg(long = "tag", value_name = "KEY=VALUE", value_parser = parse_tag)]
     tags: Vec<(String, String)>,
+    /// List only child orchestrations of the instance with this id.
+    #[arg(long, value_name = "ID")]
+    parent: Option<String>,
+    /// List only instances that have not ended and have not run for this time, such as 10m. An instance runs when its
+    /// orchestrator receives a result, an event or a timer.
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    idle_for: Option<Duration>,
+    /// List the oldest instances first.
+    #[arg(long, conflicts_with = "prefix")]
+    oldest_first: bool,
     /// Maximum number of instances to list.
     #[arg(long, value_name = "N", default_value_t = 100)]
     limit: usize,
@@ -50,16 +63,27 @@ pub(super) async fn run(
         let text = "--tag: an instance has only one value per key; pass each key once";
         return Err(Failure::new(Reason::Usage, text).into());
     }
+    let mut statuses = statuses(&args.filter.status);
+    if args.idle_for.is_some() && statuses.is_empty() {
+        statuses =
+            super::statuses(&[StatusName::Pending, StatusName::Running, StatusName::Suspended]);
+    }
+    let prefix = args.prefix.unwrap_or_default();
+    let newest_first = !args.oldest_first && prefix.is_empty();
+    let needs_new_server = newest_first || args.idle_for.is_some() || args.parent.is_some();
     let mut rpc = InstanceServiceClient::new(connection);
     let limit = if args.all { usize::MAX } else { args.limit };
     let mut request = own::ListInstancesRequest {
         filter: Some(own::InstanceFilter {
-            statuses: statuses(&args.filter.status),
-            id_prefix: args.prefix.unwrap_or_default(),
+            statuses,
+            id_prefix: prefix,
             created_from: args.filter.created_from,
             created_to: args.filter.created_to,
             name: args.name.unwrap_or_default(),
             tags,
+            parent_instance_id: args.parent.unwrap_or_default(),
+            updated_to: args.idle_for.map(time_before_now),
+            newest_first,
             ..Default::default()
         }),
         payloads: args.payloads && output == Output::Json,
@@ -69,6 +93,12 @@ pub(super) async fn run(
     while instances.len() < limit {
         request.page_size = (limit - instances.len()).min(PAGE_MAX) as i32;
         let page = rpc.list_instances(request.clone()).await.map_err(Failure::from)?.into_inner();
+        // An older server ignores the newer fields of the filter.
+        if page.newest_filter_field < NEEDED_FILTER_FIELD && needs_new_server {
+            let text = "the server has an older version: it ignores --parent and --idle-for, and it lists the oldest \
+                        instances first; update the server, or use --oldest-first";
+            return Err(Failure::new(Reason::Refused, text).into());
+        }
         instances.extend(page.instances);
         has_more = !page.next_after.is_empty();
         if !has_more {

@@ -7,8 +7,9 @@
 //! - [`read`]: get, wait;
 //! - [`history`]: the events of an instance.
 //!
-//! The command sends payloads unchanged and does not check them, because only the worker knows which payloads are
-//! valid. The SDKs read payloads as JSON, so a text needs quotation marks: `--input '"Ann"'`, not `--input Ann`.
+//! The SDKs read payloads as JSON, so a text needs quotation marks: `--input '"Ann"'`, not `--input Ann`. The command
+//! refuses an `--input` that is not JSON. It sends the content of `--input-file` unchanged, because a worker can also use
+//! another format.
 
 mod change;
 mod history;
@@ -24,6 +25,8 @@ use prost_types::Timestamp;
 
 use super::connect::{ServerArgs, durable_task_client};
 use super::failure::EXIT_CODES;
+use super::output;
+use crate::clock;
 
 /// Arguments of `durahub instance`.
 #[derive(Args, Debug)]
@@ -33,16 +36,15 @@ pub(super) struct InstanceArgs {
     command: InstanceCommand,
     #[command(flatten)]
     server: ServerArgs,
-    /// Task hub that contains the instances.
+    /// Task hub that contains the instances. Default: that of the connection string, or default.
     #[arg(
         long,
         global = true,
         value_name = "NAME",
         env = "DURAHUB_TASK_HUB",
-        default_value = "default",
         help_heading = "Server"
     )]
-    task_hub: String,
+    task_hub: Option<String>,
 }
 
 #[derive(Debug, Subcommand)]
@@ -56,15 +58,12 @@ enum InstanceCommand {
         /// Omit the input, the output and the custom status.
         #[arg(long)]
         no_payloads: bool,
-        /// Print the instance again after each change, until it ends.
-        #[arg(long)]
-        watch: bool,
         #[command(flatten)]
-        wait: Timeout,
+        watch: Watch,
     },
     /// List the instances of a task hub.
     ///
-    /// The oldest instance comes first. With --prefix, the list is sorted by id.
+    /// The newest instance comes first. With --prefix, the list is sorted by id.
     List(list::ListArgs),
     /// Wait until an instance has ended, then show it.
     Wait {
@@ -80,13 +79,7 @@ enum InstanceCommand {
         wait: Timeout,
     },
     /// Show the history events of an instance.
-    History {
-        /// Id of the instance.
-        id: String,
-        /// Execution id of the history. Default: the current execution.
-        #[arg(long, value_name = "ID")]
-        execution: Option<String>,
-    },
+    History(history::HistoryArgs),
     /// Send an external event to an instance.
     Raise {
         /// Id of the instance.
@@ -101,7 +94,7 @@ enum InstanceCommand {
         /// Id of the instance.
         id: String,
         /// Output of the terminated instance, as JSON.
-        #[arg(long, value_name = "JSON")]
+        #[arg(long, value_name = "JSON", value_parser = parse_json)]
         output_payload: Option<String>,
         /// Terminate the child orchestrations too.
         #[arg(long)]
@@ -145,11 +138,11 @@ enum InstanceCommand {
 
 /// Arguments for a payload.
 #[derive(Args, Clone, Debug)]
-struct Input {
+pub(super) struct Input {
     /// Payload as JSON. A text needs quotation marks, such as '"Ann"'.
-    #[arg(long, value_name = "JSON")]
+    #[arg(long, value_name = "JSON", value_parser = parse_json)]
     input: Option<String>,
-    /// File that contains the payload. Use - for standard input.
+    /// File that contains the payload. Its content is sent unchanged. Use - for standard input.
     #[arg(long, value_name = "FILE", conflicts_with = "input")]
     input_file: Option<PathBuf>,
 }
@@ -159,6 +152,17 @@ struct Input {
 struct Timeout {
     /// Time limit for the wait, such as 30s or 5m. Default: no limit.
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    timeout: Option<Duration>,
+}
+
+/// Arguments of commands that can wait for the end of the instance.
+#[derive(Args, Clone, Debug)]
+struct Watch {
+    /// Print the instance after each change, until it ends. If it does not change, print what it waits for.
+    #[arg(long)]
+    watch: bool,
+    /// Time limit for --watch, such as 30s or 5m. Default: no limit.
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration, requires = "watch")]
     timeout: Option<Duration>,
 }
 
@@ -174,20 +178,20 @@ struct StartArgs {
     /// Version of the orchestrator.
     #[arg(long, value_name = "TEXT")]
     version_name: Option<String>,
-    /// Start time in UTC, such as 2030-01-31T08:00:00Z. Default: the instance starts at once.
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    /// Start time: a time in UTC such as 2030-01-31T08:00:00Z, or a duration from now such as 10s. Default: the instance
+    /// starts at once.
+    #[arg(long, value_name = "TIME", value_parser = parse_future_time)]
     at: Option<Timestamp>,
     /// Tag of the instance. Repeat the option for several tags.
     #[arg(long = "tag", value_name = "KEY=VALUE", value_parser = parse_tag)]
     tags: Vec<(String, String)>,
-    /// Replace an existing instance with the same id if it has one of these statuses.
+    /// Replace an existing instance with the same id if it has one of these statuses. The history of the old instance is
+    /// deleted. pending, running and suspended include terminated. Without this option, an existing instance is never
+    /// replaced.
     #[arg(long, value_enum, value_name = "STATUS", value_delimiter = ',')]
     replace: Vec<StatusName>,
-    /// Print the instance after each change, until it ends.
-    #[arg(long)]
-    watch: bool,
     #[command(flatten)]
-    wait: Timeout,
+    watch: Watch,
 }
 
 #[derive(Args, Debug)]
@@ -215,7 +219,8 @@ struct Filter {
     /// Select only instances with one of these statuses.
     #[arg(long, value_enum, value_name = "STATUS", value_delimiter = ',')]
     status: Vec<StatusName>,
-    /// Select only instances that were created at this time or later, such as 2030-01-31T08:00:00Z.
+    /// Select only instances that were created at this time or later: a time in UTC such as 2030-01-31T08:00:00Z, or a
+    /// duration before now such as 1h.
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     created_from: Option<Timestamp>,
     /// Select only instances that were created at this time or earlier.
@@ -241,6 +246,13 @@ enum StatusName {
     Terminated,
 }
 
+impl StatusName {
+    /// Whether an instance with this status has not ended.
+    fn is_active(self) -> bool {
+        matches!(self, StatusName::Pending | StatusName::Running | StatusName::Suspended)
+    }
+}
+
 impl From<StatusName> for OrchestrationStatus {
     fn from(name: StatusName) -> Self {
         match name {
@@ -259,8 +271,54 @@ fn statuses(names: &[StatusName]) -> Vec<i32> {
     names.iter().map(|&name| OrchestrationStatus::from(name).into()).collect()
 }
 
+/// Parses a time in the past. A duration such as `1h` means the time before now.
 pub(super) fn parse_time(text: &str) -> Result<Timestamp, String> {
-    text.parse().map_err(|_| "write a time such as 2030-01-31T08:00:00Z".to_owned())
+    parse_relative_time(text, time_before_now)
+}
+
+/// Parses a time in the future. A duration such as `10s` means the time after now.
+pub(super) fn parse_future_time(text: &str) -> Result<Timestamp, String> {
+    parse_relative_time(text, |duration| time_after(clock::now(), nanos(duration)))
+}
+
+fn parse_relative_time(
+    text: &str,
+    to_time: impl Fn(Duration) -> Timestamp,
+) -> Result<Timestamp, String> {
+    let time = text.parse().ok().or_else(|| humantime::parse_duration(text).ok().map(to_time));
+    time.ok_or_else(|| "write a time such as 2030-01-31T08:00:00Z, or a duration such as 1h".into())
+}
+
+fn time_before_now(duration: Duration) -> Timestamp {
+    time_after(clock::now(), -nanos(duration))
+}
+
+fn time_after(now: i64, nanos: i64) -> Timestamp {
+    output::nanos_to_timestamp(now.saturating_add(nanos))
+}
+
+fn nanos(duration: Duration) -> i64 {
+    i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX)
+}
+
+/// Returns a payload unchanged if it is JSON. Otherwise the worker could not read it. The error shows how to write the
+/// payload, because the shell removes quotation marks.
+fn parse_json(text: &str) -> Result<String, String> {
+    let is_json = |text: &str| serde_json::from_str::<serde::de::IgnoredAny>(text).is_ok();
+    if is_json(text) {
+        return Ok(text.to_owned());
+    }
+    let with_double_quotes = text.replace('\'', "\"");
+    let json = match text.chars().next() {
+        Some('[' | '{') if is_json(&with_double_quotes) => with_double_quotes,
+        Some('[' | '{') => {
+            return Err("this is not JSON; put the whole value into single quotes, and each name and text into double \
+                        quotes, such as '{\"name\": \"Ann\"}'"
+                .to_owned());
+        }
+        _ => serde_json::json!(text).to_string(),
+    };
+    Err(format!("this is not JSON; write '{}'", json.replace('\'', r"'\''")))
 }
 
 fn parse_tag(text: &str) -> Result<(String, String), String> {
@@ -273,26 +331,25 @@ fn parse_tag(text: &str) -> Result<(String, String), String> {
 /// Runs a command and prints its output.
 pub(super) async fn run(args: InstanceArgs) -> anyhow::Result<()> {
     let output = args.server.output;
-    let connection = args.server.connect(Some(&args.task_hub)).await?;
+    let task_hub = args.server.task_hub(args.task_hub.as_deref());
+    let connection = args.server.connect(Some(&task_hub)).await?;
     let rpc = durable_task_client(connection.clone());
     match args.command {
-        InstanceCommand::Start(start) => change::start(rpc, output, start).await,
-        InstanceCommand::Get { id, no_payloads, watch: false, wait: _ } => {
-            read::get(rpc, output, &id, !no_payloads).await
+        InstanceCommand::Start(start) => change::start(connection, output, start).await,
+        InstanceCommand::Get { id, no_payloads, watch: Watch { watch: false, .. } } => {
+            read::get(connection, output, &id, !no_payloads).await
         }
-        InstanceCommand::Get { id, no_payloads, watch: true, wait } => {
-            read::watch(rpc, output, &id, Until::End, !no_payloads, wait.timeout).await
+        InstanceCommand::Get { id, no_payloads, watch: Watch { watch: true, timeout } } => {
+            read::watch(connection, output, &id, Until::End, !no_payloads, timeout).await
         }
         InstanceCommand::List(args) => list::run(connection, output, args).await,
         InstanceCommand::Wait { id, until, watch: false, wait } => {
-            read::wait(rpc, output, &id, until, wait.timeout).await
+            read::wait(connection, output, &id, until, wait.timeout).await
         }
         InstanceCommand::Wait { id, until, watch: true, wait } => {
-            read::watch(rpc, output, &id, until, true, wait.timeout).await
+            read::watch(connection, output, &id, until, true, wait.timeout).await
         }
-        InstanceCommand::History { id, execution } => {
-            history::show(rpc, output, &id, execution).await
-        }
+        InstanceCommand::History(args) => history::show(rpc, output, args).await,
         InstanceCommand::Raise { id, name, data } => {
             change::raise(rpc, output, id, name, data).await
         }
@@ -304,5 +361,35 @@ pub(super) async fn run(args: InstanceArgs) -> anyhow::Result<()> {
         InstanceCommand::Restart { id, new_id } => change::restart(rpc, output, id, new_id).await,
         InstanceCommand::Rewind { id, reason } => change::rewind(rpc, output, id, reason).await,
         InstanceCommand::Purge(purge) => change::purge(rpc, output, purge).await,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_can_be_relative_to_now() {
+        let now = clock::now() / 1_000_000_000;
+        assert!((now - 3601..=now - 3599).contains(&parse_time("1h").unwrap().seconds));
+        assert!((now + 9..=now + 11).contains(&parse_future_time("10s").unwrap().seconds));
+        for parse in [parse_time, parse_future_time] {
+            assert_eq!(parse("1970-01-01T00:00:07Z").unwrap().seconds, 7);
+            assert!(parse("yesterday").is_err() && parse("5").is_err());
+        }
+        assert!(parse_time("1000000years").is_ok(), "a time before 1677 becomes the earliest time");
+    }
+
+    #[test]
+    fn payloads_that_are_not_json_are_refused_with_the_right_quotation_marks() {
+        for json in ["5", "\"Ann\"", "null", "{\"a\": [1, 2]}"] {
+            assert_eq!(parse_json(json).as_deref(), Ok(json));
+        }
+        let hint = |text: &str| parse_json(text).unwrap_err();
+        assert_eq!(hint("Tokyo"), "this is not JSON; write '\"Tokyo\"'");
+        assert_eq!(hint("it's"), r#"this is not JSON; write '"it'\''s"'"#);
+        assert_eq!(hint("['Tokyo']"), "this is not JSON; write '[\"Tokyo\"]'");
+        assert!(hint("{name: Ann}").ends_with("such as '{\"name\": \"Ann\"}'"));
+        assert_eq!(hint(""), "this is not JSON; write '\"\"'");
     }
 }

@@ -2,47 +2,81 @@
 
 use std::time::Duration;
 
-use durahub_proto::own::{Instance, InstanceStatus};
+use durahub_proto::own::instance_service_client::InstanceServiceClient;
+use durahub_proto::own::{self, Instance, InstanceStatus, WaitingReason};
 use durahub_proto::wire;
+use serde_json::Value;
 use tokio::time::Instant;
+use tonic::{Code, Status};
 
 use super::Until;
-use crate::cli::connect::{Output, Rpc};
+use crate::cli::connect::{Connection, Output, Rpc, durable_task_client};
 use crate::cli::failure::{Failure, Reason};
 use crate::cli::output;
+use crate::clock;
+use crate::telemetry::logs;
 
 /// With `--watch`, the command requests the instance again after this time. The protocol has no call that reports every
 /// change.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// While the server cannot be reached, the command repeats its call after this time.
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// With `--watch`, the command asks what the instance waits for if the instance has not changed for this time.
+const QUIET_TIME: Duration = Duration::from_secs(1);
 
 pub(super) async fn get(
-    mut rpc: Rpc,
+    connection: Connection,
     output: Output,
     id: &str,
     payloads: bool,
 ) -> anyhow::Result<()> {
-    let state = get_state(&mut rpc, id, payloads).await?;
-    print_instance(output, &state)
+    let mut rpc = durable_task_client(connection.clone());
+    let mut state = get_state(&mut rpc, id, payloads).await?;
+    if !payloads && state.status() == InstanceStatus::Failed {
+        // The server sends the failure only together with the payloads. If they are too large for a message, the failure
+        // stays hidden.
+        state.failure = get_state(&mut rpc, id, true).await.ok().and_then(|state| state.failure);
+    }
+    let waiting = waiting_reasons(connection, &state).await;
+    print_instance(output, &state, &waiting)
 }
 
-fn print_instance(output: Output, state: &Instance) -> anyhow::Result<()> {
+fn print_instance(
+    output: Output,
+    state: &Instance,
+    waiting: &[WaitingReason],
+) -> anyhow::Result<()> {
     match output {
-        Output::Table => output::print(&output::instance(state)),
-        Output::Json => output::print_json(&output::instance_json(state)),
+        Output::Table => output::print(&output::instance(state, waiting)),
+        Output::Json => output::print_json(&instance_json(state, waiting)),
     }
 }
 
-async fn get_state(rpc: &mut Rpc, id: &str, payloads: bool) -> Result<Instance, Failure> {
-    let response = rpc.get_instance(get_request(id, payloads)).await?.into_inner();
-    existing_state(id, response)
+fn instance_json(state: &Instance, waiting: &[WaitingReason]) -> Value {
+    let mut json = output::instance_json(state);
+    if !waiting.is_empty() {
+        json["waitingFor"] = waiting.iter().map(output::waiting_json).collect();
+    }
+    json
 }
 
-/// Returns an error if the instance does not exist.
-///
-/// Some calls succeed for an unknown instance (R2.36, R2.49, R2.93). The commands check the id before such a call,
-/// because the user probably mistyped the id.
-pub(super) async fn check_exists(rpc: &mut Rpc, id: &str) -> Result<(), Failure> {
-    get_state(rpc, id, false).await.map(drop)
+/// Returns what an instance waits for. The result is empty if the instance has ended, or if the server cannot say it.
+async fn waiting_reasons(connection: Connection, state: &Instance) -> Vec<WaitingReason> {
+    if has_ended(state) {
+        return Vec::new();
+    }
+    let request = own::GetWaitingReasonsRequest { instance_id: state.instance_id.clone() };
+    let response = InstanceServiceClient::new(connection).get_waiting_reasons(request).await;
+    response.map(|response| response.into_inner().reasons).unwrap_or_default()
+}
+
+pub(super) async fn get_state(
+    rpc: &mut Rpc,
+    id: &str,
+    payloads: bool,
+) -> Result<Instance, Failure> {
+    let response = rpc.get_instance(get_request(id, payloads)).await?.into_inner();
+    existing_state(id, response)
 }
 
 fn get_request(id: &str, payloads: bool) -> wire::GetInstanceRequest {
@@ -58,62 +92,136 @@ fn existing_state(id: &str, response: wire::GetInstanceResponse) -> Result<Insta
     })
 }
 
+/// Repeats calls while the server cannot be reached, for example because it restarts. The first problem is reported on
+/// standard error.
+#[derive(Default)]
+struct Patience {
+    is_reported: bool,
+}
+
+impl Patience {
+    /// Returns an error, unless the caller should repeat the call. In this case, the function waits a moment.
+    async fn wait_after(&mut self, status: Status) -> Result<(), Failure> {
+        // A status with a source comes from the connection, and not from the server.
+        let is_interrupted =
+            status.code() == Code::Unavailable || std::error::Error::source(&status).is_some();
+        if !is_interrupted {
+            return Err(status.into());
+        }
+        if !std::mem::replace(&mut self.is_reported, true) {
+            logs::print_error(&format!("{}; trying again\n", Failure::from(status)));
+        }
+        tokio::time::sleep(RETRY_INTERVAL).await;
+        Ok(())
+    }
+}
+
 /// Waits until an instance has started or ended, then prints the instance. The command does not poll: the server
 /// responds to the call when the instance has reached this state.
 pub(super) async fn wait(
-    mut rpc: Rpc,
+    connection: Connection,
     output: Output,
     id: &str,
     until: Until,
     timeout: Option<Duration>,
 ) -> anyhow::Result<()> {
-    check_exists(&mut rpc, id).await?;
-    let request = get_request(id, true);
+    let mut rpc = durable_task_client(connection);
     let call = async {
-        match until {
-            Until::Start => rpc.wait_for_instance_start(request).await,
-            Until::End => rpc.wait_for_instance_completion(request).await,
+        let (mut patience, mut is_known) = (Patience::default(), false);
+        loop {
+            let request = get_request(id, is_known);
+            let response = match until {
+                // The server also waits for instances that do not exist yet. But the user probably mistyped the id, so
+                // the first call only checks it.
+                _ if !is_known => rpc.get_instance(request).await,
+                Until::Start => rpc.wait_for_instance_start(request).await,
+                Until::End => rpc.wait_for_instance_completion(request).await,
+            };
+            match response {
+                Ok(response) => {
+                    let state = existing_state(id, response.into_inner())?;
+                    if std::mem::replace(&mut is_known, true) {
+                        return Ok::<_, Failure>(state);
+                    }
+                }
+                Err(status) => patience.wait_after(status).await?,
+            }
         }
     };
-    let response = match timeout {
-        None => call.await,
-        Some(time) => tokio::time::timeout(time, call).await.map_err(|_| timed_out(id, time))?,
+    let state = match timeout {
+        None => call.await?,
+        Some(time) => tokio::time::timeout(time, call).await.map_err(|_| timed_out(id, time))??,
     };
-    let state = existing_state(id, response.map_err(Failure::from)?.into_inner())?;
-    print_instance(output, &state)?;
+    print_instance(output, &state, &[])?;
     check_completed(&state, until)
 }
 
-/// Prints the instance after each change: as a line of text, or as a JSON object on one line.
+/// Prints the instance after each change, until it has started or ended.
 pub(super) async fn watch(
-    mut rpc: Rpc,
+    connection: Connection,
     output: Output,
     id: &str,
     until: Until,
     payloads: bool,
     timeout: Option<Duration>,
 ) -> anyhow::Result<()> {
-    let deadline = timeout.and_then(|time| Instant::now().checked_add(time));
+    let limit = timeout.unwrap_or(Duration::MAX);
+    tokio::time::timeout(limit, print_changes(connection, output, id, until, payloads))
+        .await
+        .map_err(|_| timed_out(id, limit))?
+}
+
+/// Prints the instance after each change: as a line of text, or as a JSON object on one line. If the instance does not
+/// change for a while, prints what it waits for.
+async fn print_changes(
+    connection: Connection,
+    output: Output,
+    id: &str,
+    until: Until,
+    payloads: bool,
+) -> anyhow::Result<()> {
+    let mut rpc = durable_task_client(connection.clone());
+    let mut patience = Patience::default();
     let mut printed: Option<Instance> = None;
+    let (mut asked, mut waiting) = (Instant::now(), String::new());
     loop {
-        let state = get_state(&mut rpc, id, payloads).await?;
-        let is_reached = match until {
-            Until::Start => state.status() != InstanceStatus::Pending,
-            Until::End => has_ended(&state),
-        };
-        if printed.as_ref() != Some(&state) {
-            match output {
-                Output::Table => output::print(&status_line(&state))?,
-                Output::Json => output::print(&format!("{}\n", output::instance_json(&state)))?,
+        let state = match rpc.get_instance(get_request(id, payloads)).await {
+            Ok(response) => {
+                patience = Patience::default();
+                Some(existing_state(id, response.into_inner())?)
             }
-        }
-        if is_reached {
-            return check_completed(&state, until);
-        }
-        printed = Some(state);
-        let is_late = deadline.is_some_and(|deadline| Instant::now() >= deadline);
-        if let Some(time) = timeout.filter(|_| is_late) {
-            return Err(timed_out(id, time).into());
+            Err(status) => patience.wait_after(status).await.map(|()| None)?,
+        };
+        if let Some(state) = state {
+            let is_reached = match until {
+                Until::Start => state.status() != InstanceStatus::Pending,
+                Until::End => has_ended(&state),
+            };
+            if printed.as_ref() != Some(&state) {
+                match output {
+                    Output::Table => output::print(&status_line(&state))?,
+                    Output::Json => output::print(&format!("{}\n", instance_json(&state, &[])))?,
+                }
+                (asked, waiting) = (Instant::now(), String::new());
+            } else if asked.elapsed() >= QUIET_TIME {
+                asked = Instant::now();
+                let reasons = waiting_reasons(connection.clone(), &state).await;
+                // The texts contain durations, which change all the time. They are no reason to print a text again.
+                let texts = reasons.iter().map(|reason| reason.text.as_str()).collect::<String>();
+                let texts = texts.replace(|c: char| c.is_ascii_digit(), "");
+                if std::mem::replace(&mut waiting, texts) != waiting {
+                    match output {
+                        Output::Table => output::print(&waiting_lines(&state, &reasons))?,
+                        Output::Json => {
+                            output::print(&format!("{}\n", instance_json(&state, &reasons)))?;
+                        }
+                    }
+                }
+            }
+            if is_reached {
+                return check_completed(&state, until);
+            }
+            printed = Some(state);
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -122,17 +230,24 @@ pub(super) async fn watch(
 /// Formats an instance as one line: the time of the last change, the status, and the failure, output or custom status.
 fn status_line(state: &Instance) -> String {
     let at = output::time(state.last_updated.as_ref());
+    let failure = state.failure.as_ref().map(output::failure_text);
+    let details = failure.as_ref().or(state.output.as_ref()).or(state.custom_status.as_ref());
+    line(&at, state, details.map_or("", String::as_str))
+}
+
+/// Formats what an instance waits for, with one line for each reason.
+fn waiting_lines(state: &Instance, reasons: &[WaitingReason]) -> String {
+    let now = output::time(Some(&output::nanos_to_timestamp(clock::now())));
+    reasons.iter().map(|reason| line(&now, state, &reason.text)).collect()
+}
+
+fn line(at: &str, state: &Instance, details: &str) -> String {
     let status = output::status_name(state.status());
-    let failure = state.failure.as_ref().map(|failure| &failure.error_message);
-    let details = failure.or(state.output.as_ref()).or(state.custom_status.as_ref());
-    let line = format!(
-        "{at}  {status:11}  {}",
-        output::escape_controls(details.map_or("", String::as_str))
-    );
+    let line = format!("{at}  {status:11}  {}", output::escape_controls(details));
     format!("{}\n", line.trim_end())
 }
 
-fn has_ended(state: &Instance) -> bool {
+pub(super) fn has_ended(state: &Instance) -> bool {
     use InstanceStatus::{Canceled, Completed, Failed, Terminated};
     matches!(state.status(), Canceled | Completed | Failed | Terminated)
 }
