@@ -36,6 +36,20 @@ pub fn deadline(limit: Duration) -> Option<Instant> {
     Instant::now().checked_add(limit)
 }
 
+/// Formats a duration for people, with one number and one unit: `41s`, `14m`, `5h` or `3d`.
+#[must_use]
+pub fn approximate(duration: Duration) -> String {
+    const MINUTE: u64 = 60;
+    const HOUR: u64 = 60 * MINUTE;
+    const DAY: u64 = 24 * HOUR;
+    match duration.as_secs() {
+        seconds if seconds < 2 * MINUTE => format!("{seconds}s"),
+        seconds if seconds < 2 * HOUR => format!("{}m", seconds / MINUTE),
+        seconds if seconds < 2 * DAY => format!("{}h", seconds / HOUR),
+        seconds => format!("{}d", seconds / DAY),
+    }
+}
+
 /// Returns 64 random bits that other machines cannot predict. They differ between calls, threads and nodes.
 ///
 /// The bits come from the standard library's hasher, which gets its keys from the operating system.
@@ -128,6 +142,20 @@ mod tests {
     fn a_time_limit_that_the_clock_cannot_represent_is_none() {
         assert!(deadline(Duration::from_secs(1)).is_some_and(|at| at > Instant::now()));
         assert_eq!(deadline(Duration::MAX), None);
+    }
+
+    #[test]
+    fn approximate_durations_have_one_unit() {
+        for (seconds, text) in [
+            (0, "0s"),
+            (119, "119s"),
+            (120, "2m"),
+            (7199, "119m"),
+            (90_000, "25h"),
+            (172_800, "2d"),
+        ] {
+            assert_eq!(approximate(Duration::from_secs(seconds)), text);
+        }
     }
 
     #[test]

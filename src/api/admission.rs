@@ -30,6 +30,7 @@ pub(crate) fn admission_class(command: &Command) -> AdmissionClass {
         | Command::CompleteTurn(_)
         | Command::FailTurn(_)
         | Command::CompleteActivity(_)
+        | Command::RecordLostDelivery(_)
         | Command::CompleteBatch(_)
         | Command::FailBatch(_)
         | Command::FireTimers(_)

@@ -6,7 +6,7 @@ use durahub_proto::{Text, wire};
 use prost::Message as _;
 use tonic::{Response, Status};
 
-use super::pages::{Slice, SliceQuery, fits_into_page, page_size, wrong_token};
+use super::pages::{Slice, SliceQuery, page_size, wrong_token};
 use super::{Api, SEND_LIMIT, open_partition, status};
 use crate::admission::throttle::RequestPermit;
 use crate::engine::command::{PurgeEntities, SignalEntity};
@@ -135,7 +135,7 @@ impl SliceQuery for ListEntities {
     }
 
     fn slice(answer: EntitySlice) -> Slice<wire::EntityMetadata> {
-        let entry = |it: ListedEntity| (it.cursor, without_large_state(it.entity));
+        let entry = |it: ListedEntity| (it.cursor, it.entity);
         let entries = answer.entities.into_iter().map(entry).collect();
         Slice { entries, reached: answer.reached, rows: answer.rows }
     }
@@ -162,19 +162,6 @@ fn parse_token(text: &str, by_time: bool) -> Option<ListCursor> {
         _ => return None,
     };
     Some(ListCursor { time, instance: String::from_utf8(id.to_vec()).ok()? })
-}
-
-/// Removes the state of an entity if the state is too large for a page. A client that reads this entity with
-/// `GetEntity` receives an error with the size.
-fn without_large_state(entity: wire::EntityMetadata) -> wire::EntityMetadata {
-    if fits_into_page(&entity) {
-        return entity;
-    }
-    tracing::warn!(
-        entity = entity.instance_id,
-        "entity listed without its state, because the state does not fit into a message"
-    );
-    wire::EntityMetadata { serialized_state: None, ..entity }
 }
 
 #[cfg(test)]

@@ -83,7 +83,8 @@ impl Api {
     ) -> Result<HistoryReader, Status> {
         let at = InstanceKey::new(hub, request.instance_id.as_str());
         let partition = self.0.partitions.of(hub, &at.instance).clone();
-        let head = read_partition(&partition, GetHead { at: at.clone() }).await?.record;
+        let head =
+            read_partition(&partition, GetHead { at: at.clone(), steps: false }).await?.record;
         let execution_id =
             request.execution_id.as_ref().map(Text::as_str).filter(|id| !id.is_empty());
         let head = head.filter(|head| execution_id.is_none_or(|id| id == head.execution_id));

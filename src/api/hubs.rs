@@ -39,11 +39,6 @@ impl Api {
     /// Creates a task hub for a client, unless the task hub exists. With `recreate`, an existing task hub and all its
     /// instances are deleted first.
     async fn create_hub_for_client(&self, name: &str, recreate: bool) -> Result<u32, Status> {
-        // If the task hub exists, the node proposes no command. Therefore the call succeeds even if the node is short
-        // of disk space or memory (R2.97).
-        if !recreate && let Some(hub) = self.read_hub(name).await? {
-            return Ok(hub.id);
-        }
         let command = CreateHub { name: name.to_owned(), recreate };
         let class = admission_class(&Command::CreateHub(command.clone()));
         self.propose_create_hub(command, class).await
@@ -61,13 +56,22 @@ impl Api {
                 "taskhub: a name must have 1 to {HUB_NAME_LENGTH} characters: letters, digits, '-' and '_'"
             )));
         }
+        // If the task hub exists, the node proposes no command. Therefore the call succeeds even if the node is short of
+        // disk space or memory (R2.97), and the log only contains new task hubs.
+        if !recreate && let Some(hub) = self.read_hub(&name).await? {
+            return Ok(hub.id);
+        }
         let command = Command::CreateHub(command).into_bytes();
         match propose_admitted(&self.0.metadata, command, class).await? {
             Reply::Hub { id } => {
                 if recreate {
                     self.close_deleted_hubs().await;
                 }
-                tracing::info!(hub = name, id, recreate, "task hub created");
+                match class {
+                    // The configuration names this task hub, so the operator knows it.
+                    AdmissionClass::Always => tracing::debug!(hub = name, id, "task hub created"),
+                    _ => tracing::info!(hub = name, id, recreate, "task hub created"),
+                }
                 Ok(id)
             }
             other => Err(Status::internal(format!("unexpected reply: {other:?}"))),
@@ -103,7 +107,8 @@ impl Api {
             None if self.0.settings.dynamic_hubs => self.create_hub_for_client(name, false).await,
             // The protocol contract prescribes the beginning of this error text (R1.9).
             None => Err(Status::not_found(format!(
-                "Task hub not found: {name}. Start the server with --task-hubs {name} or --dynamic-task-hubs"
+                "Task hub not found: {name}. `durahub hub list` shows the task hubs, and `durahub hub create {name}` \
+                 creates it"
             ))),
         }
     }
@@ -210,7 +215,7 @@ impl Api {
         let hub = read_hub().await?;
         let defaults = self.0.settings.rules.get().retention;
         let retention = defaults.for_hub(&hub);
-        tracing::info!(hub = name, ?retention, "retention times of the task hub changed");
+        tracing::info!(hub = name, %retention, "retention times of the task hub changed");
         let task_hub = Some(hub_response(name, &hub, &defaults));
         Ok(own::SetRetentionResponse { task_hub })
     }

@@ -110,7 +110,8 @@ impl Api {
             let reading = async {
                 let reader = reader::linearizable_reader(partition).await?;
                 is_local = reader.is_here();
-                let head = reader.read_inline(GetHead { at: at.clone() }).await?.record;
+                let head =
+                    reader.read_inline(GetHead { at: at.clone(), steps: false }).await?.record;
                 let status = head.map(|head| head.status());
                 if !status.is_some_and(|status| condition.is_met_by(status)) {
                     return Ok((status, None));
@@ -127,7 +128,10 @@ impl Api {
                     // If the state is too large, the answer does not contain it. Therefore the status must be read
                     // separately.
                     None if state.too_large.is_some() => {
-                        let head = reader.read_inline(GetHead { at: at.clone() }).await?.record;
+                        let head = reader
+                            .read_inline(GetHead { at: at.clone(), steps: false })
+                            .await?
+                            .record;
                         head.is_some_and(|head| condition.is_met_by(head.status()))
                     }
                     // The instance was purged (R2.37).

@@ -5,9 +5,7 @@ use durahub_proto::{Text, own, wire};
 use prost::Message;
 use tonic::{Response, Status};
 
-use super::pages::{
-    PAGE_MAX, Page, PageToken, Slice, SliceQuery, fits_into_page, own_page_size, page_size,
-};
+use super::pages::{PAGE_MAX, Page, PageToken, Slice, SliceQuery, own_page_size, page_size};
 use super::{Api, read_partition};
 use crate::admission::throttle::RequestPermit;
 use crate::engine::ListCursor;
@@ -16,6 +14,8 @@ use crate::engine::time::nanos;
 
 /// Maximum number of instance states that one read requests: 64 without payloads, 4 with payloads.
 const STATES: [usize; 2] = [64, 4];
+/// Number of the newest field of `InstanceFilter` that this server knows.
+const NEWEST_FILTER_FIELD: u32 = 11;
 
 impl Api {
     /// Returns a page of orchestrations with their states.
@@ -41,7 +41,8 @@ impl Api {
         let token = query.continuation_token.as_ref();
         let after = PageToken::parse("query.continuationToken", token, order)?;
         let reserved = self.reserve_response(permit).await?;
-        let page = self.read_states(list, after, count, query.fetch_inputs_and_outputs).await?;
+        let payloads = query.fetch_inputs_and_outputs;
+        let page = self.read_states(list, false, after, count, payloads).await?;
         Ok(reserved.respond(wire::QueryInstancesResponse {
             orchestration_state: page.entries,
             continuation_token: PageToken::encode_next(order, page.next).map(Text::from),
@@ -64,6 +65,11 @@ impl Api {
                 "filter: ended_from and ended_to cannot be combined with id_prefix, created_from or created_to",
             ));
         }
+        if filter.newest_first && !filter.id_prefix.is_empty() {
+            return Err(Status::invalid_argument(
+                "filter: newest_first cannot be combined with id_prefix, because that list is sorted by id",
+            ));
+        }
         let order = i32::from(match filter.id_prefix.as_str() {
             _ if is_by_end => ListOrder::Ended,
             "" => ListOrder::Created,
@@ -78,13 +84,19 @@ impl Api {
             prefix: filter.id_prefix,
             name: filter.name,
             tags: filter.tags,
+            parent: filter.parent_instance_id,
+            updated_before: filter.updated_to.as_ref().map(exclusive_end),
         };
-        let after = PageToken::parse("after", Some(&request.after.into()), order)?;
+        // A page token is valid for one direction only.
+        let token_order = if filter.newest_first { -order } else { order };
+        let after = PageToken::parse("after", Some(&request.after.into()), token_order)?;
         let reserved = self.reserve_response(permit).await?;
-        let page = self.read_states(list, after, count, request.payloads).await?;
+        let newest_first = filter.newest_first;
+        let page = self.read_states(list, newest_first, after, count, request.payloads).await?;
         Ok(reserved.respond(own::ListInstancesResponse {
             instances: page.entries,
-            next_after: PageToken::encode_next(order, page.next).unwrap_or_default(),
+            next_after: PageToken::encode_next(token_order, page.next).unwrap_or_default(),
+            newest_filter_field: NEWEST_FILTER_FIELD,
         }))
     }
 
@@ -120,13 +132,14 @@ impl Api {
     async fn read_states<T: Message + From<wire::OrchestrationState>>(
         &self,
         list: ListFilter,
+        newest_first: bool,
         after: Option<ListCursor>,
         count: usize,
         payloads: bool,
     ) -> Result<Page<T>, Status> {
         let list = &list;
         let load = async |entries: Vec<(ListCursor, String)>| {
-            let cursors = entries.into_iter().map(|(cursor, _)| cursor);
+            let cursors = entries.into_iter().map(|(cursor, _)| merge_key(cursor, newest_first));
             let mut states = Vec::new();
             for (partition, mut cursors) in
                 self.group_by_partition(list.hub, cursors, |cursor| &cursor.instance)
@@ -141,17 +154,21 @@ impl Api {
                     }
                     // A partition returns no state for an instance that has changed and no longer belongs to the list.
                     let read = cursors.drain(..answer.len().min(cursors.len())).zip(answer);
-                    states.extend(read.filter_map(|(cursor, it)| Some((cursor, it.state?))));
+                    let read = read.filter_map(|(cursor, it)| Some((cursor, it.state?)));
+                    states.extend(read.map(|(at, state)| (merge_key(at, newest_first), state)));
                 }
             }
-            // A node of an older version ignores the conditions for the name and the tags. Therefore they are checked
-            // again here.
-            states.retain(|(_, state)| list.includes_name_and_tags(&state.name, &state.tags));
+            // A node of an older version ignores the conditions for the name, the tags, the parent and the last update.
+            // Therefore they are checked again here.
+            states.retain(|(_, state)| {
+                list.includes_name_and_tags(&state.name, &state.tags)
+                    && list.includes_parent(state.parent_instance_id.as_ref().map(Text::as_str))
+                    && list.includes_update(state.last_updated_timestamp.as_ref().map_or(0, nanos))
+            });
             states.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
-            let entry = |(cursor, state)| (cursor, T::from(without_large_payloads(state)));
-            Ok(states.into_iter().map(entry).collect())
+            Ok(states.into_iter().map(|(cursor, state)| (cursor, T::from(state))).collect())
         };
-        let query = ListInstances { list: list.clone(), ..Default::default() };
+        let query = ListInstances { list: list.clone(), newest_first, ..Default::default() };
         self.read_and_load_page(query, after, count, STATES[usize::from(payloads)], load).await
     }
 }
@@ -161,14 +178,33 @@ impl SliceQuery for ListInstances {
     type Entry = String;
 
     fn next(&self, after: Option<ListCursor>, limit: u32) -> ListInstances {
-        ListInstances { list: self.list.clone(), after, limit }
+        let newest_first = self.newest_first;
+        let after = after.map(|cursor| merge_key(cursor, newest_first));
+        ListInstances { list: self.list.clone(), after, limit, newest_first }
+    }
+
+    fn check(&self, answer: &ListSlice) -> Result<(), Status> {
+        if self.newest_first && !answer.newest_first {
+            return Err(Status::failed_precondition(
+                "a node of an older version cannot list the newest instances first; update all nodes, or list the \
+                 oldest instances first",
+            ));
+        }
+        Ok(())
     }
 
     fn slice(answer: ListSlice) -> Slice<String> {
-        let entry = |cursor: ListCursor| (cursor.clone(), cursor.instance);
+        let key = |cursor| merge_key(cursor, answer.newest_first);
+        let entry = |cursor: ListCursor| (key(cursor.clone()), cursor.instance);
         let entries = answer.cursors.into_iter().map(entry).collect();
-        Slice { entries, reached: answer.reached, rows: answer.rows }
+        Slice { entries, reached: answer.reached.map(key), rows: answer.rows }
     }
+}
+
+/// Converts a cursor of a partition to its sort key in the merged list, and back. The merged list is always in ascending
+/// order. So if the newest instances come first, the keys have inverted times.
+fn merge_key(cursor: ListCursor, newest_first: bool) -> ListCursor {
+    ListCursor { time: if newest_first { !cursor.time } else { cursor.time }, ..cursor }
 }
 
 /// Converts the end of a time range. The requested range includes its end (R2.74), but [`ListFilter::before`] is
@@ -188,23 +224,27 @@ pub(super) fn statuses(field: &str, numbers: &[i32]) -> Result<Vec<i32>, Status>
     }
 }
 
-/// Removes the payloads and failure details of an instance if they are too large for a page (R2.80). A client that
-/// reads this instance with `GetInstance` receives an error with the size.
-fn without_large_payloads(state: wire::OrchestrationState) -> wire::OrchestrationState {
-    if fits_into_page(&state) {
-        return state;
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// During an upgrade, the leader of a partition can have an older version. It ignores the requested order.
+    #[test]
+    fn a_list_in_the_wrong_order_is_refused() {
+        let query = ListInstances { newest_first: true, ..Default::default() };
+        let refused = query.check(&ListSlice::default()).expect_err("an older leader");
+        assert_eq!(refused.code(), tonic::Code::FailedPrecondition);
+        assert!(query.check(&ListSlice { newest_first: true, ..Default::default() }).is_ok());
+        assert!(ListInstances::default().check(&ListSlice::default()).is_ok());
     }
-    tracing::warn!(
-        instance = state.instance_id,
-        bytes = state.encoded_len(),
-        limit = super::SEND_LIMIT,
-        "instance listed without its payloads, because they do not fit into a message"
-    );
-    wire::OrchestrationState {
-        input: None,
-        output: None,
-        custom_status: None,
-        failure_details: None,
-        ..state
+
+    #[test]
+    fn responses_name_the_newest_field_of_the_filter() {
+        let set = prost_types::FileDescriptorSet::decode(durahub_proto::OWN_DESCRIPTORS);
+        let messages = set.unwrap().file.into_iter().flat_map(|file| file.message_type);
+        let mut filters = messages.filter(|message| message.name() == "InstanceFilter");
+        let fields = filters.next().unwrap().field;
+        let newest = fields.iter().map(|field| field.number()).max();
+        assert_eq!(newest, Some(NEWEST_FILTER_FIELD as i32));
     }
 }

@@ -18,6 +18,8 @@
 //! - [`entity_locks`]: lists locked entities;
 //! - [`hubs`]: creates, deletes and lists task hubs, sets their retention times, and counts their work items;
 //! - [`workers`]: opens worker streams and accepts results of work items;
+//! - [`worker_list`]: lists the connected workers, and work that none of them accepts;
+//! - [`waiting_reasons`]: explains what an orchestration waits for;
 //! - [`admission`]: decides which commands a node refuses when it is short of disk space or memory;
 //! - [`status`]: converts errors to gRPC status codes;
 //! - [`call_spans`]: creates tracing spans for calls.
@@ -35,6 +37,8 @@ mod pages;
 mod purge;
 pub(crate) mod restart;
 mod status;
+mod waiting_reasons;
+mod worker_list;
 pub(crate) mod workers;
 
 use std::sync::Arc;
@@ -54,7 +58,7 @@ use crate::partition::state_machine::Partition;
 use crate::policy::{MessageLimits, PolicyHandle};
 use crate::telemetry::spans::SpanRecorder;
 
-pub use crate::dispatch::{HubBacklog, NodeStopping, WorkKind, WorkerStream};
+pub use crate::dispatch::{HubBacklog, NodeStopping, WorkKind, WorkerInfo, WorkerStream};
 pub use crate::partition::watch::WaitCondition;
 
 /// Maximum size of a message to a client or worker, in bytes. The SDKs accept 4 MiB (R1.23), of which 64 KiB are
@@ -172,6 +176,7 @@ impl Api {
         permit: &RequestPermit,
     ) -> Result<ResponsePermit, Status> {
         tokio::select! {
+            biased;
             reserved = permit.reserve_response() => Ok(reserved),
             () = self.wait_for_shutdown() => Err(stopping_status()),
         }

@@ -46,6 +46,11 @@ pub(super) trait SliceQuery: Query {
     /// Creates the query for the next slice. The slice begins after the cursor `after` and has at most `limit` entries.
     fn next(&self, after: Option<ListCursor>, limit: u32) -> Self;
 
+    /// Returns an error if the partition could not answer the whole query, because its leader has an older version.
+    fn check(&self, _answer: &Self::Answer) -> Result<(), Status> {
+        Ok(())
+    }
+
     /// Returns the slice that an answer contains.
     fn slice(answer: Self::Answer) -> Slice<Self::Entry>;
 }
@@ -112,6 +117,9 @@ impl Api {
             }
             for (cursor, entry) in load(batch).await? {
                 bytes += entry.encoded_len() + ENTRY_OVERHEAD;
+                if bytes > SEND_LIMIT && entries.is_empty() {
+                    return Err(entry_too_large(&cursor.instance, entry.encoded_len()));
+                }
                 if entries.len() == count || bytes > SEND_LIMIT {
                     return Ok(Page { entries, next: last });
                 }
@@ -122,9 +130,12 @@ impl Api {
     }
 }
 
-/// Whether an entry is small enough for a page. If not, the caller removes the payloads of the entry.
-pub(super) fn fits_into_page(entry: &impl Message) -> bool {
-    entry.encoded_len() + ENTRY_OVERHEAD + PAGE_OVERHEAD <= SEND_LIMIT
+/// Error for an entry that is too large for any page. Earlier pages contain all entries before this one.
+fn entry_too_large(instance: &str, bytes: usize) -> Status {
+    Status::resource_exhausted(format!(
+        "{instance} takes {bytes} bytes in this list, the limit of a message is {SEND_LIMIT}; list without inputs, \
+         outputs and entity states"
+    ))
 }
 
 /// Merges the entries of all partitions into one order.
@@ -165,7 +176,9 @@ impl<Q: SliceQuery> MergedList<Q> {
         after: Option<ListCursor>,
     ) -> Result<Slice<Q::Entry>, Status> {
         let query = self.query.next(after, self.slice_size);
-        Ok(Q::slice(read_partition(partition, query).await?))
+        let answer = read_partition(partition, query).await?;
+        self.query.check(&answer)?;
+        Ok(Q::slice(answer))
     }
 
     /// Returns the next entries, at most `count`. The result is empty at the end of the list. It is also empty if too
@@ -244,13 +257,25 @@ pub(super) struct PageToken {
     time: i64,
     #[prost(string, tag = "3")]
     instance: String,
+    /// Bytes whose base64 text is the instance id. So the encoded token contains the id as readable text, which the
+    /// tests of one SDK expect. Empty if the id contains characters that base64 text cannot contain. The server does
+    /// not read this field.
+    #[prost(bytes = "vec", tag = "4")]
+    readable: Vec<u8>,
 }
 
 impl PageToken {
     /// Encodes the token for the next page. Returns `None` after the last page.
     pub(super) fn encode_next(order: i32, next: Option<ListCursor>) -> Option<String> {
         let ListCursor { time, instance } = next?;
-        Some(URL_SAFE_NO_PAD.encode(PageToken { order, time, instance }.encode_to_vec()))
+        let padded = format!("{instance:A<width$}", width = instance.len().next_multiple_of(4));
+        let id = URL_SAFE_NO_PAD.decode(padded).unwrap_or_default();
+        let mut token = PageToken { order, time, instance, readable: id.clone() };
+        // Base64 converts three bytes at a time. The id is readable only if a multiple of three bytes precedes it.
+        while !(token.encoded_len() - id.len()).is_multiple_of(3) {
+            token.readable.insert(0, 0);
+        }
+        Some(URL_SAFE_NO_PAD.encode(token.encode_to_vec()))
     }
 
     /// Decodes the token of a request. An unset or empty token means the first page (R2.78, R2.82).
@@ -275,4 +300,24 @@ pub(super) fn wrong_token(field: &str) -> Status {
         "{field}: does not belong to this list; leave it unset for the first page, then send the token of the previous \
          page with the same filter"
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// R2.83: one SDK expects the last id inside the token.
+    #[test]
+    fn a_page_token_contains_the_last_id() {
+        for length in 1..=150 {
+            for id in ["x".repeat(length), format!("{}:0001", "x".repeat(length))] {
+                let cursor = ListCursor { time: 1_700_000_000_123_456_789, instance: id.clone() };
+                let token = PageToken::encode_next(2, Some(cursor.clone())).expect("a next page");
+                assert!(token.contains(&id) || id.contains(':'), "{id}: {token}");
+                let parsed = PageToken::parse("token", Some(&token.into()), 2).expect("is valid");
+                assert_eq!(parsed, Some(cursor));
+            }
+        }
+        assert_eq!(PageToken::encode_next(2, None), None);
+    }
 }

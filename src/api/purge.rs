@@ -6,7 +6,7 @@
 //!
 //! A recursive purge first reads the whole tree of an instance. Then it purges the tree from the leaves to the root. If
 //! the purge is interrupted, the root still exists and the client can repeat the call. A tree that contains a running
-//! instance is not purged.
+//! instance is not purged. If this instance is being terminated, a purge by id first waits for its end.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -21,7 +21,7 @@ use tonic::Status;
 
 use super::force_terminate::check_id_count;
 use super::list::{exclusive_end, statuses};
-use super::{Api, propose, read_partition, status};
+use super::{Api, propose, read_partition, status, stopping_status};
 use crate::clock;
 use crate::engine::command::{Purge, PurgeTarget};
 use crate::engine::read::{ListFilter, ListInstances, ListOrder, TreeNode, TreeNodeRef};
@@ -38,6 +38,10 @@ const PARTITIONS_AT_ONCE: usize = 2;
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// Maximum number of instances that one read returns with their children.
 const NODES_PER_READ: usize = 8;
+/// Maximum time that a purge by id waits for the end of descendants that are being terminated.
+const TERMINATION_TIMEOUT: Duration = Duration::from_secs(30);
+/// Minimum pause before a purge reads descendants again that are being terminated.
+const TERMINATION_PAUSE: Duration = Duration::from_millis(50);
 /// Maximum number of purges by filter that run at the same time on this node. Further purges wait.
 pub(crate) const FILTERS_AT_ONCE: usize = 2;
 
@@ -91,7 +95,8 @@ impl Api {
         }
         let mut count = 0;
         for id in ids {
-            count += self.purge_tree(hub, id.clone()).await?.map_err(|child| {
+            let wait_until = Instant::now() + TERMINATION_TIMEOUT;
+            count += self.purge_tree(hub, id.clone(), wait_until).await?.map_err(|child| {
                 Status::failed_precondition(format!(
                     "instanceId: {id} has ended, but its descendant {child} has not; wait until it ends or \
                      terminate it, or purge without recursive"
@@ -153,8 +158,12 @@ impl Api {
                 return Ok((count, false));
             }
             let began = Instant::now();
-            let query =
-                ListInstances { list: list.clone(), after: after.take(), limit: STEP as u32 };
+            let query = ListInstances {
+                list: list.clone(),
+                after: after.take(),
+                limit: STEP as u32,
+                newest_first: false,
+            };
             let slice = read_partition(partition, query).await?;
             let targets = slice.cursors.into_iter().map(|cursor| cursor.instance);
             if recursive {
@@ -163,7 +172,7 @@ impl Api {
                         return Ok((count, false));
                     }
                     // A tree that contains a running instance is skipped.
-                    count += self.purge_tree(list.hub, instance).await?.unwrap_or(0);
+                    count += self.purge_tree(list.hub, instance, began).await?.unwrap_or(0);
                 }
             } else {
                 // The command purges only instances that still match the filter.
@@ -209,15 +218,50 @@ impl Api {
     /// Purges an instance and all its descendants (R2.89). Returns the number of purged instances. The number is 0 if
     /// the instance does not exist or has not ended. If a descendant has not ended, the function purges nothing and
     /// returns `Ok(Err(id))` with the id of this descendant.
-    async fn purge_tree(&self, hub: u32, root: String) -> Result<Result<usize, String>, Status> {
+    ///
+    /// A recursive termination ends the descendants only after the root, and clients often purge the root at once.
+    /// Therefore the function waits for descendants that are being terminated, but at most until `wait_until`.
+    async fn purge_tree(
+        &self,
+        hub: u32,
+        root: String,
+        wait_until: Instant,
+    ) -> Result<Result<usize, String>, Status> {
         let mut levels: Vec<Vec<PurgeTarget>> = Vec::new();
         let mut known = BTreeSet::from([root.clone()]);
+        // Ids of the instances that the recursive termination of an ancestor reaches.
+        let mut terminated = BTreeSet::new();
         let mut level = vec![TreeNodeRef::root(root)];
         while !level.is_empty() {
+            let began = Instant::now();
+            let mut nodes = self.read_tree_nodes(hub, level.clone()).await?;
+            for node in &mut nodes {
+                node.terminating |= terminated.contains(&node.target.instance);
+            }
+            let mut must_wait = false;
+            for node in &nodes {
+                if node.ended {
+                    continue;
+                }
+                if levels.is_empty() {
+                    return Ok(Ok(0));
+                }
+                if !node.terminating || began >= wait_until {
+                    return Ok(Err(node.target.instance.clone()));
+                }
+                must_wait = true;
+            }
+            if must_wait {
+                let pause = began.elapsed().max(TERMINATION_PAUSE);
+                tokio::select! {
+                    () = tokio::time::sleep(pause) => continue,
+                    () = self.wait_for_shutdown() => return Err(stopping_status()),
+                }
+            }
             let (mut targets, mut next_level) = (Vec::new(), Vec::new());
-            for node in self.read_tree_nodes(hub, level).await? {
-                if !node.ended {
-                    return Ok(if levels.is_empty() { Ok(0) } else { Err(node.target.instance) });
+            for node in nodes {
+                if node.terminating {
+                    terminated.extend(node.children.iter().map(|child| child.instance.clone()));
                 }
                 targets.push(node.target);
                 let new = node.children.into_iter().filter(|it| known.insert(it.instance.clone()));

@@ -7,31 +7,51 @@ use tonic::Status;
 
 use super::{Api, status};
 use crate::admission::throttle::RequestPermit;
-use crate::dispatch::{StreamRequest, WorkKind, WorkerStream};
+use crate::dispatch::{StreamRequest, WorkKind, WorkerInfo, WorkerStream};
 use crate::engine::read;
 use crate::partition::state_machine::EngineView;
 
 /// Interval at which an open worker stream checks that its task hub still exists.
 const HUB_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
+/// Logs the end of a worker stream when it is dropped.
+struct LogOnDrop {
+    hub: String,
+    worker: String,
+}
+
+impl Drop for LogOnDrop {
+    fn drop(&mut self) {
+        tracing::info!(hub = self.hub, worker = self.worker, "worker disconnected");
+    }
+}
+
 impl Api {
     pub(crate) fn work_items(
         &self,
         hub: u32,
         request: wire::GetWorkItemsRequest,
-        worker: &str,
+        worker: WorkerInfo,
+        user_agent: String,
     ) -> WorkerStream {
+        let name = self.0.dispatch.metrics.hub_name(hub).to_string();
+        // Workers send 0 if they state no limit. The line then has no such field.
+        let limit = |stated: i32| (stated > 0).then_some(stated);
         tracing::info!(
-            hub = %self.0.dispatch.metrics.hub_name(hub),
-            worker,
-            turns = request.max_concurrent_orchestration_work_items,
-            activities = request.max_concurrent_activity_work_items,
-            entities = request.max_concurrent_entity_work_items,
-            filtered = request.work_item_filters.as_ref().is_some_and(|it| *it != Default::default()),
+            hub = name,
+            worker = worker.name,
+            turns = limit(request.max_concurrent_orchestration_work_items),
+            activities = limit(request.max_concurrent_activity_work_items),
+            entities = limit(request.max_concurrent_entity_work_items),
+            filtered =
+                request.work_item_filters.as_ref().is_some_and(|it| *it != Default::default()),
             "worker connected"
         );
+        let disconnected = LogOnDrop { hub: name, worker: worker.name.clone() };
         let api = self.clone();
         let closing = async move {
+            // The stream drops this future when it ends.
+            let _disconnected = disconnected;
             tokio::select! {
                 () = api.wait_for_shutdown() => {}
                 // When the task hub is deleted, its worker streams must end. The workers then connect again. This is
@@ -40,7 +60,8 @@ impl Api {
                 () = api.wait_until_hub_deleted(hub) => {}
             }
         };
-        self.0.dispatch.streams.open(StreamRequest { hub, request }, closing)
+        let request = StreamRequest { hub, request, worker, user_agent };
+        self.0.dispatch.streams.open(request, closing)
     }
 
     /// Waits until a task hub no longer exists. The function polls the stored task hubs, because a replica that catches

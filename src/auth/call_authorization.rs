@@ -104,8 +104,12 @@ impl Authorizer {
         };
         if let Some(line) = &mut audit_line {
             let code = code_of(&response);
-            line.is_allowed =
-                code != Code::PermissionDenied || !is_rule_for(Requirement::ReadNamed);
+            line.is_allowed = match code {
+                // The gRPC port can refuse an operator without a certificate (`gateway/operators.rs`).
+                Code::Unauthenticated => false,
+                Code::PermissionDenied => !is_rule_for(Requirement::ReadNamed),
+                _ => true,
+            };
             line.code = line.is_allowed.then_some(code);
         }
         response

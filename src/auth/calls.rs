@@ -111,6 +111,11 @@ impl CallRule {
         self.path.rsplit_once('/').map_or(self.path, |(_, name)| name)
     }
 
+    /// Whether the call is a request of an operator (`durahub cluster`).
+    pub(crate) fn is_of_operators(&self) -> bool {
+        self.path.starts_with(ADMIN)
+    }
+
     /// Whether the caller decides how long the call lasts. Such a call ends when the credentials of its caller expire.
     pub(crate) fn is_long_lived(&self) -> bool {
         LONG_LIVED.contains(&self.path)
@@ -125,6 +130,7 @@ const LONG_LIVED: &[&str] = &[
     "/TaskHubSidecarService/StreamInstanceHistory",
     "/externalscaler.ExternalScaler/StreamIsActive",
     "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
+    "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
 ];
 
 const fn call(path: &'static str, needs: Requirement) -> CallRule {
@@ -178,6 +184,8 @@ const SERVED: &[CallRule] = &[
     call("/durahub.v1.TaskHubService/ListTaskHubs", Requirement::Identity),
     action("/durahub.v1.TaskHubService/SetRetention", Requirement::Administer),
     call("/durahub.v1.InstanceService/ListInstances", Requirement::Read),
+    call("/durahub.v1.InstanceService/GetWaitingReasons", Requirement::Read),
+    call("/durahub.v1.InstanceService/ListWorkers", Requirement::Read),
     call("/durahub.v1.EntityService/ListEntityLocks", Requirement::Read),
     // The autoscaler KEDA names the task hub in the message and sends no headers.
     call("/externalscaler.ExternalScaler/IsActive", Requirement::ReadNamed),
@@ -187,9 +195,10 @@ const SERVED: &[CallRule] = &[
     call("/grpc.health.v1.Health/Check", Requirement::Nothing),
     call("/grpc.health.v1.Health/Watch", Requirement::Nothing),
     call("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", Requirement::Identity),
+    call("/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo", Requirement::Identity),
 ];
 
-/// Calls of the peer port.
+/// Calls of the peer port. The gRPC port answers the requests of operators ([`ADMIN`]) as well.
 const PEER: &[CallRule] = &[
     call("/durahub.peer.v1.Peer/Link", Requirement::Node),
     call("/durahub.peer.v1.Peer/InstallSnapshot", Requirement::Node),
@@ -201,6 +210,9 @@ const PEER: &[CallRule] = &[
     action("/durahub.peer.v1.Admin/TransferLeader", Requirement::Operate),
     action("/durahub.peer.v1.Admin/Drain", Requirement::Operate),
 ];
+
+/// Beginning of the paths of all requests of operators.
+const ADMIN: &str = "/durahub.peer.v1.Admin/";
 
 /// Pages of the HTTP port.
 const PAGES: &[CallRule] = &[
@@ -236,13 +248,14 @@ pub fn all() -> impl Iterator<Item = &'static CallRule> {
 /// Finds the rule for a call of the gRPC port by its path.
 #[must_use]
 pub fn rpc(path: &str) -> Option<&'static CallRule> {
-    [SERVED, BACKEND, SANDBOX].into_iter().flatten().find(|call| call.path == path)
+    let of_operators = PEER.iter().filter(|call| call.is_of_operators());
+    let mut all = [SERVED, BACKEND, SANDBOX].into_iter().flatten().chain(of_operators);
+    all.find(|call| call.path == path)
 }
 
 /// Finds the rule for an operator's call of the peer port by the method name.
 pub(crate) fn operator(method: &str) -> Option<&'static CallRule> {
-    let matches =
-        |call: &&CallRule| call.path.strip_prefix("/durahub.peer.v1.Admin/") == Some(method);
+    let matches = |call: &&CallRule| call.path.strip_prefix(ADMIN) == Some(method);
     PEER.iter().find(matches)
 }
 

@@ -89,7 +89,10 @@ pub struct Credentials<'a> {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unauthenticated {
     /// The call carries no credentials that this server accepts.
-    #[error("no credentials: send the header `authorization: Bearer TOKEN`{0}")]
+    #[error(
+        "no credentials: send the header `authorization: Bearer TOKEN` (durahub commands: --token-file or \
+         DURAHUB_TOKEN){0}"
+    )]
     Missing(&'static str),
     /// The credentials are invalid.
     #[error("{0}")]

@@ -3,15 +3,19 @@
 //! A service reads the headers of a call and calls a method of [`Api`], which does the work.
 //!
 //! - [`server`]: serves the port;
+//! - [`services`]: the services that need the data of the node, and their calls while the node starts;
 //! - [`sidecar`]: the service that the SDKs call;
 //! - [`own_services`]: Durahub's own services for the command line;
+//! - [`operators`]: the requests of `durahub cluster`;
 //! - [`scaler`]: the service that KEDA calls to scale workers;
 //! - [`layers`]: metrics, authorization, deadline and limits of every call.
 
 mod layers;
+mod operators;
 mod own_services;
 mod scaler;
 mod server;
+mod services;
 mod sidecar;
 
 use tonic::metadata::MetadataMap;
@@ -21,7 +25,9 @@ use crate::admission::throttle::RequestPermit;
 use crate::api::Api;
 use crate::auth::DEFAULT_HUB;
 
+pub(crate) use operators::OperatorRequests;
 pub(crate) use server::{CallGuards, serve};
+pub(crate) use services::Services;
 
 /// Result of a gRPC method.
 type RpcResult<T> = Result<Response<T>, Status>;

@@ -1,4 +1,4 @@
-//! Durahub's own gRPC services. `durahub hub`, `durahub instance list` and `durahub entity locks` call them.
+//! Durahub's own gRPC services. `durahub hub`, `durahub instance`, `durahub worker` and `durahub entity` call them.
 
 use std::sync::Arc;
 
@@ -48,6 +48,22 @@ impl InstanceService for OwnServices {
     ) -> RpcResult<own::ListInstancesResponse> {
         let (hub, request, permit) = open_call(&self.0, request).await?;
         self.0.list_instances(hub, request, &permit).await
+    }
+
+    async fn get_waiting_reasons(
+        &self,
+        request: Request<own::GetWaitingReasonsRequest>,
+    ) -> RpcResult<own::GetWaitingReasonsResponse> {
+        let (hub, request, permit) = open_call(&self.0, request).await?;
+        self.0.waiting_reasons(hub, &request.instance_id, &permit).await
+    }
+
+    async fn list_workers(
+        &self,
+        request: Request<own::ListWorkersRequest>,
+    ) -> RpcResult<own::ListWorkersResponse> {
+        let (hub, _, permit) = open_call(&self.0, request).await?;
+        self.0.list_workers(hub, &permit).await
     }
 }
 

@@ -4,22 +4,14 @@
 use std::future::Future;
 use std::time::Duration;
 
-use durahub_proto::own::entity_service_server::EntityServiceServer;
-use durahub_proto::own::instance_service_server::InstanceServiceServer;
-use durahub_proto::own::task_hub_service_server::TaskHubServiceServer;
-use durahub_proto::scaler::external_scaler_server::ExternalScalerServer;
-use durahub_proto::wire::task_hub_sidecar_service_server::TaskHubSidecarServiceServer;
 use tonic::transport::server::Server;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 use tower_layer::layer_fn;
 
 use super::layers::GuardedRoutes;
-use super::own_services::OwnServices;
-use super::scaler::ScalerService;
-use super::sidecar::SidecarService;
+use super::services::Services;
 use crate::admission::throttle::{self, Throttle};
-use crate::api::Api;
 use crate::auth::Authorizer;
 use crate::telemetry::health::{Health, Phase};
 use crate::tls::IncomingConnections;
@@ -50,31 +42,22 @@ pub(crate) struct CallGuards {
 /// If the server fails.
 pub(crate) async fn serve(
     incoming: IncomingConnections,
-    api: Api,
+    services: Services,
     guards: CallGuards,
     health: Health,
     stopped: impl Future<Output = ()> + Send,
 ) -> anyhow::Result<()> {
-    // tonic does not limit the size of messages here. The throttle limits all requests (R1.24, R1.25), and the `api`
-    // module limits responses.
-    let sidecar = TaskHubSidecarServiceServer::new(SidecarService(api.clone()))
-        .max_decoding_message_size(usize::MAX)
-        .max_encoding_message_size(usize::MAX);
-    let own_services = OwnServices(api.clone());
-    let task_hubs =
-        TaskHubServiceServer::new(own_services.clone()).max_decoding_message_size(usize::MAX);
-    let instances =
-        InstanceServiceServer::new(own_services.clone()).max_decoding_message_size(usize::MAX);
-    let entities = EntityServiceServer::new(own_services).max_decoding_message_size(usize::MAX);
-    let scaler =
-        ExternalScalerServer::new(ScalerService(api)).max_decoding_message_size(usize::MAX);
     let (reporter, health_service) = tonic_health::server::health_reporter();
-    let reflection = tonic_reflection::server::Builder::configure()
-        .register_encoded_file_descriptor_set(durahub_proto::DESCRIPTORS)
-        .register_encoded_file_descriptor_set(durahub_proto::OWN_DESCRIPTORS)
-        .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
-        .build_v1()?
-        .max_decoding_message_size(MAX_REFLECTION_REQUEST);
+    let reflection = || {
+        tonic_reflection::server::Builder::configure()
+            .register_encoded_file_descriptor_set(durahub_proto::DESCRIPTORS)
+            .register_encoded_file_descriptor_set(durahub_proto::OWN_DESCRIPTORS)
+            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+    };
+    let reflection_v1 = reflection().build_v1()?.max_decoding_message_size(MAX_REFLECTION_REQUEST);
+    // Older tools know only this version.
+    let reflection_v1alpha =
+        reflection().build_v1alpha()?.max_decoding_message_size(MAX_REFLECTION_REQUEST);
     let (stream_window, connection_window) = throttle::windows(guards.connection_streams);
     let server = Server::builder()
         .max_concurrent_streams(guards.connection_streams)
@@ -87,14 +70,10 @@ pub(crate) async fn serve(
         .http2_max_local_error_reset_streams(Some(SERVER_RESETS_LIMIT))
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(KEEPALIVE_INTERVAL))
-        .layer(layer_fn(GuardedRoutes::around(guards)))
-        .add_service(sidecar)
-        .add_service(task_hubs)
-        .add_service(instances)
-        .add_service(entities)
-        .add_service(scaler)
+        .layer(layer_fn(GuardedRoutes::around(guards, services)))
         .add_service(health_service)
-        .add_service(reflection);
+        .add_service(reflection_v1)
+        .add_service(reflection_v1alpha);
     tokio::select! {
         served = server.serve_with_incoming_shutdown(incoming, stopped) => served?,
         () = report_readiness(reporter, health) => {}

@@ -2,17 +2,28 @@
 //! of [`Api`].
 
 use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use durahub_proto::wire;
 use durahub_proto::wire::task_hub_sidecar_service_server::TaskHubSidecarService;
 use futures::stream::MapErr;
 use futures::{Stream, TryStreamExt as _};
 use tonic::metadata::MetadataMap;
-use tonic::{Request, Response, Status};
+use tonic::{Code, Request, Response, Status};
 
 use super::{RpcResult, empty_response, hub_name, open_call, resolve_hub};
-use crate::api::{Api, NodeStopping, WaitCondition, WorkKind, WorkerStream, call_spans};
-use crate::auth::AuditSubject;
+use crate::api::{
+    Api, NodeStopping, WaitCondition, WorkKind, WorkerInfo, WorkerStream, call_spans,
+};
+use crate::auth::{AuditSubject, Identity};
+use crate::tls::ConnectionInfo;
+
+/// Delay of the second and each further refusal of a worker stream on the same connection.
+const REFUSAL_DELAY: Duration = Duration::from_secs(1);
+/// Maximum number of characters that the server stores of the name, the SDK and the identity of a worker.
+const WORKER_TEXT_MAX: usize = 200;
 
 /// Implements `TaskHubSidecarService`, the gRPC service of the SDKs.
 pub(super) struct SidecarService(pub(super) Api);
@@ -27,6 +38,59 @@ fn audit_subject<T>(request: &Request<T>, id: impl FnOnce(&T) -> &str) -> AuditS
 /// Returns the W3C trace context that an instrumented gRPC client sends as a header.
 fn trace_header(headers: &MetadataMap) -> Option<&str> {
     headers.get("traceparent").and_then(|value| value.to_str().ok())
+}
+
+/// Waits for an instance. If the instance does not exist in the end, clients of the .NET SDK receive an error, because
+/// they cannot handle a response without a state. Clients of the other SDKs need this response: one of them would repeat
+/// the call after an error, without end (R2.36).
+async fn wait_for_instance(
+    api: &Api,
+    request: Request<wire::GetInstanceRequest>,
+    condition: WaitCondition,
+) -> RpcResult<wire::GetInstanceResponse> {
+    let agent = request.metadata().get("user-agent");
+    let is_dotnet = agent.is_some_and(|agent| agent.as_bytes().starts_with(b"grpc-dotnet"));
+    let (hub, request, permit) = open_call(api, request).await?;
+    let instance = is_dotnet.then(|| request.instance_id.clone());
+    let response = api.wait(hub, request, condition, &permit).await?;
+    match instance.filter(|_| !response.get_ref().exists) {
+        Some(instance) => {
+            Err(Status::not_found(format!("orchestration instance not found: {instance}")))
+        }
+        None => Ok(response),
+    }
+}
+
+/// Called before a worker stream is refused because its task hub does not exist. The first refusal on a connection is
+/// logged. Each further one is delayed, because some workers open the next stream without a pause.
+async fn delay_repeated_refusal<T>(request: &Request<T>, refusal: &Status) {
+    let Some(connection) = request.extensions().get::<ConnectionInfo>() else { return };
+    if connection.worker_refused.swap(true, Ordering::Relaxed) {
+        return tokio::time::sleep(REFUSAL_DELAY).await;
+    }
+    tracing::warn!(
+        client = %connection.remote,
+        reason = refusal.message(),
+        "refused a worker; it gets no work until its task hub exists"
+    );
+}
+
+/// Describes the worker that opens a stream.
+fn worker_info(request: &Request<wire::GetWorkItemsRequest>) -> WorkerInfo {
+    let header = |name| request.metadata().get(name).and_then(|value| value.to_str().ok());
+    let text = |text: &str| text.chars().take(WORKER_TEXT_MAX).collect();
+    let worker_instance_id = request.get_ref().worker_instance_id.as_str();
+    let connection = request.extensions().get::<ConnectionInfo>();
+    let identity = request.extensions().get::<Arc<Identity>>();
+    WorkerInfo {
+        // The header `workerid` contains the name of the worker. If the header is missing, a field of the request
+        // contains the name. Both are optional (R1.13).
+        name: text(header("workerid").unwrap_or(worker_instance_id)),
+        address: connection.map_or_else(String::new, |it| it.remote.to_string()),
+        // The header `user-agent` names the gRPC library. Only some SDKs also send their own name (R1.12).
+        sdk: text(header("x-user-agent").or_else(|| header("user-agent")).unwrap_or_default()),
+        identity: identity.map_or_else(String::new, |it| text(&it.name)),
+    }
 }
 
 #[tonic::async_trait]
@@ -61,16 +125,14 @@ impl TaskHubSidecarService for SidecarService {
         &self,
         request: Request<wire::GetInstanceRequest>,
     ) -> RpcResult<wire::GetInstanceResponse> {
-        let (hub, request, permit) = open_call(&self.0, request).await?;
-        self.0.wait(hub, request, WaitCondition::Started, &permit).await
+        wait_for_instance(&self.0, request, WaitCondition::Started).await
     }
 
     async fn wait_for_instance_completion(
         &self,
         request: Request<wire::GetInstanceRequest>,
     ) -> RpcResult<wire::GetInstanceResponse> {
-        let (hub, request, permit) = open_call(&self.0, request).await?;
-        self.0.wait(hub, request, WaitCondition::Completed, &permit).await
+        wait_for_instance(&self.0, request, WaitCondition::Completed).await
     }
 
     async fn raise_event(
@@ -126,13 +188,18 @@ impl TaskHubSidecarService for SidecarService {
         &self,
         request: Request<wire::GetWorkItemsRequest>,
     ) -> RpcResult<Self::GetWorkItemsStream> {
-        let hub = resolve_hub(&self.0, request.metadata()).await?;
-        // The header `workerid` contains the name of the worker. If the header is missing, a field of the request
-        // contains the name. Both are optional (R1.13).
-        let header =
-            request.metadata().get("workerid").and_then(|id| id.to_str().ok()).map(str::to_owned);
+        let hub = match resolve_hub(&self.0, request.metadata()).await {
+            Err(refusal) if refusal.code() == Code::NotFound => {
+                delay_repeated_refusal(&request, &refusal).await;
+                return Err(refusal);
+            }
+            resolved => resolved?,
+        };
+        let worker = worker_info(&request);
+        let user_agent = request.metadata().get("user-agent");
+        let user_agent =
+            user_agent.and_then(|agent| agent.to_str().ok()).unwrap_or_default().to_owned();
         let request = request.into_inner();
-        let worker = header.unwrap_or_else(|| request.worker_instance_id.clone());
         // Workers connect again after a delay if the stream ends with `UNAVAILABLE`. If it ended with OK, some of them
         // would connect again without any delay (R1.40).
         let closing: fn(NodeStopping) -> Status = |NodeStopping| {
@@ -140,7 +207,7 @@ impl TaskHubSidecarService for SidecarService {
                 "this server is shutting down, or the task hub was deleted; connect again",
             )
         };
-        Ok(Response::new(self.0.work_items(hub, request, &worker).map_err(closing)))
+        Ok(Response::new(self.0.work_items(hub, request, worker, user_agent).map_err(closing)))
     }
 
     async fn complete_orchestrator_task(

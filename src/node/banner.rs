@@ -1,6 +1,7 @@
 //! The banner that a node prints when it is ready: how to connect, and warnings about unprotected ports.
 //!
-//! This module only creates the text. For programs, the log line `listening` contains the same addresses.
+//! This module only creates the text. For programs, the log line `listening` contains the same addresses. In a log for
+//! people, this line has the level `debug`.
 
 use std::net::{IpAddr, SocketAddr};
 

@@ -4,8 +4,14 @@
 //! answer. Operators see refused connections in a counter, and in at most one log line per port every 10 seconds. The
 //! settings `limits.connections` and `limits.connections_per_address` apply to the gRPC port and the HTTP port. The
 //! limits of the peer port are fixed, so that a wrong setting cannot disconnect the nodes of a cluster from each other.
+//! If the process may open only a few files, all limits are lower ([`OpenFiles`]).
+//!
+//! The HTTP port refuses no connection. It closes the oldest connection instead, so that health checks always get an
+//! answer.
 
 use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use durahub_cluster::net::{ConnectionLimiter, ConnectionLimits, LimitReached};
@@ -13,13 +19,21 @@ use metrics::{counter, gauge};
 use parking_lot::Mutex;
 
 use crate::config::LimitsConfig;
+use crate::node::open_files::{OpenFiles, Share};
 use crate::telemetry::metrics as names;
 
 /// Minimum time between two log lines about refused connections at the same port.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// Limits of the peer port. Each other node opens one permanent connection, and another connection for each snapshot
 /// transfer. All nodes may have the same IP address.
-const PEER_LIMITS: ConnectionLimits = ConnectionLimits { total: 2048, per_address: 512 };
+const PEER_LIMITS: ConnectionLimits =
+    ConnectionLimits { total: 2048, per_address: 512, closes_oldest: false };
+/// Shares of the ports in the open files of this process.
+const GRPC_SHARE: Share = Share(6);
+const HTTP_SHARE: Share = Share(1);
+const PEER_SHARE: Share = Share(1);
+/// Name that the log uses instead of a setting if the number of open files has determined a limit.
+const OPEN_FILES: &str = "open files of the process (ulimit -Hn)";
 
 /// The connection limiters of the three ports. Clones share the limiters.
 #[derive(Clone)]
@@ -27,26 +41,53 @@ pub(crate) struct PortLimiters {
     pub(crate) grpc: ConnectionLimiter,
     pub(crate) http: ConnectionLimiter,
     pub(crate) peer: ConnectionLimiter,
+    open_files: OpenFiles,
+    /// Whether the limits of the gRPC port and of the HTTP port are lower than configured, because the process may open
+    /// too few files.
+    is_lowered: [Arc<AtomicBool>; 2],
 }
 
 impl PortLimiters {
-    /// Creates the limiters with the configured limits.
-    pub(crate) fn new(limits: &LimitsConfig) -> PortLimiters {
-        let port = |port, limits, settings| {
-            ConnectionLimiter::new(limits, report_refusals(port, settings))
+    /// Creates the limiters with the configured limits. `open_files` is the maximum number of open files.
+    pub(crate) fn new(limits: &LimitsConfig, open_files: OpenFiles) -> PortLimiters {
+        let port = |port, limits, settings, is_lowered| {
+            ConnectionLimiter::new(limits, report_refusals(port, settings, is_lowered))
         };
-        let settings = ["limits.connections", "limits.connections_per_address"];
-        PortLimiters {
-            grpc: port("grpc", client_limits(limits), settings),
-            http: port("http", client_limits(limits), settings),
-            peer: port("peer", PEER_LIMITS, ["fixed"; 2]),
-        }
+        let peer = open_files.limit(PEER_LIMITS, PEER_SHARE);
+        let peer_is_lowered = Arc::new(AtomicBool::new(peer != PEER_LIMITS));
+        let is_lowered: [Arc<AtomicBool>; 2] = Default::default();
+        let [grpc, http] = [("grpc", 0), ("http", 1)].map(|(name, index)| {
+            let settings = ["limits.connections", "limits.connections_per_address"];
+            port(name, ConnectionLimits::default(), settings, is_lowered[index].clone())
+        });
+        let peer = port("peer", peer, ["fixed"; 2], peer_is_lowered);
+        let limiters = PortLimiters { grpc, http, peer, open_files, is_lowered };
+        limiters.set_limits(limits);
+        limiters
     }
 
     /// Changes the limits of the gRPC port and the HTTP port. Open connections are not closed.
     pub(crate) fn set_limits(&self, limits: &LimitsConfig) {
-        self.grpc.set_limits(client_limits(limits));
-        self.http.set_limits(client_limits(limits));
+        let configured = ConnectionLimits {
+            total: limits.connections as usize,
+            per_address: limits.connections_per_address as usize,
+            closes_oldest: false,
+        };
+        let grpc = self.open_files.limit(configured, GRPC_SHARE);
+        let http = self.open_files.limit(configured, HTTP_SHARE);
+        self.grpc.set_limits(grpc);
+        self.http.set_limits(ConnectionLimits { closes_oldest: true, ..http });
+        for (is_lowered, limits) in self.is_lowered.iter().zip([grpc, http]) {
+            is_lowered.store(limits != configured, Ordering::Relaxed);
+        }
+        if grpc != configured {
+            tracing::info!(
+                configured = configured.total,
+                accepted = grpc.total,
+                "the gRPC port accepts fewer connections than limits.connections, because this process may open too \
+                 few files; raise the hard limit of open files (ulimit -Hn) to change this"
+            );
+        }
     }
 
     /// Sets the gauges to the numbers of open connections.
@@ -58,13 +99,6 @@ impl PortLimiters {
     }
 }
 
-fn client_limits(limits: &LimitsConfig) -> ConnectionLimits {
-    ConnectionLimits {
-        total: limits.connections as usize,
-        per_address: limits.connections_per_address as usize,
-    }
-}
-
 /// Number of refused connections since the last warning about them, and the time of that warning.
 #[derive(Default)]
 struct SuppressedWarnings {
@@ -72,11 +106,13 @@ struct SuppressedWarnings {
     last: Option<Instant>,
 }
 
-/// Returns a function that counts every refused connection of a port, and logs some of them. `settings` contains the
-/// names of two settings for the log line: the limit for all connections, and the limit per address.
+/// Returns a function that counts every refused or replaced connection of a port, and logs some of them. `settings` contains the
+/// names of two settings for the log line: the limit for all connections, and the limit per address. The line names
+/// [`OPEN_FILES`] instead if `is_lowered` is true.
 fn report_refusals(
     port: &'static str,
     settings: [&'static str; 2],
+    is_lowered: Arc<AtomicBool>,
 ) -> impl Fn(IpAddr, LimitReached) + Send + Sync + 'static {
     let counted = |reason: &'static str| counter!(names::CONNECTIONS_REFUSED, "port" => port, "reason" => reason);
     let (in_total, per_address) = (counted("all"), counted("address"));
@@ -86,6 +122,7 @@ fn report_refusals(
             LimitReached::Total => (&in_total, settings[0]),
             LimitReached::Address => (&per_address, settings[1]),
         };
+        let setting = if is_lowered.load(Ordering::Relaxed) { OPEN_FILES } else { setting };
         counter.increment(1);
         let count = {
             let mut suppressed = suppressed.lock();
@@ -98,7 +135,7 @@ fn report_refusals(
         };
         tracing::warn!(
             port, %from, setting, count,
-            "connections are refused because a limit of the port is reached"
+            "connections are refused or closed, because a limit of the port is reached"
         );
     }
 }

@@ -1,19 +1,25 @@
 //! Starts and stops all modules of a node.
 //!
 //! **Start.** The node binds its ports before it opens the data folder, so a port that is in use ends the start
-//! before any data changes. Then the partitions start, then the dispatcher, and last the gRPC port. The peer port
-//! listens when the partitions have started. Until then, the connections of other nodes are refused at once, so that
-//! these nodes do not wait for an answer.
+//! before any data changes. Then the partitions start, then the dispatcher, and last the services of the gRPC port.
+//! Earlier calls wait for these services ([`gateway::Services`]). The peer port listens when the partitions have
+//! started. Until then, the connections of other nodes are refused at once, so that these nodes do not wait for an
+//! answer.
 //!
 //! **Stop.** The node hands out no more work items, and transfers the leadership of its partitions to other nodes.
 //! Workers have the time `limits.drain_timeout` to complete their work items. Then the open worker streams and waiting
 //! calls end with `UNAVAILABLE`, and the node closes its storage.
+//!
+//! **Removal.** If the cluster removes the node, the node closes the gRPC port in the same way. But the process waits
+//! for SIGTERM. Otherwise an orchestrator such as Kubernetes would start it again and again.
 
 pub mod backtraces;
 pub mod banner;
+pub(crate) mod certificate_expiry;
 pub(crate) mod connection_limits;
 pub(crate) mod file_watcher;
 pub mod listen;
+pub(crate) mod open_files;
 pub mod panics;
 pub(crate) mod readiness;
 pub(crate) mod reload;
@@ -44,7 +50,7 @@ use crate::config::{Config, ConfigErrors};
 use crate::dispatch::Dispatch;
 use crate::dispatch::dispatcher::Dispatcher;
 use crate::engine;
-use crate::gateway::{self, CallGuards};
+use crate::gateway::{self, CallGuards, OperatorRequests};
 use crate::http;
 use crate::leader::retention::{PurgeSummary, RetentionTask};
 use crate::leader::{EffectRouter, hub_deletion};
@@ -60,6 +66,7 @@ use banner::Banner;
 use connection_limits::PortLimiters;
 use file_watcher::WatchedFiles;
 use listen::{bind, reserve};
+use open_files::OpenFiles;
 use reload::Reloader;
 use security::Security;
 use settings::{
@@ -103,12 +110,12 @@ impl ConfigSource {
 }
 
 /// Checks that the node can use all files that the configuration names, such as certificates and tokens. Creates no
-/// files and opens no ports.
+/// files and opens no ports. Returns a warning for each certificate that expires soon.
 ///
 /// # Errors
 /// The error lists every file that cannot be used, with the reason.
-pub fn check(config: &Config) -> anyhow::Result<()> {
-    Ok(security::check(config)?)
+pub fn check(config: &Config) -> anyhow::Result<Vec<String>> {
+    Ok(certificate_expiry::warnings(&security::check(config)?))
 }
 
 /// Runs a node. When the future `shutdown` ends, the node drains and stops.
@@ -129,7 +136,8 @@ pub async fn run(
     let security = Security::start(&config, &clock).await?;
     let metrics = Metrics::install()?;
     durahub_cluster::metrics::describe();
-    let connections = PortLimiters::new(&config.limits);
+    certificate_expiry::report(&security.tls);
+    let connections = PortLimiters::new(&config.limits, OpenFiles::raise_limit());
     let grpc = tls::accept(grpc, security.tls.grpc.clone(), connections.grpc.clone(), tls::HTTP2);
     let http = tls::accept(http, security.tls.http.clone(), connections.http.clone(), tls::HTTP1);
     let health = Health::new(&["storage", readiness::PARTITIONS, "task hubs"]);
@@ -143,6 +151,20 @@ pub async fn run(
     let http_stopped = async { http_stopped.await.unwrap_or(()) };
     let http_server =
         tokio::spawn(http::serve(http, http::router(pages), metrics.clone(), http_stopped));
+    let (close, closing) = watch::channel(false);
+    let throttle = Throttle::new(throttle_limits(&config), clock.clone());
+    let guards = CallGuards {
+        authorizer: security.authorizer.clone(),
+        throttle: throttle.clone(),
+        connection_streams: config.limits.connection_streams,
+    };
+    let services = gateway::Services::new(health.clone());
+    let mut grpc_closing = closing.clone();
+    let closed = async move {
+        let _ = grpc_closing.wait_for(|closing| *closing).await;
+    };
+    let serving =
+        tokio::spawn(gateway::serve(grpc, services.clone(), guards, health.clone(), closed));
 
     let (listener, effect_router) = EffectRouter::new(PARTITIONS_LIMIT);
     let peer_security = security.peer_security();
@@ -160,6 +182,11 @@ pub async fn run(
         security.operator_authorizer(),
         connections.peer.clone(),
     );
+    let ports = security.port_security();
+    // The peer port requires a certificate for changes of the cluster, even if clients need no credentials. The gRPC
+    // port must not be a way around this.
+    let read_only = ports.peer_tls && !ports.auth;
+    services.start_operators(OperatorRequests { cluster: node.admin(), read_only });
     health.pass("storage");
     let (spans, span_exporter) = start_spans(&config, node.identity().node, &clock)?;
     let policy = PolicyHandle::new(instance_policy(&config, config.limits.max_message_bytes.0));
@@ -176,7 +203,6 @@ pub async fn run(
     let find_hub_name = move |hub| hub_name(&hub_names, hub);
     dispatch.metrics.set_name_lookup(find_hub_name.clone());
     spans.set_hub_name_lookup(find_hub_name);
-    let throttle = Throttle::new(throttle_limits(&config), clock.clone());
     let gauges = (dispatch.dispatcher.clone(), connections.clone(), throttle.clone());
     let update_node_gauges = node.gauge_updater();
     metrics.set_collect_hook(move || {
@@ -192,7 +218,9 @@ pub async fn run(
     let mut tasks = effect_router.run(&dispatch);
     dispatch.connect(&mut tasks);
     node.set_application(dispatch.application_handler());
-    tasks.spawn(readiness::watch(node.reachability(), node.partitions(), health.clone()));
+    let readiness =
+        readiness::watch(node.reachability(), node.partitions(), node.removed(), health.clone());
+    tasks.spawn(readiness);
     tasks.spawn(hub_deletion::run(metadata.clone(), partitions.clone(), metadata_changes.clone()));
     let (audit, node_id) = (security.audit.clone(), node.identity().node);
     let retention = RetentionTask {
@@ -211,19 +239,18 @@ pub async fn run(
     tasks.spawn(ResourceMonitor::start(pressure.clone(), data_dir).await.run());
     tasks.spawn(halt_while_critical(dispatch.dispatcher.clone(), pressure.level()));
     tasks.spawn(security.authorizer.clone().run_key_refresh());
+    tasks.spawn(certificate_expiry::run(security.clone()));
     let reloader = Reloader {
         started_with: config.clone(),
         source,
         security: security.clone(),
-        throttle: throttle.clone(),
+        throttle,
         pressure,
         connections,
         policy: policy.clone(),
     };
     tasks.spawn(reloader.run()?);
 
-    let (close, closing) = watch::channel(false);
-    let mut grpc_closing = closing.clone();
     let entropy = move || clock.entropy();
     let settings = api_settings(&config, policy, spans);
     let api = Api::new(settings, metadata, dispatch.clone(), entropy, closing);
@@ -239,21 +266,28 @@ pub async fn run(
             return Ok(());
         }
     }
+    services.start(api);
     health.pass("task hubs");
-    let guards = CallGuards {
-        authorizer: security.authorizer.clone(),
-        throttle,
-        connection_streams: config.limits.connection_streams,
-    };
-    let serving = tokio::spawn(gateway::serve(grpc, api, guards, health.clone(), async move {
-        let _ = grpc_closing.wait_for(|closing| *closing).await;
-    }));
 
     print_banner(&config, addresses, &security);
     panics::abort_on_panic();
 
-    shutdown.await;
-    drain(&config, &node, &dispatch, &health).await;
+    let was_removed = tokio::select! {
+        () = &mut shutdown => false,
+        () = node.removed() => true,
+    };
+    // The dispatcher must stop first. When the health checks report that this node is draining, it already sends no
+    // more work items.
+    dispatch.begin_drain();
+    if was_removed {
+        tracing::warn!(
+            "the cluster has removed this node: it serves no more clients, and you can stop its process"
+        );
+    } else {
+        tracing::info!("draining: this node hands out no more work items");
+        health.drain();
+    }
+    drain(&config, &node, &dispatch).await;
     // Ends the open worker streams, the waiting calls and the gRPC server.
     let _ = close.send(true);
     match tokio::time::timeout(CLOSE_TIMEOUT, serving).await {
@@ -261,6 +295,10 @@ pub async fn run(
         Err(_) => tracing::warn!(
             "the node stops although some clients have not read their last responses"
         ),
+    }
+    if was_removed {
+        // The HTTP port and the peer port still tell operators that the node was removed.
+        shutdown.await;
     }
     drop(tasks);
     peers.stop().await;
@@ -275,14 +313,9 @@ pub async fn run(
     Ok(())
 }
 
-/// Stops sending work items to workers, transfers the leadership of all partitions to other nodes, and waits until the
-/// workers have completed their work items.
-async fn drain(config: &Config, node: &Node, dispatch: &Dispatch, health: &Health) {
-    tracing::info!("draining: this node hands out no more work items");
-    // The dispatcher must stop first. When the health checks report that this node is draining, it already sends no
-    // more work items.
-    dispatch.begin_drain();
-    health.drain();
+/// Transfers the leadership of all partitions to other nodes, and waits until the workers have completed their work
+/// items.
+async fn drain(config: &Config, node: &Node, dispatch: &Dispatch) {
     node.transfer_all_leaders(LEADER_TRANSFER_TIMEOUT.min(config.limits.drain_timeout)).await;
     let drained = tokio::time::timeout(config.limits.drain_timeout, async {
         while dispatch.queues.is_busy() {
@@ -376,7 +409,7 @@ fn hub_name(metadata: &Partition, id: u32) -> Option<String> {
     hubs.into_iter().find_map(|(name, hub)| (hub.id == id).then_some(name))
 }
 
-/// Prints the banner for people, and logs the same information for programs.
+/// Prints the banner for people, and logs the same information if programs read the log.
 fn print_banner(
     config: &Config,
     (grpc, http, peer): (SocketAddr, SocketAddr, SocketAddr),
@@ -391,11 +424,8 @@ fn print_banner(
         data: (!config.ephemeral).then_some(&data),
         security: security.port_security(),
     };
-    for variable in &config.unused {
-        tracing::warn!(
-            %variable,
-            "ignoring an invalid variable of OpenTelemetry, because no collector of traces is configured"
-        );
+    for unused in &config.unused {
+        tracing::warn!("{unused}");
     }
     if let Some(warning) = banner.warning() {
         tracing::warn!("{warning}");
@@ -408,5 +438,9 @@ fn print_banner(
     // both cases.
     let print = move || std::io::stdout().write_all(text.as_bytes());
     let _ = std::thread::Builder::new().spawn(print);
-    tracing::info!(%grpc, %http, %peer, connect = banner.connection_string(), "listening");
+    let connect = banner.connection_string();
+    match config.log_format.is_text() {
+        true => tracing::debug!(%grpc, %http, %peer, connect, "listening"),
+        false => tracing::info!(%grpc, %http, %peer, connect, "listening"),
+    }
 }

@@ -4,7 +4,7 @@
 //! leader of any partition. If the node does not reach the leaders of some partitions, the check passes with a warning
 //! that names them. The node then stays ready. Otherwise a load balancer would also cut off the partitions that work.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use durahub_cluster::{GroupId, Reachability};
 use metrics::gauge;
 use tokio::time::Instant;
 
-use crate::telemetry::health::Health;
+use crate::telemetry::health::{Health, STARTING};
 use crate::telemetry::metrics::PARTITION_UNREACHABLE;
 
 /// Name of the health check that this module reports.
@@ -29,13 +29,28 @@ const SHORT_PAUSE: Duration = Duration::from_millis(100);
 const LOST_AFTER: Duration = Duration::from_millis(2_500);
 
 /// Updates the health check `partitions` until the future is dropped. `check_leaders` finds out which leaders this node
-/// reaches.
-pub(crate) async fn watch<F>(check_leaders: impl Fn() -> F, partitions: u32, health: Health)
+/// reaches. The future `removed` ends when the cluster has removed this node.
+pub(crate) async fn watch<F>(
+    check_leaders: impl Fn() -> F,
+    partitions: u32,
+    removed: impl Future<Output = ()>,
+    health: Health,
+) where
+    F: Future<Output = Reachability>,
+{
+    tokio::select! {
+        () = watch_leaders(check_leaders, partitions, &health) => {}
+        () = removed => {
+            health.fail(PARTITIONS, "the cluster has removed this node; stop its process");
+        }
+    }
+}
+
+async fn watch_leaders<F>(check_leaders: impl Fn() -> F, partitions: u32, health: &Health)
 where
     F: Future<Output = Reachability>,
 {
     let mut leaders = Leaders::new(partitions);
-    let mut lost = BTreeSet::new();
     loop {
         let checked_at = Instant::now();
         let found = check_leaders().await;
@@ -44,21 +59,17 @@ where
             let is_lost = verdict.lost.contains(&GroupId(group));
             gauge!(PARTITION_UNREACHABLE, "partition" => group.to_string()).set(f64::from(is_lost));
         }
-        if verdict.lost != lost {
-            match &verdict.problem {
-                Some(problem) => {
-                    tracing::warn!(%problem, "this node reaches no leader for one or more partitions")
-                }
-                None => tracing::info!("this node reaches the leaders of all partitions again"),
-            }
-            lost = verdict.lost;
+        // If a quorum is lost, the groups lose their leaders one after the other. The log gets one line for all of them.
+        let is_complete = found.without_leader == verdict.lost;
+        if is_complete {
+            leaders.log_changes(&verdict);
         }
         match (verdict.is_ready, verdict.problem) {
-            (false, problem) => health.fail(PARTITIONS, problem.unwrap_or_default()),
+            (false, problem) => health.fail(PARTITIONS, problem.as_deref().unwrap_or(STARTING)),
             (true, Some(problem)) => health.warn(PARTITIONS, problem),
             (true, None) => health.pass(PARTITIONS),
         }
-        let is_stable = leaders.had_leaders && found.without_leader == lost;
+        let is_stable = leaders.had_leaders && is_complete;
         tokio::time::sleep(if is_stable { PAUSE } else { SHORT_PAUSE }).await;
     }
 }
@@ -67,21 +78,32 @@ where
 struct Leaders {
     /// For each group, the time of the first check that found no leader. `None` while the group has a leader.
     missing_since: Vec<Option<Instant>>,
+    /// The other nodes that do not answer, with the time of the first check without an answer.
+    silent_since: BTreeMap<u64, Instant>,
     /// True if the node has reached the leaders of the metadata and of a partition at least once since its start.
     had_leaders: bool,
+    /// The lost groups and the missing nodes of the last log line.
+    logged: (BTreeSet<GroupId>, BTreeSet<u64>),
 }
 
 struct Verdict {
     is_ready: bool,
     /// Raft groups that have had no leader for [`LOST_AFTER`].
     lost: BTreeSet<GroupId>,
+    /// Other nodes that have not answered for [`LOST_AFTER`].
+    missing_nodes: BTreeSet<u64>,
     /// Text for operators: the groups without a leader, and the nodes that do not answer.
     problem: Option<String>,
 }
 
 impl Leaders {
     fn new(partitions: u32) -> Leaders {
-        Leaders { missing_since: vec![None; partitions as usize + 1], had_leaders: false }
+        Leaders {
+            missing_since: vec![None; partitions as usize + 1],
+            silent_since: BTreeMap::new(),
+            had_leaders: false,
+            logged: Default::default(),
+        }
     }
 
     /// Decides whether the node is ready. `found` is the result of a search for leaders, and `checked_at` the time at
@@ -95,13 +117,45 @@ impl Leaders {
                 lost.insert(group);
             }
         }
+        self.silent_since.retain(|node, _| found.silent.contains(node));
+        for node in &found.silent {
+            self.silent_since.entry(*node).or_insert(checked_at);
+        }
+        let missing_nodes =
+            self.silent_since.iter().filter(|(_, since)| checked_at - **since >= LOST_AFTER);
+        let missing_nodes = missing_nodes.map(|(node, _)| *node).collect();
         self.had_leaders |= self.works_without(&found.without_leader);
         let is_ready = self.had_leaders && self.works_without(&lost);
-        // While the node starts, the text of the health check names all Raft groups without a leader. Later, the text
-        // names only the groups that have had no leader for [`LOST_AFTER`].
-        let missing = if self.had_leaders { &lost } else { &found.without_leader };
+        // A starting node that misses other nodes reports all groups without a leader at once. In all other cases, an
+        // election may still be running. Then the text names only the groups that have had no leader for
+        // [`LOST_AFTER`].
+        let is_waiting = !self.had_leaders && !found.silent.is_empty();
+        let missing = if is_waiting { &found.without_leader } else { &lost };
         let problem = (!missing.is_empty()).then(|| self.describe(missing, &found.silent));
-        Verdict { is_ready, lost, problem }
+        Verdict { is_ready, lost, missing_nodes, problem }
+    }
+
+    /// Writes a log line if groups or nodes were lost since the last line, or if all groups have a leader again.
+    fn log_changes(&mut self, verdict: &Verdict) {
+        let Verdict { lost, missing_nodes, problem, .. } = verdict;
+        let (logged_lost, logged_nodes) = &self.logged;
+        if lost != logged_lost {
+            let partitions = lost.iter().filter(|group| **group != GroupId::METADATA).count();
+            let effect = match partitions {
+                0 => "task hubs cannot be created or changed",
+                count if count == self.missing_since.len() - 1 => "all instances stand still",
+                _ => "the instances of some partitions stand still",
+            };
+            match problem {
+                None => tracing::info!("all partitions have a leader again"),
+                Some(problem) if self.had_leaders => tracing::error!("{effect}: {problem}"),
+                Some(problem) => tracing::warn!("this node waits for a quorum: {problem}"),
+            }
+        } else if lost.is_empty() && !missing_nodes.is_subset(logged_nodes) {
+            let nodes = node_names(missing_nodes);
+            tracing::warn!("no answer from {nodes}; all partitions still have a leader");
+        }
+        self.logged = (lost.clone(), missing_nodes.clone());
     }
 
     /// Returns whether the node can work if exactly these Raft groups have no leader. The metadata and at least one
@@ -127,11 +181,14 @@ impl Leaders {
         }
         let mut text = format!("no leader with a quorum for {}", groups.join(" and "));
         if !silent.is_empty() {
-            let nodes: Vec<_> = silent.iter().map(|node| format!("node {node}")).collect();
-            text += &format!("; no answer from {}", nodes.join(", "));
+            text += &format!("; no answer from {}", node_names(silent));
         }
         text
     }
+}
+
+fn node_names(nodes: &BTreeSet<u64>) -> String {
+    nodes.iter().map(|node| format!("node {node}")).collect::<Vec<_>>().join(", ")
 }
 
 #[cfg(test)]
@@ -192,5 +249,22 @@ mod tests {
         let verdict = leaders.judge(start, &without(&[0, 1, 2, 3, 4]));
         assert!(!verdict.is_ready && verdict.problem.is_some() && verdict.lost.is_empty());
         assert!(leaders.judge(start, &without(&[3, 4])).is_ready);
+    }
+
+    #[test]
+    fn starting_node_reports_no_problem_during_the_first_election() {
+        let (start, mut leaders) = (Instant::now(), Leaders::new(1));
+        let electing = Reachability { silent: BTreeSet::new(), ..without(&[0, 1]) };
+        let verdict = leaders.judge(start, &electing);
+        assert_eq!((verdict.is_ready, verdict.problem), (false, None));
+        assert!(leaders.judge(start + LOST_AFTER, &electing).problem.is_some());
+    }
+
+    #[test]
+    fn node_counts_as_missing_after_the_time_of_a_restart() {
+        let (start, mut leaders) = (Instant::now(), Leaders::new(1));
+        let mut missing = |time: Duration| leaders.judge(start + time, &without(&[])).missing_nodes;
+        assert_eq!(missing(Duration::ZERO), BTreeSet::new());
+        assert_eq!(missing(LOST_AFTER), BTreeSet::from([2, 3]));
     }
 }

@@ -11,6 +11,7 @@ use crate::admission::pressure::Pressure;
 use crate::admission::throttle::Throttle;
 use crate::config::Config;
 use crate::node::ConfigSource;
+use crate::node::certificate_expiry;
 use crate::node::connection_limits::PortLimiters;
 use crate::node::file_watcher::{self, ReloadCause};
 use crate::node::security::Security;
@@ -62,7 +63,12 @@ impl Reloader {
 
     fn reload(&self, cause: ReloadCause, last: &ReloadReport) -> ReloadReport {
         let mut report = ReloadReport::default();
+        let tls = &self.security.tls;
+        let expiry = tls.certificate_expiry();
         let mut parts = self.security.reload();
+        if cause != ReloadCause::Again || tls.certificate_expiry() != expiry {
+            certificate_expiry::report(tls);
+        }
         parts.push(("configuration", self.apply_config(&mut report.restart_required)));
         for (what, result) in parts {
             let last_problem = last.problems.iter().find(|(known, _)| *known == what);
@@ -113,6 +119,7 @@ mod tests {
     use super::*;
     use crate::clock::Clock;
     use crate::config::RetentionConfig;
+    use crate::node::open_files::OpenFiles;
 
     /// This test does not start logging, so the log level cannot be set. In this case, the other settings must not
     /// change either.
@@ -131,7 +138,7 @@ mod tests {
             security: Security::start(&started_with, &clock).await.unwrap(),
             throttle: Throttle::new(throttle_limits(&started_with), clock),
             pressure: Pressure::new(),
-            connections: PortLimiters::new(&started_with.limits),
+            connections: PortLimiters::new(&started_with.limits, OpenFiles::raise_limit()),
             policy: current.clone(),
             started_with,
         };

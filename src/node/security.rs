@@ -9,8 +9,8 @@ use anyhow::Context as _;
 use durahub_cluster::admin::AdminAuthorizer;
 use durahub_cluster::peer::certificate::PeerInfo;
 use durahub_cluster::transport::{PeerSecurity, Unencrypted};
-use tonic::Status;
 use tonic::metadata::MetadataMap;
+use tonic::{Extensions, Status};
 
 use crate::auth::{
     AuditLog, AuthSettings, Authorizer, Credentials, Denial, JwtSettings, KeySource, SetupError,
@@ -47,6 +47,22 @@ pub(crate) struct PortTls {
     peer: Option<Arc<PeerTls>>,
 }
 
+impl PortTls {
+    /// Returns the times at which the certificates in use expire, in seconds since the Unix epoch. Each comes with the
+    /// setting that names its file.
+    pub(crate) fn certificate_expiry(&self) -> Vec<(&'static str, u64)> {
+        let clients = self.grpc.as_ref().map(|(tls, _)| tls.expiry()).unwrap_or_default();
+        let peers = self.peer.as_ref().map(|tls| tls.expiry()).unwrap_or_default();
+        let all = [
+            ("tls.cert_file", clients.own),
+            ("tls.client_ca_file", clients.authorities),
+            ("peer_tls.cert_file", peers.own),
+            ("peer_tls.ca_file", peers.authorities),
+        ];
+        all.into_iter().filter_map(|(setting, expiry)| Some((setting, expiry?))).collect()
+    }
+}
+
 /// Error that lists the files that the node cannot use, with one sentence for each problem.
 #[derive(Debug, thiserror::Error)]
 pub(crate) struct UnusableFiles(Vec<String>);
@@ -71,14 +87,15 @@ fn unusable_files(mut problems: Vec<String>, auth: Option<SetupError>) -> Unusab
     UnusableFiles(problems)
 }
 
-/// Checks that the node can use all files that the configuration names. Creates no files and sends no requests.
+/// Checks that the node can use all files that the configuration names. Creates no files and sends no requests. Returns
+/// the TLS configurations.
 ///
 /// # Errors
 /// [`UnusableFiles`] with every problem.
-pub(crate) fn check(config: &Config) -> Result<(), UnusableFiles> {
-    let (_, problems) = load_tls(config);
+pub(crate) fn check(config: &Config) -> Result<PortTls, UnusableFiles> {
+    let (tls, problems) = load_tls(config);
     let found = unusable_files(problems, Authorizer::check(&access_settings(&config.auth)).err());
-    if found.0.is_empty() { Ok(()) } else { Err(found) }
+    if found.0.is_empty() { Ok(tls) } else { Err(found) }
 }
 
 /// Reads the certificates and keys, and checks the files of the audit log and the trace exporter. Also returns the
@@ -260,8 +277,9 @@ impl AdminAuthorizer for OperatorGuard {
         method: &str,
         subject: &str,
         headers: &MetadataMap,
-        connection: &PeerInfo,
+        extensions: &Extensions,
     ) -> Result<(), Status> {
+        let connection = extensions.get::<PeerInfo>().cloned().unwrap_or_default();
         // If clients need no authentication, the authorizer accepts every operator. But if nodes must present
         // certificates, operators must present a certificate as well.
         if connection.certificate_required && connection.certificate.is_none() && self.0.is_open() {

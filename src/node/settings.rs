@@ -93,6 +93,7 @@ pub(crate) fn instance_policy(config: &Config, message_bytes: usize) -> Instance
             completion_bytes: message_bytes,
         },
         instance_id_length: limits.max_instance_id_length,
+        max_deliveries: limits.max_deliveries,
         retention: Retention {
             completed: retention.completed,
             failed: retention.failed,

@@ -71,6 +71,18 @@ pub struct Report {
     pub checks: Vec<Check>,
 }
 
+/// Problem of a check that has no result yet.
+pub(crate) const STARTING: &str = "starting";
+
+impl Report {
+    /// Returns the reason why the node does not become ready by itself, for example missing nodes. `None` if no check
+    /// fails, or if the failing checks have no result yet.
+    pub(crate) fn obstacle(&self) -> Option<String> {
+        let mut problems = self.checks.iter().filter_map(|check| check.problem.as_ref());
+        problems.find(|problem| *problem != STARTING).cloned()
+    }
+}
+
 /// Health of this node. Clones share it.
 #[derive(Clone, Debug)]
 pub struct Health {
@@ -82,11 +94,8 @@ impl Health {
     /// once.
     #[must_use]
     pub fn new(checks: &[&'static str]) -> Health {
-        let check = |name: &&'static str| Check {
-            name,
-            problem: Some("starting".to_owned()),
-            warning: None,
-        };
+        let check =
+            |name: &&'static str| Check { name, problem: Some(STARTING.to_owned()), warning: None };
         let phase = if checks.is_empty() { Phase::Ready } else { Phase::Starting };
         let report = Report { phase, checks: checks.iter().map(check).collect() };
         Health { state: Arc::new(watch::Sender::new(report)) }
@@ -154,8 +163,14 @@ impl Health {
             let before = report.clone();
             change(report);
             if before.phase != report.phase {
-                let problems = problems(report);
-                tracing::info!(phase = %report.phase, %problems, "node readiness has changed");
+                let (phase, problems) = (report.phase, problems(report));
+                match before.phase {
+                    // The banner and the log line `listening` say the same.
+                    Phase::Starting => {
+                        tracing::debug!(%phase, %problems, "node readiness has changed")
+                    }
+                    _ => tracing::info!(%phase, %problems, "node readiness has changed"),
+                }
                 metrics::gauge!(names::READY).set(if report.phase == Phase::Ready {
                     1.0
                 } else {

@@ -104,9 +104,11 @@ table! {
     REQUESTS_WAITING = "durahub_requests_waiting", Gauge, [],
         "Requests that wait for memory (limits.request_bytes, limits.connection_request_bytes).";
     CONNECTIONS_REFUSED = "durahub_connections_refused_total", Counter, ["port", "reason"],
-        "Connections that were refused, because the port or the client address had too many.";
+        "Connections that were refused or closed, because the port or the client address had too many.";
     LOG_LINES_DROPPED = "durahub_log_lines_dropped_total", Counter, [],
         "Log lines that were dropped, because the log could not be written or was read too slowly.";
+    CERTIFICATE_EXPIRY = "durahub_certificate_expiry_timestamp_seconds", Gauge, ["file"],
+        "Time at which the first certificate in a file expires (Unix time); the label is the setting of the file.";
     SPANS_SENT = "durahub_spans_sent_total", Counter, [],
         "Spans that the trace collector (tracing.endpoint) has accepted.";
     SPANS_DROPPED = "durahub_spans_dropped_total", Counter, ["reason"],

@@ -7,6 +7,7 @@
 use std::any::Any;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -60,6 +61,8 @@ pub struct ConnectionInfo {
     pub certificate: Option<Arc<Certificate>>,
     /// State that the throttle of the gRPC port (`admission::throttle`) keeps for this connection.
     pub throttle_state: Arc<OnceLock<Arc<dyn Any + Send + Sync>>>,
+    /// Whether a worker stream on this connection was refused because its task hub does not exist.
+    pub worker_refused: Arc<AtomicBool>,
 }
 
 /// Accepts the connections of `listener`. Without `tls`, the port uses no TLS. With `tls`, the [`PlaintextPolicy`]
@@ -87,7 +90,12 @@ async fn complete_handshake(
     remote: SocketAddr,
     tls: Option<(Arc<ServerTls>, PlaintextPolicy)>,
 ) -> io::Result<Connection> {
-    let info = |certificate| ConnectionInfo { remote, certificate, throttle_state: Arc::default() };
+    let info = |certificate| ConnectionInfo {
+        remote,
+        certificate,
+        throttle_state: Arc::default(),
+        worker_refused: Arc::default(),
+    };
     let Some((tls, plaintext)) = tls else { return Ok(Connection::with_info(tcp, info(None))) };
     let mut first = [0];
     tcp.peek(&mut first).await?;

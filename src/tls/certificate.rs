@@ -1,4 +1,6 @@
-//! Reads the names in the certificate of a client or node. The TLS library has already verified the signature.
+//! Reads the names and the expiry time of a certificate. The TLS library verifies the signature.
+
+use std::time::UNIX_EPOCH;
 
 use durahub_cluster::peer::certificate::PeerCertificate;
 use rustls_pki_types::{CertificateDer, ServerName};
@@ -41,6 +43,41 @@ impl PeerCertificate for Certificate {
         let name = ServerName::try_from(without_brackets(host));
         name.is_ok_and(|name| certificate.verify_is_valid_for_subject_name(&name).is_ok())
     }
+}
+
+/// Returns the time at which a certificate expires, in seconds since the Unix epoch. `None` if the certificate cannot
+/// be parsed.
+pub(super) fn expiry(certificate: &CertificateDer<'_>) -> Option<u64> {
+    /// Tag of the version number, which is optional.
+    const VERSION: u8 = 0xa0;
+    const UTC_TIME: u8 = 0x17;
+    const GENERALIZED_TIME: u8 = 0x18;
+    let (_, signed, _) = value(certificate)?;
+    let (_, mut fields, _) = value(signed)?;
+    if fields.first() == Some(&VERSION) {
+        fields = value(fields)?.2;
+    }
+    // The fields before the validity: serial number, signature algorithm, issuer.
+    for _ in 0..3 {
+        fields = value(fields)?.2;
+    }
+    let (_, validity, _) = value(fields)?;
+    let (_, _, not_after) = value(validity)?;
+    let (tag, text, _) = value(not_after)?;
+    // The text is YYMMDDHHMMSSZ or YYYYMMDDHHMMSSZ. Two digits of a year mean 1950 to 2049.
+    let text = std::str::from_utf8(text).ok().filter(|text| text.is_ascii())?;
+    let text = match tag {
+        UTC_TIME if text < "5" => format!("20{text}"),
+        UTC_TIME => format!("19{text}"),
+        GENERALIZED_TIME => text.to_owned(),
+        _ => return None,
+    };
+    let part = |range| text.get(range);
+    let (year, month, day) = (part(0..4)?, part(4..6)?, part(6..8)?);
+    let (hour, minute, second) = (part(8..10)?, part(10..12)?, part(12..14)?);
+    let text = format!("{year}-{month}-{day}T{hour}:{minute}:{second}Z");
+    let time = humantime::parse_rfc3339(&text).ok()?;
+    time.duration_since(UNIX_EPOCH).ok().map(|time| time.as_secs())
 }
 
 /// Finds the common name (object identifier 2.5.4.3) in the subject of a certificate. The subject is a DER list of
@@ -105,5 +142,18 @@ mod tests {
         }
         let broken = Certificate::new(&CertificateDer::from(vec![1, 2, 3]));
         assert!(broken.names().is_empty() && !broken.is_for("a.example"));
+    }
+
+    #[test]
+    fn expiry_is_read_in_both_formats_of_a_time() {
+        // The days from 1970-01-01 to the first of January of each year.
+        for (year, days) in [(1999, 10_592), (2049, 28_855), (2050, 29_220), (9999, 2_932_532)] {
+            let mut params = CertificateParams::new(Vec::new()).unwrap();
+            params.not_before = rcgen::date_time_ymd(1990, 1, 1);
+            params.not_after = rcgen::date_time_ymd(year, 1, 1);
+            let signed = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
+            assert_eq!(expiry(signed.der()), Some(days * 24 * 3600), "{year}");
+        }
+        assert_eq!(expiry(&CertificateDer::from(vec![1, 2, 3])), None);
     }
 }

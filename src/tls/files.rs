@@ -6,6 +6,8 @@ use rustls::RootCertStore;
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
+use super::certificate;
+
 /// TLS cannot be set up. The message contains one sentence for each file that cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
@@ -41,11 +43,32 @@ pub(super) fn key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
 
 /// Reads the certificates of a file as trusted authorities.
 pub(super) fn roots(path: &Path) -> Result<RootCertStore, TlsError> {
+    Ok(authorities(path)?.0)
+}
+
+/// Reads the certificates of a file as trusted authorities. Also returns the time at which the first one expires.
+fn authorities(path: &Path) -> Result<(RootCertStore, Option<u64>), TlsError> {
+    let certificates = certificates(path)?;
+    let expiry = first_expiry(&certificates);
     let mut roots = RootCertStore::empty();
-    for certificate in certificates(path)? {
+    for certificate in certificates {
         roots.add(certificate).map_err(|error| TlsError::new(path, error))?;
     }
-    Ok(roots)
+    Ok((roots, expiry))
+}
+
+fn first_expiry(certificates: &[CertificateDer<'_>]) -> Option<u64> {
+    certificates.iter().filter_map(certificate::expiry).min()
+}
+
+/// Times at which the certificates of a port expire, in seconds since the Unix epoch. If a file contains several
+/// certificates, the first one to expire counts.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CertificateExpiry {
+    /// Expiry of the certificate that the port presents, and of the certificates that signed it.
+    pub own: Option<u64>,
+    /// Expiry of the authorities that the port trusts. `None` if it trusts none.
+    pub authorities: Option<u64>,
 }
 
 /// Certificate and private key of a port, and the authorities that sign the certificates of its clients.
@@ -53,6 +76,7 @@ pub(super) struct Identity {
     pub(super) chain: Vec<CertificateDer<'static>>,
     pub(super) key: PrivateKeyDer<'static>,
     pub(super) client_roots: Option<RootCertStore>,
+    pub(super) expiry: CertificateExpiry,
 }
 
 /// Reads the files of a port. An error contains one sentence for each file that cannot be used.
@@ -61,8 +85,13 @@ pub(super) fn identity(
     key_file: &Path,
     client_ca: Option<&Path>,
 ) -> Result<Identity, TlsError> {
-    match (certificates(cert), key(key_file), client_ca.map(roots).transpose()) {
-        (Ok(chain), Ok(key), Ok(client_roots)) => Ok(Identity { chain, key, client_roots }),
+    match (certificates(cert), key(key_file), client_ca.map(authorities).transpose()) {
+        (Ok(chain), Ok(key), Ok(authorities)) => {
+            let (client_roots, authorities) = authorities.unzip();
+            let expiry =
+                CertificateExpiry { own: first_expiry(&chain), authorities: authorities.flatten() };
+            Ok(Identity { chain, key, client_roots, expiry })
+        }
         (chain, key, roots) => {
             let errors = [chain.err(), key.err(), roots.err()].into_iter().flatten();
             Err(TlsError(errors.map(|TlsError(text)| text).collect::<Vec<_>>().join("; ")))

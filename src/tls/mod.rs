@@ -4,7 +4,7 @@
 //! connections stay open. If a new file cannot be used, the old configuration stays in use.
 //!
 //! - [`files`]: reads certificates and keys from PEM files
-//! - [`certificate`]: names in the certificate of a client or node
+//! - [`certificate`]: names and expiry time of a certificate
 //! - [`server`]: configuration of the gRPC port and the HTTP port
 //! - [`accept`](mod@accept): accepts connections with or without TLS
 //! - [`client`]: outgoing connections, except those to other nodes
@@ -24,7 +24,7 @@ use rustls::crypto::CryptoProvider;
 pub use accept::{Connection, ConnectionInfo, IncomingConnections, PlaintextPolicy, accept};
 pub use certificate::Certificate;
 pub use client::{ClientFiles, ClientTls, Dialer};
-pub use files::TlsError;
+pub use files::{CertificateExpiry, TlsError};
 pub use peer::{PeerFiles, PeerTls};
 pub use server::{ServerFiles, ServerTls};
 

@@ -25,7 +25,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::certificate::Certificate;
-use super::files::{self, TlsError};
+use super::files::{self, CertificateExpiry, TlsError};
 use super::{HTTP2, provider, server};
 
 /// Certificate files of a node for the connections to other nodes.
@@ -52,6 +52,7 @@ pub struct PeerTls {
 struct PeerConfigs {
     client: Arc<ClientConfig>,
     server: Arc<ServerConfig>,
+    expiry: CertificateExpiry,
 }
 
 impl PeerTls {
@@ -67,6 +68,11 @@ impl PeerTls {
     /// True if the certificates of all nodes must contain the same name.
     pub fn has_shared_name(&self) -> bool {
         self.files.name.is_some()
+    }
+
+    /// Times at which the certificates in use expire.
+    pub fn expiry(&self) -> CertificateExpiry {
+        self.current.read().expiry
     }
 
     /// Reads the certificate files again, and uses them for new connections.
@@ -90,8 +96,9 @@ fn read(files: &PeerFiles) -> Result<PeerConfigs, TlsError> {
             )
             .with_client_auth_cert(identity.chain.clone(), identity.key.clone_key())?;
         client.alpn_protocols = vec![HTTP2.to_vec()];
+        let expiry = identity.expiry;
         let server = server::config(identity, HTTP2)?;
-        Ok(PeerConfigs { client: Arc::new(client), server: Arc::new(server) })
+        Ok(PeerConfigs { client: Arc::new(client), server: Arc::new(server), expiry })
     };
     configs().map_err(|error| TlsError::new(&files.cert, error))
 }

@@ -7,7 +7,7 @@ use parking_lot::RwLock;
 use rustls::ServerConfig;
 use rustls::server::WebPkiClientVerifier;
 
-use super::files::{self, Identity, TlsError};
+use super::files::{self, CertificateExpiry, Identity, TlsError};
 use super::provider;
 
 /// Certificate files of a port.
@@ -26,7 +26,7 @@ pub struct ServerFiles {
 pub struct ServerTls {
     files: ServerFiles,
     protocol: &'static [u8],
-    current: RwLock<Arc<ServerConfig>>,
+    current: RwLock<(Arc<ServerConfig>, CertificateExpiry)>,
 }
 
 impl ServerTls {
@@ -35,7 +35,7 @@ impl ServerTls {
     /// # Errors
     /// [`TlsError`] if a file cannot be used, or if the key does not fit the certificate.
     pub fn load(files: ServerFiles, protocol: &'static [u8]) -> Result<ServerTls, TlsError> {
-        let current = RwLock::new(Arc::new(read(&files, protocol)?));
+        let current = RwLock::new(read(&files, protocol)?);
         Ok(ServerTls { files, protocol, current })
     }
 
@@ -44,20 +44,30 @@ impl ServerTls {
     /// # Errors
     /// [`TlsError`] if a file cannot be used. Then the old configuration stays in use.
     pub fn reload(&self) -> Result<(), TlsError> {
-        let config = read(&self.files, self.protocol)?;
-        *self.current.write() = Arc::new(config);
+        let current = read(&self.files, self.protocol)?;
+        *self.current.write() = current;
         Ok(())
+    }
+
+    /// Times at which the certificates in use expire.
+    pub fn expiry(&self) -> CertificateExpiry {
+        self.current.read().1
     }
 
     /// The configuration for the next connection.
     pub(super) fn current(&self) -> Arc<ServerConfig> {
-        self.current.read().clone()
+        self.current.read().0.clone()
     }
 }
 
-fn read(files: &ServerFiles, protocol: &[u8]) -> Result<ServerConfig, TlsError> {
+fn read(
+    files: &ServerFiles,
+    protocol: &[u8],
+) -> Result<(Arc<ServerConfig>, CertificateExpiry), TlsError> {
     let identity = files::identity(&files.cert, &files.key, files.client_ca.as_deref())?;
-    config(identity, protocol).map_err(|error| TlsError::new(&files.cert, error))
+    let expiry = identity.expiry;
+    let config = config(identity, protocol).map_err(|error| TlsError::new(&files.cert, error))?;
+    Ok((Arc::new(config), expiry))
 }
 
 /// Creates the TLS configuration of a port. If the port has authorities for client certificates, it asks each client

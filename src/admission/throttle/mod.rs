@@ -49,8 +49,11 @@ use request_memory::{ByteBudget, NodeMemory};
 
 /// Path of the call that opens a worker stream. A connection with such a call belongs to a worker.
 const WORKER_STREAM_METHOD: &str = "/TaskHubSidecarService/GetWorkItems";
-/// Path of the only call whose request is a stream of messages.
-const REFLECTION_METHOD: &str = "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo";
+/// Paths of the only calls whose request is a stream of messages.
+const REFLECTION_METHODS: [&str; 2] = [
+    "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
+    "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
+];
 /// Maximum number of reflection calls in flight on one connection.
 const REFLECTION_CALLS: usize = 8;
 /// Maximum size of headers and messages that need no memory permits, in bytes. They are small compared with the other
@@ -226,7 +229,7 @@ impl Throttle {
         if connection.counts(needs) {
             calls = self.begin_call(call_authorization::hub(&head), &connection)?;
         }
-        if head.uri.path() == REFLECTION_METHOD {
+        if REFLECTION_METHODS.contains(&head.uri.path()) {
             let call = Arc::clone(&connection.reflection_calls).try_acquire_owned();
             let text = "too many calls of this kind on this connection";
             let call = call.map_err(|_| retry_later(text, RETRY_MS))?;

@@ -40,6 +40,7 @@ impl TestClient {
             remote: "127.0.0.1:1".parse().unwrap(),
             certificate: None,
             throttle_state: Arc::default(),
+            worker_refused: Arc::default(),
         };
         let throttle = Throttle::new(limits, Clock::manual(0));
         let (may_respond, permits) = Default::default();

@@ -14,7 +14,7 @@ use tonic::codegen::Service;
 use tonic::codegen::http::{Request, Response};
 use tonic::service::Routes;
 
-use super::CallGuards;
+use super::{CallGuards, Services};
 use crate::auth::rpc;
 use call_metrics::CallMetrics;
 
@@ -23,14 +23,24 @@ use call_metrics::CallMetrics;
 pub(crate) struct GuardedRoutes {
     guards: Arc<CallGuards>,
     metrics: Arc<CallMetrics>,
-    routes: Routes,
+    services: Services,
+    /// Health checks and reflection, which also work while the node starts.
+    general: Routes,
 }
 
 impl GuardedRoutes {
     /// Returns a function that adds metrics, authorization, deadline and limits to the gRPC services.
-    pub(crate) fn around(guards: CallGuards) -> impl Fn(Routes) -> GuardedRoutes + Clone {
+    pub(crate) fn around(
+        guards: CallGuards,
+        services: Services,
+    ) -> impl Fn(Routes) -> GuardedRoutes + Clone {
         let (guards, metrics) = (Arc::new(guards), Arc::new(CallMetrics::new()));
-        move |routes| GuardedRoutes { guards: guards.clone(), metrics: metrics.clone(), routes }
+        move |general| GuardedRoutes {
+            guards: guards.clone(),
+            metrics: metrics.clone(),
+            services: services.clone(),
+            general,
+        }
     }
 }
 
@@ -44,15 +54,24 @@ impl Service<Request<Body>> for GuardedRoutes {
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let GuardedRoutes { guards, metrics, mut routes } = self.clone();
+        let GuardedRoutes { guards, metrics, services, general } = self.clone();
         let began = Instant::now();
         Box::pin(async move {
             let CallGuards { authorizer, throttle, .. } = &*guards;
             let path = request.uri().path();
             let (rule, meter) = (rpc(path), metrics.of_method(path));
             let respond = async |request| {
-                let Ok(response) = routes.call(request).await;
-                response
+                let routes = match rule {
+                    Some(rule) if rule.path.starts_with("/grpc.") => Ok(general),
+                    _ => services.get(rule).await,
+                };
+                match routes {
+                    Ok(mut routes) => {
+                        let Ok(response) = routes.call(request).await;
+                        response
+                    }
+                    Err(status) => status.into_http(),
+                }
             };
             let limited = |request: Request<Body>| {
                 let time = deadline::remaining_time(request.headers());

@@ -1,0 +1,361 @@
+//! Explains to operators what an orchestration waits for.
+//!
+//! The rows of an orchestration contain its unfinished steps. The leader of its partition knows whether a worker has the
+//! work item of a step, and how many workers accept it. Each step becomes a sentence.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use durahub_proto::own::{self, WaitingFor, WaitingReason};
+use durahub_proto::peer::{ActivityItem, ItemPhase, ItemState, ItemStates};
+use tokio::sync::OnceCell;
+use tonic::{Response, Status};
+
+use super::{Api, read_partition};
+use crate::admission::throttle::RequestPermit;
+use crate::clock;
+use crate::engine::read::{GetHead, ListLocks, LockParty, OpenCall, OpenSteps, RepeatedFailure};
+use crate::engine::time::{nanos, timestamp};
+use crate::engine::{InstanceKey, is_entity};
+
+/// Maximum number of reasons in a response.
+const REASONS_MAX: usize = 5;
+/// If an orchestration waits for a child, the response also explains what the child waits for, and so on. This is the
+/// maximum number of children.
+const CHILDREN_MAX: usize = 4;
+/// Maximum number of entities for which the server looks for the owner of a lock.
+const LOCKS_MAX: usize = 50;
+
+/// Name and node of each connected worker, by its cluster-wide stream id.
+type WorkerNames = HashMap<(u64, u64), (String, u64)>;
+
+impl Api {
+    /// Returns what an orchestration waits for, the most important reason first.
+    pub(crate) async fn waiting_reasons(
+        &self,
+        hub: u32,
+        instance: &str,
+        permit: &RequestPermit,
+    ) -> Result<Response<own::GetWaitingReasonsResponse>, Status> {
+        let reserved = self.reserve_response(permit).await?;
+        // A search for the names asks all nodes, so each call searches at most once.
+        let workers = OnceCell::new();
+        let reasons = self.explain(hub, instance, CHILDREN_MAX, &workers).await?;
+        let reasons = reasons.map_or_else(Vec::new, |(_, reasons)| reasons);
+        Ok(reserved.respond(own::GetWaitingReasonsResponse { reasons }))
+    }
+
+    /// Returns the name of an orchestration and what it waits for. `None` if it does not exist or has ended.
+    async fn explain(
+        &self,
+        hub: u32,
+        instance: &str,
+        children: usize,
+        workers: &OnceCell<WorkerNames>,
+    ) -> Result<Option<(String, Vec<WaitingReason>)>, Status> {
+        if is_entity(instance) {
+            return Ok(None);
+        }
+        let partition = self.0.partitions.of(hub, instance);
+        let query = GetHead { at: InstanceKey::new(hub, instance), steps: true };
+        let head = read_partition(partition, query).await?;
+        let Some(record) = head.record.filter(|record| !record.is_terminal()) else {
+            return Ok(None);
+        };
+        let Some(steps) = head.steps else {
+            let text = format!(
+                "The leader of partition {} has an older version, which cannot say what the instance waits for.",
+                partition.id()
+            );
+            return Ok(Some((record.name, vec![WaitingReason { text, ..Default::default() }])));
+        };
+        if let (Some(_), Some(start)) = (record.start_timer, record.scheduled_start) {
+            let reason = WaitingReason {
+                kind: WaitingFor::StartTime.into(),
+                text: format!("Starts {}.", at_time(&start)),
+                until: Some(start),
+                ..Default::default()
+            };
+            return Ok(Some((record.name, vec![reason])));
+        }
+        if let Some(since) = steps.suspended_since.filter(|_| !record.terminating) {
+            let reason = suspension_reason(since, &steps.suspension_reason, record.raised_events);
+            return Ok(Some((record.name, vec![reason])));
+        }
+
+        let mut reasons = Vec::new();
+        let activities = &steps.activities[..steps.activities.len().min(REASONS_MAX)];
+        let states = if steps.turn_since.is_some() || !activities.is_empty() {
+            let items = activities.iter().map(|activity| ActivityItem {
+                generation: record.generation,
+                number: activity.number,
+            });
+            self.item_states(hub, instance, items.collect(), workers).await
+        } else {
+            WorkStates::default()
+        };
+        if let Some(since) = steps.turn_since {
+            let what = format!("the next turn of orchestrator {}", record.name);
+            reasons.push(states.reason(0, &what, &record.name, since));
+        }
+        if let Some(section) = record.critical_section.as_ref().filter(|it| !it.granted) {
+            reasons.push(self.lock_reason(hub, instance, &section.set).await?);
+        }
+        for (index, activity) in activities.iter().enumerate() {
+            let what = format!("activity {}", activity.name);
+            let mut reason = states.reason(index + 1, &what, &activity.name, activity.since);
+            if let Some(failures) = &steps.failures
+                && failures.name == activity.name
+            {
+                reason.text += &failure_text(failures);
+            }
+            reasons.push(reason);
+        }
+        for call in steps.calls.iter().take(REASONS_MAX) {
+            reasons.push(self.call_reason(hub, instance, call, workers).await?);
+        }
+        for (index, child) in steps.children.iter().take(REASONS_MAX).enumerate() {
+            // Only the first child is explained. Otherwise the cost would grow with each level of children.
+            let explained = match children.checked_sub(1).filter(|_| index == 0) {
+                Some(children) => Box::pin(self.explain(hub, child, children, workers)).await?,
+                None => None,
+            };
+            let (name, inner) = explained.unwrap_or_default();
+            let mut text = match name.as_str() {
+                "" => format!("Waiting for child {child}."),
+                name => format!("Waiting for child {name} {child}."),
+            };
+            if let Some(inner) = inner.first() {
+                text += &format!(" {}", inner.text);
+            }
+            let (kind, instance_id) = (WaitingFor::Child.into(), child.clone());
+            reasons.push(WaitingReason { kind, text, name, instance_id, ..Default::default() });
+        }
+        reasons.extend(timer_reason(&steps, reasons.is_empty()));
+        if reasons.is_empty() {
+            reasons.push(event_reason(record.pending));
+        }
+        reasons.truncate(REASONS_MAX);
+        Ok(Some((record.name, reasons)))
+    }
+
+    /// Asks the leader of an instance for the state of its work items, and finds the names of the workers that have
+    /// them.
+    async fn item_states<'a>(
+        &self,
+        hub: u32,
+        instance: &str,
+        activities: Vec<ActivityItem>,
+        workers: &'a OnceCell<WorkerNames>,
+    ) -> WorkStates<'a> {
+        let client = &self.0.dispatch.leader_client;
+        let states = client.item_states(hub, instance, activities).await.unwrap_or_default();
+        let hub_name = self.0.dispatch.metrics.hub_name(hub).to_string();
+        let is_leased = |item: &ItemState| item.phase() == ItemPhase::Leased;
+        let workers = match states.items.iter().any(is_leased) {
+            true => Some(workers.get_or_init(|| self.worker_names(hub)).await),
+            false => None,
+        };
+        WorkStates { states, hub_name, workers }
+    }
+
+    /// Asks all nodes for the names of their workers.
+    async fn worker_names(&self, hub: u32) -> WorkerNames {
+        let mut names = WorkerNames::new();
+        for (node, report) in self.0.dispatch.leader_client.worker_reports(hub).await {
+            for worker in report.into_iter().flat_map(|report| report.workers) {
+                let name = if worker.name.is_empty() { worker.address } else { worker.name };
+                names.insert((worker.run, worker.stream), (name, node));
+            }
+        }
+        names
+    }
+
+    /// Explains which orchestration has the lock that `instance` waits for. A lock request visits the entities of `set`
+    /// in this order.
+    async fn lock_reason(
+        &self,
+        hub: u32,
+        instance: &str,
+        set: &[String],
+    ) -> Result<WaitingReason, Status> {
+        let kind = WaitingFor::Lock.into();
+        for entity in set.iter().take(LOCKS_MAX) {
+            if let Some(owner) = self.lock_owner(hub, entity).await?
+                && owner.instance != instance
+            {
+                let text = format!(
+                    "Waiting for the lock of {entity}. {} has held it{}.",
+                    owner.instance,
+                    for_time(owner.since)
+                );
+                let instance_id = entity.clone();
+                return Ok(WaitingReason { kind, text, instance_id, ..Default::default() });
+            }
+        }
+        let text = format!("Waiting for the locks of {}.", set.join(", "));
+        Ok(WaitingReason { kind, text, ..Default::default() })
+    }
+
+    /// Returns the orchestration that has locked an entity.
+    async fn lock_owner(&self, hub: u32, entity: &str) -> Result<Option<LockParty>, Status> {
+        // The first entity whose id begins with this id is the entity itself, if it is locked.
+        let query = ListLocks { hub, prefix: entity.to_owned(), limit: 1, ..Default::default() };
+        let locks = read_partition(self.0.partitions.of(hub, entity), query).await?.locks;
+        let lock = locks.into_iter().find(|lock| lock.entity == entity);
+        Ok(lock.and_then(|lock| lock.owner))
+    }
+
+    /// Explains what the called operation of an entity waits for.
+    async fn call_reason(
+        &self,
+        hub: u32,
+        instance: &str,
+        call: &OpenCall,
+        workers: &OnceCell<WorkerNames>,
+    ) -> Result<WaitingReason, Status> {
+        let OpenCall { entity, operation, since, .. } = call;
+        let what = format!("operation {operation} of entity {entity}");
+        let owner = self.lock_owner(hub, entity).await?;
+        let mut reason = match owner.filter(|owner| owner.instance != instance) {
+            Some(owner) => WaitingReason {
+                kind: WaitingFor::Lock.into(),
+                text: format!(
+                    "Waiting for {what}{}. {} has locked the entity{}.",
+                    for_time(*since),
+                    owner.instance,
+                    for_time(owner.since)
+                ),
+                name: operation.clone(),
+                since: Some(timestamp(*since)),
+                ..Default::default()
+            },
+            None => {
+                let states = self.item_states(hub, entity, Vec::new(), workers).await;
+                states.reason(0, &what, operation, *since)
+            }
+        };
+        reason.instance_id.clone_from(entity);
+        Ok(reason)
+    }
+}
+
+/// States of the work items of one instance, with the workers that have them.
+#[derive(Default)]
+struct WorkStates<'a> {
+    states: ItemStates,
+    hub_name: String,
+    /// `None` if no worker has any of the work items.
+    workers: Option<&'a WorkerNames>,
+}
+
+impl WorkStates<'_> {
+    /// Explains what a work item waits for. `index` is its position in the states, `what` describes it, and `since` is
+    /// the time at which it was created.
+    fn reason(&self, index: usize, what: &str, name: &str, since: i64) -> WaitingReason {
+        let state = self.states.items.get(index).copied().unwrap_or_default();
+        let mut reason = WaitingReason {
+            kind: WaitingFor::Worker.into(),
+            name: name.to_owned(),
+            since: Some(timestamp(since)),
+            ..Default::default()
+        };
+        if state.phase() == ItemPhase::Unspecified {
+            reason.text = format!("Waiting for {what}{}.", for_time(since));
+            return reason;
+        }
+        if state.phase() == ItemPhase::Leased {
+            reason.kind = WaitingFor::Result.into();
+            reason.since = Some(timestamp(state.since));
+            let time = for_time(state.since);
+            match self.workers.and_then(|workers| workers.get(&(state.run, state.stream))) {
+                Some((worker, node)) => {
+                    reason.text =
+                        format!("{worker} (node {node}) has been executing {what}{time}.");
+                    reason.worker.clone_from(worker);
+                }
+                None if state.run == 0 => {
+                    reason.text = format!(
+                        "The worker that executed {what} has disconnected. Another worker gets the work soon."
+                    );
+                }
+                None => reason.text = format!("A worker has been executing {what}{time}."),
+            }
+            return reason;
+        }
+        let problem = match state {
+            _ if self.states.streams == 0 => {
+                format!("No worker is connected to task hub {}.", self.hub_name)
+            }
+            ItemState { accepting: 0, .. } => "No connected worker handles this name.".to_owned(),
+            ItemState { abandoned: 1.., .. } => {
+                format!("Workers have returned it without a result, {} times.", state.abandoned)
+            }
+            _ => "All workers that handle it are busy.".to_owned(),
+        };
+        reason.text = format!("{what} has waited for a worker{}. {problem}", for_time(state.since));
+        reason.text[..1].make_ascii_uppercase();
+        reason
+    }
+}
+
+fn suspension_reason(since: i64, reason: &str, events: u32) -> WaitingReason {
+    let mut text = format!("Suspended{}.", for_time(since));
+    if !reason.is_empty() {
+        text += &format!(" Reason: {reason}.");
+    }
+    if events > 0 {
+        text += &format!(" {events} external events are waiting.");
+    }
+    let (kind, since) = (WaitingFor::Resume.into(), Some(timestamp(since)));
+    WaitingReason { kind, text, since, ..Default::default() }
+}
+
+/// Explains the earliest timer. `is_only` means that the orchestration waits for nothing else that is known.
+fn timer_reason(steps: &OpenSteps, is_only: bool) -> Option<WaitingReason> {
+    let until = timestamp(*steps.timers.first()?);
+    let event = if is_only { ", or for an event" } else { "" };
+    let mut text = format!("Waiting for a timer {}{event}.", at_time(&until));
+    // SDKs wait with a timer before they repeat a failed activity.
+    if let Some(failures) = steps.failures.as_ref().filter(|_| steps.activities.is_empty()) {
+        text += &failure_text(failures);
+    }
+    let kind = WaitingFor::Timer.into();
+    Some(WaitingReason { kind, text, until: Some(until), ..Default::default() })
+}
+
+fn event_reason(pending: u32) -> WaitingReason {
+    if pending > 0 {
+        let text = format!("Waiting for {pending} unfinished steps.");
+        return WaitingReason { text, ..Default::default() };
+    }
+    let text = "Waiting for an external event. The protocol does not say which.".to_owned();
+    WaitingReason { kind: WaitingFor::Event.into(), text, ..Default::default() }
+}
+
+fn failure_text(failures: &RepeatedFailure) -> String {
+    let RepeatedFailure { name, count, error_type, error_message } = failures;
+    let times = if *count == 1 { "once".to_owned() } else { format!("{count} times") };
+    format!(" Activity {name} has failed {times} before. Last error: {error_type}: {error_message}")
+}
+
+/// Returns a phrase for the time since `since`, such as " for 41s". The phrase is empty if the time is unknown.
+fn for_time(since: i64) -> String {
+    match since {
+        0 => String::new(),
+        since => {
+            format!(" for {}", clock::approximate(duration(clock::now().saturating_sub(since))))
+        }
+    }
+}
+
+/// Returns a phrase for a future time, such as "at 2030-01-31T08:00:00Z, in 3h".
+fn at_time(time: &prost_types::Timestamp) -> String {
+    let left = nanos(time).saturating_sub(clock::now());
+    let time = prost_types::Timestamp { nanos: 0, ..*time };
+    format!("at {time}, in {}", clock::approximate(duration(left)))
+}
+
+fn duration(nanos: i64) -> Duration {
+    Duration::from_nanos(nanos.max(0).unsigned_abs())
+}

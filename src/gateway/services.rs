@@ -1,0 +1,125 @@
+//! The services of the gRPC port that need the data of the node. The port opens before the data folder.
+//!
+//! A call that arrives during the start waits, because a start usually takes less than a second. If the node waits for
+//! other nodes, the call fails at once with `UNAVAILABLE` and names these nodes. But the node already answers operators.
+
+use std::time::Duration;
+
+use durahub_proto::own::entity_service_server::EntityServiceServer;
+use durahub_proto::own::instance_service_server::InstanceServiceServer;
+use durahub_proto::own::task_hub_service_server::TaskHubServiceServer;
+use durahub_proto::scaler::external_scaler_server::ExternalScalerServer;
+use durahub_proto::wire::task_hub_sidecar_service_server::TaskHubSidecarServiceServer;
+use tokio::sync::watch;
+use tonic::Status;
+use tonic::service::Routes;
+
+use super::operators::OperatorRequests;
+use super::own_services::OwnServices;
+use super::scaler::ScalerService;
+use super::sidecar::SidecarService;
+use crate::api::Api;
+use crate::auth::CallRule;
+use crate::telemetry::health::Health;
+
+/// Maximum time for which a call waits while the node starts.
+const START_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The services that need the data of the node. Clones share the same services.
+#[derive(Clone)]
+pub(crate) struct Services {
+    /// The service for operators. `None` until the node has opened its data folder.
+    operators: watch::Sender<Option<Routes>>,
+    /// All other services. `None` until the metadata and the partitions work.
+    routes: watch::Sender<Option<Routes>>,
+    health: Health,
+}
+
+impl Services {
+    /// Creates the services of a starting node. Calls wait until [`Services::start`].
+    pub(crate) fn new(health: Health) -> Services {
+        let (operators, routes) = (watch::Sender::new(None), watch::Sender::new(None));
+        Services { operators, routes, health }
+    }
+
+    /// Starts the service for operators, which needs no quorum.
+    pub(crate) fn start_operators(&self, requests: OperatorRequests) {
+        self.operators.send_replace(Some(Routes::new(requests.service()).prepare()));
+    }
+
+    /// Starts all other services.
+    pub(crate) fn start(&self, api: Api) {
+        // tonic does not limit the size of messages here. The throttle limits all requests (R1.24, R1.25), and the
+        // `api` module limits responses.
+        let sidecar = TaskHubSidecarServiceServer::new(SidecarService(api.clone()))
+            .max_decoding_message_size(usize::MAX)
+            .max_encoding_message_size(usize::MAX);
+        let own = OwnServices(api.clone());
+        let task_hubs =
+            TaskHubServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
+        let instances =
+            InstanceServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
+        let entities = EntityServiceServer::new(own).max_decoding_message_size(usize::MAX);
+        let scaler =
+            ExternalScalerServer::new(ScalerService(api)).max_decoding_message_size(usize::MAX);
+        let routes = Routes::new(sidecar)
+            .add_service(task_hubs)
+            .add_service(instances)
+            .add_service(entities)
+            .add_service(scaler);
+        self.routes.send_replace(Some(routes.prepare()));
+    }
+
+    /// Returns the services for a call. While the node starts, this function waits for them.
+    ///
+    /// # Errors
+    /// `UNAVAILABLE` if the node waits for other nodes, or if its start takes long.
+    pub(super) async fn get(&self, rule: Option<&CallRule>) -> Result<Routes, Status> {
+        let is_of_operators = rule.is_some_and(CallRule::is_of_operators);
+        let routes = if is_of_operators { &self.operators } else { &self.routes };
+        if let Some(routes) = &*routes.borrow() {
+            return Ok(routes.clone());
+        }
+        let (mut started, mut health) = (routes.subscribe(), self.health.subscribe());
+        let started = async { started.wait_for(Option::is_some).await.ok()?.clone() };
+        let obstacle = async {
+            let report = health.wait_for(|report| report.obstacle().is_some()).await;
+            report.ok().and_then(|report| report.obstacle()).unwrap_or_default()
+        };
+        let reason = tokio::select! {
+            Some(routes) = started => return Ok(routes),
+            obstacle = obstacle => obstacle,
+            () = tokio::time::sleep(START_TIMEOUT) => "the node is still starting".to_owned(),
+        };
+        Err(Status::unavailable(format!("this node cannot answer calls yet: {reason}")))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tonic::Code;
+
+    use super::*;
+    use crate::auth::rpc;
+    use crate::wait::within;
+
+    #[tokio::test]
+    async fn call_waits_for_a_normal_start_and_fails_at_once_if_other_nodes_are_missing() {
+        let health = Health::new(&["partitions"]);
+        let services = Services::new(health.clone());
+        let waiting = services.clone();
+        let waiting = tokio::spawn(async move { waiting.get(None).await });
+        services.routes.send_replace(Some(Routes::default()));
+        assert!(within("the call continues", waiting).await.unwrap().is_ok());
+
+        services.routes.send_replace(None);
+        health.fail("partitions", "no answer from node 2");
+        let refused = within("the call fails", services.get(None)).await.unwrap_err();
+        assert_eq!(refused.code(), Code::Unavailable);
+        assert!(refused.message().ends_with("yet: no answer from node 2"), "{refused}");
+
+        services.operators.send_replace(Some(Routes::default()));
+        let status = rpc("/durahub.peer.v1.Admin/Status");
+        assert!(services.get(status).await.is_ok(), "operators need no quorum");
+    }
+}

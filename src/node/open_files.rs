@@ -1,0 +1,80 @@
+//! Raises the maximum number of open files of this process, and divides it between the ports.
+//!
+//! Each connection is an open file. The usual limit of a process is 1,024 open files, but a process may raise this soft
+//! limit up to its hard limit. If connections used all open files, the node could accept no health check, and it could
+//! not open its own files. Therefore each port has its own share, and the shares together are below the limit.
+
+use durahub_cluster::net::ConnectionLimits;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+/// Open files that remain for other purposes: the database, snapshots, logs, and connections to other servers. With a
+/// low limit, a quarter of the open files remains.
+const RESERVED: u64 = 512;
+/// macOS refuses a higher soft limit if there is no hard limit.
+const MACOS_LIMIT: u64 = 10_240;
+
+/// Maximum number of open files of this process. `None` if there is no limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct OpenFiles(Option<u64>);
+
+/// Part of the open files that the connections of a port may use, in eighths.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Share(pub(crate) u64);
+
+impl OpenFiles {
+    /// Raises the soft limit of this process to the hard limit. If the system refuses, the soft limit does not change.
+    pub(crate) fn raise_limit() -> OpenFiles {
+        let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
+        let raised = [maximum, Some(MACOS_LIMIT)].into_iter().find(|limit| {
+            let is_higher =
+                limit.is_none_or(|limit| current.is_some_and(|current| current < limit));
+            is_higher && setrlimit(Resource::Nofile, Rlimit { current: *limit, maximum }).is_ok()
+        });
+        OpenFiles(raised.unwrap_or(current))
+    }
+
+    /// Lowers the limits of a port to its share of the open files. One address then gets at most half of the share, so
+    /// that it cannot block the port for other addresses.
+    pub(crate) fn limit(self, limits: ConnectionLimits, Share(eighths): Share) -> ConnectionLimits {
+        let Some(files) = self.0 else { return limits };
+        let available = files - RESERVED.min(files / 4);
+        let share = usize::try_from(available * eighths / 8).unwrap_or(usize::MAX);
+        let is_within = |limit: usize, maximum: usize| (1..=maximum).contains(&limit);
+        if is_within(limits.total, share) {
+            return limits;
+        }
+        let half = (share / 2).max(1);
+        let per_address =
+            if is_within(limits.per_address, half) { limits.per_address } else { half };
+        ConnectionLimits { total: share.max(1), per_address, ..limits }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn connection_limits_stay_below_the_maximum_number_of_open_files() {
+        let limits =
+            |total, per_address| ConnectionLimits { total, per_address, ..Default::default() };
+        let usual = limits(10_000, 2_000);
+        let shares = [Share(6), Share(1), Share(1)];
+        for (files, expected) in [
+            (None, [usual; 3]),
+            (Some(1 << 20), [usual; 3]),
+            (Some(1_024), [limits(576, 288), limits(96, 48), limits(96, 48)]),
+            (Some(8), [limits(4, 2), limits(1, 1), limits(1, 1)]),
+        ] {
+            assert_eq!(
+                shares.map(|share| OpenFiles(files).limit(usual, share)),
+                expected,
+                "{files:?}"
+            );
+        }
+        let files = OpenFiles(Some(1_024));
+        assert_eq!(files.limit(limits(0, 0), Share(6)), limits(576, 288), "0 is no limit");
+        assert_eq!(files.limit(limits(100, 0), Share(6)), limits(100, 0), "the share is larger");
+        assert_eq!(files.limit(limits(5_000, 20), Share(6)), limits(576, 20));
+    }
+}
