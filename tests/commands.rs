@@ -1,10 +1,12 @@
-//! The commands `durahub hub`, `durahub instance`, `durahub entity`, `durahub bench` and `durahub completions`, run
-//! against a real server.
+//! The commands `durahub hub`, `durahub instance`, `durahub entity`, `durahub worker`, `durahub bench` and
+//! `durahub completions`, run against a real server.
 
 #![allow(clippy::unwrap_used, reason = "a panic names the line that failed")]
 
 #[path = "commands/benchmark.rs"]
 mod benchmark;
+#[path = "commands/endpoints.rs"]
+mod endpoints;
 #[path = "commands/entities.rs"]
 mod entities;
 #[path = "commands/hubs.rs"]
@@ -12,6 +14,8 @@ mod hubs;
 #[path = "commands/instances.rs"]
 mod instances;
 mod support;
+#[path = "commands/workers.rs"]
+mod workers;
 
 use std::process::Stdio;
 

@@ -1,4 +1,4 @@
-//! Incomplete data folders: the server refuses to start, names the missing file, and changes nothing.
+//! Incomplete and copied data folders.
 
 #![allow(clippy::unwrap_used, reason = "a panic names the line that failed")]
 
@@ -6,11 +6,11 @@ mod support;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use support::TestServer;
 use support::wait::{output, until};
+use support::{TestServer, ports};
 
 /// Names and contents of all files below a folder.
 fn contents(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
@@ -77,4 +77,35 @@ async fn killed_first_start_can_be_repeated() {
         server.restart().await;
         server.kill9();
     }
+}
+
+/// The copy of a single node may replace the original, but both must not run at the same time.
+#[tokio::test]
+async fn copy_of_a_single_node_starts_only_without_the_original() {
+    let mut server = TestServer::start().await;
+    server.client().start("before", "Greet", "").await;
+    server.terminate().await;
+    let (data, copy) = (server.data_dir(), server.data_dir().with_file_name("copy"));
+    let copied = Command::new("cp").arg("-r").args([&data, &copy]).status();
+    assert!(copied.unwrap().success());
+    server.restart_same_ports().await;
+    server.client().start("after", "Greet", "").await;
+
+    let mut second = Command::new(env!("CARGO_BIN_EXE_durahub"));
+    second.arg("serve").arg("--data-dir").arg(&copy);
+    for port in ["--grpc-addr", "--http-addr", "--peer-addr"] {
+        second.args([port, &ports::free().to_string()]);
+    }
+    let refused = output(&mut second);
+    let text = String::from_utf8_lossy(&refused.stderr);
+    assert_eq!(refused.status.code(), Some(78), "{text}");
+    let original = server.addresses.peer;
+    assert!(text.contains(&format!("another process at {original} uses the node id 1")), "{text}");
+
+    server.terminate().await;
+    std::fs::remove_dir_all(&data).unwrap();
+    std::fs::rename(&copy, &data).unwrap();
+    server.restart().await;
+    assert!(server.client().get("before").await.is_some());
+    assert!(server.client().get("after").await.is_none());
 }

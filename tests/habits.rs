@@ -4,7 +4,8 @@
 mod support;
 
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
+use std::sync::{Mutex, mpsc};
+use std::time::{Duration, Instant};
 
 use durahub_proto::wire;
 use support::actions::{
@@ -12,7 +13,10 @@ use support::actions::{
 };
 use support::habits::{dotnet, go, java, python};
 use support::history::compact;
-use support::{Client, History, Program, TestServer, Worker, WorkerOptions};
+use support::wait::until;
+use support::worker::Turn;
+use support::{Activity, Client, History, Program, TestServer, Worker, WorkerOptions};
+use tonic::Code;
 use wire::OrchestrationStatus;
 
 /// Schedules `width` activities with ids from `first`. Returns the number of completed activities.
@@ -75,6 +79,52 @@ async fn go_worker_completes_items_without_tokens() {
     }
     assert_eq!(second.counts.refused.load(Relaxed), 0);
     second.stop().await;
+}
+
+/// R3.44: the connection breaks and the server sends each item again. So the worker completes each item twice, without
+/// tokens. The second completion arrives when the worker has the next item of the instance. It must not count for it.
+#[tokio::test]
+async fn late_completions_of_a_go_worker_count_for_no_other_item() {
+    let server = TestServer::start_with_args(&["--redelivery-grace", "0s"]).await;
+    let client = server.client().with_user_agent(go::USER_AGENT);
+    let mut worker = Worker::connect(&client, WorkerOptions::default()).await;
+    let complete_turn = async |turn: &Turn, actions| {
+        let response = go::response(&turn.request, actions);
+        client.rpc().complete_orchestrator_task(response).await.expect("is OK");
+    };
+    let without_token = |activity: Activity| Activity { token: String::new(), ..activity };
+    client.start("a1", "Loop", "0").await;
+    let lost = worker.next_turn().await;
+    let mut late_turn = (lost, vec![schedule_task(0, "Echo", "0")]);
+    let mut late_activity = None;
+    for round in 0..3 {
+        worker.reconnect().await.expect("connects again");
+        let turn = worker.next_turn().await;
+        let schedule = || vec![schedule_task(0, "Echo", &round.to_string())];
+        complete_turn(&late_turn.0, late_turn.1).await;
+        complete_turn(&turn, schedule()).await;
+
+        let lost = worker.next_activity().await;
+        assert_eq!(lost.input(), round.to_string());
+        worker.reconnect().await.expect("connects again");
+        let activity = without_token(worker.next_activity().await);
+        if let Some(late) = late_activity.replace(without_token(lost)) {
+            worker.complete_activity(&late, "late").await;
+        }
+        worker.complete_activity(&activity, &round.to_string()).await;
+
+        let second = worker.next_turn().await;
+        assert_eq!(second.history.result(0), Some(Ok(round.to_string())));
+        complete_turn(&turn, schedule()).await;
+        let next = (round + 1).to_string();
+        complete_turn(&second, vec![continue_as_new(1, &next, Vec::new())]).await;
+        late_turn = (second, vec![continue_as_new(1, "late", Vec::new())]);
+    }
+    let last = worker.next_turn().await;
+    assert_eq!(last.history.input(), "3");
+    complete_turn(&late_turn.0, late_turn.1).await;
+    complete_turn(&last, vec![complete(0, "done")]).await;
+    assert_eq!(client.output("a1").await, "done");
 }
 
 /// R4.36: a Go worker sends no ids for children. The server chooses them and stores them in the history.
@@ -161,6 +211,60 @@ async fn java_worker_handles_one_item_at_a_time() {
     worker.stop().await;
 }
 
+/// R1.43, R3.22: a Java worker handles one item at a time, so it gets no item in advance. While it is busy with a long
+/// activity, all other items go to the worker that connects later.
+#[tokio::test]
+async fn idle_java_worker_never_waits_for_a_busy_one() {
+    let server = TestServer::start().await;
+    let client = server.client();
+    let (end, ended) = mpsc::channel::<()>();
+    let ended = Mutex::new(ended);
+    let wait = move |_: &str| {
+        // If the test fails, it drops the sender. Then the activity ends as well.
+        let _ = ended.lock().expect("the activity runs once").recv();
+        Ok("waited".to_owned())
+    };
+    let program = echoing()
+        .activity("Wait", wait)
+        .orchestrator("Empty", |_| vec![complete(0, "done")])
+        .orchestrator("Fan", fan_out(0, 20))
+        .orchestrator("Long", |history| match history.result(0) {
+            None => vec![schedule_task(0, "Wait", "")],
+            Some(result) => vec![complete(1, &result.expect("never fails"))],
+        });
+    let busy = java::run(&program, &client, false);
+    let long = client.start("long", "Long", "").await;
+    until("the activity runs", async || busy.counts.activities.load(Relaxed) == 1).await;
+    let fan = client.start("fan", "Fan", "").await;
+    let idle = java::run(&program, &client, false);
+    assert_eq!(client.output(&fan).await, "20");
+    for id in start(&client, "Empty", 5).await {
+        assert_eq!(client.output(&id).await, "done");
+    }
+    end.send(()).expect("the activity waits");
+    assert_eq!(client.output(&long).await, "waited");
+    busy.stop().await;
+    idle.stop().await;
+}
+
+/// R1.9: after an error, some workers open the next stream without a pause. So the server delays the answer, and logs
+/// only the first error of a connection.
+#[tokio::test]
+async fn repeated_streams_of_an_unknown_hub_are_refused_slowly() {
+    let server = TestServer::start().await;
+    let client = server.client_in("nowhere");
+    let refuse = async || {
+        let refused = client.rpc().get_work_items(wire::GetWorkItemsRequest::default()).await;
+        assert_eq!(refused.expect_err("is refused").code(), Code::NotFound);
+    };
+    refuse().await;
+    server.wait_for_log("refused a worker").await;
+    let began = Instant::now();
+    refuse().await;
+    assert!(began.elapsed() >= Duration::from_secs(1), "{:?}", began.elapsed());
+    assert_eq!(server.log().matches("refused a worker").count(), 1);
+}
+
 /// R3.65 to R3.69, A11: a completion in several parts is committed once, complete and in order.
 #[tokio::test]
 async fn dotnet_worker_splits_large_completions() {
@@ -241,6 +345,26 @@ async fn dotnet_worker_streams_long_histories() {
     worker.stop().await;
 }
 
+/// R1.27, R3.30: a history that does not fit into a message is no problem for a worker that streams histories.
+#[tokio::test]
+async fn dotnet_worker_streams_a_history_above_the_message_size() {
+    let server = TestServer::start().await;
+    let client = server.client();
+    // The input and the result of each activity are in the history, so it grows by more than a megabyte per turn.
+    let program = echoing().orchestrator("Chain", |history| {
+        let done = (1..).take_while(|id| history.result(*id).is_some()).count() as i32;
+        match done {
+            6 => vec![complete(7, &done.to_string())],
+            _ => vec![schedule_task(done + 1, "Echo", &"x".repeat(600_000))],
+        }
+    });
+    let worker = dotnet::run(&program, &client, dotnet::Options::default());
+    let id = &start(&client, "Chain", 1).await[0];
+    assert_eq!(client.output(id).await, "6");
+    assert!(worker.counts.histories.load(Relaxed) > 0);
+    worker.stop().await;
+}
+
 /// R3.31: a worker that cannot stream histories gets the whole history with the turn, up to the size limit of a
 /// message.
 #[tokio::test]
@@ -276,13 +400,14 @@ async fn dotnet_worker_abandons_rejected_versions() {
         version: Some(version.into()),
         ..Default::default()
     };
+    let began = Instant::now();
     client.start_with(request("two", "2")).await;
     client.start_with(request("one", "1")).await;
     assert_eq!(client.output("one").await, "ok", "other instances continue");
-    tokio::time::sleep(Duration::from_secs(5)).await;
+    let is_repeated = async || worker.counts.abandoned.load(Relaxed) >= 3;
+    until("the worker abandons the instance three times", is_repeated).await;
+    assert!(began.elapsed() >= Duration::from_secs(3), "after 0, 1 and 3 s: {:?}", began.elapsed());
     assert_eq!(client.status("two").await, OrchestrationStatus::Pending);
-    let abandoned = worker.counts.abandoned.load(Relaxed);
-    assert!((2..=4).contains(&abandoned), "at 0, 1, 3 and 7 s: {abandoned} times");
     // The other worker has less free credit, but the server prefers it for an abandoned item.
     let options = WorkerOptions { orchestrations: 1, ..Default::default() };
     let other = program.run(&client, options);

@@ -17,6 +17,7 @@ use durahub::telemetry::metrics::{METRICS, MetricKind};
 use durahub_proto::own::task_hub_service_client::TaskHubServiceClient;
 use durahub_proto::{own, wire};
 use support::actions::{complete, create_timer, fail, failure, schedule_task};
+use support::security::Ca;
 use support::server::ServerOptions;
 use support::wait::until;
 use support::{TestServer, Worker, WorkerOptions};
@@ -54,8 +55,14 @@ impl Scrape {
 /// One task hub and one worker. Each event that the metrics count happens once.
 #[tokio::test]
 async fn each_metric_counts_its_event() {
+    // Only nodes with certificates have a metric for their expiry.
+    let (folder, ca) = (tempfile::tempdir().unwrap(), Ca::new("nodes"));
+    let pair = ca.issue(folder.path(), "node", &["localhost"], "node");
+    let files =
+        [("cert", pair.cert), ("key", pair.key), ("ca", ca.write(&folder.path().join("ca")))];
+    let args = files.map(|(name, path)| format!("--peer-tls-{name}-file={}", path.display()));
     let server = TestServer::start_with(ServerOptions {
-        args: ["--orchestrator-lease", "3s"].map(String::from).into(),
+        args: args.into_iter().chain(["--orchestrator-lease=3s".to_owned()]).collect(),
         task_hubs: vec!["default".into(), "orders".into()],
         ..Default::default()
     })

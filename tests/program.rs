@@ -285,6 +285,33 @@ fn a_stopped_node_starts_again_on_its_folder() {
     assert!(folder.path().join("durahub-data").is_dir());
 }
 
+/// People read the banner. Log lines before it would hide it, and a message about a created task hub after a restart
+/// would look like lost data.
+#[test]
+fn node_prints_only_the_banner_until_it_is_asked_to_stop() {
+    let folder = tempfile::tempdir().unwrap();
+    for start in ["first", "second"] {
+        let [printed, log] = [0, 1].map(|_| NamedTempFile::new().unwrap());
+        let child = durahub(folder.path())
+            .env("DURAHUB_LOG_FORMAT", "text")
+            .stdout(printed.reopen().unwrap())
+            .stderr(log.reopen().unwrap())
+            .spawn()
+            .unwrap();
+        let mut node = Node { child, log, addresses: BTreeMap::new() };
+        let is_ready = || {
+            let text = std::fs::read_to_string(printed.path()).unwrap();
+            std::future::ready(text.contains("is ready") && text.contains("Learn"))
+        };
+        blocking(until("the banner is printed", is_ready));
+        node.signal("TERM");
+        let (status, log) = node.end();
+        assert!(status.success(), "{log}");
+        let first = log.lines().next().unwrap();
+        assert!(first.contains("the node stops after this signal"), "{start} start: {log}");
+    }
+}
+
 #[test]
 fn ephemeral_node_leaves_no_files() {
     let folder = tempfile::tempdir().unwrap();

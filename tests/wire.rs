@@ -239,6 +239,41 @@ async fn items_are_sent_again_after_disconnect_and_abandon() {
     assert_eq!(client.output("a1").await, "ok");
 }
 
+/// An activity that ends each of its workers fails after `limits.max_deliveries`. The server still knows the lost
+/// deliveries after a restart.
+#[tokio::test]
+async fn activity_that_ends_its_workers_fails_after_the_maximum_number_of_deliveries() {
+    let args = ["--max-deliveries=3", "--redelivery-grace=100ms"];
+    let mut server = TestServer::start_with_args(&args).await;
+    let client = server.client();
+    let mut worker = Worker::connect(&client, WorkerOptions::default()).await;
+    client.start("a1", "Greet", "").await;
+    let turn = worker.next_turn().await;
+    worker.complete_turn(&turn, vec![schedule_task(1, "Crash", "")]).await;
+    for _ in 0..2 {
+        worker.next_activity().await;
+        worker.reconnect().await.expect("connects again");
+    }
+    worker.next_activity().await;
+    // The server does not know whether this delivery is lost, so it does not count.
+    server.kill9();
+    server.restart_same_ports().await;
+    let mut worker = Worker::connect(&client, WorkerOptions::default()).await;
+    worker.next_activity().await;
+    worker.reconnect().await.expect("connects again");
+
+    let turn = worker.next_turn().await;
+    let failed = turn.history.new.iter().find_map(|event| match &event.event_type {
+        Some(wire::history_event::EventType::TaskFailed(it)) => it.failure_details.clone(),
+        _ => None,
+    });
+    let failure = failed.expect("the activity failed");
+    assert!(failure.is_non_retriable, "another attempt would end more workers");
+    for part in ["activity Crash", "3 times", "limits.max_deliveries"] {
+        assert!(failure.error_message.contains(part), "{}", failure.error_message);
+    }
+}
+
 /// R3.48, R3.56, S1: after a crash, tokens are still valid, and no acknowledged data is lost.
 #[tokio::test]
 async fn tokens_and_timers_survive_kill_9() {

@@ -50,8 +50,11 @@ async fn audit_log_records_changes_and_denied_calls_without_payloads() {
     let peer = format!("http://{}", secured.server.addresses.peer);
     let drain = ["cluster", "--endpoint", &peer, "drain", "1"];
     assert_eq!(secured.run(&drain, &[("DURAHUB_TOKEN", &token)]).0, 0);
+    // The same call on the gRPC port.
+    let undo = ["cluster", "drain", "1", "--undo"];
+    assert_eq!(secured.run(&undo, &[("DURAHUB_TOKEN", &token)]).0, 0);
 
-    let lines = lines(&secured, 7).await;
+    let lines = lines(&secured, 8).await;
     let row = |line: &Value| {
         let text = |key: &str| line[key].as_str().unwrap_or("-").to_owned();
         [
@@ -72,6 +75,7 @@ async fn audit_log_records_changes_and_denied_calls_without_payloads() {
         "other token QueryInstances a - denied".to_owned(),
         "- unknown StartInstance b - denied".to_owned(),
         "root token Drain - node 1 allowed".to_owned(),
+        "root token Drain - node 1, undo allowed".to_owned(),
     ];
     assert_eq!(lines.iter().map(row).collect::<Vec<_>>(), expected);
     for line in &lines {

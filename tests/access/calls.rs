@@ -14,7 +14,9 @@ use tonic::{Code, Request};
 pub(crate) fn all_paths() -> Vec<String> {
     let sets =
         [DESCRIPTORS, OWN_DESCRIPTORS, PEER_DESCRIPTORS, tonic_health::pb::FILE_DESCRIPTOR_SET];
-    let mut paths = vec!["/grpc.reflection.v1.ServerReflection/ServerReflectionInfo".to_owned()];
+    let reflection =
+        |version| format!("/grpc.reflection.{version}.ServerReflection/ServerReflectionInfo");
+    let mut paths = ["v1", "v1alpha"].map(reflection).to_vec();
     for file in sets.iter().flat_map(|set| FileDescriptorSet::decode(*set).unwrap().file) {
         let package = match file.package() {
             "" => String::new(),

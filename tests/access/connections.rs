@@ -9,6 +9,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpSocket, TcpStream};
 
 use super::SecuredServer;
+use super::support::server::ServerOptions;
 use super::support::wait::{output, until, within};
 use super::support::{Client, TestServer};
 
@@ -120,6 +121,39 @@ async fn silent_connections_do_not_block_any_port() {
     let after = value(&server, r#"durahub_connections{port="grpc"}"#).await;
     assert!(before >= 20.0 && after <= 30.0, "{before}, then {after}");
     drop((kept, others));
+}
+
+/// A server that may open `files` files. `kind` is `-n` for the hard and the soft limit, or `-Sn` for the soft limit.
+async fn with_open_files(kind: &str, files: u32) -> TestServer {
+    let script = format!("ulimit {kind} {files} && exec \"$@\"");
+    let within = ["sh", "-c", &script, "sh"].map(String::from).into();
+    TestServer::start_with(ServerOptions { within, ..Default::default() }).await
+}
+
+/// With 512 open files, connections must not use up all of them. The HTTP port also answers the address that floods it.
+#[tokio::test]
+async fn health_checks_get_an_answer_when_clients_use_up_the_open_files() {
+    let server = with_open_files("-n", 512).await;
+    let ports = server.addresses;
+    let mut kept = Vec::new();
+    for (from, to) in
+        [("127.0.0.2", ports.grpc), ("127.0.0.1", ports.http), ("127.0.0.2", ports.peer)]
+    {
+        kept.push(flood(from, to, 600, &[]).await);
+        let live = async { server.http_get("/livez").await.unwrap().0 };
+        assert_eq!(tokio::time::timeout(SOON, live).await.expect("/livez is answered"), 200);
+    }
+    let hello = async { server.client().rpc().hello(()).await };
+    tokio::time::timeout(SOON, hello).await.expect("another address is served").unwrap();
+    assert!(!server.log().contains("could not accept a connection"), "no file was missing");
+    server.wait_for_log("open files of the process").await;
+}
+
+#[tokio::test]
+async fn soft_limit_of_open_files_does_not_limit_the_connections() {
+    let server = with_open_files("-Sn", 128).await;
+    let _kept = flood("127.0.0.2", server.addresses.grpc, 200, &[]).await;
+    until_at_least(&server, r#"durahub_connections{port="grpc"}"#, 200.0).await;
 }
 
 /// The server closes a connection that sends nothing after the time limit of a handshake. Then the connection no

@@ -27,6 +27,8 @@ const MAY: &[(&str, &[&str])] = &[
             "/TaskHubSidecarService/GetEntity",
             "/TaskHubSidecarService/QueryEntities",
             "/durahub.v1.InstanceService/ListInstances",
+            "/durahub.v1.InstanceService/GetWaitingReasons",
+            "/durahub.v1.InstanceService/ListWorkers",
             "/durahub.v1.EntityService/ListEntityLocks",
         ],
     ),
@@ -78,6 +80,7 @@ const MAY: &[(&str, &[&str])] = &[
             "/externalscaler.ExternalScaler/GetMetricSpec",
             "/externalscaler.ExternalScaler/GetMetrics",
             "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
+            "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
         ],
     ),
     ("all", &["/grpc.health.v1.Health/Check", "/grpc.health.v1.Health/Watch"]),
@@ -162,14 +165,18 @@ async fn each_role_may_make_exactly_its_calls_with_any_credentials() {
         if may == ["node"] {
             continue;
         }
-        let on_peer_port = path.starts_with("/durahub.peer.");
+        // The gRPC port answers the requests of operators as well, so these are tested at both ports.
+        let at_peer_port =
+            if path.starts_with("/durahub.peer.") { &[true, false][..] } else { &[false] };
         // Calls that create or delete a task hub use another hub, so that they do not change the results of other
         // calls.
         let hub = if path.ends_with("TaskHub") { "a-hub-of-nobody" } else { "a" };
-        let able = callers.iter().filter(|caller| !on_peer_port || caller.kind != "certificate");
+        let calls =
+            callers.iter().flat_map(|caller| at_peer_port.iter().map(move |at| (caller, *at)));
+        let able = calls.filter(|(caller, at_peer)| !at_peer || caller.kind != "certificate");
         let (path, peer, may) = (&path, &peer, &may);
-        let calls = able.map(|Caller { kind, name, channel, token }| async move {
-            let channel = if on_peer_port { peer } else { channel };
+        let calls = able.map(|(Caller { kind, name, channel, token }, at_peer)| async move {
+            let channel = if at_peer { peer } else { channel };
             let found = refused(channel, path, hub, token.as_deref()).await;
             let allowed = match *name {
                 "stranger" => *may == ["all"],
@@ -215,8 +222,8 @@ async fn unsupported_calls_are_unimplemented() {
         "/some.Service/Call",
         "/durabletask.protos.backend.v1.BackendService/Ping",
         "/microsoft.durabletask.sandboxes.SandboxActivities/DeclareSandboxWorkerProfile",
-        // The gRPC port does not serve the calls of the peer port.
-        "/durahub.peer.v1.Admin/Status",
+        // The gRPC port does not serve the calls of nodes.
+        "/durahub.peer.v1.Peer/Link",
         "/durahub.peer.v1.Peer/Identify",
     ] {
         assert_eq!(call(&channel, path, "a", Some(root)).await, Err(Code::Unimplemented), "{path}");

@@ -1,5 +1,7 @@
 //! Keys, tokens and certificates can be replaced while streams are open. Only streams with withdrawn credentials end.
 
+use std::time::Duration;
+
 use durahub_proto::wire;
 use durahub_proto::wire::work_item::Request as Item;
 use futures::{FutureExt as _, StreamExt as _};
@@ -8,7 +10,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tonic::{Code, Streaming};
 
 use super::SecuredServer;
-use super::support::security::{Ca, Pair, Signer, key_set};
+use super::support::security::{Ca, Pair, Signer, key_set, now};
 use super::support::{Client, TestServer, wait};
 
 /// An open worker stream.
@@ -267,6 +269,47 @@ async fn certificates_are_replaced_without_a_dropped_stream() {
     );
     // The stream of the old connection is still open.
     stream.assert_open().await;
+}
+
+/// The log and the metrics show that a certificate expires soon, until the file is replaced.
+#[tokio::test]
+async fn certificate_that_expires_soon_is_reported() {
+    const DAY: Duration = Duration::from_secs(24 * 3600);
+    let folder = tempfile::tempdir().unwrap();
+    let (ca, hosts) = (Ca::new("nodes"), ["localhost"]);
+    let ca_file = ca.write(&folder.path().join("ca.pem"));
+    let Pair { cert, key } = ca.issue_for(10 * DAY + DAY / 2, folder.path(), "node", &hosts);
+    let args = [("cert", &cert), ("key", &key), ("ca", &ca_file)];
+    let args = args.map(|(name, path)| format!("--peer-tls-{name}-file={}", path.display()));
+    let args = args.each_ref().map(String::as_str);
+    let checked = std::process::Command::new(env!("CARGO_BIN_EXE_durahub"))
+        .args(["config", "check"])
+        .args(args)
+        .output()
+        .unwrap();
+    let checked = String::from_utf8(checked.stdout).unwrap();
+    let warning = "a certificate in peer_tls.cert_file expires in 10 days";
+    assert!(checked.contains(&format!("# Warning: {warning}")), "{checked}");
+
+    let server = TestServer::start_with_args(&args).await;
+    server.wait_for_log(warning).await;
+    assert!(
+        !server.log().contains("peer_tls.ca_file expires"),
+        "the authority is valid for longer"
+    );
+    let days_left = async || {
+        let (_, metrics) = server.http_get("/metrics").await.unwrap();
+        let series = "durahub_certificate_expiry_timestamp_seconds{file=\"peer_tls.cert_file\"} ";
+        let expiry = metrics.lines().find_map(|line| line.strip_prefix(series)).unwrap();
+        (expiry.parse::<f64>().unwrap() - now() as f64) / DAY.as_secs_f64()
+    };
+    assert!((10.0..11.0).contains(&days_left().await));
+
+    let next = ca.issue_for(100 * DAY, folder.path(), "next", &hosts);
+    std::fs::rename(next.cert, cert).unwrap();
+    std::fs::rename(next.key, key).unwrap();
+    wait::until("the new expiry is reported", async || days_left().await > 99.0).await;
+    assert_eq!(server.log().matches("expires in").count(), 1, "there is no other warning");
 }
 
 /// A named pipe in place of a file, so that the test decides when the server's read of the file ends.

@@ -358,15 +358,16 @@ async fn unary_call_accepts_one_message_and_health_check_a_short_one() {
 }
 
 /// Server reflection is the only call with several request messages. A connection may have few such calls at the same
-/// time.
+/// time, in both versions of the service together.
 #[tokio::test]
 async fn concurrent_reflection_calls_are_limited() {
     let server = TestServer::start().await;
     let sender = raw(&server).await;
     let path = "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo";
+    let older_path = "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo";
     let mut open_calls = Vec::new();
     let mut refused = Vec::new();
-    for _ in 0..9 {
+    for path in [path, older_path].into_iter().cycle().take(9) {
         let (answer, stream) = open(&sender, call(path)).await;
         let response = within("the answer begins", answer).await.unwrap();
         match response.headers().get("grpc-status") {

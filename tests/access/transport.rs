@@ -171,6 +171,12 @@ async fn nodes_need_certificates_with_their_names() {
             if path.ends_with("Link") { Code::InvalidArgument } else { Code::Unauthenticated };
         assert_eq!(answer, Err(expected), "{path}");
     }
+    // The gRPC port, where this caller needs no credentials, is no way to change the cluster without a certificate.
+    let grpc = channel(&format!("http://{}", first.addresses.grpc), None, None);
+    for (method, expected) in [("Drain", Err(Code::Unauthenticated)), ("Status", Ok(()))] {
+        let path = format!("/durahub.peer.v1.Admin/{method}");
+        assert_eq!(call(&grpc, &path, "default", None).await, expected, "{path}");
+    }
     // A certificate with a wrong name does not identify a node.
     let named = channel(&https, Some(&ca_file), Some(&wrong));
     for path in ["/durahub.peer.v1.Peer/Join", "/durahub.peer.v1.Peer/InstallSnapshot"] {

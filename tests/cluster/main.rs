@@ -2,6 +2,7 @@
 //!
 //! - [`kills`]: `kill -9` of any node and of leaders, pauses, a lost majority;
 //! - [`cuts`]: links between nodes that deliver nothing, in one direction or both;
+//! - [`copies`]: copied data folders, and nodes at new addresses;
 //! - [`changes`]: rolling restarts, nodes that join, leave and are replaced;
 //! - [`feeds`]: work of all leaders at any gateway;
 //! - [`moves`]: planned changes of leaders while workers hold work items;
@@ -23,6 +24,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod changes;
+mod copies;
 mod cuts;
 mod feeds;
 #[path = "../support/history_checker/mod.rs"]

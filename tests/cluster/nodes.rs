@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use serde_json::Value;
@@ -51,8 +50,6 @@ pub(crate) struct Process {
     /// More arguments of the node's command line.
     pub(crate) args: Vec<String>,
     child: Option<Child>,
-    /// Whether an operator has removed the node from the cluster.
-    is_removed: AtomicBool,
 }
 
 /// A cluster. Its processes are killed when it is dropped.
@@ -73,16 +70,7 @@ pub(crate) fn binary() -> std::ffi::OsString {
 async fn process(id: u64, links: &Links, options: ClusterOptions) -> Process {
     let [grpc, http, peer] = std::array::from_fn(|_| ports::free().to_string());
     let reach = if options.links { links.open(id, peer.clone()).await } else { peer.clone() };
-    Process {
-        id,
-        grpc,
-        http,
-        peer,
-        reach,
-        args: Vec::new(),
-        child: None,
-        is_removed: AtomicBool::new(false),
-    }
+    Process { id, grpc, http, peer, reach, args: Vec::new(), child: None }
 }
 
 impl Cluster {
@@ -120,13 +108,37 @@ impl Cluster {
         for id in 1..=options.members {
             nodes.push(process(id, &links, options).await);
         }
-        let list = nodes.iter().map(|node| format!("{}={}", node.id, node.reach));
+        let mut cluster = Cluster { nodes, options, links, folder, _alone: alone };
+        cluster.set_members(1);
+        cluster
+    }
+
+    /// Makes the processes from the number `first` on the members of one cluster, with the node ids from 1 on.
+    pub(crate) fn set_members(&mut self, first: u64) {
+        let members = first..first + self.options.members;
+        let list =
+            members.clone().zip(1..).map(|(id, node)| format!("{node}={}", self.node(id).reach));
         let list = list.collect::<Vec<_>>().join(",");
-        for node in &mut nodes {
-            let args = ["--node-id", &node.id.to_string(), "--initial-cluster", &list];
-            node.args = args.map(str::to_owned).to_vec();
+        for (id, node) in members.zip(1_u64..) {
+            let args = ["--node-id", &node.to_string(), "--initial-cluster", &list];
+            self.node_mut(id).args = args.map(str::to_owned).to_vec();
         }
-        Cluster { nodes, options, links, folder, _alone: alone }
+    }
+
+    /// Adds a process with a copy of the data folder of another one. The copy has its own addresses.
+    pub(crate) async fn add_copy(&mut self, id: u64, of: u64) {
+        copy_folder(&self.data(of), &self.data(id));
+        let mut node = process(id, &self.links, self.options).await;
+        node.args.clone_from(&self.node(of).args);
+        self.nodes.push(node);
+    }
+
+    /// Gives all members new addresses. Their data folders stay.
+    pub(crate) async fn move_members(&mut self) {
+        for id in 1..=self.options.members {
+            *self.node_mut(id) = process(id, &self.links, self.options).await;
+        }
+        self.set_members(1);
     }
 
     /// Starts a node that joins the cluster through a running node and gets this id.
@@ -164,6 +176,12 @@ impl Cluster {
         let node = self.node_mut(id);
         let child = Command::new(binary())
             .args(["serve", "--log-format", "json", "--partitions", &partitions])
+            // `log_errors` needs the leaders of all terms, including those of groups with one voter. The tests of copied
+            // data folders need the recorded starts.
+            .arg("--log-level")
+            .arg(
+                "info,durahub_cluster::raft::group=debug,durahub_cluster::node::registration=debug",
+            )
             .args(["--snapshot-every", &snapshot_every])
             .args(["--grpc-addr", &node.grpc, "--http-addr", &node.http, "--peer-addr", &node.peer])
             .arg("--data-dir")
@@ -269,14 +287,12 @@ impl Cluster {
         let mut leaders = BTreeMap::new();
         for node in &self.nodes {
             let text = std::fs::read_to_string(self.log(node.id)).unwrap_or_default();
-            // openraft logs an error if a leader is asked for a change when it no longer leads.
+            // openraft logs an error if a leader is asked for a change when it no longer leads. A node without a quorum
+            // logs one error, which is correct if the test has killed the other nodes.
+            let expected = ["\"target\":\"openraft", "\"target\":\"durahub::node::readiness\""];
             let error = |line: &str| {
-                line.contains("\"level\":\"ERROR\"") && !line.contains("\"target\":\"openraft")
-            };
-            // A removed node ends as soon as the other nodes reject it. A test may stop the node before that.
-            let is_removed = node.is_removed.load(Ordering::Relaxed);
-            let error = |line: &str| {
-                error(line) && !(is_removed && line.contains("the cluster rejects this node"))
+                line.contains("\"level\":\"ERROR\"")
+                    && !expected.iter().any(|part| line.contains(part))
             };
             let bad = text.lines().filter(|line| error(line) || line.contains("panicked at"));
             found.extend(bad.take(5).map(|line| format!("node {} wrote: {line}", node.id)));
@@ -334,7 +350,6 @@ impl Cluster {
             if is_listed { Err(status) } else { Ok(()) }
         };
         until_time(CLUSTER_LIMIT, format!("node {id} is removed"), is_gone).await;
-        self.node(id).is_removed.store(true, Ordering::Relaxed);
     }
 
     /// Lets a node create a cluster of its own in its data folder, and stops the node.
@@ -382,6 +397,12 @@ impl Cluster {
         )
         .await
     }
+}
+
+/// Copies a data folder that no process uses.
+pub(crate) fn copy_folder(from: &Path, to: &Path) {
+    let copied = Command::new("cp").arg("-r").args([from, to]).status();
+    assert!(copied.expect("run cp").success());
 }
 
 /// Partition and term, if a node logs in this line that it has become leader.

@@ -1,14 +1,17 @@
 //! Readiness of a node: without a quorum the node is not ready, and its reports name the missing nodes.
 
+use std::process::Command;
 use std::time::Duration;
 
+use durahub_proto::wire;
+use tonic::Code;
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
 use crate::nodes::{CLUSTER_LIMIT, Cluster, ClusterOptions};
 use crate::support::server::http_get;
-use crate::support::wait::until_time;
+use crate::support::wait::{output, until_time};
 
 /// Time in which a node notices that its quorum is lost.
 const NOTICED: Duration = Duration::from_secs(5);
@@ -98,10 +101,58 @@ async fn a_node_without_a_quorum_is_not_ready_until_the_quorum_returns() {
             && reports.unreachable() == [0, 1, 2, 3, 4]
             && reports.name(&["the metadata and all partitions", "node 2, node 3"])
     };
-    reports_of_node_1(&cluster, "node 1 is not ready", NOTICED, misses_all).await;
+    let reports = reports_of_node_1(&cluster, "node 1 is not ready", NOTICED, misses_all).await;
+    // Node 1 no longer claims to lead anything.
+    let is_leader = |line: &str| {
+        line.strip_prefix("durahub_leader_term{").is_some_and(|line| !line.ends_with(" 0"))
+    };
+    assert!(!reports.metrics.lines().any(is_leader), "{}", reports.metrics);
+    let status = cluster.status(1);
+    let partitions = status["partitions"].as_array().unwrap();
+    assert!(partitions.iter().all(|partition| partition["leader"].is_null()), "{status:#}");
+    assert_eq!(status["outdated"], true);
+    // One line of the log says what has happened.
+    let lines_with = |level: &str| {
+        let log = cluster.log_text(1);
+        let lines = log.lines().filter(|line| line.contains(level) && !line.contains("openraft"));
+        lines.map(str::to_owned).collect::<Vec<_>>()
+    };
+    let is_logged = async || !lines_with("\"ERROR\"").is_empty();
+    until_time(NOTICED, "the lost quorum is logged", is_logged).await;
+    let errors = lines_with("\"ERROR\"");
+    let parts = ["all instances stand still", "no answer from node 2, node 3"];
+    assert!(errors.len() == 1 && parts.iter().all(|part| errors[0].contains(part)), "{errors:?}");
+    assert_eq!(lines_with("\"WARN\"").iter().filter(|line| line.contains("peer")).count(), 0);
     cluster.launch(2);
     let is_whole = |reports: &HealthReports| reports.is_ready() && reports.unreachable().is_empty();
     reports_of_node_1(&cluster, "node 1 is ready again", CLUSTER_LIMIT, is_whole).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_waits_for_others_answers_calls_at_once() {
+    let mut cluster = Cluster::prepare(ClusterOptions::default()).await;
+    cluster.launch(1);
+    let request = wire::GetInstanceRequest { instance_id: "a".into(), ..Default::default() };
+    let names_others = async || {
+        let call = cluster.client(1).rpc().get_instance(request.clone()).await;
+        let status = call.expect_err("a node without a quorum cannot answer");
+        let is_clear = status.message().ends_with("no answer from node 2, node 3");
+        if is_clear && status.code() == Code::Unavailable { Ok(()) } else { Err(status) }
+    };
+    // This time includes the start of the process.
+    until_time(CLUSTER_LIMIT, "the error names the missing nodes", names_others).await;
+    // Operators get an answer at both ports.
+    for port in [&cluster.node(1).peer, &cluster.node(1).grpc] {
+        let mut command = Command::new(crate::nodes::binary());
+        command.args(["cluster", "status", "--endpoint", &format!("http://{port}")]);
+        let status = String::from_utf8(output(&mut command).stdout).unwrap();
+        assert!(status.contains("not created yet") && status.contains("OUTDATED"), "{status}");
+        let mut nodes = (1..=3).map(|id| format!("\n{id}     active"));
+        assert!(nodes.all(|node| status.contains(&node)), "{status}");
+    }
+    cluster.launch(2);
+    cluster.wait_until_ready(1).await;
+    assert!(cluster.client(1).get("a").await.is_none());
 }
 
 /// With one copy of each partition, a killed node makes its partitions unavailable, but no others.

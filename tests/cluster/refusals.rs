@@ -1,6 +1,12 @@
 //! Nodes that may not join: reused ids, lost data folders, and data folders of other clusters.
 
-use crate::nodes::{Cluster, ClusterOptions};
+use durahub_proto::wire;
+use tonic::Code;
+
+use crate::nodes::{Cluster, ClusterOptions, copy_folder};
+use crate::support::WorkerOptions;
+use crate::support::server::http_get;
+use crate::support::wait::within;
 
 /// Exit code of a node that was removed from its cluster.
 const REMOVED: i32 = 78;
@@ -28,7 +34,7 @@ async fn used_ids_lost_folders_and_folders_of_other_clusters_are_refused() {
 
     // The data folder of another node of the same cluster.
     cluster.kill9(2);
-    copy(&cluster.data(2), &cluster.data(3));
+    copy_folder(&cluster.data(2), &cluster.data(3));
     let (code, log) = cluster.start_refused(3).await;
     assert_eq!(code, Some(1), "{log}");
     assert!(log.contains("belongs to node 2, not to node 3"), "{log}");
@@ -42,10 +48,12 @@ async fn used_ids_lost_folders_and_folders_of_other_clusters_are_refused() {
     assert!(cluster.client(3).get("a1").await.is_some());
 
     // The id of a removed node is never used again, not even by the same node.
-    let output = cluster.run_command(1, &["remove-node", "2"]);
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    cluster.wait_for_removal(1, 2).await;
-    cluster.terminate(2).await;
+    remove_with_open_calls(&mut cluster, 2).await;
+    // The other two nodes must stay, unless the operator accepts a single copy of the data.
+    let refused = cluster.run_command(1, &["remove-node", "3"]);
+    let reason = String::from_utf8_lossy(&refused.stderr).into_owned();
+    assert_eq!(refused.status.code(), Some(2), "{reason}");
+    assert!(reason.contains("only one copy of the data remains, on node 1"), "{reason}");
     let (code, log) = cluster.start_refused(2).await;
     assert_eq!(code, Some(REMOVED), "{log}");
     assert!(log.contains("node 2 was removed from the cluster"), "{log}");
@@ -54,6 +62,45 @@ async fn used_ids_lost_folders_and_folders_of_other_clusters_are_refused() {
     assert_eq!(code, Some(1), "{log}");
     assert!(log.contains("node 2 was removed, and ids are not used again"), "{log}");
     assert!(cluster.client(3).get("a1").await.is_some());
+}
+
+/// Removes a node while a client and a worker use it. The node ends their calls, says that it was removed, and runs
+/// until SIGTERM.
+async fn remove_with_open_calls(cluster: &mut Cluster, id: u64) {
+    let mut rpc = cluster.client(id).rpc();
+    let filters = WorkerOptions::default().serving(&["Nobody"], &[]).filters;
+    let request = wire::GetWorkItemsRequest { work_item_filters: filters, ..Default::default() };
+    let mut work_items = rpc.get_work_items(request).await.unwrap().into_inner();
+    let request = wire::GetInstanceRequest { instance_id: "a1".into(), ..Default::default() };
+    let wait = tokio::spawn(async move { rpc.wait_for_instance_completion(request).await });
+
+    let output = cluster.run_command(1, &["remove-node", &id.to_string()]);
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    cluster.wait_for_removal(1, id).await;
+    let worker_stream = async {
+        loop {
+            match work_items.message().await {
+                Ok(Some(_)) => {}
+                Ok(None) => return Code::Ok,
+                Err(status) => return status.code(),
+            }
+        }
+    };
+    assert_eq!(within("the worker stream ends", worker_stream).await, Code::Unavailable);
+    let wait = within("the wait ends", wait).await.unwrap().unwrap_err();
+    assert_eq!(wait.code(), Code::Unavailable, "{wait}");
+
+    let http = cluster.node(id).http.parse().unwrap();
+    let (status, page) = http_get(http, "/readyz").await.unwrap();
+    assert!(status == 503 && page.contains("the cluster has removed this node"), "{page}");
+    let status = cluster.status(id);
+    let nodes = status["nodes"].as_array().unwrap();
+    let own = nodes.iter().find(|node| node["node"] == id).expect("the node lists itself");
+    assert_eq!(own["state"], "removed");
+    assert_eq!(status["outdated"], true);
+    let log = cluster.log_text(id);
+    assert_eq!(log.matches("removed this node: it serves no more clients").count(), 1, "{log}");
+    cluster.terminate(id).await;
 }
 
 /// Two of five members have connected, and the cluster has no metadata yet. The lost data folder may already contain
@@ -80,11 +127,6 @@ async fn folder_lost_before_the_cluster_has_metadata_is_refused() {
         cluster.wait_until_ready(id).await;
     }
     cluster.client(2).start("a1", "Greet", "").await;
-}
-
-fn copy(from: &std::path::Path, to: &std::path::Path) {
-    let copied = std::process::Command::new("cp").arg("-r").arg(from).arg(to).status();
-    assert!(copied.unwrap().success());
 }
 
 /// The connection limits for clients do not apply to nodes.

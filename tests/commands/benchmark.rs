@@ -3,7 +3,7 @@
 use super::support::actions::{complete, fail, failure};
 use super::support::wait::until;
 use super::support::{Program, TestServer, WorkerOptions};
-use super::{command, run};
+use super::{command, greeter, run};
 
 /// The arguments of a benchmark with JSON output.
 fn line<'a>(server: &'a str, words: &'a str) -> Vec<&'a str> {
@@ -44,6 +44,20 @@ async fn report_counts_instances_turns_and_activities() {
     assert!(0.0 < ms[0] && ms.is_sorted(), "{ms:?}");
 }
 
+/// The banner of the server suggests this command. A worker that accepts all work must not receive its instances.
+#[tokio::test]
+async fn benchmark_works_beside_the_worker_of_an_application_and_leaves_nothing() {
+    let server = TestServer::start().await;
+    let _worker = greeter(&server);
+    let url = format!("http://{}", server.addresses.grpc);
+    let report =
+        run(&server, &line(&url, "sequence --instances 5 --concurrency 1")).await.code(0).json();
+    assert_eq!(report["completed"], 5);
+    let hubs = run(&server, &["hub", "list", "--output", "json"]).await.json();
+    let names: Vec<_> = hubs["taskHubs"].as_array().unwrap().iter().map(|it| &it["name"]).collect();
+    assert_eq!(names, ["default"], "the command deletes its task hub");
+}
+
 #[tokio::test]
 async fn all_workloads_complete() {
     let server = TestServer::start().await;
@@ -67,7 +81,7 @@ async fn all_workloads_complete() {
 async fn no_instance_is_lost_when_the_server_restarts() {
     let mut server = TestServer::start().await;
     let endpoint = endpoint(&server);
-    let args = line(&endpoint, "sequence --instances 2000 --concurrency 50");
+    let args = line(&endpoint, "sequence --instances 2000 --concurrency 50 --task-hub default");
     let bench = command(&server, &args).spawn().unwrap();
     let has_started = async || {
         let list = ["instance", "list", "--limit", "1", "--output", "json"];

@@ -3,6 +3,7 @@
 use durahub_proto::wire;
 use durahub_proto::wire::orchestrator_action::OrchestratorActionType as Action;
 use durahub_proto::wire::send_entity_message_action::EntityMessageType as Message;
+use prost::Message as _;
 
 use crate::support::actions::{action, complete, terminated};
 use crate::support::client::expect_ok;
@@ -30,6 +31,23 @@ async fn signal(client: &Client, entity: &str) {
         ..Default::default()
     };
     expect_ok("signal", client.rpc().signal_entity(request).await);
+}
+
+#[tokio::test]
+async fn a_signal_reaches_the_entity() {
+    let server = TestServer::start().await;
+    let mut worker = Worker::connect(&server.client(), WorkerOptions::default()).await;
+    let signal = ["entity", "signal", "@counter@a", "add"];
+    run(&server, &[&signal[..], &["--input", "one"]].concat()).await.code(2);
+    run(&server, &[&signal[..], &["--input", "5"]].concat()).await.code(0);
+    let batch = worker.next_entity().await;
+    let event = wire::HistoryEvent::decode(batch.request.operation_requests[0].clone()).unwrap();
+    let Some(wire::history_event::EventType::EntityOperationSignaled(signal)) = event.event_type
+    else {
+        panic!("{event:?}")
+    };
+    assert_eq!((signal.operation.as_str(), signal.input), ("add", Some("5".into())));
+    run(&server, &["entity", "signal", "counter", "add"]).await.code(4);
 }
 
 /// Repeats a command until its output fits.

@@ -15,8 +15,10 @@ fn names(ran: &CommandOutput) -> Vec<String> {
 #[tokio::test]
 async fn hubs_are_created_listed_and_deleted() {
     let server = TestServer::start().await;
-    run(&server, &["hub", "create", "orders"]).await.code(0);
-    run(&server, &["hub", "create", "orders"]).await.code(0);
+    let created = run(&server, &["hub", "create", "orders"]).await.code(0).out;
+    assert_eq!(created, "task hub orders created\n");
+    let again = run(&server, &["hub", "create", "orders"]).await.code(0).out;
+    assert_eq!(again, "task hub orders already exists; nothing has changed\n");
     let listed = run(&server, &["hub", "list", "--output", "json"]).await.code(0);
     assert_eq!(names(&listed), ["default", "orders"]);
     let listed = run(&server, &["hub", "list"]).await.code(0).out;
@@ -59,7 +61,8 @@ async fn hubs_are_created_listed_and_deleted() {
     run(&server, &["hub", "delete", "orders", "--yes"]).await.code(0);
     assert_eq!(names(&run(&server, &["hub", "list", "--output", "json"]).await), ["default"]);
     // Deleting a hub again changes nothing (R2.97).
-    run(&server, &["hub", "delete", "orders", "--yes"]).await.code(0);
+    let again = run(&server, &["hub", "delete", "orders", "--yes"]).await.code(0).out;
+    assert_eq!(again, "task hub orders does not exist; nothing has changed\n");
     run(&server, &["hub", "create", "a b"]).await.code(4);
 }
 

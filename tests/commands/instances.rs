@@ -5,8 +5,9 @@ use std::io::Write as _;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
-use crate::support::TestServer;
-use crate::support::wait::within;
+use crate::support::actions::{complete, start_child};
+use crate::support::wait::{until, within};
+use crate::support::{Program, TestServer, WorkerOptions};
 use crate::{command, greeter, run};
 
 async fn get(server: &TestServer, id: &str) -> Value {
@@ -111,6 +112,13 @@ async fn exit_code_shows_how_an_instance_ended() {
         json["failure"]["errorMessage"], "broken\u{1b}[2J",
         "JSON contains the original text"
     );
+    let bare = run(&server, &["instance", "get", "b", "--no-payloads"]).await.code(0).out;
+    assert!(bare.contains("Oops: broken"), "the failure is no payload: {bare}");
+    let watched = run(&server, &["instance", "get", "b", "--watch"]).await.code(7).out;
+    assert!(watched.contains("Failed       Oops: broken"), "{watched}");
+    let history = run(&server, &["instance", "history", "b"]).await.code(0).out;
+    assert!(history.contains("orchestrationStatus=FAILED"), "{history}");
+    assert!(history.contains("failure=Oops: broken"), "{history}");
 
     // After a rewind the instance fails again. A restart with a new id creates a second instance.
     run(&server, &["instance", "rewind", "b", "--reason", "again"]).await.code(0);
@@ -126,6 +134,95 @@ async fn exit_code_shows_how_an_instance_ended() {
         let line = [&["instance", "wait", "slow", "--timeout", "300ms"], watch].concat();
         run(&server, &line).await.code(8);
     }
+}
+
+#[tokio::test]
+async fn invalid_arguments_are_refused_before_the_call() {
+    let server = TestServer::start().await;
+    let refused = run(&server, &["instance", "start", "Greet", "--input", "Tokyo"]).await.code(2);
+    assert!(refused.err.contains("write '\"Tokyo\"'"), "{refused:?}");
+    for line in [&["instance", "start", "Greet"][..], &["instance", "get", "a"]] {
+        let refused = run(&server, &[line, &["--timeout", "5s"]].concat()).await.code(2);
+        assert!(refused.err.contains("--watch"), "{refused:?}");
+    }
+    assert_eq!(run(&server, &["instance", "list"]).await.code(0).out.lines().count(), 1);
+}
+
+#[tokio::test]
+async fn start_replaces_an_instance_only_on_request() {
+    let server = TestServer::start().await;
+    let _worker = greeter(&server);
+    let start = |name: &'static str| ["instance", "start", name, "--id", "a"];
+    run(&server, &[&start("Greet")[..], &["--input", "1", "--watch"]].concat()).await.code(0);
+    let refused = run(&server, &start("Await")).await.code(4);
+    assert!(refused.err.contains("Completed") && refused.err.contains("--replace completed"));
+    assert_eq!(get(&server, "a").await["name"], "Greet");
+    run(&server, &[&start("Await")[..], &["--replace", "completed"]].concat()).await.code(0);
+    run(&server, &["instance", "wait", "a", "--for", "start"]).await.code(0);
+    run(&server, &[&start("Greet")[..], &["--replace", "running"]].concat()).await.code(0);
+    run(&server, &["instance", "wait", "a"]).await.code(0);
+}
+
+#[tokio::test]
+async fn a_command_that_changes_nothing_has_its_own_exit_code() {
+    let server = TestServer::start().await;
+    let _worker = greeter(&server);
+    let start = ["instance", "start", "Greet", "--id", "ended", "--input", "1", "--watch"];
+    run(&server, &start).await.code(0);
+    run(&server, &["instance", "start", "Await", "--id", "running"]).await.code(0);
+    run(&server, &["instance", "start", "Await", "--id", "suspended"]).await.code(0);
+    run(&server, &["instance", "suspend", "suspended"]).await.code(0);
+    for (line, reason) in [
+        (&["raise", "ended", "Go"][..], "already ended with status Completed"),
+        (&["terminate", "ended"], "already ended with status Completed"),
+        (&["suspend", "ended"], "already ended with status Completed"),
+        (&["suspend", "suspended"], "already suspended"),
+        (&["resume", "running"], "not suspended"),
+        (&["purge", "running"], "must end first"),
+    ] {
+        let line = [&["instance"], line].concat();
+        let unchanged = run(&server, &line).await.code(9);
+        assert!(unchanged.err.contains(reason), "{unchanged:?}");
+    }
+    let missing = run(&server, &["instance", "purge", "nobody"]).await.code(3);
+    assert!(missing.err.contains("there is no instance nobody"), "{missing:?}");
+}
+
+/// The commands `start --watch` and `wait` run while the server is killed and started again.
+#[tokio::test]
+async fn waiting_commands_survive_a_restart_of_the_server() {
+    let mut server = TestServer::start().await;
+    let start = ["instance", "start", "Await", "--id", "w", "--watch"];
+    let mut watch = command(&server, &start).spawn().unwrap();
+    let mut lines = BufReader::new(watch.stdout.take().unwrap()).lines();
+    let mut read_until = async |text: &str| {
+        let read = async {
+            while let Some(line) = lines.next_line().await.unwrap() {
+                if line.contains(text) {
+                    return;
+                }
+            }
+            panic!("the output ended before {text:?}");
+        };
+        within(format!("the command prints {text:?}"), read).await;
+    };
+    read_until("Pending").await;
+    read_until("No worker is connected to task hub default").await;
+    let wait = command(&server, &["instance", "wait", "w"]).spawn().unwrap();
+    // A command first sends a health check. Only after its response, the command survives a restart of the server.
+    let are_connected = async || {
+        let (_, metrics) = server.http_get("/metrics").await.unwrap();
+        metrics.contains("durahub_requests_total{rpc=\"(other)\",code=\"OK\"} 2")
+    };
+    until("both commands are connected", are_connected).await;
+    server.restart_same_ports().await;
+    let worker = greeter(&server);
+    run(&server, &["instance", "raise", "w", "Go", "--input", "\"now\""]).await.code(0);
+    read_until("Completed").await;
+    assert!(within("the watch ends", watch.wait()).await.unwrap().success());
+    let wait = within("the wait ends", wait.wait_with_output()).await.unwrap();
+    assert!(wait.status.success(), "{wait:?}");
+    drop(worker);
 }
 
 #[tokio::test]
@@ -183,24 +280,49 @@ async fn lists_have_filters_and_limits() {
         let line = [&["instance", "list", "--output", "json"], more].concat();
         run(&server, &line).await.code(0).json()
     };
-    assert_eq!(names(list(&[]).await), ["a1", "a2", "a3", "b1"]);
+    assert_eq!(names(list(&[]).await), ["b1", "a3", "a2", "a1"], "the newest first");
+    assert_eq!(names(list(&["--oldest-first"]).await), ["a1", "a2", "a3", "b1"]);
     assert_eq!(names(list(&["--prefix", "a"]).await), ["a1", "a2", "a3"]);
     assert_eq!(names(list(&["--status", "terminated,failed"]).await), ["a2"]);
     assert_eq!(names(list(&["--created-to", "2020-01-01T00:00:00Z"]).await), [""; 0]);
-    assert_eq!(names(list(&["--tag", "team=blue"]).await), ["a1", "a2", "b1"]);
-    assert_eq!(names(list(&["--tag", "team=blue", "--tag", "group=a"]).await), ["a1", "a2"]);
+    assert_eq!(names(list(&["--tag", "team=blue"]).await), ["b1", "a2", "a1"]);
+    assert_eq!(names(list(&["--tag", "team=blue", "--tag", "group=a"]).await), ["a2", "a1"]);
+    // Relative times. The ended instance a2 is never idle.
+    assert_eq!(names(list(&["--created-from", "1h"]).await), ["b1", "a3", "a2", "a1"]);
+    assert_eq!(names(list(&["--created-to", "1h"]).await), [""; 0]);
+    assert_eq!(names(list(&["--idle-for", "1ms"]).await), ["b1", "a3", "a1"]);
+    assert_eq!(names(list(&["--idle-for", "1h"]).await), [""; 0]);
     let two_values = ["instance", "list", "--tag", "team=blue", "--tag", "team=red"];
     run(&server, &two_values).await.code(2);
     let two = list(&["--limit", "2"]).await;
     assert_eq!(two["hasMore"], true);
     assert!(two["instances"][0].get("input").is_none(), "{two}");
-    assert_eq!(names(two), ["a1", "a2"]);
+    assert_eq!(names(two), ["b1", "a3"]);
     let all = list(&["--all", "--payloads"]).await;
     assert_eq!((&all["hasMore"], &all["instances"][0]["input"]), (&json!(false), &json!("5")));
     let table = run(&server, &["instance", "list", "--limit", "3"]).await.code(0).out;
     assert!(table.starts_with("INSTANCE  NAME   STATUS"), "{table}");
+    assert!(table.lines().next().unwrap().contains("AGE"), "{table}");
     assert!(table.ends_with("there are more; see --limit and --all\n"), "{table}");
     assert_eq!(table.lines().count(), 5);
+}
+
+#[tokio::test]
+async fn list_by_parent_contains_only_its_children() {
+    let server = TestServer::start().await;
+    let _worker = Program::new()
+        .orchestrator("Parent", |history| match history.result(1) {
+            None => vec![start_child(1, "child", "Child", "")],
+            Some(_) => vec![complete(2, "done")],
+        })
+        .orchestrator("Child", |_| vec![complete(1, "done")])
+        .run(&server.client(), WorkerOptions::default());
+    run(&server, &["instance", "start", "Parent", "--id", "parent"]).await.code(0);
+    run(&server, &["instance", "wait", "parent", "--timeout", "20s"]).await.code(0);
+    let line = ["instance", "list", "--parent", "parent", "--output", "json"];
+    let list = run(&server, &line).await.code(0).json();
+    assert_eq!(list["instances"].as_array().unwrap().len(), 1, "{list}");
+    assert_eq!(list["instances"][0]["instanceId"], "child");
 }
 
 #[tokio::test]

@@ -23,13 +23,14 @@ for name, service in services.items():
         )
     assert told.returncode == 0, told.stderr
     members.append(re.search(r"^initial_cluster = (.*)$", told.stdout, re.M)[1])
-    # The program would ignore an unknown variable without a message.
+    # The program only warns about an unknown variable.
     for variable in variables:
         if variable.startswith("DURAHUB_"):
             assert f"{variable}\n" in told.stdout, f"{name}: there is no setting {variable}"
     own = f"{variables['DURAHUB_NODE_ID']}={name}:8083"
     assert own in members[-1], f"{name}: {own} is not in {members[-1]}"
     ports += [port.rsplit(":", 1)[0] for port in service["ports"]]
+    assert service["networks"]["default"]["aliases"] == ["durahub"], f"{name} does not have the common name"
     assert service["read_only"] and service["cap_drop"] == ["ALL"], name
     assert service["volumes"] == [f"{name}:/data"] and image["DURAHUB_DATA_DIR"].startswith("/data/"), name
     subprocess.run([binary, *service["healthcheck"]["test"][2:], "--help"], check=True, capture_output=True)

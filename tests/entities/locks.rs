@@ -149,6 +149,8 @@ async fn every_waiting_lock_request_is_notified() {
     let server = TestServer::start().await;
     let url = format!("http://{}", server.addresses.grpc);
     let args = ["bench", "entities", "--instances", "1500", "--timeout", "600", "--endpoint", &url];
+    // The metrics of a deleted task hub disappear, so the command must not use a task hub of its own.
+    let args = args.into_iter().chain(["--task-hub", "default"]);
     let bench = tokio::process::Command::new(env!("CARGO_BIN_EXE_durahub"))
         .args(args)
         .args(["--output", "json"])

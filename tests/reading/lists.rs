@@ -9,7 +9,7 @@ use durahub_proto::wire::{self, OrchestrationStatus as Status};
 use prost::Message as _;
 use tonic::Code;
 
-use crate::support::actions::{complete, fail, failure};
+use crate::support::actions::{complete, fail, failure, start_child};
 use crate::support::client::expect_ok;
 use crate::support::{Client, Program, TestServer, WorkerOptions};
 
@@ -184,8 +184,8 @@ async fn last_page_is_never_empty() {
     );
 }
 
-/// R1.23, R2.75: a page also has a limit in bytes. If an instance exceeds the message size, the list contains it
-/// without payloads.
+/// R1.23, R2.75: a page also has a limit in bytes. If an instance exceeds the message size, the list ends before it
+/// with an error that names the instance. Without payloads, the list is complete.
 #[tokio::test]
 async fn pages_fit_into_a_message() {
     let server = TestServer::start_with_args(&["--max-payload-bytes", "8MiB"]).await;
@@ -196,15 +196,31 @@ async fn pages_fit_into_a_message() {
     }
     client.start("too-large", "Nobody", &"y".repeat(5 << 20)).await;
     let query = wire::InstanceQuery { fetch_inputs_and_outputs: true, ..Default::default() };
-    let pages = pages(&client, &query).await;
-    assert!(pages.len() >= 3 && pages.iter().all(|page| !page.is_empty()), "{}", pages.len());
-    let all = pages.concat();
-    let shown: Vec<_> = all.iter().map(|state| state.instance_id.clone()).collect();
-    assert_eq!(shown.len(), 10);
-    for state in &all[..9] {
+    let (mut next, mut pages) = (query.clone(), 0);
+    let mut all = Vec::new();
+    let refused = loop {
+        let request = wire::QueryInstancesRequest { query: Some(next.clone()) };
+        match client.rpc().query_instances(request).await {
+            Ok(page) => {
+                let page = page.into_inner();
+                assert!(page.encoded_len() < MESSAGE, "a page of {} bytes", page.encoded_len());
+                assert!(!page.orchestration_state.is_empty());
+                (pages, next.continuation_token) = (pages + 1, page.continuation_token);
+                assert!(next.continuation_token.is_some(), "the list is not complete");
+                all.extend(page.orchestration_state);
+            }
+            Err(refused) => break refused,
+        }
+    };
+    assert!(pages >= 3, "{pages}");
+    assert_eq!(all.len(), 9);
+    for state in &all {
         assert_eq!(state.input.as_ref().map(|input| input.len()), Some(900_000));
     }
-    assert_eq!((all[9].instance_id.as_str(), &all[9].input), ("too-large", &None));
+    assert_eq!(refused.code(), Code::ResourceExhausted, "{refused}");
+    assert!(refused.message().starts_with("too-large takes 52"), "{refused}");
+    let without = wire::InstanceQuery { fetch_inputs_and_outputs: false, ..query };
+    assert_eq!(ids(&client, without).await.len(), 10);
     let request =
         wire::GetInstanceRequest { instance_id: "too-large".into(), get_inputs_and_outputs: true };
     let refused = client.rpc().get_instance(request).await.expect_err("no client can receive it");
@@ -252,12 +268,24 @@ async fn ended_instances_are_listed_in_the_order_of_their_end() {
     drop(worker);
 }
 
-/// The call of `durahub instance list` has the conditions of both lists of the SDKs, and conditions for names and tags.
+/// The call of `durahub instance list` has the conditions of both lists of the SDKs, and conditions for names, tags and
+/// parents.
 #[tokio::test]
 async fn own_list_has_the_filters_of_both_sdk_lists() {
     let server = TestServer::start().await;
     let client = server.client();
-    let worker = program().run(&client, WorkerOptions::default());
+    // The second child starts after the end of the first one, so the order of their creation is known.
+    let program = program().orchestrator("Parent", |history| {
+        let mut actions = vec![start_child(1, "p-2", "End", "ok")];
+        if history.result(1).is_some() {
+            actions.push(start_child(2, "p-1", "End", "ok"));
+        }
+        if history.result(2).is_some() {
+            actions.push(complete(3, "done"));
+        }
+        actions
+    });
+    let worker = program.run(&client, WorkerOptions::default());
     let tags = |tags: &[(&str, &str)]| -> BTreeMap<String, String> {
         tags.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
     };
@@ -303,7 +331,11 @@ async fn own_list_has_the_filters_of_both_sdk_lists() {
     };
     let filter = own::InstanceFilter::default;
     assert_eq!(ids(filter()).await, "a-1 a-2 b-1 b-2 a-3", "by creation");
+    let newest = own::InstanceFilter { newest_first: true, ..filter() };
+    assert_eq!(ids(newest.clone()).await, "a-3 b-2 b-1 a-2 a-1", "by creation, the newest first");
     let statuses = vec![Status::Failed as i32, Status::Running as i32];
+    let by_status = own::InstanceFilter { statuses: statuses.clone(), ..newest.clone() };
+    assert_eq!(ids(by_status).await, "a-3 b-1");
     assert_eq!(ids(own::InstanceFilter { statuses, ..filter() }).await, "b-1 a-3");
     let by_id = own::InstanceFilter { id_prefix: "a-".into(), ..filter() };
     assert_eq!(ids(by_id.clone()).await, "a-1 a-2 a-3");
@@ -326,6 +358,17 @@ async fn own_list_has_the_filters_of_both_sdk_lists() {
     assert_eq!(ids(until).await, "a-1 a-2");
     assert_eq!(ids(own::InstanceFilter { ended_from: ended, ..filter() }).await, "b-2 a-1");
     assert_eq!(ids(own::InstanceFilter { ended_to: ended, ..filter() }).await, "a-2 b-1 b-2");
+    let last_ended = own::InstanceFilter { ended_to: ended, ..newest.clone() };
+    assert_eq!(ids(last_ended).await, "b-2 b-1 a-2");
+    let not_updated = own::InstanceFilter { updated_to: ended, ..filter() };
+    assert_eq!(ids(not_updated).await, "a-2 b-1 b-2", "a-1 and a-3 ran later");
+    client.start("p", "Parent", "").await;
+    client.wait("p").await;
+    let by_parent = own::InstanceFilter { parent_instance_id: "p".into(), ..filter() };
+    assert_eq!(ids(by_parent.clone()).await, "p-2 p-1", "by creation");
+    assert_eq!(ids(own::InstanceFilter { id_prefix: "p".into(), ..by_parent }).await, "p-1 p-2");
+    let no_parent = own::InstanceFilter { parent_instance_id: "a-1".into(), ..filter() };
+    assert_eq!(list(&no_parent, 2, false).await.expect("a list").concat(), []);
 
     let failed = own::InstanceFilter { statuses: vec![Status::Failed as i32], ..filter() };
     let first =
@@ -335,11 +378,15 @@ async fn own_list_has_the_filters_of_both_sdk_lists() {
     assert_eq!(with.failure.expect("has failed").error_type, "Oops");
     assert_eq!((without.input, without.failure), (None, None));
 
+    let by_id_newest = own::InstanceFilter { newest_first: true, ..by_id.clone() };
     let mixed = own::InstanceFilter { ended_to: ended, ..by_id };
     let unknown = own::InstanceFilter { statuses: vec![99], ..filter() };
-    for (field, filter, page_size) in
-        [("filter:", mixed, 0), ("filter.statuses:", unknown, 0), ("page_size:", filter(), 1001)]
-    {
+    for (field, filter, page_size) in [
+        ("filter:", mixed, 0),
+        ("filter:", by_id_newest, 0),
+        ("filter.statuses:", unknown, 0),
+        ("page_size:", filter(), 1001),
+    ] {
         let refused = list(&filter, page_size, false).await.expect_err(field);
         assert_eq!(refused.code(), Code::InvalidArgument, "{refused}");
         assert!(refused.message().starts_with(field), "{refused}");

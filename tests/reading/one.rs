@@ -5,13 +5,14 @@ use std::collections::BTreeSet;
 use durahub_proto::wire::{self, OrchestrationStatus as Status};
 use prost::Message as _;
 use tokio::task::JoinSet;
+use tonic::transport::Endpoint;
 use tonic::{Code, Streaming};
 
 use crate::lists::program;
 use crate::support::actions::{complete, continue_as_new, schedule_task};
 use crate::support::client::expect_ok;
 use crate::support::wait::{LIMIT, within, within_time};
-use crate::support::{History, Program, TestServer, Worker, WorkerOptions, history};
+use crate::support::{Client, History, Program, TestServer, Worker, WorkerOptions, history};
 
 async fn next_chunk(
     history: &mut Streaming<wire::HistoryChunk>,
@@ -201,5 +202,24 @@ async fn calls_about_orchestrations_ignore_entities() {
     let start = client.rpc().wait_for_instance_start(request).await;
     for answer in [get, expect_ok("wait", wait), expect_ok("wait", start)] {
         assert!(!answer.exists && answer.orchestration_state.is_none(), "{answer:?}");
+    }
+}
+
+/// R2.36: a client of the .NET SDK cannot handle a response without a state. So it receives an error that names the
+/// instance. The test waits for an entity, because such a wait ends at once.
+#[tokio::test]
+async fn dotnet_clients_get_an_error_for_a_missing_instance() {
+    let server = TestServer::start().await;
+    let endpoint = Endpoint::from_shared(format!("http://{}", server.addresses.grpc)).unwrap();
+    let dotnet = endpoint.user_agent("grpc-dotnet/2.67.0 (.NET 8.0.11)").unwrap();
+    let client = Client::over(dotnet.connect_lazy());
+    let request =
+        wire::GetInstanceRequest { instance_id: "@counter@1".into(), get_inputs_and_outputs: true };
+    let started = client.rpc().wait_for_instance_start(request.clone()).await;
+    let completed = client.rpc().wait_for_instance_completion(request).await;
+    for answer in [started, completed] {
+        let missing = answer.expect_err("there is no such orchestration");
+        assert_eq!(missing.code(), Code::NotFound);
+        assert!(missing.message().ends_with("not found: @counter@1"), "{missing}");
     }
 }

@@ -8,7 +8,7 @@ use tonic::Code;
 use wire::purge_instances_request::Request;
 
 use crate::lists::{ids, program};
-use crate::support::actions::{complete, start_child};
+use crate::support::actions::{complete, start_child, terminated};
 use crate::support::client::expect_ok;
 use crate::support::{Client, Program, TestServer, Worker, WorkerOptions};
 
@@ -217,6 +217,39 @@ async fn recursive_purge_removes_all_descendants() {
     assert_eq!(purge(&client, one("r3"), true).await, (3, Some(true)));
     assert!(left("").await.is_empty());
     drop(worker);
+}
+
+/// R2.89: a recursive termination ends the children after their parent. If a client purges the parent at once, the
+/// purge waits for the children.
+#[tokio::test]
+async fn recursive_purge_waits_for_terminated_descendants() {
+    let server = TestServer::start().await;
+    let client = server.client();
+    let mut worker = Worker::connect(&client, WorkerOptions::default()).await;
+    client.start("top", "Root", "").await;
+    let turn = worker.next_turn_of("top").await;
+    worker.complete_turn(&turn, vec![start_child(1, "low", "End", "")]).await;
+    let turn = worker.next_turn_of("low").await;
+    worker.complete_turn(&turn, Vec::new()).await;
+    let request = wire::TerminateRequest {
+        instance_id: "top".into(),
+        output: Some("stop".into()),
+        recursive: true,
+    };
+    client.rpc().terminate_instance(request).await.expect("is accepted");
+    let turn = worker.next_turn_of("top").await;
+    worker.complete_turn(&turn, vec![terminated(2, "stop")]).await;
+
+    let mut purging = tokio::spawn({
+        let client = client.clone();
+        async move { purge(&client, one("top"), true).await }
+    });
+    let turn = worker.next_turn_of("low").await;
+    let early = tokio::time::timeout(Duration::from_millis(300), &mut purging).await;
+    assert!(early.is_err(), "the child has not ended: {early:?}");
+    worker.complete_turn(&turn, vec![terminated(1, "stop")]).await;
+    assert_eq!(purging.await.expect("the purge succeeds"), (2, Some(true)));
+    assert_eq!((client.get("top").await, client.get("low").await), (None, None));
 }
 
 /// R2.98: instances end without a connected worker, and calls that wait for them return.

@@ -84,7 +84,7 @@ fn run(sdk: &Sdk, program: &str) {
 
 /// Runs a program against the given server, with more environment variables.
 pub(crate) fn run_on(sdk: &Sdk, program: &str, server: &Server, variables: &[(&str, String)]) {
-    let mut command = sdk.command();
+    let mut command = sdk.command(sdk.script);
     command.envs(variables.iter().map(|(name, value)| (name, value)));
     command.args([program, "--endpoint", &server.grpc, "--task-hub", &hub(sdk.name, program)]);
     // The program must not use a proxy for this server.
@@ -108,7 +108,7 @@ fn check_list(sdk: &Sdk, tests: &[&str]) {
         return;
     }
     sdk.install();
-    let output = output(sdk.command().arg("--list"));
+    let output = output(sdk.command(sdk.script).arg("--list"));
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let listed = String::from_utf8(output.stdout).expect("names are text");
     assert_eq!(sorted(listed.lines()), sorted(tests.iter().copied()), "programs and tests");
@@ -180,13 +180,13 @@ impl Sdk {
         target.join("sdk").join(self.name)
     }
 
-    /// A command that starts the script of the programs in the installed SDK.
-    fn command(&self) -> Command {
+    /// A command that starts a script in the installed SDK.
+    pub(crate) fn command(&self, script: &str) -> Command {
         let inside = self.home().join("bin").join(self.interpreter);
         let mut command =
             Command::new(if inside.exists() { inside } else { self.interpreter.into() });
         // node searches the modules of a program in the working directory.
-        command.current_dir(self.home()).arg(self.sources().join(self.script));
+        command.current_dir(self.home()).arg(self.sources().join(script));
         command
     }
 
@@ -288,31 +288,39 @@ impl Server {
         if NODES == 1 {
             return Server::alone(&[]);
         }
-        let ports: Vec<String> = (0..2 * NODES).map(|_| ports::free().to_string()).collect();
-        let (grpc, peers) = ports.split_at(NODES);
-        let list = peers.iter().enumerate().map(|(n, peer)| format!("{}={peer}", n + 1));
-        let list = list.collect::<Vec<_>>().join(",");
-        let nodes = grpc.iter().zip(peers).enumerate().map(|(n, (grpc, peer))| {
-            let id = (n + 1).to_string();
-            let more = ["--node-id", &id, "--initial-cluster", &list, "--partitions", "4"];
-            Node::launch(grpc, peer, &more)
-        });
-        let mut nodes = nodes.collect::<Result<Vec<_>, _>>()?;
-        for node in &mut nodes {
-            node.wait()?;
-        }
-        spread_leaders(&peers[0])?;
+        let grpc: Vec<String> = (0..NODES).map(|_| ports::free().to_string()).collect();
+        let nodes = start_cluster(&grpc)?;
         let log = nodes[0].log.clone();
-        let grpc = balance(grpc.to_vec()).map_err(|error| error.to_string())?;
+        let grpc = balance(grpc).map_err(|error| error.to_string())?;
         let watchdogs = nodes.into_iter().map(|node| node.watchdog);
         Ok(Server { grpc, log, _watchdogs: watchdogs.collect() })
     }
 }
 
+/// Starts a cluster with a node for each gRPC address. Returns the nodes when they are ready and lead the same number of
+/// partitions.
+pub(crate) fn start_cluster(grpc: &[String]) -> Result<Vec<Node>, String> {
+    let peers: Vec<String> = grpc.iter().map(|_| ports::free().to_string()).collect();
+    let list = peers.iter().enumerate().map(|(n, peer)| format!("{}={peer}", n + 1));
+    let list = list.collect::<Vec<_>>().join(",");
+    let nodes = grpc.iter().zip(&peers).enumerate().map(|(n, (grpc, peer))| {
+        let id = (n + 1).to_string();
+        let more = ["--node-id", &id, "--initial-cluster", &list, "--partitions", "4"];
+        Node::launch(grpc, peer, &more)
+    });
+    let mut nodes = nodes.collect::<Result<Vec<_>, _>>()?;
+    for node in &mut nodes {
+        node.wait()?;
+    }
+    spread_leaders(&peers[0])?;
+    Ok(nodes)
+}
+
 /// A node that was started.
-struct Node {
-    log: PathBuf,
-    watchdog: Child,
+pub(crate) struct Node {
+    pub(crate) log: PathBuf,
+    /// The shell that kills the node when its standard input closes.
+    pub(crate) watchdog: Child,
 }
 
 impl Node {

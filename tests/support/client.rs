@@ -31,6 +31,7 @@ pub struct Headers {
     task_hub: Option<MetadataValue<Ascii>>,
     worker: Option<MetadataValue<Ascii>>,
     authorization: Option<MetadataValue<Ascii>>,
+    user_agent: Option<MetadataValue<Ascii>>,
 }
 
 impl Interceptor for Headers {
@@ -43,6 +44,9 @@ impl Interceptor for Headers {
         }
         if let Some(authorization) = &self.authorization {
             request.metadata_mut().insert("authorization", authorization.clone());
+        }
+        if let Some(user_agent) = &self.user_agent {
+            request.metadata_mut().insert("user-agent", user_agent.clone());
         }
         Ok(request)
     }
@@ -82,6 +86,13 @@ impl Client {
     pub fn as_worker(&self, id: &str) -> Self {
         let mut client = self.clone();
         client.headers.worker = Some(id.parse().expect("a header value"));
+        client
+    }
+
+    /// The same connection with this `user-agent` header, which names the gRPC library of an SDK.
+    pub fn with_user_agent(&self, library: &str) -> Self {
+        let mut client = self.clone();
+        client.headers.user_agent = Some(library.parse().expect("a header value"));
         client
     }
 

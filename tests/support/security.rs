@@ -1,7 +1,7 @@
 //! Certificates, tokens and key sets. Each test creates its own.
 
 use std::path::{Path, PathBuf};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -47,11 +47,29 @@ impl Ca {
 
     /// Creates a certificate with these host names and this common name.
     pub fn issue(&self, folder: &Path, file: &str, hosts: &[&str], name: &str) -> Pair {
+        self.issue_with(folder, file, hosts, name, |_| ())
+    }
+
+    /// Creates a certificate that expires after this time.
+    pub fn issue_for(&self, time: Duration, folder: &Path, file: &str, hosts: &[&str]) -> Pair {
+        let expiry = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(now()) + time;
+        self.issue_with(folder, file, hosts, file, |params| params.not_after = expiry)
+    }
+
+    fn issue_with(
+        &self,
+        folder: &Path,
+        file: &str,
+        hosts: &[&str],
+        name: &str,
+        change: impl FnOnce(&mut CertificateParams),
+    ) -> Pair {
         let hosts: Vec<String> = hosts.iter().map(|host| (*host).to_owned()).collect();
         let mut params = CertificateParams::new(hosts).unwrap();
         params.distinguished_name.push(DnType::CommonName, name);
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        change(&mut params);
         let key = KeyPair::generate().unwrap();
         let signed = params.signed_by(&key, &self.issuer).unwrap();
         let pair = Pair {

@@ -75,7 +75,10 @@ programs.chain = async (hub) => {
   });
 };
 
-/** A hundred activities in parallel: every result arrives once and in the right place. */
+/**
+ * A hundred activities in parallel: every result arrives once and in the right place. A worker of this SDK runs all its
+ * activities at the same time, so twenty activities can wait for each other (R3.2).
+ */
 programs.fan_out = async (hub) => {
   const width = 100;
   const square = (_, number) => number * number;
@@ -91,6 +94,22 @@ programs.fan_out = async (hub) => {
     const events = await checkHistory(hub, client, instance);
     equal(only(events, "TaskScheduled").length, width, "scheduled");
     equal(only(events, "TaskCompleted").map((e) => JSON.parse(e.result)).sort((a, b) => a - b), squares, "each result once (S5)");
+  });
+
+  const crowd = 20;
+  let present = 0;
+  let open;
+  const complete = new Promise((resolve) => (open = resolve));
+  const meet = async () => {
+    if (++present === crowd) open();
+    await complete;
+  };
+  const meeting = async function* meeting(ctx) {
+    yield whenAll(range(crowd).map(() => ctx.callActivity(meet)));
+    return "met";
+  };
+  await hub.withWorker({ orchestrators: [meeting], activities: [meet] }, async () => {
+    equal(output(await finish(client, await client.scheduleNewOrchestration(meeting))), "met", "all at the same time");
   });
 };
 

@@ -5,21 +5,28 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use durahub_proto::wire;
+use prost::Message as _;
 use tokio::task::JoinSet;
 use tonic::Status;
+use wire::history_event::EventType;
 use wire::orchestrator_action::OrchestratorActionType as Action;
 use wire::work_item::Request as Work;
 
+use crate::support::actions::terminated;
 use crate::support::client::{Client, Rpc};
 use crate::support::history::History;
 use crate::support::program::{Counts, Program, Running};
 use crate::support::worker::activity_response;
 
+/// The `user-agent` header of the SDK.
+pub const USER_AGENT: &str = "grpc-go/1.60.1";
+
 /// Runs a program as the Go SDK does. A completion identifies its item by the ids of instance and task, without a
 /// token (R3.44).
 pub fn run(program: &Program, client: &Client) -> Running {
     let counts = Arc::new(Counts::default());
-    let worker = Go { program: program.clone(), rpc: client.rpc(), counts: counts.clone() };
+    let rpc = client.with_user_agent(USER_AGENT).rpc();
+    let worker = Go { program: program.clone(), rpc, counts: counts.clone() };
     Running::new(counts, async move {
         let mut items = JoinSet::new();
         let mut pause = Duration::from_millis(20);
@@ -33,6 +40,34 @@ pub fn run(program: &Program, client: &Client) -> Running {
             pause = (pause * 2).min(Duration::from_secs(15));
         }
     })
+}
+
+/// Removes the terminations from a turn. The SDK executes an orchestration as if it were not terminated, and adds a
+/// completion action for each termination.
+fn take_terminations(turn: &mut wire::OrchestratorRequest) -> Vec<String> {
+    let mut outputs = Vec::new();
+    turn.new_events.retain(|event| {
+        let event = wire::HistoryEvent::decode(event.clone()).expect("an event");
+        let Some(EventType::ExecutionTerminated(event)) = event.event_type else { return true };
+        outputs.push(event.input.map(String::from).unwrap_or_default());
+        false
+    });
+    outputs
+}
+
+/// The completion of a turn as the SDK sends it, with the actions of the orchestrator.
+pub fn response(
+    turn: &wire::OrchestratorRequest,
+    mut actions: Vec<wire::OrchestratorAction>,
+) -> wire::OrchestratorResponse {
+    let outputs = take_terminations(&mut turn.clone());
+    actions.extend((1_000..).zip(outputs).map(|(id, output)| terminated(id, &output)));
+    wire::OrchestratorResponse {
+        instance_id: turn.instance_id.clone(),
+        actions,
+        custom_status: Some("".into()),
+        ..Default::default()
+    }
 }
 
 #[derive(Clone)]
@@ -61,7 +96,9 @@ impl Go {
     }
 
     async fn turn(self, request: wire::OrchestratorRequest) {
-        let history = History::of(&request);
+        let mut without_terminations = request.clone();
+        take_terminations(&mut without_terminations);
+        let history = History::of(&without_terminations);
         let turn = self.counts.turns.fetch_add(1, Relaxed);
         let mut actions = self.program.decide(&history);
         for action in &mut actions {
@@ -71,14 +108,9 @@ impl Go {
                 child.instance_id.clear();
             }
         }
+        let mut response = response(&request, actions);
         // The SDK iterates over a map, so the actions have a random order.
-        fastrand::Rng::with_seed(turn).shuffle(&mut actions);
-        let response = wire::OrchestratorResponse {
-            instance_id: request.instance_id,
-            actions,
-            custom_status: Some("".into()),
-            ..Default::default()
-        };
+        fastrand::Rng::with_seed(turn).shuffle(&mut response.actions);
         let answer = self.rpc.clone().complete_orchestrator_task(response).await;
         self.counts.refused.fetch_add(u64::from(answer.is_err()), Relaxed);
     }
