@@ -136,6 +136,19 @@ groups:
         annotations:
           summary: "1 % of the timers of {{ $labels.job }} fire at least {{ $value | humanizeDuration }} late."
           runbook: "deploy/RUNBOOK.md#durahubtimerslate"
+      - alert: DurahubClockSkew
+        expr: abs(durahub_clock_skew_seconds) > 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The clock of {{ $labels.instance }} differs from most other nodes by {{ $value | humanizeDuration }}."
+          runbook: "deploy/RUNBOOK.md#durahubclockskew"
+      - alert: DurahubCertificateExpires
+        expr: durahub_certificate_expiry_timestamp_seconds - time() < 30 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "A certificate of {{ $labels.instance }} ({{ $labels.file }}) expires in {{ $value | humanizeDuration }}."
+          runbook: "deploy/RUNBOOK.md#durahubcertificateexpires"
       - alert: DurahubMixedVersions
         expr: count by (namespace, job) (count by (namespace, job, version) (durahub_build_info)) > 1
         for: 1h
