@@ -3,7 +3,6 @@
 
 use std::path::PathBuf;
 
-use anyhow::bail;
 use clap::{Args, Subcommand};
 use durahub_cluster::admin::messages::{NodeState, NodeStatus, StatusResponse};
 use durahub_cluster::admin::{AdminClient, AdminError};
@@ -14,6 +13,7 @@ use super::client_args::ClientArgs;
 use super::connect::{self, Output, ServerAddress};
 use super::failure::{EXIT_CODES, Failure, Reason};
 use super::output;
+use super::scale_in::{self, ScaleInArgs};
 use crate::clock;
 
 /// Arguments of `durahub cluster`.
@@ -39,6 +39,10 @@ pub(super) struct ClusterArgs {
 enum LocalOrRemote {
     #[command(flatten)]
     Remote(ClusterCommand),
+    /// Check that the cluster contains only the nodes in --keep.
+    ///
+    /// If the check succeeds, all other nodes can be stopped permanently. Run it before you reduce the number of nodes.
+    CheckScaleIn(ScaleInArgs),
     /// Make a separate cluster from copied data folders, for example for a test environment.
     ///
     /// The command gives the folders a new cluster id. Copy the folders of all nodes while the cluster is stopped, or
@@ -54,7 +58,7 @@ enum LocalOrRemote {
     },
 }
 
-/// Commands for a running cluster.
+/// Commands that connect to one node of a running cluster.
 #[derive(Debug, Subcommand)]
 enum ClusterCommand {
     /// Show the nodes, partitions and leaders of the cluster.
@@ -93,14 +97,6 @@ enum ClusterCommand {
         /// Id of the node that becomes the leader.
         node_id: u64,
     },
-    /// Check that the cluster contains only the nodes in --keep.
-    ///
-    /// If the check succeeds, all other nodes can be stopped permanently. Run it before you reduce the number of nodes.
-    CheckScaleIn {
-        /// Peer addresses of all nodes that continue to run, comma separated.
-        #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', required = true)]
-        keep: Vec<String>,
-    },
     /// Transfer the leadership of all partitions away from a node, for example before maintenance.
     ///
     /// The node keeps its replicas. It leads no partitions until it restarts or until you run the command with --undo.
@@ -121,6 +117,10 @@ enum ClusterCommand {
 pub(super) async fn run(args: ClusterArgs) -> anyhow::Result<()> {
     let command = match args.command {
         LocalOrRemote::Remote(command) => command,
+        LocalOrRemote::CheckScaleIn(check) => {
+            let result = scale_in::run(&check, &args.endpoint.url, &args.dial).await;
+            return output::print(&result.map_err(with_exit_code)?);
+        }
         LocalOrRemote::NewId { data_dir, id } => return output::print(&set_new_id(&data_dir, id)?),
     };
     execute(command, &args.endpoint, &args.dial).await.map_err(with_exit_code)
@@ -134,7 +134,7 @@ fn with_exit_code(error: anyhow::Error) -> anyhow::Error {
         Some(AdminError::Denied(_)) => Reason::Denied,
         None => return error,
     };
-    Failure::new(reason, error.to_string()).into()
+    Failure::new(reason, format!("{error:#}")).into()
 }
 
 async fn execute(
@@ -168,7 +168,6 @@ async fn execute(
             client.transfer_leader(partition, node_id).await?;
             format!("node {node_id} is the leader of partition {partition}\n")
         }
-        ClusterCommand::CheckScaleIn { keep } => check_scale_in(&client.status().await?, &keep)?,
         ClusterCommand::Drain { node_id, undo: false } => {
             client.drain(node_id, false).await?;
             format!(
@@ -220,26 +219,6 @@ fn check_remaining_copies(status: &StatusResponse, removed: u64) -> Result<(), F
         )),
         _ => Ok(()),
     }
-}
-
-/// Checks that the cluster contains only nodes with an address in `keep`. The check ignores a reserved node id if no
-/// node with this id votes in a partition.
-fn check_scale_in(status: &StatusResponse, keep: &[String]) -> anyhow::Result<String> {
-    let is_member = |node: &&NodeStatus| match node.state() {
-        NodeState::Expected => node.votes_in > 0,
-        state => state != NodeState::Removed,
-    };
-    let others = status.nodes.iter().filter(is_member).filter(|node| !keep.contains(&node.address));
-    let others: Vec<_> =
-        others.map(|node| format!("node {} ({})", node.node, node.address)).collect();
-    if others.is_empty() {
-        return Ok("the cluster contains no other nodes than those in --keep\n".to_owned());
-    }
-    bail!(
-        "still in the cluster: {}. Remove each of these nodes with `durahub cluster remove-node ID` and wait until \
-         `durahub cluster status` no longer lists it",
-        others.join(", ")
-    )
 }
 
 fn state(node: &NodeStatus) -> &'static str {
@@ -463,23 +442,6 @@ mod tests {
             let failure = with_exit_code(error.into()).downcast::<Failure>().unwrap();
             assert_eq!(failure, Failure::new(reason, "x"));
         }
-    }
-
-    #[test]
-    fn scale_in_check_fails_while_another_node_is_in_the_cluster() {
-        let mut status = status();
-        let keep = ["a:8083".to_owned()];
-        let message = check_scale_in(&status, &keep).unwrap_err().to_string();
-        assert!(message.starts_with("still in the cluster: node 2 (b:8083)."), "{message}");
-        check_scale_in(&status, &[keep[0].clone(), "b:8083".to_owned()]).unwrap();
-        // The check must not ignore a node that is leaving the cluster. It ignores a reserved node id only if no node
-        // with this id votes in a partition.
-        status.nodes[0].state = NodeState::Leaving.into();
-        check_scale_in(&status, &keep).unwrap_err();
-        status.nodes[0].state = NodeState::Expected.into();
-        check_scale_in(&status, &keep).unwrap_err();
-        status.nodes[0].votes_in = 0;
-        check_scale_in(&status, &keep).unwrap();
     }
 
     #[test]

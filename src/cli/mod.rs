@@ -25,6 +25,7 @@ mod health;
 mod hub;
 mod instance;
 pub(crate) mod output;
+mod scale_in;
 mod worker;
 
 use std::process::ExitCode;
