@@ -1,5 +1,5 @@
 # Values for three nodes with TLS, authentication and a network policy. Create the secrets before you install the chart.
-# See RUNBOOK.md, "Secrets".
+# See RUNBOOK.md, "Secrets". If you use the Prometheus operator, add values-monitoring.yaml.
 replicas: 3
 cluster:
   initialReplicas: 3
@@ -30,7 +30,4 @@ networkPolicy:
     - namespaceSelector:
         matchLabels: {kubernetes.io/metadata.name: monitoring}
 serviceMonitor:
-  enabled: true
   token: {secret: durahub-metrics-token}
-prometheusRule:
-  enabled: true

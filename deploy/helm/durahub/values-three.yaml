@@ -1,5 +1,5 @@
 # Values for three nodes on three machines, if possible in different zones. The cluster continues to work if one node
-# fails.
+# fails. If you use the Prometheus operator, add values-monitoring.yaml.
 replicas: 3
 cluster:
   initialReplicas: 3
@@ -11,9 +11,3 @@ resources:
   limits: {memory: 4Gi}
 config:
   cache_mb: 1024
-serviceMonitor:
-  enabled: true
-prometheusRule:
-  enabled: true
-dashboard:
-  enabled: true
