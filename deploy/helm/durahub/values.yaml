@@ -24,6 +24,8 @@ replicas: 3
 cluster:
   # Number of nodes at the first start of the cluster. Never change this number afterwards.
   initialReplicas: 3
+  # Maximum number of nodes for `kubectl scale`. The chart writes a configuration file for each of these pods.
+  maxReplicas: 15
   # Number of voting replicas of each partition. It cannot change after the first start of the cluster.
   replicationFactor: 3
   # Number of partitions, each with its own Raft group. It cannot change after the first start of the cluster.
@@ -40,6 +42,10 @@ cluster:
 # Runs a job before each upgrade of the release. If the upgrade would stop a node that is still a member of the cluster,
 # the job fails, and the upgrade does not begin.
 scaleInGuard:
+  enabled: true
+# Refuses a `kubectl scale` that stops some of the nodes or exceeds cluster.maxReplicas. The policy needs Kubernetes
+# 1.30. It is a cluster-wide object, so turn it off if your permissions cover only a namespace.
+scalePolicy:
   enabled: true
 
 # More settings of the nodes. deploy/durahub.toml explains all settings. Settings that the chart sets itself, such as

@@ -130,17 +130,29 @@ programs, which must not join. */}}
 {{- mergeOverwrite (deepCopy .Values.config) $own | toJson -}}
 {{- end -}}
 
-{{/* The configuration file of one pod. Argument: list ROOT POD_NUMBER. The first pods create the cluster
-(cluster.initialReplicas). Pods that are added later, and pods that have lost their volume, join the cluster. */}}
+{{/* Number of pods that have a configuration file. */}}
+{{- define "durahub.maxReplicas" -}}
+{{ max .Values.replicas .Values.cluster.maxReplicas }}
+{{- end -}}
+
+{{/* The node ids that the chart assigns, comma separated. The first pods create the cluster, and the id of each is its
+number plus one. Pods that are added later, and pods that have lost their volume, get an id when they join. */}}
+{{- define "durahub.nodeIds" -}}
+{{- $ids := list -}}
+{{- range until (int (min .Values.replicas .Values.cluster.initialReplicas)) -}}
+{{- if not (has (toString .) (toStrings $.Values.cluster.rejoin)) }}{{- $ids = append $ids (add1 .) }}{{- end -}}
+{{- end -}}
+{{- join "," $ids -}}
+{{- end -}}
+
+{{/* The configuration file of one pod. Argument: list ROOT POD_NUMBER. */}}
 {{- define "durahub.podConfig" -}}
 {{- $root := index . 0 -}}
 {{- $ordinal := int (index . 1) -}}
 {{- $initial := int $root.Values.cluster.initialReplicas -}}
 {{- $config := include "durahub.shared" $root | fromJson -}}
 {{- $_ := set $config "advertise_peer" (include "durahub.peer" (list $root $ordinal)) -}}
-{{- $rejoins := false -}}
-{{- range $root.Values.cluster.rejoin }}{{- if eq (int .) $ordinal }}{{- $rejoins = true }}{{- end }}{{- end -}}
-{{- if or $rejoins (ge $ordinal $initial) -}}
+{{- if not (has (toString (add1 $ordinal)) (splitList "," (include "durahub.nodeIds" $root))) -}}
 {{- $others := list -}}
 {{- range $other := until (int $root.Values.replicas) -}}
 {{- if ne $other $ordinal }}{{- $others = append $others (include "durahub.peer" (list $root $other)) }}{{- end -}}
