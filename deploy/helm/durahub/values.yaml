@@ -61,6 +61,16 @@ drainSeconds: 20
 # pod. This setting needs Kubernetes 1.30.
 preStopSeconds: 5
 
+certificates:
+  # Creates the certificates for tls and peerTls, unless they have an existingSecret: none, helm or cert-manager. Do not
+  # use helm with Argo CD or `helm template`, because each run would create a new CA.
+  provider: none
+  # The issuer of cert-manager. It must write ca.crt into the secrets, as a CA issuer does.
+  issuerRef: {name: "", kind: Issuer, group: cert-manager.io}
+  # More DNS names in the certificate for clients. It always contains the names of the service, and localhost.
+  extraNames: []
+  # Validity of the certificates. Only cert-manager renews them automatically. See RUNBOOK.md, "Secrets".
+  days: 365
 tls:
   # Secret with the certificate that the nodes present to clients (tls.crt, tls.key). Set it to turn on TLS at the gRPC
   # port and the HTTP port.
@@ -81,12 +91,11 @@ auth:
   grants: {secret: "", key: grants.toml}
   jwks: {secret: "", key: jwks.json}
   jwksCA: {secret: "", key: ca.crt}
-# Credentials for the pods that call Durahub as clients: the pod of `helm test`, and the job that runs before each
-# upgrade.
+# Credentials for `helm test`, for scaleInGuard, and for commands that you run with `kubectl exec`.
 client:
   # Secret with a token that has the grant admin@*. The pods need the token if config.auth.mode is set.
   token: {secret: "", key: token}
-  # Secret with a CA certificate. The pod of `helm test` and Prometheus use it to check the certificate in
+  # Secret with a CA certificate. The commands and Prometheus use it to check the certificate in
   # tls.existingSecret.
   ca: {secret: "", key: ca.crt}
 

@@ -63,14 +63,30 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{ include "durahub.fullname" $root }}-{{ index . 1 }}.{{ include "durahub.peerHost" $root }}:8083
 {{- end -}}
 
+{{/* Names of the secrets with the certificates for clients and for other nodes. Without TLS, a name is empty. */}}
+{{- define "durahub.tlsSecret" -}}
+{{- if .Values.tls.existingSecret }}{{ .Values.tls.existingSecret }}
+{{- else if ne .Values.certificates.provider "none" }}{{ include "durahub.fullname" . }}-tls{{ end -}}
+{{- end -}}
+{{- define "durahub.peerTlsSecret" -}}
+{{- if .Values.peerTls.existingSecret }}{{ .Values.peerTls.existingSecret }}
+{{- else if ne .Values.certificates.provider "none" }}{{ include "durahub.fullname" . }}-peer-tls{{ end -}}
+{{- end -}}
+
+{{/* Secret and key of the CA certificate that clients trust, as JSON. */}}
+{{- define "durahub.clientCA" -}}
+{{- if or .Values.client.ca.secret .Values.tls.existingSecret }}{{ toJson .Values.client.ca }}
+{{- else }}{{ dict "secret" (include "durahub.tlsSecret" .) "key" "ca.crt" | toJson }}{{ end -}}
+{{- end -}}
+
 {{- define "durahub.endpoint" -}}
-{{ ternary "https" "http" (ne .Values.tls.existingSecret "") }}://{{ include "durahub.host" . }}:{{ .Values.service.grpcPort }}
+{{ ternary "https" "http" (ne (include "durahub.tlsSecret" .) "") }}://{{ include "durahub.host" . }}:{{ .Values.service.grpcPort }}
 {{- end -}}
 
 {{/* Protocol of the port for probes and metrics: HTTP or HTTPS. */}}
 {{- define "durahub.httpScheme" -}}
 {{- $tls := .Values.config.tls | default dict -}}
-{{- if and .Values.tls.existingSecret (get $tls "http" | toString | ne "false") -}}HTTPS{{- else -}}HTTP{{- end -}}
+{{- if and (include "durahub.tlsSecret" .) (get $tls "http" | toString | ne "false") -}}HTTPS{{- else -}}HTTP{{- end -}}
 {{- end -}}
 
 {{/* Writes values as a TOML table, with its subtables. Argument: list TABLE_NAME VALUES. */}}
@@ -104,12 +120,12 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- else }}
 {{- $_ := set $own "ephemeral" true }}
 {{- end }}
-{{- if .Values.tls.existingSecret }}
+{{- if include "durahub.tlsSecret" . }}
 {{- $tls := dict "cert_file" "/etc/durahub/tls/tls.crt" "key_file" "/etc/durahub/tls/tls.key" }}
 {{- if .Values.tls.clientCA }}{{- $_ := set $tls "client_ca_file" "/etc/durahub/tls/ca.crt" }}{{- end }}
 {{- $_ := set $own "tls" $tls }}
 {{- end }}
-{{- if .Values.peerTls.existingSecret }}
+{{- if include "durahub.peerTlsSecret" . }}
 {{- $peer := dict "cert_file" "/etc/durahub/peer-tls/tls.crt"
   "key_file" "/etc/durahub/peer-tls/tls.key" "ca_file" "/etc/durahub/peer-tls/ca.crt" }}
 {{- /* Only nodes whose certificate has this name may join the cluster. The CA may also sign certificates for other
@@ -171,12 +187,13 @@ number plus one. Pods that are added later, and pods that have lost their volume
 {{- include "durahub.toml" (list "" $config) -}}
 {{- end -}}
 
-{{/* The secrets that the nodes need, as a JSON list of pairs: name of the volume, name of the secret. */}}
+{{/* The secrets that the pods of the nodes mount, as a JSON list of pairs: name of the volume, name of the secret. */}}
 {{- define "durahub.secrets" -}}
 {{- $all := list
-  (list "tls" .Values.tls.existingSecret) (list "peer-tls" .Values.peerTls.existingSecret)
+  (list "tls" (include "durahub.tlsSecret" .)) (list "peer-tls" (include "durahub.peerTlsSecret" .))
   (list "tokens" .Values.auth.tokens.secret) (list "grants" .Values.auth.grants.secret)
   (list "jwks" .Values.auth.jwks.secret) (list "jwks-ca" .Values.auth.jwksCA.secret)
+  (list "token" .Values.client.token.secret) (list "ca" (include "durahub.clientCA" . | fromJson).secret)
 -}}
 {{- $used := list }}
 {{- range $all }}{{- if index . 1 }}{{- $used = append $used . }}{{- end }}{{- end }}
@@ -243,6 +260,9 @@ capabilities: {drop: [ALL]}
 {{- end -}}
 {{- if and .Values.ingress.enabled (not .Values.ingress.hosts) -}}
 {{- fail "ingress.hosts is empty: add the host names that clients use" -}}
+{{- end -}}
+{{- if and (eq .Values.certificates.provider "cert-manager") (not .Values.certificates.issuerRef.name) -}}
+{{- fail "certificates.issuerRef.name is empty: name the issuer that signs the certificates" -}}
 {{- end -}}
 {{- if and .Values.tls.clientCA (not .Values.tls.existingSecret) -}}
 {{- fail "tls.clientCA needs tls.existingSecret: set it to a secret that contains ca.crt" -}}

@@ -1,3 +1,4 @@
+{{- $ca := include "durahub.clientCA" . | fromJson }}
 {{- if .Values.serviceMonitor.enabled }}
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
@@ -19,7 +20,7 @@ spec:
       scheme: https
       tlsConfig:
         serverName: {{ include "durahub.host" . }}
-        {{- with .Values.client.ca }}{{- if .secret }}
+        {{- with $ca }}{{- if .secret }}
         ca:
           secret: {name: {{ .secret | quote }}, key: {{ .key | quote }}}
         {{- end }}{{- end }}

@@ -3,7 +3,7 @@
 {{- range $ordinal := until (int .Values.replicas) }}
 {{- $keep = append $keep (include "durahub.peer" (list $ $ordinal)) }}
 {{- end }}
-{{- $peerTls := .Values.peerTls.existingSecret }}
+{{- $peerTls := include "durahub.peerTlsSecret" . }}
 # This job runs before each upgrade. If the upgrade would stop a node that is still a member of the cluster, the job
 # fails, and the upgrade does not begin.
 apiVersion: batch/v1

@@ -13,7 +13,7 @@ spec:
     - name: grpc
       port: {{ int .Values.service.grpcPort }}
       targetPort: grpc
-      appProtocol: {{ ternary "https" "kubernetes.io/h2c" (ne .Values.tls.existingSecret "") }}
+      appProtocol: {{ ternary "https" "kubernetes.io/h2c" (ne (include "durahub.tlsSecret" .) "") }}
     - name: http
       port: {{ int .Values.service.httpPort }}
       targetPort: http

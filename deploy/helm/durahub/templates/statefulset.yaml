@@ -1,5 +1,6 @@
 {{- $fullname := include "durahub.fullname" . }}
 {{- $scheme := include "durahub.httpScheme" . }}
+{{- $ca := include "durahub.clientCA" . | fromJson }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -90,6 +91,12 @@ spec:
           labelSelector:
             matchLabels: {{- include "durahub.server" . | nindent 14 }}
       {{- end }}
+      {{- if include "durahub.tlsSecret" . }}
+      # Commands in the container must reach their own node, even if it is not ready. The certificate contains the name
+      # of the service, but it may lack localhost.
+      hostAliases:
+        - {ip: 127.0.0.1, hostnames: [{{ include "durahub.host" . }}]}
+      {{- end }}
       containers:
         - name: durahub
           image: {{ include "durahub.image" . | quote }}
@@ -102,6 +109,15 @@ spec:
             # older versions, the zone is empty.
             - name: DURAHUB_ZONE
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
+            # With the following variables, `kubectl exec POD -- durahub …` needs no flags.
+            - {name: DURAHUB_TASK_HUB, value: {{ first (.Values.config.task_hubs | default (list "default")) | quote }}}
+            {{- if include "durahub.tlsSecret" . }}
+            - {name: DURAHUB_ENDPOINT, value: "https://{{ include "durahub.host" . }}:8080"}
+            {{- end }}
+            {{- if $ca.secret }}
+            - {name: DURAHUB_CA_FILE, value: /etc/durahub/ca/{{ $ca.key }}}
+            {{- end }}
+            {{- with include "durahub.clientEnv" . }}{{ trim . | nindent 12 }}{{ end }}
             {{- with .Values.extraEnv }}{{ toYaml . | nindent 12 }}{{ end }}
           ports:
             - {name: grpc, containerPort: 8080}
@@ -143,5 +159,5 @@ spec:
           configMap: {name: {{ $fullname }}}
         {{- range include "durahub.secrets" . | fromJsonArray }}
         - name: {{ index . 0 }}
-          secret: {secretName: {{ index . 1 | quote }}}
+          secret: {secretName: {{ index . 1 | quote }}, optional: {{ has (index . 0) (list "token" "ca") }}}
         {{- end }}

@@ -1,3 +1,4 @@
+{{- $ca := include "durahub.clientCA" . | fromJson }}
 # `helm test` runs this pod. The pod starts one orchestration with five activities, and executes it with its own worker.
 apiVersion: v1
 kind: Pod
@@ -35,10 +36,10 @@ spec:
         - --endpoint={{ include "durahub.endpoint" . }}
         - --task-hub={{ first (.Values.config.task_hubs | default (list "default")) }}
       {{- $env := include "durahub.clientEnv" . }}
-      {{- if or $env .Values.client.ca.secret }}
+      {{- if or $env $ca.secret }}
       env:
         {{- with $env }}{{ . | trim | nindent 8 }}{{ end }}
-        {{- with .Values.client.ca }}{{- if .secret }}
+        {{- with $ca }}{{- if .secret }}
         - {name: DURAHUB_CA_FILE, value: /etc/durahub/ca/{{ .key }}}
         {{- end }}{{- end }}
       {{- end }}
@@ -48,12 +49,12 @@ spec:
         limits: {memory: 256Mi}
       volumeMounts:
         {{- include "durahub.clientMounts" . | nindent 8 }}
-        {{- if .Values.client.ca.secret }}
+        {{- if $ca.secret }}
         - {name: ca, mountPath: /etc/durahub/ca, readOnly: true}
         {{- end }}
   volumes:
     {{- include "durahub.clientVolumes" . | nindent 4 }}
-    {{- with .Values.client.ca }}{{- if .secret }}
+    {{- with $ca }}{{- if .secret }}
     - name: ca
       secret: {secretName: {{ .secret | quote }}}
     {{- end }}{{- end }}
