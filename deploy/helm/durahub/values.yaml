@@ -104,6 +104,12 @@ service:
   annotations: {}
   grpcPort: 8080
   httpPort: 8082
+  # Implementation of the load balancer. If it is empty, Kubernetes uses the default of the cluster.
+  loadBalancerClass: ""
+  # Networks that may connect to the load balancer, such as 10.0.0.0/8. If the list is empty, all may connect.
+  loadBalancerSourceRanges: []
+  # Cluster or Local. With Local, the nodes see the addresses of the clients (limits.connections_per_address).
+  externalTrafficPolicy: ""
 
 ingress:
   enabled: false
@@ -126,9 +132,13 @@ persistence:
   # Stores the data of each node in a volume. With false, the data is lost when the pod stops. Only a single node may
   # use false.
   enabled: true
+  # To change size, storageClass, labels or annotations later, see RUNBOOK.md, "Larger volumes".
   size: 10Gi
   # Storage class of the volumes. If it is empty, Kubernetes uses the default storage class of the cluster.
   storageClass: ""
+  # Labels and annotations of the volume claims, for example for a backup tool.
+  labels: {}
+  annotations: {}
   # Retain keeps the volumes of the nodes, Delete deletes them. whenDeleted applies when you delete the release.
   # whenScaled applies when you lower the number of replicas.
   whenDeleted: Retain
@@ -162,6 +172,24 @@ fsGroup: 65532
 podAnnotations: {}
 podLabels: {}
 extraEnv: []
+# More volumes of the pods, and their mounts in the container of Durahub.
+extraVolumes: []
+extraVolumeMounts: []
+# Containers that run before Durahub starts, and containers that run beside it.
+initContainers: []
+sidecars: []
+# More objects of the release. Each entry is an object or a text, and may contain template expressions.
+extraObjects: []
+
+# Times and thresholds of the probes. The chart sets their paths and ports.
+startupProbe: {periodSeconds: 2, failureThreshold: 60}
+livenessProbe: {periodSeconds: 10, timeoutSeconds: 5, failureThreshold: 6}
+readinessProbe: {periodSeconds: 2, timeoutSeconds: 3, failureThreshold: 2}
+# RollingUpdate restarts one pod at a time. Set rollingUpdate.partition to update only the pods from this number on.
+# With OnDelete, a pod changes only when you delete it.
+updateStrategy: {type: RollingUpdate}
+# A pod counts as available after it has been ready for this many seconds.
+minReadySeconds: 0
 
 serviceAccount:
   create: true

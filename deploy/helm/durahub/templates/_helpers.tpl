@@ -200,6 +200,21 @@ number plus one. Pods that are added later, and pods that have lost their volume
 {{- $used | toJson -}}
 {{- end -}}
 
+{{/* Template of the volume claims. */}}
+{{- define "durahub.claim" -}}
+metadata:
+  name: data
+  labels: {{- merge (include "durahub.server" . | fromYaml) .Values.persistence.labels | toYaml | nindent 4 }}
+  annotations: {{- toYaml .Values.persistence.annotations | nindent 4 }}
+spec:
+  accessModes: [ReadWriteOnce]
+  {{- with .Values.persistence.storageClass }}
+  storageClassName: {{ . | quote }}
+  {{- end }}
+  resources:
+    requests: {storage: {{ .Values.persistence.size | quote }}}
+{{- end -}}
+
 {{- define "durahub.podSecurity" -}}
 runAsNonRoot: true
 {{- with .Values.runAsUser }}
@@ -257,6 +272,12 @@ capabilities: {drop: [ALL]}
 {{- end -}}
 {{- if and .Values.grpcRoute.enabled (not .Values.grpcRoute.parentRefs) -}}
 {{- fail "grpcRoute.parentRefs is empty: add the gateway of this route" -}}
+{{- end -}}
+{{- if and (ne .Values.service.type "LoadBalancer") (or .Values.service.loadBalancerClass .Values.service.loadBalancerSourceRanges) -}}
+{{- fail "service.loadBalancerClass and service.loadBalancerSourceRanges need service.type=LoadBalancer" -}}
+{{- end -}}
+{{- if and (eq .Values.service.type "ClusterIP") .Values.service.externalTrafficPolicy -}}
+{{- fail "service.externalTrafficPolicy needs service.type=LoadBalancer or NodePort" -}}
 {{- end -}}
 {{- if and .Values.ingress.enabled (not .Values.ingress.hosts) -}}
 {{- fail "ingress.hosts is empty: add the host names that clients use" -}}

@@ -12,7 +12,8 @@ spec:
   # Kubernetes starts all pods at the same time. By default, it would start the second pod only after the first node is
   # ready. But no node becomes ready before it has reached a majority of the nodes, so the cluster would never start.
   podManagementPolicy: Parallel
-  updateStrategy: {type: RollingUpdate}
+  updateStrategy: {{- toYaml .Values.updateStrategy | nindent 4 }}
+  minReadySeconds: {{ int .Values.minReadySeconds }}
   selector:
     matchLabels: {{- include "durahub.server" . | nindent 6 }}
   {{- if .Values.persistence.enabled }}
@@ -20,16 +21,7 @@ spec:
     whenDeleted: {{ .Values.persistence.whenDeleted }}
     whenScaled: {{ .Values.persistence.whenScaled }}
   volumeClaimTemplates:
-    - metadata:
-        name: data
-        labels: {{- include "durahub.server" . | nindent 10 }}
-      spec:
-        accessModes: [ReadWriteOnce]
-        {{- with .Values.persistence.storageClass }}
-        storageClassName: {{ . | quote }}
-        {{- end }}
-        resources:
-          requests: {storage: {{ .Values.persistence.size | quote }}}
+    - {{ include "durahub.claim" . | nindent 6 | trim }}
   {{- end }}
   template:
     metadata:
@@ -97,6 +89,9 @@ spec:
       hostAliases:
         - {ip: 127.0.0.1, hostnames: [{{ include "durahub.host" . }}]}
       {{- end }}
+      {{- with .Values.initContainers }}
+      initContainers: {{- toYaml . | nindent 8 }}
+      {{- end }}
       containers:
         - name: durahub
           image: {{ include "durahub.image" . | quote }}
@@ -127,18 +122,13 @@ spec:
           # other nodes.
           startupProbe:
             httpGet: {path: /livez, port: http, scheme: {{ $scheme }}}
-            periodSeconds: 2
-            failureThreshold: 60
+            {{- toYaml .Values.startupProbe | nindent 12 }}
           livenessProbe:
             httpGet: {path: /livez, port: http, scheme: {{ $scheme }}}
-            periodSeconds: 10
-            timeoutSeconds: 5
-            failureThreshold: 6
+            {{- toYaml .Values.livenessProbe | nindent 12 }}
           readinessProbe:
             httpGet: {path: /readyz, port: http, scheme: {{ $scheme }}}
-            periodSeconds: 5
-            timeoutSeconds: 3
-            failureThreshold: 2
+            {{- toYaml .Values.readinessProbe | nindent 12 }}
           {{- if and .Values.preStopSeconds (semverCompare ">=1.30.0-0" .Capabilities.KubeVersion.Version) }}
           lifecycle:
             preStop:
@@ -154,7 +144,10 @@ spec:
             {{- if .Values.persistence.enabled }}
             - {name: data, mountPath: /data}
             {{- end }}
+            {{- with .Values.extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
+        {{- with .Values.sidecars }}{{ toYaml . | nindent 8 }}{{ end }}
       volumes:
+        {{- with .Values.extraVolumes }}{{ toYaml . | nindent 8 }}{{ end }}
         - name: config
           configMap: {name: {{ $fullname }}}
         {{- range include "durahub.secrets" . | fromJsonArray }}
