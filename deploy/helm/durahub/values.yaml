@@ -39,8 +39,12 @@ cluster:
   # DNS domain of the Kubernetes cluster.
   domain: cluster.local
 
-# Runs a job before each upgrade of the release. If the upgrade would stop a node that is still a member of the cluster,
-# the job fails, and the upgrade does not begin.
+# Runs a job that refuses an upgrade with invalid settings, before a node restarts. Turn it off for an upgrade that
+# creates a secret for extraEnv, because the job runs before this secret exists.
+configCheck:
+  enabled: true
+# Runs a job that refuses an upgrade or a rollback if it stops a member of the cluster, or starts a node with a removed
+# id.
 scaleInGuard:
   enabled: true
 # Refuses a `kubectl scale` that stops some of the nodes or exceeds cluster.maxReplicas. The policy needs Kubernetes

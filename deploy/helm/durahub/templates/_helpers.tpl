@@ -205,7 +205,7 @@ number plus one. Pods that are added later, and pods that have lost their volume
 metadata:
   name: data
   labels: {{- merge (include "durahub.server" . | fromYaml) .Values.persistence.labels | toYaml | nindent 4 }}
-  annotations: {{- toYaml .Values.persistence.annotations | nindent 4 }}
+  annotations: {{- merge (include "durahub.fixed" . | fromYaml) .Values.persistence.annotations | toYaml | nindent 4 }}
 spec:
   accessModes: [ReadWriteOnce]
   {{- with .Values.persistence.storageClass }}
@@ -235,7 +235,31 @@ runAsNonRoot: true
 capabilities: {drop: [ALL]}
 {{- end -}}
 
-{{/* Variables, mounts and volumes of the client pods: the pod of `helm test` and the job before upgrades. */}}
+{{/* Fields that the pods of all hooks have. Argo CD runs hooks before it creates the service account of the chart, so
+these pods do not use it. */}}
+{{- define "durahub.hookPod" -}}
+restartPolicy: Never
+{{- if not .Values.serviceAccount.create }}
+serviceAccountName: {{ include "durahub.serviceAccount" . }}
+{{- end }}
+automountServiceAccountToken: false
+enableServiceLinks: false
+{{- with .Values.imagePullSecrets }}
+imagePullSecrets:
+  {{- range . }}
+  - name: {{ . | quote }}
+  {{- end }}
+{{- end }}
+{{- with .Values.nodeSelector }}
+nodeSelector: {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- with .Values.tolerations }}
+tolerations: {{- toYaml . | nindent 2 }}
+{{- end }}
+securityContext: {{- include "durahub.podSecurity" . | nindent 2 }}
+{{- end -}}
+
+{{/* Variables, mounts and volumes of the client pods: the pod of `helm test` and the scale-in guard. */}}
 {{- define "durahub.clientEnv" -}}
 {{- with .Values.client.token }}{{- if .secret }}
 - {name: DURAHUB_TOKEN_FILE, value: /etc/durahub/token/{{ .key }}}
@@ -251,7 +275,7 @@ capabilities: {drop: [ALL]}
 - {name: tmp, emptyDir: {sizeLimit: 64Mi}}
 {{- with .Values.client.token }}{{- if .secret }}
 - name: token
-  secret: {secretName: {{ .secret | quote }}}
+  secret: {secretName: {{ .secret | quote }}, optional: true}
 {{- end }}{{- end }}
 {{- end -}}
 

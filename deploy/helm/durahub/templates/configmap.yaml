@@ -1,4 +1,5 @@
 {{- include "durahub.check" . }}
+{{- include "durahub.checkChanges" . }}
 apiVersion: v1
 kind: ConfigMap
 metadata:

@@ -9,8 +9,8 @@ spec:
     matchLabels: {{- include "durahub.server" . | nindent 6 }}
   policyTypes: [Ingress]
   ingress:
-    # All pods of this release may connect to all ports. These pods are the nodes, the pod of `helm test`, and the job
-    # that runs before each upgrade.
+    # All pods of this release may connect to all ports. These pods are the nodes, the pod of `helm test`, and the jobs
+    # that run before upgrades.
     - from:
         - podSelector:
             matchLabels: {{- include "durahub.selector" . | nindent 14 }}

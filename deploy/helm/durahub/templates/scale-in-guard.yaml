@@ -4,18 +4,27 @@
 {{- $keep = append $keep (include "durahub.peer" (list $ $ordinal)) }}
 {{- end }}
 {{- $peerTls := include "durahub.peerTlsSecret" . }}
-# This job runs before each upgrade. If the upgrade would stop a node that is still a member of the cluster, the job
-# fails, and the upgrade does not begin.
+{{- $ids := include "durahub.nodeIds" . }}
+{{- /* An upgrade needs no check if it stops no pod and assigns no further node id. */}}
+{{- $checksUpgrade := true }}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (include "durahub.fullname" .) }}
+{{- $checksUpgrade = lt (int $.Values.replicas) (int .spec.replicas) }}
+{{- $installedIds := dig "metadata" "annotations" "durahub/node-ids" "" . | splitList "," }}
+{{- range splitList "," $ids | compact }}{{- if not (has . $installedIds) }}{{- $checksUpgrade = true }}{{- end }}{{- end }}
+{{- end }}
+# This job refuses a change that stops a member of the cluster, or starts a node with a removed id. A rollback runs the
+# hooks that Helm has stored with the old revision, so every revision needs the job.
 apiVersion: batch/v1
 kind: Job
 metadata:
   name: {{ include "durahub.fullname" . }}-scale-in-guard
   labels: {{- include "durahub.labels" . | nindent 4 }}
   annotations:
-    helm.sh/hook: pre-upgrade
+    helm.sh/hook: pre-rollback{{ if $checksUpgrade }},pre-upgrade{{ end }}
+    helm.sh/hook-output-log-policy: hook-failed
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 spec:
-  backoffLimit: 2
+  backoffLimit: 0
   activeDeadlineSeconds: 120
   template:
     metadata:
@@ -23,17 +32,7 @@ spec:
         {{- include "durahub.selector" . | nindent 8 }}
         app.kubernetes.io/component: scale-in-guard
     spec:
-      restartPolicy: Never
-      serviceAccountName: {{ include "durahub.serviceAccount" . }}
-      automountServiceAccountToken: false
-      enableServiceLinks: false
-      {{- with .Values.imagePullSecrets }}
-      imagePullSecrets:
-        {{- range . }}
-        - name: {{ . | quote }}
-        {{- end }}
-      {{- end }}
-      securityContext: {{- include "durahub.podSecurity" . | nindent 8 }}
+      {{- include "durahub.hookPod" . | nindent 6 }}
       containers:
         - name: check
           image: {{ include "durahub.image" . | quote }}
@@ -43,6 +42,10 @@ spec:
             - --endpoint
             - {{ ternary "https" "http" (ne $peerTls "") }}://{{ include "durahub.peerHost" . }}:8083
             - check-scale-in
+            - --first-stopped={{ include "durahub.peer" (list . (int .Values.replicas)) }}
+            {{- with $ids }}
+            - --node-ids={{ . }}
+            {{- end }}
             - --keep
             - {{ join "," $keep | quote }}
           {{- $env := include "durahub.clientEnv" . }}
@@ -68,6 +71,7 @@ spec:
         {{- include "durahub.clientVolumes" . | nindent 8 }}
         {{- if $peerTls }}
         - name: peer-tls
-          secret: {secretName: {{ $peerTls | quote }}}
+          # The secret may not exist yet when Argo CD runs this job at the first installation.
+          secret: {secretName: {{ $peerTls | quote }}, optional: true}
         {{- end }}
 {{- end }}

@@ -6,6 +6,8 @@ kind: StatefulSet
 metadata:
   name: {{ $fullname }}
   labels: {{- include "durahub.labels" . | nindent 4 }}
+  annotations:
+    durahub/node-ids: {{ include "durahub.nodeIds" . | quote }}
 spec:
   replicas: {{ int .Values.replicas }}
   serviceName: {{ $fullname }}-peers

@@ -12,17 +12,7 @@ metadata:
     # The pod stays after the test, because `helm test --logs` reads its log.
     helm.sh/hook-delete-policy: before-hook-creation
 spec:
-  restartPolicy: Never
-  serviceAccountName: {{ include "durahub.serviceAccount" . }}
-  automountServiceAccountToken: false
-  enableServiceLinks: false
-  {{- with .Values.imagePullSecrets }}
-  imagePullSecrets:
-    {{- range . }}
-    - name: {{ . | quote }}
-    {{- end }}
-  {{- end }}
-  securityContext: {{- include "durahub.podSecurity" . | nindent 4 }}
+  {{- include "durahub.hookPod" . | nindent 2 }}
   containers:
     - name: orchestration
       image: {{ include "durahub.image" . | quote }}
