@@ -57,7 +57,7 @@ durahub/cluster.{{ . }}: {{ get $.Values.cluster . | quote }}
 {{- $old := include "durahub.claimValues" . | fromJson -}}
 {{- range $key, $new := include "durahub.claimValues" (include "durahub.claim" $ | fromYaml) | fromJson -}}
 {{- if not (deepEqual (get $old $key) $new) -}}
-{{- fail (printf "persistence.%s cannot change while the StatefulSet exists: change the claims, run `kubectl delete statefulset %s --cascade=orphan`, and upgrade again. See RUNBOOK.md, \"Larger volumes\"" $key $name) -}}
+{{- fail (printf "persistence.%s cannot change while the StatefulSet exists: set the value that the StatefulSet has, or change the claims, run `kubectl delete statefulset %s --cascade=orphan`, and upgrade again. See RUNBOOK.md, \"Larger volumes\"" $key $name) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}

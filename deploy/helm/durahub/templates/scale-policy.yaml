@@ -1,5 +1,5 @@
 {{- if and .Values.scalePolicy.enabled (semverCompare ">=1.30.0-0" .Capabilities.KubeVersion.Version) }}
-{{- $name := printf "%s.%s" (include "durahub.fullname" .) .Release.Namespace }}
+{{- $name := printf "%s.%s" (include "durahub.fullname" .) (.Release.Namespace | default "default") }}
 {{- $max := ternary (include "durahub.maxReplicas" .) "1" .Values.persistence.enabled }}
 # `kubectl scale` and autoscalers run no Helm hooks, so the API server checks their changes. Helm does not use the
 # subresource `scale`.
