@@ -2,17 +2,25 @@
 
 The script renders the chart with several sets of values. It validates the result with the schemas of two versions of
 Kubernetes, and checks what the chart promises. The program itself checks every file of settings in the chart.
+The checks of upgrades render the chart against an API server that contains the objects of an earlier revision.
 """
 
+import base64
+import contextlib
 import copy
+import os
 import pathlib
+import re
+import socket
 import subprocess
 import sys
 import tempfile
+import time
 
 import helm_python
 import kubernetes_validate
 import yaml
+from api_server import ApiServer
 
 # The oldest version that has all resources of the chart, and the newest version of the package.
 VERSIONS = ["1.30", kubernetes_validate.latest_version()]
@@ -24,10 +32,13 @@ OPEN = {
     "grpcRoute.annotations", "serviceAccount.annotations", "serviceMonitor.labels", "prometheusRule.labels",
     "dashboard.labels", "resources.requests", "resources.limits", "global",
     "affinity.nodeAffinity", "affinity.podAffinity", "affinity.podAntiAffinity",
+    "persistence.labels", "persistence.annotations",
+    "extraVolumes.items", "extraVolumeMounts.items", "initContainers.items", "sidecars.items",
 }  # fmt: skip
 
 folder, binary = pathlib.Path(sys.argv[1]), sys.argv[2]
 chart = helm_python.Chart.load(folder)
+api_server = ApiServer()
 
 
 def from_file(name):
@@ -62,6 +73,7 @@ CUSTOMISED = {
     "config": {"task_hubs": ["orders", "billing"], "limits": {"max_payload_bytes": "2MiB"}},
 }
 EVERY_SECRET = from_file("secured") | {
+    "serviceMonitor": {"enabled": True, "token": {"secret": "metrics"}},
     "tls": {"existingSecret": "tls", "clientCA": True},
     "auth": {
         "tokens": {"secret": "tokens"},
@@ -76,7 +88,7 @@ NO_NAME = {"peerTls": {"existingSecret": "peers"}, "config": {"peer_tls": {"name
 SETS = {
     "default": {},
     "single": from_file("single"),
-    "three": from_file("three"),
+    "three": from_file("three") | from_file("monitoring"),
     "secured": from_file("secured"),
     "routes": ROUTES,
     "customised": CUSTOMISED,
@@ -90,9 +102,14 @@ SETS = {
 }
 
 
-def render(values, **options):
+def render(values, installed=None, **options):
+    """Renders an installation, or an upgrade of the objects in `installed`."""
     options = {"name": "durahub", "namespace": "work"} | options
-    texts = chart.render(values=values, **options)
+    if installed is None:
+        texts = chart.render(values=values, **options)
+    else:
+        api_server.objects = installed
+        texts = api_server.helm.render(chart, values, is_upgrade=True, **options)
     notes = next(text for path, text in texts.items() if path.endswith("NOTES.txt"))
     objects = []
     for path, text in texts.items():
@@ -265,11 +282,12 @@ def settings(objects, container, values):
     """Checks that the program accepts the settings of each pod, and that all pods form one cluster."""
     name = one(objects, "StatefulSet")["metadata"]["name"]
     files = one(objects, "ConfigMap", name)["data"]
-    assert set(files) == {f"{name}-{ordinal}.toml" for ordinal in range(values["replicas"])}
+    assert set(files) == {f"{name}-{ordinal}.toml" for ordinal in range(values["cluster"]["maxReplicas"])}
     assert container["args"] == ["serve", "--config", "/etc/durahub/config/$(POD_NAME).toml"]
     mounts = {mount["mountPath"]: mount["name"] for mount in container["volumeMounts"]}
     effective = []
-    for ordinal in range(values["replicas"]):
+    # The last pod is the first one that `kubectl scale` adds.
+    for ordinal in range(values["replicas"] + values["persistence"]["enabled"]):
         text = files[f"{name}-{ordinal}.toml"]
         with tempfile.NamedTemporaryFile("w", suffix=".toml") as file:
             file.write(text)
@@ -286,7 +304,7 @@ def settings(objects, container, values):
     addresses = [f"{name}-{o}.{name}-peers.work.svc.cluster.local:8083" for o in range(99)]
     members = [f"{o + 1}={addresses[o]}" for o in range(initial)] if initial > 1 else []
     for ordinal, node in enumerate(effective):
-        joins = ordinal >= initial or ordinal in rejoin
+        joins = ordinal >= min(initial, values["replicas"]) or ordinal in rejoin
         others = [addresses[o] for o in range(values["replicas"]) if o != ordinal]
         assert node["advertise_peer"] == addresses[ordinal]
         assert node["node_id"] == ("auto" if joins else ordinal + 1)
@@ -325,6 +343,7 @@ def read_toml(text):
 
 def command_lines(objects):
     """Checks that the program accepts every command line of the chart and reads every variable."""
+    of_commands = run(["instance", "--help"]).stdout
     for name, _, pod in pods(objects):
         (container,) = pod["containers"]
         # The program fails at the first unknown argument. Otherwise it prints the help of the command.
@@ -332,7 +351,7 @@ def command_lines(objects):
         assert told.returncode == 0, f"{name}: {told.stderr}"
         for variable in container.get("env", []):
             if variable["name"].startswith("DURAHUB_"):
-                assert f"{variable['name']}" in told.stdout, f"{name}: {variable}\n{told.stdout}"
+                assert variable["name"] in told.stdout + of_commands, f"{name}: {variable}\n{told.stdout}"
 
 
 def refused(values, *parts, **options):
@@ -422,6 +441,214 @@ def version():
     assert chart.metadata["appVersion"] == told, (chart.metadata["appVersion"], told)
 
 
+def run(args, env=None):
+    return subprocess.run([binary, *args], env=env, capture_output=True, text=True, timeout=60)
+
+
+def pod_of(item):
+    return item["spec"]["template"]["spec"]
+
+
+def guard_of(values, installed=None):
+    return one(render(values, installed)[0], "Job", "durahub-scale-in-guard")
+
+
+def hooks(item):
+    return set(item["metadata"]["annotations"]["helm.sh/hook"].split(","))
+
+
+def guard_runs_before_every_rollback():
+    assert "pre-rollback" in hooks(guard_of({}))
+    assert "pre-rollback" in hooks(guard_of({}, render({})[0]))
+
+
+def guard_runs_only_before_upgrades_that_change_members():
+    five = render({"replicas": 5})[0]
+    assert "pre-upgrade" not in hooks(guard_of({"replicas": 5}, five))
+    assert "pre-upgrade" not in hooks(guard_of({"replicas": 7}, five))
+    guard = guard_of({"replicas": 3}, five)
+    assert "pre-upgrade" in hooks(guard) and guard["spec"]["backoffLimit"] == 0
+    assert guard["metadata"]["annotations"]["helm.sh/hook-output-log-policy"] == "hook-failed"
+    # Without cluster.rejoin, the pod would start with the id of the removed node.
+    guard = guard_of({}, render(SETS["a lost volume"])[0])
+    assert "pre-upgrade" in hooks(guard) and "--node-ids=1,2,3" in pod_of(guard)["containers"][0]["args"]
+
+
+def guard_needs_no_cluster_if_no_node_stops():
+    """Checks the first installation with Argo CD, and the rollback of a node that cannot start."""
+    pod = pod_of(guard_of(from_file("secured")))
+    assert "serviceAccountName" not in pod
+    assert all(volume["secret"]["optional"] for volume in pod["volumes"] if "secret" in volume)
+    # The resolver refuses a name with an empty label without a DNS request.
+    for fourth_pod, code in [("no..pod:1", 0), ("127.0.0.1:1", 5)]:
+        args = [re.sub(r"durahub-3\.[^,]*", fourth_pod, arg) for arg in pod["containers"][0]["args"]]
+        result = run([re.sub(r"durahub-[^,]*", "127.0.0.1:1", arg) for arg in args])
+        assert result.returncode == code, result
+
+
+def upgrade_checks_the_settings():
+    for level, code in [("debug", 0), ("a=b=c", 1)]:
+        objects, _ = render({"config": {"log_level": level}}, [])
+        job = one(objects, "Job", "durahub-config-check")
+        ((name, text),) = one(objects, "ConfigMap", "durahub-config-check")["data"].items()
+        with tempfile.TemporaryDirectory() as root:
+            pathlib.Path(root, name).write_text(text)
+            result = run([arg.replace("/etc/durahub/config", root) for arg in pod_of(job)["containers"][0]["args"]])
+        assert hooks(job) == {"pre-upgrade"} and result.returncode == code, result
+    valid([job])
+    restricted("config-check", pod_of(job))
+
+
+def unready_node_leaves_the_service_within_five_seconds():
+    """tests/cluster checks that /readyz fails on a removed node, and on a node without a quorum."""
+    probe = pod_of(one(render({})[0], "StatefulSet"))["containers"][0]["readinessProbe"]
+    assert probe["httpGet"]["path"] == "/readyz" and probe["periodSeconds"] * probe["failureThreshold"] <= 5
+
+
+def examples_need_no_operator():
+    for name in ("single", "three", "secured"):
+        assert not CUSTOM & {item["kind"] for item in render(from_file(name))[0]}, name
+
+
+def kubectl_scale_adds_only_pods_with_settings():
+    objects, _ = render({})
+    files = one(objects, "ConfigMap")["data"]
+    assert "join = " in files["durahub-4.toml"]
+    policy = one(objects, "ValidatingAdmissionPolicy")
+    assert policy["spec"]["validations"][1]["expression"] == f"variables.after <= {len(files)}"
+    assert one(objects, "ValidatingAdmissionPolicyBinding")["spec"]["policyName"] == policy["metadata"]["name"]
+    # A stop of all nodes would delete these volumes.
+    policy = one(render({"persistence": {"whenScaled": "Delete"}})[0], "ValidatingAdmissionPolicy")
+    assert policy["spec"]["validations"][0]["expression"] == "variables.after >= variables.before"
+
+
+def changed_claims_are_refused_with_the_remedy():
+    installed = render({"persistence": {"size": "10240Mi"}})[0]
+    render({"persistence": {"size": "10Gi"}}, installed)
+    for key, value in {"size": "10G", "storageClass": "ssd", "labels": {"a": "b"}}.items():
+        refused({"persistence": {key: value}}, f"persistence.{key}", "--cascade=orphan", installed=installed)
+
+
+def fixed_values_cannot_change():
+    installed = render({})[0]
+    for key in ("partitions", "replicationFactor", "initialReplicas"):
+        refused({"cluster": {key: 1}}, f"cluster.{key} cannot change", installed=installed)
+    refused({"fullnameOverride": "other"}, "the name cannot change", installed=installed)
+    refused(SETS["in memory"], "persistence.enabled cannot change", installed=installed)
+    refused(OWN_NAME, "peer TLS", installed=installed)
+    server = one(installed, "StatefulSet")["spec"]
+    server["replicas"] = 0
+    render(OWN_NAME, installed)
+    # Only the claims remain after the deletion of the StatefulSet.
+    claim = server["volumeClaimTemplates"][0] | {"apiVersion": "v1", "kind": "PersistentVolumeClaim"}
+    claim["metadata"]["name"] = "data-durahub-0"
+    refused({"cluster": {"partitions": 16}}, "from 8 to 16", installed=[claim])
+    render({"persistence": {"size": "20Gi"}}, [claim])
+
+
+def test_pod_keeps_its_log():
+    assert one(render({})[0], "Pod")["metadata"]["annotations"]["helm.sh/hook-delete-policy"] == "before-hook-creation"
+
+
+def certificates_survive_upgrades():
+    def secrets(objects):
+        return {item["metadata"]["name"]: item["data"] for item in of(objects, "Secret")}
+
+    installed = render({"certificates": {"provider": "helm"}})[0]
+    old = secrets(installed)
+    new = secrets(render({"certificates": {"provider": "helm", "extraNames": ["dts.example.com"]}}, installed)[0])
+    assert [name for name in old if old[name] != new[name]] == ["durahub-tls"]
+    assert new["durahub-tls"]["ca.crt"] == old["durahub-ca"]["tls.crt"]
+
+
+def cert_manager_writes_the_mounted_secrets():
+    refused({"certificates": {"provider": "cert-manager"}}, "certificates.issuerRef.name")
+    objects, _ = render({"certificates": {"provider": "cert-manager", "issuerRef": {"name": "ca"}}})
+    specs = {item["spec"]["secretName"]: item["spec"] for item in of(objects, "Certificate")}
+    volumes = pod_of(one(objects, "StatefulSet"))["volumes"]
+    assert set(specs) == {volume["secret"]["secretName"] for volume in volumes if "secret" in volume}
+    peers, host = specs["durahub-peer-tls"], "durahub-peers.work.svc.cluster.local"
+    assert peers["dnsNames"] == [host, f"*.{host}"] and "client auth" in peers["usages"]
+
+
+def commands_in_a_secured_pod_need_no_flags():
+    """Starts a node with the files and variables of its pod, and runs the commands of the notes."""
+    values = from_file("secured") | from_file("single") | {"certificates": {"provider": "helm"}, "tls": {}, "peerTls": {}}
+    values["config"]["task_hubs"] = ["orders"]
+    objects, notes = render(values)
+    pod = pod_of(one(objects, "StatefulSet"))
+    (container,) = pod["containers"]
+    (alias,) = pod["hostAliases"]
+    _, token, entry = run(["token", "new", "admin", "--grants=admin@*"]).stdout.split("\n", 2)
+    sources = {"durahub-tokens": {"tokens.toml": entry}, "durahub-admin-token": {"token": token}}
+    sources["durahub"] = one(objects, "ConfigMap")["data"]
+    for item in of(objects, "Secret"):
+        sources[item["metadata"]["name"]] = {key: base64.b64decode(text).decode() for key, text in item["data"].items()}
+    with socket.create_server((alias["ip"], 0)) as free:
+        port = free.getsockname()[1]
+    with tempfile.TemporaryDirectory() as root, contextlib.ExitStack() as cleanup:
+
+        def local(text):
+            return text.replace("/etc/durahub", root).replace(f"{alias['hostnames'][0]}:8080", f"localhost:{port}")
+
+        mounts = {mount["name"]: local(mount["mountPath"]) for mount in container["volumeMounts"]}
+        for volume in pod["volumes"]:
+            os.mkdir(mounts[volume["name"]])
+            source = volume["secret"]["secretName"] if "secret" in volume else volume["configMap"]["name"]
+            for name, text in sources[source].items():
+                pathlib.Path(mounts[volume["name"]], name).write_text(local(text))
+        env = {item["name"]: local(item["value"]) for item in container["env"] if "value" in item}
+        args = [f"--config={root}/config/durahub-0.toml", f"--data-dir={root}/data", f"--grpc-addr=127.0.0.1:{port}"]
+        args += ["--http-addr=127.0.0.1:0", "--peer-addr=127.0.0.1:0", "--log-level=error"]
+        node = cleanup.enter_context(subprocess.Popen([binary, "serve", *args], env=env, stdout=subprocess.DEVNULL))
+        cleanup.callback(node.kill)
+        deadline = time.monotonic() + 60
+        while (health := run(["health"], env)).returncode:
+            assert node.poll() is None and time.monotonic() < deadline, health
+            time.sleep(0.1)
+        results = [run(command.split(), env) for command in re.findall(r" -- durahub (.*)", notes)]
+        assert results and not any(result.returncode for result in results), results
+
+
+def extra_values_reach_their_objects():
+    balancer = {"loadBalancerClass": "a/b", "loadBalancerSourceRanges": ["10.0.0.0/8"], "externalTrafficPolicy": "Local"}
+    extra = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "{{ .Release.Name }}-a"}}
+    values = {
+        "extraVolumes": [{"name": "audit", "emptyDir": {}}],
+        "extraVolumeMounts": [{"name": "audit", "mountPath": "/audit"}],
+        "initContainers": [{"name": "before", "image": "a"}],
+        "sidecars": [{"name": "beside", "image": "b"}],
+        "extraObjects": [extra, yaml.safe_dump(extra).replace("-a", "-b")],
+        "updateStrategy": {"type": "RollingUpdate", "rollingUpdate": {"partition": 2}},
+        "minReadySeconds": 7,
+        "service": balancer | {"type": "LoadBalancer"},
+        "persistence": {"labels": {"a": "b"}, "annotations": {"c": "d"}},
+    }
+    probes = {f"{kind}Probe": {"failureThreshold": 9} for kind in ("startup", "liveness", "readiness")}
+    objects, _ = render(values | probes)
+    valid(objects)
+    server = one(objects, "StatefulSet")
+    pod, claim = pod_of(server), server["spec"]["volumeClaimTemplates"][0]["metadata"]
+    container, *sidecars = pod["containers"]
+    assert (pod["initContainers"], sidecars) == (values["initContainers"], values["sidecars"])
+    assert values["extraVolumes"][0] in pod["volumes"] and values["extraVolumeMounts"][0] in container["volumeMounts"]
+    assert all(container[probe]["failureThreshold"] == 9 for probe in probes)
+    assert all(server["spec"][key] == values[key] for key in ("updateStrategy", "minReadySeconds"))
+    assert (claim["labels"]["a"], claim["annotations"]["c"]) == ("b", "d")
+    assert balancer.items() <= one(objects, "Service", "durahub")["spec"].items()
+    assert [item["metadata"]["name"] for item in of(objects, "Secret")] == ["durahub-a", "durahub-b"]
+    refused({"service": balancer}, "service.type=LoadBalancer")
+
+
+def readme_lists_every_value_with_its_default():
+    listed = {}
+    for path, default in re.findall(r"^\| `(.*?)` \| `(.*?)` \|", (folder / "README.md").read_text(), re.M):
+        table, _, key = path.rpartition(".")
+        (listed.setdefault(table, {}) if table else listed)[key] = yaml.safe_load(default)
+    defaults = yaml.safe_load((folder / "values.yaml").read_text())
+    assert listed == defaults, [key for key in listed | defaults if listed.get(key) != defaults.get(key)]
+
+
 def main():
     version()
     for label, values in SETS.items():
@@ -442,6 +669,21 @@ def main():
     schema()
     guards()
     names()
+    guard_runs_before_every_rollback()
+    guard_runs_only_before_upgrades_that_change_members()
+    guard_needs_no_cluster_if_no_node_stops()
+    upgrade_checks_the_settings()
+    unready_node_leaves_the_service_within_five_seconds()
+    examples_need_no_operator()
+    kubectl_scale_adds_only_pods_with_settings()
+    changed_claims_are_refused_with_the_remedy()
+    fixed_values_cannot_change()
+    test_pod_keeps_its_log()
+    certificates_survive_upgrades()
+    cert_manager_writes_the_mounted_secrets()
+    commands_in_a_secured_pod_need_no_flags()
+    extra_values_reach_their_objects()
+    readme_lists_every_value_with_its_default()
     print(f"{len(SETS)} sets of values for Kubernetes {' and '.join(VERSIONS)}: ok")
 
 
