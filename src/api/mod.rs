@@ -80,6 +80,17 @@ pub struct ApiSettings {
     pub spans: SpanRecorder,
 }
 
+/// State of the gRPC port. A node that stops passes the states in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PortState {
+    /// The port accepts calls.
+    Open,
+    /// The port accepts no new calls, and the worker streams end. Waiting calls continue.
+    Closing,
+    /// All calls end.
+    Closed,
+}
+
 /// The operations that clients, workers and operators can request. All clones share one state.
 #[derive(Clone)]
 pub struct Api(Arc<Shared>);
@@ -94,19 +105,18 @@ struct Shared {
     page_permits: tokio::sync::Semaphore,
     /// Limits the number of purges by filter that run at the same time.
     purge_permits: tokio::sync::Semaphore,
-    /// Becomes `true` when the node stops. Then all worker streams and all waiting calls end.
-    closing: watch::Receiver<bool>,
+    port: watch::Receiver<PortState>,
 }
 
 impl Api {
     /// Creates the [`Api`] of a node. `metadata` is the Raft group that stores the task hubs, and `entropy` returns
-    /// random numbers. Worker streams and waiting calls end when `closing` becomes `true`.
+    /// random numbers. `port` says when worker streams and waiting calls must end.
     pub fn new(
         settings: ApiSettings,
         metadata: Partition,
         dispatch: Dispatch,
         entropy: impl Fn() -> u64 + Send + Sync + 'static,
-        closing: watch::Receiver<bool>,
+        port: watch::Receiver<PortState>,
     ) -> Api {
         Api(Arc::new(Shared {
             settings,
@@ -116,7 +126,7 @@ impl Api {
             entropy: Box::new(entropy),
             page_permits: tokio::sync::Semaphore::new(pages::PAGES_AT_ONCE),
             purge_permits: tokio::sync::Semaphore::new(purge::FILTERS_AT_ONCE),
-            closing,
+            port,
         }))
     }
 
@@ -182,10 +192,15 @@ impl Api {
         }
     }
 
-    /// Waits until the node stops. All worker streams and waiting calls must then end.
+    /// Waits until the node accepts no new calls. All streams must then end, so that their clients use another node.
+    pub(crate) async fn wait_until_closing(&self) {
+        let _ = self.0.port.clone().wait_for(|port| *port != PortState::Open).await;
+    }
+
+    /// Waits until the node stops. All waiting calls must then end.
     pub(crate) async fn wait_for_shutdown(&self) {
-        // `wait_for` fails only if the sender of `closing` was dropped. The sender is dropped only when the node stops.
-        let _ = self.0.closing.clone().wait_for(|closing| *closing).await;
+        // `wait_for` fails only if the sender of `port` was dropped. The sender is dropped only when the node stops.
+        let _ = self.0.port.clone().wait_for(|port| *port == PortState::Closed).await;
     }
 }
 

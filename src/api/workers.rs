@@ -53,7 +53,7 @@ impl Api {
             // The stream drops this future when it ends.
             let _disconnected = disconnected;
             tokio::select! {
-                () = api.wait_for_shutdown() => {}
+                () = api.wait_until_closing() => {}
                 // When the task hub is deleted, its worker streams must end. The workers then connect again. This is
                 // necessary because a new task hub with the same name has another number.
                 () = api.0.dispatch.queues.hub_deleted(hub) => {}

@@ -147,7 +147,7 @@ impl ExternalScaler for ScalerService {
             move |(api, trigger, previous)| async move {
                 loop {
                     tokio::select! {
-                        () = api.wait_for_shutdown() => return Err(stopping_status()),
+                        () = api.wait_until_closing() => return Err(stopping_status()),
                         () = api.hub_deleted(hub) => {
                             return Err(Status::not_found(format!("{TASK_HUB}: the task hub was deleted")));
                         }

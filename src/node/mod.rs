@@ -7,11 +7,12 @@
 //! answer.
 //!
 //! **Stop.** The node hands out no more work items, and transfers the leadership of its partitions to other nodes.
-//! Workers have the time `limits.drain_timeout` to complete their work items. Then the open worker streams and waiting
-//! calls end with `UNAVAILABLE`, and the node closes its storage.
+//! Workers have the time `limits.drain_timeout` to complete their work items. Then the node accepts no new calls, and
+//! ends the worker streams. In a cluster, waiting calls get a grace period. The remaining calls end with `UNAVAILABLE`,
+//! and the node closes its storage.
 //!
-//! **Removal.** If the cluster removes the node, the node closes the gRPC port in the same way. But the process waits
-//! for SIGTERM. Otherwise an orchestrator such as Kubernetes would start it again and again.
+//! **Removal.** If the cluster removes the node, the node closes the gRPC port without the grace period. The process
+//! waits for SIGTERM. Otherwise an orchestrator such as Kubernetes would start it again and again.
 
 pub mod backtraces;
 pub mod banner;
@@ -40,11 +41,12 @@ use durahub_cluster::transport::{GrpcTransport, PeerSecurity, PeerServer};
 use durahub_cluster::{FaultHook, GroupId};
 use metrics::{counter, gauge};
 use tokio::sync::{oneshot, watch};
+use tokio::task::JoinHandle;
 use tonic::Code;
 
 use crate::admission::pressure::{Level, Pressure, ResourceMonitor};
 use crate::admission::throttle::Throttle;
-use crate::api::Api;
+use crate::api::{Api, PortState};
 use crate::clock::Clock;
 use crate::config::{Config, ConfigErrors};
 use crate::dispatch::Dispatch;
@@ -76,6 +78,9 @@ use settings::{
 
 /// Time limit for the transfer of partition leadership to other nodes when the node stops.
 const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
+/// When a node of a cluster stops, its waiting calls have this time to get their results. The clients of Python and
+/// Java do not repeat a failed wait, so a rolling restart would otherwise cause errors in the application.
+const WAIT_GRACE: Duration = Duration::from_secs(10);
 /// When the node stops, clients have this time to read their last responses. Without this limit, a client that does not
 /// read could prevent the stop.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -151,7 +156,7 @@ pub async fn run(
     let http_stopped = async { http_stopped.await.unwrap_or(()) };
     let http_server =
         tokio::spawn(http::serve(http, http::router(pages), metrics.clone(), http_stopped));
-    let (close, closing) = watch::channel(false);
+    let port = watch::Sender::new(PortState::Open);
     let throttle = Throttle::new(throttle_limits(&config), clock.clone());
     let guards = CallGuards {
         authorizer: security.authorizer.clone(),
@@ -159,9 +164,9 @@ pub async fn run(
         connection_streams: config.limits.connection_streams,
     };
     let services = gateway::Services::new(health.clone());
-    let mut grpc_closing = closing.clone();
+    let mut port_state = port.subscribe();
     let closed = async move {
-        let _ = grpc_closing.wait_for(|closing| *closing).await;
+        let _ = port_state.wait_for(|port| *port != PortState::Open).await;
     };
     let serving =
         tokio::spawn(gateway::serve(grpc, services.clone(), guards, health.clone(), closed));
@@ -253,7 +258,7 @@ pub async fn run(
 
     let entropy = move || clock.entropy();
     let settings = api_settings(&config, policy, spans);
-    let api = Api::new(settings, metadata, dispatch.clone(), entropy, closing);
+    let api = Api::new(settings, metadata, dispatch.clone(), entropy, port.subscribe());
     tokio::pin!(shutdown);
     tokio::select! {
         result = create_hubs(&api, &config.task_hubs) => result?,
@@ -288,14 +293,11 @@ pub async fn run(
         health.drain();
     }
     drain(&config, &node, &dispatch).await;
-    // Ends the open worker streams, the waiting calls and the gRPC server.
-    let _ = close.send(true);
-    match tokio::time::timeout(CLOSE_TIMEOUT, serving).await {
-        Ok(served) => served?.context("the gRPC server failed")?,
-        Err(_) => tracing::warn!(
-            "the node stops although some clients have not read their last responses"
-        ),
-    }
+    // A waiting call can get its result only from a leader on another node. A removed node cannot reach these leaders.
+    let mut leaders = dispatch.partitions.all().iter().map(|it| it.progress().leader);
+    let others_continue = !was_removed && leaders.any(|it| it.is_some_and(|id| id != node_id));
+    let grace = if others_continue { WAIT_GRACE } else { Duration::ZERO };
+    close_port(&port, serving, grace.min(config.limits.drain_timeout)).await?;
     if was_removed {
         // The HTTP port and the peer port still tell operators that the node was removed.
         shutdown.await;
@@ -327,6 +329,22 @@ async fn drain(config: &Config, node: &Node, dispatch: &Dispatch) {
             "limits.drain_timeout is over: work items that workers have not completed will be handed out again"
         );
     }
+}
+
+/// Closes the gRPC port, and waits for the end of its server `serving`. Waiting calls fail after the time `grace`.
+async fn close_port(
+    port: &watch::Sender<PortState>,
+    mut serving: JoinHandle<anyhow::Result<()>>,
+    grace: Duration,
+) -> anyhow::Result<()> {
+    for (state, limit) in [(PortState::Closing, grace), (PortState::Closed, CLOSE_TIMEOUT)] {
+        port.send_replace(state);
+        if let Ok(served) = tokio::time::timeout(limit, &mut serving).await {
+            return served?.context("the gRPC server failed");
+        }
+    }
+    tracing::warn!("the node stops although some clients have not read their last responses");
+    Ok(())
 }
 
 /// Stops the dispatcher while the disk is almost full (pressure level critical), and resumes it afterwards.

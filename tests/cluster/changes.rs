@@ -2,8 +2,14 @@
 
 use std::time::{Duration, Instant};
 
+use durahub_proto::wire;
+use tonic::Code;
+
 use crate::load::Load;
 use crate::nodes::{Cluster, ClusterOptions};
+use crate::support::actions::complete;
+use crate::support::wait::{until, within};
+use crate::support::{Worker, WorkerOptions};
 use crate::{measures, setting};
 
 /// How long the load runs before and after a rolling restart, to compare latencies.
@@ -40,6 +46,38 @@ async fn rolling_restart_fails_no_call() {
     }
     let figures = load.end(&cluster, "rolling restart").await;
     assert!(figures.failed.is_empty(), "calls failed: {:#?}", figures.failed);
+}
+
+/// R2.35: the clients of Python and Java do not repeat a failed wait.
+#[tokio::test(flavor = "multi_thread")]
+async fn waits_at_a_stopping_node_get_their_results_within_a_grace_period() {
+    let mut cluster = Cluster::start().await;
+    let client = cluster.client(1);
+    client.start("short", "Short", "").await;
+    client.start("long", "Long", "").await;
+    let [mut short, mut long] = ["short", "long"].map(|id| {
+        let request = wire::GetInstanceRequest { instance_id: id.into(), ..Default::default() };
+        let mut rpc = client.rpc();
+        Box::pin(async move { rpc.wait_for_instance_completion(request).await })
+    });
+    // All calls use one connection. So the waits have reached the node when the later call has its answer.
+    assert!(futures::poll!(&mut short).is_pending() && futures::poll!(&mut long).is_pending());
+    client.get("short").await;
+
+    cluster.signal(1, "TERM");
+    let port = cluster.node(1).grpc.clone();
+    let is_closed = async || tokio::net::TcpStream::connect(&port).await.is_err();
+    until("node 1 accepts no connections", is_closed).await;
+    let options = WorkerOptions::default().serving(&["Short"], &[]);
+    let mut worker = Worker::connect(&cluster.client(2), options).await;
+    let turn = worker.next_turn().await;
+    worker.complete_turn(&turn, vec![complete(1, "done")]).await;
+
+    let state =
+        within("the short wait ends", short).await.unwrap().into_inner().orchestration_state;
+    assert_eq!(state.unwrap().orchestration_status(), wire::OrchestrationStatus::Completed);
+    assert_eq!(within("the long wait ends", long).await.unwrap_err().code(), Code::Unavailable);
+    assert!(cluster.wait_for_end(1).await.success());
 }
 
 #[tokio::test(flavor = "multi_thread")]
