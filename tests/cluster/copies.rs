@@ -132,3 +132,17 @@ async fn nodes_start_again_after_kills_and_after_all_of_them_have_moved() {
         assert!(cluster.client(id).get("kept").await.is_some());
     }
 }
+
+/// The two other nodes of the list would create a second, empty cluster behind the same address.
+#[tokio::test(flavor = "multi_thread")]
+async fn single_node_does_not_grow_with_a_list_of_initial_members() {
+    let mut cluster = Cluster::prepare(ClusterOptions::default()).await;
+    let with_list = std::mem::take(&mut cluster.node_mut(1).args);
+    cluster.restart(1).await;
+    cluster.wait_for_recorded_start(1, 1, 1).await;
+    cluster.terminate(1).await;
+    cluster.node_mut(1).args = with_list;
+    let (code, log) = cluster.start_refused(1).await;
+    assert_eq!(code, Some(1), "{log}");
+    assert!(log.contains("belongs to cluster"), "{log}");
+}

@@ -120,7 +120,12 @@ pub(crate) async fn check_addresses(
     let moved: Vec<_> = listed.iter().filter(|it| !is_unchanged && !is_stored(it)).collect();
     let unknown = moved.iter().find(|(node, _)| !stored.nodes.contains_key(*node));
     if let Some((node, _)) = unknown.filter(|_| !stored.nodes.is_empty()) {
-        // This is no error: the other node may have joined while this node was down.
+        // No node can join while the only member is down. The listed nodes would create a second cluster.
+        if !identity.joined && stored.nodes.len() == 1 {
+            let (found, wanted) = (identity.cluster.clone(), cluster_of_members(listed));
+            return Err(StartError::OtherCluster { path: path.clone(), found, wanted });
+        }
+        // In a larger cluster, the other node may have joined while this node was down.
         tracing::warn!(
             peer = **node,
             "--initial-cluster names a node that this node does not know; a new node joins only with --join"
