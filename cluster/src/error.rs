@@ -249,10 +249,10 @@ pub enum StartError {
         /// Error of the database.
         source: std::io::Error,
     },
-    /// The stored data of a partition is damaged, and no other node has a copy of it.
+    /// The stored data of a partition is damaged, and the other nodes cannot replace it.
     #[error(
         "the data of partition {group} in {} is damaged: {reason}. The disk has changed or lost data that this node had \
-         written. Restore the whole folder from a backup, or see \"Damaged data\" in deploy/RUNBOOK.md",
+         written. A single node needs a backup of its whole folder. See \"Damaged data\" in deploy/RUNBOOK.md",
         .path.display()
     )]
     Damaged {

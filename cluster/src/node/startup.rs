@@ -107,20 +107,22 @@ pub(crate) async fn open_groups<M: StateMachine>(
         .into_iter()
         .map(|joined| joined.map_err(io::Error::other).and_then(|started: io::Result<_>| started));
     let mut groups = Vec::with_capacity(partitions as usize + 1);
-    for (id, started) in started.enumerate() {
+    let mut first_failure = None;
+    for (id, started) in (0..).zip(started) {
         match started {
             Ok(partition) => groups.push(partition),
-            Err(error) => {
-                join_all(groups.iter().map(Partition::stop)).await;
-                let (group, reason) = (id as u32, error.to_string());
-                return Err(match data_dir {
-                    Some(data_dir) if is_damaged(&error) => {
-                        StartError::Damaged { path: data_dir.path().to_owned(), group, reason }
-                    }
-                    _ => StartError::Group { group, reason },
-                });
-            }
+            Err(error) => first_failure = first_failure.or(Some((id, error))),
         }
+    }
+    if let Some((group, error)) = first_failure {
+        join_all(groups.iter().map(Partition::stop)).await;
+        let reason = error.to_string();
+        return Err(match data_dir {
+            Some(data_dir) if is_damaged(&error) => {
+                StartError::Damaged { path: data_dir.path().to_owned(), group, reason }
+            }
+            _ => StartError::Group { group, reason },
+        });
     }
     if let Some(data_dir) = data_dir {
         // All rows now have checksums. They must be on disk before the next start relies on them.

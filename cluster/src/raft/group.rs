@@ -90,15 +90,19 @@ impl<M: StateMachine> ReplicaContext<M> {
     }
 }
 
-/// Whether other nodes vote in a group, according to the data of this node. The data may be damaged.
-pub(crate) fn has_other_voters<M: StateMachine>(context: &ReplicaContext<M>, id: GroupId) -> bool {
+/// Whether a group has a quorum without this node, according to the data of this node. The data may be damaged.
+pub(crate) fn others_have_quorum<M: StateMachine>(
+    context: &ReplicaContext<M>,
+    id: GroupId,
+) -> bool {
     let applied = context.engine.get(KeySpace::State(id.0), keys::APPLIED).ok().flatten();
     let applied = applied.and_then(|bytes| codec::decode("applied record", &bytes).ok());
     match applied {
         Some(AppliedState { membership, .. }) => {
-            membership.voter_ids().any(|node| node != context.node)
+            let others = membership.voter_ids().filter(|node| *node != context.node).count();
+            2 * others > membership.voter_ids().count()
         }
-        None => context.joined || context.initial_members.len() > 1,
+        None => context.joined || context.initial_members.len() > 2,
     }
 }
 

@@ -263,11 +263,10 @@ fn place_votes(view: &ClusterView, id: u32, group: &GroupView) -> Option<Step> {
     }
     // Maybe too few replicas have caught up to give the partition all of its votes. In this case, the voters only
     // change if their number increases. The vote of a damaged replica is useless, so it is removed in any case.
-    let keeps_votes = voters.len() == target
-        || voters.len() > group.voters.len()
-        || group.voters.iter().any(is_damaged);
-    (keeps_votes && voters != group.voters && !voters.is_empty())
-        .then_some(Step::SetVoters { group: id, voters })
+    if voters.len() < target && voters.len() <= group.voters.len() {
+        voters = group.voters.iter().copied().filter(|voter| !is_damaged(voter)).collect();
+    }
+    (voters != group.voters && !voters.is_empty()).then_some(Step::SetVoters { group: id, voters })
 }
 
 /// Returns the best replica for a new vote. The replica must have caught up. The planner prefers the zone with the

@@ -8,6 +8,8 @@ const VOTING_REPLICA: LocalReplica = LocalReplica {
     is_quarantined: false,
     is_damaged: false,
 };
+const DAMAGED_REPLICA: LocalReplica =
+    LocalReplica { begun: None, is_catching_up: false, is_quarantined: true, is_damaged: true };
 
 fn view(nodes: &[(u64, &str, MemberState)], groups: u32, voters: &[u64]) -> ClusterView {
     let nodes = nodes.iter().map(|(id, zone, state)| {
@@ -146,13 +148,7 @@ fn a_damaged_replica_is_replaced() {
     let mut view = view(&[(1, "", A), (2, "", A), (3, "", A)], 3, &[1, 2, 3]);
     let damaged = [METADATA, 1];
     for id in damaged {
-        let replica = LocalReplica {
-            begun: None,
-            is_catching_up: false,
-            is_quarantined: true,
-            is_damaged: true,
-        };
-        view.groups.get_mut(&id).unwrap().replicas.insert(3, replica);
+        view.groups.get_mut(&id).unwrap().replicas.insert(3, DAMAGED_REPLICA);
     }
     let steps = run(&mut view);
     let expected = damaged.map(|group| {
@@ -169,6 +165,16 @@ fn a_damaged_replica_is_replaced() {
         assert!(positions.is_sorted() && positions[0].is_some(), "{steps:?}");
     }
     assert_placed(&view, 3);
+}
+
+/// Without the vote of the leaving node, a single disk would hold all new data.
+#[test]
+fn a_leaving_node_keeps_its_vote_while_another_replica_is_damaged() {
+    let nodes = [(1, "", A), (2, "", MemberState::Leaving), (3, "", A), (4, "", A)];
+    let mut view = view(&nodes, 1, &[1, 2, 3]);
+    view.groups.get_mut(&METADATA).unwrap().replicas.insert(3, DAMAGED_REPLICA);
+    let step = place_votes(&view, METADATA, &view.groups[&METADATA]);
+    assert_eq!(step, Some(Step::SetVoters { group: METADATA, voters: BTreeSet::from([1, 2]) }));
 }
 
 #[test]

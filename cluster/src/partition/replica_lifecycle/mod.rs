@@ -22,7 +22,7 @@ use crate::machine::StateMachine;
 use crate::metrics;
 use crate::partition::replica::Replica;
 use crate::partition::{Partition, PartitionState};
-use crate::raft::group::{Group, has_other_voters};
+use crate::raft::group::{Group, others_have_quorum};
 use crate::store::replica_record::{ReplicaRecord, ReplicaState};
 use crate::store::state::erase::erase;
 use crate::store::{is_damaged, keys};
@@ -56,14 +56,22 @@ impl<M: StateMachine> Partition<M> {
         if record.has_replica()
             && let Err(error) = self.run(record).await
         {
-            // A replica that is still catching up was created by a leader on another node. In all other cases, another
-            // voter is necessary, because learners alone cannot elect the leader that replaces this replica.
+            // A replica that is still catching up was created by a leader on another node. In all other cases, the
+            // other voters need a quorum to replace this replica.
             let is_replaceable = record.stage() == ReplicaState::CatchingUp
-                || has_other_voters(&self.inner.context, self.id());
+                || others_have_quorum(&self.inner.context, self.id());
             if !is_damaged(&error) || !is_replaceable {
                 return Err(error);
             }
             return self.set_damaged(record, &error).await;
+        }
+        // The record says that this node never had a replica. If the node has synced log entries of the group, the
+        // disk has lost the real record.
+        if record == ReplicaRecord::new(ReplicaState::Deleted, 0, 0) && self.inner.context.joined {
+            let checked = self.inner.context.flusher.log_ends().check(self.id().0, 0);
+            if let Err(error) = checked {
+                return self.set_damaged(record, &error).await;
+            }
         }
         if record.stage() == ReplicaState::Deleting {
             tokio::spawn(self.clone().delete_data(record));

@@ -321,12 +321,18 @@ async fn a_damaged_replica_does_not_start_if_no_other_node_votes() {
 async fn a_damaged_replica_waits_for_a_new_one_if_other_nodes_have_its_data() {
     let engine: Arc<dyn KeyValueEngine> = Arc::<MemoryEngine>::default();
     create_with_rows(&new_context(Arc::clone(&engine))).await.stop().await;
-    let mut context = new_context(Arc::clone(&engine));
-    let members = [1, 2].map(|node| (node, format!("node-{node}:1")));
-    Arc::get_mut(&mut context).unwrap().initial_members = BTreeMap::from(members);
-    damage_rows(&context, &tempfile::tempdir().unwrap());
-    // Without the applied record, only the configuration tells that node 2 votes.
+    let damaged_member_of = |nodes: u64| {
+        let mut context = new_context(Arc::clone(&engine));
+        let members = (1..=nodes).map(|node| (node, format!("node-{node}:1")));
+        Arc::get_mut(&mut context).unwrap().initial_members = members.collect();
+        damage_rows(&context, &tempfile::tempdir().unwrap());
+        context
+    };
+    // Without the applied record, only the configuration tells which nodes vote.
     engine.write(KeySpace::State(1), vec![(keys::APPLIED.to_vec(), None)]).unwrap();
+    let refused = Partition::open(P1, damaged_member_of(2)).await.err();
+    assert!(refused.is_some_and(|error| is_damaged(&error)), "one of two voters is no quorum");
+    let context = damaged_member_of(3);
     // The second start finds the stored state of the replica, and does not check the data again.
     for _ in 0..2 {
         let restarted = open(&context).await;
@@ -343,4 +349,13 @@ async fn a_damaged_replica_waits_for_a_new_one_if_other_nodes_have_its_data() {
     assert_eq!(record, ReplicaRecord::new(ReplicaState::CatchingUp, 1, 50));
     assert_eq!(stored_kinds(engine.as_ref()), b"HV");
     restarted.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_joined_node_reports_a_replica_that_the_disk_has_lost_completely() {
+    let mut context = new_context(Arc::<MemoryEngine>::default());
+    Arc::get_mut(&mut context).unwrap().joined = true;
+    assert!(!open(&context).await.is_damaged());
+    context.flusher.log_ends().record(&[(P1.0, 20)]).unwrap();
+    assert!(open(&context).await.is_damaged());
 }
