@@ -3,8 +3,8 @@
 //! ```text
 //! <data>/node      identity of the node and whether the database was created (JSON, synced to disk)
 //! <data>/lock      locked exclusively while a process uses the folder
-//! <data>/sled/     the database, in a numbered folder; the file `current` contains its number, and the file `log-ends`
-//!                  the ends of all logs
+//! <data>/sled/     the database, in a numbered folder; the file `current` contains its number, `log-ends` the ends of
+//!                  all logs, and `starts` the starts of the data folder
 //! <data>/snap/     snapshot files, one folder per group
 //! ```
 //!
@@ -19,15 +19,17 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use durahub_proto::peer::Hello;
+use prost::Message as _;
 use serde::{Deserialize, Serialize};
 
 use crate::error::StartError;
 use crate::metadata::starts::StartHistory;
-use crate::store::sled::{LOG_ENDS, missing_file, sync_dir};
+use crate::store::sled::{LOG_ENDS, STARTS, missing_file, sync_dir};
 use crate::transport::PROTOCOL;
 
-/// Newest format of the data folder that this version can read. New folders get this format.
-pub const FORMAT: u32 = 1;
+/// Newest format of the data folder that this version can read. New folders get this format. An older folder gets
+/// it when all nodes of its cluster were upgraded.
+pub const FORMAT: u32 = 2;
 
 /// Name of the file that stores the identity of the node.
 const IDENTITY: &str = "node";
@@ -170,6 +172,27 @@ impl DataDir {
         Ok(())
     }
 
+    /// Reads the earlier starts of the data folder. They are not in the database, because a damaged database must not
+    /// look like an older copy.
+    pub(crate) fn read_starts(&self) -> Result<StartHistory, StartError> {
+        let starts = match fs::read(self.database().join(STARTS)) {
+            Ok(bytes) => StartHistory::decode(&bytes[..]).map_err(io::Error::other),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(StartHistory::default()),
+            Err(error) => Err(error),
+        };
+        starts.map_err(|source| StartError::Broken { path: self.path.clone(), source })
+    }
+
+    /// Writes and syncs the starts of the data folder. Afterwards older versions refuse the folder, because they cannot
+    /// apply the command that records a start.
+    pub(crate) fn write_starts(&mut self, history: &StartHistory) -> io::Result<()> {
+        if self.record.identity.format < FORMAT {
+            self.record.identity.format = FORMAT;
+            write_record(&self.path, &self.record)?;
+        }
+        replace_file(&self.database(), STARTS, &history.encode_to_vec())
+    }
+
     pub(crate) fn identity(&self) -> &NodeIdentity {
         &self.record.identity
     }
@@ -271,15 +294,20 @@ fn check_identity(
 }
 
 fn write_record(folder: &Path, record: &Record) -> io::Result<()> {
-    let (path, temporary) = (folder.join(IDENTITY), folder.join("node.tmp"));
-    let mut file = File::create(&temporary)?;
     let mut text = serde_json::to_vec_pretty(record)?;
     text.push(b'\n');
-    file.write_all(&text)?;
-    file.sync_all()?;
-    fs::rename(&temporary, &path)?;
-    sync_dir(folder)?;
+    replace_file(folder, IDENTITY, &text)?;
     folder.parent().filter(|parent| !parent.as_os_str().is_empty()).map_or(Ok(()), sync_dir)
+}
+
+/// Writes and syncs a file. After a crash, the file has its old or its new content.
+fn replace_file(folder: &Path, name: &str, content: &[u8]) -> io::Result<()> {
+    let temporary = folder.join(name).with_extension("tmp");
+    let mut file = File::create(&temporary)?;
+    file.write_all(content)?;
+    file.sync_all()?;
+    fs::rename(&temporary, folder.join(name))?;
+    sync_dir(folder)
 }
 
 #[cfg(test)]
@@ -326,7 +354,7 @@ mod tests {
         assert_eq!(DataDir::read_identity(&path).unwrap(), Some(wanted()));
         assert_eq!(
             fs::read_to_string(path.join("node")).unwrap(),
-            "{\n  \"format\": 1,\n  \"cluster\": \"00112233445566778899aabbccddeeff\",\n  \"node\": 1,\n  \"partitions\": 8,\n  \"incarnation\": \"00000000000000ab\",\n  \"joined\": false,\n  \"has_database\": false\n}\n"
+            "{\n  \"format\": 2,\n  \"cluster\": \"00112233445566778899aabbccddeeff\",\n  \"node\": 1,\n  \"partitions\": 8,\n  \"incarnation\": \"00000000000000ab\",\n  \"joined\": false,\n  \"has_database\": false\n}\n"
         );
     }
 
@@ -358,6 +386,20 @@ mod tests {
         assert_ne!(older, text);
         fs::write(dir.path().join("node"), older).unwrap();
         assert_eq!(missing_file_of(dir.path()), dir.path().join("sled/current"));
+    }
+
+    #[test]
+    fn an_older_folder_gets_the_new_format_with_its_first_recorded_start() {
+        let dir = tempfile::tempdir().unwrap();
+        let format = || DataDir::read_identity(dir.path()).unwrap().unwrap().format;
+        drop(DataDir::open(dir.path(), NodeIdentity { format: 1, ..wanted() }).unwrap());
+        let mut folder = open(dir.path()).unwrap();
+        fs::create_dir(folder.database()).unwrap();
+        let mut history = folder.read_starts().unwrap();
+        assert_eq!((format(), history.starts), (1, 0));
+        history.add(7);
+        folder.write_starts(&history).unwrap();
+        assert_eq!((format(), folder.read_starts().unwrap()), (2, history));
     }
 
     #[test]
@@ -423,7 +465,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("node"), r#"{"format": 7, "name": "x"}"#).unwrap();
         let error = open(dir.path()).unwrap_err();
-        assert!(matches!(error, StartError::NewerFormat { found: 7, known: 1, .. }), "{error}");
+        assert!(matches!(error, StartError::NewerFormat { found: 7, known: 2, .. }), "{error}");
     }
 
     #[test]

@@ -76,7 +76,7 @@ pub struct Node<M: StateMachine> {
     engine: Arc<dyn KeyValueEngine>,
     flusher: Arc<Flusher>,
     /// The locked data folder. `None` if the node stores its data in memory, or if the node has stopped.
-    data_dir: Mutex<Option<DataDir>>,
+    data_dir: Arc<Mutex<Option<DataDir>>>,
     tasks: Mutex<Vec<JoinHandle<()>>>,
     is_stopped: AtomicBool,
 }
@@ -108,7 +108,7 @@ impl<M: StateMachine> Node<M> {
         let partitions = identity.partitions;
         let (engine, flusher) = startup::open_store(&config, partitions, data_dir.as_mut()).await?;
 
-        let (stored_metadata, mut history) = startup::read_stored_state(&engine, &config)?;
+        let stored_metadata = startup::read_stored_metadata(&engine);
         check_addresses(&config, &identity, &stored_metadata).await?;
         if let Some(address_book) = config.options.transport.addresses() {
             address_book.set_configured(config.options.initial_members.clone());
@@ -118,7 +118,9 @@ impl<M: StateMachine> Node<M> {
         // the node id and a random number. So two nodes have different sessions, even if their random numbers are
         // equal. The same number identifies this start of the data folder.
         let session = mix((config.stamp)().1 ^ identity.node.rotate_left(48)) | 1;
-        if data_dir.is_some() {
+        let mut history = StartHistory::default();
+        if let Some(data_dir) = &data_dir {
+            history = data_dir.read_starts()?;
             history.add(session);
         }
 
@@ -202,7 +204,7 @@ impl<M: StateMachine> Node<M> {
             services: Arc::new(services),
             engine,
             flusher,
-            data_dir: Mutex::new(data_dir),
+            data_dir: Arc::new(Mutex::new(data_dir)),
             tasks: Mutex::new(tasks),
             is_stopped: AtomicBool::new(false),
         };
@@ -221,7 +223,7 @@ impl<M: StateMachine> Node<M> {
                 record,
                 history,
                 groups: Arc::clone(&groups),
-                flusher: Arc::clone(&node.flusher),
+                data_dir: Arc::clone(&node.data_dir),
                 metadata: Arc::clone(&metadata),
                 reports: Arc::clone(&reports),
                 refused,

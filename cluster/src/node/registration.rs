@@ -3,18 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use prost::Message as _;
+use parking_lot::Mutex;
 
 use crate::controller::metadata_client::MetadataClient;
 use crate::controller::reports::ReportCollector;
-use crate::machine::{GroupId, StateMachine};
+use crate::machine::StateMachine;
 use crate::metadata::NodeRecord;
 use crate::metadata::command::{MetadataCommand, RecordStart};
 use crate::metadata::starts::StartHistory;
+use crate::node::data_dir::DataDir;
 use crate::partition::Partition;
 use crate::peer::ExpelledHook;
-use crate::store::keys;
-use crate::store::log::flusher::Flusher;
 
 /// Pause between two attempts to register this node.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -29,7 +28,7 @@ pub(crate) struct Registration<M: StateMachine> {
     /// Starts of the data folder, including this one. Empty if the node stores its data in memory.
     pub(crate) history: StartHistory,
     pub(crate) groups: Arc<[Partition<M>]>,
-    pub(crate) flusher: Arc<Flusher>,
+    pub(crate) data_dir: Arc<Mutex<Option<DataDir>>>,
     pub(crate) metadata: Arc<MetadataClient<M>>,
     pub(crate) reports: Arc<ReportCollector<M>>,
     /// The function receives the reason if the cluster refuses this node.
@@ -57,10 +56,12 @@ impl<M: StateMachine> Registration<M> {
         }
         // The data folder must contain the start before the cluster records it. Otherwise a node that is killed in
         // between could not start again.
-        let key = keys::pointer(keys::STARTS, GroupId::METADATA.0);
-        let stored = self.flusher.write(vec![(key, Some(self.history.encode_to_vec()))]).await;
-        if stored.is_err() {
-            // The flusher has reported the error, or the node is stopping.
+        let (data_dir, history) = (Arc::clone(&self.data_dir), self.history.clone());
+        let write = move || data_dir.lock().as_mut().map(|folder| folder.write_starts(&history));
+        // A stopped node has no data folder.
+        let Ok(Some(written)) = tokio::task::spawn_blocking(write).await else { return };
+        if let Err(error) = written {
+            tracing::warn!(%error, "could not write this start to the data folder, so the cluster does not record it");
             return;
         }
         let (node, history) = (self.record.node, Some(self.history.clone()));

@@ -1,17 +1,14 @@
 //! Steps at the start of a node: open the data folder, the database, and the replicas of all Raft groups.
 
 use std::io;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures::future::join_all;
-use prost::Message as _;
 
 use crate::config::{NodeConfig, Storage};
 use crate::error::StartError;
 use crate::machine::{GroupId, StateMachine};
 use crate::metadata::Metadata;
-use crate::metadata::starts::StartHistory;
 use crate::node::data_dir::{DataDir, NodeIdentity};
 use crate::node::join::determine_identity;
 use crate::partition::Partition;
@@ -62,32 +59,16 @@ pub(crate) async fn open_store(
     })
 }
 
-/// Reads what the database contains before the replicas run: the cluster metadata, and the earlier starts of the data
-/// folder.
-pub(crate) fn read_stored_state(
-    engine: &Arc<dyn KeyValueEngine>,
-    config: &NodeConfig,
-) -> Result<(Metadata, StartHistory), StartError> {
+/// Reads the cluster metadata from the database, before the replicas run.
+pub(crate) fn read_stored_metadata(engine: &Arc<dyn KeyValueEngine>) -> Metadata {
     let group = GroupId::METADATA.0;
-    let read = |prefix| engine.get(KeySpace::Log, &keys::pointer(prefix, group));
-    let read = || {
-        let history = read(keys::STARTS)?.map(StartHistory::decode).transpose();
-        let history = history.map_err(io::Error::other)?.unwrap_or_default();
-        // While a snapshot is being installed, the rows are incomplete.
-        if read(keys::INSTALL)?.is_some() {
-            return Ok((Metadata::default(), history));
-        }
-        // Damaged rows are no fault here. The replica of the group finds them when it starts.
-        let rows = StateRows::new(Arc::clone(engine), group, FaultHook::new(|_| ()));
-        Ok((rows.read(Metadata::read), history))
-    };
-    read().map_err(|source: io::Error| {
-        let path = match &config.storage {
-            Storage::Folder(path) => path.clone(),
-            Storage::Memory => PathBuf::new(),
-        };
-        StartError::Broken { path, source }
-    })
+    // While a snapshot is being installed, the rows are incomplete.
+    let install = engine.get(KeySpace::Log, &keys::pointer(keys::INSTALL, group));
+    if !matches!(install, Ok(None)) {
+        return Metadata::default();
+    }
+    // Unreadable data is no fault here. The replica of the group finds it when it starts.
+    StateRows::new(Arc::clone(engine), group, FaultHook::new(|_| ())).read(Metadata::read)
 }
 
 /// Opens the handles of the metadata group and of all partitions, and starts the replicas of this node. Each replica

@@ -12,7 +12,6 @@
 //! 'I' group:u32                     name of the snapshot file whose installation has begun and not ended
 //! 'Q' group:u32                     reason for a quarantine: the replica differs from most others and must not run
 //! 'H' group:u32                     state of the node's replica (replica_record.rs)
-//! 'S' 0:u32                         starts of the data folder (metadata/starts.rs)
 //! ```
 //!
 //! Keys of the state space of one group:
@@ -42,8 +41,6 @@ pub(crate) const QUARANTINE: u8 = b'Q';
 pub(crate) const REPLICA_RECORD: u8 = b'H';
 /// First byte of the keys that name the snapshot file of an unfinished installation.
 pub(crate) const INSTALL: u8 = b'I';
-/// First byte of the key that holds the starts of the data folder. There is only one such key, for group 0.
-pub(crate) const STARTS: u8 = b'S';
 
 /// Key of the applied record, which contains the position of the last applied log entry. Each group has one.
 pub(crate) const APPLIED: &[u8] = &[0x00];

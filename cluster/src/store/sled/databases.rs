@@ -16,6 +16,8 @@ const CURRENT_NEW: &str = "current.new";
 const ROWS: &str = "db";
 /// File that contains the ends of all logs. See [`LogEnds`](crate::store::log::log_ends::LogEnds).
 pub(crate) const LOG_ENDS: &str = "log-ends";
+/// File that contains the starts of the data folder.
+pub(crate) const STARTS: &str = "starts";
 
 /// The database folders of one node.
 pub(crate) struct DatabaseFolders {
@@ -99,7 +101,7 @@ impl DatabaseFolders {
         for entry in fs::read_dir(&self.path)? {
             let entry = entry?;
             let name = entry.file_name();
-            if name == CURRENT || name == LOG_ENDS || *name == *current {
+            if name == CURRENT || name == LOG_ENDS || name == STARTS || *name == *current {
                 continue;
             }
             if entry.file_type()?.is_dir() {

@@ -26,7 +26,7 @@ use parking_lot::{Mutex, RwLock};
 use sled::{Db, Tree};
 
 use self::databases::DatabaseFolders;
-pub(crate) use self::databases::{LOG_ENDS, missing_file};
+pub(crate) use self::databases::{LOG_ENDS, STARTS, missing_file};
 use super::{KeySpace, KeyValueEngine, RowVisitor, WriteBatch, check_limits, closed, damaged};
 
 const LOG_TREE: &str = "raft";
