@@ -116,7 +116,7 @@ async fn exit_code_identifies_the_kind_of_failure() {
     }
     run(&server, &["instance", "raise", "nobody", "Go"]).await.code(3);
     let hub = run(&server, &["instance", "list", "--task-hub", "nowhere"]).await.code(3);
-    assert!(hub.err.contains("Task hub not found: nowhere"), "{hub:?}");
+    assert!(hub.err.contains("Task hub not found: nowhere. `durahub hub list`"), "{hub:?}");
     run(&server, &["instance", "purge"]).await.code(2);
     run(&server, &["instance", "list", "--created-from", "yesterday"]).await.code(2);
     let away = ["instance", "list", "--endpoint", "http://127.0.0.1:1"];

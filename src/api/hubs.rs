@@ -65,7 +65,7 @@ impl Api {
         match propose_admitted(&self.0.metadata, command, class).await? {
             Reply::Hub { id } => {
                 if recreate {
-                    self.close_deleted_hubs().await;
+                    self.close_deleted_hub(&name).await;
                 }
                 match class {
                     // The configuration names this task hub, so the operator knows it.
@@ -78,17 +78,18 @@ impl Api {
         }
     }
 
-    /// Informs all partitions about deleted task hubs. Each partition then rejects calls for these task hubs, and
-    /// begins to delete their rows. Without this step, a node that has not yet noticed the deletion could create
+    /// Informs all partitions about a deleted task hub. Each partition then rejects calls for this task hub, and
+    /// begins to delete its rows. Without this step, a node that has not yet noticed the deletion could create
     /// instances in a deleted task hub.
-    async fn close_deleted_hubs(&self) {
+    async fn close_deleted_hub(&self, name: &str) {
         let closing = async {
             let deleted =
                 self.0.metadata.read(|rows| read::deleted_hubs(&EngineView(rows))).await?;
-            let proposals = deleted.iter().flat_map(|hub| {
-                let command = Command::ClearHub(ClearHub { hub: hub.id }).into_bytes();
-                self.0.partitions.all().iter().map(move |it| it.propose(command.clone()))
-            });
+            let proposals =
+                deleted.iter().filter(|hub| hub.name.eq_ignore_ascii_case(name)).flat_map(|hub| {
+                    let command = Command::ClearHub(ClearHub { hub: hub.id }).into_bytes();
+                    self.0.partitions.all().iter().map(move |it| it.propose(command.clone()))
+                });
             try_join_all(proposals).await
         };
         if let Err(error) = closing.await {
@@ -107,8 +108,8 @@ impl Api {
             None if self.0.settings.dynamic_hubs => self.create_hub_for_client(name, false).await,
             // The protocol contract prescribes the beginning of this error text (R1.9).
             None => Err(Status::not_found(format!(
-                "Task hub not found: {name}. `durahub hub list` shows the task hubs, and `durahub hub create {name}` \
-                 creates it"
+                "Task hub not found: {name}. `durahub hub list` shows the task hubs, and `durahub hub create` \
+                 adds one"
             ))),
         }
     }
@@ -144,10 +145,12 @@ impl Api {
     /// are deleted in the background.
     pub(crate) async fn delete_task_hub(&self, name: &str) -> Result<(), Status> {
         self.check_hub_calls()?;
-        let command = Command::DeleteHub(DeleteHub { name: name.to_owned() });
-        propose(&self.0.metadata, command).await?;
-        tracing::info!(hub = name, "task hub deleted");
-        self.close_deleted_hubs().await;
+        if self.read_hub(name).await?.is_some() {
+            let command = Command::DeleteHub(DeleteHub { name: name.to_owned() });
+            propose(&self.0.metadata, command).await?;
+            tracing::info!(hub = name, "task hub deleted");
+        }
+        self.close_deleted_hub(name).await;
         Ok(())
     }
 

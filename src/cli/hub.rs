@@ -79,7 +79,7 @@ pub(super) async fn run(args: HubArgs) -> anyhow::Result<()> {
             rpc.create_task_hub(request).await.map_err(Failure::from)?;
             let result = match (existed, recreate) {
                 (true, true) => "deleted and created again",
-                (true, false) => "already exists; nothing has changed",
+                (true, false) => return Err(unchanged(&name, "already exists")),
                 (false, _) => "created",
             };
             print_done(args.server.output, &name, result)
@@ -91,7 +91,7 @@ pub(super) async fn run(args: HubArgs) -> anyhow::Result<()> {
             rpc.delete_task_hub(wire::DeleteTaskHubRequest {}).await.map_err(Failure::from)?;
             let result = match existed {
                 true => "deleted; the server removes its data in the background",
-                false => "does not exist; nothing has changed",
+                false => return Err(unchanged(&name, "does not exist")),
             };
             print_done(args.server.output, &name, result)
         }
@@ -122,6 +122,10 @@ fn confirm(confirmed: bool, name: &str) -> Result<(), Failure> {
     let text =
         format!("this command deletes all data of the task hub {name}; add --yes to confirm");
     Err(Failure::new(Reason::Usage, text))
+}
+
+fn unchanged(name: &str, reason: &str) -> anyhow::Error {
+    Failure::new(Reason::Unchanged, format!("task hub {name} {reason}; nothing has changed")).into()
 }
 
 fn print_done(output: Output, name: &str, result: &str) -> anyhow::Result<()> {
@@ -204,11 +208,11 @@ fn print_hubs(output: Output, hubs: &[own::TaskHub]) -> anyhow::Result<()> {
     }
     let head = ["TASK HUB", "CREATED", "KEEP COMPLETED", "KEEP FAILED", "KEEP TERMINATED"];
     output::print(&output::list(head, hubs, |hub| {
-        let [completed, failed, terminated] =
-            retention_times(hub).map(|time| match time.configured {
-                true => format!("({})", format_retention(&time)),
-                false => format_retention(&time),
-            });
+        let [completed, failed, terminated] = retention_times(hub).map(|time| {
+            let kept =
+                if time.milliseconds == 0 { "forever".to_owned() } else { format_retention(&time) };
+            kept + if time.configured { " (default)" } else { "" }
+        });
         let created = output::time(Some(&output::nanos_to_timestamp(hub.created)));
         [hub.name.clone(), created, completed, failed, terminated]
     }))

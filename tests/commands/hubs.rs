@@ -17,8 +17,8 @@ async fn hubs_are_created_listed_and_deleted() {
     let server = TestServer::start().await;
     let created = run(&server, &["hub", "create", "orders"]).await.code(0).out;
     assert_eq!(created, "task hub orders created\n");
-    let again = run(&server, &["hub", "create", "orders"]).await.code(0).out;
-    assert_eq!(again, "task hub orders already exists; nothing has changed\n");
+    let again = run(&server, &["hub", "create", "orders"]).await.code(9).err;
+    assert_eq!(again, "error: task hub orders already exists; nothing has changed\n");
     let listed = run(&server, &["hub", "list", "--output", "json"]).await.code(0);
     assert_eq!(names(&listed), ["default", "orders"]);
     let listed = run(&server, &["hub", "list"]).await.code(0).out;
@@ -27,7 +27,7 @@ async fn hubs_are_created_listed_and_deleted() {
     assert!(lines[2].starts_with("orders    20"), "with the time of its creation: {listed}");
 
     // Retention times: the configured ones first, then those that the command sets.
-    assert!(lines[2].contains("(off)"), "{listed}");
+    assert!(lines[2].contains("forever (default)"), "{listed}");
     let retention = ["hub", "retention", "orders"];
     let set = ["--completed", "7d", "--failed", "off"];
     run(&server, &[&retention[..], &set].concat()).await.code(0);
@@ -61,9 +61,13 @@ async fn hubs_are_created_listed_and_deleted() {
     run(&server, &["hub", "delete", "orders", "--yes"]).await.code(0);
     assert_eq!(names(&run(&server, &["hub", "list", "--output", "json"]).await), ["default"]);
     // Deleting a hub again changes nothing (R2.97).
-    let again = run(&server, &["hub", "delete", "orders", "--yes"]).await.code(0).out;
-    assert_eq!(again, "task hub orders does not exist; nothing has changed\n");
+    let again = run(&server, &["hub", "delete", "orders", "--yes"]).await.code(9).err;
+    assert_eq!(again, "error: task hub orders does not exist; nothing has changed\n");
     run(&server, &["hub", "create", "a b"]).await.code(4);
+    // The log is written in order, so it is complete up to the line of a later call.
+    run(&server, &["hub", "create", "last"]).await.code(0);
+    server.wait_for_log(r#""hub":"last""#).await;
+    assert_eq!(server.log().matches(r#""task hub deleted""#).count(), 1);
 }
 
 #[tokio::test]
