@@ -128,3 +128,11 @@ async fn exit_code_identifies_the_kind_of_failure() {
     let long = "x".repeat(200);
     run(&server, &["instance", "start", "Greet", "--id", &long]).await.code(4);
 }
+
+#[test]
+fn config_check_can_print_only_the_changed_settings() {
+    let mut check = std::process::Command::new(env!("CARGO_BIN_EXE_durahub"));
+    check.env_clear().args(["config", "check", "--changed", "--partitions=4", "--health-ping=5s"]);
+    let printed = String::from_utf8(output(&mut check).stdout).unwrap();
+    assert_eq!(printed, "partitions = 4\nlimits.health_ping = \"5s\"\n");
+}

@@ -109,3 +109,35 @@ async fn copy_of_a_single_node_starts_only_without_the_original() {
     assert!(server.client().get("before").await.is_some());
     assert!(server.client().get("after").await.is_none());
 }
+
+/// sled opens a shortened file without an error. The node would then run finished work again.
+#[tokio::test]
+async fn single_node_with_a_damaged_database_does_not_start() {
+    let mut server = TestServer::start().await;
+    for number in 0..100 {
+        server.client().start(&format!("a{number}"), "Greet", &"x".repeat(1000)).await;
+    }
+    server.kill9();
+    let file = server.data_dir().join("sled/1/db");
+    let content = std::fs::read(&file).unwrap();
+    let used = content.iter().rposition(|byte| *byte != 0).unwrap();
+    std::fs::write(&file, &content[..used / 2]).unwrap();
+    let refused = output(&mut server.command());
+    let text = String::from_utf8_lossy(&refused.stderr);
+    assert_eq!(refused.status.code(), Some(78), "{text}");
+    assert!(text.contains("is damaged") || text.contains("cannot be read"), "{text}");
+}
+
+#[tokio::test]
+async fn unreadable_data_is_reported_once_with_exit_code_78() {
+    let mut server = TestServer::start().await;
+    server.terminate().await;
+    // A folder in place of a file causes an error of the operating system.
+    let file = server.data_dir().join("sled/log-ends");
+    std::fs::remove_file(&file).unwrap();
+    std::fs::create_dir(&file).unwrap();
+    let refused = output(&mut server.command());
+    let text = String::from_utf8_lossy(&refused.stderr);
+    assert_eq!(refused.status.code(), Some(78), "{text}");
+    assert_eq!(text.matches("os error").count(), 1, "{text}");
+}

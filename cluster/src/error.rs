@@ -86,14 +86,14 @@ fn describe_leader(leader: Option<u64>) -> String {
 pub enum StartError {
     /// The data folder cannot be created, read or written.
     #[error(
-        "the data folder {} cannot be used ({source}): check that it exists and that this user may write to it",
+        "the data folder {} cannot be used ({cause}): check that it exists and that this user may write to it",
         .path.display()
     )]
     Folder {
         /// Path of the data folder, or of the file in this folder that caused the error.
         path: PathBuf,
         /// Error of the operating system.
-        source: std::io::Error,
+        cause: std::io::Error,
     },
     /// Another process uses the data folder.
     #[error(
@@ -239,7 +239,7 @@ pub enum StartError {
     },
     /// The database cannot be read.
     #[error(
-        "the data in {} cannot be read ({source}): remove this node from the cluster, and let it join as a new one \
+        "the data in {} cannot be read ({cause}): remove this node from the cluster, and let it join as a new one \
          with an empty folder. Only the folder of a single node may be restored from a backup",
         .path.display()
     )]
@@ -247,7 +247,7 @@ pub enum StartError {
         /// Path of the data folder.
         path: PathBuf,
         /// Error of the database.
-        source: std::io::Error,
+        cause: std::io::Error,
     },
     /// The stored data of a partition is damaged, and the other nodes cannot replace it.
     #[error(

@@ -136,6 +136,9 @@ enum ConfigCommand {
         /// Check only the settings, not the files that they name. Use this when the files are on another machine.
         #[arg(long)]
         without_files: bool,
+        /// Print only the settings that differ from their defaults.
+        #[arg(long)]
+        changed: bool,
         #[command(flatten)]
         flags: UnlistedFlags,
     },
@@ -168,6 +171,7 @@ fn exit_code(error: &anyhow::Error) -> ExitCode {
             StartError::Incomplete { .. }
             | StartError::Identity { .. }
             | StartError::SecondProcess { .. }
+            | StartError::Broken { .. }
             | StartError::Damaged { .. },
         ) => ExitCode::from(EXPELLED_EXIT_CODE as u8),
         _ => ExitCode::FAILURE,
@@ -177,12 +181,13 @@ fn exit_code(error: &anyhow::Error) -> ExitCode {
 fn run(cli: Cli) -> anyhow::Result<()> {
     match cli.command.unwrap_or(Command::Serve(cli.serve.0)) {
         Command::Serve(flags) => serve(flags),
-        Command::Config(ConfigCommand::Check { without_files, flags }) => {
+        Command::Config(ConfigCommand::Check { without_files, changed, flags }) => {
             let config = load(&flags.0)?;
             let warnings = if without_files { Vec::new() } else { node::check(&config)? };
             let warnings = warnings.iter().map(|it| format!("\n# Warning: {it}\n"));
             let unused = config.unused.iter().map(|it| format!("\n# Not used: {it}\n"));
-            print(&(config.to_toml() + &warnings.chain(unused).collect::<String>()))
+            let settings = if changed { config.changes_to_toml() } else { config.to_toml() };
+            print(&(settings + &warnings.chain(unused).collect::<String>()))
         }
         Command::Config(ConfigCommand::Reference) => print(&Config::default().to_toml()),
         Command::Health(args) => print(&runtime()?.block_on(health::run(&args))?),

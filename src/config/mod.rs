@@ -155,6 +155,15 @@ impl Config {
         changed.map(|(setting, _)| setting.key).collect()
     }
 
+    /// Returns the settings that differ from their defaults, as a TOML file without comments.
+    #[must_use]
+    pub fn changes_to_toml(&self) -> String {
+        let (mut own, mut defaults) = (self.clone(), Config::default());
+        let pairs = own.settings().into_iter().zip(defaults.settings());
+        let changed = pairs.filter(|(own, default)| own.value != default.value);
+        changed.map(|(own, _)| format!("{} = {}\n", own.key, own.value)).collect()
+    }
+
     /// Returns the configuration as a TOML file with comments. [`load`](Self::load) accepts this file.
     #[must_use]
     pub fn to_toml(&self) -> String {

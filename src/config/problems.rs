@@ -90,6 +90,8 @@ pub(super) fn conflicts(config: &Config) -> Vec<(&'static str, &'static str)> {
         _ => false,
     };
     refuse_if(is_above, "storage.critical_free", "allowed is at most storage.low_free");
+    let is_above = config.limits.max_payload_bytes.0 > config.limits.max_message_bytes.0;
+    refuse_if(is_above, "limits.max_payload_bytes", "allowed is at most limits.max_message_bytes");
 
     let (cert, peer_cert) = (tls.cert_file.is_some(), peer_tls.cert_file.is_some());
     let remedy = "set this setting together with tls.cert_file";

@@ -199,6 +199,7 @@ fn values_out_of_range_are_refused() {
         ("zone", ["--zone", "a b"]),
         ("replication_factor", ["--replication-factor", "2"]),
         ("limits.max_message_bytes", ["--max-message-bytes", "1KiB"]),
+        ("limits.max_payload_bytes", ["--max-payload-bytes", "65MiB"]),
         ("limits.max_instance_id_length", ["--max-instance-id-length", "0"]),
         ("limits.orchestrator_lease", ["--orchestrator-lease", "0s"]),
         ("limits.activity_lease", ["--activity-lease", "never"]),

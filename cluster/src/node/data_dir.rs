@@ -130,7 +130,7 @@ impl DataDir {
     pub(crate) fn open(path: &Path, wanted: NodeIdentity) -> Result<Self, StartError> {
         let folder_error = |path: &Path| {
             let path = path.to_owned();
-            move |source: io::Error| StartError::Folder { path, source }
+            move |cause: io::Error| StartError::Folder { path, cause }
         };
         fs::create_dir_all(path).map_err(folder_error(path))?;
         let lock_path = path.join("lock");
@@ -138,7 +138,7 @@ impl DataDir {
         let lock = lock.map_err(folder_error(&lock_path))?;
         lock.try_lock().map_err(|error| match error {
             TryLockError::WouldBlock => StartError::InUse { path: path.to_owned() },
-            TryLockError::Error(source) => StartError::Folder { path: lock_path, source },
+            TryLockError::Error(cause) => StartError::Folder { path: lock_path, cause },
         })?;
         let record = match read_record(path)? {
             Some(record) => {
@@ -180,7 +180,7 @@ impl DataDir {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(StartHistory::default()),
             Err(error) => Err(error),
         };
-        starts.map_err(|source| StartError::Broken { path: self.path.clone(), source })
+        starts.map_err(|cause| StartError::Broken { path: self.path.clone(), cause })
     }
 
     /// Writes and syncs the starts of the data folder. Afterwards older versions refuse the folder, because they cannot
@@ -225,7 +225,7 @@ fn read_record(folder: &Path) -> Result<Option<Record>, StartError> {
     let bytes = match fs::read(&path) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(source) => return Err(StartError::Folder { path, source }),
+        Err(cause) => return Err(StartError::Folder { path, cause }),
     };
     let broken = |reason: String| StartError::Identity { path: path.clone(), reason };
     // The format number is read first, because a newer format may have other fields.
@@ -249,7 +249,7 @@ fn check_database(path: &Path) -> Result<(), StartError> {
     match missing_file(&database) {
         Ok(None) => Ok(()),
         Ok(Some(missing)) => Err(StartError::Incomplete { path: path.to_owned(), missing }),
-        Err(source) => Err(StartError::Broken { path: path.to_owned(), source }),
+        Err(cause) => Err(StartError::Broken { path: path.to_owned(), cause }),
     }
 }
 
@@ -259,8 +259,8 @@ pub fn set_cluster_id(folders: &[PathBuf], cluster: u128) -> Result<Vec<NodeIden
     let mut opened: Vec<DataDir> = Vec::new();
     for path in folders {
         let Some(identity) = DataDir::read_identity(path)? else {
-            let source = io::Error::new(io::ErrorKind::NotFound, "it contains no node");
-            return Err(StartError::Folder { path: path.clone(), source });
+            let cause = io::Error::new(io::ErrorKind::NotFound, "it contains no node");
+            return Err(StartError::Folder { path: path.clone(), cause });
         };
         let expected = opened.first().map_or(&identity, DataDir::identity).cluster.clone();
         opened.push(DataDir::open(path, NodeIdentity { cluster: expected, ..identity })?);
@@ -268,7 +268,7 @@ pub fn set_cluster_id(folders: &[PathBuf], cluster: u128) -> Result<Vec<NodeIden
     for DataDir { path, record, .. } in &mut opened {
         record.identity.cluster = format!("{cluster:032x}");
         write_record(path, record)
-            .map_err(|source| StartError::Folder { path: path.clone(), source })?;
+            .map_err(|cause| StartError::Folder { path: path.clone(), cause })?;
     }
     Ok(opened.iter().map(|folder| folder.identity().clone()).collect())
 }

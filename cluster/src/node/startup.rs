@@ -53,9 +53,9 @@ pub(crate) async fn open_store(
         log_ends.map_or(Ok(()), |path| flusher.log_ends().open(&path))?;
         Ok((engine, Arc::new(flusher)))
     };
-    open.await.map_err(|source: io::Error| match is_full(&source) {
+    open.await.map_err(|cause: io::Error| match is_full(&cause) {
         true => StartError::Full { path },
-        false => StartError::Broken { path, source },
+        false => StartError::Broken { path, cause },
     })
 }
 
@@ -112,9 +112,9 @@ pub(crate) async fn open_groups<M: StateMachine>(
             flusher.sync().await?;
             flusher.log_ends().create(&path)
         };
-        create.await.map_err(|source: io::Error| match is_full(&source) {
+        create.await.map_err(|cause: io::Error| match is_full(&cause) {
             true => StartError::Full { path: data_dir.path().to_owned() },
-            false => StartError::Folder { path: path.clone(), source },
+            false => StartError::Folder { path: path.clone(), cause },
         })?;
     }
     Ok(groups.into())
