@@ -255,7 +255,18 @@ fn state(node: &NodeStatus) -> &'static str {
 
 fn table(status: &StatusResponse) -> String {
     let or = |text: String, empty: &str| if text.is_empty() { empty.to_owned() } else { text };
-    let head = ["NODE", "STATE", "REACHABLE", "LEADS", "VOTES", "HOLDS", "MIB", "ZONE", "ADDRESS"];
+    let head = [
+        "NODE",
+        "STATE",
+        "REACHABLE",
+        "LEADS",
+        "VOTES",
+        "HOLDS",
+        "MIB",
+        "ZONE",
+        "VERSION",
+        "ADDRESS",
+    ];
     let nodes = output::list(head, &status.nodes, |node| {
         [
             node.node.to_string(),
@@ -266,6 +277,7 @@ fn table(status: &StatusResponse) -> String {
             node.holds.to_string(),
             format!("{:.1}", node.store_bytes as f64 / f64::from(1 << 20)),
             or(node.zone.clone(), "-"),
+            or(node.version.clone(), "?"),
             node.address.clone(),
         ]
     });
@@ -292,8 +304,12 @@ fn table(status: &StatusResponse) -> String {
                 + if has_quarantined_replica { " QUARANTINED" } else { "" },
         ]
     });
+    let voters =
+        status.groups.iter().map(|group| group.replicas.iter().filter(|it| it.voter).count());
+    let has_single_copy = voters.min() == Some(1);
     let replication = match status.replication_factor {
         0 => "not created yet".to_owned(),
+        factor @ 2.. if has_single_copy => format!("replication factor {factor} (only 1 copy now)"),
         factor => format!("replication factor {factor}"),
     };
     format!(

@@ -64,7 +64,7 @@ pub(super) async fn run(args: &HealthArgs) -> anyhow::Result<String> {
         .unwrap_or_else(|_| Err(anyhow!("the node did not respond within {RESPONSE_TIMEOUT:?}")));
     let (status, body) = response.with_context(|| format!("cannot get {url}"))?;
     let text = body.trim_end().replace('\n', "; ");
-    ensure!(status == StatusCode::OK, "{url} responded with {status}, not with status 200: {text}");
+    ensure!(status == StatusCode::OK, "{} is not ready ({status}): {text}", args.endpoint.url);
     Ok(body)
 }
 
@@ -96,7 +96,7 @@ async fn check_grpc(args: &HealthArgs) -> Option<anyhow::Result<(StatusCode, Str
         Ok(_) if args.live => Ok((StatusCode::OK, "alive\n".to_owned())),
         Ok(ServingStatus::Serving) => Ok((StatusCode::OK, "ready\n".to_owned())),
         Ok(_) => {
-            let text = "not ready; the HTTP port of the node (by default 8082) names the reason";
+            let text = "the HTTP port of the node (by default 8082) names the reason";
             Ok((StatusCode::SERVICE_UNAVAILABLE, text.to_owned()))
         }
         // An error of the connection has a source, an error from a server has none.

@@ -3,6 +3,7 @@
 use super::run;
 use super::support::TestServer;
 use super::support::server::ServerOptions;
+use super::support::wait::until;
 
 #[tokio::test]
 async fn printed_connection_string_works_for_all_commands() {
@@ -50,4 +51,15 @@ async fn error_names_the_port_of_a_wrong_endpoint() {
         assert!(failed.err.contains(part), "{line:?}: {failed:?}");
     }
     run(&server, &["cluster", "status", "--endpoint", &peer]).await.code(0);
+}
+
+#[tokio::test]
+async fn status_of_a_single_node_shows_its_version_and_that_there_is_one_copy() {
+    let server = TestServer::start().await;
+    let is_shown = async || {
+        let table = run(&server, &["cluster", "status"]).await.out;
+        let parts = ["(only 1 copy now)", env!("CARGO_PKG_VERSION")];
+        if parts.iter().all(|part| table.contains(part)) { Ok(()) } else { Err(table) }
+    };
+    until("the node has created its cluster", is_shown).await;
 }

@@ -3,7 +3,8 @@
 use std::io::Write as _;
 
 use serde_json::{Value, json};
-use tokio::io::{AsyncBufReadExt as _, BufReader};
+use tokio::io::{AsyncBufReadExt as _, BufReader, Lines};
+use tokio::process::ChildStdout;
 
 use crate::support::actions::{complete, start_child};
 use crate::support::wait::{until, within};
@@ -12,6 +13,19 @@ use crate::{command, greeter, run};
 
 async fn get(server: &TestServer, id: &str) -> Value {
     run(server, &["instance", "get", id, "--output", "json"]).await.code(0).json()
+}
+
+/// Reads the output of a command up to the next line that contains `text`.
+async fn read_until(lines: &mut Lines<BufReader<ChildStdout>>, text: &str) {
+    let read = async {
+        while let Some(line) = lines.next_line().await.unwrap() {
+            if line.contains(text) {
+                return;
+            }
+        }
+        panic!("the output ended before {text:?}");
+    };
+    within(format!("the command prints {text:?}"), read).await;
 }
 
 #[tokio::test]
@@ -36,7 +50,9 @@ async fn started_instance_can_be_awaited_and_shown() {
     let bare = run(&server, &bare).await.code(0).json();
     assert!(bare.get("input").is_none() && bare.get("output").is_none(), "{bare}");
 
-    let history = run(&server, &["instance", "history", id]).await.code(0).out;
+    let short = run(&server, &["instance", "history", id]).await.code(0).out;
+    assert!(short.contains("taskCompleted") && !short.contains("orchestratorStarted"), "{short}");
+    let history = run(&server, &["instance", "history", id, "--full"]).await.code(0).out;
     let kinds: Vec<_> =
         history.lines().skip(1).filter_map(|it| it.split_whitespace().nth(3)).collect();
     let expected = [
@@ -114,7 +130,8 @@ async fn exit_code_shows_how_an_instance_ended() {
     );
     let bare = run(&server, &["instance", "get", "b", "--no-payloads"]).await.code(0).out;
     assert!(bare.contains("Oops: broken"), "the failure is no payload: {bare}");
-    let watched = run(&server, &["instance", "get", "b", "--watch"]).await.code(7).out;
+    let watched =
+        run(&server, &["instance", "get", "b", "--watch", "--no-payloads"]).await.code(7).out;
     assert!(watched.contains("Failed       Oops: broken"), "{watched}");
     let history = run(&server, &["instance", "history", "b"]).await.code(0).out;
     assert!(history.contains("orchestrationStatus=FAILED"), "{history}");
@@ -132,7 +149,8 @@ async fn exit_code_shows_how_an_instance_ended() {
     run(&server, &["instance", "start", "Await", "--id", "slow"]).await.code(0);
     for watch in [&[][..], &["--watch"]] {
         let line = [&["instance", "wait", "slow", "--timeout", "300ms"], watch].concat();
-        run(&server, &line).await.code(8);
+        let late = run(&server, &line).await.code(8);
+        assert!(late.err.contains("slow has not ended after 300ms"), "{late:?}");
     }
 }
 
@@ -195,19 +213,8 @@ async fn waiting_commands_survive_a_restart_of_the_server() {
     let start = ["instance", "start", "Await", "--id", "w", "--watch"];
     let mut watch = command(&server, &start).spawn().unwrap();
     let mut lines = BufReader::new(watch.stdout.take().unwrap()).lines();
-    let mut read_until = async |text: &str| {
-        let read = async {
-            while let Some(line) = lines.next_line().await.unwrap() {
-                if line.contains(text) {
-                    return;
-                }
-            }
-            panic!("the output ended before {text:?}");
-        };
-        within(format!("the command prints {text:?}"), read).await;
-    };
-    read_until("Pending").await;
-    read_until("No worker is connected to task hub default").await;
+    read_until(&mut lines, "Pending").await;
+    read_until(&mut lines, "No worker is connected to task hub default").await;
     let wait = command(&server, &["instance", "wait", "w"]).spawn().unwrap();
     // A command first sends a health check. Only after its response, the command survives a restart of the server.
     let are_connected = async || {
@@ -218,7 +225,7 @@ async fn waiting_commands_survive_a_restart_of_the_server() {
     server.restart_same_ports().await;
     let worker = greeter(&server);
     run(&server, &["instance", "raise", "w", "Go", "--input", "\"now\""]).await.code(0);
-    read_until("Completed").await;
+    read_until(&mut lines, "Completed").await;
     assert!(within("the watch ends", watch.wait()).await.unwrap().success());
     let wait = within("the wait ends", wait.wait_with_output()).await.unwrap();
     assert!(wait.status.success(), "{wait:?}");
@@ -351,4 +358,21 @@ async fn purge_removes_only_the_selected_instances() {
     let left = run(&server, &["instance", "list", "--output", "json"]).await.code(0).json();
     assert_eq!(left["instances"].as_array().unwrap().len(), 1);
     assert_eq!(left["instances"][0]["instanceId"], "open");
+}
+
+#[tokio::test]
+async fn watched_list_and_followed_history_show_later_changes() {
+    let server = TestServer::start().await;
+    let _worker = greeter(&server);
+    run(&server, &["instance", "start", "Await", "--id", "w"]).await.code(0);
+    let mut list = command(&server, &["instance", "list", "--watch"]).spawn().unwrap();
+    let mut history = command(&server, &["instance", "history", "w", "--follow"]).spawn().unwrap();
+    let [mut rows, mut events] =
+        [&mut list, &mut history].map(|it| BufReader::new(it.stdout.take().unwrap()).lines());
+    read_until(&mut rows, "Running").await;
+    read_until(&mut events, "executionStarted").await;
+    run(&server, &["instance", "raise", "w", "Go"]).await.code(0);
+    read_until(&mut rows, "Completed").await;
+    read_until(&mut events, "executionCompleted").await;
+    assert!(within("the history ends", history.wait()).await.unwrap().success());
 }

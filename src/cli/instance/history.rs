@@ -33,6 +33,8 @@ const DETAIL_FIELDS: &[&str] = &[
     "output",
     "reason",
 ];
+/// Events that only mark the beginning and the end of a turn.
+const TURN_EVENTS: [&str; 2] = ["orchestratorStarted", "orchestratorCompleted"];
 /// Maximum number of characters that the table shows of each value, unless the user wants complete texts.
 const MAX_VALUE_CHARS: usize = 60;
 /// With `--follow`, the command looks for new events after this time.
@@ -46,7 +48,8 @@ pub(super) struct HistoryArgs {
     /// Execution id of the history. Default: the current execution.
     #[arg(long, value_name = "ID")]
     execution: Option<String>,
-    /// Show complete texts. Otherwise the table shortens them on a terminal, but not in a file or pipe.
+    /// Show all events and complete texts. Otherwise the table omits the events that only mark a turn, and shortens
+    /// texts on a terminal.
     #[arg(long)]
     full: bool,
     /// Print new events until the instance ends.
@@ -69,6 +72,7 @@ pub(super) async fn show(mut rpc: Rpc, output: Output, args: HistoryArgs) -> any
             Output::Table => {
                 let mut rows: Vec<_> =
                     new.map(|(index, event)| row(index, event, max_chars)).collect();
+                rows.retain(|[.., event, _]| args.full || !TURN_EVENTS.contains(&event.as_str()));
                 if !std::mem::replace(&mut has_head, true) {
                     rows.insert(0, ["#", "TIME", "ID", "EVENT", "DETAILS"].map(str::to_owned));
                 }

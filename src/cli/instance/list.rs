@@ -8,6 +8,7 @@ use durahub_proto::own;
 use durahub_proto::own::instance_service_client::InstanceServiceClient;
 use serde_json::{Value, json};
 
+use super::read::Reconnect;
 use super::{Filter, StatusName, parse_tag, statuses, time_before_now};
 use crate::cli::connect::{Connection, Output};
 use crate::cli::failure::{Failure, Reason};
@@ -15,7 +16,9 @@ use crate::cli::output;
 
 /// Maximum number of instances that the command requests in one page.
 const PAGE_MAX: usize = 1000;
-/// Number of the newest field of `InstanceFilter` that this command sets.
+/// With `--watch`, the command reads the list again after this time.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// A server that knows this field of `InstanceFilter` supports `--parent`, `--idle-for` and the newest instances first.
 const NEEDED_FILTER_FIELD: u32 = 11;
 
 #[derive(Args, Debug)]
@@ -50,6 +53,9 @@ pub(super) struct ListArgs {
     /// Include inputs, outputs and custom statuses. Needs --output json.
     #[arg(long)]
     payloads: bool,
+    /// Print the list again after each change, until you press Ctrl-C.
+    #[arg(long, conflicts_with = "all")]
+    watch: bool,
 }
 
 pub(super) async fn run(
@@ -57,6 +63,28 @@ pub(super) async fn run(
     output: Output,
     args: ListArgs,
 ) -> anyhow::Result<()> {
+    let (mut printed, mut reconnect) = (None, Reconnect::default());
+    loop {
+        match read_list(connection.clone(), output, &args).await {
+            Ok(list) if !args.watch => return list.print(output),
+            Ok(list) if printed.as_ref() == Some(&list) => {}
+            Ok(list) => {
+                printed.insert(list).print(output)?;
+                output::print("\n")?;
+            }
+            Err(error) if args.watch => reconnect.wait_after(error.downcast()?).await?,
+            Err(error) => return Err(Failure::from(error.downcast::<tonic::Status>()?).into()),
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Reads pages until the list has the requested length. A failed call returns its `tonic::Status`.
+async fn read_list(
+    connection: Connection,
+    output: Output,
+    args: &ListArgs,
+) -> anyhow::Result<InstanceList> {
     let tags: BTreeMap<String, String> = args.tags.iter().cloned().collect();
     // If a key occurs several times, the map contains only its last value.
     if args.tags.iter().any(|(key, value)| tags[key] != *value) {
@@ -68,7 +96,7 @@ pub(super) async fn run(
         statuses =
             super::statuses(&[StatusName::Pending, StatusName::Running, StatusName::Suspended]);
     }
-    let prefix = args.prefix.unwrap_or_default();
+    let prefix = args.prefix.clone().unwrap_or_default();
     let newest_first = !args.oldest_first && prefix.is_empty();
     let needs_new_server = newest_first || args.idle_for.is_some() || args.parent.is_some();
     let mut rpc = InstanceServiceClient::new(connection);
@@ -79,9 +107,9 @@ pub(super) async fn run(
             id_prefix: prefix,
             created_from: args.filter.created_from,
             created_to: args.filter.created_to,
-            name: args.name.unwrap_or_default(),
+            name: args.name.clone().unwrap_or_default(),
             tags,
-            parent_instance_id: args.parent.unwrap_or_default(),
+            parent_instance_id: args.parent.clone().unwrap_or_default(),
             updated_to: args.idle_for.map(time_before_now),
             newest_first,
             ..Default::default()
@@ -92,7 +120,7 @@ pub(super) async fn run(
     let (mut instances, mut has_more) = (Vec::new(), false);
     while instances.len() < limit {
         request.page_size = (limit - instances.len()).min(PAGE_MAX) as i32;
-        let page = rpc.list_instances(request.clone()).await.map_err(Failure::from)?.into_inner();
+        let page = rpc.list_instances(request.clone()).await?.into_inner();
         // An older server ignores the newer fields of the filter.
         if page.newest_filter_field < NEEDED_FILTER_FIELD && needs_new_server {
             let text = "the server has an older version: it ignores --parent and --idle-for, and it lists the oldest \
@@ -106,14 +134,27 @@ pub(super) async fn run(
         }
         request.after = page.next_after;
     }
-    match output {
-        Output::Table => {
-            let hint = if has_more { "there are more; see --limit and --all\n" } else { "" };
-            output::print(&(output::instances(&instances) + hint))
-        }
-        Output::Json => {
-            let instances: Vec<Value> = instances.iter().map(output::instance_json).collect();
-            output::print_json(&json!({ "instances": instances, "hasMore": has_more }))
+    Ok(InstanceList { instances, has_more })
+}
+
+#[derive(PartialEq)]
+struct InstanceList {
+    instances: Vec<own::Instance>,
+    has_more: bool,
+}
+
+impl InstanceList {
+    fn print(&self, output: Output) -> anyhow::Result<()> {
+        let InstanceList { instances, has_more } = self;
+        match output {
+            Output::Table => {
+                let hint = if *has_more { "there are more; see --limit and --all\n" } else { "" };
+                output::print(&(output::instances(instances) + hint))
+            }
+            Output::Json => {
+                let instances: Vec<Value> = instances.iter().map(output::instance_json).collect();
+                output::print_json(&json!({ "instances": instances, "hasMore": has_more }))
+            }
         }
     }
 }

@@ -32,13 +32,18 @@ pub(super) async fn get(
 ) -> anyhow::Result<()> {
     let mut rpc = durable_task_client(connection.clone());
     let mut state = get_state(&mut rpc, id, payloads).await?;
-    if !payloads && state.status() == InstanceStatus::Failed {
-        // The server sends the failure only together with the payloads. If they are too large for a message, the failure
-        // stays hidden.
-        state.failure = get_state(&mut rpc, id, true).await.ok().and_then(|state| state.failure);
-    }
+    add_failure(&mut rpc, &mut state).await;
     let waiting = waiting_reasons(connection, &state).await;
     print_instance(output, &state, &waiting)
+}
+
+/// Reads the failure of a failed instance that was read without payloads. The server sends the failure only together
+/// with the payloads. If they are too large for a message, the failure stays hidden.
+async fn add_failure(rpc: &mut Rpc, state: &mut Instance) {
+    if state.status() == InstanceStatus::Failed && state.failure.is_none() {
+        let complete = get_state(rpc, &state.instance_id, true).await;
+        state.failure = complete.ok().and_then(|state| state.failure);
+    }
 }
 
 fn print_instance(
@@ -95,13 +100,13 @@ fn existing_state(id: &str, response: wire::GetInstanceResponse) -> Result<Insta
 /// Repeats calls while the server cannot be reached, for example because it restarts. The first problem is reported on
 /// standard error.
 #[derive(Default)]
-struct Patience {
+pub(super) struct Reconnect {
     is_reported: bool,
 }
 
-impl Patience {
+impl Reconnect {
     /// Returns an error, unless the caller should repeat the call. In this case, the function waits a moment.
-    async fn wait_after(&mut self, status: Status) -> Result<(), Failure> {
+    pub(super) async fn wait_after(&mut self, status: Status) -> Result<(), Failure> {
         // A status with a source comes from the connection, and not from the server.
         let is_interrupted =
             status.code() == Code::Unavailable || std::error::Error::source(&status).is_some();
@@ -127,7 +132,7 @@ pub(super) async fn wait(
 ) -> anyhow::Result<()> {
     let mut rpc = durable_task_client(connection);
     let call = async {
-        let (mut patience, mut is_known) = (Patience::default(), false);
+        let (mut reconnect, mut is_known) = (Reconnect::default(), false);
         loop {
             let request = get_request(id, is_known);
             let response = match until {
@@ -144,13 +149,15 @@ pub(super) async fn wait(
                         return Ok::<_, Failure>(state);
                     }
                 }
-                Err(status) => patience.wait_after(status).await?,
+                Err(status) => reconnect.wait_after(status).await?,
             }
         }
     };
     let state = match timeout {
         None => call.await?,
-        Some(time) => tokio::time::timeout(time, call).await.map_err(|_| timed_out(id, time))??,
+        Some(time) => {
+            tokio::time::timeout(time, call).await.map_err(|_| timed_out(id, until, time))??
+        }
     };
     print_instance(output, &state, &[])?;
     check_completed(&state, until)
@@ -168,7 +175,7 @@ pub(super) async fn watch(
     let limit = timeout.unwrap_or(Duration::MAX);
     tokio::time::timeout(limit, print_changes(connection, output, id, until, payloads))
         .await
-        .map_err(|_| timed_out(id, limit))?
+        .map_err(|_| timed_out(id, until, limit))?
 }
 
 /// Prints the instance after each change: as a line of text, or as a JSON object on one line. If the instance does not
@@ -181,18 +188,19 @@ async fn print_changes(
     payloads: bool,
 ) -> anyhow::Result<()> {
     let mut rpc = durable_task_client(connection.clone());
-    let mut patience = Patience::default();
+    let mut reconnect = Reconnect::default();
     let mut printed: Option<Instance> = None;
     let (mut asked, mut waiting) = (Instant::now(), String::new());
     loop {
         let state = match rpc.get_instance(get_request(id, payloads)).await {
             Ok(response) => {
-                patience = Patience::default();
+                reconnect = Reconnect::default();
                 Some(existing_state(id, response.into_inner())?)
             }
-            Err(status) => patience.wait_after(status).await.map(|()| None)?,
+            Err(status) => reconnect.wait_after(status).await.map(|()| None)?,
         };
-        if let Some(state) = state {
+        if let Some(mut state) = state {
+            add_failure(&mut rpc, &mut state).await;
             let is_reached = match until {
                 Until::Start => state.status() != InstanceStatus::Pending,
                 Until::End => has_ended(&state),
@@ -252,14 +260,12 @@ pub(super) fn has_ended(state: &Instance) -> bool {
     matches!(state.status(), Canceled | Completed | Failed | Terminated)
 }
 
-fn timed_out(id: &str, time: Duration) -> Failure {
+fn timed_out(id: &str, until: Until, time: Duration) -> Failure {
+    let awaited = if until == Until::Start { "started" } else { "ended" };
     let time = humantime::format_duration(time);
     Failure::new(
         Reason::TimedOut,
-        format!(
-            "instance {} did not reach the awaited state within {time}",
-            output::escape_controls(id)
-        ),
+        format!("instance {} has not {awaited} after {time}", output::escape_controls(id)),
     )
 }
 
