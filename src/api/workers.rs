@@ -18,11 +18,17 @@ const HUB_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 struct LogOnDrop {
     hub: String,
     worker: String,
+    address: String,
 }
 
 impl Drop for LogOnDrop {
     fn drop(&mut self) {
-        tracing::info!(hub = self.hub, worker = self.worker, "worker disconnected");
+        tracing::info!(
+            hub = self.hub,
+            worker = self.worker,
+            address = self.address,
+            "worker disconnected"
+        );
     }
 }
 
@@ -40,6 +46,7 @@ impl Api {
         tracing::info!(
             hub = name,
             worker = worker.name,
+            address = worker.address,
             turns = limit(request.max_concurrent_orchestration_work_items),
             activities = limit(request.max_concurrent_activity_work_items),
             entities = limit(request.max_concurrent_entity_work_items),
@@ -47,7 +54,8 @@ impl Api {
                 request.work_item_filters.as_ref().is_some_and(|it| *it != Default::default()),
             "worker connected"
         );
-        let disconnected = LogOnDrop { hub: name, worker: worker.name.clone() };
+        let disconnected =
+            LogOnDrop { hub: name, worker: worker.name.clone(), address: worker.address.clone() };
         let api = self.clone();
         let closing = async move {
             // The stream drops this future when it ends.

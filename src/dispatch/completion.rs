@@ -21,6 +21,7 @@ use super::queue::{
     ClaimResult, LeaseEnd, LeaseId, StoreResult, WorkKey, WorkKind, index_of, is_partial,
 };
 use super::token::{CompletionToken, LeasedWork};
+use super::unknown_names::UnknownNameWarnings;
 use crate::engine::command::{
     CompleteActivity, CompleteBatch, CompleteTurn, FailBatch, FailTurn, TurnId,
 };
@@ -101,6 +102,7 @@ impl Drop for LeaseGuard<'_> {
 pub(crate) struct CompletionHandler {
     pub(super) dispatcher: Arc<Dispatcher>,
     pub(super) policy: PolicyHandle,
+    pub(super) unknown_names: UnknownNameWarnings,
 }
 
 impl CompletionHandler {
@@ -452,6 +454,7 @@ impl CompletionHandler {
         command: Command,
     ) -> Result<(), CompletionError> {
         let CompletionTarget { hub, key, lease, .. } = guard.target;
+        self.unknown_names.check(&self.dispatcher, *hub, key.instance(), &command);
         let arrived = self.dispatcher.clock.now();
         let command = command.into_bytes_with_limits(&self.policy.get().limits.engine);
         let partition = self.of(*hub, key.instance());

@@ -59,6 +59,7 @@ pub(crate) mod queue;
 pub(crate) mod streams;
 #[cfg(test)]
 mod tests;
+mod unknown_names;
 pub(crate) mod work_item;
 pub(crate) mod work_queues;
 pub(crate) mod worker_reports;
@@ -165,7 +166,11 @@ impl Dispatch {
         });
         let lease_transfer =
             Arc::new(LeaseTransfer { dispatcher: dispatcher.clone(), peers: peers.clone() });
-        let completions = CompletionHandler { dispatcher: dispatcher.clone(), policy: rules };
+        let completions = CompletionHandler {
+            dispatcher: dispatcher.clone(),
+            policy: rules,
+            unknown_names: Default::default(),
+        };
         let leader_service = Arc::new(LeaderService {
             dispatcher: dispatcher.clone(),
             completions,

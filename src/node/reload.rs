@@ -91,7 +91,10 @@ impl Reloader {
         }
         let waiting = &report.restart_required;
         if !waiting.is_empty() && *waiting != last.restart_required {
-            tracing::warn!(?waiting, "restart the node to apply these changed settings");
+            tracing::warn!(
+                waiting = waiting.join(", "),
+                "restart the node to apply these changed settings"
+            );
         }
         report
     }

@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use crate::run;
-use crate::support::actions::{create_timer, schedule_task, start_child};
+use crate::support::actions::{create_timer, fail, failure, schedule_task, start_child};
 use crate::support::{TestServer, Worker, WorkerOptions, wait};
 
 /// Repeats `durahub instance get` until the first reason why the instance waits contains a text.
@@ -62,7 +62,7 @@ async fn workers_and_work_without_a_worker_are_listed() {
 }
 
 #[tokio::test]
-async fn an_instance_names_the_timer_event_lock_or_child_that_it_waits_for() {
+async fn an_instance_names_the_timer_event_or_child_that_it_waits_for() {
     let server = TestServer::start().await;
     let client = server.client();
     let mut worker = Worker::connect(&client, WorkerOptions::default()).await;
@@ -82,4 +82,40 @@ async fn an_instance_names_the_timer_event_lock_or_child_that_it_waits_for() {
     let later = ["instance", "start", "Order", "--id", "later", "--at", "5h"];
     run(&server, &later).await.code(0);
     until_waiting(&server, "later", "Starts at ").await;
+}
+
+#[tokio::test]
+async fn an_instance_says_that_workers_have_refused_it() {
+    let server = TestServer::start().await;
+    let mut worker = Worker::connect(&server.client(), WorkerOptions::default()).await;
+    server.client().start("a", "Order", "").await;
+    // The delay after a refusal doubles, so the command soon runs within one delay.
+    let refuse = async {
+        loop {
+            let turn = worker.next_turn().await;
+            worker.abandon_turn(&turn).await;
+        }
+    };
+    tokio::select! {
+        () = refuse => {}
+        () = until_waiting(&server, "a", "Workers have returned it without a result") => {}
+    }
+}
+
+#[tokio::test]
+async fn the_log_says_once_that_a_worker_does_not_know_a_name() {
+    let server = TestServer::start().await;
+    let mut worker = Worker::connect(&server.client(), WorkerOptions::default()).await;
+    let unknown = "OrchestratorNotRegisteredError";
+    for (id, error_type) in [("a", "KeyError"), ("b", unknown), ("c", unknown)] {
+        server.client().start(id, "Order", "").await;
+        let turn = worker.next_turn().await;
+        worker.complete_turn(&turn, vec![fail(1, failure(error_type, ""))]).await;
+    }
+    worker.drop_stream();
+    server.wait_for_log("worker disconnected").await;
+    let log = server.log();
+    let warnings: Vec<_> = log.lines().filter(|it| it.contains("does not know the name")).collect();
+    assert!(matches!(warnings[..], [line] if line.contains(r#""instance":"b""#)), "{log}");
+    assert!(!log.contains(r#""entities":0"#), "a worker without a limit serves entities: {log}");
 }

@@ -39,7 +39,7 @@ impl HubQueue {
             ItemState::Delayed(delayed) => (&delayed.item, delayed.item.age.0, None),
             ItemState::Leased(lease) => (&lease.item, lease.begun, Some(lease.stream)),
         };
-        let accepts = |stream: &&StreamState| stream.accepts(key.kind(), &item.ready_key);
+        let accepts = |stream: &&StreamState| stream.handles(key.kind(), &item.ready_key);
         Some(ItemStatus {
             leased_to,
             since,
@@ -57,7 +57,7 @@ impl HubQueue {
         let mut unclaimed = Vec::new();
         for kind in WorkKind::ALL {
             for (key, waiting, (since, _)) in self.queues[kind as usize].groups() {
-                if !streams.iter().any(|stream| stream.accepts(kind, key)) {
+                if !streams.iter().any(|stream| stream.handles(kind, key)) {
                     let class = key.class.clone();
                     unclaimed.push(UnclaimedGroup { kind, class, waiting, since });
                 }

@@ -56,8 +56,12 @@ pub(crate) struct StreamState {
 
 impl StreamState {
     pub(crate) fn accepts(&self, kind: WorkKind, ready_key: &ReadyKey) -> bool {
-        self.id > ready_key.refused_up_to
-            && (self.streams_history || !ready_key.needs_history_streaming)
+        self.id > ready_key.refused_up_to && self.handles(kind, ready_key)
+    }
+
+    /// Whether the worker can process such an item, even if it has refused the item a moment ago.
+    pub(crate) fn handles(&self, kind: WorkKind, ready_key: &ReadyKey) -> bool {
+        (self.streams_history || !ready_key.needs_history_streaming)
             && self.filter.accepts(kind, &ready_key.class)
     }
 
