@@ -294,6 +294,8 @@ fn node_prints_only_the_banner_until_it_is_asked_to_stop() {
         let [printed, log] = [0, 1].map(|_| NamedTempFile::new().unwrap());
         let child = durahub(folder.path())
             .env("DURAHUB_LOG_FORMAT", "text")
+            // On a machine that allows few open files, the node would log that it lowers the default limit.
+            .env("DURAHUB_CONNECTIONS", "100")
             .stdout(printed.reopen().unwrap())
             .stderr(log.reopen().unwrap())
             .spawn()

@@ -38,8 +38,8 @@ enum HubCommand {
     },
     /// List all task hubs and how long they keep ended instances.
     ///
-    /// If a task hub has no retention of its own, the setting of the server applies. The list shows such times in
-    /// parentheses.
+    /// If a task hub has no retention of its own, the setting of the server applies. The list marks such times with
+    /// "(default)".
     List,
     /// Show how long a task hub keeps ended instances, or change these times.
     ///

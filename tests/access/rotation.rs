@@ -282,12 +282,12 @@ async fn certificate_that_expires_soon_is_reported() {
     let args = [("cert", &cert), ("key", &key), ("ca", &ca_file)];
     let args = args.map(|(name, path)| format!("--peer-tls-{name}-file={}", path.display()));
     let args = args.each_ref().map(String::as_str);
-    let checked = std::process::Command::new(env!("CARGO_BIN_EXE_durahub"))
-        .args(["config", "check"])
-        .args(args)
-        .output()
-        .unwrap();
-    let checked = String::from_utf8(checked.stdout).unwrap();
+    let check_config = || {
+        let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_durahub"));
+        String::from_utf8(wait::output(command.args(["config", "check"]).args(args)).stdout)
+            .unwrap()
+    };
+    let checked = check_config();
     let warning = "a certificate in peer_tls.cert_file expires in 10 days";
     assert!(checked.contains(&format!("# Warning: {warning}")), "{checked}");
 
@@ -306,10 +306,14 @@ async fn certificate_that_expires_soon_is_reported() {
     assert!((10.0..11.0).contains(&days_left().await));
 
     let next = ca.issue_for(100 * DAY, folder.path(), "next", &hosts);
-    std::fs::rename(next.cert, cert).unwrap();
-    std::fs::rename(next.key, key).unwrap();
+    std::fs::rename(next.cert, &cert).unwrap();
+    std::fs::rename(next.key, &key).unwrap();
     wait::until("the new expiry is reported", async || days_left().await > 99.0).await;
     assert_eq!(server.log().matches("expires in").count(), 1, "there is no other warning");
+
+    ca.issue_for(Duration::ZERO, folder.path(), "node", &hosts);
+    let checked = check_config();
+    assert!(checked.contains("a certificate in peer_tls.cert_file has expired"), "{checked}");
 }
 
 /// A named pipe in place of a file, so that the test decides when the server's read of the file ends.

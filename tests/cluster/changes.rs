@@ -7,7 +7,7 @@ use tonic::Code;
 
 use crate::load::Load;
 use crate::nodes::{Cluster, ClusterOptions};
-use crate::support::actions::complete;
+use crate::support::actions::{complete, schedule_task};
 use crate::support::wait::{until, within};
 use crate::support::{Worker, WorkerOptions};
 use crate::{measures, setting};
@@ -155,4 +155,37 @@ async fn first_node_of_a_cluster_becomes_an_ordinary_member() {
         "an acknowledged instance is lost"
     );
     cluster.wait_until_balanced(4).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn next_leader_knows_the_lost_deliveries_of_an_activity() {
+    let mut cluster =
+        Cluster::prepare(ClusterOptions { partitions: 1, ..ClusterOptions::default() }).await;
+    for node in &mut cluster.nodes {
+        node.args.extend(["--max-deliveries=2", "--redelivery-grace=100ms"].map(str::to_owned));
+    }
+    cluster.start_three(1).await;
+    cluster.wait_until_balanced(3).await;
+    let leader = cluster.leader(1, 1).unwrap();
+    let mut worker = Worker::connect(&cluster.client(leader), WorkerOptions::default()).await;
+    cluster.client(leader).start("a", "Order", "").await;
+    let turn = worker.next_turn().await;
+    worker.complete_turn(&turn, vec![schedule_task(1, "Crash", "")]).await;
+    worker.next_activity().await;
+    worker.reconnect().await.unwrap();
+    // The leader sends the activity again only after it has committed the lost delivery.
+    worker.next_activity().await;
+    cluster.kill9(leader);
+    cluster.restart(leader).await;
+    cluster.wait_until_balanced(3).await;
+
+    let client = cluster.client(leader % 3 + 1);
+    let mut worker = Worker::connect(&client, WorkerOptions::default()).await;
+    worker.next_activity().await;
+    worker.reconnect().await.unwrap();
+    let turn = worker.next_turn().await;
+    assert!(
+        turn.history.result(1).is_some_and(|result| result.is_err()),
+        "the activity has failed"
+    );
 }

@@ -11,7 +11,7 @@ const REFUSED: Option<i32> = Some(78);
 
 impl Cluster {
     /// Starts three processes, beginning with the number `first`, and waits until they are ready.
-    async fn start_three(&mut self, first: u64) {
+    pub(crate) async fn start_three(&mut self, first: u64) {
         (first..first + 3).for_each(|id| self.launch(id));
         for id in first..first + 3 {
             self.wait_until_ready(id).await;

@@ -2,6 +2,7 @@
 //!
 //! - [`kills`]: `kill -9` of any node and of leaders, pauses, a lost majority;
 //! - [`cuts`]: links between nodes that deliver nothing, in one direction or both;
+//! - [`clocks`]: a node with a wrong clock;
 //! - [`copies`]: copied data folders, and nodes at new addresses;
 //! - [`changes`]: rolling restarts, nodes that join, leave and are replaced;
 //! - [`feeds`]: work of all leaders at any gateway;
@@ -24,6 +25,8 @@
 #![allow(clippy::unwrap_used)]
 
 mod changes;
+#[cfg(target_os = "linux")]
+mod clocks;
 mod copies;
 mod cuts;
 mod feeds;

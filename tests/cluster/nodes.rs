@@ -49,6 +49,8 @@ pub(crate) struct Process {
     reach: String,
     /// More arguments of the node's command line.
     pub(crate) args: Vec<String>,
+    /// More environment variables of the process.
+    pub(crate) variables: Vec<(&'static str, PathBuf)>,
     child: Option<Child>,
 }
 
@@ -70,7 +72,7 @@ pub(crate) fn binary() -> std::ffi::OsString {
 async fn process(id: u64, links: &Links, options: ClusterOptions) -> Process {
     let [grpc, http, peer] = std::array::from_fn(|_| ports::free().to_string());
     let reach = if options.links { links.open(id, peer.clone()).await } else { peer.clone() };
-    Process { id, grpc, http, peer, reach, args: Vec::new(), child: None }
+    Process { id, grpc, http, peer, reach, args: Vec::new(), variables: Vec::new(), child: None }
 }
 
 impl Cluster {
@@ -187,6 +189,7 @@ impl Cluster {
             .arg("--data-dir")
             .arg(data)
             .args(&node.args)
+            .envs(node.variables.clone())
             .stdin(Stdio::null())
             .stdout(File::from(std::os::fd::OwnedFd::from(log.try_clone().expect("a handle"))))
             .stderr(log)
