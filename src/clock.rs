@@ -27,10 +27,9 @@ pub fn now() -> i64 {
     i64::try_from(elapsed.as_nanos()).unwrap_or(i64::MAX)
 }
 
-/// Returns the end of a time limit that begins now. `None` if the clock cannot represent that time; then there is no
-/// limit.
+/// Returns the instant `limit` from now, or `None` (no deadline) if that overflows.
 ///
-/// Use this function for time limits from requests: `Instant + Duration` panics if the sum is too large.
+/// Use this function for timeouts from requests, because `Instant + Duration` panics on overflow.
 #[must_use]
 pub fn deadline(limit: Duration) -> Option<Instant> {
     Instant::now().checked_add(limit)

@@ -82,7 +82,8 @@ pub struct ApplyOutcome<E> {
     pub changes: Changes,
     /// Reply to the caller that proposed the command.
     pub reply: Bytes,
-    /// Effects of the command. [`StateMachine::committed`] receives them when the changed rows can be read.
+    /// Hints for the leader that there is new work. [`StateMachine::committed`] receives them once the changed rows are
+    /// readable.
     pub effects: Vec<E>,
 }
 
@@ -91,8 +92,8 @@ pub trait StateMachine: Send + Sync + 'static {
     /// Type of the effects. An effect is a hint for the leader that there is something to do now.
     type Effect: Send + 'static;
 
-    /// Version of the set of commands that this state machine knows. A program increases it when it adds a command. It
-    /// must not propose this command before [`Partition::all_nodes_know`](crate::Partition::all_nodes_know) is true.
+    /// Version of this state machine's set of commands. Increase it when you add a command. Do not propose the new
+    /// command until [`Partition::all_nodes_know`](crate::Partition::all_nodes_know) returns true for the new version.
     const COMMAND_SET: u32 = 0;
 
     /// Applies one command. Each replica calls it once per command, in log order.

@@ -45,8 +45,7 @@ impl SliceQuery for ListLocks {
     }
 
     fn slice(answer: LocksAnswer) -> Slice<own::EntityLock> {
-        // The answer does not say whether the partition has further locks. Therefore the list reads slices until a
-        // slice is empty.
+        // A partition does not report whether it has more locks. So only an empty slice marks the end.
         let reached = answer.locks.last().map(|lock| cursor(&lock.entity));
         let rows = answer.locks.len() as u64;
         let entry = |lock: EntityLock| (cursor(&lock.entity), lock_response(lock));

@@ -68,7 +68,7 @@ impl Api {
                     self.close_deleted_hub(&name).await;
                 }
                 match class {
-                    // The configuration names this task hub, so the operator knows it.
+                    // Task hubs from the configuration are no news to the operator, so `debug` is enough.
                     AdmissionClass::Always => tracing::debug!(hub = name, id, "task hub created"),
                     _ => tracing::info!(hub = name, id, recreate, "task hub created"),
                 }

@@ -121,12 +121,11 @@ impl Api {
                 };
                 let query = GetState { at: at.clone(), payloads, limit: SEND_LIMIT as u64 };
                 let state = reader.read_inline(query).await?;
-                // The orchestration can restart or continue as new while the call waits for memory for its response.
-                // Then the instance no longer has the expected status, and the call continues to wait.
+                // Check the status again: the orchestration may have restarted or continued as new while this call was
+                // waiting in `reserve_response`.
                 let is_met = match &state.state {
                     Some(state) => condition.is_met_by(state.orchestration_status()),
-                    // If the state is too large, the answer does not contain it. Therefore the status must be read
-                    // separately.
+                    // `GetState` omits a state that is too large for a message, so read the status separately.
                     None if state.too_large.is_some() => {
                         let head = reader
                             .read_inline(GetHead { at: at.clone(), steps: false })

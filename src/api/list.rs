@@ -158,8 +158,8 @@ impl Api {
                     states.extend(read.map(|(at, state)| (merge_key(at, newest_first), state)));
                 }
             }
-            // A node of an older version ignores the conditions for the name, the tags, the parent and the last update.
-            // Therefore they are checked again here.
+            // A partition leader with an older version does not filter by name, tags, parent or time of the last
+            // update. So this node applies these filters again.
             states.retain(|(_, state)| {
                 list.includes_name_and_tags(&state.name, &state.tags)
                     && list.includes_parent(state.parent_instance_id.as_ref().map(Text::as_str))
@@ -201,8 +201,8 @@ impl SliceQuery for ListInstances {
     }
 }
 
-/// Converts a cursor of a partition to its sort key in the merged list, and back. The merged list is always in ascending
-/// order. So if the newest instances come first, the keys have inverted times.
+/// Converts a partition's cursor to a sort key for the merge. The merge always sorts in ascending order, so
+/// `newest_first` inverts the time. Calling the function on a sort key restores the cursor.
 fn merge_key(cursor: ListCursor, newest_first: bool) -> ListCursor {
     ListCursor { time: if newest_first { !cursor.time } else { cursor.time }, ..cursor }
 }
@@ -228,7 +228,7 @@ pub(super) fn statuses(field: &str, numbers: &[i32]) -> Result<Vec<i32>, Status>
 mod tests {
     use super::*;
 
-    /// During an upgrade, the leader of a partition can have an older version. It ignores the requested order.
+    /// During an upgrade, a partition leader with an older version may ignore the requested sort order.
     #[test]
     fn a_list_in_the_wrong_order_is_refused() {
         let query = ListInstances { newest_first: true, ..Default::default() };

@@ -85,7 +85,7 @@ pub struct ApiSettings {
 pub enum PortState {
     /// The port accepts calls.
     Open,
-    /// The port accepts no new calls, and the worker streams end. Waiting calls continue.
+    /// The port accepts no new calls, and the worker streams end. Calls that wait for an instance continue.
     Closing,
     /// All calls end.
     Closed,

@@ -191,8 +191,8 @@ impl<Q: SliceQuery> MergedList<Q> {
             let first = buffered
                 .filter_map(|(index, (_, slice))| Some((&slice.entries.front()?.0, index)))
                 .min();
-            // The first buffered entry is returned only if no partition can have an earlier entry. A partition without
-            // buffered entries may store such an entry, so it must be read first.
+            // A partition with an empty buffer may still store an entry that sorts before `first`. Read that partition
+            // before `first` is returned.
             let unread = self.unread();
             let unread =
                 unread.filter(|(reached, _)| first.is_none_or(|(cursor, _)| *reached < cursor));
@@ -213,9 +213,8 @@ impl<Q: SliceQuery> MergedList<Q> {
         Ok(entries)
     }
 
-    /// Finds the partition that must be read next: its buffered entries are used up, but it may store further entries.
-    /// If there are several such partitions, the function selects the one whose next entry can come first. The result
-    /// contains the cursor at which the read must continue, and the index of the partition.
+    /// Returns the cursor and the index of the partition to read next. A partition needs a read if its buffer is empty
+    /// and it may have more entries. Among these partitions, the lowest cursor wins.
     fn unread(&self) -> Option<(&ListCursor, usize)> {
         let sources = self.sources.iter().enumerate();
         let unread = sources.filter(|(_, (_, slice))| slice.entries.is_empty());
@@ -257,9 +256,9 @@ pub(super) struct PageToken {
     time: i64,
     #[prost(string, tag = "3")]
     instance: String,
-    /// Bytes whose base64 text is the instance id. So the encoded token contains the id as readable text, which the
-    /// tests of one SDK expect. Empty if the id contains characters that base64 text cannot contain. The server does
-    /// not read this field.
+    /// Makes the instance id visible in the base64 text of the token, because the tests of one SDK look for the id
+    /// there. The value is the id, decoded as base64. Empty if the id has characters outside the base64 alphabet. The
+    /// server never reads this field.
     #[prost(bytes = "vec", tag = "4")]
     readable: Vec<u8>,
 }
@@ -271,7 +270,8 @@ impl PageToken {
         let padded = format!("{instance:A<width$}", width = instance.len().next_multiple_of(4));
         let id = URL_SAFE_NO_PAD.decode(padded).unwrap_or_default();
         let mut token = PageToken { order, time, instance, readable: id.clone() };
-        // Base64 converts three bytes at a time. The id is readable only if a multiple of three bytes precedes it.
+        // Base64 encodes groups of three bytes. So the id is visible in the token only if its bytes start at a
+        // multiple of three bytes.
         while !(token.encoded_len() - id.len()).is_multiple_of(3) {
             token.readable.insert(0, 0);
         }

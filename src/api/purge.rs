@@ -40,7 +40,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(100);
 const NODES_PER_READ: usize = 8;
 /// Maximum time that a purge by id waits for the end of descendants that are being terminated.
 const TERMINATION_TIMEOUT: Duration = Duration::from_secs(30);
-/// Minimum pause before a purge reads descendants again that are being terminated.
+/// Minimum polling interval while a purge waits for descendants to terminate.
 const TERMINATION_PAUSE: Duration = Duration::from_millis(50);
 /// Maximum number of purges by filter that run at the same time on this node. Further purges wait.
 pub(crate) const FILTERS_AT_ONCE: usize = 2;
@@ -229,7 +229,7 @@ impl Api {
     ) -> Result<Result<usize, String>, Status> {
         let mut levels: Vec<Vec<PurgeTarget>> = Vec::new();
         let mut known = BTreeSet::from([root.clone()]);
-        // Ids of the instances that the recursive termination of an ancestor reaches.
+        // Ids of the instances that will be terminated because an ancestor is being terminated recursively.
         let mut terminated = BTreeSet::new();
         let mut level = vec![TreeNodeRef::root(root)];
         while !level.is_empty() {

@@ -1,7 +1,7 @@
 //! Explains to operators what an orchestration waits for.
 //!
-//! The rows of an orchestration contain its unfinished steps. The leader of its partition knows whether a worker has the
-//! work item of a step, and how many workers accept it. Each step becomes a sentence.
+//! The response has one reason for each unfinished step, such as an activity or a timer. The steps come from storage.
+//! The partition's leader adds whether a worker is executing a step, and how many workers could execute it.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -20,10 +20,9 @@ use crate::engine::{InstanceKey, is_entity};
 
 /// Maximum number of reasons in a response.
 const REASONS_MAX: usize = 5;
-/// If an orchestration waits for a child, the response also explains what the child waits for, and so on. This is the
-/// maximum number of children.
-const CHILDREN_MAX: usize = 4;
-/// Maximum number of entities for which the server looks for the owner of a lock.
+/// Maximum depth to which a response explains what nested child orchestrations wait for.
+const CHILD_DEPTH_MAX: usize = 4;
+/// Maximum number of entities that are checked to find out who blocks a lock request.
 const LOCKS_MAX: usize = 50;
 
 /// Name and node of each connected worker, by its cluster-wide stream id.
@@ -38,9 +37,9 @@ impl Api {
         permit: &RequestPermit,
     ) -> Result<Response<own::GetWaitingReasonsResponse>, Status> {
         let reserved = self.reserve_response(permit).await?;
-        // A search for the names asks all nodes, so each call searches at most once.
+        // Looking up the names of workers takes a request to every node, so the result is cached for this call.
         let workers = OnceCell::new();
-        let reasons = self.explain(hub, instance, CHILDREN_MAX, &workers).await?;
+        let reasons = self.explain(hub, instance, CHILD_DEPTH_MAX, &workers).await?;
         let reasons = reasons.map_or_else(Vec::new, |(_, reasons)| reasons);
         Ok(reserved.respond(own::GetWaitingReasonsResponse { reasons }))
     }
@@ -115,7 +114,7 @@ impl Api {
             reasons.push(self.call_reason(hub, instance, call, workers).await?);
         }
         for (index, child) in steps.children.iter().take(REASONS_MAX).enumerate() {
-            // Only the first child is explained. Otherwise the cost would grow with each level of children.
+            // Recurse only into the first child. Otherwise the number of reads would grow exponentially with the depth.
             let explained = match children.checked_sub(1).filter(|_| index == 0) {
                 Some(children) => Box::pin(self.explain(hub, child, children, workers)).await?,
                 None => None,
@@ -139,8 +138,8 @@ impl Api {
         Ok(Some((record.name, reasons)))
     }
 
-    /// Asks the leader of an instance for the state of its work items, and finds the names of the workers that have
-    /// them.
+    /// Asks the partition's leader for the states of an instance's work items. If an item is leased, also looks up the
+    /// names of the workers.
     async fn item_states<'a>(
         &self,
         hub: u32,
@@ -171,8 +170,8 @@ impl Api {
         names
     }
 
-    /// Explains which orchestration has the lock that `instance` waits for. A lock request visits the entities of `set`
-    /// in this order.
+    /// Explains which orchestration holds the lock that `instance` waits for. `set` lists the requested entities in
+    /// locking order.
     async fn lock_reason(
         &self,
         hub: u32,
@@ -199,14 +198,14 @@ impl Api {
 
     /// Returns the orchestration that has locked an entity.
     async fn lock_owner(&self, hub: u32, entity: &str) -> Result<Option<LockParty>, Status> {
-        // The first entity whose id begins with this id is the entity itself, if it is locked.
+        // `ListLocks` searches by prefix. An exact match sorts first, so one result is enough.
         let query = ListLocks { hub, prefix: entity.to_owned(), limit: 1, ..Default::default() };
         let locks = read_partition(self.0.partitions.of(hub, entity), query).await?.locks;
         let lock = locks.into_iter().find(|lock| lock.entity == entity);
         Ok(lock.and_then(|lock| lock.owner))
     }
 
-    /// Explains what the called operation of an entity waits for.
+    /// Explains why an orchestration's call to an entity has not returned yet.
     async fn call_reason(
         &self,
         hub: u32,
@@ -250,8 +249,8 @@ struct WorkStates<'a> {
 }
 
 impl WorkStates<'_> {
-    /// Explains what a work item waits for. `index` is its position in the states, `what` describes it, and `since` is
-    /// the time at which it was created.
+    /// Explains what the work item at `index` in `self.states.items` waits for. `what` names the item in the text, for
+    /// example "activity SendMail". `since` is the item's creation time.
     fn reason(&self, index: usize, what: &str, name: &str, since: i64) -> WaitingReason {
         let state = self.states.items.get(index).copied().unwrap_or_default();
         let mut reason = WaitingReason {
@@ -311,12 +310,13 @@ fn suspension_reason(since: i64, reason: &str, events: u32) -> WaitingReason {
     WaitingReason { kind, text, since, ..Default::default() }
 }
 
-/// Explains the earliest timer. `is_only` means that the orchestration waits for nothing else that is known.
+/// Describes the wait for the earliest timer. `is_only` is true if no other reason was found. In that case, the text
+/// adds that the orchestration may also be waiting for an event.
 fn timer_reason(steps: &OpenSteps, is_only: bool) -> Option<WaitingReason> {
     let until = timestamp(*steps.timers.first()?);
     let event = if is_only { ", or for an event" } else { "" };
     let mut text = format!("Waiting for a timer {}{event}.", at_time(&until));
-    // SDKs wait with a timer before they repeat a failed activity.
+    // The timer may be the SDK's backoff before it retries a failed activity, so mention the failures.
     if let Some(failures) = steps.failures.as_ref().filter(|_| steps.activities.is_empty()) {
         text += &failure_text(failures);
     }

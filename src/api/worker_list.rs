@@ -11,9 +11,9 @@ use super::{Api, SEND_LIMIT};
 use crate::admission::throttle::RequestPermit;
 use crate::engine::time::timestamp;
 
-/// Maximum size of the workers in a response, in bytes. The rest of the message is for the unclaimed work.
+/// Maximum size of the worker list in a response, in bytes. The rest of the response lists work that no worker accepts.
 const WORKERS_BYTES: usize = SEND_LIMIT / 2;
-/// Maximum number of entries for unclaimed work in a response.
+/// Maximum number of entries in the list of work that no worker accepts.
 const UNCLAIMED_MAX: usize = 200;
 
 impl Api {

@@ -41,7 +41,7 @@ impl Api {
         user_agent: String,
     ) -> WorkerStream {
         let name = self.0.dispatch.metrics.hub_name(hub).to_string();
-        // Workers send 0 if they state no limit. The line then has no such field.
+        // A limit of 0 means that the worker has set none. The log line omits such limits.
         let limit = |stated: i32| (stated > 0).then_some(stated);
         tracing::info!(
             hub = name,
@@ -58,12 +58,12 @@ impl Api {
             LogOnDrop { hub: name, worker: worker.name.clone(), address: worker.address.clone() };
         let api = self.clone();
         let closing = async move {
-            // The stream drops this future when it ends.
+            // Logs the disconnect when the worker stream ends and drops this future.
             let _disconnected = disconnected;
             tokio::select! {
                 () = api.wait_until_closing() => {}
-                // When the task hub is deleted, its worker streams must end. The workers then connect again. This is
-                // necessary because a new task hub with the same name has another number.
+                // End the stream when its task hub is deleted, so that the worker reconnects. The stream is bound to
+                // the number of the task hub, and a recreated task hub gets a new number.
                 () = api.0.dispatch.queues.hub_deleted(hub) => {}
                 () = api.wait_until_hub_deleted(hub) => {}
             }

@@ -72,8 +72,8 @@ impl Authorizer {
         let decision = self.decide(&identity, rule, hub(&head));
         let is_audited = rule.is_some_and(|rule| rule.audited)
             || matches!(decision, Err(Denial::Forbidden(_)))
-            // The message of this call names the task hub, and only the handler reads the message. So the handler may
-            // still deny the call, and the call then needs an audit line.
+            // For `ReadNamed`, the handler checks the caller's role, because the task hub is named in the request body.
+            // A denial by the handler also needs an audit line.
             || (decision.is_ok() && is_rule_for(Requirement::ReadNamed));
         let mut audit_line = (is_audited && self.0.audit.is_enabled()).then(|| {
             let connection = head.extensions.get::<ConnectionInfo>();
@@ -105,7 +105,7 @@ impl Authorizer {
         if let Some(line) = &mut audit_line {
             let code = code_of(&response);
             line.is_allowed = match code {
-                // The gRPC port can refuse an operator without a certificate (`gateway/operators.rs`).
+                // `gateway/operators.rs` can still deny a change of the cluster after this layer has allowed the call.
                 Code::Unauthenticated => false,
                 Code::PermissionDenied => !is_rule_for(Requirement::ReadNamed),
                 _ => true,

@@ -99,8 +99,8 @@ pub struct CallRule {
     pub path: &'static str,
     /// Condition that the caller must meet.
     pub needs: Requirement,
-    /// Whether the audit log contains the allowed calls. It always contains the calls that were denied because of a
-    /// missing role.
+    /// Whether the call is written to the audit log when it is allowed. A call that is denied for a missing role is
+    /// always written.
     pub audited: bool,
 }
 
@@ -116,13 +116,14 @@ impl CallRule {
         self.path.starts_with(ADMIN)
     }
 
-    /// Whether the caller decides how long the call lasts. Such a call ends when the credentials of its caller expire.
+    /// Whether the caller can keep the call open for a long time, as with a stream. Such a call ends when the caller's
+    /// credentials expire.
     pub(crate) fn is_long_lived(&self) -> bool {
         LONG_LIVED.contains(&self.path)
     }
 }
 
-/// Paths of the calls whose duration the caller decides.
+/// Paths of the calls that a caller can keep open for a long time.
 const LONG_LIVED: &[&str] = &[
     "/TaskHubSidecarService/GetWorkItems",
     "/TaskHubSidecarService/WaitForInstanceStart",

@@ -173,8 +173,8 @@ impl Authorizer {
         let mut state = load_rules(&self.0.settings)?;
         let mut current = self.0.state.write();
         if self.refresh_interval().is_some() {
-            // The downloaded keys stay in use. They are copied only now, because a download may have replaced them
-            // while the files were read.
+            // Keep the issuer's downloaded keys. Copy them under the write lock, so that the result of a concurrent
+            // download is not lost.
             state.keys = current.keys.clone();
         }
         *current = Arc::new(state);

@@ -126,7 +126,7 @@ pub(super) async fn run(args: ClusterArgs) -> anyhow::Result<()> {
     execute(command, &args.endpoint, &args.dial).await.map_err(with_exit_code)
 }
 
-/// Gives the error of a request the exit code that it has in all commands.
+/// Adds the matching exit code to an `AdminError`. Other errors are returned unchanged.
 fn with_exit_code(error: anyhow::Error) -> anyhow::Error {
     let reason = match error.downcast_ref::<AdminError>() {
         Some(AdminError::Refused(_)) => Reason::Refused,
@@ -222,8 +222,8 @@ fn check_remaining_copies(status: &StatusResponse, removed: u64) -> Result<(), F
     }
 }
 
-/// Checks that the cluster contains only nodes with an address in `keep`. The check ignores a reserved node id if no
-/// node with this id votes in a partition.
+/// Checks that `keep` contains the address of every cluster member. A node whose id is only reserved counts as a member
+/// once it votes in a partition.
 fn check_scale_in(status: &StatusResponse, keep: &[String]) -> anyhow::Result<String> {
     let is_member = |node: &&NodeStatus| match node.state() {
         NodeState::Expected => node.votes_in > 0,
@@ -321,7 +321,7 @@ fn table(status: &StatusResponse) -> String {
     )
 }
 
-/// Returns a line that explains why the status may be outdated. Returns an empty text if it is not.
+/// Returns a warning line if the status may be outdated, otherwise an empty string.
 fn warning(status: &StatusResponse) -> String {
     let id = status.node;
     let is_removed = |node: &NodeStatus| node.node == id && node.state() == NodeState::Removed;
@@ -488,8 +488,8 @@ mod tests {
         let message = check_scale_in(&status, &keep).unwrap_err().to_string();
         assert!(message.starts_with("still in the cluster: node 2 (b:8083)."), "{message}");
         check_scale_in(&status, &[keep[0].clone(), "b:8083".to_owned()]).unwrap();
-        // The check must not ignore a node that is leaving the cluster. It ignores a reserved node id only if no node
-        // with this id votes in a partition.
+        // A leaving node still counts as a member. A node whose id is only reserved counts once it votes in a
+        // partition.
         status.nodes[0].state = NodeState::Leaving.into();
         check_scale_in(&status, &keep).unwrap_err();
         status.nodes[0].state = NodeState::Expected.into();

@@ -131,8 +131,8 @@ pub(super) async fn channel(url: &str, args: &ClientArgs) -> Result<Channel, Fai
     let error: Box<dyn std::error::Error + Send + Sync> =
         match endpoint(url)?.connect_with_connector(dialer).await {
             Err(error) => error.into(),
-            // An open connection does not show yet that the server speaks gRPC. Every gRPC server answers this call, if only
-            // with `UNIMPLEMENTED`. An answer has no source error.
+            // Check that the server speaks gRPC. Any gRPC response proves this, even `UNIMPLEMENTED`. A status with a
+            // `source` is a transport error, not a response.
             Ok(channel) => {
                 let mut client = HealthClient::new(channel.clone());
                 match client.check(HealthCheckRequest::default()).await {
@@ -174,7 +174,7 @@ pub(super) fn with_scheme(url: &str) -> String {
     if url.contains("://") { url.to_owned() } else { format!("http://{url}") }
 }
 
-/// Converts the error of an argument for TLS or authentication.
+/// Converts an error about the TLS or authentication arguments to a `Failure`.
 pub(super) fn invalid_argument(error: anyhow::Error) -> Failure {
     Failure::new(Reason::Usage, format!("{error:#}"))
 }

@@ -99,7 +99,7 @@ async fn check_grpc(args: &HealthArgs) -> Option<anyhow::Result<(StatusCode, Str
             let text = "the HTTP port of the node (by default 8082) names the reason";
             Ok((StatusCode::SERVICE_UNAVAILABLE, text.to_owned()))
         }
-        // An error of the connection has a source, an error from a server has none.
+        // A status with a `source` is a transport error, so no gRPC server has responded.
         Err(status) if status.source().is_some() => return None,
         Err(status) => Err(anyhow!("{}", status.message())),
     })

@@ -120,7 +120,7 @@ pub(super) fn file(kind: &str) -> Allowed<Option<PathBuf>> {
     or("", checked(&format!("the path of a {kind}"), |_| true))
 }
 
-/// The setting accepts the names of the variants of an enum as values.
+/// Allows the variant names of an enum.
 pub(super) fn one_of<T: ValueEnum + 'static>() -> Allowed<T> {
     let name = |value: &T| value.to_possible_value().map(|name| name.get_name().to_owned());
     let names: Vec<_> = T::value_variants().iter().filter_map(name).collect();
@@ -132,8 +132,8 @@ pub(super) fn one_of<T: ValueEnum + 'static>() -> Allowed<T> {
     })
 }
 
-/// Allows several values, separated by commas or as a TOML array. `item` checks each value. Its description must
-/// describe the whole list.
+/// Allows a list, either comma-separated or as a TOML array. `item` checks each value, and `is_allowed` checks the
+/// whole list. The list takes its description from `item`.
 pub(super) fn list<T: 'static>(
     item: Allowed<T>,
     is_allowed: impl Fn(&[T]) -> bool + 'static,

@@ -84,8 +84,8 @@ impl clap::Args for Flags {
     }
 }
 
-/// The same flags for commands whose help does not list them, because they would hide everything else. The help of
-/// `durahub serve` lists them.
+/// Like `Flags`, but hidden from the help, where the many settings would bury the command's own options.
+/// `durahub serve --help` lists them.
 #[derive(Clone, Debug, Default)]
 pub struct UnlistedFlags(pub Flags);
 

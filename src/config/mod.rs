@@ -119,15 +119,14 @@ impl Config {
         flags.config.clone().or_else(|| variable().map(PathBuf::from))
     }
 
-    /// Describes the `DURAHUB_*` variables that neither a setting nor a command reads. `variables` are the names and
-    /// values of all environment variables, and `of_commands` the names of those that commands read. Values may be
-    /// secrets, so the descriptions do not contain them.
+    /// Returns a warning for each unknown `DURAHUB_*` variable in `variables`. `of_commands` lists the variables that
+    /// CLI commands read, which count as known. The warnings omit the values, which may be secrets.
     pub fn unknown_variables(
         variables: impl IntoIterator<Item = (String, String)>,
         of_commands: Vec<String>,
     ) -> Vec<String> {
-        // Kubernetes describes each Service of the namespace in such variables. If the Service `durahub` has the port
-        // `grpc`, these are DURAHUB_PORT=tcp://…, DURAHUB_SERVICE_PORT_GRPC, DURAHUB_PORT_8080_TCP_ADDR and others.
+        // Ignore the variables that Kubernetes sets for a Service named `durahub`, such as DURAHUB_PORT=tcp://…,
+        // DURAHUB_SERVICE_PORT_GRPC and DURAHUB_PORT_8080_TCP_ADDR.
         let is_of_kubernetes = |name: &str, value: &str| {
             let is_url = name.ends_with("_PORT") && value.contains("://");
             is_url || ["_SERVICE_", "_TCP", "_UDP"].iter().any(|part| name.contains(part))

@@ -5,7 +5,7 @@ use std::fmt;
 use super::{AuthMode, Config};
 use crate::admission::pressure::Watermark;
 
-/// Similarity of two names from which one is considered a misspelling of the other, from 0 to 1.
+/// Minimum similarity (0 to 1) for a "did you mean" suggestion.
 const MIN_SIMILARITY: f64 = 0.7;
 
 /// A problem of the configuration, with the origin of the value and the remedy.
@@ -46,8 +46,8 @@ impl fmt::Display for ConfigErrors {
     }
 }
 
-/// Returns the remedy for an unknown key of a file. `known` are the keys and tables that are allowed in its place, and
-/// `keys` are all settings.
+/// Returns advice on how to fix the unknown key `name` in a configuration file. `known` lists the valid names in the
+/// same table. `keys` lists the full keys of all settings.
 pub(super) fn unknown_key(name: &str, known: &[&str], keys: &[String]) -> String {
     if known.contains(&name) {
         return "this is the name of a table, not of a setting".to_owned();

@@ -26,7 +26,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Timeout of the request for the number of open work items on another node.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Number of open work items of a task hub. An open item either waits for a worker or is leased to a worker.
+/// Number of open (unfinished) work items of a task hub. Includes both waiting and leased items.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HubBacklog {
     /// Number of open orchestrator turns.

@@ -53,20 +53,18 @@ struct CompletionTarget {
     work: LeasedWork,
     key: WorkKey,
     lease: LeaseId,
-    /// Whether this leader knows the lease: it has created the lease in the current term, or has received it from the
-    /// previous leader. If not, the completion token is from an earlier leader or an earlier run of the node. Such a
-    /// completion is accepted while the item is open, even if another worker has the item now (R3.48). The first
-    /// completion wins (R3.50).
+    /// Whether this leader created the lease in its current term or received it in a leader transfer.
+    ///
+    /// If false, the lease predates a leader change or a restart. The completion still counts if the item is
+    /// unfinished, even if another worker has the item now (R3.48). The first completion wins (R3.50).
     is_known: bool,
-    /// Whether the queues of this node were complete when the search for the lease began. Complete queues contain all
-    /// open work and all leases of the previous leader.
+    /// Whether this leader had loaded all unfinished work and all transferred leases before it looked up the lease.
     was_queue_complete: bool,
 }
 
 impl CompletionTarget {
-    /// Fails if this node may still receive the lease of the completion from the previous leader. The caller must then
-    /// repeat the completion. If this node ignored the completion, it could receive the lease later, and no completion
-    /// would end that lease.
+    /// Fails if the lease is unknown but may still arrive from the previous leader. The caller must retry the
+    /// completion. Ignoring the completion would leave the item leased to a worker that has already finished it.
     fn check_queue_complete(&self) -> Result<(), Error> {
         match self.is_known || self.was_queue_complete {
             true => Ok(()),
@@ -204,7 +202,8 @@ impl CompletionHandler {
             return self.return_item(&target, "the worker has lost the entity state").await;
         }
         let Some(guard) = self.claim_lease(&target).await? else { return Ok(()) };
-        // A node of an older version does not know these tags. Its rows would differ from those of the other replicas.
+        // Older nodes drop the tags of orchestrations that an entity starts. Remove the tags until all nodes are
+        // upgraded, so that the replicas do not diverge.
         let partition = self.of(hub, target.key.instance());
         if !partition.all_nodes_know(CompleteBatch::TAGS_COMMAND_SET) {
             remove_tags(&mut result.actions);
@@ -387,11 +386,11 @@ impl CompletionHandler {
         Ok(Some(CompletionTarget { hub, work, key, lease, is_known, was_queue_complete }))
     }
 
-    /// Returns whether the queues contain all open work of the partition. Fails during a leader transfer, because the
-    /// leases now belong to the next leader.
+    /// Returns whether this leader has loaded all unfinished work of the partition. Fails during a leader transfer,
+    /// because the leases now belong to the next leader.
     ///
-    /// Call this function before the search for a lease. In the opposite order, the leases of the previous leader could
-    /// arrive after the search and before this check. The completion would then be ignored by mistake.
+    /// Call this before looking up a lease. Otherwise a transferred lease could arrive between the lookup and this
+    /// check, and its completion would be ignored by mistake.
     fn check_can_commit(&self, partition: &Partition) -> Result<bool, Error> {
         match self.dispatcher.terms.is_transferring(partition) {
             true => Err(Error::NotLeader { leader: None }),
@@ -416,8 +415,8 @@ impl CompletionHandler {
         if !is_known {
             return Ok(Some(guard(Some(LeaseEnd::Retry))));
         }
-        // During a leader transfer, `is_transferring` is true until this node has lost the leadership. From then on,
-        // `leads` is false. So the two checks detect every transfer if they run in this order.
+        // The order of the two checks matters. When a transfer finishes, `is_transferring` and `leads` both become
+        // false. Checking `leads` first could miss a transfer that finishes between the checks.
         let may_have_moved =
             || self.dispatcher.terms.is_transferring(partition) || !leads(partition);
         loop {
@@ -509,7 +508,7 @@ fn remove_tags(actions: &mut [wire::OperationAction]) {
 mod tests {
     use super::*;
 
-    /// The version before `TAGS_COMMAND_SET` decodes such an action without its tags.
+    /// `remove_tags` must produce the same action that a node older than `TAGS_COMMAND_SET` would decode.
     #[test]
     fn an_action_without_tags_keeps_its_other_fields() {
         let start = |tags: &[(&str, &str)]| {

@@ -1,12 +1,11 @@
 //! Limits how often an activity is sent to workers (`limits.max_deliveries`).
 //!
-//! An activity can end its worker, for example because it uses too much memory. Without a limit, such an activity ends
-//! one worker after the other. Therefore the leader records each lost delivery: the worker was lost or the lease has
-//! expired, and the leader has received no result. After the last allowed delivery, the activity fails.
+//! An activity can crash its worker, for example by using too much memory. Without a limit, it would crash one worker
+//! after another. So the leader counts *lost deliveries*: the worker disconnected or the lease expired before a result
+//! arrived. If the last allowed delivery is lost, the activity fails.
 //!
-//! The number of lost deliveries is in the rows of the partition, so it survives a restart and a change of the leader.
-//! An activity that returns a result needs no additional log entry. While the leader records a lost delivery, no worker
-//! gets the activity, and a late result is still accepted.
+//! The count is stored in the partition, so it survives restarts and leader changes. Only lost deliveries cost an extra
+//! log entry. While that entry is being committed, no worker gets the activity, and a late result is still accepted.
 
 use std::sync::Arc;
 
@@ -28,8 +27,9 @@ impl Dispatcher {
         }
     }
 
-    /// Records a lost delivery of an activity, or fails the activity after its last allowed delivery. `lease` is its
-    /// restored lease (`HubQueue::restore_expired_lease`), which ends when the command is committed.
+    /// Records a lost delivery of an activity. Fails the activity if this was its last allowed delivery.
+    ///
+    /// `lease` comes from `HubQueue::restore_expired_lease` and keeps the activity away from workers during the commit.
     pub(super) async fn record_lost_delivery(
         self: Arc<Self>,
         hub: u32,

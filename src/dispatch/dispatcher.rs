@@ -74,9 +74,8 @@ impl Dispatcher {
         self.metrics.update_gauges(&self.queues.loads(), self.clock.now());
     }
 
-    /// Handles an effect. An effect is a notice of the engine, for example that work is ready. `since` is the time at
-    /// which the work became ready, in nanoseconds since the Unix epoch. Returns the number of the task hub if the
-    /// effect may have added a ready item to its queue.
+    /// Handles a notification from the engine, for example that work is ready. Returns the number of the task hub if
+    /// its queue may have a new ready item. `since` is when the work became ready, in nanoseconds since the Unix epoch.
     pub(crate) fn handle_effect(&self, effect: Effect, since: i64) -> Option<u32> {
         match effect {
             Effect::TurnReady { .. }
@@ -114,8 +113,8 @@ impl Dispatcher {
         None
     }
 
-    /// Removes the waiting turn of an orchestration that was terminated without a worker. Otherwise the turn would count
-    /// as open work until a worker accepts it, and perhaps no worker does.
+    /// Removes the queued turn of an orchestration that was terminated without a worker. If no worker accepts this
+    /// orchestration, the turn would otherwise stay in the backlog forever.
     fn remove_ended_turn(&self, at: &InstanceKey) {
         let partition = self.partitions.of(at.hub, &at.instance);
         if self.terms.leading_term(partition).is_none() {
@@ -155,8 +154,8 @@ impl Dispatcher {
                 }
                 notices.is_empty()
             });
-            // The loop runs again after each notice, because the gateway of this node may have granted new credit at
-            // once. It also runs again if the dispatcher was paused or resumed in the meantime.
+            // Repeat if credit notices were sent, because the local gateway may have granted new credit in response.
+            // Also repeat if the dispatcher was paused or resumed in the meantime.
             if is_settled && paused == is_paused() {
                 return;
             }

@@ -154,8 +154,8 @@ impl HubMetrics {
             if let Some(meter) = series.by_hub.get(&hub) {
                 return meter.clone();
             }
-            // All task hubs in the shared series use the same metric handles, so the name is not needed. This function
-            // runs for every work item and must avoid the slow lookup of the name.
+            // Beyond `NAMED_HUBS`, task hubs share one time series and need no name. Skip the slow name lookup, because
+            // this function runs for every work item.
             if let (Some(other), true) = (&series.other, series.by_hub.len() >= NAMED_HUBS) {
                 return other.clone();
             }
@@ -200,8 +200,7 @@ impl HubMetrics {
 
     /// Sets the gauges of all task hubs. `now` is the current time in nanoseconds since the Unix epoch.
     pub(crate) fn update_gauges(&self, loads: &[(u32, HubLoad)], now: i64) {
-        // A task hub appears in the gauges only if it has metric handles. Its items may wait before any of its events
-        // is counted. Therefore the handles are created here.
+        // Create missing metric handles. Otherwise a task hub would have no gauges until one of its counters is used.
         loads
             .iter()
             .filter(|(_, load)| load.has_any())

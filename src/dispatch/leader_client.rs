@@ -29,7 +29,7 @@ use crate::engine::InstanceKey;
 use crate::partition::Partitions;
 use crate::partition::watch::WaitCondition;
 
-/// If the leader of an instance does not respond to a waiting call, the call continues after this delay.
+/// Pause after a failed wait request to the leader, so that the caller does not retry in a busy loop.
 const WAIT_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Sends requests about instances to the leaders of their partitions.
@@ -153,8 +153,9 @@ impl LeaderClient {
         }
     }
 
-    /// Waits at the leader until an instance may have reached the status `wanted`. If `known` is true, the wait also
-    /// ends when the instance is deleted. The wait can end early, so the caller must read the instance again.
+    /// Asks the leader to wait until an instance reaches the status `wanted`. `known` means that the caller has seen
+    /// the instance, so a missing instance ends the wait too. The wait can end early: the caller must read the instance
+    /// again.
     pub(crate) async fn wait_at_leader(
         &self,
         at: &InstanceKey,
@@ -179,8 +180,7 @@ impl LeaderClient {
             // never sent again and needs no copy.
             return self.service.handle(hub, request).await;
         }
-        // The request can be long, and there can be many attempts. So the first attempt that needs the encoded request
-        // stores it for the others.
+        // The request can be large, so it is encoded at most once for all attempts.
         let encoded: OnceLock<Bytes> = OnceLock::new();
         let (request, encoded) = (&request, &encoded);
         let attempt = |node| async move {

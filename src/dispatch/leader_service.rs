@@ -121,13 +121,11 @@ impl LeaderService {
         Ok(())
     }
 
-    /// Returns the size of the work item that a worker has received for an instance. The size of a turn is its number
-    /// of history events. The size of an entity batch is its number of operations. `None` if no worker has such an
-    /// item.
+    /// Returns the size of an instance's leased work item: history events for a turn, operations for an entity batch.
+    /// `None` if the item is not leased.
     ///
-    /// Fails if this node does not lead the partition. For turns, the function also fails while the queues may lack
-    /// leases of the previous leader. For entities this is no error, because the number of operations is only
-    /// displayed.
+    /// Fails if this node does not lead the partition. For turns, also fails while a new leader is still loading its
+    /// leases. For entities, an inexact answer is acceptable, because the number is only displayed.
     async fn leased_work_count(
         &self,
         hub: u32,

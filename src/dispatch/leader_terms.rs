@@ -25,7 +25,7 @@ pub(crate) struct LeaderTerms(Vec<TermState>);
 struct TermState {
     /// The term in which this node leads the partition. 0 if it does not lead.
     leading_term: AtomicU64,
-    /// The term in which the queues contain all open work of the partition. 0 while open work may be missing.
+    /// The term for which this leader has loaded all unfinished work into the queues. 0 until loading is done.
     complete_term: AtomicU64,
     /// The smallest valid lease id. Leases with smaller ids are from earlier terms.
     first_lease: AtomicU64,

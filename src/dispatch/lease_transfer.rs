@@ -72,8 +72,8 @@ impl LeaseTransfer {
         });
         let leases = self.collect_leases(partition, term).await;
         if terms.leading_term(partition) != Some(term) {
-            // Another transfer to the same node was faster and has already sent all leases. This list may lack some of
-            // them. The next leader would replace the complete list with it, so it must not be sent.
+            // This node lost the leadership while it collected the leases, so `leases` may be incomplete. Sending it
+            // could overwrite the complete list that a concurrent transfer has sent to the same node.
             return;
         }
         let count = leases.len();
@@ -139,8 +139,8 @@ impl LeaseTransfer {
         }
     }
 
-    /// Adds the leases of the previous leader to the queues if their work is still open. Returns the open items that
-    /// have no lease.
+    /// Adds the previous leader's leases to the queues, skipping those of finished work. Returns the items of `open`
+    /// that still need a worker.
     pub(crate) fn install_leases(
         &self,
         partition: &Partition,
@@ -173,8 +173,8 @@ impl LeaseTransfer {
             queues.with_hub(hub, |tables| {
                 tables.import_lease(id, (key.clone(), class, open.since), lease, now);
             });
-            // First the lease is added to the queue, then the rows are checked. A completion may be committed at the
-            // same time. It either ends the new lease, or the check finds in the rows that the work is done.
+            // Check the rows only after adding the lease, because a completion may commit concurrently. In this order,
+            // either the completion ends the new lease, or the check sees that the work is done.
             let is_current = partition.read_stale(|rows| is_current(&EngineView(rows), &work));
             if !is_current {
                 queues.with_hub(hub, |tables| tables.end_lease(&key, id, LeaseEnd::Retry, now));

@@ -32,7 +32,7 @@
 //!
 //! - [`work_queues`]: the queues of all task hubs, and the table of worker streams;
 //! - [`leader_terms`]: the term and the leader transfer of each partition;
-//! - [`delivery_limit`]: activities that repeatedly end their worker;
+//! - [`delivery_limit`]: activities that repeatedly crash their worker;
 //! - [`leader_request`], [`leader_service`]: requests to the leader; requests and channels of other nodes;
 //! - [`worker_sdk`]: special treatment of the Java SDK and the Go SDK;
 //! - [`backlog`]: number of open work items, for autoscalers;

@@ -90,9 +90,9 @@ impl WorkQueues {
         let _ = deleted.wait_for(|deleted| deleted.contains(&hub)).await;
     }
 
-    /// Whether workers still have work items that this node has sent. After
-    /// [`Dispatch::begin_drain`](super::Dispatch::begin_drain), the result is also true while other leaders have sent
-    /// items to workers of this node, or may still send some.
+    /// Whether workers still have items that this node has sent. After
+    /// [`Dispatch::begin_drain`](super::Dispatch::begin_drain), also true while any leader still has credit for a
+    /// worker of this node.
     pub(crate) fn is_busy(&self) -> bool {
         self.hubs.lock().values().any(HubQueue::is_busy) || self.stream_registry.lock().is_busy()
     }

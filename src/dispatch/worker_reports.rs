@@ -1,7 +1,7 @@
 //! Reports for operators: which workers are connected, which work they have, and which work no worker accepts.
 //!
-//! Each node reports its own worker streams, and the work of the partitions that it leads. A node of an older version
-//! sends no reports. Then the result lacks its part, and the caller says so.
+//! Each node reports its own worker streams and the work of the partitions that it leads. Nodes of older versions send
+//! no report, so the combined result can be incomplete.
 
 use std::time::Duration;
 
@@ -26,14 +26,14 @@ use crate::engine::is_entity;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of workers in the report of one node.
 const WORKERS_MAX: usize = 5_000;
-/// Maximum number of accepted names of each kind that a report contains for one worker.
+/// Maximum number of names that a report lists from one worker's filter, for each kind of work.
 const NAMES_MAX: usize = 100;
-/// When a report has reached this size in bytes, its further workers come without their accepted names.
+/// Once a report reaches this size in bytes, it lists the remaining workers without the names from their filters.
 const NAMES_BYTES: usize = 1 << 20;
-/// Maximum number of names without a worker in the report of one node.
+/// Maximum number of entries in one node's list of work that no worker accepts.
 const UNCLAIMED_MAX: usize = 200;
 
-/// The part of a worker stream's description that the gateway knows from the headers and the connection.
+/// Identifies a worker for operators. The gateway takes these values from the request headers and the connection.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WorkerInfo {
     /// Name that the worker has chosen. Can be empty.
@@ -166,13 +166,13 @@ impl LeaderService {
 
 /// A worker that is connected to this node.
 pub(crate) struct LocalStream {
-    /// The description without the accepted names.
+    /// The worker's entry in the report. The names from its filter are added later, from `request`.
     pub(crate) description: ConnectedWorker,
-    /// The encoded request of the worker.
+    /// The worker's encoded `GetWorkItemsRequest`.
     pub(crate) request: bytes::Bytes,
 }
 
-/// Returns the first names that a worker accepts, for each kind of work. The result is empty if the worker accepts all
+/// Returns the names in a worker's filter, at most `NAMES_MAX` for each kind of work. Empty if the worker accepts all
 /// names (R3.8).
 fn accepted_names(request: bytes::Bytes) -> Vec<AcceptedNames> {
     let request = wire::GetWorkItemsRequest::decode(request).unwrap_or_default();

@@ -20,8 +20,8 @@ use prost::Message as _;
 
 use super::token::CompletionToken;
 
-/// The first command set whose version restores the tokens of Go workers. A node of an older version would take the
-/// token of a turn for the output of a termination.
+/// Nodes that know this command set can extract the token from a Go worker's completion. An older node would mistake
+/// the token of a turn for the output of a terminated orchestration.
 pub(crate) const RESTORES_TOKENS: u32 = 1;
 
 /// The SDK of a worker.
@@ -52,14 +52,14 @@ impl WorkerSdk {
         self == WorkerSdk::Other || request.max_concurrent_entity_work_items > 0
     }
 
-    /// Adds the completion token to the data that a Go worker returns. Does nothing for other workers.
+    /// Hides the completion token in data that the Go SDK echoes back. Does nothing for other SDKs.
     ///
-    /// For an activity, the SDK returns the instance id. For a turn, the SDK converts `executionTerminated` to a
-    /// completion action with the same text, and executes the turn as without this event. The event is the last one, so
-    /// the ids of the other actions do not change.
+    /// For an activity, the token replaces the instance id.
     ///
-    /// The SDK returns no such action if the worker does not know the orchestration, or if the orchestration is
-    /// suspended. These completions are found by their instance id.
+    /// For a turn, the token is the input of an extra `executionTerminated` event. The SDK runs the turn normally and
+    /// echoes the input in a completion action. The event comes last, so the ids of the other actions do not change.
+    /// The SDK omits the action if the orchestration is unknown or suspended. In that case, the leader finds the lease
+    /// by instance id.
     pub(crate) fn add_token(self, item: &mut wire::WorkItem) {
         if self != WorkerSdk::Go {
             return;

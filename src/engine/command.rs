@@ -13,10 +13,11 @@ use super::state::{InstanceKey, Position};
 /// Format version that this build stores with each command.
 const VERSION: u32 = 1;
 
-/// Version of the set of commands that this build knows. It increases with each new command. A leader must not propose
-/// a new command before all nodes know it (`Partition::all_nodes_know`). A node of an older version would reject the
-/// command, and its rows would differ from those of the other replicas. The same applies to a new field that changes the
+/// Version of the command set of this build. Increase it for each new command, and for each new field that changes the
 /// result of a command.
+///
+/// A leader must not use a new command or field before all nodes support it (`Partition::all_nodes_know`). Otherwise
+/// the replicas on older nodes would diverge.
 pub const COMMAND_SET: u32 = RecordLostDelivery::COMMAND_SET;
 
 /// Time, random seed and sequence number that the leader adds to a command. The engine uses no other clock and no other
@@ -65,7 +66,7 @@ pub enum Command {
     /// Stores how many deliveries of an activity have ended without a result.
     #[prost(message, tag = "70")]
     RecordLostDelivery(RecordLostDelivery),
-    /// Fires the timers that are due.
+    /// Records how often an activity was sent to a worker that returned no result.
     #[prost(message, tag = "6")]
     FireTimers(FireTimers),
     /// Raises an external event for an orchestration.
@@ -111,7 +112,7 @@ pub enum Command {
     /// Purges orchestrations that have ended.
     #[prost(message, tag = "20")]
     Purge(Purge),
-    /// Deletes some of the rows that tombstones mark for deletion.
+    /// Deletes a limited number of tombstoned rows.
     #[prost(message, tag = "21")]
     Sweep(Sweep),
     /// Terminates orchestrations immediately, without a worker.
@@ -213,12 +214,10 @@ pub struct TurnId {
     /// Number of events in the history when the turn was created.
     #[prost(uint32, tag = "4")]
     pub history_events: u32,
-    /// Inbox position of the last event in the turn. A position has two numbers. This is the first one,
-    /// `Position::sequence`.
+    /// `Position::sequence` of the last inbox event in the turn.
     #[prost(uint64, tag = "5")]
     pub through_sequence: u64,
-    /// Inbox position of the last event in the turn. A position has two numbers. This is the second one,
-    /// `Position::sub`.
+    /// `Position::sub` of the last inbox event in the turn.
     #[prost(uint32, tag = "6")]
     pub through_sub: u32,
     /// Time of the turn's `orchestratorStarted` event, in nanoseconds since the Unix epoch.
@@ -255,14 +254,14 @@ pub struct CompleteActivity {
     pub failure: Option<wire::TaskFailureDetails>,
 }
 
-/// Stores how many deliveries of an activity have ended without a result, unless the activity already has a result. A
-/// leader proposes this command only if `limits.max_deliveries` is set.
+/// Records how often an activity was sent to a worker that returned no result. Changes nothing once the activity has a
+/// result. A leader proposes this command only if `limits.max_deliveries` is set.
 #[derive(Clone, Eq, PartialEq, prost::Message)]
 pub struct RecordLostDelivery {
     /// The activity.
     #[prost(message, required, tag = "1")]
     pub task: TaskId,
-    /// Number of deliveries that have ended without a result. So a repeated command counts a delivery only once.
+    /// Total number of lost deliveries. It is a total, not an increment, so that the command is idempotent.
     #[prost(uint32, tag = "2")]
     pub lost_deliveries: u32,
 }
@@ -361,12 +360,10 @@ pub struct Deliver {
 /// One message of a `Deliver` command.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Delivery {
-    /// Position of the message in the sender's outbox. A position has two numbers. This is the first one,
-    /// `Position::sequence`.
+    /// `Position::sequence` of the message in the sender's outbox.
     #[prost(uint64, tag = "1")]
     pub sequence: u64,
-    /// Position of the message in the sender's outbox. A position has two numbers. This is the second one,
-    /// `Position::sub`.
+    /// `Position::sub` of the message in the sender's outbox.
     #[prost(uint32, tag = "2")]
     pub sub: u32,
     /// The encoded `MessageRecord`.
@@ -390,12 +387,10 @@ impl Delivery {
 /// range, because a range could include undelivered messages to other partitions.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct TruncateOutbox {
-    /// Outbox positions of the messages. A position has two numbers. This list contains the first ones,
-    /// `Position::sequence`.
+    /// `Position::sequence` of each message to delete.
     #[prost(uint64, repeated, tag = "1")]
     pub sequences: Vec<u64>,
-    /// Outbox positions of the messages. A position has two numbers. This list contains the second ones,
-    /// `Position::sub`, in the same order as `sequences`.
+    /// `Position::sub` of each message to delete, in the same order as `sequences`.
     #[prost(uint32, repeated, tag = "2")]
     pub subs: Vec<u32>,
 }
@@ -463,12 +458,10 @@ pub struct BatchId {
     /// Number of operations in the batch.
     #[prost(uint32, tag = "4")]
     pub count: u32,
-    /// Queue position of the last operation in the batch. A position has two numbers. This is the first one,
-    /// `Position::sequence`.
+    /// `Position::sequence` of the batch's last operation in the entity queue.
     #[prost(uint64, tag = "5")]
     pub through_sequence: u64,
-    /// Queue position of the last operation in the batch. A position has two numbers. This is the second one,
-    /// `Position::sub`.
+    /// `Position::sub` of the batch's last operation in the entity queue.
     #[prost(uint32, tag = "6")]
     pub through_sub: u32,
 }
@@ -511,7 +504,7 @@ pub struct CompleteBatch {
 }
 
 impl CompleteBatch {
-    /// The first [`COMMAND_SET`] in which the orchestrations that `actions` start can have tags.
+    /// The first [`COMMAND_SET`] that lets an entity start an orchestration with tags.
     pub const TAGS_COMMAND_SET: u32 = 1;
 }
 
@@ -585,7 +578,7 @@ pub struct PurgeTarget {
     pub generation: u64,
 }
 
-/// Deletes some of the rows of this partition that tombstones mark for deletion.
+/// Deletes a limited number of tombstoned rows in this partition.
 #[derive(Clone, Copy, Eq, PartialEq, prost::Message)]
 pub struct Sweep {}
 

@@ -1,6 +1,6 @@
 //! Effects: hints for the leader about work that can be done now.
 //!
-//! A lost or repeated effect does no harm, because a new leader finds the open work in the rows (`read::open_work`).
+//! A lost or repeated effect does no harm, because a new leader scans the rows for waiting work (`read::open_work`).
 //! Followers use only the effects that report changed or deleted instances and deleted task hubs.
 
 use durahub_proto::wire::OrchestrationStatus;
@@ -69,7 +69,7 @@ pub enum Effect {
     },
     /// The retention time of a task hub has changed. Only the metadata group emits this effect.
     RetentionSet,
-    /// Tombstones mark rows that the sweeper must delete.
+    /// The partition has tombstoned rows for the sweeper to delete.
     SweepDue,
     /// A task hub was deleted. This partition rejects new instances of the hub.
     HubGone {

@@ -41,7 +41,7 @@ pub enum Event {
         at: InstanceKey,
         /// The deleted generation.
         generation: u64,
-        /// Whether the history is too long for one command. In this case the sweeper deletes it later.
+        /// Whether the history is too large to delete in one command. If so, the sweeper deletes it later.
         later: bool,
     },
     /// An orchestration was deleted.
@@ -120,7 +120,7 @@ pub enum Event {
         /// Name, input and other data of the activity that a worker receives.
         task: Box<TaskRecord>,
     },
-    /// A delivery of an activity has ended without a result.
+    /// An activity was sent to a worker that returned no result.
     DeliveryLost {
         /// Key of the activity.
         item: ActionKey,
@@ -218,7 +218,7 @@ pub enum Event {
         /// Id of the request.
         id: String,
     },
-    /// Rows of the entities of a deleted task hub, or old ids of entity requests, were deleted.
+    /// Entity rows were deleted: either rows of a deleted task hub, or expired request ids.
     RowsDeleted {
         /// Keys of the deleted rows.
         keys: Vec<Vec<u8>>,

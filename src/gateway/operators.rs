@@ -25,8 +25,8 @@ impl OperatorRequests {
     }
 }
 
-/// The role of the caller is already checked when a request arrives here, because all calls pass
-/// [`layers`](super::layers).
+/// Authorizer for operators at the gRPC port. It checks no roles, because [`layers`](super::layers) has already done
+/// so.
 struct GatewayAuthorizer {
     read_only: bool,
 }

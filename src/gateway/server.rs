@@ -55,7 +55,7 @@ pub(crate) async fn serve(
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
     };
     let reflection_v1 = reflection().build_v1()?.max_decoding_message_size(MAX_REFLECTION_REQUEST);
-    // Older tools know only this version.
+    // Older tools support only the version `v1alpha` of gRPC reflection.
     let reflection_v1alpha =
         reflection().build_v1alpha()?.max_decoding_message_size(MAX_REFLECTION_REQUEST);
     let (stream_window, connection_window) = throttle::windows(guards.connection_streams);

@@ -1,7 +1,8 @@
-//! The services of the gRPC port that need the data of the node. The port opens before the data folder.
+//! Holds back gRPC calls until their services have started. The port opens before the node has loaded its data.
 //!
-//! A call that arrives during the start waits, because a start usually takes less than a second. If the node waits for
-//! other nodes, the call fails at once with `UNAVAILABLE` and names these nodes. But the node already answers operators.
+//! An early call waits, because startup usually takes less than a second. If startup is blocked by missing nodes, the
+//! call fails at once with `UNAVAILABLE`, and the error names these nodes. The service for operators needs no quorum,
+//! so it works even while nodes are missing.
 
 use std::time::Duration;
 

@@ -20,9 +20,9 @@ use crate::api::{
 use crate::auth::{AuditSubject, Identity};
 use crate::tls::ConnectionInfo;
 
-/// Delay of the second and each further refusal of a worker stream on the same connection.
+/// Delay before the server refuses a worker stream, if it has already refused one on the same connection.
 const REFUSAL_DELAY: Duration = Duration::from_secs(1);
-/// Maximum number of characters that the server stores of the name, the SDK and the identity of a worker.
+/// The name, the SDK and the identity of a worker are each truncated to this number of characters.
 const WORKER_TEXT_MAX: usize = 200;
 
 /// Implements `TaskHubSidecarService`, the gRPC service of the SDKs.
@@ -40,9 +40,10 @@ fn trace_header(headers: &MetadataMap) -> Option<&str> {
     headers.get("traceparent").and_then(|value| value.to_str().ok())
 }
 
-/// Waits for an instance. If the instance does not exist in the end, clients of the .NET SDK receive an error, because
-/// they cannot handle a response without a state. Clients of the other SDKs need this response: one of them would repeat
-/// the call after an error, without end (R2.36).
+/// Waits for an instance. The result for a missing instance depends on the SDK (R2.36).
+///
+/// The .NET SDK gets `NOT_FOUND`, because it cannot handle a response without a state. All other SDKs get a response
+/// with `exists: false`, because one of them would retry an error forever.
 async fn wait_for_instance(
     api: &Api,
     request: Request<wire::GetInstanceRequest>,
@@ -61,8 +62,8 @@ async fn wait_for_instance(
     }
 }
 
-/// Called before a worker stream is refused because its task hub does not exist. The first refusal on a connection is
-/// logged. Each further one is delayed, because some workers open the next stream without a pause.
+/// Slows down a worker that keeps opening streams for a missing task hub. Some workers retry without a pause. The first
+/// refusal on a connection is logged, and later refusals are delayed.
 async fn delay_repeated_refusal<T>(request: &Request<T>, refusal: &Status) {
     let Some(connection) = request.extensions().get::<ConnectionInfo>() else { return };
     if connection.worker_refused.swap(true, Ordering::Relaxed) {

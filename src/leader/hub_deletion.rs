@@ -88,8 +88,8 @@ async fn delete_hub_rows(partition: &Partition, deleted: &DeletedHubRecord) -> R
                 );
             }
         }
-        // The pause leaves time for other commands. If the task hub has no instances left in this partition, the loop
-        // only waits until the sweeper has deleted the last rows. Then the pause is longer.
+        // Pause so that other commands can run. Once all instances are gone, the loop only polls for the sweeper to
+        // finish, so it uses the full `PAUSE`.
         let pause = if had_instances { started.elapsed().min(PAUSE) } else { PAUSE };
         tokio::time::sleep(pause).await;
     }

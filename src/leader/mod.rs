@@ -131,7 +131,7 @@ pub(crate) struct PartitionLeader {
     sweeper: Option<LeaderTask>,
     /// The task that ends terminated orchestrations, and the channel to it.
     terminations: Option<(mpsc::UnboundedSender<termination::Terminated>, JoinSet<()>)>,
-    /// The command that fires timers. The future is terminated if no such command is in flight.
+    /// The in-flight command that fires timers. `Fuse::terminated()` if there is none.
     pub(crate) timer_command: Fuse<BoxFuture<'static, ()>>,
 }
 
@@ -209,10 +209,11 @@ impl PartitionLeader {
         self.apply_effects(batch.into_iter().map(|effect| (effect, now)));
     }
 
-    /// Begins or ends the leadership of this node. In a new term, the node reads all open work again, because another
-    /// node may have been the leader in the meantime and may have completed work. Effects that arrive during this
-    /// function are handled later. Such an effect may report work that the function has already found, which does no
-    /// harm.
+    /// Begins or ends the leadership of this node. In each new term, the node scans the partition for unfinished work,
+    /// because another leader may have completed work in the meantime.
+    ///
+    /// Notifications from the engine are handled after the scan. They may repeat work that the scan found, which is
+    /// harmless.
     pub(crate) async fn change_term(&mut self, term: Option<u64>) {
         let previous = std::mem::replace(&mut self.term, term);
         if previous == term {
@@ -246,7 +247,8 @@ impl PartitionLeader {
             let (partition, clock) = (self.partition.clone(), self.dispatcher.clock.clone());
             let mut task = JoinSet::new();
             task.spawn(termination::run(partition, clock, terminated));
-            // This includes the turns that workers already have. `install_leases` removes them from the open work.
+            // Look for terminations before `install_leases` removes the leased turns from `open`. Their workers may
+            // never answer.
             open.iter().for_each(|open| termination::watch(&sender, &open.effect));
             let open = self.lease_transfer.install_leases(&self.partition, leases, open);
             self.apply_effects(open.into_iter().map(|open| (open.effect, open.since)));
@@ -267,7 +269,8 @@ impl PartitionLeader {
         let Some(term) = self.term else { return };
         let open = Self::read_open_work(self.partition.clone()).await;
         let still_leads = *self.partition.leadership().borrow() == (Leadership::Leader { term });
-        // If work becomes ready during the scan, this task handles it afterwards, because an effect reports it.
+        // Work that became ready during the scan is not lost: the engine's notifications about it are queued, and are
+        // handled after this function returns.
         if still_leads && self.dispatcher.terms.cancel_transfer(&self.partition, term) {
             self.apply_effects(open.into_iter().map(|open| (open.effect, open.since)));
         }
@@ -307,8 +310,8 @@ impl PartitionLeader {
         }
     }
 
-    /// Handles effects. Each one comes with the time at which its work became ready, in nanoseconds since the Unix
-    /// epoch.
+    /// Handles notifications from the engine. Each comes with the time at which its work became ready, in nanoseconds
+    /// since the Unix epoch.
     fn apply_effects(&mut self, effects: impl Iterator<Item = (Effect, i64)>) {
         let mut hubs = BTreeSet::new();
         for (effect, since) in effects {

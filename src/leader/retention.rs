@@ -132,8 +132,8 @@ impl RetentionTask {
         }
     }
 
-    /// Runs one pass over all task hubs. Returns the time after which the next pass can find expired instances. `None`
-    /// if all instances are kept forever.
+    /// Runs one pass over all task hubs. Returns the time until more instances can expire, or `None` if all instances
+    /// are kept forever.
     pub(crate) async fn run_pass(&self) -> Option<Duration> {
         let hubs = self.metadata.read_stale(|rows| read::hubs(&EngineView(rows)));
         // New task hubs may be created before the next pass. They have the default retention times. So the pause before

@@ -17,7 +17,7 @@ use crate::partition::state_machine::{EngineView, Partition};
 
 /// Time in which a worker can end an orchestration after its termination was requested.
 const WORKER_TIME: Duration = Duration::from_secs(2);
-/// Maximum number of orchestrations that wait for their end at the same time. The others follow in order.
+/// Maximum number of terminations that are handled concurrently. The others wait in order.
 const ENDS_AT_ONCE: usize = 64;
 /// Pause after an error.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -25,7 +25,7 @@ const PAUSE: Duration = Duration::from_millis(500);
 /// An orchestration that a worker should end, and the time at which the leader noticed the termination.
 pub(crate) type Terminated = (InstanceKey, Instant);
 
-/// Passes the orchestration of an effect to the task if its termination was requested.
+/// If `effect` reports a turn with a pending termination, sends the orchestration to the `run` task.
 pub(crate) fn watch(terminated: &mpsc::UnboundedSender<Terminated>, effect: &Effect) {
     if let Effect::TurnReady { at, terminating: true, .. } = effect {
         // Sending fails only if the task has panicked.

@@ -1,7 +1,6 @@
 //! The banner that a node prints when it is ready: how to connect, and warnings about unprotected ports.
 //!
-//! This module only creates the text. For programs, the log line `listening` contains the same addresses. In a log for
-//! people, this line has the level `debug`.
+//! This module only creates the text. Programs can read the same addresses from the log line `listening`.
 
 use std::net::{IpAddr, SocketAddr};
 

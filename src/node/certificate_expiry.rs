@@ -13,7 +13,7 @@ use crate::telemetry::metrics::CERTIFICATE_EXPIRY;
 
 /// Seconds of a day.
 const DAY: u64 = 24 * 3600;
-/// The warnings begin this time before the expiry, in seconds.
+/// How long before a certificate expires the warnings begin, in seconds.
 const WARNING_TIME: u64 = 30 * DAY;
 
 /// Updates the metric, and logs a warning for each file whose certificates expire soon.

@@ -28,11 +28,12 @@ const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// transfer. All nodes may have the same IP address.
 const PEER_LIMITS: ConnectionLimits =
     ConnectionLimits { total: 2048, per_address: 512, closes_oldest: false };
-/// Shares of the ports in the open files of this process.
+/// How the available file descriptors are divided between the ports, in eighths.
 const GRPC_SHARE: Share = Share(6);
 const HTTP_SHARE: Share = Share(1);
 const PEER_SHARE: Share = Share(1);
-/// Name that the log uses instead of a setting if the number of open files has determined a limit.
+/// The warning about refused connections normally names the setting whose limit was reached. It shows this text instead
+/// if the limit was lowered for lack of file descriptors.
 const OPEN_FILES: &str = "open files of the process (ulimit -Hn)";
 
 /// The connection limiters of the three ports. Clones share the limiters.
@@ -106,9 +107,11 @@ struct SuppressedWarnings {
     last: Option<Instant>,
 }
 
-/// Returns a function that counts every refused or replaced connection of a port, and logs some of them. `settings` contains the
-/// names of two settings for the log line: the limit for all connections, and the limit per address. The line names
-/// [`OPEN_FILES`] instead if `is_lowered` is true.
+/// Returns a callback for connections that a port refuses or closes because of a limit. The callback counts them and
+/// logs a rate-limited warning.
+///
+/// The warning names the limit: `settings[0]` for all connections, `settings[1]` for one address, or [`OPEN_FILES`] if
+/// `is_lowered` is true.
 fn report_refusals(
     port: &'static str,
     settings: [&'static str; 2],

@@ -78,8 +78,8 @@ use settings::{
 
 /// Time limit for the transfer of partition leadership to other nodes when the node stops.
 const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
-/// When a node of a cluster stops, its waiting calls have this time to get their results. The clients of Python and
-/// Java do not repeat a failed wait, so a rolling restart would otherwise cause errors in the application.
+/// Grace period for calls that wait for an instance when a cluster node stops. The Python and Java clients do not retry
+/// these calls, so a rolling restart would otherwise cause errors in the application.
 const WAIT_GRACE: Duration = Duration::from_secs(10);
 /// When the node stops, clients have this time to read their last responses. Without this limit, a client that does not
 /// read could prevent the stop.
@@ -188,8 +188,8 @@ pub async fn run(
         connections.peer.clone(),
     );
     let ports = security.port_security();
-    // The peer port requires a certificate for changes of the cluster, even if clients need no credentials. The gRPC
-    // port must not be a way around this.
+    // With peer TLS, an operator needs a certificate to change the cluster. A gRPC port without authentication would
+    // bypass this check, so operators may only read there.
     let read_only = ports.peer_tls && !ports.auth;
     services.start_operators(OperatorRequests { cluster: node.admin(), read_only });
     health.pass("storage");
@@ -281,8 +281,8 @@ pub async fn run(
         () = &mut shutdown => false,
         () = node.removed() => true,
     };
-    // The dispatcher must stop first. When the health checks report that this node is draining, it already sends no
-    // more work items.
+    // Drain the dispatcher before the health status changes, so that a node that reports `draining` never sends a work
+    // item.
     dispatch.begin_drain();
     if was_removed {
         tracing::warn!(
@@ -293,7 +293,8 @@ pub async fn run(
         health.drain();
     }
     drain(&config, &node, &dispatch).await;
-    // A waiting call can get its result only from a leader on another node. A removed node cannot reach these leaders.
+    // Calls that wait for an instance get a grace period only if they can still succeed. For that, another node must
+    // lead a partition, and this node must still belong to the cluster.
     let mut leaders = dispatch.partitions.all().iter().map(|it| it.progress().leader);
     let others_continue = !was_removed && leaders.any(|it| it.is_some_and(|id| id != node_id));
     let grace = if others_continue { WAIT_GRACE } else { Duration::ZERO };

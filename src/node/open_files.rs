@@ -7,17 +7,18 @@
 use durahub_cluster::net::ConnectionLimits;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Open files that remain for other purposes: the database, snapshots, logs, and connections to other servers. With a
-/// low limit, a quarter of the open files remains.
+/// File descriptors that are reserved for the database, snapshots, logs and outgoing connections. At most a quarter of
+/// the process's limit is reserved.
 const RESERVED: u64 = 512;
-/// macOS refuses a higher soft limit if there is no hard limit.
+/// Fallback for the soft limit. macOS may report an unlimited hard limit, but still refuse a soft limit above this
+/// value.
 const MACOS_LIMIT: u64 = 10_240;
 
 /// Maximum number of open files of this process. `None` if there is no limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct OpenFiles(Option<u64>);
 
-/// Part of the open files that the connections of a port may use, in eighths.
+/// Share of the available file descriptors that a port may use for connections, in eighths.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Share(pub(crate) u64);
 
@@ -33,8 +34,8 @@ impl OpenFiles {
         OpenFiles(raised.unwrap_or(current))
     }
 
-    /// Lowers the limits of a port to its share of the open files. One address then gets at most half of the share, so
-    /// that it cannot block the port for other addresses.
+    /// Caps the connection limits of a port at its share of the file descriptors. If the cap applies, one client
+    /// address gets at most half of the share, so that it cannot lock out other clients.
     pub(crate) fn limit(self, limits: ConnectionLimits, Share(eighths): Share) -> ConnectionLimits {
         let Some(files) = self.0 else { return limits };
         let available = files - RESERVED.min(files / 4);

@@ -22,10 +22,8 @@ pub(crate) const PARTITIONS: &str = "partitions";
 const PAUSE: Duration = Duration::from_millis(500);
 /// Pause between two checks while the node starts, and during the election of a leader.
 const SHORT_PAUSE: Duration = Duration::from_millis(100);
-/// A Raft group counts as lost after this time without a leader. An election takes up to 2 s. This time is longer, so
-/// the node stays ready during an election.
-///
-/// This time is also short enough: the node reports the loss of a quorum within five seconds.
+/// A Raft group counts as lost after this time without a leader. The value is above the 2 s that an election can take,
+/// so elections do not affect readiness. A lost quorum is still reported within five seconds.
 const LOST_AFTER: Duration = Duration::from_millis(2_500);
 
 /// Updates the health check `partitions` until the future is dropped. `check_leaders` finds out which leaders this node
@@ -59,7 +57,8 @@ where
             let is_lost = verdict.lost.contains(&GroupId(group));
             gauge!(PARTITION_UNREACHABLE, "partition" => group.to_string()).set(f64::from(is_lost));
         }
-        // If a quorum is lost, the groups lose their leaders one after the other. The log gets one line for all of them.
+        // When the quorum is lost, the groups lose their leaders one by one. Wait until every leaderless group counts
+        // as lost, so that one log line covers them all.
         let is_complete = found.without_leader == verdict.lost;
         if is_complete {
             leaders.log_changes(&verdict);
@@ -82,7 +81,7 @@ struct Leaders {
     silent_since: BTreeMap<u64, Instant>,
     /// True if the node has reached the leaders of the metadata and of a partition at least once since its start.
     had_leaders: bool,
-    /// The lost groups and the missing nodes of the last log line.
+    /// The lost groups and missing nodes that were last logged.
     logged: (BTreeSet<GroupId>, BTreeSet<u64>),
 }
 
@@ -126,9 +125,8 @@ impl Leaders {
         let missing_nodes = missing_nodes.map(|(node, _)| *node).collect();
         self.had_leaders |= self.works_without(&found.without_leader);
         let is_ready = self.had_leaders && self.works_without(&lost);
-        // A starting node that misses other nodes reports all groups without a leader at once. In all other cases, an
-        // election may still be running. Then the text names only the groups that have had no leader for
-        // [`LOST_AFTER`].
+        // Normally a leaderless group is reported only after `LOST_AFTER`, because an election may be running. If this
+        // node is starting and other nodes do not answer, the group is reported immediately.
         let is_waiting = !self.had_leaders && !found.silent.is_empty();
         let missing = if is_waiting { &found.without_leader } else { &lost };
         let problem = (!missing.is_empty()).then(|| self.describe(missing, &found.silent));
@@ -158,8 +156,8 @@ impl Leaders {
         self.logged = (lost.clone(), missing_nodes.clone());
     }
 
-    /// Returns whether the node can work if exactly these Raft groups have no leader. The metadata and at least one
-    /// partition must have a leader.
+    /// Whether the node can work while `groups` have no leader. It needs leaders for the metadata group and for at
+    /// least one partition.
     fn works_without(&self, groups: &BTreeSet<GroupId>) -> bool {
         !groups.contains(&GroupId::METADATA) && groups.len() < self.missing_since.len() - 1
     }

@@ -146,9 +146,8 @@ impl MessageLimits {
         }
     }
 
-    /// Checks the result of an entity batch. `item_bytes` is the maximum size of a work item. A work item contains the
-    /// entity state and operations. If the state were too large, the server could never send the entity to a worker
-    /// again.
+    /// Checks the result of an entity batch. The new entity state must fit into a work item of `item_bytes` bytes, with
+    /// room for operations. Otherwise the entity could never be sent to a worker again.
     pub(crate) fn check_batch(
         &self,
         result: &wire::EntityBatchResult,

@@ -31,8 +31,7 @@ impl fmt::Display for Retention {
 }
 
 impl Retention {
-    /// Returns the retention times of a task hub. `self` contains the default for each time that the task hub does not
-    /// set.
+    /// Returns the retention times of a task hub, using `self` as the defaults.
     #[must_use]
     pub fn for_hub(&self, hub: &HubRecord) -> Retention {
         let RetentionRecord { completed, failed, terminated } = hub.retention.unwrap_or_default();

@@ -75,8 +75,8 @@ pub struct Report {
 pub(crate) const STARTING: &str = "starting";
 
 impl Report {
-    /// Returns the reason why the node does not become ready by itself, for example missing nodes. `None` if no check
-    /// fails, or if the failing checks have no result yet.
+    /// Returns the problem of the first failing check, for example missing nodes. Ignores checks that have no result
+    /// yet.
     pub(crate) fn obstacle(&self) -> Option<String> {
         let mut problems = self.checks.iter().filter_map(|check| check.problem.as_ref());
         problems.find(|problem| *problem != STARTING).cloned()
@@ -165,7 +165,7 @@ impl Health {
             if before.phase != report.phase {
                 let (phase, problems) = (report.phase, problems(report));
                 match before.phase {
-                    // The banner and the log line `listening` say the same.
+                    // `debug` is enough here, because the banner already announces that the node is ready.
                     Phase::Starting => {
                         tracing::debug!(%phase, %problems, "node readiness has changed")
                     }

@@ -77,8 +77,8 @@ pub fn accept(
         let tls = tls.clone();
         async move {
             let connection = complete_handshake(tcp, remote, tls).await?;
-            // After the handshake, the first bytes of HTTP/2 must arrive in time. HTTP/1 needs no time limit here,
-            // because the HTTP/1 server has a time limit for the headers of each request.
+            // An HTTP/2 client must send its first bytes in time. HTTP/1 needs no timeout here, because the HTTP/1
+            // server has its own timeout for request headers.
             let is_http2 = protocol == HTTP2;
             Ok(if is_http2 { connection.expect_http2(HANDSHAKE_TIMEOUT) } else { connection })
         }

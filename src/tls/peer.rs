@@ -103,8 +103,7 @@ fn read(files: &PeerFiles) -> Result<PeerConfigs, TlsError> {
     configs().map_err(|error| TlsError::new(&files.cert, error))
 }
 
-/// The certificate of a node in a cluster where all certificates contain the same name. The second field is this
-/// name.
+/// A node's certificate, and the name that the certificates of all nodes must contain (`peer_tls.name`).
 struct SharedNameCertificate(Certificate, String);
 
 impl PeerCertificate for SharedNameCertificate {

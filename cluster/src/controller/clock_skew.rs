@@ -1,15 +1,15 @@
-//! Compares the clock of this node with the clocks of the other nodes, and warns if it is wrong.
+//! Measures the clock skew between this node and the other nodes, and warns if the skew is large.
 //!
 //! The leader of a partition compares the due times of timers with its own clock. If the clock of a node is wrong,
 //! timers fire at the wrong time when the leader changes.
 //!
-//! Each report of another node contains the time of its clock. If the two clocks are equal, this time is between the
-//! moments at which this node has sent the request and has received the report. Only the time outside of this interval
-//! counts, so a slow network never looks like a wrong clock.
+//! Each node puts its current time into its report. Without skew, that time lies between the sending of the request and
+//! the arrival of the report. Only the distance from this interval counts as skew, so network latency is never mistaken
+//! for skew.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
-/// A larger difference leads to a warning. In nanoseconds.
+/// The node logs a warning if its clock skew exceeds this number of nanoseconds.
 const MAX_SKEW: u64 = 1_000_000_000;
 
 /// Result of the last comparison of the clocks.
@@ -41,7 +41,7 @@ impl ClockSkew {
                      synchronize the clocks of all nodes, for example with NTP"
                 );
             }
-        // The limit is lower here, so that a difference of about one second does not lead to a new warning each time.
+        // Hysteresis: without the lower limit, a skew close to `MAX_SKEW` would cause repeated warnings.
         } else if nanos.unsigned_abs() < MAX_SKEW / 2
             && self.has_warned.swap(false, Ordering::Relaxed)
         {
@@ -53,15 +53,16 @@ impl ClockSkew {
     }
 }
 
-/// Time in nanoseconds by which the clock of this node is at least ahead of another node. Negative if it is behind, and
-/// 0 if the clocks may be equal. `sent` and `received` are times of this node, `remote` is the time in the report.
+/// Returns how far this node's clock is ahead of another node's clock, in nanoseconds. Negative means behind. The
+/// result is the smallest skew that explains the three times, so it is 0 if the clocks may be equal.
+///
+/// `sent` and `received` are the local times of the request and the response. `remote` is the time in the response.
 pub(crate) fn clock_lead(sent: i64, remote: i64, received: i64) -> i64 {
     if remote < sent { sent.saturating_sub(remote) } else { received.saturating_sub(remote).min(0) }
 }
 
-/// Returns the median. If there are two middle values, the function returns the smaller difference. So a single wrong
-/// clock does not affect the result of the other nodes. In a cluster of two nodes, both nodes get the same difference,
-/// because the difference does not show which clock is wrong.
+/// Returns the median skew. Of two middle values, the one closer to zero wins. So one wrong clock causes no warning on
+/// the other nodes. The exception is a cluster of two nodes: both warn, because neither can tell which clock is wrong.
 fn typical_lead(mut leads: Vec<i64>) -> Option<i64> {
     leads.sort_unstable();
     let middle = [leads.len().checked_sub(1)? / 2, leads.len() / 2];

@@ -46,8 +46,8 @@ use reports::{ReportCollector, leader_report};
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Pause between two rounds of the controller after it has executed a step.
 const BUSY_PAUSE: Duration = Duration::from_millis(50);
-/// Minimum time between two leader transfers if the second one only balances the number of leaders per node. A new
-/// controller also waits for this time before its first such transfer.
+/// The controller waits this long after a leader transfer before it balances the leaders again. A new controller also
+/// waits this long before it starts balancing.
 const BALANCE_INTERVAL: Duration = Duration::from_millis(1500);
 /// Time during which the planner does not repeat a step that failed or may have failed. Meanwhile, the planner can
 /// choose other steps.

@@ -128,8 +128,8 @@ impl<M: StateMachine> ReplicaChanges<M> {
                     }
                     Some(Change::AddLearner(Member { node, .. })) => {
                         let created = self.create_replica_at(partition, *node).await;
-                        // Every node creates its replica of the metadata group itself. It accepts the request only if
-                        // the data of this replica is damaged.
+                        // An error is expected for the metadata group. Every node already has a replica of that group,
+                        // and refuses to create a new one unless the old one is damaged.
                         if partition.id() != GroupId::METADATA {
                             created?;
                         }
@@ -196,8 +196,8 @@ impl<M: StateMachine> ReplicaChanges<M> {
     ) -> Result<(), Error> {
         partition.active_replica()?.group.check_transfer_target(to)?;
         let (application, partition) = (self.application(), partition.clone());
-        // Before the transfer, the application stops sending work items of this partition. So the transfer must always
-        // follow. Therefore a separate task executes both steps, and continues even if the caller stops waiting.
+        // `before_leader_transfer` makes the application stop dispatching work for this partition, so the transfer must
+        // follow. A detached task runs both steps, even if the caller is cancelled.
         run_detached(async move {
             if let Some(application) = application {
                 application.before_leader_transfer(partition.id(), to).await;

@@ -134,12 +134,12 @@ impl<M: StateMachine> ReportCollector<M> {
         self.clock_skew.update(answers.iter().filter_map(|(_, _, lead)| *lead).collect());
         let mut known = self.command_sets.lock();
         known.extend(answers.iter().map(|(node, report, _)| (*node, report.command_set)));
-        // A node that is down may have sent no report since the start of this node. If the metadata contains a start of
-        // that node, the node knows at least command set 1, because the same version introduced both.
+        // A node that is down may not have reported its command set. If it has a start record in the metadata, it knows
+        // at least command set 1: the same release introduced start records and command set 1.
         for node in metadata.starts.keys() {
             known.entry(*node).or_insert(1);
         }
-        // Without the metadata, for example before it has joined, this node does not know all nodes.
+        // If the local metadata does not list this node yet, other members may be missing from it too.
         let common = match metadata.nodes.contains_key(&self.metadata.node_id) {
             true => common_command_set(M::COMMAND_SET, others.map(|node| node.node), &known),
             false => 0,
@@ -163,7 +163,7 @@ impl<M: StateMachine> ReportCollector<M> {
 /// Creates the report about the replica of this node. Returns `None` if this node has no replica of the group.
 fn group_report<M: StateMachine>(partition: &Partition<M>) -> Option<GroupReport> {
     let Ok(group) = partition.group() else {
-        // A damaged replica does not run. Controllers of older versions know only the field `quarantined`.
+        // A damaged replica is also reported as `quarantined`, because older controllers do not know `damaged`.
         let group = partition.id().0;
         let report =
             GroupReport { group, quarantined: true, damaged: true, ..GroupReport::default() };

@@ -42,8 +42,8 @@ pub(crate) enum MetadataCommand {
     /// hashes. This is the only cluster command in the log of a partition. The others occur only in the metadata group.
     #[prost(message, tag = "6")]
     HashPoint(HashPoint),
-    /// Records the newest start of a node. Refused if the data folder of the node is a copy. A node proposes the command
-    /// only when all nodes know it, because the replicas of older versions would store another result.
+    /// Records the latest start of a node. Refused if the node runs on an outdated copy of its data folder. All nodes
+    /// must support this command before it is proposed, or replicas on older versions would diverge.
     #[prost(message, tag = "7")]
     RecordStart(RecordStart),
 }
@@ -70,7 +70,7 @@ pub(crate) struct SetState {
     pub(crate) state: i32,
 }
 
-/// All known starts of the data folder of one node.
+/// A node's start history, as stored in its data folder.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct RecordStart {
     #[prost(uint64, tag = "1")]
@@ -221,9 +221,8 @@ fn unknown(node: u64) -> String {
     format!("node {node} is not a member of the cluster: start it with --join to make it one")
 }
 
-/// Chooses the id of a new node. If `wanted` is 0, the function returns a free id. Otherwise it returns `wanted`, or an
-/// error if the id was used before. An operator may have reserved the id `wanted` for the new node. Then the id has the
-/// state `reserved` and is allowed.
+/// Chooses the id of a new node: `wanted`, or a free id if `wanted` is 0. Fails if `wanted` is already in the metadata,
+/// unless its state equals `reserved`. This exception lets a node use an id that an operator has reserved.
 ///
 /// The free id is one above the highest used id. If the highest possible id is in use, the function returns the lowest
 /// unused id.

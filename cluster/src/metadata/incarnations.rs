@@ -18,8 +18,8 @@ use super::{MemberState, Metadata, NodeRecord};
 #[derive(Debug)]
 pub(crate) struct IncarnationRegistry {
     metadata: Arc<RwLock<Arc<Metadata>>>,
-    /// Incarnations of nodes that are not registered in the metadata yet, by node id. This node stores the incarnation
-    /// when the other node connects for the first time since this node has started.
+    /// Incarnations of nodes that are not registered in the metadata yet, by node id. Each value comes from the first
+    /// `Hello` message that this process received from that node.
     first_greetings: Mutex<BTreeMap<u64, u64>>,
 }
 

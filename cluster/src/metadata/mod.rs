@@ -95,8 +95,8 @@ pub(crate) struct Metadata {
     /// `None` until the cluster is bootstrapped.
     pub(crate) settings: Option<SettingsRecord>,
     pub(crate) nodes: BTreeMap<u64, NodeRecord>,
-    /// The newest start of each node. The starts are not part of [`NodeRecord`], because versions that do not know them
-    /// would remove them from the rows.
+    /// The latest start of each node. It is stored apart from [`NodeRecord`], because older versions would drop the
+    /// unknown field when they rewrite that record.
     pub(crate) starts: BTreeMap<u64, StartRecord>,
 }
 

@@ -1,17 +1,18 @@
-//! Recognizes data folders that are copies.
+//! Detects a node that runs on an outdated copy of its data folder.
 //!
-//! Each data folder counts its starts, and keeps a random number, the *run*, of each of the last starts. The cluster
-//! records the newest start of each node in its metadata. If a data folder does not contain the recorded start, it is an
-//! older copy, or another copy of the folder was started in the meantime. Such a folder may lack votes and log entries
-//! on which the cluster relies. Therefore the cluster refuses its node.
+//! Each start of a node gets a sequence number and a random id, called its *run*. The data folder stores the recent
+//! starts: this is its *start history*. The cluster metadata records the latest start of each node.
+//!
+//! If the recorded start is missing from a folder's history, the node has since run on another copy of the folder. The
+//! outdated folder may lack votes and acknowledged log entries, so the cluster refuses the node.
 
 use durahub_proto::peer::Hello;
 use prost::Message;
 
-/// Number of runs that a data folder keeps.
+/// Number of recent starts whose random ids a data folder keeps.
 const RUNS_LIMIT: usize = 256;
 
-/// The starts of a data folder.
+/// How often a node was started with its data folder, and the random ids of the recent starts.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct StartHistory {
     /// Number of all starts. 0 if the node stores its data in memory, or if its version does not count starts.
@@ -43,7 +44,7 @@ impl StartHistory {
         self.runs.drain(..surplus);
     }
 
-    /// Returns the starts of the node that has sent this greeting.
+    /// Reads the sender's start history from a `Hello` message.
     pub(crate) fn of(hello: &Hello) -> Self {
         Self { starts: hello.starts, runs: hello.runs.clone() }
     }
@@ -61,7 +62,7 @@ impl StartHistory {
             return Ok(());
         };
         let contains = match self.starts.checked_sub(*number) {
-            // The folder keeps only the last runs. An earlier start cannot be compared.
+            // If the recorded start is older than all stored runs, it cannot be checked and is accepted.
             Some(later) => self.runs.iter().rev().nth(later as usize).is_none_or(|own| own == run),
             None => false,
         };

@@ -18,7 +18,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-/// Maximum time for which a new connection waits until the connection that it replaces is closed.
+/// Maximum time that a new connection waits for the replaced connection to close.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Limits for the open connections of a port. The value 0 means no limit.
@@ -67,7 +67,7 @@ struct OpenConnection {
     address: IpAddr,
     /// Tells the connection that another one replaces it.
     replace: oneshot::Sender<()>,
-    /// Ends when the connection is closed.
+    /// Resolves when the connection is closed.
     closed: oneshot::Receiver<()>,
 }
 
@@ -78,9 +78,9 @@ pub struct ConnectionPermit {
     /// Receives a message when another connection replaces this one. `None` if the port replaces no connections.
     replaced: Option<oneshot::Receiver<()>>,
     is_replaced: bool,
-    /// Ends when the connection that this one replaces is closed.
+    /// If this connection replaces an older one, resolves when the older one is closed.
     replaces: Option<oneshot::Receiver<()>>,
-    /// Tells the limiter that the connection is closed, when it is dropped with the permit.
+    /// Dropping this sender signals that the connection is closed.
     _open: oneshot::Sender<()>,
 }
 
@@ -161,7 +161,7 @@ impl OpenConnections {
         ConnectionPermit { limiter, number, replaced, is_replaced: false, replaces, _open: open }
     }
 
-    /// Removes a connection. `None` if another connection has replaced it.
+    /// Removes a connection. Returns `None` if it was already removed to make room for a newer one.
     fn remove(&mut self, number: u64) -> Option<OpenConnection> {
         let connection = self.all.remove(&number)?;
         if let Some(numbers) = self.by_address.get_mut(&connection.address) {
@@ -175,7 +175,7 @@ impl OpenConnections {
 }
 
 impl ConnectionPermit {
-    /// Waits until the connection that this one replaces is closed, so that the number of open files stays limited.
+    /// If this connection replaces an older one, waits for the older one to close. This limits the open files.
     pub(super) async fn wait_for_replaced(&mut self) {
         if let Some(closed) = self.replaces.take() {
             let _ = tokio::time::timeout(CLOSE_TIMEOUT, closed).await;

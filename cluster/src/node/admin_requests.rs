@@ -21,9 +21,10 @@ use crate::node::NodeServices;
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause between two attempts to transfer the leadership of a Raft group.
 pub(crate) const TRANSFER_RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// If a leader has no quorum, the status asks again this number of times, because a single heartbeat may be late.
+/// How often a status request collects the reports again if a leader reports no quorum. The cause may be just one late
+/// heartbeat.
 const QUORUM_RETRIES: usize = 2;
-/// Pause before the status asks again. A leader sends a heartbeat every 250 ms.
+/// Pause before a status request collects the reports again. A leader sends a heartbeat every 250 ms.
 const QUORUM_RETRY_PAUSE: Duration = Duration::from_millis(300);
 
 impl<M: StateMachine> NodeServices<M> {
@@ -54,7 +55,7 @@ impl<M: StateMachine> NodeServices<M> {
         let settings = metadata.settings.clone().unwrap_or_default();
         let groups: Vec<GroupStatus> =
             (0..=self.identity.partitions).map(|group| group_status(group, &reports)).collect();
-        // Only the removed node itself lists a removed node, so that an operator learns why the node serves no clients.
+        // Removed nodes are hidden. But a removed node lists itself, to show the operator why it serves no clients.
         let is_listed =
             |node: &&NodeRecord| node.state() != MemberState::Removed || node.node == own_id;
         let listed = metadata.nodes.values().filter(is_listed);
@@ -192,7 +193,8 @@ fn removal_obstacle(
         .filter(|node| matches!(node.state(), MemberState::Active | MemberState::Draining));
     let (leaving, others): (Vec<_>, Vec<_>) = members.partition(|member| member.node == node);
     if leaving.is_empty() || others.is_empty() {
-        // Nothing depends on this node, or the metadata group refuses the removal of the last node.
+        // Either `node` is neither active nor draining, and needs no check. Or it is the last member, and the metadata
+        // group will refuse the removal.
         return None;
     }
     let settings = metadata.settings.clone().unwrap_or_default();
@@ -224,7 +226,7 @@ fn removal_obstacle(
 
 fn group_status(group: u32, reports: &BTreeMap<u64, NodeReport>) -> GroupStatus {
     let led = leader_report(group, reports);
-    // A leader without a quorum may have been replaced already by nodes that this node does not reach.
+    // A leader without a quorum does not count: the other members may have elected a new one.
     let confirmed = led.filter(|(_, report)| !report.without_quorum);
     // If the group has no leader, its members come from the report with the highest term. This report is the newest
     // one.

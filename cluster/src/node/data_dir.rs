@@ -3,8 +3,8 @@
 //! ```text
 //! <data>/node      identity of the node and whether the database was created (JSON, synced to disk)
 //! <data>/lock      locked exclusively while a process uses the folder
-//! <data>/sled/     the database, in a numbered folder; the file `current` contains its number, `log-ends` the ends of
-//!                  all logs, and `starts` the starts of the data folder
+//! <data>/sled/     the database, in a numbered folder; the file `current` contains its number, `log-ends` how far each
+//!                  Raft log was synced, and `starts` the start history of the node
 //! <data>/snap/     snapshot files, one folder per group
 //! ```
 //!
@@ -88,8 +88,8 @@ mod hex {
 }
 
 impl NodeIdentity {
-    /// Creates the `Hello` message of this node for the node `to`. This message contains the identity of this node and
-    /// the starts of its data folder. It is the first message of each connection.
+    /// Creates the `Hello` message that opens each connection to the node `to`. It contains the identity and the start
+    /// history of this node.
     pub(crate) fn greeting(&self, to: u64, history: &StartHistory) -> Hello {
         Hello {
             version: PROTOCOL,
@@ -172,8 +172,8 @@ impl DataDir {
         Ok(())
     }
 
-    /// Reads the earlier starts of the data folder. They are not in the database, because a damaged database must not
-    /// look like an older copy.
+    /// Reads the start history. It has its own file, so that a damaged database is not mistaken for an outdated copy of
+    /// the data folder.
     pub(crate) fn read_starts(&self) -> Result<StartHistory, StartError> {
         let starts = match fs::read(self.database().join(STARTS)) {
             Ok(bytes) => StartHistory::decode(&bytes[..]).map_err(io::Error::other),
@@ -183,8 +183,8 @@ impl DataDir {
         starts.map_err(|cause| StartError::Broken { path: self.path.clone(), cause })
     }
 
-    /// Writes and syncs the starts of the data folder. Afterwards older versions refuse the folder, because they cannot
-    /// apply the command that records a start.
+    /// Writes and syncs the start history. Also raises the folder's format version to lock out older releases, which
+    /// cannot apply the `RecordStart` command.
     pub(crate) fn write_starts(&mut self, history: &StartHistory) -> io::Result<()> {
         if self.record.identity.format < FORMAT {
             self.record.identity.format = FORMAT;
@@ -205,7 +205,7 @@ impl DataDir {
         self.path.join(DATABASE)
     }
 
-    /// File that contains the ends of all logs.
+    /// Path of the file that records how far each Raft log was synced.
     pub(crate) fn log_ends(&self) -> PathBuf {
         self.database().join(LOG_ENDS)
     }

@@ -120,7 +120,8 @@ pub(crate) async fn check_addresses(
     let moved: Vec<_> = listed.iter().filter(|it| !is_unchanged && !is_stored(it)).collect();
     let unknown = moved.iter().find(|(node, _)| !stored.nodes.contains_key(*node));
     if let Some((node, _)) = unknown.filter(|_| !stored.nodes.is_empty()) {
-        // No node can join while the only member is down. The listed nodes would create a second cluster.
+        // This node was the only member, so no node can have joined while it was down. The unknown nodes in the list
+        // would form a second cluster.
         if !identity.joined && stored.nodes.len() == 1 {
             let (found, wanted) = (identity.cluster.clone(), cluster_of_members(listed));
             return Err(StartError::OtherCluster { path: path.clone(), found, wanted });

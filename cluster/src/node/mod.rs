@@ -84,7 +84,7 @@ pub struct Node<M: StateMachine> {
 /// Answers the calls of other nodes ([`peer_requests`]) and the requests of operators ([`admin_requests`]).
 pub(crate) struct NodeServices<M: StateMachine> {
     identity: NodeIdentity,
-    /// Starts of the data folder, including this one.
+    /// Start history of this node, including the current start.
     history: StartHistory,
     incarnations: Arc<IncarnationRegistry>,
     /// One handle per Raft group: index 0 is the metadata group, and the other indexes are the partitions.
@@ -114,9 +114,8 @@ impl<M: StateMachine> Node<M> {
             address_book.set_configured(config.options.initial_members.clone());
         }
 
-        // The session is a number in all proposal ids of this node, and it changes with each start. It is computed from
-        // the node id and a random number. So two nodes have different sessions, even if their random numbers are
-        // equal. The same number identifies this start of the data folder.
+        // The session identifies this start of the node, in proposal ids and in the start history. The node id is mixed
+        // in, so that two nodes with the same random number get different sessions.
         let session = mix((config.stamp)().1 ^ identity.node.rotate_left(48)) | 1;
         let mut history = StartHistory::default();
         if let Some(data_dir) = &data_dir {
@@ -391,7 +390,7 @@ impl<M: StateMachine> Node<M> {
             task.abort();
         }
         self.services.replica_changes.set_application(None);
-        // The next start reads the metadata before the replica has applied its log.
+        // The metadata rows must be on disk, because the next start reads them before it replays the log.
         if let Err(error) = self.group(GroupId::METADATA).store_rows().await {
             tracing::warn!(%error, "could not write the cluster metadata to disk");
         }

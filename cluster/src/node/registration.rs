@@ -17,7 +17,7 @@ use crate::peer::ExpelledHook;
 
 /// Pause between two attempts to register this node.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// Pause between two checks whether all nodes can record starts.
+/// Pause between two checks whether all nodes support the `RecordStart` command.
 const CHECK_PAUSE: Duration = Duration::from_secs(1);
 /// Time limit for the reports of other nodes.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(400);
@@ -25,13 +25,13 @@ const ANSWER_TIMEOUT: Duration = Duration::from_millis(400);
 /// The registration of this node after its start.
 pub(crate) struct Registration<M: StateMachine> {
     pub(crate) record: NodeRecord,
-    /// Starts of the data folder, including this one. Empty if the node stores its data in memory.
+    /// Start history of this node, including the current start. Empty if the node stores its data in memory.
     pub(crate) history: StartHistory,
     pub(crate) groups: Arc<[Partition<M>]>,
     pub(crate) data_dir: Arc<Mutex<Option<DataDir>>>,
     pub(crate) metadata: Arc<MetadataClient<M>>,
     pub(crate) reports: Arc<ReportCollector<M>>,
-    /// The function receives the reason if the cluster refuses this node.
+    /// Called with the reason if the cluster refuses this node.
     pub(crate) refused: ExpelledHook,
 }
 
@@ -46,8 +46,8 @@ impl<M: StateMachine> Registration<M> {
         if self.history.starts == 0 {
             return;
         }
-        // A copied data folder must not be recorded before the leaders can notice that it lacks log entries. Otherwise
-        // the cluster would later refuse the right folder.
+        // First the leaders must confirm that this node has lost no log entries. Otherwise a start on an outdated copy
+        // of the data folder could be recorded, and the cluster would then refuse the up-to-date folder.
         while !self.groups.iter().all(Partition::is_log_confirmed) {
             tokio::time::sleep(RETRY_PAUSE).await;
         }
@@ -90,8 +90,8 @@ impl<M: StateMachine> Registration<M> {
         }
     }
 
-    /// Whether all members can apply the command that records a start. A member that does not answer can do so if an
-    /// earlier start of it was recorded.
+    /// Whether all members support the `RecordStart` command. An unreachable member counts as supporting it if the
+    /// metadata already has a start record for that member.
     async fn can_all_nodes_record_starts(&self) -> bool {
         let metadata = self.metadata.read_stale();
         if !metadata.nodes.contains_key(&self.record.node) {

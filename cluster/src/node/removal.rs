@@ -19,7 +19,7 @@ use crate::metadata::{MemberState, NodeRecord};
 use crate::node::data_dir::NodeIdentity;
 use crate::peer::{ExpelledHook, Peer, Transport};
 
-/// Pause between two questions to the other nodes.
+/// How often a leaving node asks the other nodes whether its removal is complete.
 const ASK_PAUSE: Duration = Duration::from_millis(500);
 
 /// Knows whether the cluster has removed this node while it was running.
@@ -36,8 +36,9 @@ impl Removal {
         self.was_accepted.store(true, Ordering::Release);
     }
 
-    /// Handles a refusal of this node by another node. Returns false if the refusal does not mean that a running node
-    /// was removed. The process must then end: a node that was removed before its start has nothing to finish.
+    /// Checks why another node has refused this node. If this node was removed while it was running, records the
+    /// removal and returns true. Otherwise returns false, and the process must end. That includes a node that was
+    /// removed before it started.
     pub(crate) fn explains(&self, refusal: &str) -> bool {
         let explains = self.was_accepted.load(Ordering::Acquire) && is_removal(refusal);
         if explains {

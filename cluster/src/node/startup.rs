@@ -67,7 +67,7 @@ pub(crate) fn read_stored_metadata(engine: &Arc<dyn KeyValueEngine>) -> Metadata
     if !matches!(install, Ok(None)) {
         return Metadata::default();
     }
-    // Unreadable data is no fault here. The replica of the group finds it when it starts.
+    // Read errors are ignored here. The metadata replica detects damaged data when it starts.
     StateRows::new(Arc::clone(engine), group, FaultHook::new(|_| ())).read(Metadata::read)
 }
 
@@ -106,7 +106,8 @@ pub(crate) async fn open_groups<M: StateMachine>(
         });
     }
     if let Some(data_dir) = data_dir {
-        // All rows now have checksums. They must be on disk before the next start relies on them.
+        // All rows now have checksums. The `log-ends` file tells the next start to verify these checksums, so they must
+        // be synced before the file is created.
         let (flusher, path) = (&context.flusher, data_dir.log_ends());
         let create = async {
             flusher.sync().await?;

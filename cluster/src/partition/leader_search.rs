@@ -15,7 +15,7 @@ use crate::machine::StateMachine;
 use crate::partition::Partition;
 use crate::raft::leadership::Leadership;
 
-/// Time limit for the answer of a leader on another node. Long requests get additional time for their transfer.
+/// Time limit for the answer of a leader on another node. Large requests get additional time for their transfer.
 pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time limit for finding a leader that accepts a proposal or a read.
 pub(crate) const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -79,10 +79,11 @@ impl<M: StateMachine> Partition<M> {
         let mut is_own_replica_silent = false;
         loop {
             let known_leader = leadership.borrow_and_update().known_leader(own_id);
-            // The known leader may be outdated. So after a failed attempt, this node asks another member before it asks
-            // the known leader again. There is one exception: if this node itself leads, it asks itself again. It may
-            // refuse a request during a leader transfer, but then the other members would refuse the request too. But
-            // if it does not answer, for example because its disk hangs, it may not know yet that another node leads.
+            // The known leader may be outdated. So after a failed attempt, this node asks another member first.
+            //
+            // If this node is the leader, it retries locally instead: during a leader transfer, the other members would
+            // refuse the request too. This applies only while the local replica answers. A replica with a hanging disk
+            // may not have noticed a new leader.
             let ask_itself = known_leader == Some(own_id) && !is_own_replica_silent;
             let ask_known_leader = asked_leader != known_leader || ask_itself;
             let node = named_leader

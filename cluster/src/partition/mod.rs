@@ -173,8 +173,7 @@ impl<M: StateMachine> Partition<M> {
         }
     }
 
-    /// Proposes a command that belongs to the cluster itself, and not to the state machine. The leader receives the
-    /// command.
+    /// Proposes a command of the cluster itself to the leader, for example a change of the metadata.
     pub(crate) async fn propose_system(&self, command: Bytes) -> Result<Bytes, Error> {
         self.propose_to_leader(command, ProposalKind::System).await
     }
@@ -320,8 +319,8 @@ impl<M: StateMachine> Partition<M> {
         self.inner.context.flusher.sync().await
     }
 
-    /// Whether a leader has confirmed after the start of this node that its replica lacks no acknowledged log entries.
-    /// True if the node has no replica of the group.
+    /// Whether the local replica has passed the startup check for lost log entries. Also true if the replica leads, is
+    /// in quarantine, or does not exist.
     pub(crate) fn is_log_confirmed(&self) -> bool {
         self.group().map_or(true, |group| group.is_log_confirmed() || group.is_quarantined())
     }

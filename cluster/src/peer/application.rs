@@ -84,7 +84,7 @@ impl PeerClient {
     }
 
     /// Sends a request to the application on another node, and waits for the response. The time limit is
-    /// `response_time`. Long requests get additional time for their transfer.
+    /// `response_time`. Large requests get additional time for their transfer.
     ///
     /// # Errors
     /// If [`PeerError::is_unsent`] returns true, the other node has not received the request.

@@ -136,9 +136,8 @@ impl SessionTable {
     pub(crate) fn finish(&mut self, index: u64, time: i64, changes: &mut Changes) {
         for (id, mut record) in std::mem::take(&mut self.current_entry) {
             record.time = time;
-            // The newest row of a session always remains, even if the node no longer needs its replies. After a
-            // restart, the replica reads `settled_below` from this row. So the row must contain the highest value of
-            // the session.
+            // The newest row of a session must carry the session's highest `settled_below`, because a restart restores
+            // the value from that row. The row is therefore kept even if its replies are no longer needed.
             let known = self.sessions.get(&id).map_or(0, |session| session.settled_below);
             record.settled_below = record.settled_below.max(known);
             changes.insert(key(id, index), Some(record.encode_to_vec().into()));

@@ -72,7 +72,7 @@ pub(crate) struct ReplicaContext<M: StateMachine> {
     pub(crate) snapshot_every: u64,
     pub(crate) keep_entries: u64,
     pub(crate) fault: FaultHook,
-    /// The function receives the reason if this node must not take part in the cluster.
+    /// Called with the reason if this node must not take part in the cluster.
     pub(crate) expelled: ExpelledHook,
     pub(crate) limits: BatchLimits,
     pub(crate) stamp: StampSource,
@@ -90,7 +90,8 @@ impl<M: StateMachine> ReplicaContext<M> {
     }
 }
 
-/// Whether a group has a quorum without this node, according to the data of this node. The data may be damaged.
+/// Whether the other voters can form a quorum without this node. Uses the stored membership, or the node's
+/// configuration if that membership is unreadable.
 pub(crate) fn others_have_quorum<M: StateMachine>(
     context: &ReplicaContext<M>,
     id: GroupId,
@@ -439,8 +440,8 @@ fn config(id: GroupId, snapshot_every: u64, keep_entries: u64) -> Config {
 
 pub(super) fn map_write_error(error: ClientWriteError<TypeConfig>) -> Error {
     match error {
-        // The error names the leader. It names no node if no leader is known, if this node leads without a quorum, or
-        // if a quorum has not confirmed the new leader yet.
+        // `leader_id` is `None` if no leader is known, if this node leads without a quorum, or if a quorum has not
+        // confirmed the new leader yet.
         ClientWriteError::ForwardToLeader(forward) => {
             Error::NotLeader { leader: forward.leader_id }
         }
@@ -476,7 +477,7 @@ async fn watch_leadership<M: StateMachine>(
     let report = |leadership: Leadership| {
         let is_new = |known: &mut Leadership| std::mem::replace(known, leadership) != leadership;
         if sender.send_if_modified(is_new) {
-            // A node without other nodes always leads, so this is no news for its operator.
+            // A single voter always leads, so its changes of role are logged only at debug level.
             let is_alone = raft.voter_ids().count() <= 1;
             match leadership {
                 Leadership::Leader { term } => match is_alone {

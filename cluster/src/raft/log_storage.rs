@@ -18,7 +18,7 @@ use crate::store::log::record::{LogEntry, LogPosition};
 use crate::store::state::rows::StateRows;
 use crate::store::{KeySpace, KeyValueEngine, keys};
 
-/// Maximum size of the entries in one replication message, in bytes. A single longer entry is sent alone.
+/// Maximum size of the entries in one replication message, in bytes. A single larger entry is sent alone.
 const MESSAGE_BYTES: usize = 4 << 20;
 
 const BLANK: u8 = 0;
@@ -45,7 +45,7 @@ pub(crate) struct LogStorage {
 #[derive(Clone)]
 struct AppliedEntries {
     rows: Arc<StateRows>,
-    /// The function receives the reason if the leader replaces applied entries.
+    /// Called with the reason if a leader tries to overwrite applied entries.
     expelled: ExpelledHook,
 }
 
@@ -68,8 +68,9 @@ impl LogStorage {
         Self { applied: Some(AppliedEntries { rows, expelled }), ..self }
     }
 
-    /// Returns an error if entries after `last` were applied. Then the other nodes have elected a leader that lacks
-    /// committed entries, because one of them has lost its data or runs with an older copy.
+    /// Refuses to truncate the log after `last` if that would delete applied entries. Only a leader that lacks
+    /// committed entries asks for this. Such a leader can be elected if a voter has lost its data or runs on an
+    /// outdated copy of its data folder.
     fn check_truncation(&self, last: Option<&LogId>) -> io::Result<()> {
         let Some(AppliedEntries { rows, expelled }) = &self.applied else { return Ok(()) };
         let Some(applied) = rows.applied()? else { return Ok(()) };
@@ -89,7 +90,7 @@ impl LogStorage {
         Err(io::Error::other(text))
     }
 
-    /// Checks that no log entry after `applied` is missing. `applied` is the last entry that the stored rows contain.
+    /// Checks that no log entry is missing after `applied`, the last entry that was applied to the stored rows.
     pub(crate) fn check_complete(&self, applied: Option<LogId>) -> io::Result<()> {
         self.log.check_complete(applied.map(|applied| applied.index()))
     }

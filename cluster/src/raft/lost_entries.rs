@@ -1,14 +1,14 @@
-//! Detects a replica that has lost log entries which it had acknowledged, because its data folder is an older copy.
+//! Detects a follower that has lost acknowledged log entries, because it runs on an outdated copy of its data folder.
 //!
-//! The leader remembers the last log entry that each follower has acknowledged, and names this entry in its heartbeats.
-//! If the log of the follower ends before this entry, the node must not continue: the leader may have committed entries
-//! that are on too few nodes now.
+//! In a heartbeat, `prev_log_id` is the last entry that the follower has acknowledged. If the follower's log ends
+//! before that entry, the node must stop: committed entries may now be on too few nodes.
 //!
-//! A message with log entries names the entry before them. If the follower lacks this entry, it may have lost it, or it
-//! may never have had it. Then the answer waits for the next heartbeat, because openraft does not expect that a follower
-//! loses entries.
+//! In an append request with entries, `prev_log_id` may be an entry that the follower never had. So a missing entry
+//! proves nothing, and the follower delays its response until the next heartbeat decides. It must not report a conflict
+//! at once, because openraft assumes that followers never lose entries.
 //!
-//! A replica can lose entries only between two starts. So the check ends with the first message that fits to the log.
+//! Entries can be lost only while the node is down. So the check ends as soon as the log reaches the `prev_log_id` of a
+//! request.
 
 use std::io;
 use std::time::Duration;
@@ -22,10 +22,10 @@ use super::types::{LogId, TypeConfig};
 use crate::machine::{GroupId, StateMachine};
 use crate::peer::ExpelledHook;
 
-/// Maximum time for which an answer waits for a heartbeat. Heartbeats are sent every 250 ms.
+/// Maximum time that a follower delays an append response to wait for a heartbeat. Heartbeats are sent every 250 ms.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Compares the log of a replica with the first messages of a leader after the start.
+/// After a restart, checks the replica's log against the first append requests from the leader.
 pub(super) struct LostEntryCheck {
     partition: GroupId,
     /// True if the replica lacks no acknowledged entries. `None` while this is not known.
@@ -57,7 +57,7 @@ impl LostEntryCheck {
         }
         let (term, named) = (request.vote.leader_id.term, request.prev_log_id);
         let log_end = move |state: &RaftState<TypeConfig>| {
-            // A leader of an earlier term may name an entry that a later leader has replaced.
+            // Requests from earlier terms are not checked: a later leader may have truncated their `prev_log_id`.
             (state.vote_ref().leader_id.term <= term).then(|| state.log_ids.last().copied())
         };
         let Some(last) = raft.with_raft_state(log_end).await.map_err(io::Error::other)? else {
@@ -66,7 +66,7 @@ impl LostEntryCheck {
         let index = |entry: Option<LogId>| entry.as_ref().map(LogId::index);
         let (last, named) = (index(last), index(named));
         if named <= last {
-            // A leader never names an entry before the last one that this replica has acknowledged to it.
+            // Nothing was lost, because `prev_log_id` is never below the last entry acknowledged to this leader.
             self.is_complete.send_replace(Some(true));
             return Ok(());
         }

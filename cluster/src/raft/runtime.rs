@@ -17,7 +17,7 @@ use openraft::impls::TokioRuntime;
 /// changes them.
 const TICK_GRID: Duration = Duration::from_millis(50);
 
-/// A sleep that is not longer than this duration ends at once, because tokio's timer would extend it to a millisecond.
+/// Sleeps up to this duration end at once. tokio's timer would round them up to a millisecond.
 const MIN_SLEEP: Duration = Duration::from_micros(2);
 
 type Instant = <TokioRuntime as AsyncRuntime>::Instant;
@@ -69,8 +69,8 @@ impl AsyncRuntime for Runtime {
         TokioRuntime::sleep(duration)
     }
 
-    /// Extends the sleep to the next multiple of [`TICK_GRID`]. Other functions extend no sleeps, because openraft uses
-    /// only this function for the periodic timer of each group.
+    /// Rounds the deadline up to a multiple of [`TICK_GRID`]. Only this function rounds, because openraft uses it for
+    /// the periodic tick of each group.
     fn sleep_until(deadline: Instant) -> Self::Sleep {
         static ORIGIN: OnceLock<Instant> = OnceLock::new();
         let now = <Instant as openraft::Instant>::now();

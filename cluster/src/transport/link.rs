@@ -26,9 +26,8 @@ use crate::peer::{Call, Method, Peer, PeerError};
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 /// Maximum pause between two attempts to connect to a node. The pause is short, so that a restarted node is found soon.
 const MAX_PAUSE: Duration = Duration::from_millis(500);
-/// Maximum total size of the long requests that this node sends to one other node at the same time, in bytes. The limit
-/// applies to proposals and application requests. The other node has limited memory for requests that have not arrived
-/// completely.
+/// Maximum bytes of large requests that one link sends at a time. This bounds the memory that the receiver needs to
+/// reassemble them. Only proposals and application requests that exceed one frame count.
 const LONG_REQUEST_BYTES: usize = 64 << 20;
 
 /// The connection from this node to one other node. After an error, the next call opens it again.
@@ -66,8 +65,7 @@ struct LinkSession {
     next_call: AtomicU64,
     /// The open channels, and the calls that wait for a response, by call id. `None` after the connection has ended.
     pending: Mutex<Option<HashMap<u64, PendingCall>>>,
-    /// Limits the total size of the long requests that are sent at the same time. The semaphore has
-    /// [`LONG_REQUEST_BYTES`] permits, one for each byte.
+    /// Enforces [`LONG_REQUEST_BYTES`], with one permit per byte.
     long_requests: Semaphore,
 }
 
@@ -155,9 +153,8 @@ impl PeerLink {
                 session.end(&reason);
             }
             Err(reason) => {
-                // A node that is down is normal during a restart. If it stays down, the program reports all missing
-                // nodes together. The program also reports the removal of this node. Any other reason, for example a
-                // wrong certificate, needs the attention of an operator.
+                // Only unexpected errors, such as a wrong certificate, cause a warning. A node that is down may just be
+                // restarting. Nodes that stay down, and the removal of this node, are reported elsewhere.
                 if is_down {
                     tracing::debug!(peer = self.peer, %address, %reason, "a node is down");
                 } else if reason != last.reason && !is_removal(&reason) {
@@ -169,8 +166,8 @@ impl PeerLink {
         }
     }
 
-    /// Connects to the other node at the first address at which it answers. Returns this address. Otherwise returns one
-    /// of the addresses with its error, and whether the node is down.
+    /// Tries each known address of the other node until a handshake succeeds. Returns the address, the connection or
+    /// error at that address, and whether the node is down.
     async fn greet_at_any_address(&self, to: &Peer) -> (String, Greeting, bool) {
         let Shared { address_book, security, .. } = &*self.shared;
         let mut result =
@@ -182,10 +179,10 @@ impl PeerLink {
             };
             let is_connected = greeting.is_ok();
             if is_connected && position > 0 {
-                // Snapshots use only the best address, so this address becomes the best one.
+                // Snapshot transfers try only the preferred address, so the working address becomes the preferred one.
                 address_book.extend([(self.peer, address.clone())]);
             }
-            // If nothing answers at an address, this error must not replace the error of a better address.
+            // If a fallback address does not answer, the earlier error is kept.
             if position == 0 || !is_down {
                 result = (address, greeting, is_down);
             }

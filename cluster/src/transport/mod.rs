@@ -4,8 +4,8 @@
 //! direction. It begins with a handshake: each of the two nodes first sends a `Hello` message, which names the node and
 //! its cluster.
 //!
-//! The calls of all Raft groups share the link, and responses arrive in any order. Long messages are split into several
-//! frames. Frames of other messages can be sent in between, so a long log entry does not delay a heartbeat. Each
+//! The calls of all Raft groups share the link, and responses arrive in any order. Large messages are split into
+//! frames. Frames of other messages can be sent in between, so a large log entry does not delay a heartbeat. Each
 //! snapshot has its own connection.
 //!
 //! - [`send_queue`]: splits messages into frames that wait to be sent, with a limit in bytes;
@@ -55,7 +55,7 @@ use reassembly::Reassembler;
 /// Version of the protocol between nodes that this program uses.
 pub const PROTOCOL: u32 = 1;
 
-/// Maximum size of the data in one frame, in bytes. Longer messages are split into several frames.
+/// Maximum size of the data in one frame, in bytes. Larger messages are split into several frames.
 const FRAME_BYTES: usize = 256 << 10;
 /// Maximum size of a message between nodes, in bytes. The largest message contains one log entry of maximum size.
 const MESSAGE_BYTES: usize = 256 << 20;
@@ -84,9 +84,8 @@ struct Shared {
     security: Arc<dyn PeerSecurity>,
 }
 
-/// Contains the `Hello` message of this node, which is the first message of each connection. Also contains two
-/// functions. One function checks the `Hello` messages of other nodes. The other function is called when another node
-/// reports that this node does not belong to the cluster.
+/// What this node needs for a handshake: its own `Hello` message, the check for the other node's `Hello`, and the hook
+/// to call if the cluster rejects this node.
 struct Identity {
     hello: Hello,
     greeting_check: GreetingCheck,

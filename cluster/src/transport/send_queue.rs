@@ -1,8 +1,8 @@
 //! The queue of frames that wait to be sent to another node.
 //!
-//! A long message is split into several frames. The next frame of such a message enters the queue only when the queue
-//! has space. So the frames of several long messages alternate, and a heartbeat never waits for a whole long message.
-//! Short frames, such as heartbeats and votes, always enter the queue at once.
+//! A large message is split into several frames. The next frame of such a message enters the queue only when the queue
+//! has space. So the frames of several large messages alternate, and a heartbeat never waits for a whole large message.
+//! Small frames, such as heartbeats and votes, always enter the queue at once.
 
 use std::sync::Arc;
 use std::task::Poll;
@@ -16,9 +16,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use super::FRAME_BYTES;
 use super::reassembly::payload_mut;
 
-/// Maximum size of the data in the queue, in bytes. Short frames do not count.
+/// Maximum size of the data in the queue, in bytes. Small frames do not count.
 const QUEUE_BYTES: usize = 4 * FRAME_BYTES;
-/// A frame is short if it has fewer bytes of data than this. Short frames do not wait for space in the queue.
+/// A frame is small if it has fewer bytes of data than this. Small frames do not wait for space in the queue.
 const SHORT_BYTES: usize = 4 << 10;
 /// After an idle time, the sending task yields to other tasks this many times before it sends a frame. So the other
 /// tasks can queue more frames, and all are sent together. One yield is not enough, because a task may first have to
@@ -45,9 +45,8 @@ impl SendQueue {
         queue.push(0, Body::Hello(hello));
         let mut yields_left = 0;
         let outgoing = stream::poll_fn(move |cx| {
-            // One write with many frames costs less than many writes with one frame, on both nodes. But tokio runs a
-            // task that was just woken before other ready tasks. So the sending task first yields, and the other tasks
-            // can add their frames to the queue.
+            // The sending task yields first, so that other tasks can queue more frames for the same network write.
+            // Otherwise tokio would run the newly woken sending task ahead of them.
             if yields_left > 0 {
                 yields_left -= 1;
                 cx.waker().wake_by_ref();
@@ -93,7 +92,7 @@ impl SendQueue {
         }
     }
 
-    /// Adds a frame to the queue without waiting for space. Only short frames may use this function.
+    /// Adds a frame to the queue without waiting for space. Only small frames may use this function.
     pub(crate) fn push(&self, call: u64, body: Body) {
         let _ = self.frames.send(Some((Frame { call, body: Some(body) }, None)));
     }

@@ -41,7 +41,7 @@ use crate::peer::{Call, GreetingError, PeerService};
 /// connections that are still open.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Answer to calls of clients and workers, which have connected to the wrong port.
+/// Error message for clients and workers that connect to the peer port by mistake.
 const WRONG_PORT: &str = "this is the peer port (by default 8083), which serves only nodes and operators; connect to the \
     gRPC port (by default 8080)";
 

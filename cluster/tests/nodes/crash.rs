@@ -50,7 +50,7 @@ fn node_process() {
             tokio::spawn(async move {
                 let group = node.group(group_of(client));
                 loop {
-                    // The store splits a long command into several database records. Thus the test also kills the
+                    // The store splits a large command into several database records. Thus the test also kills the
                     // process between two records of a command.
                     let padding = "x".repeat(if client % 4 == 0 { 9_000 } else { 10 });
                     let value = propose(group, &format!("add c{client} 1 {padding}")).await;

@@ -1,4 +1,4 @@
-//! Tests with three nodes that communicate over TCP: replication, long log entries, broken connections, new addresses
+//! Tests with three nodes that communicate over TCP: replication, large log entries, broken connections, new addresses
 //! and snapshots.
 
 use std::sync::Arc;
@@ -22,7 +22,7 @@ async fn long_entry_is_replicated_without_an_election() {
     let leader = cluster.leader(P1, None).await;
     propose(cluster.group(leader, P1), "put warm 10").await;
     let term = cluster.group(leader, P1).progress().term;
-    // Only the command is long. The row that the command writes is short.
+    // Only the command is large. The row that the command writes is small.
     let mut command = b"add long 1 ".to_vec();
     command.resize(60 << 20, b'x');
     let long = cluster.group(leader, P1).propose(Bytes::from(command));

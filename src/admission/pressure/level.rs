@@ -8,8 +8,8 @@ const AUTO_LOW: (u64, u64) = (512 << 20, 10);
 /// Default watermark of [`Level::Critical`]. The first value is in bytes, the second is a percentage of the total size.
 /// The smaller of the two applies.
 const AUTO_CRITICAL: (u64, u64) = (128 << 20, 4);
-/// A pressure level begins when the number of free bytes falls below its watermark. The level ends when the number of
-/// free bytes reaches 6/5 of the watermark. The difference prevents frequent changes of the level.
+/// Hysteresis, as a fraction. A node enters a pressure level when its free bytes fall below the watermark, and leaves
+/// the level at 6/5 of the watermark. This keeps the level from flapping.
 const HYSTERESIS: (u64, u64) = (6, 5);
 
 /// Pressure level of a node: shows how little disk space or memory is free.
@@ -93,15 +93,14 @@ impl Watermarks {
         self.critical.bytes(capacity, AUTO_CRITICAL)
     }
 
-    /// Returns the pressure level for measured free and total bytes. `previous` is the level before the measurement. A
-    /// level ends only when more bytes are free than at its beginning.
+    /// Returns the pressure level for a measurement. `previous` is the level so far, which is needed for the
+    /// hysteresis: a node leaves a level only when its free bytes are well above the watermark.
     #[must_use]
     pub fn level_for(&self, capacity: Capacity, previous: Level) -> Level {
         let is_below = |watermark: u64, level: Level| {
             let end = u128::from(watermark) * u128::from(HYSTERESIS.0) / u128::from(HYSTERESIS.1);
-            // A level normally ends when the number of free bytes reaches 6/5 of the watermark. This value can be
-            // larger than the total size. Therefore a level ends at the latest halfway between its watermark and the
-            // total size.
+            // 6/5 of a high watermark can exceed the total size, and the node would never leave the level. So the
+            // threshold is at most halfway between the watermark and the total size.
             let halfway = watermark.saturating_add(capacity.total.saturating_sub(watermark) / 2);
             let end = (end as u64).min(halfway);
             capacity.free < if previous >= level { end } else { watermark }

@@ -25,9 +25,8 @@ impl PollInterval {
     /// Records a measurement, and returns the pause until the next one. `elapsed` is the time since the last
     /// measurement.
     ///
-    /// The next measurement must come before the free space reaches the next watermark. Therefore the pause is short
-    /// enough for a disk that suddenly fills twice as fast. Even then, at most half of the space above the watermark is
-    /// used during the pause.
+    /// The pause is a quarter of the estimated time until the free space reaches the next watermark. This leaves a
+    /// margin for a disk that suddenly fills faster.
     pub(crate) fn pause(
         &mut self,
         capacity: Capacity,

@@ -29,8 +29,10 @@ pub(crate) struct CallBucket {
 pub(crate) type CallGuard = Arc<()>;
 
 impl CallBucket {
-    /// Counts a call, or refuses it if a limit is reached. The error message contains `name`, for example "this
-    /// connection", and the full name of the setting with the limit. `setting` is the first part of the setting's name.
+    /// Counts a call, or refuses it if a limit is reached.
+    ///
+    /// `name` and `setting` are for the error message. `name` says what is limited, for example "this connection".
+    /// `setting` completes the name of the limit, as in `limits.{setting}_in_flight`.
     pub(crate) fn begin_call(
         &mut self,
         (name, setting): (impl Display, &str),

@@ -59,7 +59,7 @@ const REFLECTION_CALLS: usize = 8;
 /// Maximum size of headers and messages that need no memory permits, in bytes. They are small compared with the other
 /// memory of a call.
 const MAX_WITHOUT_PERMIT: usize = 4 << 10;
-/// When call counters exist for at least this number of task hubs, the node removes the counters of idle task hubs.
+/// Minimum number of call counters before the node removes the counters of idle task hubs.
 const HUBS: usize = 1024;
 /// If too many calls wait or are in flight, the node refuses further calls. The client should repeat a refused call
 /// after this number of milliseconds.
@@ -126,8 +126,7 @@ impl NodeState {
 #[derive(Default)]
 struct HubBuckets {
     by_name: BTreeMap<String, CallBucket>,
-    /// The node removes the counters of idle task hubs from time to time. This is the number of counters that the last
-    /// removal has left.
+    /// Number of counters that remained when idle counters were last removed.
     remaining: usize,
 }
 

@@ -33,7 +33,7 @@ pub struct RequestPermit {
     _message: Option<Arc<Vec<OwnedSemaphorePermit>>>,
     /// Budget of the connection for unread responses. `None`: no limit.
     unread: Option<Arc<Semaphore>>,
-    /// Permits for response messages that the transport has not received yet.
+    /// Permits for response messages that have not been passed to the HTTP/2 layer yet.
     unsent: UnsentPermits,
 }
 

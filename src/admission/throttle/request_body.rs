@@ -22,8 +22,8 @@ use tonic::body::Body;
 
 /// Number of bytes before each gRPC message. They contain a compression flag and the length of the message.
 const PREFIX: usize = 5;
-/// While other requests wait for memory, at least this number of bytes must arrive within `limits.request_time`: 1 MiB,
-/// or an eighth of the message if that is more.
+/// Minimum upload speed of a request while other requests wait for memory. In each period of `limits.request_time`, the
+/// client must send 1 MiB or an eighth of its message, whichever is more.
 const MIN_PROGRESS: usize = 1 << 20;
 const MIN_PROGRESS_PART: usize = 8;
 /// Maximum number of bytes of a refused request that the node reads and discards. This is the default size limit of a
@@ -42,7 +42,7 @@ pub(crate) struct RequestBody {
     next_check: Instant,
     /// The first bytes of the request. They have arrived, but the handler has not received them yet.
     first: Bytes,
-    /// Length of the message. 0 until it has permits.
+    /// Length of the message. 0 until memory has been reserved for the message.
     length: usize,
     /// Number of bytes that the handler has not received yet.
     unread: usize,
@@ -112,10 +112,11 @@ impl RequestBody {
         }
     }
 
-    /// Returns an error if the request has stopped, or if it is slow while other requests wait for its memory.
+    /// Returns an error if the client has stopped sending, or if it sends too slowly while other requests wait for
+    /// memory.
     fn check_progress(&mut self) -> Result<(), Status> {
-        // A single request always leaves at least one permit in its pool (`NodeMemory::acquire`). So if a pool has no
-        // permits left, several requests need its memory.
+        // An empty pool of permits shows that other requests compete for the memory. This request alone cannot empty a
+        // pool, because `NodeMemory::acquire` never gives all permits to one request.
         let mut pools = self.permits.iter().map(OwnedSemaphorePermit::semaphore);
         let (enough, reason) = match pools.any(|pool| pool.available_permits() == 0) {
             true => (

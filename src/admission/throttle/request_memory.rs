@@ -26,14 +26,13 @@ const MAX_SMALL_MESSAGE: usize = 64 << 10;
 /// HTTP/2 window of a stream: the number of bytes that a client may send before the node reads them. This is the
 /// default value of HTTP/2.
 const STREAM_WINDOW: u32 = (64 << 10) - 1;
-/// The HTTP/2 window of a connection is larger than the windows of all its streams together. This is the difference in
-/// bytes.
+/// Bytes by which the HTTP/2 window of a connection exceeds the sum of its stream windows.
 const SPARE_WINDOW: u32 = 1 << 20;
-/// The HTTP/2 window of a connection is large enough for the windows of at most this number of streams. A window for
-/// twice as many streams would exceed the maximum of HTTP/2.
+/// Maximum number of streams that count towards the size of a connection's HTTP/2 window. The cap keeps the window
+/// within the maximum of HTTP/2.
 const MAX_STREAMS: u32 = 1 << 14;
-/// Number of bytes of a waiting message that are already in memory when the sender stops: the window of the stream, and
-/// the frame with the message length.
+/// Memory that a message uses while it waits for permits, in bytes: one HTTP/2 stream window, plus the frame that
+/// contained the message length.
 const WAITING_BYTES: usize = (STREAM_WINDOW as usize) + (16 << 10);
 /// Maximum number of client messages that may wait for permits on one connection. The same limit applies to worker
 /// messages. The window of the connection is large enough for both kinds together.
@@ -125,8 +124,8 @@ impl NodeMemory {
     ) -> Result<Vec<OwnedSemaphorePermit>, Status> {
         let mut acquired = Vec::with_capacity(2);
         for Pool { size, permits } in [connection.pool(bytes), self.0.pool(bytes)] {
-            // A single message always leaves at least one permit in the pool. So if the pool has no permits left,
-            // several messages need its memory. Then slow requests must end (`RequestBody::check_progress`).
+            // Never give all permits to one message. `RequestBody::check_progress` takes an empty pool as the sign that
+            // several requests compete for memory.
             let count = bytes.min(size - 1) as u32;
             let mut permit = Arc::clone(permits).try_acquire_many_owned(count).ok();
             if permit.is_none() {

@@ -75,8 +75,8 @@ pub(super) struct Target {
 }
 
 impl Target {
-    /// Checks the arguments, and requests an instance that does not exist. The response shows whether the server can be
-    /// reached and the task hub exists.
+    /// Checks the arguments and the connection. A test call looks up a made-up instance id. This call fails if the
+    /// server is unreachable or the task hub does not exist.
     pub(super) async fn connect(task_hub: &str, args: &BenchArgs) -> anyhow::Result<Target> {
         let url = &args.endpoint.url;
         let headers = Headers::new(Some(task_hub), &args.dial)?;

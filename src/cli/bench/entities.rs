@@ -124,8 +124,8 @@ pub(super) async fn run(target: &Target, args: &BenchArgs) -> anyhow::Result<Vec
     Ok(results)
 }
 
-/// Runs one part of the benchmark with this number of entities. Returns three values: the number of signals, calls or
-/// lock pairs; the time until the entities have executed all operations; and the durations of the jobs.
+/// Runs one part of the benchmark on `entities` entities. Returns the `count` of the part, its total duration, and the
+/// latency of its jobs.
 async fn run_part(
     target: &Target,
     args: &BenchArgs,

@@ -48,8 +48,7 @@ pub(super) enum JobError {
 ///
 /// # Errors
 ///
-/// If this process cannot measure the load. The function returns no error if jobs fail: the result contains their
-/// number.
+/// If this process cannot measure the load. Failed jobs are not an error. They are counted in the result.
 #[allow(clippy::print_stderr)] // the progress line of each second
 pub(super) async fn run<F>(
     target: &Target,

@@ -42,10 +42,11 @@ pub(super) struct Report {
     workers: u32,
     /// Number of threads of the load generator.
     threads: u32,
-    /// CPU time that the load generator and its worker use for one completed instance, in microseconds. If the value is
-    /// close to 1,000,000 / `orchestrations_per_second`, the thread of the generator is always busy. The generator then
-    /// limits the throughput and needs more `--threads`. `None` with more than one thread, or if the operating system
-    /// does not provide the value.
+    /// CPU time of the load generator and its worker per completed instance, in microseconds. `None` with several
+    /// threads, or if the operating system does not report CPU time.
+    ///
+    /// A value near 1,000,000 / `orchestrations_per_second` means that the generator is the bottleneck and needs more
+    /// `--threads`.
     generator_cpu_us: Option<f64>,
     /// True if Ctrl-C ended the run early.
     interrupted: bool,

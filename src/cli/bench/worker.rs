@@ -72,8 +72,8 @@ fn request(concurrency: u32) -> wire::GetWorkItemsRequest {
     wire::GetWorkItemsRequest {
         max_concurrent_orchestration_work_items: limit,
         max_concurrent_activity_work_items: limit,
-        // A worker that sets no limit receives up to 100 entity batches at the same time (R3.2). This worker sets the
-        // same limit. While 100 batches run, the server collects further operations, so the next batches are larger.
+        // This is also the limit for workers that set none (R3.2). While 100 batches run, new operations queue up at
+        // the server, so later batches are larger.
         max_concurrent_entity_work_items: 100,
         capabilities: vec![wire::WorkerCapability::HistoryStreaming.into()],
         work_item_filters: Some(wire::WorkItemFilters {
@@ -151,8 +151,7 @@ async fn complete_turn(
     client.call(complete).await.ok()
 }
 
-/// Runs the orchestrator to which the history belongs, and returns its actions. If the history is wrong, the function
-/// returns a single action. This action ends the instance with the status `Failed` and the reason.
+/// Runs one orchestrator turn and returns its actions. If the history is invalid, the only action fails the instance.
 fn run_turn(history: Vec<Bytes>) -> Option<Vec<wire::OrchestratorAction>> {
     let events = history.into_iter().map(wire::HistoryEvent::decode);
     let events: Result<Vec<_>, _> = events.map(|event| Ok(event?.event_type)).collect();

@@ -42,7 +42,7 @@ pub(super) enum Workload {
     Sequence,
     /// Each instance runs activities at the same time.
     Fanout,
-    /// Each instance receives external events one after the other.
+    /// Each instance waits for a series of external events from the load generator.
     Events,
     /// Each run measures entities in five parts: signals to one entity, signals to 1,000 entities, calls, and two parts
     /// with locks.

@@ -40,7 +40,7 @@ pub(super) async fn start(
     let StartArgs { name, id, input, version_name, at, tags, mut replace, watch } = args;
     let may_replace = !replace.is_empty();
     if replace.iter().any(|status| status.is_active()) {
-        // The server replaces an active instance only if a terminated one may be replaced too (R2.19).
+        // The server rejects a reuse policy that lists an active status but not `Terminated` (R2.19).
         replace.push(StatusName::Terminated);
     }
     let request = wire::CreateInstanceRequest {
@@ -71,7 +71,7 @@ pub(super) async fn start(
     print_id(output, &id)
 }
 
-/// Returns the error for a start with the id of an existing instance. The error names the option that replaces it.
+/// Returns the error for an instance id that is already in use. The message says how to replace the existing instance.
 async fn explain_existing(rpc: &mut Rpc, id: &str, status: Status) -> Failure {
     let Ok(existing) = read::get_state(rpc, id, false).await else { return status.into() };
     let status = output::status_name(existing.status());
@@ -229,7 +229,7 @@ pub(super) async fn purge(mut rpc: Rpc, output: Output, args: PurgeArgs) -> anyh
     if !ids.is_empty() && count == 0 {
         let is_missing = problems.iter().all(|problem| problem.reason == Reason::NotFound);
         let reason = if is_missing { Reason::NotFound } else { Reason::Unchanged };
-        // The server does not say whether an entity existed. So an entity that does not exist has no problem here.
+        // `problems` never lists a missing entity, because the server does not say whether an entity existed.
         let texts = problems.iter().map(|problem| format!("; {problem}")).collect::<String>();
         return Err(Failure::new(reason, format!("nothing was purged{texts}")).into());
     }
@@ -249,7 +249,7 @@ pub(super) async fn purge(mut rpc: Rpc, output: Output, args: PurgeArgs) -> anyh
     }
 }
 
-/// Explains for each instance why it cannot be purged, if it does not exist or has not ended.
+/// Returns an error for each instance that cannot be purged because it does not exist or has not ended.
 async fn find_unpurgeable(rpc: &mut Rpc, ids: &[String]) -> Result<Vec<Failure>, Failure> {
     let mut problems = Vec::new();
     // Entities can be purged at any time. Their ids begin with @.

@@ -18,7 +18,8 @@ use crate::cli::output;
 const PAGE_MAX: usize = 1000;
 /// With `--watch`, the command reads the list again after this time.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// A server that knows this field of `InstanceFilter` supports `--parent`, `--idle-for` and the newest instances first.
+/// Number of the newest `InstanceFilter` field that this command needs. Older servers do not support `--parent`,
+/// `--idle-for` or newest-first order.
 const NEEDED_FILTER_FIELD: u32 = 11;
 
 #[derive(Args, Debug)]

@@ -301,8 +301,7 @@ fn nanos(duration: Duration) -> i64 {
     i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX)
 }
 
-/// Returns a payload unchanged if it is JSON. Otherwise the worker could not read it. The error shows how to write the
-/// payload, because the shell removes quotation marks.
+/// Checks that a payload is JSON, which the SDKs require. The error shows how to quote the payload for the shell.
 fn parse_json(text: &str) -> Result<String, String> {
     let is_json = |text: &str| serde_json::from_str::<serde::de::IgnoredAny>(text).is_ok();
     if is_json(text) {

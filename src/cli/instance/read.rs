@@ -37,8 +37,8 @@ pub(super) async fn get(
     print_instance(output, &state, &waiting)
 }
 
-/// Reads the failure of a failed instance that was read without payloads. The server sends the failure only together
-/// with the payloads. If they are too large for a message, the failure stays hidden.
+/// Adds the failure details to a failed instance. This needs a second call, because the server sends the details only
+/// together with the payloads. If that call fails, `state` stays unchanged.
 async fn add_failure(rpc: &mut Rpc, state: &mut Instance) {
     if state.status() == InstanceStatus::Failed && state.failure.is_none() {
         let complete = get_state(rpc, &state.instance_id, true).await;
@@ -105,9 +105,9 @@ pub(super) struct Reconnect {
 }
 
 impl Reconnect {
-    /// Returns an error, unless the caller should repeat the call. In this case, the function waits a moment.
+    /// Pauses before a retry if `status` means that the server is unreachable. Returns any other status as an error.
     pub(super) async fn wait_after(&mut self, status: Status) -> Result<(), Failure> {
-        // A status with a source comes from the connection, and not from the server.
+        // A status with a `source` is a transport error, not a response of the server.
         let is_interrupted =
             status.code() == Code::Unavailable || std::error::Error::source(&status).is_some();
         if !is_interrupted {
@@ -136,8 +136,8 @@ pub(super) async fn wait(
         loop {
             let request = get_request(id, is_known);
             let response = match until {
-                // The server also waits for instances that do not exist yet. But the user probably mistyped the id, so
-                // the first call only checks it.
+                // First check that the instance exists. With a mistyped id, the server would keep waiting for the
+                // instance to be created.
                 _ if !is_known => rpc.get_instance(request).await,
                 Until::Start => rpc.wait_for_instance_start(request).await,
                 Until::End => rpc.wait_for_instance_completion(request).await,
@@ -214,7 +214,7 @@ async fn print_changes(
             } else if asked.elapsed() >= QUIET_TIME {
                 asked = Instant::now();
                 let reasons = waiting_reasons(connection.clone(), &state).await;
-                // The texts contain durations, which change all the time. They are no reason to print a text again.
+                // Compare the texts without their digits, because the durations in them change all the time.
                 let texts = reasons.iter().map(|reason| reason.text.as_str()).collect::<String>();
                 let texts = texts.replace(|c: char| c.is_ascii_digit(), "");
                 if std::mem::replace(&mut waiting, texts) != waiting {

@@ -52,8 +52,8 @@ impl HubQueue {
         if queue.len() == 0 {
             return None;
         }
-        // Streams with the same filter accept the same items, except items that were refused before one of them opened.
-        // So each filter is checked only once between two refusals.
+        // Search the queue only once for streams that accept the same items. Besides the filter, the age of a stream
+        // matters: during a retry delay, only streams that opened after the item was abandoned accept it.
         let refusals = queue.refusals();
         let mut checked = Vec::new();
         let (first, key) = self.streams.with_credit(kind).find_map(|(stream, it)| {
@@ -122,11 +122,11 @@ impl HubQueue {
         self.items.insert(key, ItemState::Leased(Box::new(lease)));
     }
 
-    /// Records that an item is sent to its worker, and gives the item a delivery number. The caller must send the items
-    /// in the order in which it calls this function. `bytes` is the size of the message.
+    /// Records that an item is being sent, and gives it a delivery number. The caller must send items in the order of
+    /// these calls. `bytes` is the size of the message.
     ///
-    /// Returns false if the message must not be sent. The reason can be that the lease or the worker stream has ended,
-    /// or that a worker without completion tokens could confuse this activity with another one.
+    /// Returns false if the item must not be sent because its lease or worker stream has ended. Also returns false if
+    /// some workers return no tokens and another leased activity has the same instance id and task id.
     pub(crate) fn begin_delivery(
         &mut self,
         to: &Assignment,

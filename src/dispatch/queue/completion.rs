@@ -38,9 +38,8 @@ impl HubQueue {
         }
     }
 
-    /// Restores the expired lease of a ready item, so that no worker gets the item. The restored lease belongs to no
-    /// worker stream and does not expire, so the caller must end it. Returns the id of the lease, or `None` if the item
-    /// has no expired lease.
+    /// Keeps a ready item away from workers by restoring its expired lease. The restored lease has no worker stream and
+    /// never expires, so the caller must end it. Returns the lease id, or `None` if the item has no expired lease.
     pub(crate) fn restore_expired_lease(&mut self, key: &WorkKey) -> Option<LeaseId> {
         let Some(ItemState::Ready(item)) = self.items.get(key) else { return None };
         let id = item.retry_history.as_ref()?.expired_lease?;
@@ -51,7 +50,7 @@ impl HubQueue {
         Some(id)
     }
 
-    /// Ends a lease, unless a completion under this lease is being committed. In that case, the completion ends it.
+    /// Ends a lease. Does nothing while a worker's result for this lease is being committed.
     pub(crate) fn end_unclaimed_lease(
         &mut self,
         key: &WorkKey,

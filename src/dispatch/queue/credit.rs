@@ -65,8 +65,8 @@ impl HubQueue {
         notices
     }
 
-    /// Ends the current lease of an item, because a worker has completed the same work under a lease of an earlier
-    /// leader.
+    /// Ends the lease of an item that was sent again after a leader change, because the result of the earlier delivery
+    /// has now been committed.
     pub(crate) fn end_completed_lease(&mut self, key: &WorkKey, work: &LeasedWork, now: i64) {
         if let Some((id, leased_work)) = self.leased_work(key)
             && leased_work == *work

@@ -76,8 +76,8 @@ pub(crate) struct RetryHistory {
     /// The worker stream that was the last to abandon the item. Other streams are preferred for the next attempt
     /// (R3.63).
     pub(crate) abandoned_by: Option<StreamId>,
-    /// End of the retry delay of an abandoned item, in nanoseconds since the Unix epoch. Until then, only streams that
-    /// are newer than [`ReadyKey::refused_up_to`] accept the item. `None` if there is no delay.
+    /// End of the retry delay of an abandoned item, in nanoseconds since the Unix epoch. Until then, the item goes only
+    /// to streams that opened after it was abandoned ([`ReadyKey::refused_up_to`]). `None` if there is no delay.
     pub(crate) retry_at: Option<i64>,
     /// Id of the last lease, if that lease has expired. A completion under this lease is accepted until another worker
     /// gets the item (R3.50).
@@ -97,7 +97,7 @@ impl QueuedItem {
         self.retry_history.as_ref()?.retry_at
     }
 
-    /// Lets only streams accept the item that are newer than the stream `newest`. 0 stands for all streams.
+    /// Withholds the item from all streams with ids up to `newest`. 0 removes the restriction.
     pub(crate) fn set_refused_up_to(&mut self, newest: StreamId) {
         if self.ready_key.refused_up_to != newest {
             let ready_key = ReadyKey::clone(&self.ready_key);

@@ -48,8 +48,8 @@ pub(crate) enum LeaseEnd {
     Retry,
     /// The lease has expired. The item is ready again at once.
     Expired,
-    /// The worker has abandoned the item. New worker streams can receive it at once. The present ones can receive it
-    /// after a delay, which doubles each time (R3.62).
+    /// The worker has abandoned the item. Streams that are already open can receive it again after an exponential
+    /// backoff (R3.62). Streams that open later can receive it at once.
     Abandoned,
     /// The item cannot be sent now. It is ready again after a short delay.
     Deferred,
@@ -64,8 +64,8 @@ pub(crate) struct Lease {
     /// Delivery number: 1 for the first item that is sent to the worker stream, 2 for the second one, and so on. 0
     /// until the item is sent.
     pub(crate) delivery_number: u64,
-    /// Identifies the lease at the earlier leader that has sent the item: the random number of that leader's node
-    /// process, and the lease id. `None` if this leader has sent the item.
+    /// For a lease from an earlier leader: the `run` and `lease` fields of the worker's completion token. `None` if
+    /// this leader sent the item.
     pub(crate) original: Option<(u64, LeaseId)>,
     /// Whether the next leader has received this lease.
     pub(crate) exported: bool,

@@ -21,8 +21,7 @@ pub(super) const RETAIN_CREDIT_TIME: Duration = Duration::from_secs(2);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct TransferredLease {
     pub(crate) work: LeasedWork,
-    /// Identifies the lease at the leader that has sent the item: the random number of that leader's node process, and
-    /// the lease id. The completion token contains both.
+    /// The `run` and `lease` fields of the worker's completion token. They stay the same across transfers.
     pub(crate) original: (u64, LeaseId),
     /// The worker stream that has the item. `None` if the stream has ended.
     pub(crate) stream: Option<StreamId>,
@@ -31,9 +30,8 @@ pub(crate) struct TransferredLease {
 }
 
 impl HubQueue {
-    /// Stops sending the items of a partition before its leader changes. `is_affected` selects the items by instance
-    /// id. Items that a worker has or will receive remain in the queue, and the function returns them. Delayed items
-    /// remain too. All other items are removed.
+    /// Stops sending the items of a partition before a leader transfer. `is_affected` selects the items by instance id.
+    /// Removes them from the queue, except those that are delayed or already sent. Returns the sent items.
     pub(crate) fn pause_partition(
         &mut self,
         is_affected: impl Fn(&str) -> bool,
@@ -46,8 +44,8 @@ impl HubQueue {
                 // If the transfer fails, an abandoned item must still wait until its delay is over.
                 Some(ItemState::Delayed(_)) => {}
                 Some(ItemState::Ready(item)) if item.retry_at().is_some() => {}
-                // The other items wait in the queue, or have a lease while their message is still being built. The item
-                // is removed together with its lease. So `begin_delivery` finds no lease later, and no message is sent.
+                // This item has not been sent. If its message is being built, removing the item also removes its lease,
+                // so `begin_delivery` refuses to send it.
                 _ => self.remove_item(key, now),
             }
         }
@@ -100,8 +98,8 @@ impl HubQueue {
         exported
     }
 
-    /// Frees the credit that exported leases still use. `is_over` selects the leases. Its parameters are the time until
-    /// which this leader keeps the credit, and the instance id.
+    /// Frees credit that this leader has held back for exported leases. `is_over(until, instance_id)` selects the
+    /// leases; `until` is the time at which their credit is due to be freed.
     pub(crate) fn release_retained_credit(&mut self, is_over: impl Fn(i64, &str) -> bool) {
         let is_over = |(until, key): &(i64, WorkKey), _: &mut _| is_over(*until, key.instance());
         for ((_, key), stream) in self.retained_credit.extract_if(.., is_over) {
@@ -126,8 +124,8 @@ impl HubQueue {
             self.outstanding_activities.add(&key, activity.task_id);
         }
         if let Some(lease) = lease_mut(&mut self.items, &key, id) {
-            // New events for the item may have arrived during the transfer. `requeue` stays false nevertheless, because
-            // the commit of the current work reports that the item is ready again.
+            // `requeue` can stay false even if new events have arrived for the item. When the worker's result is
+            // committed, the engine reports the item as ready again.
             (lease.work, lease.original) = (Some(transferred.work), Some(transferred.original));
         }
         let grace = stream.is_none().then(|| nanos(self.times.grace));
@@ -136,8 +134,8 @@ impl HubQueue {
         }
     }
 
-    /// Returns the id of a lease that was received from an earlier leader. `original` identifies the lease at that
-    /// leader: the random number of that leader's node process, and the lease id.
+    /// Returns this leader's id for a lease from an earlier leader. `original` holds the `run` and `lease` fields of
+    /// the worker's completion token.
     pub(crate) fn imported_lease(
         &self,
         key: &WorkKey,

@@ -107,9 +107,8 @@ pub(crate) struct HubQueue {
     delayed: [usize; WorkKind::COUNT],
     /// End times of all leases and retry delays, in nanoseconds since the Unix epoch.
     deadlines: BTreeSet<(i64, WorkKey)>,
-    /// Credit that leases still use after they have moved to the next leader. This leader keeps the credit until the
-    /// time in the key, because the gateways do not know about the move yet. The value is the worker stream of the
-    /// lease.
+    /// Credit that is held back for leases that have moved to the next leader, so that gateways have time to learn of
+    /// the move. Maps (release time, item) to the worker stream that has the item.
     retained_credit: BTreeMap<(i64, WorkKey), StreamId>,
     /// Whether a worker has sent a completion without a token.
     has_tokenless_workers: bool,
@@ -140,8 +139,8 @@ impl HubQueue {
         }
     }
 
-    /// Adds an item that became ready at the time `since`. If a worker has the item, the item becomes ready again when
-    /// its lease ends. Repeated calls do no harm.
+    /// Queues an item for dispatch. `since` is when its work became ready. An item is never queued twice. If the item
+    /// is currently leased, it is queued when the lease ends.
     pub(crate) fn mark_ready(&mut self, key: WorkKey, class: FilterKey, since: i64) {
         let ready_key = ReadyKey::new(class);
         let (item, is_ready) = match self.items.get_mut(&key) {
@@ -309,8 +308,7 @@ impl HubQueue {
         self.items.keys().filter(|key| is_affected(key.instance())).cloned().collect()
     }
 
-    /// Removes an item that waits for a worker, because its work is no longer open. If a worker has the item, its lease
-    /// remains.
+    /// Removes a waiting item that no longer needs a worker. Does nothing if the item is leased.
     pub(crate) fn remove_waiting(&mut self, key: WorkKey, now: i64) {
         if !matches!(self.items.get(&key), Some(ItemState::Leased(_))) {
             self.remove_item(key, now);

@@ -10,9 +10,8 @@ use std::sync::Arc;
 use super::StreamId;
 use crate::engine::FilterKey;
 
-/// Age of a work item; smaller values are older. The first number is the time at which the item became ready, in
-/// nanoseconds since the Unix epoch. The second number orders items with equal times. An item keeps its first number
-/// when it is sent again and when the leader changes.
+/// Sort key of a work item, oldest first: (ready time in nanoseconds since the Unix epoch, tie-breaker). The ready time
+/// survives redeliveries and leader changes.
 pub(crate) type Age = (i64, u64);
 
 /// Properties of a work item that decide which worker streams accept it.
@@ -22,8 +21,8 @@ pub(crate) struct ReadyKey {
     pub(crate) class: FilterKey,
     /// Whether the history is so large that the worker must request it separately (R3.30).
     pub(crate) needs_history_streaming: bool,
-    /// A worker has refused the item when the stream with this id was the newest one. Until the retry delay is over,
-    /// only newer streams accept the item. 0 if all streams may accept the item.
+    /// Streams with ids up to this one cannot receive the item during its retry delay. They were already open when a
+    /// worker abandoned the item. 0 if there is no restriction.
     pub(crate) refused_up_to: StreamId,
 }
 

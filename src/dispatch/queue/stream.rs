@@ -41,7 +41,8 @@ pub(crate) struct StreamState {
     is_remote: bool,
     credit: [Credit; WorkKind::COUNT],
     leases: [HashSet<WorkKey>; WorkKind::COUNT],
-    /// Number of the last assignment to this stream, counted over all streams. 0 if there was none.
+    /// Sequence number of the last item assigned to this stream, or 0 if there was none. All streams share the
+    /// sequence.
     last_assignment: u64,
     /// How many items were sent to the connection of the worker, and how many of them the connection has accepted. The
     /// connection accepts items in the order in which they were sent.
@@ -59,7 +60,7 @@ impl StreamState {
         self.id > ready_key.refused_up_to && self.handles(kind, ready_key)
     }
 
-    /// Whether the worker can process such an item, even if it has refused the item a moment ago.
+    /// Whether the worker's filter and capabilities match an item. Ignores the item's retry delay.
     pub(crate) fn handles(&self, kind: WorkKind, ready_key: &ReadyKey) -> bool {
         (self.streams_history || !ready_key.needs_history_streaming)
             && self.filter.accepts(kind, &ready_key.class)
@@ -75,9 +76,8 @@ impl StreamState {
             || self.in_flight_bytes >= MAX_IN_FLIGHT_BYTES
     }
 
-    /// Takes unused credit from this leader, because the gateway wants it back. Returns the amount. The function takes
-    /// all unused credit that this leader must return in any case (`Credit::owed`). From the credit that this leader
-    /// may keep if it needs it (`Credit::idle`), the function takes at most the amount `idle`.
+    /// Gives up unused credit that the gateway wants back, and returns the amount. Settles `Credit::owed` first, then
+    /// `Credit::idle`. The parameter `idle` limits the second part.
     fn release_credit(&mut self, kind: WorkKind, idle: usize) -> usize {
         let leased = self.leases[kind as usize].len();
         let credit = &mut self.credit[kind as usize];
@@ -103,9 +103,10 @@ struct Credit {
     owed: usize,
 }
 
-/// Order in which streams receive items; smaller values come first. The first number counts the unfinished items of
-/// all kinds, because some workers handle only one item at a time. The second number is
-/// [`StreamState::last_assignment`], so streams with equally many items take turns.
+/// Sort key of a stream; the smallest gets the next item.
+///
+/// The first field counts the stream's unfinished items. It includes all kinds, because some workers handle only one
+/// item at a time. The second field is [`StreamState::last_assignment`], so equally busy streams take turns.
 type StreamRank = (usize, u64, StreamId);
 
 /// Lists of worker streams for one kind of work. The credit of a stream decides which lists contain it.
@@ -185,7 +186,7 @@ impl StreamTable {
         self.all.last_key_value().map_or(0, |(id, _)| *id)
     }
 
-    /// How many leased items of each kind the worker streams have. Streams without leased items are omitted.
+    /// For each worker stream that holds leases: the number of its leases, by kind of work.
     pub(crate) fn lease_counts(&self) -> impl Iterator<Item = (StreamId, [u32; WorkKind::COUNT])> {
         let counts = self.all.iter().map(|(id, stream)| {
             (
@@ -266,8 +267,8 @@ impl StreamTable {
         self.all.get(&id).is_none_or(|stream| number <= stream.accepted)
     }
 
-    /// Records that the connection of a worker has accepted a number of items with `bytes` bytes in total. Returns true
-    /// if too many items were in transit before, and the worker stream can now receive items again.
+    /// Records that a worker's connection has accepted `items` items with `bytes` bytes in total. Returns true if this
+    /// brings the stream back below its limits for items in transit.
     pub(crate) fn items_received(&mut self, id: StreamId, items: u64, bytes: usize) -> bool {
         let can_receive_again = self.change(id, |stream| {
             let was_full = stream.is_full();

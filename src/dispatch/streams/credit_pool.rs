@@ -43,8 +43,7 @@ pub(crate) type CreditHolder = (LeaderNode, WorkKind);
 /// Messages that the leaders must receive after a change of their credit.
 pub(crate) type CreditOrders<L = CreditHolder> = Vec<(L, CreditOrder)>;
 
-/// If a leader has less than its fair share, the gateway revokes credit of other leaders for it. This is the maximum
-/// amount that it revokes at once.
+/// Maximum credit that other leaders must give up at a time for one leader that is below its fair share.
 const REVOKE_BATCH: usize = 16;
 
 #[derive(Default)]
@@ -159,8 +158,8 @@ impl<L: Copy + Ord> CreditPool<L> {
         if owed > 0
             && let Some(at) = self.requests.iter().position(|(requesting, _)| *requesting == leader)
         {
-            // This leader had to return credit, because another leader needs it. The request of this leader moves to
-            // the end of the list, so that the other leader comes first.
+            // Move the request of `leader` to the end of the list. Otherwise it could get back the credit that it just
+            // had to give up for another leader.
             let request = self.requests.remove(at);
             self.requests.extend(request);
         }
@@ -229,9 +228,8 @@ impl<L: Copy + Ord> CreditPool<L> {
                 true => (credit.count, credit.count),
                 false => (idle, credit.count - credit.kept),
             };
-            // If `idle` becomes smaller but not 0, the leader gets no message. It may then return more unused credit
-            // than necessary, which does no harm. A leader without credit gets no message either, because it has
-            // nothing to return.
+            // Skip two needless messages. A leader without credit has nothing to return. And a lower, nonzero `idle` is
+            // not worth reporting: at worst, the leader returns more unused credit than necessary.
             let is_changed =
                 owed != credit.owed || idle > credit.idle || (idle == 0 && credit.idle > 0);
             if is_changed && credit.count > 0 {

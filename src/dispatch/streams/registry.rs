@@ -74,9 +74,9 @@ impl StreamRegistry {
         StreamRegistry { run, ..StreamRegistry::default() }
     }
 
-    /// Adds the stream of a worker that is connected to this node, and announces the stream to all other nodes.
-    /// `worker` describes the worker, with the time of the connection in nanoseconds since the Unix epoch. Returns how
-    /// many work items of each kind the leaders on this node may send.
+    /// Registers the stream of a local worker and announces it to all other nodes. Returns the initial credit of this
+    /// node's leaders for each kind of work. `worker` includes the time at which the worker connected, in nanoseconds
+    /// since the Unix epoch.
     pub(crate) fn open(
         &mut self,
         id: StreamId,
@@ -189,7 +189,8 @@ impl StreamRegistry {
             if let Some(worker) = &mut stream.worker {
                 for kind in WorkKind::ALL {
                     let pool = worker.credit_pool(kind);
-                    // The leaders on this node are missing only if the worker gets no items of this kind.
+                    // Skip the kinds of work that the pool does not cover. It has an entry for `SELF` for every kind
+                    // that it covers.
                     if pool.contains((SELF, kind)) {
                         pool.add_leader((link.node, kind));
                     }
@@ -254,8 +255,7 @@ impl StreamRegistry {
         }
     }
 
-    /// Processes a message from the leaders on this node to the gateway of a worker. The message changes the credit that
-    /// these leaders have for the worker. If the gateway is on another node, the message is sent there.
+    /// Passes a credit notice from this node's leaders to the worker's gateway, which may be local or on another node.
     pub(crate) fn apply_notice(&mut self, notice: CreditNotice, hub: &mut HubQueue) {
         let CreditNotice { stream, kind, change } = notice;
         match self.all.get(&stream).map(|stream| &stream.target) {

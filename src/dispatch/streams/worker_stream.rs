@@ -94,8 +94,8 @@ impl WorkerStreams {
         };
         let accepts = |kind: WorkKind| kind != WorkKind::Entity || sdk.accepts_entities(&request);
         let capacity = match sdk {
-            // The worker handles one item at a time. With a second item in advance, that item could wait for a long
-            // activity while other workers are idle.
+            // A Java worker handles one item at a time. A prefetched item could be stuck behind a slow activity while
+            // other workers are idle.
             WorkerSdk::Java => {
                 let kinds = WorkKind::ALL.into_iter().filter(|kind| accepts(*kind));
                 WorkerCapacity::Total(1, kinds.collect())
@@ -200,8 +200,8 @@ impl Drop for WorkerStream {
         while let Ok(dispatched) = self.items.try_recv() {
             match dispatched.origin {
                 ItemSource::Local { key, lease } => local.push((key, lease)),
-                // The token is stored under the id of the leader's node. So it can be sent even if a new channel to
-                // that node has replaced the old one.
+                // Group the tokens of unsent items by node, not by channel. The channel on which an item arrived may
+                // have been replaced since.
                 ItemSource::Remote { node, .. } => {
                     let tokens = remote.entry(node).or_default();
                     tokens.push(dispatched.item.completion_token);

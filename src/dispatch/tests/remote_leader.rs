@@ -315,9 +315,8 @@ async fn a_late_leader_transfer_does_not_replace_the_leases() {
     other.stop().await;
 }
 
-/// A node can refuse a request and name the leader. The request then goes to the named leader, even if that node has
-/// already refused it. If the leader itself refuses the request and names no other node, the request goes to the leader
-/// again.
+/// A request follows the leader hint in a `NotLeader` error, even to a node that has already refused the request.
+/// Without a hint, the request is retried at the known leader.
 #[tokio::test]
 async fn a_request_follows_the_named_leader() {
     let (leader, other) = start_two_nodes().await;

@@ -90,8 +90,8 @@ impl Plan<'_> {
         self.send(hub, parent.instance(), MessageBody::ChildEnded(ended));
     }
 
-    /// Terminates children and all their descendants (R2.51). Each message identifies the child by its parent, and not
-    /// only by the instance id. If another orchestration now uses this id, it ignores the message.
+    /// Terminates children and all their descendants (R2.51). An unrelated orchestration may have reused the instance
+    /// id of a child. Each message therefore names the parent, and only a child of that parent obeys it.
     pub(crate) fn terminate_children<'a>(
         &mut self,
         at: &InstanceKey,

@@ -24,7 +24,7 @@ use crate::engine::state::{Operation, QueuePosition, entity_id, is_entity};
 use crate::engine::time::nanos;
 use crate::engine::{Event, read};
 
-/// If this number of consecutive batches returns no result, the operations fail (R3.73).
+/// The operations of a batch fail after this many consecutive attempts without any result (R3.73).
 const ATTEMPTS: u32 = 10;
 
 /// Commits an entity batch.

@@ -61,8 +61,8 @@ fn result_event(
     }
 }
 
-/// Handles the message that grants all locks of a critical section. If the orchestration has already left the critical
-/// section, it has also released the locks. In this case the message is ignored.
+/// Tells an orchestration that it now holds all locks of its critical section. The grant is ignored if the
+/// orchestration has already left the section, because leaving it releases the locks.
 pub(crate) fn receive_lock_grant(plan: &mut Plan<'_>, at: &InstanceKey, owner: LockOwner) {
     let Some(mut record) = read::head(plan.view, at) else { return };
     if record.generation != owner.orchestration.generation {
@@ -177,11 +177,10 @@ fn requested_section(request: &wire::EntityLockRequestedEvent, index: u32) -> Cr
     }
 }
 
-/// Handles the unlock of one entity. If all locks of the critical section were granted, only this entity leaves the
-/// critical section. Otherwise the whole critical section ends.
+/// Updates `section` for an unlock action, and returns the part of the section that the caller must release.
 ///
-/// Returns the entities whose locks the caller must release, in the form of a critical section. Returns `None` if the
-/// orchestration does not own the lock or has already released it (R5.33).
+/// Normally this part is only the unlocked entity. If the locks have not been granted yet, it is the whole section.
+/// Returns `None` if the action names another section, or an entity that is not in `section` (R5.33).
 fn apply_unlock(
     section: &mut Option<CriticalSection>,
     unlock: &wire::EntityUnlockSentEvent,
@@ -297,10 +296,9 @@ impl Plan<'_> {
         let CriticalSection { set, granted, .. } = section;
         let mut entities = set.iter().cloned();
         if !granted && let Some(first) = entities.next() {
-            // The lock request moves from entity to entity, and nobody knows which entity it has reached. Therefore one
-            // release message visits the entities in the same order. If the partition of an entity is unavailable, this
-            // message must wait. So that the other entities do not wait too, each of them also gets its own release
-            // message.
+            // The lock request is still on its way from entity to entity. This release message follows the same route
+            // to catch up with it. An unavailable partition can hold the message up, so the loop below also sends a
+            // direct release to the other entities.
             let release = ReleaseMessage { owner: owner.clone(), set: set.clone(), index: 0 };
             self.send(at.hub, first, MessageBody::Release(release));
         }

@@ -1,7 +1,7 @@
 //! Changes the queue and the lock of an entity.
 //!
 //! Each command that changes an entity ends with [`EntityUpdate::finish`]. This function grants the lock if a lock
-//! request is first in the queue, emits an effect if a worker can execute operations, and deletes an entity that is no
+//! request is first in the queue, tells the leader if operations are ready to run, and deletes an entity that is no
 //! longer needed. So no operation and no lock request waits longer than necessary (R5.42).
 
 use super::Plan;
@@ -33,8 +33,8 @@ pub(crate) fn receive_operation(plan: &mut Plan<'_>, at: &InstanceKey, message: 
 /// Stores a delayed operation. At the time `due`, a timer puts the operation into the queue of the entity (R5.16).
 pub(crate) fn delay(plan: &mut Plan<'_>, at: &InstanceKey, operation: Operation, due: i64) {
     let position = plan.next_position();
-    // The key of a timer contains a generation and a number. An entity has no generation. Therefore the key contains
-    // the position of the operation instead, which also consists of two numbers and is unique.
+    // A timer key needs a generation and a number, but entities have no generations. The two numbers of a `Position`
+    // take their place and make the key unique.
     let item =
         ActionKey { at: at.clone(), generation: position.sequence, number: position.sub.into() };
     let timer = TimerRecord {
@@ -61,9 +61,8 @@ pub(crate) fn receive_release(plan: &mut Plan<'_>, at: &InstanceKey, release: Re
     let has_waited = entity.withdraw(plan, &owner);
     entity.unlock(&owner);
     entity.finish(plan);
-    // A lock request locks several entities, one after the other. If it was still waiting at this entity, it has not
-    // locked the later entities, so the release is complete. Otherwise the release message continues to the next
-    // entity.
+    // If the lock request was still waiting here, it never reached the later entities, so they have nothing to release.
+    // Otherwise forward the release to the next entity.
     if has_waited {
         return;
     }
@@ -85,8 +84,8 @@ impl EntityUpdate {
     pub(crate) fn load(plan: &Plan<'_>, at: &InstanceKey) -> EntityUpdate {
         let stored = read::entity(plan.view, at);
         let is_stored = stored.is_some();
-        // The version of a new entity is the sequence number of this command. If a deleted entity had the same id, its
-        // version was lower. Therefore the engine rejects the batches of the deleted entity.
+        // A deleted entity may have had the same id. Starting at the sequence number of this command gives the new
+        // entity a higher version, so late batches of the deleted entity are rejected.
         let new = || EntityRecord {
             format: FORMAT,
             version: plan.stamp.sequence,
@@ -117,12 +116,11 @@ impl EntityUpdate {
         self.add(plan, QueueLane::Main, QueuedRequest::Lock(request));
     }
 
-    /// Moves the lock request of `sender` behind the operation of `sender` that was just added.
+    /// Moves the waiting lock request of `sender`, if any, to the end of the queue. This keeps the requests of an
+    /// orchestration in the order in which it sent them (R5.12).
     ///
-    /// The orchestration sent the operation before the lock request. The lock request can still arrive first, because
-    /// it visits other entities on its way. Without this move, the entity would grant the lock before it executes the
-    /// operation. The operation would then wait for the unlock, and the entity would execute later operations of the
-    /// same orchestration first (R5.12).
+    /// A lock request travels via other entities, so it can overtake an operation that was sent earlier. If the lock
+    /// request stayed in front, that operation would run only after the critical section.
     fn move_own_lock_request_behind(&mut self, plan: &mut Plan<'_>, sender: &GenerationRef) {
         if self.record.lock_requests == 0 {
             return;
@@ -174,8 +172,8 @@ impl EntityUpdate {
         }
     }
 
-    /// Completes the change: grants the lock, writes the entity record, and emits an effect if an operation can be
-    /// executed.
+    /// Completes the update: grants the lock if possible, writes the entity record, and tells the leader if operations
+    /// are ready to run.
     pub(crate) fn finish(mut self, plan: &mut Plan<'_>) {
         if self.record.lock.is_none()
             && self.record.priority_operations == 0
@@ -196,7 +194,7 @@ impl EntityUpdate {
 
     /// Grants the lock if a lock request is first in the main lane of the queue.
     fn grant_first(&mut self, plan: &mut Plan<'_>) {
-        // The queue after this command.
+        // `plan.view` shows the queue before this command, so overlay the changes that the command has made.
         let mut changes = Changes::new();
         for event in &plan.events {
             if let Event::WaitBegan { at, .. } | Event::WaitEnded { at, .. } = event

@@ -46,8 +46,8 @@ fn delete(plan: &mut Plan<'_>, name: String, hub: &HubRecord) {
     let deleted = plan.stamp.now;
     let id = hub.id;
     plan.push(Event::HubDeleted { hub: DeletedHubRecord { format: FORMAT, id, name, deleted } });
-    // Every node stores the metadata group, so this effect reaches every node. The other partitions emit the same
-    // effect later, but it reaches only the nodes that store these partitions.
+    // Tell all nodes about the deletion now. `HubGone` reaches all of them, because every node has a replica of the
+    // metadata group.
     plan.emit(Effect::HubGone { hub: id });
 }
 

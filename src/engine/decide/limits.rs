@@ -1,8 +1,7 @@
 //! Checks the size limits of an instance when a worker commits a turn (R4.11). If the turn would exceed a limit, the
 //! orchestration fails, and the error text names the limit.
 //!
-//! The instance record contains counters for waiting external events and for activities, timers and children without a
-//! result. Therefore the check reads no additional rows.
+//! The check reads no additional rows, because the instance record contains all counters that it needs.
 
 use bytes::Bytes;
 use durahub_proto::wire::orchestrator_action::OrchestratorActionType as Action;

@@ -109,8 +109,8 @@ impl TurnCommit {
     }
 }
 
-/// Creates the message that starts a child. The message contains the information about the parent that the child stores
-/// (R4.34). `at` and `record` belong to the parent, and `created` is the event in the parent's history.
+/// Creates the message that starts a child, including the details of its parent (R4.34). `at`, `record` and the history
+/// event `created` all belong to the parent.
 pub(super) fn start_child(
     at: &InstanceKey,
     record: &InstanceRecord,

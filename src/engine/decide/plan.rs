@@ -14,8 +14,8 @@ use crate::engine::state::{
 use crate::engine::view::View;
 use crate::engine::{Effect, Event, Stamp, read};
 
-/// Input and output of `decide` for one command: the rows before the command, its time and random seed, and the events
-/// and effects that it has caused so far.
+/// Working state of one command. It holds the rows before the command, the command's time and random seed, and the
+/// `Event`s and `Effect`s produced so far.
 pub(crate) struct Plan<'a> {
     pub(crate) view: &'a dyn View,
     pub(crate) stamp: Stamp,
@@ -140,8 +140,8 @@ impl<'a> Plan<'a> {
         });
     }
 
-    /// Adds `executionSuspended` to the history, unless inbox events from before the suspension still wait for a turn.
-    /// No worker is needed for this (R4.65, R4.66).
+    /// Appends a pending `executionSuspended` event to the history, without a worker (R4.65, R4.66). Does nothing
+    /// before the first turn, or while older events still wait in the inbox.
     pub(crate) fn record_suspension(
         &mut self,
         at: &InstanceKey,

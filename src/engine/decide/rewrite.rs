@@ -91,9 +91,8 @@ pub(crate) fn rewrite(
                 removed.extend(failure);
                 kept.push((item, child, waits.then(|| created.clone())));
             }
-            // A child has no record if its start was refused. If the orchestration has not processed the refusal, the
-            // event that created the child is removed. Then the orchestration starts the child again and gets another
-            // refusal.
+            // The child has no record, so its start was refused, but the history does not show the refusal yet. Remove
+            // the creation event, so that the orchestration tries the start again.
             None if open.contains(&index) => needs_turn |= removed.insert(index),
             None => {}
         }
@@ -141,7 +140,7 @@ fn replace_execution_ids(
     HistoryEvent { event_id, timestamp, event_type }.encode_to_vec().into()
 }
 
-/// Finds the results of the requests in a history. A request is an event that starts a step, such as `taskScheduled`.
+/// Pairs each request in a history with its result. A request is an event that starts a step, such as `taskScheduled`.
 #[derive(Default)]
 struct EventPairs {
     tasks: OpenRequests,
@@ -226,8 +225,8 @@ impl EventPairs {
         pairs
     }
 
-    /// Returns the failed requests, each with its failure, as indices in the history. The result does not contain a
-    /// request that the orchestration has repeated under the same id.
+    /// Returns the history indices `(request, failure)` of each failed step. Skips steps that the orchestration has
+    /// retried under the same id.
     fn failed(&self, requests: &OpenRequests) -> Vec<(usize, usize)> {
         let last = |id: &i32, index: &usize| requests.last.get(id) == Some(index);
         let failed = requests.failed.iter().filter(|(id, index, _)| last(id, index));

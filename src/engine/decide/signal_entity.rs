@@ -17,12 +17,12 @@ use crate::engine::state::{
 use crate::engine::time::nanos;
 use crate::engine::{Event, read};
 
-/// Length of a time period in nanoseconds. To recognize repeated requests, the engine stores the request ids of each
-/// period. It deletes them at the end of the next period.
+/// Length of a deduplication period, in nanoseconds. The request id of a signal is remembered for the period in which
+/// it arrives and for the next one.
 const PERIOD: i64 = 150_000_000_000;
 /// Maximum number of request ids that one timer deletes.
 const DELETED_REQUEST_IDS: usize = 512;
-/// If one timer cannot delete all request ids of a period, another timer continues after this time in nanoseconds.
+/// Pause between two rounds of deleting expired request ids, in nanoseconds.
 const DELETION_PAUSE: i64 = 10_000_000;
 
 pub(crate) fn signal_entity(plan: &mut Plan<'_>, command: SignalEntity) -> CommandResult {

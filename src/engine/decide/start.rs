@@ -38,8 +38,7 @@ pub(crate) fn restart(plan: &mut Plan<'_>, command: Restart) -> CommandResult {
     if !record.is_terminal() {
         return Err(Rejection::NotEnded { instance: at.instance });
     }
-    // A restart is a request of a client and not of a parent. Therefore the new generation has no parent and no trace
-    // context (R4.44, R6.8).
+    // Only clients restart orchestrations, so the new generation has no parent and no trace context (R4.44, R6.8).
     let request = wire::CreateInstanceRequest {
         name: record.name.clone(),
         version: record.version.clone(),
@@ -64,8 +63,7 @@ pub(crate) fn start_by_message(plan: &mut Plan<'_>, at: &InstanceKey, message: S
                 at.instance
             );
             let mut details = failure("SubOrchestrationAlreadyExists", text);
-            // Another orchestration uses the id of the child. After it has ended, the parent can start the child.
-            // Therefore this failure can be retried.
+            // A retry can succeed once the orchestration that occupies the child's id has ended.
             details.is_non_retriable = false;
             plan.answer(at.hub, &parent, None, Some(details));
         }
@@ -174,8 +172,8 @@ fn decide_reuse(
     if let Some(policy) = policy {
         let allows = |status| policy.replaceable_status().any(|allowed| allowed == status);
         let allows_live = [Pending, Running, Suspended].into_iter().any(allows);
-        // A policy that allows the replacement of active orchestrations must also allow the replacement of terminated
-        // ones (R2.19). This rule does not apply if the policy contains an action, which only older SDKs send.
+        // A reuse policy that lists an active status must also list `Terminated` (R2.19). Policies of older SDKs, which
+        // set `legacy_action`, are exempt.
         if policy.legacy_action == 0 && allows_live && !allows(Terminated) {
             return Err(Rejection::InvalidReusePolicy);
         }

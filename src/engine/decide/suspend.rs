@@ -4,8 +4,8 @@
 //! process events before these positions. Later events must wait until the orchestration is resumed.
 //!
 //! The first position is for `executionSuspended`. The engine adds this event to the history as soon as all earlier
-//! events are there. The second position is for `executionResumed`. The next turn after the resume contains this event
-//! and then all events that had to wait.
+//! inbox events have been processed. The second position is for `executionResumed`. The next turn after the resume
+//! contains this event and then all events that had to wait.
 
 use durahub_proto::wire::{self, OrchestrationStatus, history_event::EventType};
 

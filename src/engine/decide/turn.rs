@@ -281,8 +281,8 @@ impl TurnCommit {
         plan.write(&self.at, self.record);
     }
 
-    /// Ends the orchestration. Its inbox, timers and open activities are deleted (R4.52). Activities that this turn
-    /// has scheduled are still executed (R4.26).
+    /// Ends the orchestration. Its inbox, timers and unfinished activities are deleted (R4.52). Activities that this
+    /// turn has scheduled are still executed (R4.26).
     fn end(mut self, plan: &mut Plan<'_>, id: i32, end: wire::ExecutionCompletedEvent) {
         let status = end.orchestration_status();
         self.appended.push(history(id, self.now, EventType::ExecutionCompleted(end.clone())));
@@ -419,7 +419,7 @@ fn reserve_suspension(
 }
 
 impl Plan<'_> {
-    /// Deletes the open activities and timers that a generation had before this command.
+    /// Deletes the unfinished activities and timers of a generation, except those that this command has created.
     fn close_items(&mut self, at: &InstanceKey, generation: u64) {
         for item in TASKS.with((at, generation)).keys(self.view) {
             self.push(Event::TaskClosed { item });

@@ -6,8 +6,8 @@ use crate::engine::state::{EntityRecord, InstanceKey};
 use crate::engine::time::seconds;
 use crate::engine::view::{Changes, View};
 
-/// Writes the record of an entity. The index by time stores the time of the last change in seconds, so the index row of
-/// a busy entity changes at most once per second.
+/// Writes the record of an entity and updates its index rows. `ENTITIES_BY_CHANGE` uses whole seconds, so a busy entity
+/// moves in that index at most once per second.
 pub(super) fn write(at: &InstanceKey, record: &EntityRecord, changes: &mut Changes) {
     let second = seconds(record.modified);
     if record.indexed_second != Some(second) {

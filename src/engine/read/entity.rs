@@ -47,7 +47,7 @@ pub struct BatchTooLarge {
     pub bytes: usize,
 }
 
-/// Maximum number of additional bytes for each operation in a message.
+/// Maximum protobuf overhead for each operation in a work item, in bytes.
 const OPERATION_OVERHEAD: usize = 6;
 
 /// Returns the record of an entity.
@@ -126,7 +126,7 @@ pub(crate) fn operations_of(
     if record.version != id.version || id.count == 0 {
         return None;
     }
-    // A worker could send a wrong `count`, so the vector must not reserve memory for `count` operations.
+    // Do not preallocate `count` elements: the number comes from a worker and could be huge.
     let mut operations = Vec::new();
     visit_runnable(view, &id.at(), record, &mut |queue_position, operation| {
         operations.push((queue_position, operation));
@@ -274,9 +274,8 @@ mod tests {
         let (reads, written) =
             run(&mut rows, Command::CompleteBatch(complete), 1_000_000_000 + WAITING);
         assert!(reads < 110, "{reads}");
-        // The command changes the rows of 100 operations, the state, the entity record, and two index rows. The index
-        // by time contains the time of the last change. Therefore the old index row is deleted, and a new one is
-        // written.
+        // The command changes 100 operation rows, the state and the entity record. It also moves the entity in
+        // `ENTITIES_BY_CHANGE`, which takes one delete and one write.
         assert_eq!(written, 100 + 1 + 1 + 2);
         assert_eq!(u64::from(entity(&rows, &at).expect("is there").main_operations), WAITING - 100);
 

@@ -42,8 +42,8 @@ pub struct EntityLock {
     /// Number of waiting lock requests.
     #[prost(uint32, tag = "3")]
     pub waiting: u32,
-    /// The first waiting lock requests, in the order of the queue. The query reads at most 64 lock requests of each
-    /// entity, and not in the order of the queue. If more requests wait, this list can lack some of the first ones.
+    /// The oldest waiting lock requests, in queue order. The query examines only 64 requests per entity. If more are
+    /// waiting, some of the oldest may be missing here.
     #[prost(message, repeated, tag = "4")]
     pub first: Vec<LockParty>,
     /// Number of waiting operations.

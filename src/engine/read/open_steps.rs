@@ -46,8 +46,7 @@ pub struct OpenSteps {
     /// Entity operations without a result.
     #[prost(message, repeated, tag = "4")]
     pub calls: Vec<OpenCall>,
-    /// Time since which a worker can process the next turn, in nanoseconds since the Unix epoch. Unset if the
-    /// orchestration has no new events, or if it must not run now.
+    /// Time at which the next turn became ready, in nanoseconds since the Unix epoch. Unset if no turn is ready.
     #[prost(int64, optional, tag = "5")]
     pub turn_since: Option<i64>,
     /// Time since which the orchestration is suspended, in nanoseconds since the Unix epoch.
@@ -92,7 +91,7 @@ pub struct OpenCall {
     pub since: i64,
 }
 
-/// The last results of activities, if they are failures of activities with the same name.
+/// A series of failures of the same activity, with no other activity result between or after them.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct RepeatedFailure {
     /// Name of the activities.
@@ -163,8 +162,8 @@ fn last_events(view: &dyn View, at: &InstanceKey, record: &InstanceRecord) -> Ve
 }
 
 impl OpenSteps {
-    /// Applies the next event of the history. `names` contains the names of the activities in earlier events, by their
-    /// ids.
+    /// Updates `calls` and `failures` from the next history event. `names` maps the task ids seen so far to activity
+    /// names.
     fn add_event(&mut self, names: &mut BTreeMap<i32, String>, event: Bytes) {
         let since = time_of(&event);
         let Ok(event) = wire::HistoryEvent::decode(event) else { return };

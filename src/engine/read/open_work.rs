@@ -17,7 +17,7 @@ use crate::engine::view::View;
 pub struct OpenItem {
     /// Time at which the work became ready, in nanoseconds since the Unix epoch.
     pub since: i64,
-    /// The effect that reports this work to the leader.
+    /// The `Effect` that tells the leader to queue this work item.
     pub effect: Effect,
 }
 

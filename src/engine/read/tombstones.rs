@@ -1,4 +1,4 @@
-//! Finds rows to delete: rows that tombstones mark, and rows of deleted generations and task hubs.
+//! Finds rows to delete: tombstoned rows, and rows of deleted generations and task hubs.
 
 use bytes::Bytes;
 

@@ -49,12 +49,11 @@ pub struct TreeNode {
     /// Children that the current generation has started. Some of them may no longer exist.
     #[prost(message, repeated, tag = "3")]
     pub children: Vec<TreeNodeRef>,
-    /// Number of the first child that this node does not contain. `None` if the node contains all children.
+    /// Set if the list of children is truncated: the number of the first omitted child.
     #[prost(uint64, optional, tag = "4")]
     pub more: Option<u64>,
-    /// If the orchestration has not ended: whether its termination was requested. If it has ended: whether it was
-    /// terminated together with its descendants. They may still run, because each of them ends in a turn of its own.
-    /// Older versions always return false.
+    /// True in two cases: the orchestration is active and its termination was requested, or a recursive termination has
+    /// ended it. In the second case its descendants may still be running. Older versions always send false.
     #[prost(bool, tag = "5")]
     pub terminating: bool,
 }

@@ -57,18 +57,16 @@ pub struct TurnBudget {
     pub history_bytes: Option<u64>,
 }
 
-/// Maximum number of additional bytes for each event in a message.
+/// Maximum protobuf overhead for each event in a work item, in bytes.
 const EVENT_OVERHEAD: u64 = 6;
 
-/// Maximum size of the inbox events that the server moves to the history when it ends an orchestration without a worker,
-/// in bytes. A turn of a worker contains about as much.
+/// Maximum size in bytes of the inbox events in a turn that `termination` creates. A normal turn has a similar limit.
 const TERMINATION_BYTES: u64 = 4 << 20;
 
 /// Creates the next turn of an orchestration. The turn contains as many inbox events as fit into `budget`. `now` is the
 /// current time in nanoseconds since the Unix epoch. Returns `None` if the orchestration has no turn to run.
 ///
-/// `again` identifies a turn that was created earlier. If this turn is still current, the function returns the same
-/// turn.
+/// To recreate an earlier turn, pass its id as `again`. The id is ignored if the history has changed since then.
 ///
 /// # Errors
 ///
@@ -147,15 +145,14 @@ pub fn turn(
     }))
 }
 
-/// Returns the command that ends an orchestration whose termination was requested. So the server can end it if no worker
-/// does. The inbox events before the termination become part of the history, but no worker reacts to them. `now` is the
-/// current time in nanoseconds since the Unix epoch.
+/// Returns a command that completes a requested termination without a worker. Inbox events ahead of the termination go
+/// into the history unprocessed. `now` is the current time in nanoseconds since the Unix epoch.
 ///
-/// Returns `None` if no termination was requested, or if too many other events wait before the termination. Workers then
-/// process these events first.
+/// Returns `None` if no termination was requested, or if too many events are ahead of it. A worker must process those
+/// events first.
 pub fn termination(view: &dyn View, at: &InstanceKey, now: i64) -> Option<Command> {
     let record = head(view, at).filter(|record| record.terminating)?;
-    // The command contains no events, and the history is not needed.
+    // No worker will replay this turn, so do not load the history.
     let budget = TurnBudget { bytes: TERMINATION_BYTES, history_bytes: Some(0) };
     if let Some(Ok(Turn { id, new_events, .. })) = turn(view, at, now, budget, None)
         && let Some(result) = termination_output(new_events)
@@ -172,8 +169,8 @@ pub fn termination(view: &dyn View, at: &InstanceKey, now: i64) -> Option<Comman
             CompleteTurn { turn: id, actions: vec![action], custom_status, ..Default::default() };
         return Some(Command::CompleteTurn(end));
     }
-    // A Go worker returns no actions while the orchestration is suspended, not even for a termination (R4.65). Its turn
-    // has moved the termination to the history.
+    // The termination may already be in the history. While an orchestration is suspended, a Go worker consumes the
+    // termination event but does not end the orchestration (R4.65).
     if record.suspension.is_none() || record.critical_section.is_some() {
         return None;
     }
@@ -183,7 +180,7 @@ pub fn termination(view: &dyn View, at: &InstanceKey, now: i64) -> Option<Comman
     Some(Command::ForceTerminate(ForceTerminate { hub: at.hub, instances, reason }))
 }
 
-/// Returns the output that the first termination among these events contains. `None` if there is no termination.
+/// Returns the output of the first `executionTerminated` in `events`. `None` if there is no such event.
 fn termination_output(events: impl IntoIterator<Item = Bytes>) -> Option<Option<Text>> {
     events.into_iter().find_map(|event| match event_type(&event)? {
         EventType::ExecutionTerminated(terminated) => Some(terminated.input),

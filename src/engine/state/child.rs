@@ -24,8 +24,8 @@ pub struct ChildRecord {
     /// Whether the parent has received the result of the child. There is only one result (invariant S9).
     #[prost(bool, tag = "4")]
     pub has_result: bool,
-    /// Old reference to this record. A child stores a reference to its record. A rewind of the parent gives the record
-    /// a new key. If the child has not received the new reference, this field contains the old one.
+    /// The reference that the child still holds, if it no longer matches the key of this record. This happens when a
+    /// rewind of the parent moves the record to a new key without notifying the child.
     #[prost(message, optional, tag = "5")]
     pub previous_link: Option<ChildRef>,
 }

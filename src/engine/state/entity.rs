@@ -41,10 +41,10 @@ pub struct EntityRecord {
     /// Number of consecutive batches without any result (R3.73).
     #[prost(uint32, tag = "9")]
     pub failures: u32,
-    /// Time in this entity's row of the index by time, in seconds. Only `evolve` writes this field.
+    /// The time under which `ENTITIES_BY_CHANGE` lists this entity, in seconds. Only `evolve` writes this field.
     #[prost(int64, optional, tag = "10")]
     pub indexed_second: Option<i64>,
-    /// Whether the index of contended entities contains this entity. Only `evolve` writes this field.
+    /// Whether the index `CONTENDED_ENTITIES` lists this entity. Only `evolve` writes this field.
     #[prost(bool, tag = "11")]
     pub indexed_as_contended: bool,
 }

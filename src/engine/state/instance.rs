@@ -109,8 +109,8 @@ pub struct InstanceRecord {
     /// the inbox.
     #[prost(uint32, tag = "51")]
     pub pending: u32,
-    /// Status of this orchestration in its index rows. Only `evolve` writes this field. It is unset in a record that
-    /// was just created.
+    /// The status under which the list indexes contain this orchestration. Unset in a new record. Only `evolve` writes
+    /// this field.
     #[prost(enumeration = "OrchestrationStatus", optional, tag = "40")]
     pub indexed_status: Option<i32>,
 }
@@ -127,12 +127,10 @@ pub struct TerminationCascade {
 /// orchestration is resumed (R4.69).
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Suspension {
-    /// Position of the suspension in the inbox. A position has two numbers. This is the first one,
-    /// `Position::sequence`.
+    /// `Position::sequence` of the suspension in the inbox.
     #[prost(uint64, tag = "1")]
     pub sequence: u64,
-    /// Position of the suspension in the inbox. A position has two numbers. This is the second one, `Position::sub`.
-    /// The next position is reserved for `executionResumed`.
+    /// `Position::sub` of the suspension in the inbox. The next position is reserved for `executionResumed`.
     #[prost(uint32, tag = "2")]
     pub sub: u32,
     /// Whether the history or the inbox already contains `executionSuspended`.

@@ -336,8 +336,7 @@ impl ReadKey for i64 {
     }
 }
 
-/// The first characters of a text. This type can only be the last field of a key prefix. The key prefix then matches
-/// all keys whose text begins with these characters.
+/// Matches all keys whose text field starts with this string. It must be the last field of a key prefix.
 pub(crate) struct TextPrefix<'a>(pub(crate) &'a str);
 
 impl WriteKey for TextPrefix<'_> {
@@ -438,7 +437,7 @@ impl ReadKey for QueueLane {
 impl WriteKey for LockOwner {
     fn write(&self, key: &mut Vec<u8>) {
         (&self.orchestration, &self.section).write(key);
-        // Keys from older versions do not contain the number of the request. Such a key stands for the number 0.
+        // Omit `request` if it is 0, so that the key matches those of older versions, which lack this field.
         if self.request != 0 {
             self.request.write(key);
         }

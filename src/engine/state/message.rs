@@ -166,8 +166,8 @@ pub struct ParentRef {
 /// Asks a child for a new result. The sender is the parent, after it was rewound.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct RewindMessage {
-    /// Request that starts the child again, for example if the child was purged. It also contains the new reference to
-    /// the child.
+    /// Message that starts the child again if necessary, for example after a purge. It also contains the child's new
+    /// `ChildRef`.
     #[prost(message, required, tag = "1")]
     pub start: StartMessage,
     /// The reference to the child before the rewind. The record of the child still contains it.
@@ -231,12 +231,10 @@ pub struct DeliveredRecord {
     /// Format version of this record.
     #[prost(uint32, tag = "1")]
     pub format: u32,
-    /// Position of the message in the sender's outbox. A position has two numbers. This is the first one,
-    /// `Position::sequence`.
+    /// `Position::sequence` of the message in the sender's outbox.
     #[prost(uint64, tag = "2")]
     pub sequence: u64,
-    /// Position of the message in the sender's outbox. A position has two numbers. This is the second one,
-    /// `Position::sub`.
+    /// `Position::sub` of the message in the sender's outbox.
     #[prost(uint32, tag = "3")]
     pub sub: u32,
 }

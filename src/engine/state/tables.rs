@@ -32,7 +32,7 @@ pub(crate) static TIMERS: Table<ActionKey, TimerRecord> = Table::new(&[0x14]);
 pub(crate) static DUE_TIMERS: Table<(i64, ActionKey), ()> = Table::new(&[0x15]);
 /// Messages that wait for delivery to other instances.
 pub(crate) static OUTBOX: Table<Position, MessageRecord> = Table::new(&[0x16]);
-/// Position of the last applied message from each sending partition, by number of this partition.
+/// Position of the last applied message from each sending partition. The key is the sender's partition number.
 pub(crate) static DELIVERED: Table<u32, DeliveredRecord> = Table::new(&[0x17]);
 /// Index of all orchestrations by task hub, status, time of creation and id (contract section 2.9).
 pub(crate) static INSTANCES_BY_CREATION: ListIndex = Table::new(&[0x18]);

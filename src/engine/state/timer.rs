@@ -8,7 +8,7 @@ pub struct TimerRecord {
     /// Format version of this record.
     #[prost(uint32, tag = "1")]
     pub format: u32,
-    /// Effect of the timer when it is due.
+    /// What the timer does when it fires.
     #[prost(enumeration = "TimerKind", tag = "2")]
     pub kind: i32,
     /// Time at which the timer is due, in nanoseconds since the Unix epoch. A time outside the years 1677 to 2262
@@ -26,7 +26,7 @@ pub struct TimerRecord {
     pub operation: Option<Operation>,
 }
 
-/// Effect of a timer when it is due.
+/// What the timer does when it fires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
 pub enum TimerKind {
@@ -36,6 +36,6 @@ pub enum TimerKind {
     Start = 1,
     /// Puts a delayed operation into the queue of an entity (R5.16).
     Signal = 10,
-    /// Deletes the ids of the entity requests that a task hub received in a time period (R5.14).
+    /// Deletes the expired request ids that a task hub has stored to deduplicate entity signals (R5.14).
     Forget = 11,
 }

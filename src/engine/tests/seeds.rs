@@ -43,11 +43,10 @@ impl Counts {
     }
 }
 
-/// Runs `case` once for each seed below `cases`. If the environment variable `variable` contains a seed, runs only this
+/// Runs `case` once for each seed in `0..cases`. If the environment variable `variable` contains a seed, runs only that
 /// seed.
 ///
-/// `required` contains kinds of events, each with a number. In all test cases together, an event of this kind must
-/// occur more often than this number. Otherwise the random cases would not test this kind of event enough.
+/// `required` checks coverage. For each `(kind, n)`, all cases together must count `kind` more than `n` times.
 pub(crate) fn run_cases(
     variable: &str,
     cases: u64,

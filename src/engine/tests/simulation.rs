@@ -173,8 +173,8 @@ impl<S> Simulation<S> {
         self.apply(partition, command).expect("a truncation is accepted");
     }
 
-    /// Checks that no partition has open work or undelivered messages, and that a replay of each log produces the same
-    /// rows (S13).
+    /// Checks that no partition has waiting work or undelivered messages, and that a replay of each log produces the
+    /// same rows (S13).
     pub(crate) fn check_idle(&self) {
         for (number, Sender { partition, .. }) in self.senders.iter().enumerate() {
             assert!(

@@ -35,8 +35,8 @@ const BATCH_TIME: Duration = Duration::from_millis(500);
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of attempts to send the same spans. While the collector is unreachable, there is only one attempt.
 const ATTEMPTS: u32 = 3;
-/// Pause before the second attempt. The pause before the third attempt is twice as long. While the collector is
-/// unreachable, the pause between two calls is also twice as long.
+/// Backoff before the first retry of an export. Twice this time applies before the second retry, and between exports
+/// while the collector is unreachable.
 const PAUSE: Duration = Duration::from_millis(500);
 /// Time limit for sending the remaining spans when the node stops.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);

@@ -31,8 +31,8 @@ use crate::metadata::MemberState;
 
 /// A replica counts as caught up if it lacks at most this number of log entries.
 const CAUGHT_UP_LAG: u64 = 1_000;
-/// Maximum number of new replicas that catch up at the same time, if these replicas replace missing votes. Replicas
-/// that only improve the balance are created one at a time.
+/// Maximum number of new replicas that may catch up at the same time to replace missing voters. Replicas that only
+/// improve the balance are created one at a time.
 const MAX_CATCHING_UP: usize = 4;
 /// Number of the metadata group. Every node has a replica of this group.
 const METADATA: u32 = 0;
@@ -129,7 +129,7 @@ pub(crate) enum Step {
     Remove { node: u64 },
 }
 
-/// The second half of a sentence about the controller, for its log.
+/// Describes the step for log messages, for example "creates a replica of partition 1 on node 2".
 impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -261,8 +261,8 @@ fn place_votes(view: &ClusterView, id: u32, group: &GroupView) -> Option<Step> {
     while voters.len() > target {
         voters.remove(&worst_voter(view, group, &voters)?);
     }
-    // Maybe too few replicas have caught up to give the partition all of its votes. In this case, the voters only
-    // change if their number increases. The vote of a damaged replica is useless, so it is removed in any case.
+    // If too few replicas have caught up to reach `target`, the new voter set is used only if it is larger than the
+    // current one. Otherwise the current voters stay, except those with damaged replicas.
     if voters.len() < target && voters.len() <= group.voters.len() {
         voters = group.voters.iter().copied().filter(|voter| !is_damaged(voter)).collect();
     }
@@ -331,14 +331,11 @@ fn voters_in_zone(view: &ClusterView, voters: &BTreeSet<u64>, node: u64) -> usiz
     voters.iter().filter(|voter| **voter != node && view.zone(**voter) == zone).count()
 }
 
-/// Finds the voter of a group whose vote should move to the node `to`. Returns `None` if no such move improves the
-/// distribution of the votes.
+/// Finds the best voter to replace with the node `to`. Returns `None` if no replacement improves the balance.
 ///
-/// The result has three numbers. The first two show how much the move improves the distribution, and the first one is
-/// more important:
-/// - the number of other voters in the zone of the old node, minus the number of other voters in the zone of `to`;
-/// - the number of votes on the old node, minus the number of votes on `to`, minus one;
-/// - the id of the old node, which loses its vote.
+/// The result is `(zone gain, load gain, node id of the voter)`. The zone gain has priority.
+/// - Zone gain: the number of other voters in the voter's zone, minus the number in the zone of `to`.
+/// - Load gain: the number of votes on the voter's node, minus the number on `to` after the move.
 fn move_benefit(
     view: &ClusterView,
     id: u32,

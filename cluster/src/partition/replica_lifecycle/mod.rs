@@ -56,8 +56,8 @@ impl<M: StateMachine> Partition<M> {
         if record.has_replica()
             && let Err(error) = self.run(record).await
         {
-            // A replica that is still catching up was created by a leader on another node. In all other cases, the
-            // other voters need a quorum to replace this replica.
+            // Only a leader on another node can replace a damaged replica, so the other voters need a quorum. A replica
+            // that is still catching up does not vote yet, so the quorum does not depend on it.
             let is_replaceable = record.stage() == ReplicaState::CatchingUp
                 || others_have_quorum(&self.inner.context, self.id());
             if !is_damaged(&error) || !is_replaceable {
@@ -65,8 +65,8 @@ impl<M: StateMachine> Partition<M> {
             }
             return self.set_damaged(record, &error).await;
         }
-        // The record says that this node never had a replica. If the node has synced log entries of the group, the
-        // disk has lost the real record.
+        // This is the default record of a node that never had a replica. If the node has nevertheless synced log
+        // entries of the group, the stored record was lost.
         if record == ReplicaRecord::new(ReplicaState::Deleted, 0, 0) && self.inner.context.joined {
             let checked = self.inner.context.flusher.log_ends().check(self.id().0, 0);
             if let Err(error) = checked {
@@ -138,8 +138,8 @@ impl<M: StateMachine> Partition<M> {
         let next = ReplicaRecord::new(state, record.epoch + 1, catch_up_index);
         let is_new = matches!(record.stage(), ReplicaState::Deleted | ReplicaState::Damaged);
         if is_new {
-            // The new replica must start without rows. The data of a damaged replica still exists. And after the data
-            // of a removed replica was deleted, tasks of this replica may have written rows.
+            // The new replica must start empty. Old rows may remain from a damaged replica, or from late writes of a
+            // removed replica.
             if !self.erase_all().await.map_err(Error::unavailable)? {
                 return Err(Error::Stopping);
             }

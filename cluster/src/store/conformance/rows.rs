@@ -144,7 +144,7 @@ pub(crate) fn damaged_rows_are_found(fixture: TestEngine) {
     fixture.rows(2).verify(true).unwrap();
 }
 
-/// Older versions write rows and no checksum. If a newer version ran before, its checksum is wrong then.
+/// Older versions write rows without updating the checksum. So after an upgrade, the checksum is missing or stale.
 pub(crate) fn rows_of_older_versions_get_a_checksum(fixture: TestEngine) {
     let space = KeySpace::State(1);
     for number in 1..3 {

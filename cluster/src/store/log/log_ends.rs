@@ -1,8 +1,8 @@
-//! The end of each log at its last disk sync, in a small file beside the database.
+//! Records how far each Raft log was synced, in a small file beside the database.
 //!
-//! If the end of the database file is damaged or missing, sled opens the database without its last writes. It then looks
-//! like a database after a crash, which may have lost writes that were not synced yet. Only this file shows that log
-//! entries are missing that were synced, and therefore maybe acknowledged.
+//! If the end of the database file is damaged, sled silently drops the last writes. That looks like a normal crash,
+//! which loses only unsynced writes. The `log-ends` file reveals when synced log entries were lost too. The node may
+//! already have acknowledged those entries.
 //!
 //! The file is written after each sync of the database, and is not synced itself. So after a power failure, it may name
 //! an earlier end than the log has. It never names a later end.
@@ -19,11 +19,11 @@ use crate::hash::mix;
 use crate::store::damaged;
 use crate::store::sled::sync_dir;
 
-/// Size of the slot of one group in the file: the log index after the last synced entry, and a check value that depends
-/// on it. Both are little-endian.
+/// Bytes per group in the file. A slot holds two little-endian numbers: the index after the last synced log entry, and
+/// a checksum of that index.
 const SLOT: usize = 16;
 
-/// The ends of the logs of all groups. Without a file, the ends are only in memory.
+/// How far the Raft log of each group was synced. Without a file, the values are kept only in memory.
 #[derive(Default)]
 pub(crate) struct LogEnds {
     /// Content of the file: one slot per group. A slot with a wrong check value means that the end is unknown.
@@ -63,7 +63,8 @@ impl LogEnds {
         self.file.is_some()
     }
 
-    /// Checks a log when its replica starts. `end` is the index after the last entry of the log or of the stored rows.
+    /// Fails if a starting replica has lost synced log entries. `end` is the index after the last entry that the
+    /// replica has in its log or has applied.
     pub(crate) fn check(&mut self, group: u32, end: u64) -> io::Result<()> {
         let synced = self.get(group);
         if end < synced {
@@ -137,7 +138,7 @@ mod tests {
         let path = dir.path().join("ends");
         let mut ends = open(&path);
         assert!(!ends.has_file());
-        // The ends before the creation of the file are stored, too.
+        // `create` also writes the log ends that were set before the file existed.
         ends.check(1, 5).unwrap();
         ends.create(&path).unwrap();
         ends.record(&[(3, 7), (1, 6)]).unwrap();

@@ -138,8 +138,8 @@ impl GroupLog {
         (tail.purged, tail.last)
     }
 
-    /// Checks that neither entries between the rows and the log are missing, nor entries at the end of the log that were
-    /// synced before. `applied` is the index of the last entry that the stored rows contain.
+    /// Checks that no log entries were lost. The log must continue without a gap after `applied`, and must reach the
+    /// last synced entry. `applied` is the index of the last entry that was applied to the stored rows.
     pub(crate) fn check_complete(&self, applied: Option<u64>) -> io::Result<()> {
         let (start, end) = {
             let tail = self.tail.lock();

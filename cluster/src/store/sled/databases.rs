@@ -14,9 +14,9 @@ const CURRENT: &str = "current";
 const CURRENT_NEW: &str = "current.new";
 /// File that contains the rows of a database.
 const ROWS: &str = "db";
-/// File that contains the ends of all logs. See [`LogEnds`](crate::store::log::log_ends::LogEnds).
+/// File that records how far each Raft log was synced. See [`LogEnds`](crate::store::log::log_ends::LogEnds).
 pub(crate) const LOG_ENDS: &str = "log-ends";
-/// File that contains the starts of the data folder.
+/// File that contains the start history of the node.
 pub(crate) const STARTS: &str = "starts";
 
 /// The database folders of one node.
@@ -95,7 +95,7 @@ impl DatabaseFolders {
         Ok(())
     }
 
-    /// Removes all files and folders except the current database and the ends of the logs.
+    /// Removes everything except the current database and the files `current`, `log-ends` and `starts`.
     pub(crate) fn remove_others(&self) -> io::Result<()> {
         let current = self.current.to_string();
         for entry in fs::read_dir(&self.path)? {

@@ -57,7 +57,7 @@ pub(crate) struct StateRows {
     /// The running dumps of the rows. The lock is held while the stored rows change or a dump reads them. Code that
     /// needs both locks must lock `buffer` first.
     pub(super) dumps: Mutex<Dumps>,
-    /// Checksum of the stored rows and their chunks. The stored checksum also covers the applied record.
+    /// Checksum of the stored rows and their chunks. Unlike the checksum on disk, it excludes the applied record.
     checksum: Mutex<Checksum>,
     fault: FaultHook,
 }
@@ -215,7 +215,7 @@ impl StateRows {
         let row = keys::row(key);
         let old = self.engine.get(self.space, &row)?;
         if old.is_none() && value.is_none() {
-            // The row was created and deleted in memory.
+            // The row never reached the engine, so there is nothing to delete.
             return Ok(());
         }
         let start = batch.len();
@@ -308,7 +308,7 @@ impl StateRows {
         read_chunks(&*self.engine, self.space, length, |n| keys::row_chunk(key, n))
     }
 
-    /// Visits the stored rows between two stored keys, without the buffered changes.
+    /// Scans the rows in the engine and ignores buffered changes. `from` and `to` are engine keys, with their prefix.
     pub(super) fn scan_stored(
         &self,
         from: &[u8],

@@ -24,7 +24,7 @@ use super::dump::Dump;
 const MAGIC: &[u8; 6] = b"DHSNAP";
 const VERSION: u8 = 1;
 const BLOCK_BYTES: usize = 64 << 10;
-/// Maximum length in bytes of a block that a reader accepts. A block can exceed [`BLOCK_BYTES`] if it contains a long
+/// Maximum length in bytes of a block that a reader accepts. A block can exceed [`BLOCK_BYTES`] if it contains a large
 /// row.
 const BLOCK_LIMIT: usize = 256 << 20;
 

@@ -1,4 +1,4 @@
-//! A transport for tests that can disturb partition 1: it can delay long log entries to one node, and it can block
+//! A transport for tests that can disturb partition 1: it can delay large log entries to one node, and it can block
 //! elections.
 
 use std::sync::Arc;
@@ -12,10 +12,10 @@ use durahub_cluster::peer::{Call, Method, Peer, PeerError, SnapshotCall, Transpo
 use tokio::sync::watch;
 
 /// A Raft append call is delayed if it has more than this number of bytes. Only the command of [`long_command`] is so
-/// long.
+/// large.
 const LONG_BYTES: usize = 4 << 10;
 
-/// Returns a command that is long enough for the delay. The command adds one to the row `n`.
+/// Returns a command that is large enough for the delay. The command adds one to the row `n`.
 pub(crate) fn long_command() -> String {
     format!("add n 1 {}", "x".repeat(2 * LONG_BYTES))
 }
@@ -23,14 +23,14 @@ pub(crate) fn long_command() -> String {
 /// Settings of a test: the calls that are delayed or blocked. All nodes of a cluster share these settings.
 #[derive(Default)]
 pub(crate) struct CallFilter {
-    /// Id of the node for which long log entries are delayed. The delay ends after this node has received a request to
+    /// Id of the node for which large log entries are delayed. The delay ends after this node has received a request to
     /// take over the leadership.
     pub(crate) delayed_node: watch::Sender<Option<u64>>,
     /// If true, normal elections are blocked. A node can then become the leader only by a leader transfer.
     pub(crate) block_elections: AtomicBool,
 }
 
-/// Ends the delay of long log entries when this value is dropped.
+/// Ends the delay of large log entries when this value is dropped.
 struct ResumeOnDrop<'a>(&'a CallFilter);
 
 impl Drop for ResumeOnDrop<'_> {

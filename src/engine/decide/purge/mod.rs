@@ -95,7 +95,7 @@ pub(crate) fn purge_entities(plan: &mut Plan<'_>, command: PurgeEntities) -> Com
     Ok(Reply::Purged { count })
 }
 
-/// Deletes rows that tombstones mark, up to the limits of one command.
+/// Deletes as many tombstoned rows as one command may delete.
 pub(crate) fn sweep(plan: &mut Plan<'_>) -> CommandResult {
     let (mut rows, mut bytes) = (ROWS as usize, BYTES as usize);
     for tombstone in read::tombstones(plan.view, ROWS as usize / 4) {

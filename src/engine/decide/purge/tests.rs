@@ -125,7 +125,7 @@ fn continue_as_new_deletes_a_long_history_in_small_commands() {
         orchestration_status: OrchestrationStatus::ContinuedAsNew.into(),
         ..Default::default()
     };
-    // This turn schedules an activity and ends the generation. The activity stays open after that (R4.26).
+    // This turn schedules an activity and ends the generation. A worker must still run the activity (R4.26).
     partition.turn("o1", vec![task(), Action::CompleteOrchestration(anew)]);
     assert!(read::sweep_due(&partition.rows));
     assert!(encoded_history(&partition.rows, &InstanceKey::new(1, "o1")).is_empty());

@@ -122,24 +122,24 @@ impl ListFilter {
             && self.includes_update(record.updated)
     }
 
-    /// Whether an orchestration with this name and these tags meets the conditions for them.
+    /// Whether `name` and `tags` match the filter.
     pub fn includes_name_and_tags(&self, name: &str, tags: &BTreeMap<String, String>) -> bool {
         (self.name.is_empty() || self.name == name)
             && self.tags.iter().all(|(key, value)| tags.get(key) == Some(value))
     }
 
-    /// Whether an orchestration with this parent meets the condition for the parent.
+    /// Whether `parent` matches the filter.
     pub fn includes_parent(&self, parent: Option<&str>) -> bool {
         self.parent.is_empty() || parent == Some(self.parent.as_str())
     }
 
-    /// Whether an orchestration with this time of the last update meets the condition for it.
+    /// Whether `updated`, the time of an orchestration's last update, matches the filter.
     pub fn includes_update(&self, updated: i64) -> bool {
         self.updated_before.is_none_or(|before| updated < before)
     }
 
-    /// Whether a list by time must read the records of the instances. It must do so for names, tags, parents and times
-    /// of the last update, because the index rows do not contain them.
+    /// Whether the filter tests a field that only the instance record has: name, tags, parent or time of the last
+    /// update.
     fn needs_record(&self) -> bool {
         !self.name.is_empty()
             || !self.tags.is_empty()
@@ -187,8 +187,8 @@ pub fn newest_first(
     }
 }
 
-/// Returns the state of an orchestration from an earlier slice of the list. Returns `None` if the orchestration no
-/// longer has this position in the list.
+/// Returns the state of the orchestration at `cursor`. Returns `None` if the orchestration has moved or left the list
+/// since the cursor was read.
 pub fn listed_state(
     view: &dyn View,
     list: &ListFilter,
@@ -218,7 +218,7 @@ struct StatusScan<'a> {
     buffer: VecDeque<ListCursor>,
     /// The index rows that follow those in `buffer`. `None` if there are no further rows.
     rest: Option<IndexRows>,
-    /// The index rows that follow those in `rest`, if the newest orchestrations come first.
+    /// Older rows, to be read after `rest`. Set only for newest-first lists.
     earlier: Option<EarlierRows<'a>>,
 }
 
@@ -244,12 +244,10 @@ impl StatusScan<'_> {
     }
 }
 
-/// Index rows of one status whose times are from `from` to `end`, without `end`. They are returned in blocks, the newest
-/// block first.
+/// Reads the index rows of one status in the time range `from..end`, in blocks, newest first.
 ///
-/// A view has only forward scans, because sled 0.34 can loop forever in a backward scan. So this type reads a short time
-/// range before `end`. If the range contains too many rows, the newest ones are found by bisection. The number of steps
-/// depends on the number of bits in a time, and not on the number of rows.
+/// A `View` cannot scan backward, because sled 0.34 can loop forever in a backward scan. Instead, this type scans a
+/// short time window just before `end`. If the window has too many rows, a binary search over time narrows it.
 struct EarlierRows<'a> {
     index: &'a ListIndex,
     /// Task hub and status.
@@ -261,9 +259,10 @@ struct EarlierRows<'a> {
 }
 
 impl EarlierRows<'_> {
-    /// Returns the newest rows, and removes them from the time range. If more than [`SCAN_ROWS`] rows have the same
-    /// time, the second value contains those that the first value lacks. If the first value is empty, there are no
-    /// further rows.
+    /// Returns the newest block of unread rows, and moves `end` back past it. An empty block means that no rows remain.
+    ///
+    /// If more than [`SCAN_ROWS`] rows share one timestamp, the block may not hold all of them. The function then also
+    /// returns the range of the remaining rows with that timestamp.
     fn next_block(
         &mut self,
         view: &dyn View,
@@ -277,7 +276,8 @@ impl EarlierRows<'_> {
             *rows += found.len() as u64;
             let is_full = found.len() > SCAN_ROWS;
             if let ([(_, _, first), .., (_, _, last)], true) = (&found[..], is_full && length > 1) {
-                // The distance of these rows is an estimate for the length of a range with one block.
+                // Too many rows. Shrink the window to the time that these rows cover, which should hold about one
+                // block.
                 self.span = first.time.abs_diff(last.time).clamp(1, length / 2);
                 self.skip_empty_end(view, last.time, rows);
                 continue;
@@ -296,7 +296,8 @@ impl EarlierRows<'_> {
         Default::default()
     }
 
-    /// Moves `end` so close to the newest row that the distance is at most `span`. `known` is the time of any row.
+    /// Lowers `end` by binary search until it is at most `span` after the newest unread row. The search starts at
+    /// `known`, the time of any unread row.
     fn skip_empty_end(&mut self, view: &dyn View, mut known: i64, rows: &mut u64) {
         while self.end.abs_diff(known) > self.span {
             let middle = known.saturating_add_unsigned(self.end.abs_diff(known).div_ceil(2));

@@ -197,7 +197,7 @@ impl ListInstances {
     }
 }
 
-/// Requests the states of orchestrations from an earlier slice of a list.
+/// Requests the states of orchestrations that an earlier list query has returned.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct GetListedStates {
     /// Conditions and order of the list.
@@ -355,8 +355,7 @@ pub struct TreeNodesAnswer {
     /// The orchestrations.
     #[prost(message, repeated, tag = "1")]
     pub seen: Vec<TreeNode>,
-    /// Number of requested orchestrations that the engine has read before the response was full. Unset if it has read
-    /// all of them.
+    /// Set if the response is partial: the number of requested orchestrations that it covers.
     #[prost(uint32, optional, tag = "2")]
     pub covered: Option<u32>,
 }

@@ -35,8 +35,7 @@ const TIME: i64 = 1_700_000_000_123_456_789;
 struct Entry {
     /// Name of the message type in the source files.
     name: &'static str,
-    /// Returns the bytes before the encoded fields. Only commands have such bytes, because a command is inside an
-    /// envelope.
+    /// Returns the envelope bytes that precede the encoded fields. Empty for everything except commands.
     head: Box<dyn Fn(&[u8]) -> Vec<u8>>,
     /// The fields of the value in the current encoding.
     body: Vec<u8>,

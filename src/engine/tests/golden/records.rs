@@ -291,8 +291,8 @@ fn answer(answer: CommandResult, encodings: &'static [&'static str]) -> Entry {
     }
 }
 
-/// Two encodings are not protobuf messages: a history row is a list of events with the length before each event, and a
-/// timer row contains the number of the timer kind.
+/// Tests the two encodings that are not protobuf messages: history rows (length-prefixed events) and the numbers of the
+/// timer kinds.
 #[test]
 fn encodings_without_a_message_never_change() {
     let mut chunk = ChunkWriter::default();

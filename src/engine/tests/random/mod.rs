@@ -2,8 +2,8 @@
 //!
 //! Each test case is a seed. The seed determines a few dozen steps: starts, turns, results, events, timers,
 //! suspensions, and pauses. The [`model`] remembers the accepted commands and predicts what clients and workers see.
-//! After each step, the test compares the instances with the prediction. At the end, the test finishes all open work,
-//! sends every accepted command a second time, and replays the log.
+//! After each step, the test compares the instances with the prediction. At the end, the test finishes all remaining
+//! work, sends every accepted command a second time, and replays the log.
 //!
 //! A failed test case prints its seed. `DURAHUB_CASE=<seed>` runs only this case.
 

@@ -23,7 +23,7 @@ pub(super) struct Instance {
     past: Vec<Bytes>,
     /// State of the instance at its end. `None` if the instance has not ended.
     ended: Option<wire::OrchestrationState>,
-    /// Whether an effect has reported that the instance has a turn.
+    /// Whether the engine has emitted `Effect::TurnReady` for the waiting turn.
     pub(super) is_announced: bool,
     /// Whether the instance has accepted a termination. Such an instance has a turn even while it is suspended.
     pub(super) is_terminating: bool,
@@ -81,7 +81,7 @@ impl Instance {
 
     fn check_next_turn(&mut self, partition: &TestPartition, name: &str, status: Status) {
         let Some(turn) = partition.next_turn(name) else {
-            // The instance has no turn now. When it gets its next turn, a new effect must report this.
+            // No turn is waiting now, so the next turn needs a new `Effect::TurnReady`.
             self.is_announced = false;
             return;
         };

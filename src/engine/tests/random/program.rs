@@ -99,8 +99,8 @@ impl Program {
         read::head(&self.partition.rows, &key(name)).map_or(0, |record| record.generation)
     }
 
-    /// Marks the activities of an ended generation as closed, because they need no result. The last `new` activities
-    /// stay open, because the turn that ended the generation has scheduled them.
+    /// Records that the activities of an ended generation no longer need results. The last `new` activities are exempt:
+    /// the final turn scheduled them, so they still run.
     fn close_activities(&mut self, name: &str, generation: u64, new: usize) {
         let old = self.activities.len() - new;
         for (item, is_open) in &mut self.activities[..old] {
@@ -362,7 +362,7 @@ impl Program {
         assert!(is_ignored, "R3.54: a repeated command changes nothing");
     }
 
-    /// Finishes all open work and then repeats every accepted command.
+    /// Finishes all remaining work and then repeats every accepted command.
     pub(super) fn finish(&mut self) {
         self.partition.now += 3_600 * SECOND;
         for _ in 0..3 {

@@ -172,7 +172,7 @@ impl Flusher {
         self.shared.purged.lock().remove(&group);
     }
 
-    /// The ends of all logs at their last sync.
+    /// Returns how far each Raft log was synced.
     pub(crate) fn log_ends(&self) -> MutexGuard<'_, LogEnds> {
         self.shared.log_ends.lock()
     }
