@@ -13,11 +13,11 @@ async fn printed_connection_string_works_for_all_commands() {
     let (_, printed) = log.split_once("\"connect\":\"").expect("the log line `listening`");
     let (printed, _) = printed.split_once('"').expect("the end of the text");
     assert!(printed.contains("TaskHub=orders"), "{printed}");
+    let workers = run(&server, &["worker", "list", "--endpoint", printed]).await.code(0).out;
+    assert_eq!(workers, "no worker is connected to task hub orders\n");
     // `default` is not the task hub of the connection string.
     run(&server, &["instance", "start", "Wait", "--id", "a", "--endpoint", printed]).await.code(0);
     run(&server, &["instance", "get", "a", "--task-hub", "orders"]).await.code(0);
-    let workers = run(&server, &["worker", "list", "--endpoint", printed]).await.code(0).out;
-    assert_eq!(workers, "no worker is connected to task hub orders\n");
     for line in [
         &["instance", "get", "a"][..],
         &["entity", "list"],
