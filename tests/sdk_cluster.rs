@@ -9,6 +9,8 @@ const NODES: usize = 3;
 #[path = "support/ports.rs"]
 #[allow(unreachable_pub)]
 mod ports;
+#[path = "sdk/sdks.rs"]
+mod sdks;
 #[path = "sdk/several_nodes.rs"]
 mod several_nodes;
 #[path = "sdk/suite.rs"]

@@ -3,8 +3,9 @@
 use std::fs;
 use std::sync::LazyLock;
 
+use super::sdks::{Sdk, skipped};
 use super::security;
-use super::suite::{Sdk, Server, run_on, skipped};
+use super::suite::{Server, run_on};
 
 /// A server with TLS and authentication by token, and the environment variables that a program needs for it.
 static SECURED: LazyLock<Secured> = LazyLock::new(Secured::start);

@@ -9,7 +9,8 @@ use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::process::{Child, Stdio};
 use std::sync::mpsc;
 
-use super::suite::{Node, Sdk, skipped, start_cluster};
+use super::sdks::{Sdk, skipped};
+use super::suite::{Node, start_cluster};
 use super::wait::{blocking, received, until};
 use super::{NODES, ports};
 

@@ -1,0 +1,142 @@
+//! The SDKs under test: their installation into `target/sdk`, and the commands that run their programs.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use super::wait::output_time;
+
+/// The time limit of a program or an installation. A program waits up to a minute for each of its steps, and an
+/// installation downloads packages.
+pub(crate) const PROGRAM_LIMIT: Duration = Duration::from_secs(600);
+
+pub(crate) fn skipped() -> bool {
+    let skipped = std::env::var_os("DURAHUB_SKIP_SDK").is_some_and(|value| value == "1");
+    if skipped {
+        eprintln!("skipped: DURAHUB_SKIP_SDK=1");
+    }
+    skipped
+}
+
+/// An SDK with its programs and its interpreter.
+pub(crate) struct Sdk {
+    pub(crate) name: &'static str,
+    /// The files that contain the versions to install.
+    pins: &'static [&'static str],
+    pub(crate) script: &'static str,
+    interpreter: &'static str,
+    /// Arguments with which the interpreter prints its version. It fails if it is too old.
+    check: &'static [&'static str],
+    /// The advice for a missing or old interpreter.
+    remedy: &'static str,
+    setup: fn(&Sdk, &Path),
+}
+
+impl Sdk {
+    pub(crate) fn python() -> Sdk {
+        Sdk {
+            name: "python",
+            pins: &["requirements.txt"],
+            script: "programs.py",
+            interpreter: "python3",
+            check: &[
+                "-c",
+                "import sys, venv, ensurepip; assert sys.version_info >= (3, 10); print(sys.version)",
+            ],
+            remedy: "install Python 3.10 or newer with venv (Debian: apt-get install python3 python3-venv)",
+            setup: set_up_python,
+        }
+    }
+
+    pub(crate) fn javascript() -> Sdk {
+        Sdk {
+            name: "javascript",
+            pins: &["package.json", "package-lock.json"],
+            script: "programs.mjs",
+            interpreter: "node",
+            check: &["-p", "assert(parseInt(process.versions.node) >= 20); process.version"],
+            remedy: "install node 20 or newer with npm (Debian: apt-get install nodejs npm)",
+            setup: set_up_javascript,
+        }
+    }
+
+    fn sources(&self) -> PathBuf {
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/sdk").join(self.name)
+    }
+
+    /// The folder `target/sdk/NAME`. `target` may be at another path.
+    fn home(&self) -> PathBuf {
+        let target = Path::new(env!("CARGO_TARGET_TMPDIR")).parent().expect("tmp is inside target");
+        target.join("sdk").join(self.name)
+    }
+
+    /// A command that starts a script in the installed SDK.
+    pub(crate) fn command(&self, script: &str) -> Command {
+        let inside = self.home().join("bin").join(self.interpreter);
+        let mut command =
+            Command::new(if inside.exists() { inside } else { self.interpreter.into() });
+        // node searches the modules of a program in the working directory.
+        command.current_dir(self.home()).arg(self.sources().join(script));
+        command
+    }
+
+    /// Installs the SDK unless the same versions are installed. A lock file makes concurrent tests wait for each
+    /// other.
+    pub(crate) fn install(&self) {
+        let home = self.home();
+        fs::create_dir_all(home.parent().expect("inside target")).expect("target is writable");
+        let lock = File::create(home.with_extension("lock")).expect("target is writable");
+        lock.lock().expect("the lock is free");
+        // The version is checked every time, because the interpreter may have been removed or replaced since the
+        // installation.
+        let version = step(Command::new(self.interpreter).args(self.check), self.remedy);
+        let wanted = self.pins.iter().fold(version, |wanted, pin| wanted + &self.read(pin));
+        let stamp = home.join("installed");
+        if fs::read_to_string(&stamp).is_ok_and(|installed| installed == wanted) {
+            return;
+        }
+        let _ = fs::remove_dir_all(&home);
+        (self.setup)(self, &home);
+        fs::write(stamp, wanted).expect("target is writable");
+    }
+
+    fn read(&self, file: &str) -> String {
+        fs::read_to_string(self.sources().join(file)).expect("the pins are readable")
+    }
+}
+
+fn set_up_python(sdk: &Sdk, home: &Path) {
+    step(Command::new("python3").args(["-m", "venv"]).arg(home), sdk.remedy);
+    let mut pip = Command::new(home.join("bin/pip"));
+    pip.args(["install", "--quiet", "--disable-pip-version-check", "--no-deps", "--requirement"]);
+    step(pip.arg(sdk.sources().join("requirements.txt")), "PyPI must be reachable through pip");
+    // `pip check` finds packages that are missing in the list.
+    step(Command::new(home.join("bin/pip")).arg("check"), "requirements.txt must be complete");
+}
+
+fn set_up_javascript(sdk: &Sdk, home: &Path) {
+    step(Command::new("npm").arg("--version"), sdk.remedy);
+    fs::create_dir_all(home).expect("target is writable");
+    for pin in sdk.pins {
+        fs::copy(sdk.sources().join(pin), home.join(pin)).expect("target is writable");
+    }
+    let mut npm = Command::new("npm");
+    npm.args(["ci", "--ignore-scripts", "--no-audit", "--no-fund"]).current_dir(home);
+    step(&mut npm, "the npm registry must be reachable through npm");
+}
+
+/// Runs one step of an installation. Returns its output, or fails with the advice in `remedy`.
+fn step(command: &mut Command, remedy: &str) -> String {
+    match output_time(PROGRAM_LIMIT, command) {
+        Ok(output) if output.status.success() => {
+            String::from_utf8_lossy(&output.stdout).into_owned()
+        }
+        Ok(output) => panic!(
+            "{command:?} failed: {remedy}, or set DURAHUB_SKIP_SDK=1\n{}{}",
+            String::from_utf8_lossy(&output.stdout),
+            String::from_utf8_lossy(&output.stderr)
+        ),
+        Err(error) => panic!("{command:?}: {error}: {remedy}, or set DURAHUB_SKIP_SDK=1"),
+    }
+}
