@@ -1,10 +1,10 @@
 //! Programs with the public SDKs, run against the real server.
 //!
-//! The programs are in `tests/sdk/python` and `tests/sdk/javascript`, and `tests/sdk/suite.rs` lists them. The SDKs
-//! are installed from PyPI and npm into `target/sdk`, in the versions of `requirements.txt` and `package-lock.json`.
-//! They are installed again only if these files change.
+//! The programs are in the folders `python`, `javascript`, `java` and `go` of `tests/sdk`, and `tests/sdk/suite.rs`
+//! lists them. The SDKs are installed into `target/sdk`, in the versions of `requirements.txt`, `package-lock.json`,
+//! `pom.xml` and `go.mod`. They are installed again only if these files or the compiled programs change.
 //!
-//! Without python3 or node these tests fail. `DURAHUB_SKIP_SDK=1` skips them.
+//! Without python3, node, a JDK, mvn or go these tests fail. `DURAHUB_SKIP_SDK=1` skips them.
 //!
 //! Some programs run a second time over TLS, with a token from a credential of the SDK.
 //!
@@ -25,6 +25,8 @@ mod secured;
 #[path = "support/security.rs"]
 #[allow(dead_code, unreachable_pub, clippy::unwrap_used)]
 mod security;
+#[path = "sdk/server_killed.rs"]
+mod server_killed;
 #[path = "sdk/suite.rs"]
 mod suite;
 #[path = "support/wait.rs"]

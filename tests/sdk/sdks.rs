@@ -1,5 +1,6 @@
 //! The SDKs under test: their installation into `target/sdk`, and the commands that run their programs.
 
+use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -22,24 +23,38 @@ pub(crate) fn skipped() -> bool {
 /// An SDK with its programs and its interpreter.
 pub(crate) struct Sdk {
     pub(crate) name: &'static str,
-    /// The files that contain the versions to install.
+    /// The files that the installation depends on: the versions to install, and the sources of compiled programs.
     pins: &'static [&'static str],
-    pub(crate) script: &'static str,
+    programs: Programs,
     interpreter: &'static str,
-    /// Arguments with which the interpreter prints its version. It fails if it is too old.
+    /// Arguments of the interpreter that precede a source file or a class.
+    options: &'static [&'static str],
+    /// Arguments with which the interpreter prints its version. If it is too old, this call or the build fails.
     check: &'static [&'static str],
     /// The advice for a missing or old interpreter.
     remedy: &'static str,
     setup: fn(&Sdk, &Path),
 }
 
+/// The entry point of the test programs of an SDK.
+enum Programs {
+    Script(&'static str),
+    Class(&'static str),
+    Executable(&'static str),
+}
+
+/// Flags for the Go compiler. The first build includes the standard library and gRPC, and is faster without
+/// optimization and debug information.
+const GO_FLAGS: &str = "-gcflags=all=-N -l -dwarf=false";
+
 impl Sdk {
     pub(crate) fn python() -> Sdk {
         Sdk {
             name: "python",
             pins: &["requirements.txt"],
-            script: "programs.py",
+            programs: Programs::Script("programs.py"),
             interpreter: "python3",
+            options: &[],
             check: &[
                 "-c",
                 "import sys, venv, ensurepip; assert sys.version_info >= (3, 10); print(sys.version)",
@@ -53,11 +68,39 @@ impl Sdk {
         Sdk {
             name: "javascript",
             pins: &["package.json", "package-lock.json"],
-            script: "programs.mjs",
+            programs: Programs::Script("programs.mjs"),
             interpreter: "node",
+            options: &[],
             check: &["-p", "assert(parseInt(process.versions.node) >= 20); process.version"],
             remedy: "install node 20 or newer with npm (Debian: apt-get install nodejs npm)",
             setup: set_up_javascript,
+        }
+    }
+
+    pub(crate) fn java() -> Sdk {
+        Sdk {
+            name: "java",
+            pins: &["pom.xml", "Hub.java", "Programs.java"],
+            programs: Programs::Class("Programs"),
+            interpreter: "java",
+            // The optimizing compiler only slows down a short program.
+            options: &["-XX:TieredStopAtLevel=1", "-cp", "classes:target/dependency/*"],
+            check: &["--version"],
+            remedy: "install a JDK 17 or newer and Maven (Debian: apt-get install default-jdk-headless maven)",
+            setup: set_up_java,
+        }
+    }
+
+    pub(crate) fn go() -> Sdk {
+        Sdk {
+            name: "go",
+            pins: &["go.mod", "go.sum", "programs.go", "support.go"],
+            programs: Programs::Executable("programs"),
+            interpreter: "go",
+            options: &["run", GO_FLAGS],
+            check: &["version"],
+            remedy: "install Go 1.21 or newer (Debian 13: apt-get install golang-go)",
+            setup: set_up_go,
         }
     }
 
@@ -66,18 +109,31 @@ impl Sdk {
     }
 
     /// The folder `target/sdk/NAME`. `target` may be at another path.
-    fn home(&self) -> PathBuf {
+    pub(crate) fn home(&self) -> PathBuf {
         let target = Path::new(env!("CARGO_TARGET_TMPDIR")).parent().expect("tmp is inside target");
         target.join("sdk").join(self.name)
     }
 
-    /// A command that starts a script in the installed SDK.
-    pub(crate) fn command(&self, script: &str) -> Command {
+    /// A command that starts the test programs. Its first argument selects one.
+    pub(crate) fn programs(&self) -> Command {
+        match self.programs {
+            Programs::Script(script) => self.command(script),
+            Programs::Class(class) => self.interpret(class),
+            Programs::Executable(file) => Command::new(self.home().join(file)),
+        }
+    }
+
+    /// A command that runs a source file with the installed SDK. A relative path starts at `tests/sdk/NAME`.
+    pub(crate) fn command(&self, source: impl AsRef<Path>) -> Command {
+        self.interpret(self.sources().join(source))
+    }
+
+    fn interpret(&self, program: impl AsRef<OsStr>) -> Command {
         let inside = self.home().join("bin").join(self.interpreter);
         let mut command =
             Command::new(if inside.exists() { inside } else { self.interpreter.into() });
-        // node searches the modules of a program in the working directory.
-        command.current_dir(self.home()).arg(self.sources().join(script));
+        // node, java and go search the libraries of a program in the working directory.
+        command.current_dir(self.home()).args(self.options).arg(program);
         command
     }
 
@@ -101,6 +157,13 @@ impl Sdk {
         fs::write(stamp, wanted).expect("target is writable");
     }
 
+    fn copy_pins(&self, home: &Path) {
+        fs::create_dir_all(home).expect("target is writable");
+        for pin in self.pins {
+            fs::copy(self.sources().join(pin), home.join(pin)).expect("target is writable");
+        }
+    }
+
     fn read(&self, file: &str) -> String {
         fs::read_to_string(self.sources().join(file)).expect("the pins are readable")
     }
@@ -117,13 +180,30 @@ fn set_up_python(sdk: &Sdk, home: &Path) {
 
 fn set_up_javascript(sdk: &Sdk, home: &Path) {
     step(Command::new("npm").arg("--version"), sdk.remedy);
-    fs::create_dir_all(home).expect("target is writable");
-    for pin in sdk.pins {
-        fs::copy(sdk.sources().join(pin), home.join(pin)).expect("target is writable");
-    }
+    sdk.copy_pins(home);
     let mut npm = Command::new("npm");
     npm.args(["ci", "--ignore-scripts", "--no-audit", "--no-fund"]).current_dir(home);
     step(&mut npm, "the npm registry must be reachable through npm");
+}
+
+fn set_up_java(sdk: &Sdk, home: &Path) {
+    step(Command::new("mvn").arg("--version"), sdk.remedy);
+    sdk.copy_pins(home);
+    let mut maven = Command::new("mvn");
+    maven.args(["--batch-mode", "--quiet", "dependency:copy-dependencies"]);
+    step(maven.current_dir(home), "Maven Central must be reachable through mvn");
+    let mut javac = Command::new("javac");
+    javac.args(["-cp", "target/dependency/*", "-d", "classes", "Hub.java", "Programs.java"]);
+    step(javac.current_dir(home), sdk.remedy);
+}
+
+fn set_up_go(sdk: &Sdk, home: &Path) {
+    sdk.copy_pins(home);
+    let mut download = Command::new("go");
+    download.args(["mod", "download"]);
+    step(download.current_dir(home), "the module proxy must be reachable through go");
+    let mut build = Command::new("go");
+    step(build.args(["build", "-buildvcs=false", GO_FLAGS]).current_dir(home), sdk.remedy);
 }
 
 /// Runs one step of an installation. Returns its output, or fails with the advice in `remedy`.

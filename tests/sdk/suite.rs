@@ -7,7 +7,7 @@ use std::fs;
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, Output, Stdio};
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
@@ -17,6 +17,9 @@ use super::{NODES, ports};
 
 /// The time limit for the start of the server. A debug build on a busy machine needs a second or two.
 const START: Duration = Duration::from_secs(60);
+
+/// The program that is not in the list below, because it needs its own server. `server_killed.rs` runs it.
+pub(crate) const SERVER_KILLED: &str = "server_killed";
 
 /// Creates a test for each program, a test that the list is complete, and the list of task hubs.
 macro_rules! programs {
@@ -63,6 +66,14 @@ programs! {
         entity_operations entity_failures entity_locks entity_delays entity_actions
         unknown_hub
     }
+    java {
+        chain fan_out retry event_or_timer sub_orchestrations terminate
+        busy_worker late_worker worker_killed
+    }
+    go {
+        chain fan_out retry event_or_timer sub_orchestrations terminate
+        continue_as_new suspend_resume worker_killed
+    }
 }
 
 fn hub(sdk: &str, program: &str) -> String {
@@ -81,22 +92,17 @@ fn run(sdk: &Sdk, program: &str) {
 
 /// Runs a program against the given server, with more environment variables.
 pub(crate) fn run_on(sdk: &Sdk, program: &str, server: &Server, variables: &[(&str, String)]) {
-    let mut command = sdk.command(sdk.script);
+    let mut command = sdk.programs();
     command.envs(variables.iter().map(|(name, value)| (name, value)));
     command.args([program, "--endpoint", &server.grpc, "--task-hub", &hub(sdk.name, program)]);
+    server.expect_line(&execute(&mut command), &format!("ok {program}"));
+}
+
+/// Runs the command of a program until it ends.
+pub(crate) fn execute(command: &mut Command) -> Output {
     // The program must not use a proxy for this server.
     command.env("no_proxy", "127.0.0.1,localhost").env("PYTHONDONTWRITEBYTECODE", "1");
-    let output = output_time(PROGRAM_LIMIT, &mut command).expect("the interpreter runs");
-    let printed = String::from_utf8_lossy(&output.stdout);
-    let errors = String::from_utf8_lossy(&output.stderr);
-    assert!(
-        output.status.success() && printed.lines().any(|line| line == format!("ok {program}")),
-        "{} program `{program}` failed with {}\n--- its output\n{printed}\n{errors}\n--- the end of the server's log {}\n{}",
-        sdk.name,
-        output.status,
-        server.log.display(),
-        tail(&server.log)
-    );
+    output_time(PROGRAM_LIMIT, command).expect("the program starts")
 }
 
 /// Compares the programs of the script with the tests, because a program without a test would never run.
@@ -105,10 +111,11 @@ fn check_list(sdk: &Sdk, tests: &[&str]) {
         return;
     }
     sdk.install();
-    let output = output(sdk.command(sdk.script).arg("--list"));
+    let output = output(sdk.programs().arg("--list"));
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let listed = String::from_utf8(output.stdout).expect("names are text");
-    assert_eq!(sorted(listed.lines()), sorted(tests.iter().copied()), "programs and tests");
+    let listed = listed.lines().filter(|name| *name != SERVER_KILLED);
+    assert_eq!(sorted(listed), sorted(tests.iter().copied()), "programs and tests");
 }
 
 fn sorted<'a>(names: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
@@ -126,14 +133,15 @@ pub(crate) struct Server {
     /// Shell processes that run the nodes. Only this process holds their standard inputs. These close when this
     /// process ends in any way, and then the shells kill the nodes. Rust never drops a static, so this is the only
     /// way.
-    _watchdogs: Vec<Child>,
+    watchdogs: Vec<Child>,
 }
 
-/// A shell script that runs a server in the folder `$1`. It kills the server when its standard input closes.
+/// A shell script that runs a server in the folder `$1`. It kills the server when its standard input closes. The
+/// argument `--data-dir` selects a data folder that the script does not delete.
 const WATCHDOG: &str = r#"
 folder=$1; shift
 exec 3<&0
-"$@" --data-dir "$folder/data" >"$folder/log" 2>&1 3<&- &
+DURAHUB_DATA_DIR="$folder/data" "$@" >"$folder/log" 2>&1 3<&- &
 server=$!
 { cat <&3 >/dev/null; touch "$folder/over"; kill -9 $server; } &
 watcher=$!
@@ -145,10 +153,14 @@ if [ -e "$folder/over" ]; then rm -rf "$folder"; else kill $watcher; fi
 impl Server {
     /// Starts a single node with these additional arguments.
     pub(crate) fn alone(more: &[&str]) -> Result<Server, String> {
-        let any = "127.0.0.1:0";
-        let mut node = Node::launch(any, any, more)?;
+        Server::alone_at("127.0.0.1:0", more)
+    }
+
+    /// [`Server::alone`] with a given gRPC address.
+    pub(crate) fn alone_at(grpc: &str, more: &[&str]) -> Result<Server, String> {
+        let mut node = Node::launch(grpc, "127.0.0.1:0", more)?;
         let (grpc, _) = node.wait()?;
-        Ok(Server { grpc, log: node.log, _watchdogs: vec![node.watchdog] })
+        Ok(Server { grpc, log: node.log, watchdogs: vec![node.watchdog] })
     }
 
     fn start() -> Result<Server, String> {
@@ -160,7 +172,30 @@ impl Server {
         let log = nodes[0].log.clone();
         let grpc = balance(grpc).map_err(|error| error.to_string())?;
         let watchdogs = nodes.into_iter().map(|node| node.watchdog);
-        Ok(Server { grpc, log, _watchdogs: watchdogs.collect() })
+        Ok(Server { grpc, log, watchdogs: watchdogs.collect() })
+    }
+
+    /// Checks that a program has succeeded and printed a line. A failure shows the end of this server's log.
+    pub(crate) fn expect_line(&self, output: &Output, expected: &str) {
+        let printed = String::from_utf8_lossy(&output.stdout);
+        let errors = String::from_utf8_lossy(&output.stderr);
+        assert!(
+            output.status.success() && printed.lines().any(|line| line == expected),
+            "the program must print `{expected}`, and ended with {}\n--- its output\n{printed}\n{errors}\n--- the end of the server's log {}\n{}",
+            output.status,
+            self.log.display(),
+            tail(&self.log)
+        );
+    }
+}
+
+impl Drop for Server {
+    /// Kills the nodes with SIGKILL, and waits for their end.
+    fn drop(&mut self) {
+        for watchdog in &mut self.watchdogs {
+            drop(watchdog.stdin.take());
+            let _ = watchdog.wait();
+        }
     }
 }
 
