@@ -18,6 +18,8 @@ const NODES: usize = 1;
 #[path = "support/ports.rs"]
 #[allow(dead_code, unreachable_pub)]
 mod ports;
+#[path = "sdk/readme.rs"]
+mod readme;
 #[path = "sdk/sdks.rs"]
 mod sdks;
 #[path = "sdk/secured.rs"]
