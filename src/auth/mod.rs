@@ -103,8 +103,8 @@ struct Shared {
     pub(crate) clock: Clock,
     anonymous: Arc<Identity>,
     state: RwLock<Arc<LoadedRules>>,
-    /// Time of the last download of the issuer's keys, in nanoseconds since the Unix epoch. The lock is held during a
-    /// download, so only one runs at a time.
+    /// Time of the last download of the issuer's keys, in nanoseconds since the Unix epoch. The mutex of this field
+    /// also prevents concurrent downloads.
     last_key_fetch: AsyncMutex<i64>,
     /// Permits for calls that wait for a download of the issuer's keys.
     key_fetch_permits: Semaphore,

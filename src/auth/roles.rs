@@ -41,7 +41,7 @@ impl Role {
     }
 }
 
-/// A role in some task hubs: in one (`orders`), in all whose names begin with a prefix (`orders-*`), or in all (`*`).
+/// A role, and a pattern for the task hubs in which the role applies. Examples of patterns: `orders`, `orders-*`, `*`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Grant {
     /// The granted role.

@@ -13,7 +13,7 @@ use super::streams::StreamRegistry;
 /// The work queues of all task hubs, and all worker streams to which this node can send work items.
 pub(crate) struct WorkQueues {
     lease_times: LeaseTimes,
-    /// Random number of this run of the node process. It is part of every completion token, because lease ids are
+    /// Random id that the node chooses at each start. It is part of every completion token, because lease ids are
     /// unique only within one run.
     run: u64,
     next_id: AtomicU64,
@@ -40,7 +40,7 @@ impl WorkQueues {
         }
     }
 
-    /// Random number of this run of the node process.
+    /// Random id that the node chooses at each start.
     pub(crate) fn run(&self) -> u64 {
         self.run
     }

@@ -198,7 +198,7 @@ mod tests {
         WorkerSdk::Go.add_token(&mut item);
         let Some(Request::ActivityRequest(activity)) = item.request else { panic!("an activity") };
         let returned = activity.orchestration_instance.expect("an instance").instance_id;
-        // Some versions of the SDK return the token in its field, too.
+        // Some versions of the SDK also set the field `completion_token`.
         for completion_token in [String::new(), token.clone()] {
             let instance_id = returned.clone();
             let mut response =

@@ -18,7 +18,7 @@ use crate::partition::reader::read;
 use crate::partition::state_machine::{EngineView, Partition};
 use crate::partition::{Partitions, leads};
 
-/// Pause after an error, and while the sweeper deletes the last rows of a task hub.
+/// Longest delay between two steps of the deletion of a task hub.
 const PAUSE: Duration = Duration::from_millis(100);
 /// The task checks for deleted task hubs at this interval, even if it was not notified.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);

@@ -33,7 +33,7 @@ pub(crate) fn watch(terminated: &mpsc::UnboundedSender<Terminated>, effect: &Eff
     }
 }
 
-/// Ends terminated orchestrations of the partition until the future is dropped.
+/// Executes the termination requests that no worker handles in time. Runs until the future is dropped.
 pub(crate) async fn run(
     partition: Partition,
     clock: Clock,

@@ -110,8 +110,8 @@ struct SuppressedWarnings {
 /// Returns a callback for connections that a port refuses or closes because of a limit. The callback counts them and
 /// logs a rate-limited warning.
 ///
-/// The warning names the limit: `settings[0]` for all connections, `settings[1]` for one address, or [`OPEN_FILES`] if
-/// `is_lowered` is true.
+/// `settings` contains the names of two limits for the warning: the total limit and the limit per address.
+/// `is_lowered` means that the node has lowered these limits because it may open too few files.
 fn report_refusals(
     port: &'static str,
     settings: [&'static str; 2],

@@ -69,8 +69,8 @@ impl Cluster {
         until(format!("group {group} has a leader other than {except:?}"), leader).await
     }
 
-    /// Waits until each node leads one Raft group, because the controller then moves no more leaders. Returns the
-    /// leader of partition 1 and another node.
+    /// Waits until each node leads one Raft group. In this state, the leaders no longer move. Returns the ids of the
+    /// leader and of a follower of partition 1.
     async fn wait_until_balanced(&self) -> (u64, u64) {
         let leads_one = |node: &Node<Counters>| {
             [GroupId(0), P1, GroupId(2)].iter().filter(|group| leads(node, **group)).count() == 1

@@ -133,7 +133,8 @@ pub(super) fn payload(value: u64, repeated: bool, size: usize) -> Text {
     Text::from(text)
 }
 
-/// Returns the number in a payload, and whether the payload has the `+` of a repeated event.
+/// Parses the number at the beginning of a payload. Also returns whether a `+` follows the number. This sign marks an
+/// event that the client has sent again.
 fn number(payload: &Option<Text>) -> Option<(u64, bool)> {
     let text = payload.as_ref()?.as_str().strip_prefix('"')?;
     let end = text.find(|c: char| !c.is_ascii_digit())?;

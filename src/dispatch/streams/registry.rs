@@ -61,7 +61,7 @@ struct LocalWorker {
 /// All worker streams to which this node can send work items.
 #[derive(Default)]
 pub(crate) struct StreamRegistry {
-    /// Random number of this run of the node process.
+    /// Random id that the node chooses at each start.
     run: u64,
     all: HashMap<StreamId, RegisteredStream>,
     links: BTreeMap<LeaderNode, Arc<LeaderLink>>,
@@ -110,7 +110,7 @@ impl StreamRegistry {
         local_credit
     }
 
-    /// Adds a worker stream at the gateway of another node.
+    /// Registers the stream of a worker that is connected to another node.
     pub(crate) fn add_remote(
         &mut self,
         id: StreamId,

@@ -122,8 +122,8 @@ mod tests {
     use super::*;
     use crate::engine::tests::counting_partition::CountingPartition;
 
-    /// Creates three orchestrations that each have a turn, and one with seven activities. One inbox contains many
-    /// events.
+    /// Creates four orchestrations. Three of them wait for an orchestrator worker, and one waits for seven activities.
+    /// One of the orchestrations has many unprocessed events.
     fn busy() -> CountingPartition {
         let mut partition = CountingPartition::default();
         for id in ["a", "b", "c", "d"] {

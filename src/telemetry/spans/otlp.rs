@@ -66,7 +66,7 @@ pub(crate) fn text(key: &str, value: &str) -> KeyValue {
     attribute(key, Value::StringValue(truncate(value).to_owned()))
 }
 
-/// Creates an attribute with a number.
+/// Creates an attribute whose value is an integer.
 pub(crate) fn number(key: &str, value: i64) -> KeyValue {
     attribute(key, Value::IntValue(value))
 }
