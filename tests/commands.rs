@@ -116,7 +116,7 @@ async fn exit_code_identifies_the_kind_of_failure() {
     }
     run(&server, &["instance", "raise", "nobody", "Go"]).await.code(3);
     let hub = run(&server, &["instance", "list", "--task-hub", "nowhere"]).await.code(3);
-    assert!(hub.err.contains("Task hub not found: nowhere"), "{hub:?}");
+    assert!(hub.err.contains("Task hub not found: nowhere. `durahub hub list`"), "{hub:?}");
     run(&server, &["instance", "purge"]).await.code(2);
     run(&server, &["instance", "list", "--created-from", "yesterday"]).await.code(2);
     let away = ["instance", "list", "--endpoint", "http://127.0.0.1:1"];
@@ -127,4 +127,12 @@ async fn exit_code_identifies_the_kind_of_failure() {
     run(&server, &["instance", "rewind", "a"]).await.code(4);
     let long = "x".repeat(200);
     run(&server, &["instance", "start", "Greet", "--id", &long]).await.code(4);
+}
+
+#[test]
+fn config_check_can_print_only_the_changed_settings() {
+    let mut check = std::process::Command::new(env!("CARGO_BIN_EXE_durahub"));
+    check.env_clear().args(["config", "check", "--changed", "--partitions=4", "--health-ping=5s"]);
+    let printed = String::from_utf8(output(&mut check).stdout).unwrap();
+    assert_eq!(printed, "partitions = 4\nlimits.health_ping = \"5s\"\n");
 }

@@ -103,8 +103,8 @@ struct Shared {
     pub(crate) clock: Clock,
     anonymous: Arc<Identity>,
     state: RwLock<Arc<LoadedRules>>,
-    /// Time of the last download of the issuer's keys, in nanoseconds since the Unix epoch. The lock is held during a
-    /// download, so only one runs at a time.
+    /// Time of the last download of the issuer's keys, in nanoseconds since the Unix epoch. The mutex of this field
+    /// also prevents concurrent downloads.
     last_key_fetch: AsyncMutex<i64>,
     /// Permits for calls that wait for a download of the issuer's keys.
     key_fetch_permits: Semaphore,
@@ -173,8 +173,8 @@ impl Authorizer {
         let mut state = load_rules(&self.0.settings)?;
         let mut current = self.0.state.write();
         if self.refresh_interval().is_some() {
-            // The downloaded keys stay in use. They are copied only now, because a download may have replaced them
-            // while the files were read.
+            // Keep the issuer's downloaded keys. Copy them under the write lock, so that the result of a concurrent
+            // download is not lost.
             state.keys = current.keys.clone();
         }
         *current = Arc::new(state);

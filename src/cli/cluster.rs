@@ -126,7 +126,7 @@ pub(super) async fn run(args: ClusterArgs) -> anyhow::Result<()> {
     execute(command, &args.endpoint, &args.dial).await.map_err(with_exit_code)
 }
 
-/// Gives the error of a request the exit code that it has in all commands.
+/// Adds the matching exit code to an `AdminError`. Other errors are returned unchanged.
 fn with_exit_code(error: anyhow::Error) -> anyhow::Error {
     let reason = match error.downcast_ref::<AdminError>() {
         Some(AdminError::Refused(_)) => Reason::Refused,
@@ -234,7 +234,18 @@ fn state(node: &NodeStatus) -> &'static str {
 
 fn table(status: &StatusResponse) -> String {
     let or = |text: String, empty: &str| if text.is_empty() { empty.to_owned() } else { text };
-    let head = ["NODE", "STATE", "REACHABLE", "LEADS", "VOTES", "HOLDS", "MIB", "ZONE", "ADDRESS"];
+    let head = [
+        "NODE",
+        "STATE",
+        "REACHABLE",
+        "LEADS",
+        "VOTES",
+        "HOLDS",
+        "MIB",
+        "ZONE",
+        "VERSION",
+        "ADDRESS",
+    ];
     let nodes = output::list(head, &status.nodes, |node| {
         [
             node.node.to_string(),
@@ -245,6 +256,7 @@ fn table(status: &StatusResponse) -> String {
             node.holds.to_string(),
             format!("{:.1}", node.store_bytes as f64 / f64::from(1 << 20)),
             or(node.zone.clone(), "-"),
+            or(node.version.clone(), "?"),
             node.address.clone(),
         ]
     });
@@ -271,8 +283,12 @@ fn table(status: &StatusResponse) -> String {
                 + if has_quarantined_replica { " QUARANTINED" } else { "" },
         ]
     });
+    let voters =
+        status.groups.iter().map(|group| group.replicas.iter().filter(|it| it.voter).count());
+    let has_single_copy = voters.min() == Some(1);
     let replication = match status.replication_factor {
         0 => "not created yet".to_owned(),
+        factor @ 2.. if has_single_copy => format!("replication factor {factor} (only 1 copy now)"),
         factor => format!("replication factor {factor}"),
     };
     format!(
@@ -284,7 +300,7 @@ fn table(status: &StatusResponse) -> String {
     )
 }
 
-/// Returns a line that explains why the status may be outdated. Returns an empty text if it is not.
+/// Returns a warning line if the status may be outdated, otherwise an empty string.
 fn warning(status: &StatusResponse) -> String {
     let id = status.node;
     let is_removed = |node: &NodeStatus| node.node == id && node.state() == NodeState::Removed;

@@ -119,15 +119,14 @@ impl Config {
         flags.config.clone().or_else(|| variable().map(PathBuf::from))
     }
 
-    /// Describes the `DURAHUB_*` variables that neither a setting nor a command reads. `variables` are the names and
-    /// values of all environment variables, and `of_commands` the names of those that commands read. Values may be
-    /// secrets, so the descriptions do not contain them.
+    /// Returns a warning for each unknown `DURAHUB_*` variable in `variables`. `of_commands` lists the variables that
+    /// CLI commands read, which count as known. The warnings omit the values, which may be secrets.
     pub fn unknown_variables(
         variables: impl IntoIterator<Item = (String, String)>,
         of_commands: Vec<String>,
     ) -> Vec<String> {
-        // Kubernetes describes each Service of the namespace in such variables. If the Service `durahub` has the port
-        // `grpc`, these are DURAHUB_PORT=tcp://…, DURAHUB_SERVICE_PORT_GRPC, DURAHUB_PORT_8080_TCP_ADDR and others.
+        // Ignore the variables that Kubernetes sets for a Service named `durahub`, such as DURAHUB_PORT=tcp://…,
+        // DURAHUB_SERVICE_PORT_GRPC and DURAHUB_PORT_8080_TCP_ADDR.
         let is_of_kubernetes = |name: &str, value: &str| {
             let is_url = name.ends_with("_PORT") && value.contains("://");
             is_url || ["_SERVICE_", "_TCP", "_UDP"].iter().any(|part| name.contains(part))
@@ -153,6 +152,15 @@ impl Config {
         let pairs = old.settings().into_iter().zip(new.settings());
         let changed = pairs.filter(|(old, new)| !old.reload && old.value != new.value);
         changed.map(|(setting, _)| setting.key).collect()
+    }
+
+    /// Returns the settings that differ from their defaults, as a TOML file without comments.
+    #[must_use]
+    pub fn changes_to_toml(&self) -> String {
+        let (mut own, mut defaults) = (self.clone(), Config::default());
+        let pairs = own.settings().into_iter().zip(defaults.settings());
+        let changed = pairs.filter(|(own, default)| own.value != default.value);
+        changed.map(|(own, _)| format!("{} = {}\n", own.key, own.value)).collect()
     }
 
     /// Returns the configuration as a TOML file with comments. [`load`](Self::load) accepts this file.

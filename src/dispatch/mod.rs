@@ -32,7 +32,7 @@
 //!
 //! - [`work_queues`]: the queues of all task hubs, and the table of worker streams;
 //! - [`leader_terms`]: the term and the leader transfer of each partition;
-//! - [`delivery_limit`]: activities that repeatedly end their worker;
+//! - [`delivery_limit`]: activities that repeatedly crash their worker;
 //! - [`leader_request`], [`leader_service`]: requests to the leader; requests and channels of other nodes;
 //! - [`worker_sdk`]: special treatment of the Java SDK and the Go SDK;
 //! - [`backlog`]: number of open work items, for autoscalers;
@@ -59,6 +59,7 @@ pub(crate) mod queue;
 pub(crate) mod streams;
 #[cfg(test)]
 mod tests;
+mod unknown_names;
 pub(crate) mod work_item;
 pub(crate) mod work_queues;
 pub(crate) mod worker_reports;
@@ -165,7 +166,11 @@ impl Dispatch {
         });
         let lease_transfer =
             Arc::new(LeaseTransfer { dispatcher: dispatcher.clone(), peers: peers.clone() });
-        let completions = CompletionHandler { dispatcher: dispatcher.clone(), policy: rules };
+        let completions = CompletionHandler {
+            dispatcher: dispatcher.clone(),
+            policy: rules,
+            unknown_names: Default::default(),
+        };
         let leader_service = Arc::new(LeaderService {
             dispatcher: dispatcher.clone(),
             completions,

@@ -13,7 +13,7 @@ use super::streams::StreamRegistry;
 /// The work queues of all task hubs, and all worker streams to which this node can send work items.
 pub(crate) struct WorkQueues {
     lease_times: LeaseTimes,
-    /// Random number of this run of the node process. It is part of every completion token, because lease ids are
+    /// Random id that the node chooses at each start. It is part of every completion token, because lease ids are
     /// unique only within one run.
     run: u64,
     next_id: AtomicU64,
@@ -40,7 +40,7 @@ impl WorkQueues {
         }
     }
 
-    /// Random number of this run of the node process.
+    /// Random id that the node chooses at each start.
     pub(crate) fn run(&self) -> u64 {
         self.run
     }
@@ -90,9 +90,9 @@ impl WorkQueues {
         let _ = deleted.wait_for(|deleted| deleted.contains(&hub)).await;
     }
 
-    /// Whether workers still have work items that this node has sent. After
-    /// [`Dispatch::begin_drain`](super::Dispatch::begin_drain), the result is also true while other leaders have sent
-    /// items to workers of this node, or may still send some.
+    /// Whether workers still have items that this node has sent. After
+    /// [`Dispatch::begin_drain`](super::Dispatch::begin_drain), also true while any leader still has credit for a
+    /// worker of this node.
     pub(crate) fn is_busy(&self) -> bool {
         self.hubs.lock().values().any(HubQueue::is_busy) || self.stream_registry.lock().is_busy()
     }

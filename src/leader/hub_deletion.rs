@@ -18,7 +18,7 @@ use crate::partition::reader::read;
 use crate::partition::state_machine::{EngineView, Partition};
 use crate::partition::{Partitions, leads};
 
-/// Pause after an error, and while the sweeper deletes the last rows of a task hub.
+/// Longest delay between two steps of the deletion of a task hub.
 const PAUSE: Duration = Duration::from_millis(100);
 /// The task checks for deleted task hubs at this interval, even if it was not notified.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
@@ -88,8 +88,8 @@ async fn delete_hub_rows(partition: &Partition, deleted: &DeletedHubRecord) -> R
                 );
             }
         }
-        // The pause leaves time for other commands. If the task hub has no instances left in this partition, the loop
-        // only waits until the sweeper has deleted the last rows. Then the pause is longer.
+        // Pause so that other commands can run. Once all instances are gone, the loop only polls for the sweeper to
+        // finish, so it uses the full `PAUSE`.
         let pause = if had_instances { started.elapsed().min(PAUSE) } else { PAUSE };
         tokio::time::sleep(pause).await;
     }

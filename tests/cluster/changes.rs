@@ -2,8 +2,14 @@
 
 use std::time::{Duration, Instant};
 
+use durahub_proto::wire;
+use tonic::Code;
+
 use crate::load::Load;
 use crate::nodes::{Cluster, ClusterOptions};
+use crate::support::actions::{complete, schedule_task};
+use crate::support::wait::{until, within};
+use crate::support::{Worker, WorkerOptions};
 use crate::{measures, setting};
 
 /// How long the load runs before and after a rolling restart, to compare latencies.
@@ -40,6 +46,38 @@ async fn rolling_restart_fails_no_call() {
     }
     let figures = load.end(&cluster, "rolling restart").await;
     assert!(figures.failed.is_empty(), "calls failed: {:#?}", figures.failed);
+}
+
+/// R2.35: the clients of Python and Java do not repeat a failed wait.
+#[tokio::test(flavor = "multi_thread")]
+async fn waits_at_a_stopping_node_get_their_results_within_a_grace_period() {
+    let mut cluster = Cluster::start().await;
+    let client = cluster.client(1);
+    client.start("short", "Short", "").await;
+    client.start("long", "Long", "").await;
+    let [mut short, mut long] = ["short", "long"].map(|id| {
+        let request = wire::GetInstanceRequest { instance_id: id.into(), ..Default::default() };
+        let mut rpc = client.rpc();
+        Box::pin(async move { rpc.wait_for_instance_completion(request).await })
+    });
+    // All calls use one connection. So the waits have reached the node when the later call has its answer.
+    assert!(futures::poll!(&mut short).is_pending() && futures::poll!(&mut long).is_pending());
+    client.get("short").await;
+
+    cluster.signal(1, "TERM");
+    let port = cluster.node(1).grpc.clone();
+    let is_closed = async || tokio::net::TcpStream::connect(&port).await.is_err();
+    until("node 1 accepts no connections", is_closed).await;
+    let options = WorkerOptions::default().serving(&["Short"], &[]);
+    let mut worker = Worker::connect(&cluster.client(2), options).await;
+    let turn = worker.next_turn().await;
+    worker.complete_turn(&turn, vec![complete(1, "done")]).await;
+
+    let state =
+        within("the short wait ends", short).await.unwrap().into_inner().orchestration_state;
+    assert_eq!(state.unwrap().orchestration_status(), wire::OrchestrationStatus::Completed);
+    assert_eq!(within("the long wait ends", long).await.unwrap_err().code(), Code::Unavailable);
+    assert!(cluster.wait_for_end(1).await.success());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -117,4 +155,37 @@ async fn first_node_of_a_cluster_becomes_an_ordinary_member() {
         "an acknowledged instance is lost"
     );
     cluster.wait_until_balanced(4).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn next_leader_knows_the_lost_deliveries_of_an_activity() {
+    let mut cluster =
+        Cluster::prepare(ClusterOptions { partitions: 1, ..ClusterOptions::default() }).await;
+    for node in &mut cluster.nodes {
+        node.args.extend(["--max-deliveries=2", "--redelivery-grace=100ms"].map(str::to_owned));
+    }
+    cluster.start_three(1).await;
+    cluster.wait_until_balanced(3).await;
+    let leader = cluster.leader(1, 1).unwrap();
+    let mut worker = Worker::connect(&cluster.client(leader), WorkerOptions::default()).await;
+    cluster.client(leader).start("a", "Order", "").await;
+    let turn = worker.next_turn().await;
+    worker.complete_turn(&turn, vec![schedule_task(1, "Crash", "")]).await;
+    worker.next_activity().await;
+    worker.reconnect().await.unwrap();
+    // The leader sends the activity again only after it has committed the lost delivery.
+    worker.next_activity().await;
+    cluster.kill9(leader);
+    cluster.restart(leader).await;
+    cluster.wait_until_balanced(3).await;
+
+    let client = cluster.client(leader % 3 + 1);
+    let mut worker = Worker::connect(&client, WorkerOptions::default()).await;
+    worker.next_activity().await;
+    worker.reconnect().await.unwrap();
+    let turn = worker.next_turn().await;
+    assert!(
+        turn.history.result(1).is_some_and(|result| result.is_err()),
+        "the activity has failed"
+    );
 }

@@ -3,6 +3,7 @@
 use super::run;
 use super::support::TestServer;
 use super::support::server::ServerOptions;
+use super::support::wait::until;
 
 #[tokio::test]
 async fn printed_connection_string_works_for_all_commands() {
@@ -12,11 +13,11 @@ async fn printed_connection_string_works_for_all_commands() {
     let (_, printed) = log.split_once("\"connect\":\"").expect("the log line `listening`");
     let (printed, _) = printed.split_once('"').expect("the end of the text");
     assert!(printed.contains("TaskHub=orders"), "{printed}");
+    let workers = run(&server, &["worker", "list", "--endpoint", printed]).await.code(0).out;
+    assert_eq!(workers, "no worker is connected to task hub orders\n");
     // `default` is not the task hub of the connection string.
     run(&server, &["instance", "start", "Wait", "--id", "a", "--endpoint", printed]).await.code(0);
     run(&server, &["instance", "get", "a", "--task-hub", "orders"]).await.code(0);
-    let workers = run(&server, &["worker", "list", "--endpoint", printed]).await.code(0).out;
-    assert_eq!(workers, "no worker is connected to task hub orders\n");
     for line in [
         &["instance", "get", "a"][..],
         &["entity", "list"],
@@ -50,4 +51,15 @@ async fn error_names_the_port_of_a_wrong_endpoint() {
         assert!(failed.err.contains(part), "{line:?}: {failed:?}");
     }
     run(&server, &["cluster", "status", "--endpoint", &peer]).await.code(0);
+}
+
+#[tokio::test]
+async fn status_of_a_single_node_shows_its_version_and_that_there_is_one_copy() {
+    let server = TestServer::start().await;
+    let is_shown = async || {
+        let table = run(&server, &["cluster", "status"]).await.out;
+        let parts = ["(only 1 copy now)", env!("CARGO_PKG_VERSION")];
+        if parts.iter().all(|part| table.contains(part)) { Ok(()) } else { Err(table) }
+    };
+    until("the node has created its cluster", is_shown).await;
 }

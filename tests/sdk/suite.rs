@@ -1,25 +1,25 @@
-//! The list of SDK programs, their installation and execution, and the server for them.
+//! The list of SDK programs, their execution, and the server for them.
 //!
 //! Each program is one `#[test]` with its own task hub, so the programs can run at the same time. The first test
 //! starts the server (or a cluster behind a load balancer), and all tests use it.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, Output, Stdio};
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
+use super::sdks::{PROGRAM_LIMIT, Sdk, skipped};
 use super::wait::{output, output_time};
 use super::{NODES, ports};
 
-/// The time limit of a program or an installation. A program waits up to a minute for each of its steps, and an
-/// installation downloads packages.
-const PROGRAM_LIMIT: Duration = Duration::from_secs(600);
-
 /// The time limit for the start of the server. A debug build on a busy machine needs a second or two.
 const START: Duration = Duration::from_secs(60);
+
+/// The program that is not in the list below, because it needs its own server. `server_killed.rs` runs it.
+pub(crate) const SERVER_KILLED: &str = "server_killed";
 
 /// Creates a test for each program, a test that the list is complete, and the list of task hubs.
 macro_rules! programs {
@@ -66,6 +66,14 @@ programs! {
         entity_operations entity_failures entity_locks entity_delays entity_actions
         unknown_hub
     }
+    java {
+        chain fan_out retry event_or_timer sub_orchestrations terminate
+        busy_worker late_worker worker_killed
+    }
+    go {
+        chain fan_out retry event_or_timer sub_orchestrations terminate
+        continue_as_new suspend_resume worker_killed
+    }
 }
 
 fn hub(sdk: &str, program: &str) -> String {
@@ -84,22 +92,17 @@ fn run(sdk: &Sdk, program: &str) {
 
 /// Runs a program against the given server, with more environment variables.
 pub(crate) fn run_on(sdk: &Sdk, program: &str, server: &Server, variables: &[(&str, String)]) {
-    let mut command = sdk.command(sdk.script);
+    let mut command = sdk.programs();
     command.envs(variables.iter().map(|(name, value)| (name, value)));
     command.args([program, "--endpoint", &server.grpc, "--task-hub", &hub(sdk.name, program)]);
+    server.expect_line(&execute(&mut command), &format!("ok {program}"));
+}
+
+/// Runs the command of a program until it ends.
+pub(crate) fn execute(command: &mut Command) -> Output {
     // The program must not use a proxy for this server.
     command.env("no_proxy", "127.0.0.1,localhost").env("PYTHONDONTWRITEBYTECODE", "1");
-    let output = output_time(PROGRAM_LIMIT, &mut command).expect("the interpreter runs");
-    let printed = String::from_utf8_lossy(&output.stdout);
-    let errors = String::from_utf8_lossy(&output.stderr);
-    assert!(
-        output.status.success() && printed.lines().any(|line| line == format!("ok {program}")),
-        "{} program `{program}` failed with {}\n--- its output\n{printed}\n{errors}\n--- the end of the server's log {}\n{}",
-        sdk.name,
-        output.status,
-        server.log.display(),
-        tail(&server.log)
-    );
+    output_time(PROGRAM_LIMIT, command).expect("the program starts")
 }
 
 /// Compares the programs of the script with the tests, because a program without a test would never run.
@@ -108,146 +111,17 @@ fn check_list(sdk: &Sdk, tests: &[&str]) {
         return;
     }
     sdk.install();
-    let output = output(sdk.command(sdk.script).arg("--list"));
+    let output = output(sdk.programs().arg("--list"));
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let listed = String::from_utf8(output.stdout).expect("names are text");
-    assert_eq!(sorted(listed.lines()), sorted(tests.iter().copied()), "programs and tests");
+    let listed = listed.lines().filter(|name| *name != SERVER_KILLED);
+    assert_eq!(sorted(listed), sorted(tests.iter().copied()), "programs and tests");
 }
 
 fn sorted<'a>(names: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
     let mut names: Vec<_> = names.collect();
     names.sort_unstable();
     names
-}
-
-pub(crate) fn skipped() -> bool {
-    let skipped = std::env::var_os("DURAHUB_SKIP_SDK").is_some_and(|value| value == "1");
-    if skipped {
-        eprintln!("skipped: DURAHUB_SKIP_SDK=1");
-    }
-    skipped
-}
-
-/// An SDK with its programs and its interpreter.
-pub(crate) struct Sdk {
-    name: &'static str,
-    /// The files that contain the versions to install.
-    pins: &'static [&'static str],
-    script: &'static str,
-    interpreter: &'static str,
-    /// Arguments with which the interpreter prints its version. It fails if it is too old.
-    check: &'static [&'static str],
-    /// The advice for a missing or old interpreter.
-    remedy: &'static str,
-    setup: fn(&Sdk, &Path),
-}
-
-impl Sdk {
-    pub(crate) fn python() -> Sdk {
-        Sdk {
-            name: "python",
-            pins: &["requirements.txt"],
-            script: "programs.py",
-            interpreter: "python3",
-            check: &[
-                "-c",
-                "import sys, venv, ensurepip; assert sys.version_info >= (3, 10); print(sys.version)",
-            ],
-            remedy: "install Python 3.10 or newer with venv (Debian: apt-get install python3 python3-venv)",
-            setup: set_up_python,
-        }
-    }
-
-    pub(crate) fn javascript() -> Sdk {
-        Sdk {
-            name: "javascript",
-            pins: &["package.json", "package-lock.json"],
-            script: "programs.mjs",
-            interpreter: "node",
-            check: &["-p", "assert(parseInt(process.versions.node) >= 20); process.version"],
-            remedy: "install node 20 or newer with npm (Debian: apt-get install nodejs npm)",
-            setup: set_up_javascript,
-        }
-    }
-
-    fn sources(&self) -> PathBuf {
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/sdk").join(self.name)
-    }
-
-    /// The folder `target/sdk/NAME`. `target` may be at another path.
-    fn home(&self) -> PathBuf {
-        let target = Path::new(env!("CARGO_TARGET_TMPDIR")).parent().expect("tmp is inside target");
-        target.join("sdk").join(self.name)
-    }
-
-    /// A command that starts a script in the installed SDK.
-    pub(crate) fn command(&self, script: &str) -> Command {
-        let inside = self.home().join("bin").join(self.interpreter);
-        let mut command =
-            Command::new(if inside.exists() { inside } else { self.interpreter.into() });
-        // node searches the modules of a program in the working directory.
-        command.current_dir(self.home()).arg(self.sources().join(script));
-        command
-    }
-
-    /// Installs the SDK unless the same versions are installed. A lock file makes concurrent tests wait for each
-    /// other.
-    pub(crate) fn install(&self) {
-        let home = self.home();
-        fs::create_dir_all(home.parent().expect("inside target")).expect("target is writable");
-        let lock = File::create(home.with_extension("lock")).expect("target is writable");
-        lock.lock().expect("the lock is free");
-        // The version is checked every time, because the interpreter may have been removed or replaced since the
-        // installation.
-        let version = step(Command::new(self.interpreter).args(self.check), self.remedy);
-        let wanted = self.pins.iter().fold(version, |wanted, pin| wanted + &self.read(pin));
-        let stamp = home.join("installed");
-        if fs::read_to_string(&stamp).is_ok_and(|installed| installed == wanted) {
-            return;
-        }
-        let _ = fs::remove_dir_all(&home);
-        (self.setup)(self, &home);
-        fs::write(stamp, wanted).expect("target is writable");
-    }
-
-    fn read(&self, file: &str) -> String {
-        fs::read_to_string(self.sources().join(file)).expect("the pins are readable")
-    }
-}
-
-fn set_up_python(sdk: &Sdk, home: &Path) {
-    step(Command::new("python3").args(["-m", "venv"]).arg(home), sdk.remedy);
-    let mut pip = Command::new(home.join("bin/pip"));
-    pip.args(["install", "--quiet", "--disable-pip-version-check", "--no-deps", "--requirement"]);
-    step(pip.arg(sdk.sources().join("requirements.txt")), "PyPI must be reachable through pip");
-    // `pip check` finds packages that are missing in the list.
-    step(Command::new(home.join("bin/pip")).arg("check"), "requirements.txt must be complete");
-}
-
-fn set_up_javascript(sdk: &Sdk, home: &Path) {
-    step(Command::new("npm").arg("--version"), sdk.remedy);
-    fs::create_dir_all(home).expect("target is writable");
-    for pin in sdk.pins {
-        fs::copy(sdk.sources().join(pin), home.join(pin)).expect("target is writable");
-    }
-    let mut npm = Command::new("npm");
-    npm.args(["ci", "--ignore-scripts", "--no-audit", "--no-fund"]).current_dir(home);
-    step(&mut npm, "the npm registry must be reachable through npm");
-}
-
-/// Runs one step of an installation. Returns its output, or fails with the advice in `remedy`.
-fn step(command: &mut Command, remedy: &str) -> String {
-    match output_time(PROGRAM_LIMIT, command) {
-        Ok(output) if output.status.success() => {
-            String::from_utf8_lossy(&output.stdout).into_owned()
-        }
-        Ok(output) => panic!(
-            "{command:?} failed: {remedy}, or set DURAHUB_SKIP_SDK=1\n{}{}",
-            String::from_utf8_lossy(&output.stdout),
-            String::from_utf8_lossy(&output.stderr)
-        ),
-        Err(error) => panic!("{command:?}: {error}: {remedy}, or set DURAHUB_SKIP_SDK=1"),
-    }
 }
 
 /// The server or cluster that all tests of this process use.
@@ -259,14 +133,15 @@ pub(crate) struct Server {
     /// Shell processes that run the nodes. Only this process holds their standard inputs. These close when this
     /// process ends in any way, and then the shells kill the nodes. Rust never drops a static, so this is the only
     /// way.
-    _watchdogs: Vec<Child>,
+    watchdogs: Vec<Child>,
 }
 
-/// A shell script that runs a server in the folder `$1`. It kills the server when its standard input closes.
+/// A shell script that runs a server in the folder `$1`. It kills the server when its standard input closes. The
+/// argument `--data-dir` selects a data folder that the script does not delete.
 const WATCHDOG: &str = r#"
 folder=$1; shift
 exec 3<&0
-"$@" --data-dir "$folder/data" >"$folder/log" 2>&1 3<&- &
+DURAHUB_DATA_DIR="$folder/data" "$@" >"$folder/log" 2>&1 3<&- &
 server=$!
 { cat <&3 >/dev/null; touch "$folder/over"; kill -9 $server; } &
 watcher=$!
@@ -278,10 +153,14 @@ if [ -e "$folder/over" ]; then rm -rf "$folder"; else kill $watcher; fi
 impl Server {
     /// Starts a single node with these additional arguments.
     pub(crate) fn alone(more: &[&str]) -> Result<Server, String> {
-        let any = "127.0.0.1:0";
-        let mut node = Node::launch(any, any, more)?;
+        Server::alone_at("127.0.0.1:0", more)
+    }
+
+    /// [`Server::alone`] with a given gRPC address.
+    pub(crate) fn alone_at(grpc: &str, more: &[&str]) -> Result<Server, String> {
+        let mut node = Node::launch(grpc, "127.0.0.1:0", more)?;
         let (grpc, _) = node.wait()?;
-        Ok(Server { grpc, log: node.log, _watchdogs: vec![node.watchdog] })
+        Ok(Server { grpc, log: node.log, watchdogs: vec![node.watchdog] })
     }
 
     fn start() -> Result<Server, String> {
@@ -293,7 +172,30 @@ impl Server {
         let log = nodes[0].log.clone();
         let grpc = balance(grpc).map_err(|error| error.to_string())?;
         let watchdogs = nodes.into_iter().map(|node| node.watchdog);
-        Ok(Server { grpc, log, _watchdogs: watchdogs.collect() })
+        Ok(Server { grpc, log, watchdogs: watchdogs.collect() })
+    }
+
+    /// Checks that a program has succeeded and printed a line. A failure shows the end of this server's log.
+    pub(crate) fn expect_line(&self, output: &Output, expected: &str) {
+        let printed = String::from_utf8_lossy(&output.stdout);
+        let errors = String::from_utf8_lossy(&output.stderr);
+        assert!(
+            output.status.success() && printed.lines().any(|line| line == expected),
+            "the program must print `{expected}`, and ended with {}\n--- its output\n{printed}\n{errors}\n--- the end of the server's log {}\n{}",
+            output.status,
+            self.log.display(),
+            tail(&self.log)
+        );
+    }
+}
+
+impl Drop for Server {
+    /// Kills the nodes with SIGKILL, and waits for their end.
+    fn drop(&mut self) {
+        for watchdog in &mut self.watchdogs {
+            drop(watchdog.stdin.take());
+            let _ = watchdog.wait();
+        }
     }
 }
 

@@ -3,8 +3,8 @@
 //! ```text
 //! <data>/node      identity of the node and whether the database was created (JSON, synced to disk)
 //! <data>/lock      locked exclusively while a process uses the folder
-//! <data>/sled/     the database, in a numbered folder; the file `current` contains its number, and the file `log-ends`
-//!                  the ends of all logs
+//! <data>/sled/     the database, in a numbered folder; the file `current` contains its number, `log-ends` how far each
+//!                  Raft log was synced, and `starts` the start history of the node
 //! <data>/snap/     snapshot files, one folder per group
 //! ```
 //!
@@ -19,15 +19,17 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use durahub_proto::peer::Hello;
+use prost::Message as _;
 use serde::{Deserialize, Serialize};
 
 use crate::error::StartError;
 use crate::metadata::starts::StartHistory;
-use crate::store::sled::{LOG_ENDS, missing_file, sync_dir};
+use crate::store::sled::{LOG_ENDS, STARTS, missing_file, sync_dir};
 use crate::transport::PROTOCOL;
 
-/// Newest format of the data folder that this version can read. New folders get this format.
-pub const FORMAT: u32 = 1;
+/// Newest format of the data folder that this version can read. New folders get this format. An older folder gets
+/// it when all nodes of its cluster were upgraded.
+pub const FORMAT: u32 = 2;
 
 /// Name of the file that stores the identity of the node.
 const IDENTITY: &str = "node";
@@ -86,8 +88,8 @@ mod hex {
 }
 
 impl NodeIdentity {
-    /// Creates the `Hello` message of this node for the node `to`. This message contains the identity of this node and
-    /// the starts of its data folder. It is the first message of each connection.
+    /// Creates the `Hello` message that opens each connection to the node `to`. It contains the identity and the start
+    /// history of this node.
     pub(crate) fn greeting(&self, to: u64, history: &StartHistory) -> Hello {
         Hello {
             version: PROTOCOL,
@@ -128,7 +130,7 @@ impl DataDir {
     pub(crate) fn open(path: &Path, wanted: NodeIdentity) -> Result<Self, StartError> {
         let folder_error = |path: &Path| {
             let path = path.to_owned();
-            move |source: io::Error| StartError::Folder { path, source }
+            move |cause: io::Error| StartError::Folder { path, cause }
         };
         fs::create_dir_all(path).map_err(folder_error(path))?;
         let lock_path = path.join("lock");
@@ -136,7 +138,7 @@ impl DataDir {
         let lock = lock.map_err(folder_error(&lock_path))?;
         lock.try_lock().map_err(|error| match error {
             TryLockError::WouldBlock => StartError::InUse { path: path.to_owned() },
-            TryLockError::Error(source) => StartError::Folder { path: lock_path, source },
+            TryLockError::Error(cause) => StartError::Folder { path: lock_path, cause },
         })?;
         let record = match read_record(path)? {
             Some(record) => {
@@ -170,6 +172,27 @@ impl DataDir {
         Ok(())
     }
 
+    /// Reads the start history. It has its own file, so that a damaged database is not mistaken for an outdated copy of
+    /// the data folder.
+    pub(crate) fn read_starts(&self) -> Result<StartHistory, StartError> {
+        let starts = match fs::read(self.database().join(STARTS)) {
+            Ok(bytes) => StartHistory::decode(&bytes[..]).map_err(io::Error::other),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(StartHistory::default()),
+            Err(error) => Err(error),
+        };
+        starts.map_err(|cause| StartError::Broken { path: self.path.clone(), cause })
+    }
+
+    /// Writes and syncs the start history. Also raises the folder's format version to lock out older releases, which
+    /// cannot apply the `RecordStart` command.
+    pub(crate) fn write_starts(&mut self, history: &StartHistory) -> io::Result<()> {
+        if self.record.identity.format < FORMAT {
+            self.record.identity.format = FORMAT;
+            write_record(&self.path, &self.record)?;
+        }
+        replace_file(&self.database(), STARTS, &history.encode_to_vec())
+    }
+
     pub(crate) fn identity(&self) -> &NodeIdentity {
         &self.record.identity
     }
@@ -182,7 +205,7 @@ impl DataDir {
         self.path.join(DATABASE)
     }
 
-    /// File that contains the ends of all logs.
+    /// Path of the file that records how far each Raft log was synced.
     pub(crate) fn log_ends(&self) -> PathBuf {
         self.database().join(LOG_ENDS)
     }
@@ -202,7 +225,7 @@ fn read_record(folder: &Path) -> Result<Option<Record>, StartError> {
     let bytes = match fs::read(&path) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(source) => return Err(StartError::Folder { path, source }),
+        Err(cause) => return Err(StartError::Folder { path, cause }),
     };
     let broken = |reason: String| StartError::Identity { path: path.clone(), reason };
     // The format number is read first, because a newer format may have other fields.
@@ -226,7 +249,7 @@ fn check_database(path: &Path) -> Result<(), StartError> {
     match missing_file(&database) {
         Ok(None) => Ok(()),
         Ok(Some(missing)) => Err(StartError::Incomplete { path: path.to_owned(), missing }),
-        Err(source) => Err(StartError::Broken { path: path.to_owned(), source }),
+        Err(cause) => Err(StartError::Broken { path: path.to_owned(), cause }),
     }
 }
 
@@ -236,8 +259,8 @@ pub fn set_cluster_id(folders: &[PathBuf], cluster: u128) -> Result<Vec<NodeIden
     let mut opened: Vec<DataDir> = Vec::new();
     for path in folders {
         let Some(identity) = DataDir::read_identity(path)? else {
-            let source = io::Error::new(io::ErrorKind::NotFound, "it contains no node");
-            return Err(StartError::Folder { path: path.clone(), source });
+            let cause = io::Error::new(io::ErrorKind::NotFound, "it contains no node");
+            return Err(StartError::Folder { path: path.clone(), cause });
         };
         let expected = opened.first().map_or(&identity, DataDir::identity).cluster.clone();
         opened.push(DataDir::open(path, NodeIdentity { cluster: expected, ..identity })?);
@@ -245,7 +268,7 @@ pub fn set_cluster_id(folders: &[PathBuf], cluster: u128) -> Result<Vec<NodeIden
     for DataDir { path, record, .. } in &mut opened {
         record.identity.cluster = format!("{cluster:032x}");
         write_record(path, record)
-            .map_err(|source| StartError::Folder { path: path.clone(), source })?;
+            .map_err(|cause| StartError::Folder { path: path.clone(), cause })?;
     }
     Ok(opened.iter().map(|folder| folder.identity().clone()).collect())
 }
@@ -271,15 +294,20 @@ fn check_identity(
 }
 
 fn write_record(folder: &Path, record: &Record) -> io::Result<()> {
-    let (path, temporary) = (folder.join(IDENTITY), folder.join("node.tmp"));
-    let mut file = File::create(&temporary)?;
     let mut text = serde_json::to_vec_pretty(record)?;
     text.push(b'\n');
-    file.write_all(&text)?;
-    file.sync_all()?;
-    fs::rename(&temporary, &path)?;
-    sync_dir(folder)?;
+    replace_file(folder, IDENTITY, &text)?;
     folder.parent().filter(|parent| !parent.as_os_str().is_empty()).map_or(Ok(()), sync_dir)
+}
+
+/// Writes and syncs a file. After a crash, the file has its old or its new content.
+fn replace_file(folder: &Path, name: &str, content: &[u8]) -> io::Result<()> {
+    let temporary = folder.join(name).with_extension("tmp");
+    let mut file = File::create(&temporary)?;
+    file.write_all(content)?;
+    file.sync_all()?;
+    fs::rename(&temporary, folder.join(name))?;
+    sync_dir(folder)
 }
 
 #[cfg(test)]
@@ -326,7 +354,7 @@ mod tests {
         assert_eq!(DataDir::read_identity(&path).unwrap(), Some(wanted()));
         assert_eq!(
             fs::read_to_string(path.join("node")).unwrap(),
-            "{\n  \"format\": 1,\n  \"cluster\": \"00112233445566778899aabbccddeeff\",\n  \"node\": 1,\n  \"partitions\": 8,\n  \"incarnation\": \"00000000000000ab\",\n  \"joined\": false,\n  \"has_database\": false\n}\n"
+            "{\n  \"format\": 2,\n  \"cluster\": \"00112233445566778899aabbccddeeff\",\n  \"node\": 1,\n  \"partitions\": 8,\n  \"incarnation\": \"00000000000000ab\",\n  \"joined\": false,\n  \"has_database\": false\n}\n"
         );
     }
 
@@ -358,6 +386,20 @@ mod tests {
         assert_ne!(older, text);
         fs::write(dir.path().join("node"), older).unwrap();
         assert_eq!(missing_file_of(dir.path()), dir.path().join("sled/current"));
+    }
+
+    #[test]
+    fn an_older_folder_gets_the_new_format_with_its_first_recorded_start() {
+        let dir = tempfile::tempdir().unwrap();
+        let format = || DataDir::read_identity(dir.path()).unwrap().unwrap().format;
+        drop(DataDir::open(dir.path(), NodeIdentity { format: 1, ..wanted() }).unwrap());
+        let mut folder = open(dir.path()).unwrap();
+        fs::create_dir(folder.database()).unwrap();
+        let mut history = folder.read_starts().unwrap();
+        assert_eq!((format(), history.starts), (1, 0));
+        history.add(7);
+        folder.write_starts(&history).unwrap();
+        assert_eq!((format(), folder.read_starts().unwrap()), (2, history));
     }
 
     #[test]
@@ -423,7 +465,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("node"), r#"{"format": 7, "name": "x"}"#).unwrap();
         let error = open(dir.path()).unwrap_err();
-        assert!(matches!(error, StartError::NewerFormat { found: 7, known: 1, .. }), "{error}");
+        assert!(matches!(error, StartError::NewerFormat { found: 7, known: 2, .. }), "{error}");
     }
 
     #[test]

@@ -3,22 +3,21 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use prost::Message as _;
+use parking_lot::Mutex;
 
 use crate::controller::metadata_client::MetadataClient;
 use crate::controller::reports::ReportCollector;
-use crate::machine::{GroupId, StateMachine};
+use crate::machine::StateMachine;
 use crate::metadata::NodeRecord;
 use crate::metadata::command::{MetadataCommand, RecordStart};
 use crate::metadata::starts::StartHistory;
+use crate::node::data_dir::DataDir;
 use crate::partition::Partition;
 use crate::peer::ExpelledHook;
-use crate::store::keys;
-use crate::store::log::flusher::Flusher;
 
 /// Pause between two attempts to register this node.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// Pause between two checks whether all nodes can record starts.
+/// Pause between two checks whether all nodes support the `RecordStart` command.
 const CHECK_PAUSE: Duration = Duration::from_secs(1);
 /// Time limit for the reports of other nodes.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(400);
@@ -26,13 +25,13 @@ const ANSWER_TIMEOUT: Duration = Duration::from_millis(400);
 /// The registration of this node after its start.
 pub(crate) struct Registration<M: StateMachine> {
     pub(crate) record: NodeRecord,
-    /// Starts of the data folder, including this one. Empty if the node stores its data in memory.
+    /// Start history of this node, including the current start. Empty if the node stores its data in memory.
     pub(crate) history: StartHistory,
     pub(crate) groups: Arc<[Partition<M>]>,
-    pub(crate) flusher: Arc<Flusher>,
+    pub(crate) data_dir: Arc<Mutex<Option<DataDir>>>,
     pub(crate) metadata: Arc<MetadataClient<M>>,
     pub(crate) reports: Arc<ReportCollector<M>>,
-    /// The function receives the reason if the cluster refuses this node.
+    /// Called with the reason if the cluster refuses this node.
     pub(crate) refused: ExpelledHook,
 }
 
@@ -47,8 +46,8 @@ impl<M: StateMachine> Registration<M> {
         if self.history.starts == 0 {
             return;
         }
-        // A copied data folder must not be recorded before the leaders can notice that it lacks log entries. Otherwise
-        // the cluster would later refuse the right folder.
+        // First the leaders must confirm that this node has lost no log entries. Otherwise a start on an outdated copy
+        // of the data folder could be recorded, and the cluster would then refuse the up-to-date folder.
         while !self.groups.iter().all(Partition::is_log_confirmed) {
             tokio::time::sleep(RETRY_PAUSE).await;
         }
@@ -57,10 +56,12 @@ impl<M: StateMachine> Registration<M> {
         }
         // The data folder must contain the start before the cluster records it. Otherwise a node that is killed in
         // between could not start again.
-        let key = keys::pointer(keys::STARTS, GroupId::METADATA.0);
-        let stored = self.flusher.write(vec![(key, Some(self.history.encode_to_vec()))]).await;
-        if stored.is_err() {
-            // The flusher has reported the error, or the node is stopping.
+        let (data_dir, history) = (Arc::clone(&self.data_dir), self.history.clone());
+        let write = move || data_dir.lock().as_mut().map(|folder| folder.write_starts(&history));
+        // A stopped node has no data folder.
+        let Ok(Some(written)) = tokio::task::spawn_blocking(write).await else { return };
+        if let Err(error) = written {
+            tracing::warn!(%error, "could not write this start to the data folder, so the cluster does not record it");
             return;
         }
         let (node, history) = (self.record.node, Some(self.history.clone()));
@@ -89,8 +90,8 @@ impl<M: StateMachine> Registration<M> {
         }
     }
 
-    /// Whether all members can apply the command that records a start. A member that does not answer can do so if an
-    /// earlier start of it was recorded.
+    /// Whether all members support the `RecordStart` command. An unreachable member counts as supporting it if the
+    /// metadata already has a start record for that member.
     async fn can_all_nodes_record_starts(&self) -> bool {
         let metadata = self.metadata.read_stale();
         if !metadata.nodes.contains_key(&self.record.node) {

@@ -1,17 +1,14 @@
 //! Steps at the start of a node: open the data folder, the database, and the replicas of all Raft groups.
 
 use std::io;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures::future::join_all;
-use prost::Message as _;
 
 use crate::config::{NodeConfig, Storage};
 use crate::error::StartError;
 use crate::machine::{GroupId, StateMachine};
 use crate::metadata::Metadata;
-use crate::metadata::starts::StartHistory;
 use crate::node::data_dir::{DataDir, NodeIdentity};
 use crate::node::join::determine_identity;
 use crate::partition::Partition;
@@ -56,38 +53,22 @@ pub(crate) async fn open_store(
         log_ends.map_or(Ok(()), |path| flusher.log_ends().open(&path))?;
         Ok((engine, Arc::new(flusher)))
     };
-    open.await.map_err(|source: io::Error| match is_full(&source) {
+    open.await.map_err(|cause: io::Error| match is_full(&cause) {
         true => StartError::Full { path },
-        false => StartError::Broken { path, source },
+        false => StartError::Broken { path, cause },
     })
 }
 
-/// Reads what the database contains before the replicas run: the cluster metadata, and the earlier starts of the data
-/// folder.
-pub(crate) fn read_stored_state(
-    engine: &Arc<dyn KeyValueEngine>,
-    config: &NodeConfig,
-) -> Result<(Metadata, StartHistory), StartError> {
+/// Reads the cluster metadata from the database, before the replicas run.
+pub(crate) fn read_stored_metadata(engine: &Arc<dyn KeyValueEngine>) -> Metadata {
     let group = GroupId::METADATA.0;
-    let read = |prefix| engine.get(KeySpace::Log, &keys::pointer(prefix, group));
-    let read = || {
-        let history = read(keys::STARTS)?.map(StartHistory::decode).transpose();
-        let history = history.map_err(io::Error::other)?.unwrap_or_default();
-        // While a snapshot is being installed, the rows are incomplete.
-        if read(keys::INSTALL)?.is_some() {
-            return Ok((Metadata::default(), history));
-        }
-        // Damaged rows are no fault here. The replica of the group finds them when it starts.
-        let rows = StateRows::new(Arc::clone(engine), group, FaultHook::new(|_| ()));
-        Ok((rows.read(Metadata::read), history))
-    };
-    read().map_err(|source: io::Error| {
-        let path = match &config.storage {
-            Storage::Folder(path) => path.clone(),
-            Storage::Memory => PathBuf::new(),
-        };
-        StartError::Broken { path, source }
-    })
+    // While a snapshot is being installed, the rows are incomplete.
+    let install = engine.get(KeySpace::Log, &keys::pointer(keys::INSTALL, group));
+    if !matches!(install, Ok(None)) {
+        return Metadata::default();
+    }
+    // Read errors are ignored here. The metadata replica detects damaged data when it starts.
+    StateRows::new(Arc::clone(engine), group, FaultHook::new(|_| ())).read(Metadata::read)
 }
 
 /// Opens the handles of the metadata group and of all partitions, and starts the replicas of this node. Each replica
@@ -107,31 +88,34 @@ pub(crate) async fn open_groups<M: StateMachine>(
         .into_iter()
         .map(|joined| joined.map_err(io::Error::other).and_then(|started: io::Result<_>| started));
     let mut groups = Vec::with_capacity(partitions as usize + 1);
-    for (id, started) in started.enumerate() {
+    let mut first_failure = None;
+    for (id, started) in (0..).zip(started) {
         match started {
             Ok(partition) => groups.push(partition),
-            Err(error) => {
-                join_all(groups.iter().map(Partition::stop)).await;
-                let (group, reason) = (id as u32, error.to_string());
-                return Err(match data_dir {
-                    Some(data_dir) if is_damaged(&error) => {
-                        StartError::Damaged { path: data_dir.path().to_owned(), group, reason }
-                    }
-                    _ => StartError::Group { group, reason },
-                });
-            }
+            Err(error) => first_failure = first_failure.or(Some((id, error))),
         }
     }
+    if let Some((group, error)) = first_failure {
+        join_all(groups.iter().map(Partition::stop)).await;
+        let reason = error.to_string();
+        return Err(match data_dir {
+            Some(data_dir) if is_damaged(&error) => {
+                StartError::Damaged { path: data_dir.path().to_owned(), group, reason }
+            }
+            _ => StartError::Group { group, reason },
+        });
+    }
     if let Some(data_dir) = data_dir {
-        // All rows now have checksums. They must be on disk before the next start relies on them.
+        // All rows now have checksums. The `log-ends` file tells the next start to verify these checksums, so they must
+        // be synced before the file is created.
         let (flusher, path) = (&context.flusher, data_dir.log_ends());
         let create = async {
             flusher.sync().await?;
             flusher.log_ends().create(&path)
         };
-        create.await.map_err(|source: io::Error| match is_full(&source) {
+        create.await.map_err(|cause: io::Error| match is_full(&cause) {
             true => StartError::Full { path: data_dir.path().to_owned() },
-            false => StartError::Folder { path: path.clone(), source },
+            false => StartError::Folder { path: path.clone(), cause },
         })?;
     }
     Ok(groups.into())
