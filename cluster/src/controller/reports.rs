@@ -114,8 +114,10 @@ impl<M: StateMachine> ReportCollector<M> {
         timeout: Duration,
         payload: impl Fn(u64) -> Vec<u8>,
     ) -> BTreeMap<u64, NodeReport> {
+        // A node that is down delays the answers. The stored starts show its command set at once.
+        self.update_common_command_set(metadata);
         let others = metadata.nodes.values().filter(|node| self.metadata.is_other_member(node));
-        let requests = others.clone().map(|node| {
+        let requests = others.map(|node| {
             let peer = Peer { id: node.node, address: node.address.clone() };
             let (group, payload) = (GroupId::METADATA, Bytes::from(payload(node.node)));
             let call = Call { group, method: Method::Report, payload };
@@ -132,20 +134,29 @@ impl<M: StateMachine> ReportCollector<M> {
         });
         let answers: Vec<_> = join_all(requests).await.into_iter().flatten().collect();
         self.clock_skew.update(answers.iter().filter_map(|(_, _, lead)| *lead).collect());
+        let reported = answers.iter().map(|(node, report, _)| (*node, report.command_set));
+        self.command_sets.lock().extend(reported);
+        self.update_common_command_set(metadata);
+        answers.into_iter().map(|(node, report, _)| (node, report)).collect()
+    }
+
+    /// Determines the newest command set that all nodes know.
+    fn update_common_command_set(&self, metadata: &Metadata) {
+        let others = metadata.nodes.values().filter(|node| self.metadata.is_other_member(node));
         let mut known = self.command_sets.lock();
-        known.extend(answers.iter().map(|(node, report, _)| (*node, report.command_set)));
         // A node that is down may not have reported its command set. If it has a start record in the metadata, it knows
         // at least command set 1: the same release introduced start records and command set 1.
         for node in metadata.starts.keys() {
             known.entry(*node).or_insert(1);
         }
-        // If the local metadata does not list this node yet, other members may be missing from it too.
         let common = match metadata.nodes.contains_key(&self.metadata.node_id) {
             true => common_command_set(M::COMMAND_SET, others.map(|node| node.node), &known),
+            // A single node serves workers before it has written its metadata.
+            false if self.groups[0].is_only_member() => M::COMMAND_SET,
+            // The local metadata does not list this node yet, so other members may be missing from it too.
             false => 0,
         };
         self.groups[0].inner.context.common_command_set.store(common, Ordering::Relaxed);
-        answers.into_iter().map(|(node, report, _)| (node, report)).collect()
     }
 
     /// Stores the leaders of partitions that another node has reported. This node needs this information for partitions
