@@ -25,7 +25,7 @@ use crate::clock::Clock;
 const MAX_QUEUED_LINES: usize = 16_384;
 /// Pause of the writer thread after it has emptied the queue.
 const PAUSE: Duration = Duration::from_millis(10);
-/// Time limit for writing the last lines when the node stops.
+/// Time limit for writing the queued lines of the audit log when the node stops.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of audit lines per second for unauthenticated callers.
 const MAX_UNAUTHENTICATED_PER_SECOND: u32 = 10;

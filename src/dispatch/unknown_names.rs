@@ -23,7 +23,7 @@ const ERROR_TYPES: [&str; 2] = ["NotRegistered", "TaskNotFound"];
 pub(super) struct UnknownNameWarnings(Mutex<HashMap<u32, i64>>);
 
 impl UnknownNameWarnings {
-    /// Logs a warning if a completion says that its worker does not know a name.
+    /// Logs a warning if a work item failed because the worker has not registered its orchestrator, activity or entity.
     pub(super) fn check(
         &self,
         dispatcher: &Dispatcher,

@@ -29,7 +29,7 @@ pub(crate) const RESTORES_TOKENS: u32 = 1;
 pub(crate) enum WorkerSdk {
     Java,
     Go,
-    /// All SDKs without special treatment.
+    /// Any other SDK.
     Other,
 }
 

@@ -178,8 +178,8 @@ fn take_messages(
     (positions, messages)
 }
 
-/// Proposes a command to the partition `to` until it is committed. The caller does not need the reply, because the
-/// engine never rejects the commands of the delivery.
+/// Proposes a command, and repeats the proposal until the command is committed. The reply is ignored, because the
+/// engine never rejects `Deliver` or `TruncateOutbox`.
 async fn commit(from: GroupId, to: Partition, command: Command) {
     let command = command.into_bytes();
     let mut pause = PAUSE_FIRST;

@@ -32,8 +32,7 @@ const PEER_LIMITS: ConnectionLimits =
 const GRPC_SHARE: Share = Share(6);
 const HTTP_SHARE: Share = Share(1);
 const PEER_SHARE: Share = Share(1);
-/// The warning about refused connections normally names the setting whose limit was reached. It shows this text instead
-/// if the limit was lowered for lack of file descriptors.
+/// Name of the limit in log warnings, if the node refuses connections because it has too few file descriptors.
 const OPEN_FILES: &str = "open files of the process (ulimit -Hn)";
 
 /// The connection limiters of the three ports. Clones share the limiters.

@@ -48,7 +48,7 @@ impl PeerCertificate for Certificate {
 /// Returns the time at which a certificate expires, in seconds since the Unix epoch. `None` if the certificate cannot
 /// be parsed.
 pub(super) fn expiry(certificate: &CertificateDer<'_>) -> Option<u64> {
-    /// Tag of the version number, which is optional.
+    /// DER tag of the optional version field of a certificate.
     const VERSION: u8 = 0xa0;
     const UTC_TIME: u8 = 0x17;
     const GENERALIZED_TIME: u8 = 0x18;

@@ -22,7 +22,7 @@ use crate::peer::{ExpelledHook, Peer, Transport};
 /// How often a leaving node asks the other nodes whether its removal is complete.
 const ASK_PAUSE: Duration = Duration::from_millis(500);
 
-/// Knows whether the cluster has removed this node while it was running.
+/// Tracks whether this running node was removed from the cluster.
 #[derive(Debug, Default)]
 pub(crate) struct Removal {
     /// True when the cluster has accepted this node after its last start.

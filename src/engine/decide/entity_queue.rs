@@ -61,8 +61,8 @@ pub(crate) fn receive_release(plan: &mut Plan<'_>, at: &InstanceKey, release: Re
     let has_waited = entity.withdraw(plan, &owner);
     entity.unlock(&owner);
     entity.finish(plan);
-    // If the lock request was still waiting here, it never reached the later entities, so they have nothing to release.
-    // Otherwise forward the release to the next entity.
+    // A lock request locks its entities one after the other. If the request was still queued at this entity, the
+    // remaining entities are not locked and need no release.
     if has_waited {
         return;
     }

@@ -159,7 +159,8 @@ struct OpenRequests {
     open: BTreeMap<i32, VecDeque<usize>>,
     /// Index of the last request for each id.
     last: BTreeMap<i32, usize>,
-    /// Failed requests. Each entry contains the id, the index of the request and the index of the failure.
+    /// Failed requests. Each entry contains the action id and two positions in the history: the event of the request,
+    /// and the event of its failure.
     failed: Vec<(i32, usize, usize)>,
 }
 

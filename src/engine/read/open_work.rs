@@ -23,8 +23,8 @@ pub struct OpenItem {
 
 /// A scan for work that waits for a worker.
 ///
-/// Rows can change between two steps of the scan. Effects tell the leader about new work. Before the leader sends an
-/// item to a worker, it checks that the item still exists. The scan does not include timers, see `next_due`.
+/// The scan runs in steps, so it can miss new work and return finished work. Both are harmless: the engine reports new
+/// work separately, and the leader checks each item before sending it. The scan does not include timers.
 #[derive(Debug, Default)]
 pub struct OpenWorkScan {
     progress: ScanProgress,

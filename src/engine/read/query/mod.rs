@@ -175,7 +175,7 @@ impl GetState {
 /// Requests the next part of a list of orchestrations.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ListInstances {
-    /// Conditions and order of the list.
+    /// Filters and sort order of the query.
     #[prost(message, required, tag = "1")]
     pub list: ListFilter,
     /// The requested part begins after this cursor of the list.

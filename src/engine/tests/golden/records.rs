@@ -1,4 +1,4 @@
-//! Tables of the encodings of stored records and of replies.
+//! Expected bytes of stored records and replies.
 
 use std::collections::BTreeMap;
 
