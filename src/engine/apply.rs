@@ -14,7 +14,7 @@ pub struct Applied {
     pub events: Vec<Event>,
     /// Rows to write. The caller must write all of them in one atomic batch.
     pub changes: Changes,
-    /// The encoded [`CommandResult`].
+    /// The encoded [`CommandResult`](super::CommandResult).
     pub reply: Bytes,
     /// Hints for the leader about work that can be done now.
     pub effects: Vec<Effect>,
