@@ -297,7 +297,9 @@ impl StreamTable {
         let (is_full, rank) = (stream.is_full(), stream.rank());
         for (kind, lists) in self.lists.iter_mut().enumerate() {
             let (credit, leased) = (stream.credit[kind], stream.leases[kind].len());
-            let is_exhausted = credit.granted <= leased && credit.requested == 0;
+            // A stream whose connection accepts no more items must not request credit. Otherwise two kinds of work would
+            // take the single credit of a Java worker from each other in an endless loop.
+            let is_exhausted = !is_full && credit.granted <= leased && credit.requested == 0;
             let is_revoked = credit.granted > leased && credit.idle + credit.owed > 0;
             for (list, is_included) in [
                 (&mut lists.exhausted, is_exhausted),

@@ -327,3 +327,13 @@ fn a_batch_that_fails_as_a_whole_waits_longer_each_time() {
         hub.mark_ready(entity("@a@1"), class(), now);
     }
 }
+
+#[test]
+fn a_stream_requests_no_credit_while_its_worker_does_not_read() {
+    let mut hub = hub();
+    stream(&mut hub, 1, 0);
+    hub.streams.item_sent(1, 4 << 20);
+    assert_eq!(hub.streams.exhausted(WorkKind::Turn).count(), 0);
+    assert!(hub.streams.items_received(1, 1, 4 << 20));
+    assert_eq!(hub.streams.exhausted(WorkKind::Turn).count(), 1);
+}
