@@ -28,7 +28,8 @@ impl Api {
         for (partition, ids) in self.group_by_partition(hub, ids.iter().cloned(), |id| id) {
             for ids in ids.chunks(COMMAND_IDS) {
                 let reason = request.reason.clone();
-                let command = ForceTerminate { hub, instances: ids.to_vec(), reason };
+                let command =
+                    ForceTerminate { hub, instances: ids.to_vec(), reason, generation: None };
                 match super::propose(&partition, Command::ForceTerminate(command)).await? {
                     Reply::NotTerminated { instances } => remaining.extend(instances),
                     other => return Err(Status::internal(format!("unexpected reply: {other:?}"))),

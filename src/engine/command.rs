@@ -66,7 +66,7 @@ pub enum Command {
     /// Stores how many deliveries of an activity have ended without a result.
     #[prost(message, tag = "70")]
     RecordLostDelivery(RecordLostDelivery),
-    /// Records how often an activity was sent to a worker that returned no result.
+    /// Fires the timers that are due.
     #[prost(message, tag = "6")]
     FireTimers(FireTimers),
     /// Raises an external event for an orchestration.
@@ -594,6 +594,14 @@ pub struct ForceTerminate {
     /// Output of the terminated instances.
     #[prost(message, optional, tag = "3")]
     pub reason: Option<Text>,
+    /// If set, the command terminates only this generation, and no later orchestration with the same id.
+    #[prost(uint64, optional, tag = "4")]
+    pub generation: Option<u64>,
+}
+
+impl ForceTerminate {
+    /// The first [`COMMAND_SET`] that contains the field `generation`.
+    pub const GENERATION_COMMAND_SET: u32 = 1;
 }
 
 /// Deletes a task hub from the list in the metadata group. Later commands delete the instances of the task hub.

@@ -12,7 +12,8 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use crate::clock::Clock;
-use crate::engine::{Effect, InstanceKey, decode_answer, read};
+use crate::engine::command::ForceTerminate;
+use crate::engine::{Command, Effect, InstanceKey, decode_answer, read};
 use crate::partition::state_machine::{EngineView, Partition};
 
 /// Time in which a worker can end an orchestration after its termination was requested.
@@ -53,7 +54,12 @@ async fn end_instance(partition: &Partition, clock: &Clock, at: &InstanceKey) {
     let termination =
         || partition.read_stale(|rows| read::termination(&EngineView(rows), at, clock.now()));
     // The engine rejects the command if a worker has completed a turn in the meantime. Then the loop reads again.
-    while let Some(end) = termination() {
+    while let Some(mut end) = termination() {
+        if let Command::ForceTerminate(force) = &mut end
+            && !partition.all_nodes_know(ForceTerminate::GENERATION_COMMAND_SET)
+        {
+            force.generation = None;
+        }
         match partition.propose_as_leader(end.into_bytes()).await {
             Ok(reply) => {
                 if decode_answer(reply).is_some_and(|answer| answer.is_ok()) {

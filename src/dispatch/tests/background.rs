@@ -12,7 +12,8 @@ use super::test_node::{next, policy, start, start_dispatch};
 use crate::clock::Clock;
 use crate::dispatch::{Dispatch, StreamRequest};
 use crate::engine::command::{
-    ClearHub, Command, CreateHub, Purge, PurgeTarget, RaiseEvent, Suspend, Terminate,
+    ClearHub, Command, CreateHub, ForceTerminate, Purge, PurgeTarget, RaiseEvent, Suspend,
+    Terminate,
 };
 use crate::engine::{InstanceKey, View, read};
 use crate::leader::retention::RetentionTask;
@@ -112,6 +113,27 @@ async fn terminate(dispatch: &Dispatch) {
     let request = wire::TerminateRequest { instance_id: "a".into(), output, recursive: false };
     let terminate = Command::Terminate(Terminate { hub: 1, request });
     dispatch.partitions.of(1, "a").propose(terminate.into_bytes()).await.expect("commits");
+}
+
+/// A client can reuse an instance id after the leader has decided to terminate the earlier orchestration.
+#[tokio::test]
+async fn a_forced_termination_of_another_generation_has_no_effect() {
+    let (node, dispatch, _leading) = start_dispatch().await;
+    start(&dispatch).await;
+    let head = || read_rows(&dispatch, |view| read::head(view, &InstanceKey::new(1, "a")));
+    let current = head().expect("the instance exists").generation;
+    for generation in [current + 1, current] {
+        let force = ForceTerminate {
+            hub: 1,
+            instances: vec!["a".into()],
+            reason: None,
+            generation: Some(generation),
+        };
+        let command = Command::ForceTerminate(force).into_bytes();
+        dispatch.partitions.of(1, "a").propose(command).await.expect("commits");
+        assert_eq!(head().is_some_and(|head| head.is_terminal()), generation == current);
+    }
+    node.stop().await;
 }
 
 /// No worker accepts the orchestration. After its termination, it must not count as open work any more.

@@ -36,6 +36,8 @@ pub(crate) fn force_terminate(plan: &mut Plan<'_>, command: ForceTerminate) -> C
     for instance in command.instances {
         let at = InstanceKey::new(command.hub, instance);
         let record = read::head(plan.view, &at).filter(|record| !record.is_terminal());
+        let record =
+            record.filter(|record| command.generation.is_none_or(|it| it == record.generation));
         let Some(record) =
             record.filter(|record| !at.is_entity() && record.critical_section.is_none())
         else {

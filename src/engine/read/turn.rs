@@ -177,7 +177,8 @@ pub fn termination(view: &dyn View, at: &InstanceKey, now: i64) -> Option<Comman
     let Raw(last_turn) = HISTORY.get(view, (at, record.generation, record.last_chunk))?;
     let reason = termination_output(ChunkEvents::of(last_turn))?;
     let instances = vec![at.instance.clone()];
-    Some(Command::ForceTerminate(ForceTerminate { hub: at.hub, instances, reason }))
+    let generation = Some(record.generation);
+    Some(Command::ForceTerminate(ForceTerminate { hub: at.hub, instances, reason, generation }))
 }
 
 /// Returns the output of the first `executionTerminated` in `events`. `None` if there is no such event.

@@ -109,6 +109,7 @@ impl goldenscript::Runner for ScriptPartition {
                     hub: HUB,
                     instances: args.rest(),
                     reason: args.text("reason"),
+                    generation: None,
                 })))
             }
             "suspend" => Ok(self.propose(suspend(&args.next()?, args.text("reason")))),
