@@ -25,7 +25,7 @@ use crate::admission::throttle::RequestPermit;
 use crate::api::Api;
 use crate::auth::DEFAULT_HUB;
 
-pub(crate) use operators::OperatorRequests;
+pub(crate) use operators::{ChangePolicy, OperatorRequests};
 pub(crate) use server::{CallGuards, serve};
 pub(crate) use services::Services;
 

@@ -9,29 +9,34 @@ use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Status};
 
 use crate::auth::{AuditSubject, Requirement, rpc};
+use crate::tls::ConnectionInfo;
 
 /// Executes the requests of operators that arrive at the gRPC port.
 pub(crate) struct OperatorRequests {
     /// The cluster that the requests concern.
     pub(crate) cluster: Arc<dyn AdminService>,
-    /// Whether the gRPC port refuses requests that change the cluster.
-    pub(crate) read_only: bool,
+    pub(crate) changes: ChangePolicy,
+}
+
+/// Says which callers may change the cluster at the gRPC port. This port must not bypass the protection of the peer
+/// port.
+#[derive(Clone, Copy)]
+pub(crate) enum ChangePolicy {
+    /// Clients authenticate, and [`layers`](super::layers) has already checked their roles.
+    ByRole,
+    /// Only a private network protects the peer port. So only callers on this machine may change the cluster.
+    LoopbackOnly,
+    /// The peer port requires a certificate, and the gRPC port requires no credentials.
+    Refused,
 }
 
 impl OperatorRequests {
     pub(super) fn service(self) -> AdminServer<AdminGrpcService> {
-        let authorizer = GatewayAuthorizer { read_only: self.read_only };
-        AdminGrpcService::server(self.cluster, Arc::new(authorizer))
+        AdminGrpcService::server(self.cluster, Arc::new(self.changes))
     }
 }
 
-/// Authorizer for operators at the gRPC port. It checks no roles, because [`layers`](super::layers) has already done
-/// so.
-struct GatewayAuthorizer {
-    read_only: bool,
-}
-
-impl AdminAuthorizer for GatewayAuthorizer {
+impl AdminAuthorizer for ChangePolicy {
     fn admit(
         &self,
         method: &str,
@@ -41,12 +46,42 @@ impl AdminAuthorizer for GatewayAuthorizer {
     ) -> Result<(), Status> {
         AuditSubject::of(extensions).set_instance(subject);
         let rule = rpc(&format!("/durahub.peer.v1.Admin/{method}"));
-        if self.read_only && rule.is_none_or(|rule| rule.needs != Requirement::Observe) {
-            return Err(Status::unauthenticated(
+        if rule.is_some_and(|rule| rule.needs == Requirement::Observe) {
+            return Ok(());
+        }
+        let remote = extensions.get::<ConnectionInfo>().map(|it| it.remote.ip().to_canonical());
+        match self {
+            ChangePolicy::ByRole => Ok(()),
+            ChangePolicy::LoopbackOnly if remote.is_some_and(|ip| ip.is_loopback()) => Ok(()),
+            ChangePolicy::LoopbackOnly => Err(Status::unauthenticated(
+                "without auth.mode, this port accepts changes of the cluster only from the node's machine: run the \
+                 command there, or send it to the peer port (--endpoint http://HOST:8083)",
+            )),
+            ChangePolicy::Refused => Err(Status::unauthenticated(
                 "this call needs a certificate that the nodes trust: send it to the peer port (--endpoint \
                  https://HOST:8083) with --cert-file and --key-file, or set auth.mode on the nodes",
-            ));
+            )),
         }
-        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn without_authentication_other_machines_may_only_read() {
+        let is_admitted = |method, remote: &str| {
+            let mut extensions = Extensions::new();
+            extensions.insert(ConnectionInfo {
+                remote: remote.parse().expect("an address"),
+                certificate: None,
+                throttle_state: Arc::default(),
+                worker_refused: Arc::default(),
+            });
+            ChangePolicy::LoopbackOnly.admit(method, "", &MetadataMap::new(), &extensions).is_ok()
+        };
+        assert!(is_admitted("Drain", "127.0.0.1:1") && is_admitted("Status", "192.0.2.1:1"));
+        assert!(!is_admitted("Drain", "192.0.2.1:1"));
     }
 }

@@ -52,7 +52,7 @@ use crate::config::{Config, ConfigErrors};
 use crate::dispatch::Dispatch;
 use crate::dispatch::dispatcher::Dispatcher;
 use crate::engine;
-use crate::gateway::{self, CallGuards, OperatorRequests};
+use crate::gateway::{self, CallGuards, ChangePolicy, OperatorRequests};
 use crate::http;
 use crate::leader::retention::{PurgeSummary, RetentionTask};
 use crate::leader::{EffectRouter, hub_deletion};
@@ -188,10 +188,12 @@ pub async fn run(
         connections.peer.clone(),
     );
     let ports = security.port_security();
-    // With peer TLS, an operator needs a certificate to change the cluster. A gRPC port without authentication would
-    // bypass this check, so operators may only read there.
-    let read_only = ports.peer_tls && !ports.auth;
-    services.start_operators(OperatorRequests { cluster: node.admin(), read_only });
+    let changes = match (ports.auth, ports.peer_tls) {
+        (true, _) => ChangePolicy::ByRole,
+        (false, false) => ChangePolicy::LoopbackOnly,
+        (false, true) => ChangePolicy::Refused,
+    };
+    services.start_operators(OperatorRequests { cluster: node.admin(), changes });
     health.pass("storage");
     let (spans, span_exporter) = start_spans(&config, node.identity().node, &clock)?;
     let policy = PolicyHandle::new(instance_policy(&config, config.limits.max_message_bytes.0));

@@ -62,4 +62,6 @@ async fn status_of_a_single_node_shows_its_version_and_that_there_is_one_copy() 
         if parts.iter().all(|part| table.contains(part)) { Ok(()) } else { Err(table) }
     };
     until("the node has created its cluster", is_shown).await;
+    // The gRPC port accepts changes of the cluster from this machine.
+    run(&server, &["cluster", "transfer-leader", "1", "1"]).await.code(0);
 }
