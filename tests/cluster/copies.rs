@@ -78,6 +78,9 @@ async fn copies_do_not_join_their_cluster_and_form_a_separate_one() {
     let mut cluster = Cluster::prepare(ClusterOptions::default()).await;
     cluster.start_three(1).await;
     cluster.client(1).start("before", "Greet", "").await;
+    for id in 1..=3 {
+        cluster.wait_for_recorded_start(id, 1, id).await;
+    }
     (1..=3).for_each(|id| cluster.kill9(id));
     for id in 1..=3 {
         cluster.add_copy(10 + id, id).await;
