@@ -55,7 +55,7 @@ impl Banner<'_> {
             _ => format!(" --endpoint {}", url(self.grpc, self.security.grpc_tls)),
         };
         text += &format!("  Try         durahub bench sequence{endpoint}\n");
-        text += "  Learn       README.md has a Python example for this server\n\n";
+        text += "  Learn       README.md has example programs for this server\n\n";
         let warnings = self.warning().into_iter();
         for warning in warnings.chain(self.security.certificate_warning().map(str::to_owned)) {
             text += &format!("  WARNING     {warning}\n\n");
@@ -154,7 +154,7 @@ mod tests {
             "  Status      http://localhost:8082",
             "  Data        ./durahub-data",
             "  Try         durahub bench sequence",
-            "  Learn       README.md has a Python example for this server",
+            "  Learn       README.md has example programs for this server",
             "",
             "",
         ];
