@@ -195,7 +195,8 @@ impl LeaderClient {
                 outcome => Ok(outcome),
             }
         };
-        partition.call_leader(REQUEST_SEARCH_TIMEOUT, request.repetition(), attempt).await?
+        Box::pin(partition.call_leader(REQUEST_SEARCH_TIMEOUT, request.repetition(), attempt))
+            .await?
     }
 
     /// Sends a request to the leader on another node.

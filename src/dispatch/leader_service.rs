@@ -190,18 +190,19 @@ impl ApplicationHandler for PeerHandler {
 
 /// Runs a request as a separate task. If the caller disconnects, the task continues, because the lease must not end
 /// while a completion is being committed. `permit` is dropped at the end of the task.
-pub(super) async fn run_detached<T: Send + 'static>(
+pub(super) fn run_detached<T: Send + 'static>(
     permit: impl Send + 'static,
     request: impl Future<Output = Result<T, CompletionError>> + Send + 'static,
-) -> Result<T, CompletionError> {
-    // The future is large. Boxing avoids copies when the task starts and ends.
+) -> impl Future<Output = Result<T, CompletionError>> {
+    // The future is large. Boxing avoids copies when the task starts and ends. This function is not `async`, because the
+    // futures of all callers would then contain space for `request`.
     let request = Box::pin(request);
     let task = tokio::spawn(async move {
         let result = request.await;
         drop(permit);
         result
     });
-    task.await.unwrap_or_else(|error| Err(Error::unavailable(error).into()))
+    async { task.await.unwrap_or_else(|error| Err(Error::unavailable(error).into())) }
 }
 
 /// Encodes an error for the node that has sent the request.

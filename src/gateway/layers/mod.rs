@@ -4,6 +4,7 @@ mod call_metrics;
 mod deadline;
 
 use std::convert::Infallible;
+use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Instant;
@@ -73,9 +74,10 @@ impl Service<Request<Body>> for GuardedRoutes {
                     Err(status) => status.into_http(),
                 }
             };
-            let limited = |request: Request<Body>| {
+            let limited = |request: Request<Body>| async move {
                 let time = deadline::remaining_time(request.headers());
-                deadline::end_after(time, throttle.limit(rule, request, respond))
+                // The future is large. Without `pin!`, `end_after` would need space for two copies of it.
+                deadline::end_after(time, pin!(throttle.limit(rule, request, respond))).await
             };
             let response = authorizer.authorize_call(rule, request, limited).await;
             meter.count(&response, began);
