@@ -20,7 +20,7 @@ use crate::telemetry::metrics as names;
 /// Maximum number of task hubs with time series of their own. All other task hubs share one series. Otherwise a client
 /// could fill the memory of Prometheus by creating many task hubs.
 const NAMED_HUBS: usize = 200;
-/// Label value of the shared time series.
+/// Value of the label `hub` for all task hubs beyond `NAMED_HUBS`.
 const OTHER_HUBS: &str = "(other)";
 /// Label values for the kinds of work, in the order of [`WorkKind`].
 const KINDS: [&str; WorkKind::COUNT] = ["turn", "activity", "entity"];

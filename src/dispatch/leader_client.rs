@@ -169,7 +169,7 @@ impl LeaderClient {
         }
     }
 
-    /// Sends a request to the leader of its instance, and repeats it until a leader has handled it. The future is large
+    /// Sends a request to the leader of a partition, and repeats it until a leader has handled it. The future is large
     /// and deeply nested, so callers box it.
     async fn send(&self, hub: u32, request: LeaderRequest) -> Result<Outcome, CompletionError> {
         let Some(instance) = request.instance() else { return Ok(DONE) };

@@ -34,7 +34,7 @@ pub(crate) enum LeasedWork {
     /// An activity.
     #[prost(message, tag = "4")]
     Activity(LeasedActivity),
-    /// A batch of entity operations. The worker returns no other field that identifies the batch (R3.45).
+    /// A batch of entity operations. Only the completion token says which batch a result belongs to (R3.45).
     #[prost(message, tag = "5")]
     Entity(BatchId),
 }

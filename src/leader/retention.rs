@@ -34,7 +34,7 @@ use crate::policy::PolicyHandle;
 const STEP: usize = 32;
 /// Ratio of pauses to working time in a retention pass. It leaves most of the time to other work.
 const PAUSE_FACTOR: u32 = 3;
-/// Minimum working time between two pauses of a retention pass.
+/// The retention task works at least this long before it pauses again.
 const WORK_MIN: Duration = Duration::from_millis(5);
 /// Maximum length of a pause within a retention pass.
 const PAUSE_MAX: Duration = Duration::from_millis(500);

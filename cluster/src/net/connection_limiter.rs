@@ -33,7 +33,7 @@ pub struct ConnectionLimits {
     pub closes_oldest: bool,
 }
 
-/// Reason why a connection was refused or replaced: one of the two connection limits was reached.
+/// Says which connection limit was reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LimitReached {
     /// The port has reached its maximum number of connections.

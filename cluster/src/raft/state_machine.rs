@@ -46,7 +46,7 @@ pub(crate) struct ReplicatedState<M: StateMachine> {
     sessions: SessionTable,
     chain: StateHashChain,
     shared: Arc<SharedGroupState>,
-    /// True if the log entries that are being applied contain a command of the cluster itself.
+    /// True if the log entries that are being applied contain a `MetadataCommand`.
     cluster_command_applied: bool,
     /// Receiver of the channel [`SharedGroupState::state_exists`]. When openraft drops this struct, the channel closes.
     _exists: watch::Receiver<()>,

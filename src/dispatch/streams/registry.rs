@@ -291,7 +291,7 @@ impl LocalWorker {
         pool.map_or(0, CreditPool::total)
     }
 
-    /// Credit of the leaders on one node, for each kind of work.
+    /// Number of items of each kind that the leaders on one node may send to the worker.
     fn credit_of(&self, leader: LeaderNode) -> [usize; WorkKind::COUNT] {
         let granted =
             |kind| self.credit_pools.iter().map(|pool| pool.granted((leader, kind))).sum();

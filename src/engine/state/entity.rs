@@ -41,7 +41,7 @@ pub struct EntityRecord {
     /// Number of consecutive batches without any result (R3.73).
     #[prost(uint32, tag = "9")]
     pub failures: u32,
-    /// The time under which `ENTITIES_BY_CHANGE` lists this entity, in seconds. Only `evolve` writes this field.
+    /// Timestamp in this entity's key in `ENTITIES_BY_CHANGE`, in seconds. Only `evolve` writes this field.
     #[prost(int64, optional, tag = "10")]
     pub indexed_second: Option<i64>,
     /// Whether the index `CONTENDED_ENTITIES` lists this entity. Only `evolve` writes this field.
