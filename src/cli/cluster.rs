@@ -407,8 +407,8 @@ mod tests {
         assert_eq!(
             table(&status()),
             "cluster c0, 1 partitions, replication factor 3, seen by node 2\n\n\
-             NODE  STATE     REACHABLE  LEADS  VOTES  HOLDS  MIB  ZONE  ADDRESS\n\
-             2     draining  yes        1      1      2      1.5  -     b:8083\n\n\
+             NODE  STATE     REACHABLE  LEADS  VOTES  HOLDS  MIB  ZONE  VERSION  ADDRESS\n\
+             2     draining  yes        1      1      2      1.5  -     ?        b:8083\n\n\
              PARTITION     LEADER  TERM  VOTERS  LEARNERS  LAG\n\
              0 (metadata)  none    0     -       -         ?\n\
              1             2       9     2       5         17\n"

@@ -152,9 +152,9 @@ pub(crate) fn table() -> Vec<Entry> {
             hub: HUB,
             instances: vec![instance(), "o2".into()],
             reason: Some("why".into()),
+            generation: Some(3),
             ..Default::default()
-        }, &["0801b20111 0807 12026f31 12026f32 1a050a03776879"]),
-        command(Command::ForceTerminate, ForceTerminate { hub: HUB, generation: Some(3), ..Default::default() }, &["0801b20104 0807 2003"]),
+        }, &["0801b20111 0807 12026f31 12026f32 1a050a03776879", "0801b20113 0807 12026f31 12026f32 1a050a03776879 2003"]),
         command(Command::DeleteHub, DeleteHub { name: "default".into(), ..Default::default() }, &["0801ba0109 0a0764656661756c74"]),
         command(Command::ClearHub, ClearHub { hub: HUB, ..Default::default() }, &["0801c20102 0807"]),
         command(Command::ForgetHub, ForgetHub { id: HUB, ..Default::default() }, &["0801ca0102 0807"]),
