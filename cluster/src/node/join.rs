@@ -27,6 +27,9 @@ use crate::peer::PeerError;
 
 /// Time limit for joining a cluster.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time limit for an answer at the advertised address of this node. This process does not listen yet, so only a second
+/// process with the same settings answers there. The limit is short, because every restart makes this request.
+const OWN_ADDRESS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Determines the identity of a starting node. `known` is the identity in the data folder, if there is one.
 pub(crate) async fn determine_identity(
@@ -134,11 +137,13 @@ pub(crate) async fn check_addresses(
     }
     let others = moved.into_iter().filter(|(node, _)| **node != identity.node);
     let former = stored.nodes.get(&identity.node).map(|known| &known.address);
-    let former = former.filter(|address| !address.is_empty() && *address != peer_address);
+    let former = former.filter(|address| !address.is_empty());
     let asked = others.map(|(_, address)| (address, true)).chain(former.map(|it| (it, false)));
     let requests = asked.map(|(address, is_listed)| async move {
         let request = IdentifyRequest { cluster: identity.cluster.clone(), node: identity.node };
-        Some((address, is_listed, transport.identify(address, request).await.ok()?))
+        let limit = if address == peer_address { OWN_ADDRESS_TIMEOUT } else { JOIN_TIMEOUT };
+        let answer = tokio::time::timeout(limit, transport.identify(address, request)).await;
+        Some((address, is_listed, answer.ok()?.ok()?))
     });
     for (address, is_listed, answer) in join_all(requests).await.into_iter().flatten() {
         let path = path.clone();
