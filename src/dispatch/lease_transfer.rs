@@ -47,6 +47,8 @@ use crate::partition::state_machine::{EngineView, Partition};
 /// Maximum time for which the old leader waits for items in transit and for unfinished commits.
 const SETTLE_TIMEOUT: Duration = Duration::from_millis(200);
 const SETTLE_CHECK_INTERVAL: Duration = Duration::from_millis(2);
+/// Maximum time for which a transfer waits until a new leader has loaded its queues.
+const LOAD_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for sending the leases to the next leader.
 const SEND_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -63,6 +65,7 @@ impl LeaseTransfer {
     pub(crate) async fn send_leases(&self, group: GroupId, to: u64) {
         let terms = &self.dispatcher.terms;
         let Some(partition) = self.dispatcher.partitions.find(group) else { return };
+        self.wait_for_queues(partition).await;
         let Some(term) = terms.leading_term(partition) else { return };
         terms.begin_transfer(partition, term);
         let (dispatcher, led_partition) = (self.dispatcher.clone(), partition.clone());
@@ -90,6 +93,19 @@ impl LeaseTransfer {
                 %error,
                 "could not send the leases to the next leader; workers may get items twice"
             ),
+        }
+    }
+
+    /// A transfer can follow directly on another one. This node must then install the leases of the previous leader
+    /// first, or the next leader would not get them.
+    async fn wait_for_queues(&self, partition: &Partition) {
+        let until = Instant::now() + LOAD_TIMEOUT;
+        // The Raft state names the new leader earlier than `Partition::leadership`.
+        while partition.progress().leader == Some(self.peers.node())
+            && !self.dispatcher.terms.is_queue_complete(partition)
+            && Instant::now() < until
+        {
+            tokio::time::sleep(SETTLE_CHECK_INTERVAL).await;
         }
     }
 

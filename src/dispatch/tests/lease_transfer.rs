@@ -290,6 +290,20 @@ async fn the_next_leader_does_not_send_leased_items_again() {
     node.stop().await;
 }
 
+#[tokio::test]
+async fn a_new_leader_loads_its_queues_before_it_transfers_the_leases() {
+    let (node, dispatch, _leading, mut leader, term) = start_leader().await;
+    leader.change_term(Some(term)).await;
+    leader.change_term(None).await;
+    let partition = dispatch.partitions.all()[0].clone();
+    let mut sending = std::pin::pin!(dispatch.lease_transfer.send_leases(partition.id(), 2));
+    assert!((&mut sending).now_or_never().is_none(), "the transfer waits for the queues");
+    leader.change_term(Some(term)).await;
+    let is_transferring = async || dispatch.dispatcher.terms.is_transferring(&partition);
+    tokio::join!(sending, until("the transfer begins", is_transferring));
+    node.stop().await;
+}
+
 /// The next leader must not count a finished item as waiting, because an autoscaler would start a worker for it.
 #[tokio::test]
 async fn the_next_leader_does_not_count_a_completed_item_as_waiting() {
