@@ -86,6 +86,7 @@ impl Partition {
             task: TaskId { hub: 1, instance: "a".into(), generation, number: id as u64 },
             result: Some("x".repeat(100).into()),
             failure: None,
+            run_micros: None,
         }));
     }
 }

@@ -8,7 +8,7 @@ use durahub_proto::{Text, wire};
 use prost::Message as _;
 
 use super::limits::InstanceLimits;
-use super::state::{InstanceKey, Position};
+use super::state::{InstanceKey, JobRecord, JobSpec, JobState, ListCursor, Position};
 
 /// Format version that this build stores with each command.
 const VERSION: u32 = 1;
@@ -18,7 +18,7 @@ const VERSION: u32 = 1;
 ///
 /// A leader must not use a new command or field before all nodes support it (`Partition::all_nodes_know`). Otherwise
 /// the replicas on older nodes would diverge.
-pub const COMMAND_SET: u32 = RecordLostDelivery::COMMAND_SET;
+pub const COMMAND_SET: u32 = CountInstances::COMMAND_SET;
 
 /// Time, random seed and sequence number that the leader adds to a command. The engine uses no other clock and no other
 /// source of randomness.
@@ -39,7 +39,7 @@ struct Envelope {
     version: u32,
     #[prost(
         oneof = "Command",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 40, 41, 42, 43, 70"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 40, 41, 42, 43, 70, 80, 81, 82, 83"
     )]
     command: Option<Command>,
     /// Instance limits for this command. Unset means [`InstanceLimits::DEFAULT`].
@@ -131,6 +131,18 @@ pub enum Command {
     /// Sets the retention time for the ended orchestrations of a task hub.
     #[prost(message, tag = "26")]
     SetRetention(SetRetention),
+    /// Adds a limited number of existing orchestrations to the stored counts.
+    #[prost(message, tag = "80")]
+    CountInstances(CountInstances),
+    /// Stores a new job in the metadata group.
+    #[prost(message, tag = "81")]
+    CreateJob(CreateJob),
+    /// Pauses, resumes or ends a job.
+    #[prost(message, tag = "82")]
+    SetJobState(SetJobState),
+    /// Applies the action of a job to some orchestrations.
+    #[prost(message, tag = "83")]
+    AdvanceJob(AdvanceJob),
 }
 
 impl Command {
@@ -252,6 +264,14 @@ pub struct CompleteActivity {
     /// Failure details. They are set only if the activity failed.
     #[prost(message, optional, tag = "3")]
     pub failure: Option<wire::TaskFailureDetails>,
+    /// Time for which the worker had the activity, in microseconds. Unset if another leader sent the activity.
+    #[prost(uint64, optional, tag = "4")]
+    pub run_micros: Option<u64>,
+}
+
+impl CompleteActivity {
+    /// The first [`COMMAND_SET`] that contains the field `run_micros`.
+    pub const RUN_TIME_COMMAND_SET: u32 = 2;
 }
 
 /// Records how often an activity was sent to a worker that returned no result. Changes nothing once the activity has a
@@ -653,4 +673,69 @@ pub struct RetentionTime {
     /// Time in milliseconds. 0 keeps orchestrations forever. Unset means the time in the server's configuration.
     #[prost(uint64, optional, tag = "1")]
     pub milliseconds: Option<u64>,
+}
+
+/// Adds a limited number of existing orchestrations to the stored counts. The reply says whether all are counted.
+#[derive(Clone, Copy, Eq, PartialEq, prost::Message)]
+pub struct CountInstances {}
+
+impl CountInstances {
+    /// The first [`COMMAND_SET`] that contains this command.
+    pub const COMMAND_SET: u32 = 2;
+}
+
+/// Stores a new job in the metadata group.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct CreateJob {
+    /// Name of the task hub.
+    #[prost(string, tag = "1")]
+    pub hub_name: String,
+    /// The job. The engine sets its number and its times.
+    #[prost(message, required, tag = "2")]
+    pub job: JobRecord,
+}
+
+impl CreateJob {
+    /// The first [`COMMAND_SET`] that contains the commands for jobs.
+    pub const COMMAND_SET: u32 = 2;
+}
+
+/// Pauses, resumes or ends a job.
+#[derive(Clone, Copy, Eq, PartialEq, prost::Message)]
+pub struct SetJobState {
+    /// Number of the task hub.
+    #[prost(uint32, tag = "1")]
+    pub hub: u32,
+    /// Number of the job.
+    #[prost(uint32, tag = "2")]
+    pub number: u32,
+    /// The new state.
+    #[prost(enumeration = "JobState", tag = "3")]
+    pub state: i32,
+}
+
+/// Applies the action of a job to one slice of its list. The reply says whether the partition has finished the job.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct AdvanceJob {
+    /// Number of the job.
+    #[prost(uint32, tag = "1")]
+    pub number: u32,
+    /// The action and the filter. Partitions do not store them.
+    #[prost(message, required, tag = "2")]
+    pub spec: JobSpec,
+    /// The slice begins after this cursor. The command changes nothing if the job has another cursor.
+    #[prost(message, optional, tag = "3")]
+    pub after: Option<ListCursor>,
+    /// The orchestrations of the slice, in the order of the list. The engine checks the filter again.
+    #[prost(message, repeated, tag = "4")]
+    pub targets: Vec<ListCursor>,
+    /// The next slice begins after this cursor. Unset for the last slice.
+    #[prost(message, optional, tag = "5")]
+    pub reached: Option<ListCursor>,
+    /// Ids of the targets that a recursive purge must skip.
+    #[prost(string, repeated, tag = "6")]
+    pub with_active_descendants: Vec<String>,
+    /// Maximum length of a new instance id, in characters.
+    #[prost(uint32, tag = "7")]
+    pub id_length: u32,
 }

@@ -69,6 +69,8 @@ pub enum Effect {
     },
     /// The retention time of a task hub has changed. Only the metadata group emits this effect.
     RetentionSet,
+    /// A job was created, or its state has changed. Only the metadata group emits this effect.
+    JobChanged,
     /// The partition has tombstoned rows for the sweeper to delete.
     SweepDue,
     /// A task hub was deleted. This partition rejects new instances of the hub.

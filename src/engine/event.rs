@@ -11,9 +11,9 @@ use prost::Message as _;
 use prost::encoding::{DecodeContext, decode_key, skip_field};
 
 use super::state::{
-    ActionKey, ChildRecord, DeletedHubRecord, EntityRecord, HubRecord, InstanceKey, InstanceRecord,
-    LockOwner, MessageRecord, Position, QueuePosition, QueuedRequest, TaskRecord, TimerRecord,
-    Tombstone,
+    ActionKey, ChildRecord, CountCursor, DeletedHubRecord, EntityRecord, HubRecord, InstanceKey,
+    InstanceRecord, JobProgress, JobRecord, LockOwner, MessageRecord, Position, QueuePosition,
+    QueuedRequest, TaskRecord, TimerRecord, Tombstone,
 };
 use super::time::{nanos, timestamp};
 
@@ -218,7 +218,28 @@ pub enum Event {
         /// Id of the request.
         id: String,
     },
-    /// Entity rows were deleted: either rows of a deleted task hub, or expired request ids.
+    /// Existing orchestrations were added to the stored counts.
+    InstancesCounted {
+        /// Task hub, status and name of each orchestration.
+        instances: Vec<(u32, wire::OrchestrationStatus, String)>,
+        /// Progress of the scan after these orchestrations.
+        cursor: CountCursor,
+    },
+    /// A job was created, or its state has changed.
+    JobWritten {
+        /// The record after the change.
+        job: Box<JobRecord>,
+    },
+    /// A job has visited further orchestrations of this partition.
+    JobAdvanced {
+        /// Number of the task hub.
+        hub: u32,
+        /// Number of the job.
+        number: u32,
+        /// Progress after the change.
+        progress: JobProgress,
+    },
+    /// Rows were deleted: rows of a deleted task hub, expired request ids, or old jobs.
     RowsDeleted {
         /// Keys of the deleted rows.
         keys: Vec<Vec<u8>>,
@@ -235,6 +256,27 @@ pub(crate) fn history(id: i32, now: i64, event: EventType) -> Bytes {
     wire::HistoryEvent { event_id: id, timestamp: Some(timestamp(now)), event_type: Some(event) }
         .encode_to_vec()
         .into()
+}
+
+/// Fields that Durahub appends to an encoded history event. The SDKs skip fields that they do not know.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct EventExtension {
+    /// For the result of an activity: the time for which the worker had the activity, in microseconds.
+    #[prost(uint64, optional, tag = "50000")]
+    pub run_micros: Option<u64>,
+}
+
+/// Encodes the result of an activity as a history event.
+pub(crate) fn activity_result(now: i64, event: EventType, extension: EventExtension) -> Bytes {
+    let event = wire::HistoryEvent {
+        event_id: NO_ID,
+        timestamp: Some(timestamp(now)),
+        event_type: Some(event),
+    };
+    let mut bytes = Vec::with_capacity(event.encoded_len() + extension.encoded_len());
+    event.encode_raw(&mut bytes);
+    extension.encode_raw(&mut bytes);
+    bytes.into()
 }
 
 /// Encodes `orchestratorStarted`. This event begins a turn and sets the current time of the orchestration.

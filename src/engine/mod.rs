@@ -73,7 +73,7 @@ mod tests;
 pub use apply::{Applied, apply};
 pub use command::{Command, Stamp};
 pub use effect::{Effect, FilterKey};
-pub use event::Event;
+pub use event::{Event, EventExtension};
 pub use limits::InstanceLimits;
 pub use reply::{CommandResult, Rejection, Reply, decode as decode_answer};
 pub use state::{ActionKey, InstanceKey, InstanceRecord, ListCursor, TaskRecord, is_entity};

@@ -21,6 +21,11 @@ pub enum Reply {
         /// Number of the task hub.
         id: u32,
     },
+    /// A job was created.
+    Job {
+        /// Number of the job.
+        number: u32,
+    },
     /// Instances were purged.
     Purged {
         /// Number of purged instances.
@@ -122,6 +127,14 @@ pub enum Rejection {
         /// Maximum number of waiting external events.
         limit: u32,
     },
+    /// A new job would replace a job that has not ended.
+    #[error(
+        "the task hub keeps 100 jobs, and the oldest one has not ended; stop job {oldest} first"
+    )]
+    TooManyJobs {
+        /// Number of the oldest job.
+        oldest: u32,
+    },
     /// The activity already has a result, or its generation no longer exists.
     #[error("task is not open")]
     TaskNotOpen,
@@ -196,6 +209,7 @@ results! {
     41 => Ok Reply::NotTerminated { instances: instances };
     42 => Ok Reply::Progress { done: done };
     62 => Ok Reply::BatchFailed {};
+    80 => Ok Reply::Job { number: count };
     3 => Err Rejection::UnknownCommand {};
     4 => Err Rejection::NotFound { instance: instance };
     5 => Err Rejection::AlreadyExists { instance: instance };
@@ -209,6 +223,7 @@ results! {
     60 => Err Rejection::StaleBatch {};
     61 => Err Rejection::LocksLost { instance: instance };
     63 => Err Rejection::QueueFull { instance: instance, limit: limit };
+    81 => Err Rejection::TooManyJobs { oldest: count };
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 //! A [`View`] is synchronous and returns no errors. A storage error stops the process before the engine sees it, so
 //! the engine needs no error handling for storage.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
@@ -88,6 +89,36 @@ impl View for Overlay<'_> {
                 flow = visit(key, put);
             }
         }
+    }
+}
+
+/// Counts the bytes that a query reads with `get`. Rows can contain payloads, so their number says little about the
+/// time for which a query blocks the writers.
+pub(crate) struct MeteredView<'a> {
+    base: &'a dyn View,
+    bytes: Cell<usize>,
+}
+
+impl<'a> MeteredView<'a> {
+    const BUDGET_BYTES: usize = 1 << 20;
+
+    pub(crate) fn new(base: &'a dyn View) -> MeteredView<'a> {
+        MeteredView { base, bytes: Cell::new(0) }
+    }
+
+    /// Whether the query should end, and let its caller request the rest.
+    pub(crate) fn is_exhausted(&self) -> bool {
+        self.bytes.get() >= Self::BUDGET_BYTES
+    }
+}
+
+impl View for MeteredView<'_> {
+    fn get(&self, key: &[u8]) -> Option<Bytes> {
+        self.base.get(key).inspect(|row| self.bytes.update(|bytes| bytes + row.len()))
+    }
+
+    fn scan(&self, from: &[u8], to: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>) {
+        self.base.scan(from, to, visit);
     }
 }
 

@@ -6,6 +6,7 @@
 //! - fires timers that are due;
 //! - runs the [`outbox`] delivery, which sends messages to other instances;
 //! - runs the [`sweeper`], which deletes the rows of purged instances;
+//! - starts the stored counts of orchestrations ([`counting`]);
 //! - ends terminated orchestrations that no worker ends ([`termination`]).
 //!
 //! A new leader finds all open work in the rows of the partition. Afterwards, the engine reports new work with effects,
@@ -16,6 +17,7 @@
 //! partitions that the node leads. [`hub_deletion`] deletes the rows of deleted task hubs, on the leader of the
 //! metadata group.
 
+mod counting;
 pub(crate) mod hub_deletion;
 pub(crate) mod outbox;
 pub(crate) mod retention;
@@ -69,8 +71,8 @@ impl EffectRouter {
         (Box::new(listener), EffectRouter { effects, metadata_changes: watch::Sender::default() })
     }
 
-    /// Returns a receiver that is notified when a task hub was deleted or a retention time has changed. Sometimes the
-    /// receiver is notified although nothing has changed.
+    /// Returns a receiver that is notified when a task hub was deleted, or when a retention time or a job has changed.
+    /// Sometimes the receiver is notified although nothing has changed.
     pub(crate) fn metadata_changes(&self) -> watch::Receiver<()> {
         self.metadata_changes.subscribe()
     }
@@ -81,8 +83,8 @@ impl EffectRouter {
         let mut effects = self.effects.into_iter();
         if let Some(mut metadata_effects) = effects.next() {
             let dispatcher = dispatch.dispatcher.clone();
-            // The metadata group emits effects on every node, but only for deleted task hubs and changed retention
-            // times.
+            // The metadata group emits effects on every node, but only for deleted task hubs, retention times and
+            // jobs.
             tasks.spawn(async move {
                 while let Some(effects) = metadata_effects.recv().await {
                     self.metadata_changes.send_replace(());
@@ -96,6 +98,7 @@ impl EffectRouter {
             tasks.spawn(PartitionLeader::new(dispatch, partition).run(effects));
         }
         tasks.spawn(dispatch.dispatcher.clone().run_deadlines());
+        tasks.spawn(dispatch.dispatcher.clone().run_load_sampling());
         tasks
     }
 }
@@ -129,6 +132,7 @@ pub(crate) struct PartitionLeader {
     pub(crate) next_due: Option<i64>,
     outbox_delivery: Option<LeaderTask>,
     sweeper: Option<LeaderTask>,
+    counting: Option<LeaderTask>,
     /// The task that ends terminated orchestrations, and the channel to it.
     terminations: Option<(mpsc::UnboundedSender<termination::Terminated>, JoinSet<()>)>,
     /// The in-flight command that fires timers. `Fuse::terminated()` if there is none.
@@ -145,6 +149,7 @@ impl PartitionLeader {
             next_due: None,
             outbox_delivery: None,
             sweeper: None,
+            counting: None,
             terminations: None,
             timer_command: Fuse::terminated(),
         }
@@ -256,6 +261,7 @@ impl PartitionLeader {
             self.dispatcher.terms.set_queue_complete(&self.partition, new_term);
             self.refresh_next_timer();
             let (partition, partitions) = (&self.partition, &self.dispatcher.partitions);
+            self.counting = Some(LeaderTask::start(|_| counting::run(partition.clone())));
             self.sweeper = Some(LeaderTask::start(|wake| sweeper::run(partition.clone(), wake)));
             self.outbox_delivery = Some(LeaderTask::start(|wake| {
                 outbox::run(partitions.clone(), partition.clone(), wake)
@@ -299,6 +305,7 @@ impl PartitionLeader {
         self.timer_command = Fuse::terminated();
         self.outbox_delivery = None;
         self.sweeper = None;
+        self.counting = None;
         self.terminations = None;
         let Dispatcher { partitions, queues, clock, .. } = &*self.dispatcher;
         for hub in queues.hub_ids() {

@@ -3,12 +3,50 @@
 //! Each read is a [`Query`]. If this node has an up-to-date replica, the query runs on its rows. Otherwise the leader
 //! of the partition answers the query. In both cases, the answer includes everything that was committed before the
 //! read. [`read_tree_nodes`] uses several queries if an instance has too many children for one answer.
+//!
+//! The only exception is [`allow_stale_reads`], with which the dashboard shows local rows when the quorum is lost.
 
-use durahub_cluster::Error;
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use durahub_cluster::{Error, GroupId, Leadership};
 
 use super::run_blocking;
 use crate::engine::read::{GetTreeNodes, Query, TreeNode, TreeNodeRef, TreeNodesAnswer};
 use crate::partition::state_machine::{EngineView, Partition};
+
+/// Time after which a read inside [`allow_stale_reads`] stops waiting for the quorum.
+const QUORUM_WAIT: Duration = Duration::from_secs(1);
+
+tokio::task_local! {
+    /// The groups whose local rows the task has read without a quorum. Set only inside [`allow_stale_reads`].
+    static STALE_GROUPS: RefCell<BTreeSet<GroupId>>;
+}
+
+/// Runs `reading`, and lets its reads use the rows of this node if a partition has no quorum. Also returns the groups
+/// for which this has happened. `reading` must not change anything, because its data may be old.
+pub(crate) async fn allow_stale_reads<T>(
+    reading: impl Future<Output = T>,
+) -> (T, BTreeSet<GroupId>) {
+    STALE_GROUPS
+        .scope(RefCell::default(), async { (reading.await, STALE_GROUPS.with(RefCell::take)) })
+        .await
+}
+
+/// Like `Partition::prepare_read`, but accepts the rows of this node if no quorum answers in time.
+async fn prepare_read_or_stale(partition: &Partition) -> Result<bool, Error> {
+    let has_no_leader = *partition.leadership().borrow() == Leadership::Follower { leader: None };
+    let is_stale =
+        has_no_leader || STALE_GROUPS.with(|stale| stale.borrow().contains(&partition.id()));
+    if !is_stale
+        && let Ok(Ok(is_here)) = tokio::time::timeout(QUORUM_WAIT, partition.prepare_read()).await
+    {
+        return Ok(is_here);
+    }
+    STALE_GROUPS.with(|stale| stale.borrow_mut().insert(partition.id()));
+    Ok(true)
+}
 
 /// Runs a query on a thread that may wait for the disk. The answer includes everything that was committed before the
 /// call.
@@ -78,6 +116,15 @@ async fn read_tree_node(
 pub(crate) async fn linearizable_reader(
     partition: &Partition,
 ) -> Result<PartitionReader<'_>, Error> {
+    if STALE_GROUPS.try_with(|_| ()).is_ok()
+        && partition.has_replica()
+        && !partition.is_only_member()
+    {
+        return Ok(PartitionReader {
+            partition,
+            is_here: Box::pin(prepare_read_or_stale(partition)).await?,
+        });
+    }
     Ok(PartitionReader { partition, is_here: partition.prepare_read().await? })
 }
 

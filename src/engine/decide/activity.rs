@@ -5,6 +5,7 @@ use durahub_proto::wire::{self, history_event::EventType};
 
 use super::Plan;
 use crate::engine::command::{CompleteActivity, RecordLostDelivery, TaskId};
+use crate::engine::event::{EventExtension, activity_result};
 use crate::engine::reply::{CommandResult, Rejection, Reply};
 use crate::engine::state::{ActionKey, InstanceKey, TaskRecord};
 use crate::engine::{Event, read};
@@ -28,7 +29,8 @@ pub(crate) fn complete_activity(plan: &mut Plan<'_>, command: CompleteActivity) 
                 result: command.result,
             }),
         };
-        plan.add_event(&at, &mut record, event);
+        let extension = EventExtension { run_micros: command.run_micros };
+        plan.add_to_inbox(&at, &mut record, activity_result(plan.stamp.now, event, extension));
     }
     Ok(Reply::Done)
 }

@@ -10,7 +10,9 @@ use super::Plan;
 use crate::engine::command::{ClearHub, CreateHub, DeleteHub, ForgetHub, SetRetention};
 use crate::engine::reply::{CommandResult, Rejection, Reply};
 use crate::engine::state::keys::Raw;
-use crate::engine::state::tables::{INSTANCES, LAST_HUB, TOMBSTONES};
+use crate::engine::state::tables::{
+    INSTANCES, JOB_PROGRESS, JOBS, LAST_HUB, RUNNING_JOBS, TOMBSTONES,
+};
 use crate::engine::state::{DeletedHubRecord, FORMAT, HubRecord};
 use crate::engine::{Effect, Event, read};
 
@@ -46,6 +48,11 @@ fn delete(plan: &mut Plan<'_>, name: String, hub: &HubRecord) {
     let deleted = plan.stamp.now;
     let id = hub.id;
     plan.push(Event::HubDeleted { hub: DeletedHubRecord { format: FORMAT, id, name, deleted } });
+    let jobs = [JOBS.with(id).range, RUNNING_JOBS.with(id).range];
+    let keys = read::deletable_rows(plan.view, &jobs, usize::MAX, usize::MAX).keys;
+    if !keys.is_empty() {
+        plan.push(Event::RowsDeleted { keys });
+    }
     // Tell all nodes about the deletion now. `HubGone` reaches all of them, because every node has a replica of the
     // metadata group.
     plan.emit(Effect::HubGone { hub: id });
@@ -79,8 +86,8 @@ pub(crate) fn clear_hub(plan: &mut Plan<'_>, command: ClearHub) -> CommandResult
     if !instances.is_empty() {
         return Ok(Reply::Progress { done: false });
     }
-    let entity_ranges = read::entity_ranges(hub);
-    let keys = read::deletable_rows(plan.view, &entity_ranges, ENTITY_ROW_LIMIT, usize::MAX).keys;
+    let ranges = [&read::entity_ranges(hub)[..], &[JOB_PROGRESS.with(hub).range]].concat();
+    let keys = read::deletable_rows(plan.view, &ranges, ENTITY_ROW_LIMIT, usize::MAX).keys;
     let done = keys.is_empty() && TOMBSTONES.with(hub).is_empty(plan.view);
     plan.push(Event::RowsDeleted { keys });
     Ok(Reply::Progress { done })

@@ -6,11 +6,13 @@
 mod actions;
 mod activity;
 mod children;
+mod counts;
 mod deliver;
 mod entity_batch;
 mod entity_calls;
 mod entity_queue;
 mod hubs;
+mod jobs;
 mod limits;
 mod outgoing;
 mod plan;
@@ -61,5 +63,9 @@ pub(super) fn decide(plan: &mut Plan<'_>, command: Command) -> CommandResult {
         Command::ClearHub(command) => hubs::clear_hub(plan, command),
         Command::ForgetHub(command) => hubs::forget_hub(plan, command),
         Command::SetRetention(command) => hubs::set_retention(plan, command),
+        Command::CountInstances(_) => counts::count_instances(plan),
+        Command::CreateJob(command) => jobs::create_job(plan, command),
+        Command::SetJobState(command) => jobs::set_job_state(plan, command),
+        Command::AdvanceJob(command) => jobs::advance_job(plan, &command),
     }
 }

@@ -38,16 +38,25 @@ pub(crate) fn restart(plan: &mut Plan<'_>, command: Restart) -> CommandResult {
     if !record.is_terminal() {
         return Err(Rejection::NotEnded { instance: at.instance });
     }
-    // Only clients restart orchestrations, so the new generation has no parent and no trace context (R4.44, R6.8).
-    let request = wire::CreateInstanceRequest {
-        name: record.name.clone(),
-        version: record.version.clone(),
-        input: read::input(plan.view, &at, &record),
-        tags: record.tags.clone(),
-        ..Default::default()
-    };
+    let request = restart_request(plan, &at, &record);
     create(plan, &at, Some(&record), request, None);
     Ok(Reply::Started { instance: at.instance })
+}
+
+/// Returns the request that starts an orchestration again. Only clients and their jobs restart orchestrations, so the
+/// new generation has no parent and no trace context (R4.44, R6.8).
+pub(super) fn restart_request(
+    plan: &Plan<'_>,
+    at: &InstanceKey,
+    record: &InstanceRecord,
+) -> wire::CreateInstanceRequest {
+    wire::CreateInstanceRequest {
+        name: record.name.clone(),
+        version: record.version.clone(),
+        input: read::input(plan.view, at, record),
+        tags: record.tags.clone(),
+        ..Default::default()
+    }
 }
 
 /// Handles a message that starts an orchestration. The sender is an orchestration (the parent) or an entity. If an

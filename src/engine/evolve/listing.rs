@@ -2,10 +2,9 @@
 
 use bytes::Bytes;
 
-use crate::engine::state::keys::Value;
 use crate::engine::state::tables::{INSTANCES, INSTANCES_BY_CREATION, INSTANCES_BY_END};
 use crate::engine::state::{InstanceKey, InstanceRecord};
-use crate::engine::view::{Changes, View};
+use crate::engine::view::{Changes, Overlay, View};
 
 /// Writes the record of an instance. The index rows change only if the status has changed.
 pub(super) fn write_record(
@@ -19,23 +18,23 @@ pub(super) fn write_record(
     }
     // The engine must read the old record to find the old index rows. Status changes are rare, so this read costs
     // little.
-    delete_index_rows(view, at, changes);
+    let old = delete_index_rows(view, at, changes);
+    super::counts::replace(view, at, old.as_ref(), Some(record), changes);
     changes.extend(index_rows(at, record).map(|key| (key, Some(Bytes::new()))));
     let record = InstanceRecord { indexed_status: Some(record.status), ..record.clone() };
     INSTANCES.put(changes, at, &record);
 }
 
 /// Deletes the index rows of an instance. To find them, this function reads the instance record. If the same command
-/// has already changed the record, the function uses the changed one.
-pub(super) fn delete_index_rows(view: &dyn View, at: &InstanceKey, changes: &mut Changes) {
-    let key = INSTANCES.key(at);
-    let stored = match changes.get(&key) {
-        Some(changed) => changed.clone(),
-        None => view.get(&key),
-    };
-    if let Some(old) = stored.map(InstanceRecord::from_row) {
-        changes.extend(index_rows(at, &old).map(|key| (key, None)));
-    }
+/// has already changed the record, the function uses the changed one. Returns this record.
+pub(super) fn delete_index_rows(
+    view: &dyn View,
+    at: &InstanceKey,
+    changes: &mut Changes,
+) -> Option<InstanceRecord> {
+    let old = INSTANCES.get(&Overlay::new(view, changes), at)?;
+    changes.extend(index_rows(at, &old).map(|key| (key, None)));
+    Some(old)
 }
 
 /// Returns the keys of an instance in the indexes for lists of orchestrations. Returns no keys for an entity.

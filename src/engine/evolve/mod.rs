@@ -1,5 +1,6 @@
 //! Turns events into row changes. This module takes no decisions.
 
+mod counts;
 mod entities;
 pub(super) mod listing;
 mod removal;
@@ -8,11 +9,11 @@ use bytes::Bytes;
 
 use super::Event;
 use super::state::tables::{
-    CHILDREN, CLOSED_HUBS, DELETED_HUBS, DELIVERED, DUE_TIMERS, ENTITY_QUEUES, ENTITY_STATES,
-    HISTORY, HUBS, INBOX, LAST_HUB, LOCK_REQUEST, LOCK_REQUESTS, OUTBOX, REQUEST_IDS, TASKS,
-    TIMERS, TOMBSTONES,
+    CHILDREN, CLOSED_HUBS, COUNT_CURSOR, DELETED_HUBS, DELIVERED, DUE_TIMERS, ENTITY_QUEUES,
+    ENTITY_STATES, HISTORY, HUBS, INBOX, JOB_PROGRESS, JOBS, LAST_HUB, LOCK_REQUEST, LOCK_REQUESTS,
+    OUTBOX, REQUEST_IDS, RUNNING_JOBS, TASKS, TIMERS, TOMBSTONES,
 };
-use super::state::{ChunkWriter, DeliveredRecord, FORMAT, QueueRecord, QueuedRequest};
+use super::state::{ChunkWriter, DeliveredRecord, FORMAT, JobState, QueueRecord, QueuedRequest};
 use super::view::{Changes, View};
 
 /// Adds the row changes of one event to `changes`. Changes of later events replace those of earlier events.
@@ -93,6 +94,23 @@ pub(crate) fn evolve(view: &dyn View, event: &Event, changes: &mut Changes) {
         }
         Event::RequestSeen { at, period, id } => {
             REQUEST_IDS.put(changes, (at.hub, period, &at.instance, id), &());
+        }
+        Event::InstancesCounted { instances, cursor } => {
+            for (hub, status, name) in instances {
+                counts::add(view, *hub, name, &[(*status, 1)], changes);
+            }
+            COUNT_CURSOR.put(changes, (), cursor);
+        }
+        Event::JobWritten { job } => {
+            let key = (job.spec.filter.hub, job.number);
+            JOBS.put(changes, key, job);
+            match job.state() {
+                JobState::Running => RUNNING_JOBS.put(changes, key, &()),
+                _ => RUNNING_JOBS.delete(changes, key),
+            }
+        }
+        Event::JobAdvanced { hub, number, progress } => {
+            JOB_PROGRESS.put(changes, (hub, number), progress)
         }
         Event::RowsDeleted { keys } => delete(keys, changes),
     }

@@ -1,6 +1,6 @@
 //! Deletes all rows of an instance or of a generation, or marks them with a tombstone for later deletion.
 
-use super::listing;
+use super::{counts, listing};
 use crate::engine::read;
 use crate::engine::state::keys::KeyRange;
 use crate::engine::state::tables::{INSTANCES, TOMBSTONES};
@@ -16,7 +16,8 @@ pub(super) fn remove_instance(
     later: bool,
     changes: &mut Changes,
 ) {
-    listing::delete_index_rows(view, at, changes);
+    let old = listing::delete_index_rows(view, at, changes);
+    counts::replace(view, at, old.as_ref(), None, changes);
     INSTANCES.delete(changes, at);
     if later {
         store_tombstone(&Tombstone { at: at.clone(), generation, whole: true }, changes);

@@ -94,3 +94,61 @@ pub(crate) fn completion(
         _ => None,
     }
 }
+
+/// Maximum length of an excerpt, in characters.
+const EXCERPT_LENGTH: usize = 200;
+
+/// Number of events at the end of a history that can contain the cause of a failure.
+const CAUSE_EVENTS: usize = 16;
+
+/// Whether an SDK uses this error type to pass on the error of a step.
+pub fn wraps_step_error(error_type: &str) -> bool {
+    error_type.contains("TaskFailed")
+}
+
+/// Removes the module from an error type, so that `builtins.KeyError` becomes `KeyError`.
+pub fn short_error_type(error_type: &str) -> &str {
+    excerpt(error_type).rsplit('.').find(|part| !part.is_empty()).unwrap_or_default()
+}
+
+/// Returns the beginning of a text of any length, for a list.
+pub fn excerpt(text: &str) -> &str {
+    text.char_indices().nth(EXCERPT_LENGTH).map_or(text, |(end, _)| &text[..end])
+}
+
+/// Returns the beginning of the type and of the message of the error that has made an orchestration fail.
+///
+/// The SDKs wrap the error of a step in a type such as `TaskFailedError`, which would make all failures look the same.
+/// So the function returns the inner error, or else the error of the last step that has failed in the last turn.
+pub(super) fn failure_excerpt(
+    view: &dyn View,
+    at: &InstanceKey,
+    record: &InstanceRecord,
+) -> Option<wire::TaskFailureDetails> {
+    if record.status() != wire::OrchestrationStatus::Failed {
+        return None;
+    }
+    let Raw(row) = HISTORY.get(view, (at, record.generation, record.last_chunk))?;
+    let events: Vec<_> = ChunkEvents::of(row).collect();
+    let mut failures =
+        events.iter().rev().take(CAUSE_EVENTS).filter_map(|event| match event_type(event)? {
+            EventType::ExecutionCompleted(it) => Some(it.failure_details.unwrap_or_default()),
+            EventType::TaskFailed(it) => it.failure_details,
+            EventType::SubOrchestrationInstanceFailed(it) => it.failure_details,
+            EventType::EntityOperationFailed(it) => it.failure_details,
+            _ => None,
+        });
+    let mut failure = failures.next()?;
+    while wraps_step_error(&failure.error_type)
+        && let Some(cause) =
+            failure.inner_failure.take().map(|inner| *inner).or_else(|| failures.next())
+    {
+        failure = cause;
+    }
+    Some(wire::TaskFailureDetails {
+        error_type: excerpt(&failure.error_type).to_owned(),
+        error_message: excerpt(&failure.error_message).to_owned(),
+        is_non_retriable: failure.is_non_retriable,
+        ..Default::default()
+    })
+}

@@ -1,6 +1,8 @@
 //! Queries: functions that read the rows of a partition through a [`View`](super::View). They change nothing.
 
 mod actions;
+mod counts;
+mod details;
 mod entities;
 mod entity;
 mod entity_locks;
@@ -8,6 +10,7 @@ mod history;
 mod hubs;
 mod inbox;
 mod instance;
+mod jobs;
 mod list;
 mod open_steps;
 mod open_work;
@@ -18,6 +21,8 @@ mod tree;
 mod turn;
 
 pub use actions::{children, next_due, task};
+pub use counts::{COUNTED_NAMES_MAX, CountsAnswer, GetCounts, counts_are_complete};
+pub use details::{DetailsAnswer, GetDetails};
 pub use entities::{EntityListFilter, EntitySlice, ListedEntity, metadata};
 #[cfg(test)]
 pub(crate) use entity::queue;
@@ -32,8 +37,10 @@ pub(crate) use hubs::hub_closed;
 pub use hubs::{deleted_hubs, has_instances, hub, hubs};
 pub(crate) use inbox::{first_event, first_position, inbox, inbox_positions};
 pub(crate) use instance::{active, completion, input};
-pub use instance::{head, state};
-pub use list::{ListFilter, ListOrder, ListSlice, list, listed_state, newest_first};
+pub use instance::{excerpt, head, short_error_type, state, wraps_step_error};
+pub use jobs::{GetJobs, JobsAnswer, running_jobs};
+pub(crate) use list::listed_record;
+pub use list::{ListFilter, ListOrder, ListSlice, TimeRange, list, listed_state, newest_first};
 pub use open_steps::{OpenActivity, OpenCall, OpenSteps, RepeatedFailure};
 pub use open_work::{OpenItem, OpenWorkScan, open_work};
 pub(crate) use outbox::delivered;

@@ -72,6 +72,9 @@ pub struct OpenActivity {
     /// Time at which the activity was scheduled, in nanoseconds since the Unix epoch.
     #[prost(int64, tag = "3")]
     pub since: i64,
+    /// Id of the history event that has scheduled the activity. Older versions never set this field.
+    #[prost(int32, optional, tag = "4")]
+    pub task_id: Option<i32>,
 }
 
 /// An entity operation without a result.
@@ -119,7 +122,7 @@ pub(super) fn open_steps(view: &dyn View, at: &InstanceKey, record: &InstanceRec
     TASKS.with((at, generation)).visit(view, |item, task| {
         bytes += task.encoded_len();
         let (number, name, since) = (item.number, task.name, task.scheduled);
-        steps.activities.push(OpenActivity { number, name, since });
+        steps.activities.push(OpenActivity { number, name, since, task_id: Some(task.task_id) });
         continue_if(steps.activities.len() < STEPS_MAX && bytes < ACTIVITY_BYTES)
     });
     let timers = TIMERS.with((at, generation)).limit(ROWS_MAX).values(view).into_iter();
@@ -291,7 +294,8 @@ mod tests {
                 ..Default::default()
             };
             let (task, failure) = (task_id(&scheduled[0]), Some(details));
-            let failed = command::CompleteActivity { task, result: None, failure };
+            let failed =
+                command::CompleteActivity { task, result: None, failure, run_micros: None };
             partition.propose(Command::CompleteActivity(failed));
             scheduled = run_turn(&mut partition, vec![schedule_activity(attempt + 1)]);
             let expected = RepeatedFailure {

@@ -7,10 +7,12 @@
 //! in the task row of an activity, or in a message to another instance.
 
 mod child;
+mod counts;
 mod entity;
 pub(crate) mod history_chunk;
 mod hub;
 mod instance;
+mod job;
 pub(crate) mod keys;
 pub mod message;
 pub(crate) mod tables;
@@ -19,6 +21,7 @@ mod timer;
 pub(crate) mod tombstone;
 
 pub use child::ChildRecord;
+pub use counts::{CountCursor, CountsRecord};
 pub use entity::{
     CriticalSection, EntityRecord, GenerationRef, Lock, LockOwner, LockRequest, Operation,
     QueueLane, QueuePosition, QueueRecord, QueuedRequest, entity_id, entity_name,
@@ -26,6 +29,10 @@ pub use entity::{
 pub(crate) use history_chunk::{ChunkEvents, ChunkWriter};
 pub use hub::{DeletedHubRecord, HubRecord, RetentionRecord};
 pub use instance::{InstanceRecord, Suspension, TerminationCascade, is_terminal};
+pub use job::{
+    JOBS_KEPT, JobAction, JobProgress, JobRecord, JobSpec, JobState, SKIPPED_KEPT, SkipReason,
+    SkippedInstance,
+};
 pub use keys::{ActionKey, InstanceKey, ListCursor, is_entity};
 pub use message::{DeliveredRecord, MessageRecord};
 pub use task::TaskRecord;

@@ -5,9 +5,9 @@
 
 use super::keys::{Raw, Table};
 use super::{
-    ActionKey, ChildRecord, DeletedHubRecord, DeliveredRecord, EntityRecord, HubRecord,
-    InstanceKey, InstanceRecord, ListCursor, LockOwner, MessageRecord, Position, QueuePosition,
-    QueueRecord, TaskRecord, TimerRecord,
+    ActionKey, ChildRecord, CountCursor, CountsRecord, DeletedHubRecord, DeliveredRecord,
+    EntityRecord, HubRecord, InstanceKey, InstanceRecord, JobProgress, JobRecord, ListCursor,
+    LockOwner, MessageRecord, Position, QueuePosition, QueueRecord, TaskRecord, TimerRecord,
 };
 
 /// Task hubs by name.
@@ -16,6 +16,10 @@ pub(crate) static HUBS: Table<String, HubRecord> = Table::new(&[0x01]);
 pub(crate) static LAST_HUB: Table<(), Raw> = Table::new(&[0x02]);
 /// Deleted task hubs by number.
 pub(crate) static DELETED_HUBS: Table<u32, DeletedHubRecord> = Table::new(&[0x03]);
+/// Jobs by task hub and number.
+pub(crate) static JOBS: Table<(u32, u32), JobRecord> = Table::new(&[0x04]);
+/// Index of the running jobs.
+pub(crate) static RUNNING_JOBS: Table<(u32, u32), ()> = Table::new(&[0x05]);
 
 /// Orchestrations.
 pub(crate) static INSTANCES: Table<InstanceKey, InstanceRecord> = Table::new(&[0x10]);
@@ -68,6 +72,15 @@ pub(crate) static LOCK_REQUESTS: Table<(InstanceKey, u8, LockOwner), Position> =
 /// Second field in the keys of [`LOCK_REQUESTS`]. In the keys of [`ENTITY_QUEUES`], the second field is the lane, 0 or
 /// 1.
 pub(crate) const LOCK_REQUEST: u8 = 2;
+
+/// One row: the progress of `CountInstances`. Without this row, the partition stores no counts.
+pub(crate) static COUNT_CURSOR: Table<(), CountCursor> = Table::new(&[0x20]);
+/// Numbers of orchestrations by task hub.
+pub(crate) static HUB_COUNTS: Table<u32, CountsRecord> = Table::new(&[0x21]);
+/// Numbers of orchestrations by task hub and name.
+pub(crate) static NAME_COUNTS: Table<(u32, String), CountsRecord> = Table::new(&[0x22]);
+/// Progress of jobs in this partition, by task hub and job number.
+pub(crate) static JOB_PROGRESS: Table<(u32, u32), JobProgress> = Table::new(&[0x23]);
 
 /// Index for lists of orchestrations: task hub, number of the status, and position in the list. A list of several
 /// statuses merges the rows of these statuses. Entities are in other indexes.

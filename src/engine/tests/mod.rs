@@ -5,13 +5,16 @@
 //! - [`message_simulation`] and [`lock_simulation`] run several partitions with faulty deliveries between them.
 //! - [`payloads`] checks that the engine does not change texts, tags and failures on their way to a worker.
 //! - [`instance_limits`] checks that an instance that reaches a limit fails or accepts no further events.
+//! - [`counts`] compares the stored counts with the instances. [`jobs`] repeats and reorders the steps of jobs.
 //! - [`golden`] checks that the encodings of commands, stored records, queries and replies never change.
 
 pub(crate) mod builders;
 pub(crate) mod counting_partition;
+mod counts;
 mod golden;
 mod index_checks;
 mod instance_limits;
+mod jobs;
 mod lock_simulation;
 mod message_simulation;
 pub(crate) mod partition;

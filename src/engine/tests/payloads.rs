@@ -70,8 +70,12 @@ fn texts_pass_unchanged_everywhere() {
         let task = read::task(&partition.rows, &item).expect("the activity is open");
         assert_eq!(task.input, text, "R3.35");
 
-        let result =
-            command::CompleteActivity { task: task_id(&item), result: text.clone(), failure: None };
+        let result = command::CompleteActivity {
+            task: task_id(&item),
+            result: text.clone(),
+            failure: None,
+            run_micros: None,
+        };
         partition.propose(Command::CompleteActivity(result));
         partition.propose(suspend("a", text.clone()));
         partition.propose(resume("a", text.clone()));
@@ -245,7 +249,12 @@ fn failure_details_pass_unchanged() {
     partition.start(start_request("a"));
     let outcome = partition.complete_turn(&turn(&partition).id, vec![schedule_activity(1)]);
     let task = task_id(&outcome.ready_activities()[0]);
-    let failed = command::CompleteActivity { task, result: None, failure: Some(failure.clone()) };
+    let failed = command::CompleteActivity {
+        task,
+        result: None,
+        failure: Some(failure.clone()),
+        run_micros: None,
+    };
     partition.propose(Command::CompleteActivity(failed));
     let second = turn(&partition);
     let failure_details = Some(failure.clone());

@@ -10,16 +10,16 @@ use std::collections::{BTreeMap, VecDeque};
 
 use durahub_proto::wire::{self, OrchestrationStatus};
 
-use super::instance::{head, state_of};
+use super::instance::{excerpt, failure_excerpt, head, short_error_type, state_of};
 use crate::engine::state::keys::{Rows, TextPrefix};
 use crate::engine::state::tables::{INSTANCES, INSTANCES_BY_CREATION, INSTANCES_BY_END, ListIndex};
 use crate::engine::state::{InstanceKey, InstanceRecord, ListCursor, is_terminal};
-use crate::engine::view::{View, continue_if};
+use crate::engine::view::{MeteredView, View, continue_if};
 
 /// Number of index rows that a query reads at once for each status.
 const SCAN_ROWS: usize = 8;
-/// Maximum number of instance records that a slice reads. A list by time reads these records only if it is filtered by
-/// name, tags, parent or last update.
+/// Maximum number of instance records that a slice reads. A list by time reads these records only if its filter tests
+/// a field that the index does not contain.
 const RECORDS_MAX: usize = 128;
 
 /// Order of a list of orchestrations. The numbers of the variants never change, because page tokens and queries of
@@ -71,6 +71,46 @@ pub struct ListFilter {
     /// Lists only orchestrations whose last update was before this time, in nanoseconds since the Unix epoch.
     #[prost(int64, optional, tag = "10")]
     pub updated_before: Option<i64>,
+    /// Lists only orchestrations with one of these ids, which must be sorted. Only a list by id supports them.
+    #[prost(string, repeated, tag = "11")]
+    pub ids: Vec<String>,
+    /// Lists only orchestrations with this version. The empty text also matches an unset version.
+    #[prost(string, optional, tag = "12")]
+    pub version: Option<String>,
+    /// Lists only orchestrations that have failed with this error type. The type may omit its module.
+    #[prost(string, optional, tag = "13")]
+    pub error_type: Option<String>,
+    /// True lists only orchestrations without a parent. False lists only child orchestrations.
+    #[prost(bool, optional, tag = "14")]
+    pub is_root: Option<bool>,
+    /// Range for the time to which `from` and `before` do not apply: the time of creation for [`ListOrder::Ended`],
+    /// otherwise the time of completion.
+    #[prost(message, optional, tag = "15")]
+    pub other_time: Option<TimeRange>,
+    /// Omits orchestrations that were created, or have ended, at this time or later. In nanoseconds since the Unix
+    /// epoch.
+    #[prost(int64, optional, tag = "16")]
+    pub as_of: Option<i64>,
+}
+
+/// A range of times in nanoseconds since the Unix epoch. An unset field is no limit.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct TimeRange {
+    /// The first time in the range.
+    #[prost(int64, optional, tag = "1")]
+    pub from: Option<i64>,
+    /// The first time after the range.
+    #[prost(int64, optional, tag = "2")]
+    pub before: Option<i64>,
+}
+
+impl TimeRange {
+    fn contains(self, time: Option<i64>) -> bool {
+        time.is_some_and(|time| {
+            self.from.is_none_or(|from| time >= from)
+                && self.before.is_none_or(|before| time < before)
+        })
+    }
 }
 
 /// A part of a list of orchestrations.
@@ -89,6 +129,9 @@ pub struct ListSlice {
     /// request for this order.
     #[prost(bool, tag = "4")]
     pub newest_first: bool,
+    /// Whether the query has applied an extended filter ([`ListFilter::is_extended`]).
+    #[prost(bool, tag = "5")]
+    pub extended_filter: bool,
 }
 
 impl ListFilter {
@@ -103,23 +146,41 @@ impl ListFilter {
             && (self.order() != ListOrder::Ended || is_terminal(status))
     }
 
-    /// Whether an orchestration currently meets the conditions.
-    pub fn matches(&self, at: &InstanceKey, record: &InstanceRecord) -> bool {
-        let time = match self.order() {
-            ListOrder::Ended => record.completed,
-            ListOrder::Created | ListOrder::Id => Some(record.created),
+    /// Whether the filter has conditions that older versions ignore, and that the sender cannot check itself.
+    pub fn is_extended(&self) -> bool {
+        !self.ids.is_empty()
+            || self.version.is_some()
+            || self.error_type.is_some()
+            || self.is_root.is_some()
+            || self.other_time.is_some()
+            || self.as_of.is_some()
+    }
+
+    /// Whether an orchestration currently meets the conditions. Jobs replicate the result, so the meaning of a
+    /// condition must never change.
+    pub fn matches(&self, view: &dyn View, at: &InstanceKey, record: &InstanceRecord) -> bool {
+        let (time, other_time) = match self.order() {
+            ListOrder::Ended => (record.completed, Some(record.created)),
+            ListOrder::Created | ListOrder::Id => (Some(record.created), record.completed),
         };
-        let in_time = time.is_some_and(|time| {
-            self.from.is_none_or(|from| time >= from)
-                && self.before.is_none_or(|before| time < before)
-        });
-        in_time
+        let has_error = |wanted: &String| {
+            failure_excerpt(view, at, record).is_some_and(|it| {
+                it.error_type == excerpt(wanted) || short_error_type(&it.error_type) == wanted
+            })
+        };
+        TimeRange { from: self.from, before: self.before }.contains(time)
+            && self.other_time.is_none_or(|range| range.contains(other_time))
+            && self.as_of.is_none_or(|as_of| record.completed.unwrap_or(record.created) < as_of)
+            && (self.ids.is_empty() || self.ids.contains(&at.instance))
             && !at.is_entity()
             && at.instance.starts_with(&self.prefix)
             && self.includes_status(record.status())
             && self.includes_name_and_tags(&record.name, &record.tags)
             && self.includes_parent(record.parent_instance())
             && self.includes_update(record.updated)
+            && self.version.as_ref().is_none_or(|version| version == record.filter_version())
+            && self.is_root.is_none_or(|is_root| is_root == record.parent.is_none())
+            && self.error_type.as_ref().is_none_or(has_error)
     }
 
     /// Whether `name` and `tags` match the filter.
@@ -138,13 +199,13 @@ impl ListFilter {
         self.updated_before.is_none_or(|before| updated < before)
     }
 
-    /// Whether the filter tests a field that only the instance record has: name, tags, parent or time of the last
-    /// update.
+    /// Whether the filter tests a field that only the instance record has.
     fn needs_record(&self) -> bool {
         !self.name.is_empty()
             || !self.tags.is_empty()
             || !self.parent.is_empty()
             || self.updated_before.is_some()
+            || self.is_extended()
     }
 
     /// Position of an orchestration in this list.
@@ -199,15 +260,29 @@ pub fn listed_state(
     Some(state_of(view, &at, record, payloads))
 }
 
+/// Like [`listed_state`], but the only payloads are the beginnings of the custom status and of the error.
+pub(super) fn listed_excerpt(
+    view: &dyn View,
+    list: &ListFilter,
+    cursor: &ListCursor,
+) -> Option<wire::OrchestrationState> {
+    let (at, record) = listed_record(view, list, cursor)?;
+    Some(wire::OrchestrationState {
+        custom_status: record.custom_status.as_ref().map(|status| excerpt(status.as_str()).into()),
+        failure_details: failure_excerpt(view, &at, &record),
+        ..state_of(view, &at, record, false)
+    })
+}
+
 /// Returns the record of an orchestration if it meets the conditions of the list and has this position in the list.
-fn listed_record(
+pub(crate) fn listed_record(
     view: &dyn View,
     list: &ListFilter,
     cursor: &ListCursor,
 ) -> Option<(InstanceKey, InstanceRecord)> {
     let at = InstanceKey::new(list.hub, cursor.instance.clone());
     let record = head(view, &at)?;
-    let is_listed = list.matches(&at, &record) && list.cursor(&at, &record) == *cursor;
+    let is_listed = list.matches(view, &at, &record) && list.cursor(&at, &record) == *cursor;
     is_listed.then_some((at, record))
 }
 
@@ -359,7 +434,8 @@ fn by_time(
         .collect();
     let mut slice = ListSlice { newest_first, ..Default::default() };
     let (mut reached, mut records) = (None, 0);
-    while slice.cursors.len() < limit && records < RECORDS_MAX {
+    let view = &MeteredView::new(view);
+    while slice.cursors.len() < limit && records < RECORDS_MAX && !view.is_exhausted() {
         let mut first: Option<(usize, ListCursor)> = None;
         for (index, scan) in scans.iter_mut().enumerate() {
             if let Some(cursor) = scan.peek(view, &mut slice.rows)
@@ -395,14 +471,26 @@ fn by_id(
     limit: usize,
 ) -> ListSlice {
     let mut slice = ListSlice::default();
+    if !list.ids.is_empty() {
+        let cursors = list.ids.iter().map(|id| ListCursor { time: 0, instance: id.clone() });
+        let unread = cursors.filter(|cursor| Some(cursor) > after).inspect(|_| slice.rows += 1);
+        slice.cursors = unread
+            .filter(|cursor| listed_record(view, list, cursor).is_some())
+            .take(limit)
+            .collect();
+        slice.reached = slice.cursors.last().filter(|_| slice.cursors.len() == limit).cloned();
+        return slice;
+    }
+    let view = &MeteredView::new(view);
     let rows = INSTANCES.with((list.hub, TextPrefix(&list.prefix)));
     rows.after(after.map(|after| (list.hub, &after.instance))).visit(view, |at, record| {
         slice.rows += 1;
         let cursor = list.cursor(&at, &record);
-        if list.matches(&at, &record) {
+        if list.matches(view, &at, &record) {
             slice.cursors.push(cursor.clone());
         }
-        let is_full = slice.cursors.len() >= limit || slice.rows >= limit as u64 * 4;
+        let is_full =
+            slice.cursors.len() >= limit || slice.rows >= limit as u64 * 4 || view.is_exhausted();
         slice.reached = is_full.then_some(cursor);
         continue_if(!is_full)
     });

@@ -12,11 +12,11 @@ use durahub_proto::wire;
 use prost::Message as _;
 
 use super::{
-    EntityListFilter, EntityLock, EntitySlice, HistoryPart, ListFilter, ListSlice, OpenSteps,
-    TreeNode, TreeNodeRef,
+    CountsAnswer, DetailsAnswer, EntityListFilter, EntityLock, EntitySlice, GetCounts, GetDetails,
+    GetJobs, HistoryPart, JobsAnswer, ListFilter, ListSlice, OpenSteps, TreeNode, TreeNodeRef,
 };
 use crate::engine::state::{InstanceKey, InstanceRecord, ListCursor};
-use crate::engine::view::View;
+use crate::engine::view::{MeteredView, View};
 
 /// Format version that this build sends with each query.
 const VERSION: u32 = 1;
@@ -43,7 +43,7 @@ pub trait Query: Clone + Send + Sync + 'static {
 struct Envelope {
     #[prost(uint32, tag = "1")]
     version: u32,
-    #[prost(oneof = "AnyQuery", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11")]
+    #[prost(oneof = "AnyQuery", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14")]
     query: Option<AnyQuery>,
 }
 
@@ -91,6 +91,9 @@ queries! {
     Locks(ListLocks) => LocksAnswer, "9";
     Tree(GetTreeNodes) => TreeNodesAnswer, "10";
     Hub(GetHubUsage) => HubUsage, "11";
+    Counts(GetCounts) => CountsAnswer, "12";
+    Details(GetDetails) => DetailsAnswer, "13";
+    Jobs(GetJobs) => JobsAnswer, "14";
 }
 
 impl AnyQuery {
@@ -193,7 +196,8 @@ pub struct ListInstances {
 impl ListInstances {
     fn answer(&self, view: &dyn View) -> ListSlice {
         let read = if self.newest_first { super::newest_first } else { super::list };
-        read(view, &self.list, self.after.as_ref(), self.limit as usize)
+        let slice = read(view, &self.list, self.after.as_ref(), self.limit as usize);
+        ListSlice { extended_filter: self.list.is_extended(), ..slice }
     }
 }
 
@@ -209,6 +213,9 @@ pub struct GetListedStates {
     /// Whether the response includes the inputs, outputs, custom statuses and failure details.
     #[prost(bool, tag = "3")]
     pub payloads: bool,
+    /// Whether the response includes the beginnings of the custom statuses and errors, instead of all payloads.
+    #[prost(bool, tag = "4")]
+    pub excerpts: bool,
 }
 
 /// Response to [`GetListedStates`]. The states are in the requested order. The response contains at least one state
@@ -224,11 +231,15 @@ pub struct ListedStates {
 impl GetListedStates {
     fn answer(&self, view: &dyn View) -> ListedStates {
         let (mut states, mut bytes) = (Vec::new(), 0);
+        let metered = MeteredView::new(view);
         for cursor in &self.cursors {
-            if bytes >= STATES_BYTES {
+            if bytes >= STATES_BYTES || metered.is_exhausted() {
                 break;
             }
-            let state = super::listed_state(view, &self.list, cursor, self.payloads);
+            let state = match self.excerpts {
+                true => super::list::listed_excerpt(&metered, &self.list, cursor),
+                false => super::listed_state(view, &self.list, cursor, self.payloads),
+            };
             bytes += state.as_ref().map_or(0, prost::Message::encoded_len);
             states.push(StateAnswer { state, too_large: None });
         }

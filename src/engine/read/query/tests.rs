@@ -70,7 +70,12 @@ fn local_and_remote_queries_have_the_same_result() {
             ListInstances { list: list.clone(), after: None, limit: 20, newest_first: false },
         );
         assert_eq!((slice.cursors.len(), slice.reached), (count, None), "{list:?}");
-        let listed = GetListedStates { list: list.clone(), cursors: slice.cursors, payloads: true };
+        let listed = GetListedStates {
+            list: list.clone(),
+            cursors: slice.cursors,
+            payloads: true,
+            excerpts: false,
+        };
         assert_eq!(ask(rows, listed).states.len(), count);
         let first = ask(
             rows,
@@ -111,11 +116,11 @@ fn a_response_contains_at_least_one_state_and_has_a_limited_size() {
         .run(&partition.rows)
         .cursors;
     assert_eq!(cursors.len(), 5);
-    let all = GetListedStates { list, cursors: cursors.clone(), payloads: true };
+    let all = GetListedStates { list, cursors: cursors.clone(), payloads: true, excerpts: false };
     assert_eq!(all.run(&partition.rows).states.len(), 3);
     let without = GetListedStates { payloads: false, ..all.clone() };
     assert_eq!(without.run(&partition.rows).states.len(), 5);
-    let rest = GetListedStates { cursors: cursors[3..].to_vec(), ..all };
+    let rest = GetListedStates { excerpts: false, cursors: cursors[3..].to_vec(), ..all };
     assert_eq!(rest.run(&partition.rows).states.len(), 2);
 }
 
@@ -182,7 +187,12 @@ fn queries_of_newer_versions_are_not_answered() {
 
     let list = ListFilter { hub: 1, order: 1, ..Default::default() };
     let ask = |list: ListFilter| {
-        let listed = GetListedStates { list: list.clone(), cursors: Vec::new(), payloads: false };
+        let listed = GetListedStates {
+            list: list.clone(),
+            cursors: Vec::new(),
+            payloads: false,
+            excerpts: false,
+        };
         let slice = ListInstances { list, after: None, limit: 9, newest_first: false };
         [slice.into_bytes(), listed.into_bytes()].map(|query| answer(&rows, &query).is_some())
     };

@@ -89,9 +89,11 @@ pub(crate) fn table() -> Vec<Entry> {
             task: task(),
             result: Some("out".into()),
             failure: Some(failure()),
+            run_micros: Some(1500),
             ..Default::default()
         }, &[
             "08012a24 0a0f080712026f31188080808080202005 12050a036f7574 1a0a0a044f6f707312026e6f",
+            "08012a27 0a0f080712026f31188080808080202005 12050a036f7574 1a0a0a044f6f707312026e6f 20dc0b",
         ]),
         command(Command::RecordLostDelivery, RecordLostDelivery { task: task(), lost_deliveries: 3, ..Default::default() }, &[
             "0801b20413 0a0f080712026f31188080808080202005 1003",
@@ -166,7 +168,7 @@ pub(crate) fn table() -> Vec<Entry> {
             ..Default::default()
         }, &["0801d2011b 0a0764656661756c74 120408e8a705 1a0408e8a705 220408e8a705"]),
     ];
-    entries.extend(entities::commands());
+    entries.extend(entities::commands());entries.extend(super::dashboard::commands());
     entries
 }
 

@@ -19,6 +19,7 @@
 
 mod bytes;
 mod commands;
+mod dashboard;
 mod entities;
 mod queries;
 mod records;
@@ -88,6 +89,7 @@ fn tables() -> Vec<Entry> {
         entities::records(),
         records::answers(),
         queries::table(),
+        dashboard::records(),
     ];
     tables.into_iter().flatten().collect()
 }

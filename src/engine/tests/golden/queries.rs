@@ -39,11 +39,12 @@ fn list() -> ListFilter {
         tags: [("t".to_owned(), "v".to_owned())].into(),
         parent: "p".into(),
         updated_before: Some(4),
+        ..Default::default()
     }
 }
 
 fn open_activity() -> OpenActivity {
-    OpenActivity { number: 1, name: "A".into(), since: 2 }
+    OpenActivity { number: 1, name: "A".into(), since: 2, task_id: None }
 }
 
 fn open_call() -> OpenCall {
@@ -182,6 +183,7 @@ pub(crate) fn table() -> Vec<Entry> {
                 reached: Some(cursor()),
                 rows: 3,
                 newest_first: true,
+                extended_filter: false,
             },
             &[
                 "0a0f08fbffffffffffffffff0112026f31 120f08fbffffffffffffffff0112026f31 1803",
@@ -189,7 +191,12 @@ pub(crate) fn table() -> Vec<Entry> {
             ],
         ),
         record(
-            GetListedStates { list: list(), cursors: vec![cursor()], payloads: true },
+            GetListedStates {
+                list: list(),
+                cursors: vec![cursor()],
+                payloads: true,
+                excerpts: false,
+            },
             &[
                 "0a0f080110021a0201032002280332016f 120f08fbffffffffffffffff0112026f31 1801",
                 "0a12080110021a0201032002280332016f3a014f 120f08fbffffffffffffffff0112026f31 1801",

@@ -275,6 +275,8 @@ pub(crate) fn answers() -> Vec<Entry> {
         answer(Err(Rejection::LocksLost { instance: instance() }), &["083d 12026f31"]),
         answer(Err(Rejection::QueueFull { instance: instance(), limit: 9 }), &["083f 12026f31 900309"]),
         answer(Err(Rejection::InboxFull { instance: instance(), limit: 9 }), &["0832 12026f31 900309"]),
+        answer(Ok(Reply::Job { number: 9 }), &["0850 c00209"]),
+        answer(Err(Rejection::TooManyJobs { oldest: 9 }), &["0851 c00209"]),
     ]
 }
 

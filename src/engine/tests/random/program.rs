@@ -334,7 +334,12 @@ impl Program {
             return;
         }
         self.counts.add("result", 1);
-        let again = command::CompleteActivity { task: task_id(&item), result: None, failure: None };
+        let again = command::CompleteActivity {
+            task: task_id(&item),
+            result: None,
+            failure: None,
+            run_micros: None,
+        };
         self.accepted.push(Command::CompleteActivity(again));
         let is_current = self.generation(&item.at.instance) == item.generation;
         let instance = self.instances.get_mut(item.at.instance.as_str());

@@ -262,6 +262,7 @@ pub(crate) fn show_effect(effect: &Effect) -> String {
         Effect::SweepDue => "sweep due".into(),
         Effect::HubGone { hub } => format!("hub removed: {hub}"),
         Effect::RetentionSet => "retention set".into(),
+        Effect::JobChanged => "job changed".into(),
         Effect::TimerSet { due } => format!("timer set: {}", seconds(*due)),
         Effect::InstanceChanged { at, status } => {
             format!("changed: {} {}", at.instance, status_name(*status))
