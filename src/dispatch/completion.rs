@@ -21,7 +21,7 @@ use super::queue::{
     ClaimResult, LeaseEnd, LeaseId, StoreResult, WorkKey, WorkKind, index_of, is_partial,
 };
 use super::token::{CompletionToken, LeasedWork};
-use super::unknown_names::UnknownNameWarnings;
+use super::unknown_names::UnknownNames;
 use crate::engine::command::{
     CompleteActivity, CompleteBatch, CompleteTurn, FailBatch, FailTurn, TurnId,
 };
@@ -100,7 +100,7 @@ impl Drop for LeaseGuard<'_> {
 pub(crate) struct CompletionHandler {
     pub(super) dispatcher: Arc<Dispatcher>,
     pub(super) policy: PolicyHandle,
-    pub(super) unknown_names: UnknownNameWarnings,
+    pub(super) unknown_names: UnknownNames,
 }
 
 impl CompletionHandler {
@@ -176,9 +176,22 @@ impl CompletionHandler {
         let Some(guard) = self.claim_lease(&target).await? else { return Ok(()) };
         let limits = self.policy.get().limits;
         let (result, failure) = limits.limit_result(response.result, response.failure_details);
-        let task = activity.task.clone();
-        let command = Command::CompleteActivity(CompleteActivity { task, result, failure });
+        let (task, run_micros) = (activity.task.clone(), self.run_micros(&target));
+        let command =
+            Command::CompleteActivity(CompleteActivity { task, result, failure, run_micros });
         self.commit(guard, command).await
+    }
+
+    /// Returns the time for which a worker has had an activity, in microseconds. With this time, the dashboard can tell
+    /// a slow activity from a long wait for a worker.
+    fn run_micros(&self, target: &CompletionTarget) -> Option<u64> {
+        let Dispatcher { queues, clock, .. } = &*self.dispatcher;
+        let partition = self.of(target.hub, target.key.instance());
+        if !target.is_known || !partition.all_nodes_know(CompleteActivity::RUN_TIME_COMMAND_SET) {
+            return None;
+        }
+        let sent = queues.with_hub(target.hub, |hub| hub.sent_at(&target.key, target.lease))?;
+        u64::try_from((clock.now() - sent) / 1000).ok()
     }
 
     /// Commits a batch of entity operations. Returns when the commit is durable, or at once if the completion is
@@ -453,7 +466,7 @@ impl CompletionHandler {
         command: Command,
     ) -> Result<(), CompletionError> {
         let CompletionTarget { hub, key, lease, .. } = guard.target;
-        self.unknown_names.check(&self.dispatcher, *hub, key.instance(), &command);
+        self.unknown_names.check(&self.dispatcher, *hub, key, &command);
         let arrived = self.dispatcher.clock.now();
         let command = command.into_bytes_with_limits(&self.policy.get().limits.engine);
         let partition = self.of(*hub, key.instance());

@@ -98,5 +98,10 @@ fn lost_delivery(view: &dyn View, hub: u32, key: &WorkKey, limit: u32) -> Option
         is_non_retriable: true,
         ..Default::default()
     };
-    Some(Command::CompleteActivity(CompleteActivity { task, result: None, failure: Some(failure) }))
+    Some(Command::CompleteActivity(CompleteActivity {
+        task,
+        result: None,
+        failure: Some(failure),
+        run_micros: None,
+    }))
 }

@@ -14,11 +14,13 @@ use super::leader_terms::LeaderTerms;
 use super::queue::{Assignment, HubQueue, LeaseEnd, WorkKey, WorkKind};
 use super::streams::StreamTarget;
 use super::streams::worker_stream::{DispatchedItem, ItemSource};
+use super::time_series::LOAD_INTERVAL;
 use super::token::CompletionToken;
 use super::work_item::{ItemOptions, TooLargeItem, read_work_item};
 use super::work_queues::WorkQueues;
 use crate::clock::Clock;
-use crate::engine::{Effect, FilterKey, InstanceKey, read};
+use crate::engine::state::entity_name;
+use crate::engine::{ActionKey, Effect, FilterKey, InstanceKey, read};
 use crate::partition::Partitions;
 use crate::partition::state_machine::EngineView;
 use crate::partition::watch::InstanceWatchers;
@@ -74,6 +76,28 @@ impl Dispatcher {
         self.metrics.update_gauges(&self.queues.loads(), self.clock.now());
     }
 
+    /// Records the numbers of waiting and leased work items at a fixed interval, for the dashboard.
+    pub(crate) async fn run_load_sampling(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(LOAD_INTERVAL).await;
+            for (hub, load) in self.queues.loads().iter().filter(|(_, load)| load.has_any()) {
+                self.metrics.for_hub(*hub).recent.lock().record_load(self.clock.now(), load);
+            }
+        }
+    }
+
+    /// Reads the name of a work item from its rows. The queues contain names only in lower case.
+    pub(super) fn read_name(&self, hub: u32, key: &WorkKey) -> Option<String> {
+        let at = InstanceKey::new(hub, &**key.instance());
+        self.partitions.of(hub, key.instance()).read_stale(|rows| match *key {
+            WorkKey::Turn { .. } => Some(read::head(&EngineView(rows), &at)?.name),
+            WorkKey::Activity { generation, number, .. } => {
+                Some(read::task(&EngineView(rows), &ActionKey { at, generation, number })?.name)
+            }
+            WorkKey::Entity { .. } => entity_name(&at.instance).map(str::to_owned),
+        })
+    }
+
     /// Handles a notification from the engine, for example that work is ready. Returns the number of the task hub if
     /// its queue may have a new ready item. `since` is when the work became ready, in nanoseconds since the Unix epoch.
     pub(crate) fn handle_effect(&self, effect: Effect, since: i64) -> Option<u32> {
@@ -103,11 +127,12 @@ impl Dispatcher {
             }
             Effect::InstanceStarted { hub } => self.metrics.for_hub(hub).started.increment(1),
             Effect::InstanceEnded { hub, status, nanos } => {
-                self.metrics.for_hub(hub).record_end(status, nanos);
+                self.metrics.for_hub(hub).record_end(status, nanos, since);
             }
             Effect::SweepDue
             | Effect::TimerSet { .. }
             | Effect::MessageSent
+            | Effect::JobChanged
             | Effect::RetentionSet => {}
         }
         None
@@ -209,6 +234,7 @@ impl Dispatcher {
                 };
                 if is_sent {
                     let meter = self.metrics.for_hub(hub);
+                    meter.recent.lock().record_wait(now, now.saturating_sub(to.since));
                     let meter = &meter.kinds[key.kind() as usize];
                     meter.sent.increment(1);
                     meter.wait.record(seconds(now.saturating_sub(to.since)));

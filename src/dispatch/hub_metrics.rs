@@ -9,11 +9,13 @@ use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use durahub_proto::peer::Sample;
 use durahub_proto::wire::OrchestrationStatus;
 use metrics::{Counter, Gauge, Histogram, counter, gauge, histogram};
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 
 use super::queue::WorkKind;
+use super::time_series::TimeSeries;
 use super::work_queues::HubLoad;
 use crate::telemetry::metrics as names;
 
@@ -38,6 +40,8 @@ pub(crate) struct HubMeter {
     streams: Gauge,
     /// Metric handles for each kind of work.
     pub(crate) kinds: [KindMeter; WorkKind::COUNT],
+    /// Recent measurements, for the dashboard.
+    pub(crate) recent: Mutex<TimeSeries>,
 }
 
 struct FinishedMeter {
@@ -95,16 +99,18 @@ impl HubMeter {
             terminated: ended("terminated"),
             streams: gauge!(names::WORKER_STREAMS, "hub" => hub.clone()),
             kinds: KINDS.map(of_kind),
+            recent: Mutex::default(),
         }
     }
 
     /// Counts an instance that has ended. `nanos` is the time since its creation in nanoseconds.
-    pub(crate) fn record_end(&self, status: OrchestrationStatus, nanos: i64) {
-        let ended = match status {
-            OrchestrationStatus::Completed => &self.completed,
-            OrchestrationStatus::Failed => &self.failed,
-            _ => &self.terminated,
+    pub(crate) fn record_end(&self, status: OrchestrationStatus, nanos: i64, now: i64) {
+        let (ended, outcome) = match status {
+            OrchestrationStatus::Completed => (&self.completed, 0),
+            OrchestrationStatus::Failed => (&self.failed, 1),
+            _ => (&self.terminated, 2),
         };
+        self.recent.lock().record_end(now, outcome, nanos);
         ended.count.increment(1);
         ended.seconds.record(seconds(nanos));
     }
@@ -175,6 +181,12 @@ impl HubMetrics {
             // name.
             _ => series.other.get_or_insert_with(|| Arc::new(HubMeter::new(OTHER_HUBS))).clone(),
         }
+    }
+
+    /// Returns recent measurements of a task hub. A task hub that shares its metrics with others has none.
+    pub(crate) fn samples(&self, hub: u32, period: i64, from: i64) -> Vec<Sample> {
+        let meter = self.series.read().by_hub.get(&hub).cloned();
+        meter.map_or_else(Vec::new, |meter| meter.recent.lock().samples(period, from))
     }
 
     /// Name of a task hub. `None` if this node does not know the name.

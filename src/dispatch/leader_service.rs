@@ -3,7 +3,7 @@
 //! [`super::leader_client`] sends these requests. It also uses this module if the leader is on its own node.
 
 use std::future::Future;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,7 +11,8 @@ use durahub_cluster::{ApplicationHandler, Error, GroupId, Leadership, MessageCha
 use durahub_proto::peer::ask::About;
 use durahub_proto::peer::ask_outcome::Outcome;
 use durahub_proto::peer::{
-    Abandon, Ask, AskOutcome, Done, HandedOut, Held, NotLeader, TooLarge, WaitFor, WorkOf,
+    Abandon, Ask, AskOutcome, Done, HandedOut, Held, NodeCondition, NotLeader, TooLarge, WaitFor,
+    WorkOf,
 };
 use futures::future::BoxFuture;
 use prost::Message as _;
@@ -39,6 +40,7 @@ pub(crate) struct LeaderService {
     pub(super) lease_transfer: Arc<LeaseTransfer>,
     pub(super) watchers: InstanceWatchers,
     pub(super) sessions: GatewaySessions,
+    pub(super) node_condition: OnceLock<Box<dyn Fn() -> NodeCondition + Send + Sync>>,
 }
 
 impl LeaderService {
@@ -52,7 +54,9 @@ impl LeaderService {
             About::ItemsOf(request) => {
                 return Ok(Outcome::ItemStates(self.item_states(hub, &request)));
             }
-            About::WorkersOf(_) => return Ok(Outcome::WorkerReport(self.worker_report(hub))),
+            About::WorkersOf(request) => {
+                return Ok(Outcome::WorkerReport(self.worker_report(hub, request)));
+            }
             about => {
                 let Some(request) = LeaderRequest::decode(about) else { return Ok(DONE) };
                 let Some(instance) = request.instance() else { return Ok(DONE) };

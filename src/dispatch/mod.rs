@@ -37,6 +37,7 @@
 //! - [`worker_sdk`]: special treatment of the Java SDK and the Go SDK;
 //! - [`backlog`]: number of open work items, for autoscalers;
 //! - [`worker_reports`]: connected workers and the state of work items, for operators;
+//! - [`time_series`], [`unknown_names`]: recent measurements, and names that workers refuse, for the dashboard;
 //! - [`hub_metrics`], [`item_spans`]: metrics and tracing spans of work items.
 //!
 //! Lock order: first the queues ([`WorkQueues::with_hub`]), then [`WorkQueues::stream_registry`]. Both locks are held
@@ -59,7 +60,8 @@ pub(crate) mod queue;
 pub(crate) mod streams;
 #[cfg(test)]
 mod tests;
-mod unknown_names;
+pub(crate) mod time_series;
+pub(crate) mod unknown_names;
 pub(crate) mod work_item;
 pub(crate) mod work_queues;
 pub(crate) mod worker_reports;
@@ -69,6 +71,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use durahub_cluster::{ApplicationHandler, PeerClient};
+use durahub_proto::peer::NodeCondition;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -177,6 +180,7 @@ impl Dispatch {
             lease_transfer: lease_transfer.clone(),
             watchers: watchers.clone(),
             sessions: GatewaySessions::new(dispatcher.clone()),
+            node_condition: Default::default(),
         });
         let leader_client = Arc::new(LeaderClient {
             service: leader_service.clone(),
@@ -201,6 +205,11 @@ impl Dispatch {
     /// [`Dispatch::application_handler`].
     pub fn connect(&self, tasks: &mut JoinSet<()>) {
         tasks.spawn(self.streams.clone().connect_members());
+    }
+
+    /// Sets the function that describes this node in its reports for operators.
+    pub fn set_node_condition(&self, describe: impl Fn() -> NodeCondition + Send + Sync + 'static) {
+        let _ = self.leader_service.node_condition.set(Box::new(describe));
     }
 
     /// The handler for requests and channels from other nodes.

@@ -1,51 +1,110 @@
-//! Warns when a worker fails an item because it does not know the item's name.
+//! Records and logs that a worker has refused a work item because the worker does not know the item's name.
 //!
 //! The usual cause is that two applications share a task hub. The server must treat the failure like any other (R4.31),
-//! so the warning is the only hint for the operator.
+//! so the log and the dashboard are the only hints for the operator.
 
 use std::collections::HashMap;
 
+use durahub_proto::peer::RefusedName;
 use durahub_proto::wire;
 use durahub_proto::wire::operation_result::ResultType;
 use durahub_proto::wire::orchestrator_action::OrchestratorActionType as Action;
 use parking_lot::Mutex;
 
 use super::dispatcher::Dispatcher;
+use super::queue::WorkKey;
 use crate::engine::Command;
 
 /// Minimum time between two warnings for one task hub, in nanoseconds.
 const WARNING_INTERVAL: i64 = 60_000_000_000;
-/// The error types that the SDKs use for an unknown name contain one of these texts.
-const ERROR_TYPES: [&str; 2] = ["NotRegistered", "TaskNotFound"];
 
-/// Times of the recent warnings, by task hub.
+/// The node forgets the refusals of a task hub after a day without a refusal. In nanoseconds.
+const KEPT_TIME: i64 = 24 * 60 * WARNING_INTERVAL;
+
+/// Number of pairs of worker and name that the node keeps for each task hub.
+const KEPT_NAMES: usize = 100;
+
+/// Whether an SDK uses this error type for an unknown name.
+pub(crate) fn is_refusal(error_type: &str) -> bool {
+    ["NotRegistered", "TaskNotFound"].iter().any(|part| error_type.contains(part))
+}
+
+/// The recent refusals, by task hub.
 #[derive(Default)]
-pub(super) struct UnknownNameWarnings(Mutex<HashMap<u32, i64>>);
+pub(super) struct UnknownNames(Mutex<HashMap<u32, HubRefusals>>);
 
-impl UnknownNameWarnings {
-    /// Logs a warning if a work item failed because the worker has not registered its orchestrator, activity or entity.
+#[derive(Default)]
+struct HubRefusals {
+    /// Time of the last warning, in nanoseconds since the Unix epoch.
+    warned: i64,
+    /// The newest refusal comes first.
+    names: Vec<RefusedName>,
+}
+
+impl UnknownNames {
+    /// Records a refusal if a work item failed because the worker has not registered its name.
     pub(super) fn check(
         &self,
         dispatcher: &Dispatcher,
         hub: u32,
-        instance: &str,
+        key: &WorkKey,
         completion: &Command,
     ) {
-        let Some(failure) = failure_of(completion) else { return };
-        if !ERROR_TYPES.iter().any(|part| failure.error_type.contains(part)) {
+        let Some(failure) = failure_of(completion).filter(|it| is_refusal(&it.error_type)) else {
+            return;
+        };
+        // An orchestration can fail with the error of its activity or entity. The worker knows that orchestration.
+        let is_of_step =
+            ["Activity", "Entity"].iter().any(|kind| failure.error_type.contains(kind));
+        if !(is_of_step && matches!(key, WorkKey::Turn { .. })) {
+            self.record(dispatcher, hub, key);
+        }
+    }
+
+    /// Returns the recent refusals in a task hub, newest first.
+    pub(super) fn list(&self, hub: u32) -> Vec<RefusedName> {
+        self.0.lock().get(&hub).map_or_else(Vec::new, |refusals| refusals.names.clone())
+    }
+
+    fn record(&self, dispatcher: &Dispatcher, hub: u32, key: &WorkKey) {
+        let Some(name) = dispatcher.read_name(hub, key) else { return };
+        let worker = dispatcher.queues.with_hub(hub, |queue| {
+            let stream = queue.item_status(key)?.leased_to?;
+            dispatcher.queues.stream_registry.lock().label(stream)
+        });
+        let (now, instance) = (dispatcher.clock.now(), &**key.instance());
+        let worker = worker.unwrap_or_else(|| "(disconnected)".to_owned());
+        let kind = key.kind() as u32;
+
+        let mut hubs = self.0.lock();
+        hubs.retain(|_, refusals| now - refusals.warned < KEPT_TIME);
+        let HubRefusals { warned, names } = hubs.entry(hub).or_default();
+        let earlier =
+            names.extract_if(.., |it| (it.kind, &it.worker, &it.name) == (kind, &worker, &name));
+        let count = earlier.map(|it| it.count).sum::<u64>() + 1;
+        names.insert(
+            0,
+            RefusedName {
+                worker: worker.clone(),
+                kind,
+                name: name.clone(),
+                count,
+                time: now,
+                instance: instance.to_owned(),
+            },
+        );
+        names.truncate(KEPT_NAMES);
+        if now - *warned < WARNING_INTERVAL {
             return;
         }
-        let (now, mut recent) = (dispatcher.clock.now(), self.0.lock());
-        recent.retain(|_, warned| now - *warned < WARNING_INTERVAL);
-        if recent.contains_key(&hub) {
-            return;
-        }
-        recent.insert(hub, now);
-        drop(recent);
+        *warned = now;
+        drop(hubs);
         tracing::warn!(
             hub = %dispatcher.metrics.hub_name(hub),
             partition = %dispatcher.partitions.of(hub, instance).id(),
             instance,
+            worker,
+            name,
             "a worker failed a work item because it does not know the name; give each application its own task hub, or \
              use work item filters"
         );

@@ -123,7 +123,7 @@ fn read_activity(view: &EngineView<'_>, item: ActionKey, limit: usize) -> Option
             request.name
         );
         let failure = Some(too_large(reason.clone()));
-        let command = CompleteActivity { task: id, result: None, failure };
+        let command = CompleteActivity { task: id, result: None, failure, run_micros: None };
         let command = Box::new(Command::CompleteActivity(command));
         return Some(Err(TooLargeItem { command, reason, fits_without_history: false }));
     }

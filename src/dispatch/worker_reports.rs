@@ -10,7 +10,7 @@ use durahub_proto::peer::ask::About;
 use durahub_proto::peer::ask_outcome::Outcome;
 use durahub_proto::peer::{
     AcceptedNames, ActivityItem, Ask, AskOutcome, ConnectedWorker, ItemPhase, ItemState,
-    ItemStates, ItemsOf, StreamLoad, UnclaimedItems, WorkerReport, WorkersOf,
+    ItemStates, ItemsOf, QueueLoad, StreamLoad, UnclaimedItems, WorkerReport, WorkersOf,
 };
 use durahub_proto::wire;
 use futures::future::join_all;
@@ -21,17 +21,21 @@ use super::leader_request::encoded;
 use super::leader_service::LeaderService;
 use super::queue::{WorkKey, WorkKind};
 use crate::engine::is_entity;
+use crate::engine::read::excerpt;
 
 /// Timeout of a request to another node.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of workers in the report of one node.
 const WORKERS_MAX: usize = 5_000;
 /// Maximum number of names that a report lists from one worker's filter, for each kind of work.
-const NAMES_MAX: usize = 100;
+pub(crate) const NAMES_MAX: usize = 100;
 /// Once a report reaches this size in bytes, it lists the remaining workers without the names from their filters.
 const NAMES_BYTES: usize = 1 << 20;
 /// Maximum number of entries in one node's list of work that no worker accepts.
 const UNCLAIMED_MAX: usize = 200;
+
+/// Maximum number of rows that a report reads to find the original spelling of names.
+const WRITTEN_NAMES_MAX: usize = 20;
 
 /// Identifies a worker for operators. The gateway takes these values from the request headers and the connection.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -44,6 +48,13 @@ pub struct WorkerInfo {
     pub sdk: String,
     /// Name of the caller in the credentials.
     pub identity: String,
+}
+
+impl WorkerInfo {
+    /// The name of the worker, or its address if it has no name.
+    pub(super) fn label(&self) -> String {
+        excerpt(if self.name.is_empty() { &self.address } else { &self.name }).to_owned()
+    }
 }
 
 impl LeaderClient {
@@ -70,10 +81,14 @@ impl LeaderClient {
 
     /// Collects the reports of all nodes. The key is the id of the node. The value is `None` if the node does not answer
     /// or has an older version.
-    pub(crate) async fn worker_reports(&self, hub: u32) -> Vec<(u64, Option<WorkerReport>)> {
+    pub(crate) async fn worker_reports(
+        &self,
+        hub: u32,
+        request: WorkersOf,
+    ) -> Vec<(u64, Option<WorkerReport>)> {
         let members = self.peers.members().borrow().clone();
         let requests = members.into_iter().map(|node| async move {
-            let outcome = self.ask(node, hub, About::WorkersOf(WorkersOf {})).await;
+            let outcome = self.ask(node, hub, About::WorkersOf(request)).await;
             let report = match outcome {
                 Some(Outcome::WorkerReport(report)) => Some(report),
                 _ => None,
@@ -81,7 +96,7 @@ impl LeaderClient {
             (node, report)
         });
         let mut reports = join_all(requests).await;
-        reports.push((self.peers.node(), Some(self.service.worker_report(hub))));
+        reports.push((self.peers.node(), Some(self.service.worker_report(hub, request))));
         reports
     }
 
@@ -134,16 +149,20 @@ impl LeaderService {
     }
 
     /// Describes the workers of a task hub that are connected to this node, and the work of the leaders on this node.
-    pub(super) fn worker_report(&self, hub: u32) -> WorkerReport {
+    pub(super) fn worker_report(&self, hub: u32, request: WorkersOf) -> WorkerReport {
         let queues = &self.dispatcher.queues;
-        let (streams, loads, unclaimed) = queues.with_hub(hub, |tables| {
+        let (streams, loads, unclaimed, waiting) = queues.with_hub(hub, |tables| {
             let registry = queues.stream_registry.lock();
             let loads = tables.streams.lease_counts().filter_map(|(stream, leased)| {
                 let (run, stream) = registry.global_id(stream)?;
                 Some(StreamLoad { run, stream, leased: leased.to_vec() })
             });
             let streams = registry.connected_workers(hub, WORKERS_MAX);
-            (streams, loads.collect(), tables.unclaimed(UNCLAIMED_MAX))
+            let waiting = WorkKind::ALL.map(|kind| QueueLoad {
+                waiting: tables.counts(kind).0 as u64,
+                since: tables.oldest(kind),
+            });
+            (streams, loads.collect(), tables.unclaimed(UNCLAIMED_MAX), waiting)
         });
         let (mut workers, mut bytes) = (Vec::with_capacity(streams.len()), 0);
         for mut worker in streams {
@@ -153,14 +172,27 @@ impl LeaderService {
             bytes += worker.description.encoded_len();
             workers.push(worker.description);
         }
-        let unclaimed = unclaimed.into_iter().map(|group| UnclaimedItems {
+        let unclaimed = unclaimed.into_iter().enumerate().map(|(index, group)| UnclaimedItems {
+            instance: group.oldest.instance().to_string(),
+            written_name: match index < WRITTEN_NAMES_MAX {
+                true => self.dispatcher.read_name(hub, &group.oldest).unwrap_or_default(),
+                false => String::new(),
+            },
             kind: group.kind as u32,
             name: group.class.name,
             version: group.class.version,
             waiting: group.waiting as u64,
             since: group.since,
         });
-        WorkerReport { workers, loads, unclaimed: unclaimed.collect() }
+        WorkerReport {
+            workers,
+            loads,
+            unclaimed: unclaimed.collect(),
+            queues: waiting.into(),
+            refused: self.completions.unknown_names.list(hub),
+            samples: self.dispatcher.metrics.samples(hub, request.period, request.from),
+            node: self.node_condition.get().map(|describe| describe()),
+        }
     }
 }
 

@@ -1,4 +1,4 @@
-//! Telemetry of a running node: [`logs`], [`metrics`], [`health`], and [`spans`] for a trace collector.
+//! Telemetry of a running node: [`logs`], [`metrics`], [`health`], [`rejections`], and [`spans`] for a trace collector.
 //!
 //! All modules use the same names for the fields of log lines:
 //!
@@ -18,4 +18,5 @@ pub mod health;
 mod log_writer;
 pub mod logs;
 pub mod metrics;
+pub mod rejections;
 pub mod spans;

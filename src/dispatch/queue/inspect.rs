@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::item::ItemState;
 use super::stream::StreamState;
-use super::{HubQueue, StreamId, WorkKey, WorkKind};
+use super::{HubQueue, LeaseId, StreamId, WorkKey, WorkKind};
 use crate::engine::FilterKey;
 
 /// State of a work item.
@@ -27,6 +27,7 @@ pub(crate) struct UnclaimedGroup {
     pub(crate) kind: WorkKind,
     pub(crate) class: FilterKey,
     pub(crate) waiting: usize,
+    pub(crate) oldest: WorkKey,
     /// Time at which the oldest item became ready, in nanoseconds since the Unix epoch.
     pub(crate) since: i64,
 }
@@ -48,6 +49,13 @@ impl HubQueue {
         })
     }
 
+    /// Time at which this leader sent an item under the lease `id`, in nanoseconds since the Unix epoch. `None` if the
+    /// lease has expired or comes from another leader.
+    pub(crate) fn sent_at(&self, key: &WorkKey, id: LeaseId) -> Option<i64> {
+        let ItemState::Leased(lease) = self.items.get(key)? else { return None };
+        (lease.id == id && lease.original.is_none() && lease.begun > 0).then_some(lease.begun)
+    }
+
     /// Returns ready work that no worker stream accepts, the oldest first. The result has at most `limit` groups.
     pub(crate) fn unclaimed(&self, limit: usize) -> Vec<UnclaimedGroup> {
         // Worker streams with the same filter accept the same items, so each filter is checked once.
@@ -56,10 +64,16 @@ impl HubQueue {
         streams.dedup_by_key(|stream| (Arc::as_ptr(&stream.filter), stream.streams_history));
         let mut unclaimed = Vec::new();
         for kind in WorkKind::ALL {
-            for (key, waiting, (since, _)) in self.queues[kind as usize].groups() {
+            for (key, waiting, (&(since, _), oldest)) in self.queues[kind as usize].groups() {
                 if !streams.iter().any(|stream| stream.handles(kind, key)) {
                     let class = key.class.clone();
-                    unclaimed.push(UnclaimedGroup { kind, class, waiting, since });
+                    unclaimed.push(UnclaimedGroup {
+                        kind,
+                        class,
+                        waiting,
+                        since,
+                        oldest: oldest.clone(),
+                    });
                 }
             }
         }

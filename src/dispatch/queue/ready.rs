@@ -96,10 +96,10 @@ impl<K> ReadyQueue<K> {
         accepted.map(|(_, items)| items.len()).sum()
     }
 
-    /// All groups, each with the number of its items and the age of the oldest one.
-    pub(crate) fn groups(&self) -> impl Iterator<Item = (&ReadyKey, usize, Age)> {
+    /// All groups, each with the number of its items, and with its oldest item and the age of this item.
+    pub(crate) fn groups(&self) -> impl Iterator<Item = (&ReadyKey, usize, (&Age, &K))> {
         let groups = self.groups.iter();
-        groups.filter_map(|(key, items)| Some((&**key, items.len(), *items.first_key_value()?.0)))
+        groups.filter_map(|(key, items)| Some((&**key, items.len(), items.first_key_value()?)))
     }
 
     /// How many items are ready.

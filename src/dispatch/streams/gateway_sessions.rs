@@ -89,7 +89,12 @@ impl GatewaySession {
             self.streams.insert(number, (open.hub, id));
             let sender = self.sender.clone();
             dispatcher.queues.with_hub(open.hub, |hub| {
-                dispatcher.queues.stream_registry.lock().add_remote(id, sender, (open.run, number));
+                dispatcher.queues.stream_registry.lock().add_remote(
+                    id,
+                    sender,
+                    (open.run, number),
+                    open.worker,
+                );
                 hub.streams.open(id, offer);
             });
             return dispatcher.dispatch_ready(open.hub);

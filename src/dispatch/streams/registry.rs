@@ -28,6 +28,8 @@ pub(crate) enum StreamTarget {
 }
 
 struct RegisteredStream {
+    /// Name of the worker for operators.
+    label: String,
     target: StreamTarget,
     global_id: GlobalStreamId,
     /// `None` if the worker is connected to another node.
@@ -105,8 +107,8 @@ impl StreamRegistry {
         }
         let local_credit = worker.credit_of(SELF);
         let (target, global_id) = (StreamTarget::Local(items), (self.run, id));
-        let worker = Some(Box::new(worker));
-        self.all.insert(id, RegisteredStream { target, global_id, worker });
+        let (label, worker) = (worker.info.label(), Some(Box::new(worker)));
+        self.all.insert(id, RegisteredStream { label, target, global_id, worker });
         local_credit
     }
 
@@ -116,9 +118,10 @@ impl StreamRegistry {
         id: StreamId,
         sender: UnboundedSender<Bytes>,
         global_id: GlobalStreamId,
+        label: String,
     ) {
         let target = StreamTarget::Remote { sender, stream: global_id.1 };
-        self.all.insert(id, RegisteredStream { target, global_id, worker: None });
+        self.all.insert(id, RegisteredStream { label, target, global_id, worker: None });
     }
 
     /// Cluster-wide id of a worker stream. `None` if the stream is unknown or if its gateway has not sent an id.
@@ -149,6 +152,11 @@ impl StreamRegistry {
     /// Destination of the work items for a worker stream. `None` if the stream has ended.
     pub(crate) fn target(&self, id: StreamId) -> Option<StreamTarget> {
         self.all.get(&id).map(|stream| stream.target.clone())
+    }
+
+    /// Name of the worker of a stream, for operators.
+    pub(crate) fn label(&self, id: StreamId) -> Option<String> {
+        self.all.get(&id).map(|stream| stream.label.clone())
     }
 
     /// Task hub of a worker that is connected to this node. `None` for all other worker streams.
@@ -302,7 +310,7 @@ impl LocalWorker {
     fn announcement(&self, run: u64, leader: LeaderNode) -> gateway_item::Item {
         let (hub, request) = (self.hub, self.request.clone());
         let room = self.credit_of(leader).map(number).to_vec();
-        gateway_item::Item::Open(OpenStream { run, hub, request, room })
+        gateway_item::Item::Open(OpenStream { run, hub, request, room, worker: self.info.label() })
     }
 }
 

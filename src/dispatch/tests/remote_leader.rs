@@ -185,9 +185,11 @@ async fn each_node_can_describe_the_workers_and_work_of_all_nodes() {
         let client = &node.dispatch.leader_client;
         let states = client.item_states(1, "a", Vec::new()).await.expect("the leader answers");
         assert_eq!((states.streams, states.items[0].phase()), (1, ItemPhase::Leased));
-        until("the node knows both members", async || client.worker_reports(1).await.len() == 2)
-            .await;
-        let reports = client.worker_reports(1).await;
+        until("the node knows both members", async || {
+            client.worker_reports(1, Default::default()).await.len() == 2
+        })
+        .await;
+        let reports = client.worker_reports(1, Default::default()).await;
         assert_eq!(reports.len(), 2);
         let report = |node: &Member| {
             let found = reports.iter().find(|(id, _)| *id == node.number);
