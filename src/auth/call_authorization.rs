@@ -1,10 +1,11 @@
-//! Authorizes all calls to the gRPC port, and writes the audit lines of these calls.
+//! Authorizes the calls to the gRPC port, the dashboard and the REST API, and writes their audit lines.
 //!
 //! Each authorized request gets the caller's [`Identity`] and an [`AuditSubject`]. Some responses depend on the
 //! caller's roles, so their handlers use the identity. Handlers store the instance id of the call in the audit subject,
 //! for the audit log.
 
 use std::future::Future;
+use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 
 use tonic::body::Body;
@@ -20,6 +21,9 @@ use crate::tls::ConnectionInfo;
 /// Task hub of a call without the header `taskhub` (R1.8). The authorizer, the limits and the gRPC services must use
 /// the same task hub, so all of them use this constant.
 pub(crate) const DEFAULT_HUB: &str = "default";
+
+/// Maximum number of characters that an audit line copies from one field of an HTTP request.
+const AUDITED_TEXT_MAX: usize = 1000;
 
 /// The instance and the task hub of a call, for its line in the audit log. The handler of the call sets them, because
 /// only the handler reads the message.
@@ -55,6 +59,43 @@ impl AuditSubject {
 }
 
 impl Authorizer {
+    /// Writes the audit line for a login, or for a change at the HTTP port, that has no valid credentials.
+    pub(crate) fn audit_unauthenticated(&self, what: &str, from: SocketAddr) {
+        let from = &from.to_string();
+        self.0.audit.record(&AuditEntry {
+            who: None,
+            from,
+            what,
+            hub: "",
+            subject: "",
+            allowed: false,
+            code: None,
+            removed: &[],
+        });
+    }
+
+    /// Checks a request to the dashboard or the REST API. Returns the audit line of an allowed request.
+    pub(crate) fn authorize_request(
+        &self,
+        identity: &Arc<Identity>,
+        rule: Option<&'static CallRule>,
+        hub: &str,
+        from: SocketAddr,
+    ) -> Result<AuditLine<'_>, Status> {
+        let decision = self.decide(&Ok(identity.clone()), rule, hub).map(drop);
+        let line = AuditLine {
+            audit: &self.0.audit,
+            rule,
+            identity: Some(identity.clone()),
+            from: from.to_string(),
+            hub: hub.chars().take(AUDITED_TEXT_MAX).collect(),
+            subject: AuditSubject::default(),
+            is_allowed: decision.is_ok(),
+            code: None,
+        };
+        decision.map(|()| line).map_err(|denied| status(&denied, rule))
+    }
+
     /// Executes a call to the gRPC port if its caller is authorized. `rule` is the authorization rule for the call, and
     /// `respond` handles the request.
     pub async fn authorize_call<F: Future<Output = Response<Body>>>(
@@ -157,7 +198,7 @@ pub(crate) fn code_of(response: &Response<Body>) -> Code {
 /// The line of a call in the audit log. The line is written when this value is dropped, because the response code is
 /// known only then. If the caller disconnects before the response, the line has no code. The call may have taken effect
 /// nevertheless.
-struct AuditLine<'a> {
+pub(crate) struct AuditLine<'a> {
     audit: &'a AuditLog,
     rule: Option<&'static CallRule>,
     identity: Option<Arc<Identity>>,
@@ -166,6 +207,18 @@ struct AuditLine<'a> {
     subject: AuditSubject,
     is_allowed: bool,
     code: Option<Code>,
+}
+
+impl AuditLine<'_> {
+    /// Sets the instance or node that the request is about. Only the first subject that is not empty counts.
+    pub(crate) fn set_subject(&self, subject: &str) {
+        self.subject.set_instance(&subject.chars().take(AUDITED_TEXT_MAX).collect::<String>());
+    }
+
+    pub(crate) fn set_code(&mut self, code: Code) {
+        self.is_allowed = code != Code::PermissionDenied;
+        self.code = self.is_allowed.then_some(code);
+    }
 }
 
 impl Drop for AuditLine<'_> {

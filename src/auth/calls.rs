@@ -12,6 +12,8 @@ pub enum Requirement {
     Nothing,
     /// The caller needs valid credentials, but no role.
     Identity,
+    /// Permission to read in the task hub without payloads: the role viewer, reader, contributor or admin.
+    View,
     /// Permission to read in the task hub: the role reader, contributor or admin.
     Read,
     /// Permission to read in the task hub that the message names. The authorizer does not read messages, so it checks
@@ -19,8 +21,8 @@ pub enum Requirement {
     ReadNamed,
     /// Permission to process work items of the task hub: the role worker, contributor or admin.
     Work,
-    /// Permission to read histories: any role in the task hub. Workers also need this permission, because they read
-    /// long histories.
+    /// Permission to read histories: any role except viewer. Workers also need this permission, because they read long
+    /// histories.
     ReadOrWork,
     /// Permission to change instances of the task hub: the role contributor or admin.
     Contribute,
@@ -55,7 +57,12 @@ impl Requirement {
             | Requirement::Unimplemented => true,
             Requirement::Read => in_hub(&[Role::Reader, Role::Contributor, Role::Admin]),
             Requirement::Work => in_hub(&[Role::Worker, Role::Contributor, Role::Admin]),
-            Requirement::ReadOrWork => in_hub(&Role::ALL),
+            Requirement::ReadOrWork => {
+                in_hub(&[Role::Reader, Role::Worker, Role::Contributor, Role::Admin])
+            }
+            Requirement::View => {
+                in_hub(&[Role::Viewer, Role::Reader, Role::Contributor, Role::Admin])
+            }
             Requirement::Contribute => in_hub(&[Role::Contributor, Role::Admin]),
             Requirement::Administer => in_hub(&[Role::Admin]),
             Requirement::Observe => in_all_hubs(&[Role::Reader, Role::Contributor, Role::Admin]),
@@ -69,6 +76,7 @@ impl Requirement {
         match self {
             Requirement::Nothing | Requirement::Identity | Requirement::Unimplemented => "no role",
             Requirement::Read | Requirement::ReadNamed => "the role reader in this task hub",
+            Requirement::View => "the role viewer in this task hub",
             Requirement::Work => "the role worker in this task hub",
             Requirement::ReadOrWork => "the role reader or worker in this task hub",
             Requirement::Contribute => "the role contributor in this task hub",
@@ -83,7 +91,8 @@ impl Requirement {
     pub(crate) fn is_about_a_hub(self) -> bool {
         matches!(
             self,
-            Requirement::Read
+            Requirement::View
+                | Requirement::Read
                 | Requirement::Work
                 | Requirement::ReadOrWork
                 | Requirement::Contribute
@@ -215,13 +224,19 @@ const PEER: &[CallRule] = &[
 /// Beginning of the paths of all requests of operators.
 const ADMIN: &str = "/durahub.peer.v1.Admin/";
 
-/// Pages of the HTTP port.
+/// Probes and metrics of the HTTP port.
 const PAGES: &[CallRule] = &[
     call("/livez", Requirement::Nothing),
     call("/readyz", Requirement::Nothing),
     call("/health", Requirement::Nothing),
     call("/metrics", Requirement::Observe),
-    call("/", Requirement::Identity),
+];
+
+/// Calls that only the dashboard and the REST API have. Their other requests use the rules of the gRPC calls.
+const HTTP_ONLY: &[CallRule] = &[
+    call("/http/ViewTaskHub", Requirement::View),
+    action("/http/CreateJob", Requirement::Contribute),
+    action("/http/ChangeJob", Requirement::Contribute),
 ];
 
 const BACKEND: &[CallRule] = &unserved!(
@@ -241,7 +256,7 @@ const SANDBOX: &[CallRule] = &unserved!(
     "ConnectSandboxActivityWorker" "DeclareSandboxWorkerProfile" "RemoveSandboxWorkerProfile"
 );
 
-/// The rules for all calls of all ports.
+/// The rules for all gRPC calls, the probes and the metrics.
 pub fn all() -> impl Iterator<Item = &'static CallRule> {
     [SERVED, PEER, PAGES, BACKEND, SANDBOX].into_iter().flatten()
 }
@@ -252,6 +267,11 @@ pub fn rpc(path: &str) -> Option<&'static CallRule> {
     let of_operators = PEER.iter().filter(|call| call.is_of_operators());
     let mut all = [SERVED, BACKEND, SANDBOX].into_iter().flatten().chain(of_operators);
     all.find(|call| call.path == path)
+}
+
+/// Finds the rule for a request of the dashboard or the REST API by the name of its call.
+pub(crate) fn rule_named(name: &str) -> Option<&'static CallRule> {
+    [HTTP_ONLY, SERVED, PEER].into_iter().flatten().find(|call| call.name() == name)
 }
 
 /// Finds the rule for an operator's call of the peer port by the method name.

@@ -1,4 +1,4 @@
-//! Downloads one small document over HTTPS: the keys of a token issuer.
+//! Downloads one small document over HTTPS: the keys, the configuration or a token of a token issuer.
 
 use std::io;
 use std::path::PathBuf;
@@ -7,11 +7,11 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use bytes::{Bytes, BytesMut};
 use http_body::Body;
-use http_body_util::{BodyExt as _, Empty, Limited};
+use http_body_util::{BodyExt as _, Full, Limited};
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::TokioExecutor;
 use tonic::codegen::StdError;
-use tonic::codegen::http::{Request, Response, StatusCode};
+use tonic::codegen::http::{Request, Response, StatusCode, request};
 
 use crate::tls::{ClientFiles, ClientTls, Dialer, HTTP1};
 
@@ -22,13 +22,22 @@ const MAX_BYTES: usize = 1 << 20;
 
 /// Downloads the document at a URL. Redirects are not followed.
 pub(crate) async fn get(url: &str, ca: Option<PathBuf>) -> anyhow::Result<Bytes> {
+    send(Request::get(url), Bytes::new(), ca).await
+}
+
+/// Sends a request, and returns the document in its response.
+pub(crate) async fn send(
+    request: request::Builder,
+    body: Bytes,
+    ca: Option<PathBuf>,
+) -> anyhow::Result<Bytes> {
     // The file with CA certificates is read for each download, because it may have been replaced.
     let tls = ClientTls::load(&ClientFiles { ca, identity: None }, HTTP1)?;
     let client = Client::builder(TokioExecutor::new()).build(Dialer(tls));
-    let request = Request::get(url)
+    let request = request
         .header("accept", "application/json")
         .header("user-agent", concat!("durahub/", env!("CARGO_PKG_VERSION")))
-        .body(Empty::<Bytes>::new())
+        .body(Full::new(body))
         .context("the URL is invalid")?;
     let download = async {
         let response = client.request(request).await.context("the request failed")?;

@@ -11,6 +11,7 @@
 //! - [`identity`]: credentials and identities;
 //! - [`tokens`]: static tokens, stored as hashes;
 //! - [`jwt`], [`signatures`], [`https_get`]: JSON Web Tokens, their signatures, and the download of the issuer's keys;
+//! - [`oidc`]: the login of browsers with OpenID Connect;
 //! - [`audit`]: the audit log;
 //! - [`call_authorization`]: authorizes all calls to the gRPC port. [`Authorizer::authorize_page`] does the same for
 //!   the HTTP port, and [`Authorizer::authorize_operator`] for operators at the peer port;
@@ -22,6 +23,7 @@ mod calls;
 pub(crate) mod https_get;
 mod identity;
 mod jwt;
+pub(crate) mod oidc;
 mod roles;
 pub(crate) mod signatures;
 pub(crate) mod stream_authorization;
@@ -39,6 +41,7 @@ use tokio::sync::{Mutex as AsyncMutex, Semaphore, watch};
 pub use audit::AuditLog;
 pub use call_authorization::AuditSubject;
 pub(crate) use call_authorization::{DEFAULT_HUB, code_of};
+pub(crate) use calls::rule_named;
 pub use calls::{CallRule, Requirement, all as all_calls, rpc};
 pub use identity::{Credentials, Identity, IdentityKind, Unauthenticated};
 pub use jwt::{JwtSettings, KeySource};

@@ -1,9 +1,10 @@
 //! Roles, and the rules that grant them to callers.
 //!
-//! The first three roles also exist in Microsoft's managed Durable Task Scheduler. Only Durahub has the role `admin`.
+//! Only Durahub has the roles `viewer` and `admin`. The others also exist in Microsoft's Durable Task Scheduler.
 //!
 //! | Role | Permissions in a task hub |
 //! | --- | --- |
+//! | `viewer` | use the dashboard and the REST API to see names, ids, times and statuses, but no payloads |
 //! | `reader` | read instances, entities and histories |
 //! | `worker` | receive and complete work items |
 //! | `contributor` | the same as `reader` and `worker`; start, change and purge instances; signal entities |
@@ -12,10 +13,13 @@
 //! The role `admin` in all task hubs (`admin@*`) also allows its holder to operate the cluster.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 /// Set of permissions in a task hub.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
+    /// Reads at the HTTP port, without payloads and error messages.
+    Viewer,
     /// Reads instances, entities and histories.
     Reader,
     /// Receives and completes work items.
@@ -28,11 +32,13 @@ pub enum Role {
 
 impl Role {
     /// All roles.
-    pub const ALL: [Role; 4] = [Role::Reader, Role::Worker, Role::Contributor, Role::Admin];
+    pub const ALL: [Role; 5] =
+        [Role::Viewer, Role::Reader, Role::Worker, Role::Contributor, Role::Admin];
 
     /// Name of the role in a grant.
     pub fn name(self) -> &'static str {
         match self {
+            Role::Viewer => "viewer",
             Role::Reader => "reader",
             Role::Worker => "worker",
             Role::Contributor => "contributor",
@@ -79,6 +85,12 @@ impl Grant {
     #[must_use]
     pub fn covers_all_hubs(&self) -> bool {
         self.hubs == "*"
+    }
+}
+
+impl fmt::Display for Grant {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}@{}", self.role.name(), self.hubs)
     }
 }
 

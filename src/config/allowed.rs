@@ -284,6 +284,15 @@ pub(super) fn is_secure_url(text: &str) -> bool {
     })
 }
 
+/// Whether a text is the address of a web site. Headers and links contain the text, so it must not need escapes.
+pub(super) fn is_site_url(text: &str) -> bool {
+    let is_plain = text.chars().all(|c| c.is_ascii_alphanumeric() || ":/.-_~*[]".contains(c));
+    let has_host = |uri: Uri| uri.host().is_some() && !uri.path().starts_with("//");
+    is_plain
+        && (text.starts_with("http://") || text.starts_with("https://"))
+        && text.parse().is_ok_and(has_host)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -114,6 +114,24 @@ pub(super) fn conflicts(config: &Config) -> Vec<(&'static str, &'static str)> {
         refuse_if(jwt.issuer.is_empty(), "auth.jwt.issuer", remedy);
         refuse_if(jwt.audience.is_empty(), "auth.jwt.audience", remedy);
     }
+    if let Some(client_id) = &auth.oidc.client_id {
+        refuse_if(!has(AuthMode::Jwt), "auth.mode", "auth.oidc.client_id needs the mode jwt");
+        refuse_if(
+            !auth.jwt.audience.contains(client_id),
+            "auth.jwt.audience",
+            "add auth.oidc.client_id to this list",
+        );
+        refuse_if(
+            !super::allowed::is_secure_url(&auth.jwt.issuer),
+            "auth.jwt.issuer",
+            "auth.oidc.client_id needs an https:// URL here",
+        );
+        refuse_if(
+            config.http.public_url.is_none(),
+            "http.public_url",
+            "auth.oidc.client_id needs this setting",
+        );
+    }
 
     let is_unreachable = peer.ip().is_unspecified() && config.advertise_peer.is_none();
     let remedy = "set the HOST:PORT under which the other nodes reach this node";

@@ -50,8 +50,8 @@ settings! {
         /// Address for SDK clients and workers (gRPC). Change it to accept connections from other machines. Port 0
         /// selects a free port.
         grpc_addr: SocketAddr = loopback(8080), any();
-        /// Address for the status page, metrics and health probes (HTTP). Change it to accept requests from other
-        /// machines. Port 0 selects a free port.
+        /// Address for the dashboard, the REST API, metrics and health probes (HTTP). Change it to accept requests from
+        /// other machines. Port 0 selects a free port.
         http_addr: SocketAddr = loopback(8082), any();
         /// Address for the other nodes of the cluster. Change it for a cluster on several machines. Port 0 selects a
         /// free port.
@@ -111,6 +111,7 @@ settings! {
         storage: StorageConfig,
         limits: LimitsConfig,
         retention: RetentionConfig,
+        http: HttpConfig,
         tls: TlsConfig,
         peer_tls: PeerTlsConfig,
         auth: AuthConfig,
@@ -240,6 +241,18 @@ settings! {
         terminated: Option<Duration> = None, or("off", within(SECOND..=TEN_YEARS)), reload: true;
     }
 
+    /// The dashboard and the REST API.
+    pub struct HttpConfig {
+        /// Serves the dashboard and the REST API. Set it to false if the HTTP port must offer only metrics and probes.
+        dashboard: bool = true, any();
+        /// Address under which browsers reach the HTTP port, including the path of a proxy. Set it behind a proxy, and
+        /// for auth.oidc. Without auth.mode, the dashboard refuses all other host names that contain a dot.
+        public_url: Option<String> = None, or("", text("URL", "http://HOST/PATH or https://HOST/PATH", is_site_url));
+        /// Web sites that may show the dashboard in a frame, comma separated. Set them to embed it in a portal.
+        frame_ancestors: Vec<String> = Vec::new(),
+            list(text("URLS", "a list of http://HOST or https://HOST, or empty", is_site_url), are_different);
+    }
+
     /// TLS for clients and workers, at the gRPC and HTTP ports.
     pub struct TlsConfig {
         /// Certificate that this node presents to clients (PEM). The same file contains the certificates that signed
@@ -283,7 +296,7 @@ settings! {
         tokens_file: Option<PathBuf> = None, file("TOML file");
         /// Roles of callers, comma separated. NAME=ROLE@HUB gives a role to a caller. NAME is the name of a token, a
         /// JWT subject or a name in a certificate. claim.CLAIM:VALUE=ROLE@HUB gives a role to all JWTs with this claim.
-        /// The roles are reader, worker, contributor and admin. Hub * means all task hubs.
+        /// The roles are viewer, reader, worker, contributor and admin. Hub * means all task hubs.
         grants: Vec<String> = Vec::new(),
             list(
                 text("GRANTS", "a list of WHO=ROLE@HUB, or empty", |it| GrantRule::parse(it).is_some()),
@@ -298,6 +311,7 @@ settings! {
     }
     tables {
         jwt: JwtConfig,
+        oidc: OidcConfig,
     }
 
     /// Validation of JSON Web Tokens.
@@ -326,6 +340,18 @@ settings! {
         /// JWT claim that contains the name of the caller. Grants and the audit log use this name. Change it when the
         /// issuer uses another claim.
         name_claim: String = "sub".to_owned(), text("CLAIM", "the name of a claim", is_filled);
+    }
+
+    /// Login to the dashboard with OpenID Connect, at auth.jwt.issuer.
+    pub struct OidcConfig {
+        /// Client id of the dashboard at auth.jwt.issuer. Set it to offer single sign-on, and add it to
+        /// auth.jwt.audience. The redirect URL is http.public_url followed by /login/callback.
+        client_id: Option<String> = None, or("", text("TEXT", "a text", is_filled));
+        /// File with the client secret. The node reads the file for each login. Empty: the client has no secret.
+        client_secret_file: Option<PathBuf> = None, file("file");
+        /// Scopes of a login, comma separated. Add the scopes that the claims in auth.grants need.
+        scopes: Vec<String> = ["openid", "profile", "email"].map(String::from).into(),
+            list(text("SCOPES", "a list of scopes with openid", is_filled), |all| all.iter().any(|it| it == "openid"));
     }
 
     /// The audit log.

@@ -289,10 +289,12 @@ fn settings_of_one_table_are_adjacent() {
             "storage",
             "limits",
             "retention",
+            "http",
             "tls",
             "peer_tls",
             "auth",
             "auth.jwt",
+            "auth.oidc",
             "audit",
             "tracing"
         ]

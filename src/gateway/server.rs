@@ -14,6 +14,7 @@ use super::services::Services;
 use crate::admission::throttle::{self, Throttle};
 use crate::auth::Authorizer;
 use crate::telemetry::health::{Health, Phase};
+use crate::telemetry::rejections::RejectedClients;
 use crate::tls::IncomingConnections;
 
 /// Interval between two HTTP/2 pings to a client, and the time limit for each answer. A dead connection is therefore
@@ -32,6 +33,7 @@ const MAX_REFLECTION_REQUEST: usize = 16 << 10;
 pub(crate) struct CallGuards {
     pub(crate) authorizer: Authorizer,
     pub(crate) throttle: Throttle,
+    pub(crate) rejected: RejectedClients,
     /// Maximum number of calls that one connection may have open.
     pub(crate) connection_streams: u32,
 }

@@ -273,10 +273,10 @@ async fn http_pages_need_the_same_roles_as_calls() {
         ("/metrics", Some("root"), 200),
         ("/metrics", Some("reader"), 403),
         ("/metrics", None, 401),
-        ("/", Some("nobody"), 200),
+        ("/hubs", Some("nobody"), 200),
         ("/", None, 401),
         ("/elsewhere", Some("root"), 404),
-        ("/elsewhere", Some("watcher"), 403),
+        ("/hubs/default", Some("nobody"), 403),
         ("/elsewhere", None, 401),
     ] {
         let token = name.map(|name| secured.token(name));

@@ -135,6 +135,13 @@ impl Pressure {
         self.0.resources.lock()[ResourceKind::Disk as usize].level > Level::Normal
     }
 
+    /// Returns the last measurement of a resource, and its level. `None` if the node does not measure the resource.
+    #[must_use]
+    pub fn measurement(&self, resource: ResourceKind) -> Option<(Capacity, Level)> {
+        let ResourceState { capacity, level, .. } = self.0.resources.lock()[resource as usize];
+        (capacity.total > 0).then_some((capacity, level))
+    }
+
     /// Sets the memory budget of this process in bytes. It applies from the next measurement. `None`: memory is not
     /// checked.
     pub fn set_memory_budget(&self, bytes: Option<u64>) {

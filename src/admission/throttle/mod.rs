@@ -18,6 +18,7 @@
 //! stream.
 
 mod call_bucket;
+mod http_port;
 mod permit;
 mod request_body;
 mod request_memory;
