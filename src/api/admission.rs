@@ -6,6 +6,7 @@
 use durahub_cluster::AdmissionClass;
 
 use crate::engine::Command;
+use crate::engine::state::JobAction;
 
 /// Returns the admission class of a command.
 pub(crate) fn admission_class(command: &Command) -> AdmissionClass {
@@ -16,7 +17,17 @@ pub(crate) fn admission_class(command: &Command) -> AdmissionClass {
         Command::RaiseEvent(_) | Command::SignalEntity(_) | Command::Resume(_) => {
             AdmissionClass::Growth
         }
+        Command::AdvanceJob(step) => match step.spec.action() {
+            JobAction::Restart | JobAction::RestartWithNewId | JobAction::Rewind => {
+                AdmissionClass::NewWork
+            }
+            JobAction::RaiseEvent | JobAction::Resume => AdmissionClass::Growth,
+            JobAction::Terminate | JobAction::Suspend | JobAction::Purge => AdmissionClass::Always,
+        },
         Command::CreateHub(_)
+        | Command::CountInstances(_)
+        | Command::CreateJob(_)
+        | Command::SetJobState(_)
         | Command::Terminate(_)
         | Command::ForceTerminate(_)
         | Command::Suspend(_)

@@ -240,7 +240,7 @@ impl Api {
 
 /// Creates the description of a task hub for a response. If the task hub has no retention time of its own, the response
 /// contains the retention time from `defaults`.
-fn hub_response(name: &str, hub: &HubRecord, defaults: &Retention) -> own::TaskHub {
+pub(super) fn hub_response(name: &str, hub: &HubRecord, defaults: &Retention) -> own::TaskHub {
     let (effective, stored) = (defaults.for_hub(hub), hub.retention.unwrap_or_default());
     let time = |time: Option<Duration>, stored: Option<u64>| {
         let milliseconds = time.map_or(0, |time| time.as_millis().try_into().unwrap_or(u64::MAX));

@@ -8,6 +8,7 @@ use tonic::{Response, Status};
 use super::pages::{PAGE_MAX, Page, PageToken, Slice, SliceQuery, own_page_size, page_size};
 use super::{Api, read_partition};
 use crate::admission::throttle::RequestPermit;
+use crate::clock;
 use crate::engine::ListCursor;
 use crate::engine::read::{GetListedStates, ListFilter, ListInstances, ListOrder, ListSlice};
 use crate::engine::time::nanos;
@@ -15,7 +16,23 @@ use crate::engine::time::nanos;
 /// Maximum number of instance states that one read requests: 64 without payloads, 4 with payloads.
 const STATES: [usize; 2] = [64, 4];
 /// Number of the newest field of `InstanceFilter` that this server knows.
-const NEWEST_FILTER_FIELD: u32 = 11;
+const NEWEST_FILTER_FIELD: u32 = 12;
+
+/// The payloads that the states in a list contain.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum StateDetail {
+    NoPayloads,
+    /// The beginnings of the custom status and of the error.
+    Excerpts,
+    /// Input, output, custom status and failure details.
+    Payloads,
+}
+
+impl StateDetail {
+    fn requested(payloads: bool) -> StateDetail {
+        if payloads { StateDetail::Payloads } else { StateDetail::NoPayloads }
+    }
+}
 
 impl Api {
     /// Returns a page of orchestrations with their states.
@@ -41,8 +58,8 @@ impl Api {
         let token = query.continuation_token.as_ref();
         let after = PageToken::parse("query.continuationToken", token, order)?;
         let reserved = self.reserve_response(permit).await?;
-        let payloads = query.fetch_inputs_and_outputs;
-        let page = self.read_states(list, false, after, count, payloads).await?;
+        let detail = StateDetail::requested(query.fetch_inputs_and_outputs);
+        let page = self.read_states(list, false, after, count, detail).await?;
         Ok(reserved.respond(wire::QueryInstancesResponse {
             orchestration_state: page.entries,
             continuation_token: PageToken::encode_next(order, page.next).map(Text::from),
@@ -86,13 +103,16 @@ impl Api {
             tags: filter.tags,
             parent: filter.parent_instance_id,
             updated_before: filter.updated_to.as_ref().map(exclusive_end),
+            ..Default::default()
         };
+        let list = super::filter::parse("filter.query", &filter.query, list, clock::now())?;
+        let newest_first = filter.newest_first && list.order() != ListOrder::Id;
         // A page token is valid for one direction only.
-        let token_order = if filter.newest_first { -order } else { order };
+        let token_order = if newest_first { -list.order } else { list.order };
         let after = PageToken::parse("after", Some(&request.after.into()), token_order)?;
         let reserved = self.reserve_response(permit).await?;
-        let newest_first = filter.newest_first;
-        let page = self.read_states(list, newest_first, after, count, request.payloads).await?;
+        let detail = StateDetail::requested(request.payloads);
+        let page = self.read_states(list, newest_first, after, count, detail).await?;
         Ok(reserved.respond(own::ListInstancesResponse {
             instances: page.entries,
             next_after: PageToken::encode_next(token_order, page.next).unwrap_or_default(),
@@ -127,16 +147,17 @@ impl Api {
         }))
     }
 
-    /// Reads a page of orchestrations with their states. If `payloads` is true, the states contain the inputs, outputs,
-    /// custom statuses and failure details.
-    async fn read_states<T: Message + From<wire::OrchestrationState>>(
+    /// Reads a page of orchestrations with their states.
+    pub(super) async fn read_states<T: Message + From<wire::OrchestrationState>>(
         &self,
         list: ListFilter,
         newest_first: bool,
         after: Option<ListCursor>,
         count: usize,
-        payloads: bool,
+        detail: StateDetail,
     ) -> Result<Page<T>, Status> {
+        let (payloads, excerpts) =
+            (detail == StateDetail::Payloads, detail == StateDetail::Excerpts);
         let list = &list;
         let load = async |entries: Vec<(ListCursor, String)>| {
             let cursors = entries.into_iter().map(|(cursor, _)| merge_key(cursor, newest_first));
@@ -146,8 +167,12 @@ impl Api {
             {
                 // One response contains as many states as fit into it, so several reads can be necessary.
                 while !cursors.is_empty() {
-                    let query =
-                        GetListedStates { list: list.clone(), cursors: cursors.clone(), payloads };
+                    let query = GetListedStates {
+                        list: list.clone(),
+                        cursors: cursors.clone(),
+                        payloads,
+                        excerpts,
+                    };
                     let answer = read_partition(&partition, query).await?.states;
                     if answer.is_empty() {
                         return Err(Status::internal("the partition returned no instance states"));
@@ -184,6 +209,11 @@ impl SliceQuery for ListInstances {
     }
 
     fn check(&self, answer: &ListSlice) -> Result<(), Status> {
+        if self.list.is_extended() && !answer.extended_filter {
+            return Err(Status::failed_precondition(
+                "a node of an older version does not know a word of this filter; update all nodes",
+            ));
+        }
         if self.newest_first && !answer.newest_first {
             return Err(Status::failed_precondition(
                 "a node of an older version cannot list the newest instances first; update all nodes, or list the \

@@ -20,6 +20,9 @@
 //! - [`workers`]: opens worker streams and accepts results of work items;
 //! - [`worker_list`]: lists the connected workers, and work that none of them accepts;
 //! - [`waiting_reasons`]: explains what an orchestration waits for;
+//! - [`model`]: the typed answers of the dashboard and the REST API;
+//! - [`filter`]: the filter language for lists and jobs;
+//! - [`job_runner`]: applies the action of a job to all matching orchestrations;
 //! - [`admission`]: decides which commands a node refuses when it is short of disk space or memory;
 //! - [`status`]: converts errors to gRPC status codes;
 //! - [`call_spans`]: creates tracing spans for calls.
@@ -28,11 +31,14 @@ pub(crate) mod admission;
 pub(crate) mod call_spans;
 mod entities;
 mod entity_locks;
+pub(crate) mod filter;
 pub(crate) mod force_terminate;
 mod history;
 mod hubs;
 pub(crate) mod instances;
+mod job_runner;
 pub(crate) mod list;
+pub(crate) mod model;
 mod pages;
 mod purge;
 pub(crate) mod restart;
@@ -105,6 +111,7 @@ struct Shared {
     page_permits: tokio::sync::Semaphore,
     /// Limits the number of purges by filter that run at the same time.
     purge_permits: tokio::sync::Semaphore,
+    reads: model::SharedReads,
     port: watch::Receiver<PortState>,
 }
 
@@ -126,6 +133,7 @@ impl Api {
             entropy: Box::new(entropy),
             page_permits: tokio::sync::Semaphore::new(pages::PAGES_AT_ONCE),
             purge_permits: tokio::sync::Semaphore::new(purge::FILTERS_AT_ONCE),
+            reads: Default::default(),
             port,
         }))
     }

@@ -70,6 +70,8 @@ pub(super) struct Page<T> {
     pub(super) entries: Vec<T>,
     /// The next page begins after this cursor. `None` if this is the last page.
     pub(super) next: Option<ListCursor>,
+    /// Number of rows that the partitions have read to find the entries.
+    pub(super) rows: u64,
 }
 
 impl Api {
@@ -113,7 +115,8 @@ impl Api {
             let missing = count + 1 - entries.len();
             let batch = list.next_entries(missing.min(batch)).await?;
             if batch.is_empty() {
-                return Ok(Page { entries, next: list.unread().map(|(cursor, _)| cursor.clone()) });
+                let next = list.unread().map(|(cursor, _)| cursor.clone());
+                return Ok(Page { entries, next, rows: list.rows });
             }
             for (cursor, entry) in load(batch).await? {
                 bytes += entry.encoded_len() + ENTRY_OVERHEAD;
@@ -121,7 +124,7 @@ impl Api {
                     return Err(entry_too_large(&cursor.instance, entry.encoded_len()));
                 }
                 if entries.len() == count || bytes > SEND_LIMIT {
-                    return Ok(Page { entries, next: last });
+                    return Ok(Page { entries, next: last, rows: list.rows });
                 }
                 entries.push(entry);
                 last = Some(cursor);

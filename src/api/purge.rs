@@ -227,6 +227,56 @@ impl Api {
         root: String,
         wait_until: Instant,
     ) -> Result<Result<usize, String>, Status> {
+        match self.read_ended_tree(hub, root, wait_until).await? {
+            Ok(levels) => self.purge_levels(hub, levels).await.map(Ok),
+            Err(active) => Ok(Err(active)),
+        }
+    }
+
+    /// Purges the descendants of an ended instance. Returns `false` and purges nothing if a descendant has not ended.
+    pub(super) async fn purge_descendants(&self, hub: u32, root: String) -> Result<bool, Status> {
+        let Ok(levels) = self.read_ended_tree(hub, root, Instant::now()).await? else {
+            return Ok(false);
+        };
+        self.purge_levels(hub, levels.into_iter().skip(1).collect()).await.map(|_| true)
+    }
+
+    /// Purges the levels of a tree, the deepest level first. Returns the number of purged instances.
+    async fn purge_levels(&self, hub: u32, levels: Vec<Vec<PurgeTarget>>) -> Result<usize, Status> {
+        let mut purged = 0;
+        for targets in levels.into_iter().rev() {
+            purged += self.purge_targets(hub, targets.into_iter()).await?;
+        }
+        Ok(purged)
+    }
+
+    /// Counts the descendants of an instance that have not ended, and those that have ended. Reads at most `limit`.
+    pub(crate) async fn count_descendants(
+        &self,
+        hub: u32,
+        root: &str,
+        limit: usize,
+    ) -> Result<(usize, usize), Status> {
+        let mut level = self.read_tree_nodes(hub, vec![TreeNodeRef::root(root.to_owned())]).await?;
+        let (mut all, mut ended) = (0, 0);
+        while !level.is_empty() {
+            let children =
+                level.into_iter().flat_map(|node| node.children).take(limit - all).collect();
+            level = self.read_tree_nodes(hub, children).await?;
+            all += level.len();
+            ended += level.iter().filter(|node| node.ended).count();
+        }
+        Ok((all - ended, ended))
+    }
+
+    /// Returns the levels of a tree, the root first. Returns no levels if the root has not ended, and the id of a
+    /// descendant that has not ended as the inner error.
+    async fn read_ended_tree(
+        &self,
+        hub: u32,
+        root: String,
+        wait_until: Instant,
+    ) -> Result<Result<Vec<Vec<PurgeTarget>>, String>, Status> {
         let mut levels: Vec<Vec<PurgeTarget>> = Vec::new();
         let mut known = BTreeSet::from([root.clone()]);
         // Ids of the instances that will be terminated because an ancestor is being terminated recursively.
@@ -244,7 +294,7 @@ impl Api {
                     continue;
                 }
                 if levels.is_empty() {
-                    return Ok(Ok(0));
+                    return Ok(Ok(levels));
                 }
                 if !node.terminating || began >= wait_until {
                     return Ok(Err(node.target.instance.clone()));
@@ -270,11 +320,7 @@ impl Api {
             levels.push(targets);
             level = next_level;
         }
-        let mut count = 0;
-        for targets in levels.into_iter().rev() {
-            count += self.purge_targets(hub, targets.into_iter()).await?;
-        }
-        Ok(Ok(count))
+        Ok(Ok(levels))
     }
 
     /// Reads instances and their children from the partitions that store them. The result omits an instance that no

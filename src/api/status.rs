@@ -21,9 +21,10 @@ pub(crate) fn from_rejection(rejection: Rejection) -> Status {
             Status::resource_exhausted(text)
         }
         Rejection::UnknownCommand => Status::internal(text),
-        Rejection::NotFailed { .. } | Rejection::NotEnded { .. } | Rejection::LocksLost { .. } => {
-            Status::failed_precondition(text)
-        }
+        Rejection::NotFailed { .. }
+        | Rejection::NotEnded { .. }
+        | Rejection::LocksLost { .. }
+        | Rejection::TooManyJobs { .. } => Status::failed_precondition(text),
         // Only results from workers cause these rejections. No caller receives this status, because the server answers
         // a stale result with OK (R3.55).
         Rejection::StaleTurn | Rejection::StaleBatch | Rejection::TaskNotOpen => {

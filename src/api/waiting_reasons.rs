@@ -4,13 +4,13 @@
 //! The partition's leader adds whether a worker is executing a step, and how many workers could execute it.
 
 use std::collections::HashMap;
-use std::time::Duration;
 
 use durahub_proto::own::{self, WaitingFor, WaitingReason};
 use durahub_proto::peer::{ActivityItem, ItemPhase, ItemState, ItemStates};
 use tokio::sync::OnceCell;
 use tonic::{Response, Status};
 
+use super::model::rough_duration;
 use super::{Api, read_partition};
 use crate::admission::throttle::RequestPermit;
 use crate::clock;
@@ -37,11 +37,22 @@ impl Api {
         permit: &RequestPermit,
     ) -> Result<Response<own::GetWaitingReasonsResponse>, Status> {
         let reserved = self.reserve_response(permit).await?;
+        let reasons = self.explain_wait(hub, instance, true).await?;
+        Ok(reserved.respond(own::GetWaitingReasonsResponse { reasons }))
+    }
+
+    /// Like [`Api::waiting_reasons`]. Without `payloads`, the texts contain no error message and no reason of a
+    /// suspension.
+    pub(super) async fn explain_wait(
+        &self,
+        hub: u32,
+        instance: &str,
+        payloads: bool,
+    ) -> Result<Vec<WaitingReason>, Status> {
         // Looking up the names of workers takes a request to every node, so the result is cached for this call.
         let workers = OnceCell::new();
-        let reasons = self.explain(hub, instance, CHILD_DEPTH_MAX, &workers).await?;
-        let reasons = reasons.map_or_else(Vec::new, |(_, reasons)| reasons);
-        Ok(reserved.respond(own::GetWaitingReasonsResponse { reasons }))
+        let reasons = self.explain(hub, instance, CHILD_DEPTH_MAX, payloads, &workers).await?;
+        Ok(reasons.map_or_else(Vec::new, |(_, reasons)| reasons))
     }
 
     /// Returns the name of an orchestration and what it waits for. `None` if it does not exist or has ended.
@@ -50,6 +61,7 @@ impl Api {
         hub: u32,
         instance: &str,
         children: usize,
+        payloads: bool,
         workers: &OnceCell<WorkerNames>,
     ) -> Result<Option<(String, Vec<WaitingReason>)>, Status> {
         if is_entity(instance) {
@@ -61,13 +73,20 @@ impl Api {
         let Some(record) = head.record.filter(|record| !record.is_terminal()) else {
             return Ok(None);
         };
-        let Some(steps) = head.steps else {
+        let Some(mut steps) = head.steps else {
             let text = format!(
                 "The leader of partition {} has an older version, which cannot say what the instance waits for.",
                 partition.id()
             );
             return Ok(Some((record.name, vec![WaitingReason { text, ..Default::default() }])));
         };
+        if !payloads {
+            steps.suspension_reason.clear();
+            steps
+                .failures
+                .iter_mut()
+                .for_each(|failures| failures.error_message = "(hidden)".to_owned());
+        }
         if let (Some(_), Some(start)) = (record.start_timer, record.scheduled_start) {
             let reason = WaitingReason {
                 kind: WaitingFor::StartTime.into(),
@@ -116,7 +135,9 @@ impl Api {
         for (index, child) in steps.children.iter().take(REASONS_MAX).enumerate() {
             // Recurse only into the first child. Otherwise the number of reads would grow exponentially with the depth.
             let explained = match children.checked_sub(1).filter(|_| index == 0) {
-                Some(children) => Box::pin(self.explain(hub, child, children, workers)).await?,
+                Some(children) => {
+                    Box::pin(self.explain(hub, child, children, payloads, workers)).await?
+                }
                 None => None,
             };
             let (name, inner) = explained.unwrap_or_default();
@@ -158,10 +179,46 @@ impl Api {
         WorkStates { states, hub_name, workers }
     }
 
+    /// Returns the task ids of the oldest open activities. A leased activity comes with the time of its lease, and with
+    /// the name of its worker if that worker is still connected.
+    pub(super) async fn activity_leases(
+        &self,
+        at: &InstanceKey,
+    ) -> Result<Vec<(i32, Option<(i64, Option<String>)>)>, Status> {
+        let partition = self.0.partitions.of(at.hub, &at.instance);
+        let head = read_partition(partition, GetHead { at: at.clone(), steps: true }).await?;
+        let (generation, activities) =
+            (head.record.unwrap_or_default().generation, head.steps.unwrap_or_default().activities);
+        let items = activities
+            .iter()
+            .map(|activity| ActivityItem { generation, number: activity.number })
+            .collect();
+        let names = OnceCell::new();
+        let WorkStates { states, workers, .. } =
+            self.item_states(at.hub, &at.instance, items, &names).await;
+        // The first state belongs to the next turn.
+        let leases =
+            activities.iter().zip(states.items.iter().skip(1)).filter_map(|(activity, state)| {
+                let worker = workers
+                    .and_then(|workers| Some(workers.get(&(state.run, state.stream))?.0.clone()));
+                match state.phase() {
+                    ItemPhase::Unspecified => None,
+                    ItemPhase::Waiting => Some((activity.task_id?, None)),
+                    ItemPhase::Leased => Some((
+                        activity.task_id?,
+                        Some((state.since, worker)).filter(|_| state.since > 0),
+                    )),
+                }
+            });
+        Ok(leases.collect())
+    }
+
     /// Asks all nodes for the names of their workers.
     async fn worker_names(&self, hub: u32) -> WorkerNames {
         let mut names = WorkerNames::new();
-        for (node, report) in self.0.dispatch.leader_client.worker_reports(hub).await {
+        for (node, report) in
+            self.0.dispatch.leader_client.worker_reports(hub, Default::default()).await
+        {
             for worker in report.into_iter().flat_map(|report| report.workers) {
                 let name = if worker.name.is_empty() { worker.address } else { worker.name };
                 names.insert((worker.run, worker.stream), (name, node));
@@ -339,23 +396,19 @@ fn failure_text(failures: &RepeatedFailure) -> String {
     format!(" Activity {name} has failed {times} before. Last error: {error_type}: {error_message}")
 }
 
-/// Returns a phrase for the time since `since`, such as " for 41s". The phrase is empty if the time is unknown.
+/// Returns a phrase for the time since `since`, such as " for 41 s". The phrase is empty if the time is unknown.
 fn for_time(since: i64) -> String {
     match since {
         0 => String::new(),
         since => {
-            format!(" for {}", clock::approximate(duration(clock::now().saturating_sub(since))))
+            format!(" for {}", rough_duration(clock::now().saturating_sub(since)))
         }
     }
 }
 
-/// Returns a phrase for a future time, such as "at 2030-01-31T08:00:00Z, in 3h".
+/// Returns a phrase for a future time, such as "at 2030-01-31T08:00:00Z, in 3 h".
 fn at_time(time: &prost_types::Timestamp) -> String {
     let left = nanos(time).saturating_sub(clock::now());
     let time = prost_types::Timestamp { nanos: 0, ..*time };
-    format!("at {time}, in {}", clock::approximate(duration(left)))
-}
-
-fn duration(nanos: i64) -> Duration {
-    Duration::from_nanos(nanos.max(0).unsigned_abs())
+    format!("at {time}, in {}", rough_duration(left))
 }

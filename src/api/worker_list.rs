@@ -24,13 +24,13 @@ impl Api {
         permit: &RequestPermit,
     ) -> Result<Response<own::ListWorkersResponse>, Status> {
         let reserved = self.reserve_response(permit).await?;
-        let reports = self.0.dispatch.leader_client.worker_reports(hub).await;
+        let reports = self.0.dispatch.leader_client.worker_reports(hub, Default::default()).await;
         Ok(reserved.respond(merge(reports)))
     }
 }
 
 /// Merges the reports of all nodes. The leaders on several nodes can send work to the same worker.
-fn merge(reports: Vec<(u64, Option<WorkerReport>)>) -> own::ListWorkersResponse {
+pub(super) fn merge(reports: Vec<(u64, Option<WorkerReport>)>) -> own::ListWorkersResponse {
     let mut response = own::ListWorkersResponse::default();
     let (mut workers, mut unclaimed) = (Vec::new(), Vec::new());
     let mut leased: HashMap<(u64, u64), [u32; 3]> = HashMap::new();
@@ -129,11 +129,13 @@ mod tests {
             workers: vec![worker("b", 1), worker("a", 2)],
             loads: vec![load(1, [1, 2, 0])],
             unclaimed: vec![work(3, 2_000_000_000)],
+            ..Default::default()
         };
         let second = WorkerReport {
             workers: Vec::new(),
             loads: vec![load(1, [1, 0, 4])],
             unclaimed: vec![work(4, 1_000_000_000)],
+            ..Default::default()
         };
         let merged = merge(vec![(1, Some(first)), (2, Some(second)), (3, None)]);
         let names: Vec<_> = merged.workers.iter().map(|it| (it.name.as_str(), it.node)).collect();

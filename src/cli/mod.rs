@@ -120,7 +120,7 @@ enum TokenCommand {
     New {
         /// Name of the caller that will use the token. Grants and the audit log use this name.
         name: String,
-        /// Roles of the caller, as ROLE@HUB, comma separated. The roles are reader, worker, contributor and admin.
+        /// Roles of the caller, as ROLE@HUB, comma separated. The roles are viewer, reader, worker, contributor, admin.
         /// ROLE@* applies to all task hubs.
         #[arg(long, value_name = "GRANTS", value_delimiter = ',')]
         grants: Vec<String>,

@@ -22,8 +22,16 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// `--idle-for` or newest-first order.
 const NEEDED_FILTER_FIELD: u32 = 11;
 
+/// Number of the `InstanceFilter` field for the words of a filter.
+const QUERY_FIELD: u32 = 12;
+
 #[derive(Args, Debug)]
 pub(super) struct ListArgs {
+    /// Filter in the language of the dashboard, such as 'status:failed ended:-1h'. An instance must match all words:
+    /// status:failed,terminated name:OrderFlow error:TimeoutError created:-1h ended:2026-01-31..2026-02-02 id:order-*
+    /// tag:tenant=acme version:2 root:yes parent:order-7 idle:10m
+    #[arg(value_name = "FILTER")]
+    words: Vec<String>,
     #[command(flatten)]
     filter: Filter,
     /// List only instances whose id begins with this text.
@@ -113,6 +121,7 @@ async fn read_list(
             parent_instance_id: args.parent.clone().unwrap_or_default(),
             updated_to: args.idle_for.map(time_before_now),
             newest_first,
+            query: args.words.join(" "),
             ..Default::default()
         }),
         payloads: args.payloads && output == Output::Json,
@@ -126,6 +135,10 @@ async fn read_list(
         if page.newest_filter_field < NEEDED_FILTER_FIELD && needs_new_server {
             let text = "the server has an older version: it ignores --parent and --idle-for, and it lists the oldest \
                         instances first; update the server, or use --oldest-first";
+            return Err(Failure::new(Reason::Refused, text).into());
+        }
+        if page.newest_filter_field < QUERY_FIELD && !args.words.is_empty() {
+            let text = "the server has an older version, which ignores FILTER; update the server, or use the options";
             return Err(Failure::new(Reason::Refused, text).into());
         }
         instances.extend(page.instances);

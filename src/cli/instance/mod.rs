@@ -63,7 +63,7 @@ enum InstanceCommand {
     },
     /// List the instances of a task hub.
     ///
-    /// The newest instance comes first. With --prefix, the list is sorted by id.
+    /// The newest instance comes first. With --prefix or the word id:, the list is sorted by id.
     List(list::ListArgs),
     /// Wait until an instance has ended, then show it.
     Wait {

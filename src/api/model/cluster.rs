@@ -1,0 +1,189 @@
+//! The nodes and partitions of the cluster, and the changes that operators can request.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use durahub_cluster::admin::{AdminAuthorizer, AdminError, AdminService};
+use durahub_proto::peer;
+use serde::Serialize;
+use tonic::{Extensions, Status};
+use utoipa::ToSchema;
+
+use super::cache::Cache;
+use crate::api::Api;
+
+/// Time for which all pages share one status of the cluster.
+const LIFETIME: Duration = Duration::from_secs(3);
+
+/// The cluster.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Cluster {
+    pub(crate) cluster_id: String,
+    /// The node that has answered.
+    pub(crate) node: u64,
+    /// Whether this node has lost contact with the cluster, so that the list of nodes may be old.
+    pub(crate) is_outdated: bool,
+    pub(crate) nodes: Vec<Node>,
+    /// Partition 0 is the metadata group, which stores the task hubs and the jobs.
+    pub(crate) partitions: Vec<PartitionStatus>,
+}
+
+/// A node of the cluster.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Node {
+    pub(crate) node: u64,
+    pub(crate) address: String,
+    pub(crate) zone: String,
+    /// One of `expected`, `active`, `draining` and `leaving`.
+    pub(crate) state: String,
+    /// The following fields are empty if the node has not answered.
+    pub(crate) is_reachable: bool,
+    pub(crate) version: String,
+    /// Number of partitions that the node leads.
+    pub(crate) leaders: u32,
+    pub(crate) data_bytes: u64,
+    pub(crate) disk: Option<Resource>,
+    pub(crate) memory: Option<Resource>,
+}
+
+/// The disk or the memory of a node.
+#[derive(Clone, Debug, Serialize, ToSchema, Copy)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Resource {
+    pub(crate) free_bytes: u64,
+    pub(crate) total_bytes: u64,
+    /// Whether so little is free that the node refuses new instances.
+    pub(crate) is_short: bool,
+}
+
+/// A partition and its replicas.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct PartitionStatus {
+    pub(crate) partition: u32,
+    /// Null if no quorum confirms a leader.
+    pub(crate) leader: Option<u64>,
+    pub(crate) replicas: Vec<Replica>,
+}
+
+/// One copy of a partition.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Replica {
+    pub(crate) node: u64,
+    /// False for a learner.
+    pub(crate) is_voter: bool,
+    pub(crate) is_reachable: bool,
+    /// Whether the replica was stopped because its data differs from the other replicas.
+    pub(crate) is_quarantined: bool,
+    /// Number of log entries that the replica has not applied yet.
+    pub(crate) entries_behind: Option<u64>,
+}
+
+/// A change of the cluster.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum ClusterChange {
+    Drain { node: u64, undo: bool },
+    Lead { partition: u32, node: u64 },
+}
+
+/// Reads and changes the cluster.
+pub(crate) struct ClusterView {
+    api: Api,
+    service: Arc<dyn AdminService>,
+    /// Protects the cluster if clients need no credentials.
+    policy: Box<dyn AdminAuthorizer>,
+    recent: Cache<(), Cluster>,
+}
+
+impl ClusterView {
+    pub(crate) fn new(
+        api: Api,
+        service: Arc<dyn AdminService>,
+        policy: impl AdminAuthorizer,
+    ) -> ClusterView {
+        ClusterView { api, service, policy: Box::new(policy), recent: Cache::default() }
+    }
+
+    /// Returns a status that can be a few seconds old.
+    pub(crate) async fn recent_status(&self) -> Result<Arc<Cluster>, Status> {
+        self.recent.get((), async { Ok((self.status().await?, LIFETIME)) }).await
+    }
+
+    pub(crate) async fn status(&self) -> Result<Cluster, Status> {
+        // No task hub has the number 0, so the reports contain only the facts about the nodes.
+        let reports = self.api.0.dispatch.leader_client.worker_reports(0, Default::default());
+        let (status, reports) = tokio::join!(self.service.status(), reports);
+        let status = status.map_err(status_of)?;
+        let condition =
+            |node| reports.iter().find(|(id, _)| *id == node)?.1.as_ref()?.node.as_ref();
+        let nodes =
+            status.nodes.into_iter().filter(|node| node.state() != peer::NodeState::Removed);
+        let nodes = nodes.map(|node| Node {
+            node: node.node,
+            state: node.state().as_str_name().trim_start_matches("NODE_STATE_").to_lowercase(),
+            address: node.address,
+            zone: node.zone,
+            is_reachable: node.reachable,
+            version: node.version,
+            leaders: node.leads,
+            data_bytes: node.store_bytes,
+            disk: condition(node.node).and_then(|it| it.disk).map(resource),
+            memory: condition(node.node).and_then(|it| it.memory).map(resource),
+        });
+        let partitions = status.groups.iter().map(|group| PartitionStatus {
+            partition: group.group,
+            leader: group.leader,
+            replicas: group.replicas.iter().map(replica).collect(),
+        });
+        Ok(Cluster {
+            cluster_id: status.cluster,
+            node: status.node,
+            is_outdated: status.outdated,
+            nodes: nodes.collect(),
+            partitions: partitions.collect(),
+        })
+    }
+
+    /// Fails if the caller with this connection may not change the cluster, whatever its role is.
+    pub(crate) fn check_connection(&self, connection: &Extensions) -> Result<(), Status> {
+        let admitted = self.policy.admit("Drain", "", &Default::default(), connection);
+        admitted.map_err(|refusal| Status::permission_denied(refusal.message()))
+    }
+
+    pub(crate) async fn change(&self, change: ClusterChange) -> Result<(), Status> {
+        let changing = match change {
+            ClusterChange::Drain { node, undo } => self.service.drain(node, undo),
+            ClusterChange::Lead { partition, node } => {
+                self.service.transfer_leader(partition, node)
+            }
+        };
+        changing.await.map_err(status_of)
+    }
+}
+
+fn resource(
+    peer::ResourceUse { free_bytes, total_bytes, is_short }: peer::ResourceUse,
+) -> Resource {
+    Resource { free_bytes, total_bytes, is_short }
+}
+
+fn replica(replica: &peer::ReplicaStatus) -> Replica {
+    Replica {
+        node: replica.node,
+        is_voter: replica.voter,
+        is_reachable: replica.reachable,
+        is_quarantined: replica.quarantined,
+        entries_behind: replica.lag,
+    }
+}
+
+fn status_of(error: AdminError) -> Status {
+    match error {
+        AdminError::Refused(reason) => Status::failed_precondition(reason),
+        AdminError::Unavailable(reason) => Status::unavailable(reason),
+        AdminError::Denied(reason) => Status::permission_denied(reason),
+    }
+}

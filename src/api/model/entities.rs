@@ -1,0 +1,220 @@
+//! Entities, their queues and their locks.
+
+use durahub_proto::wire::history_event::EventType;
+use durahub_proto::{Text, own, wire};
+use futures::FutureExt as _;
+use prost::Message as _;
+use serde::Serialize;
+use tonic::Status;
+use utoipa::ToSchema;
+
+use super::{HubView, Items, Time, excerpt};
+use crate::admission::throttle::RequestPermit;
+use crate::api::pages::wrong_token;
+use crate::engine::state::entity_id;
+
+pub(crate) use crate::engine::state::entity_name;
+
+/// Maximum number of queued operations in an answer.
+const OPERATIONS_MAX: usize = 50;
+
+/// An entity.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Entity {
+    /// The id has the form `@name@key`.
+    pub(crate) entity_id: String,
+    /// Null if the entity has no state.
+    pub(crate) state_bytes: Option<usize>,
+    /// Null before the first operation has run.
+    pub(crate) last_modified_at: Option<Time>,
+    /// Number of operations that wait or run.
+    pub(crate) waiting_operations: i32,
+    /// The orchestration that owns the lock.
+    pub(crate) locked_by: Option<String>,
+}
+
+/// An entity with its state, its queue and its lock.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct EntityDetails {
+    pub(crate) entity: Entity,
+    pub(crate) state: Option<String>,
+    /// The first 50 operations in the order of their execution. Delayed signals come last.
+    pub(crate) operations: Vec<QueuedOperation>,
+    pub(crate) lock: Option<Lock>,
+}
+
+/// An operation that waits for an entity.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct QueuedOperation {
+    pub(crate) name: String,
+    /// Beginning of the input.
+    pub(crate) input: Option<String>,
+    /// The orchestration that waits for the result. Null for a signal.
+    pub(crate) caller: Option<String>,
+    pub(crate) sent_at: Time,
+    /// Time before which a delayed signal does not run.
+    pub(crate) due_at: Option<Time>,
+}
+
+/// The lock of an entity.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Lock {
+    pub(crate) entity_id: String,
+    /// Null while the entity executes operations that arrived before the first lock request.
+    pub(crate) owner: Option<LockParty>,
+    pub(crate) waiting_count: u32,
+    /// The first waiting orchestrations, in the order in which they get the lock.
+    pub(crate) waiting: Vec<LockParty>,
+}
+
+/// An orchestration that owns a lock or waits for it.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct LockParty {
+    pub(crate) instance_id: String,
+    pub(crate) since: Option<Time>,
+}
+
+impl From<&wire::EntityMetadata> for Entity {
+    fn from(entity: &wire::EntityMetadata) -> Entity {
+        Entity {
+            entity_id: entity.instance_id.clone(),
+            state_bytes: entity.serialized_state.as_ref().map(Text::len),
+            last_modified_at: entity.last_modified_time.map(Time::from).filter(|time| time.0 > 0),
+            waiting_operations: entity.backlog_queue_size,
+            locked_by: entity.locked_by.clone().map(String::from),
+        }
+    }
+}
+
+impl HubView {
+    /// Returns the entities whose ids begin with `prefix`, in the order of their ids.
+    pub(crate) async fn entities(
+        &self,
+        prefix: &str,
+        page: &str,
+        limit: usize,
+    ) -> Result<Items<Entity>, Status> {
+        let Items { items, next } = self.entities_with_states(prefix, page, limit).await?;
+        Ok(Items { items: items.iter().map(Entity::from).collect(), next })
+    }
+
+    pub(super) async fn entities_with_states(
+        &self,
+        prefix: &str,
+        page: &str,
+        limit: usize,
+    ) -> Result<Items<wire::EntityMetadata>, Status> {
+        let query = Some(wire::EntityQuery {
+            instance_id_starts_with: Some(stored_prefix(prefix).into()),
+            include_state: true,
+            include_transient: true,
+            page_size: Some(limit as i32),
+            continuation_token: Some(page.into()),
+            ..Default::default()
+        });
+        let permit = RequestPermit::default();
+        let answer = match self
+            .api
+            .query_entities(self.id, wire::QueryEntitiesRequest { query }, &permit)
+            .boxed()
+            .await
+        {
+            Err(status) if status.code() == tonic::Code::InvalidArgument => {
+                return Err(wrong_token("page"));
+            }
+            answer => answer?.into_inner(),
+        };
+        Ok(Items { items: answer.entities, next: answer.continuation_token.map(String::from) })
+    }
+
+    /// Returns the locks of the entities whose ids begin with `prefix`, in the order of these ids.
+    pub(crate) async fn locks(
+        &self,
+        prefix: &str,
+        page: &str,
+        limit: usize,
+    ) -> Result<Items<Lock>, Status> {
+        let request = own::ListEntityLocksRequest {
+            after: page.to_owned(),
+            page_size: limit as i32,
+            prefix: stored_prefix(prefix),
+        };
+        let answer = self
+            .api
+            .list_entity_locks(self.id, request, &RequestPermit::default())
+            .boxed()
+            .await?
+            .into_inner();
+        let party = |it: own::LockParty| LockParty {
+            instance_id: it.instance_id,
+            since: (it.since > 0).then_some(Time(it.since)),
+        };
+        let locks = answer.locks.into_iter().map(|lock| Lock {
+            entity_id: lock.entity_id,
+            owner: lock.holder.map(party),
+            waiting_count: lock.waiting,
+            waiting: lock.first_waiting.into_iter().map(party).collect(),
+        });
+        Ok(Items {
+            items: locks.collect(),
+            next: Some(answer.next_after).filter(|next| !next.is_empty()),
+        })
+    }
+
+    pub(crate) async fn entity(&self, id: &str) -> Result<EntityDetails, Status> {
+        let missing = || {
+            Status::not_found(format!(
+                "entity {} does not exist in task hub {}",
+                excerpt(id),
+                self.name
+            ))
+        };
+        let id = entity_id(id).ok_or_else(missing)?;
+        let details = self.details(&id).await?;
+        if details.entity.is_none() && details.waiting.is_empty() {
+            return Err(missing());
+        }
+        // An entity with only delayed signals has no record yet.
+        let entity =
+            wire::EntityMetadata { instance_id: id.clone(), ..details.entity.unwrap_or_default() };
+        let operations =
+            details.waiting.into_iter().take(OPERATIONS_MAX).filter_map(|it| self.operation(it));
+        Ok(EntityDetails {
+            operations: operations.collect(),
+            lock: self.locks(&id, "", 1).await?.items.pop().filter(|lock| lock.entity_id == id),
+            entity: Entity::from(&entity),
+            state: self.visible(entity.serialized_state),
+        })
+    }
+
+    fn operation(&self, event: bytes::Bytes) -> Option<QueuedOperation> {
+        let event = wire::HistoryEvent::decode(event).ok()?;
+        let (name, input, due, caller) = match event.event_type? {
+            EventType::EntityOperationSignaled(it) => {
+                (it.operation, it.input, it.scheduled_time, None)
+            }
+            EventType::EntityOperationCalled(it) => {
+                (it.operation, it.input, it.scheduled_time, it.parent_instance_id)
+            }
+            _ => return None,
+        };
+        Some(QueuedOperation {
+            name: excerpt(&name).to_owned(),
+            input: self.visible(input.as_ref().map(|input| excerpt(input.as_str()))),
+            caller: caller.map(String::from),
+            sent_at: event.timestamp.unwrap_or_default().into(),
+            due_at: due.map(Time::from),
+        })
+    }
+}
+
+/// Converts `Account`, `@Acc` or `@Account@4` to the beginning of a stored id, whose name is in lower case (R5.3).
+fn stored_prefix(prefix: &str) -> String {
+    let prefix = format!("@{}", prefix.strip_prefix('@').unwrap_or(prefix));
+    entity_id(&prefix).unwrap_or_else(|| prefix.to_lowercase())
+}

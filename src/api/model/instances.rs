@@ -1,0 +1,338 @@
+//! Orchestrations: search, one instance, and the reasons why an instance waits.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use durahub_proto::Text;
+use durahub_proto::own::WaitingFor;
+use durahub_proto::wire::{self, OrchestrationStatus};
+use futures::FutureExt as _;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+use tonic::Status;
+use utoipa::ToSchema;
+
+use super::{HubView, StepKind, Time, excerpt};
+use crate::api::list::StateDetail;
+use crate::api::pages::{Page, PageToken};
+use crate::api::{filter, read_partition};
+use crate::engine::read::{GetState, ListFilter, ListInstances, ListOrder};
+use crate::engine::{InstanceKey, ListCursor};
+
+/// A page that reads more rows belongs to a long search.
+const LONG_SCAN_ROWS: u64 = 2000;
+
+/// A long search pauses this many times as long as it has read, but at most for [`PAUSE_MAX`].
+const PAUSE_FACTOR: u32 = 3;
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+
+/// Number of completed instances whose histories supply the names of events.
+const EXAMPLE_INSTANCES: usize = 3;
+
+/// Maximum number of suggested event names.
+const EVENT_NAMES_MAX: usize = 10;
+
+/// Status of an orchestration.
+#[derive(Clone, Debug, Serialize, ToSchema, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum InstanceStatus {
+    Pending,
+    Running,
+    Suspended,
+    Completed,
+    Failed,
+    Terminated,
+}
+
+impl InstanceStatus {
+    pub(crate) const ALL: [Self; 6] = [
+        Self::Pending,
+        Self::Running,
+        Self::Suspended,
+        Self::Completed,
+        Self::Failed,
+        Self::Terminated,
+    ];
+
+    pub(crate) fn name(self) -> &'static str {
+        ["pending", "running", "suspended", "completed", "failed", "terminated"][self as usize]
+    }
+
+    pub(crate) fn from_name(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|status| status.name().eq_ignore_ascii_case(name))
+    }
+
+    pub(crate) fn has_ended(self) -> bool {
+        self >= Self::Completed
+    }
+
+    pub(crate) fn wire(self) -> OrchestrationStatus {
+        use OrchestrationStatus::{Completed, Failed, Pending, Running, Suspended, Terminated};
+        [Pending, Running, Suspended, Completed, Failed, Terminated][self as usize]
+    }
+}
+
+impl From<OrchestrationStatus> for InstanceStatus {
+    fn from(status: OrchestrationStatus) -> Self {
+        // The engine never stores the two other statuses of the protocol (R2.31).
+        Self::ALL.into_iter().find(|own| own.wire() == status).unwrap_or(Self::Terminated)
+    }
+}
+
+/// An orchestration. A list contains no input and no output, and only the beginnings of the other payloads. In a
+/// list, `failure` is the error of the failed step if the SDK has only wrapped that error.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Instance {
+    pub(crate) instance_id: String,
+    /// Name of the orchestrator.
+    pub(crate) name: String,
+    pub(crate) version: Option<String>,
+    pub(crate) status: InstanceStatus,
+    /// Changes with each restart, rewind and continue-as-new.
+    pub(crate) execution_id: String,
+    pub(crate) parent_instance_id: Option<String>,
+    pub(crate) tags: BTreeMap<String, String>,
+    pub(crate) scheduled_start_at: Option<Time>,
+    pub(crate) created_at: Time,
+    pub(crate) last_updated_at: Time,
+    pub(crate) completed_at: Option<Time>,
+    pub(crate) input: Option<String>,
+    pub(crate) output: Option<String>,
+    pub(crate) custom_status: Option<String>,
+    pub(crate) failure: Option<Failure>,
+    /// Sizes of the input, the output and the custom status in bytes, also if they are hidden.
+    #[serde(skip)]
+    pub(crate) sizes: [Option<usize>; 3],
+}
+
+/// An error of an orchestration or of a step. The role viewer sees only the types.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Failure {
+    pub(crate) error_type: String,
+    pub(crate) error_message: Option<String>,
+    pub(crate) stack_trace: Option<String>,
+    pub(crate) is_non_retriable: bool,
+    /// The error that has caused this error.
+    #[schema(no_recursion)]
+    pub(crate) inner_failure: Option<Box<Failure>>,
+}
+
+/// A page of a search.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct InstancePage {
+    /// If few instances match, a page can be short or empty although further pages follow.
+    pub(crate) items: Vec<Instance>,
+    /// Value of the parameter `page` for the next page. Null after the last page.
+    pub(crate) next: Option<String>,
+    /// The search has covered all instances back to this time. Null after the last page, and in a list by id.
+    pub(crate) looked_back_to: Option<Time>,
+    /// Time by which the first item is sorted. `None` in a list by id.
+    #[serde(skip)]
+    pub(crate) newest: Option<Time>,
+}
+
+/// Something that an orchestration waits for.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct WaitingReason {
+    /// One of `start_time`, `resume`, `lock`, `worker`, `result`, `child`, `timer`, `event` and `unspecified`.
+    #[schema(value_type = String)]
+    #[serde(serialize_with = "serialize_waiting_for")]
+    pub(crate) kind: WaitingFor,
+    /// Explanation for people. The wording can change.
+    pub(crate) text: String,
+    /// Name of the orchestrator, activity or operation.
+    pub(crate) name: Option<String>,
+    /// Id of the child or entity.
+    pub(crate) instance_id: Option<String>,
+    pub(crate) since: Option<Time>,
+    pub(crate) until: Option<Time>,
+    /// The worker that executes the work.
+    pub(crate) worker: Option<String>,
+}
+
+fn serialize_waiting_for<S: serde::Serializer>(
+    kind: &WaitingFor,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(&kind.as_str_name().trim_start_matches("WAITING_FOR_").to_lowercase())
+}
+
+impl HubView {
+    /// Returns the orchestrations that match a filter, newest first. With `newest`, the page omits newer instances.
+    pub(crate) async fn search(
+        &self,
+        query: &str,
+        page: &str,
+        limit: usize,
+        newest: Option<Time>,
+    ) -> Result<InstancePage, Status> {
+        let mut list = self.parse_filter(query, Time::now())?;
+        let order = list.order();
+        if let Some(newest) = newest {
+            list.before = Some(list.before.unwrap_or(i64::MAX).min(newest.0.saturating_add(1)));
+        }
+        let after = PageToken::parse("page", Some(&page.into()), -list.order)?;
+        let page = self.scan(&list, after, limit, StateDetail::Excerpts).await?;
+        let items: Vec<_> = page.entries.into_iter().map(|state| self.instance_of(state)).collect();
+        Ok(InstancePage {
+            newest: items.first().and_then(|first| match order {
+                ListOrder::Created => Some(first.created_at),
+                ListOrder::Ended => first.completed_at,
+                ListOrder::Id => None,
+            }),
+            // The cursors of a list with the newest first contain inverted times.
+            looked_back_to: page
+                .next
+                .as_ref()
+                .filter(|_| order != ListOrder::Id)
+                .map(|next| Time(!next.time)),
+            next: PageToken::encode_next(-list.order, page.next),
+            items,
+        })
+    }
+
+    /// Counts the matching orchestrations that are newer than `newest`, up to `limit`.
+    pub(crate) async fn count_newer(
+        &self,
+        query: &str,
+        newest: Time,
+        limit: usize,
+    ) -> Result<usize, Status> {
+        let mut list = self.parse_filter(query, Time::now())?;
+        list.from = list.from.max(Some(newest.0.saturating_add(1)));
+        let _search = self.shared().searches.acquire().await;
+        Ok(self
+            .api
+            .read_page(ListInstances { list, ..Default::default() }, None, limit)
+            .boxed()
+            .await?
+            .entries
+            .len())
+    }
+
+    pub(super) fn parse_filter(&self, query: &str, now: Time) -> Result<ListFilter, Status> {
+        filter::parse("q", query, ListFilter { hub: self.id, ..Default::default() }, now.0)
+    }
+
+    /// Reads one page of a search. A page that has read many rows is followed by a pause, so that a long search leaves
+    /// most of the time to the dispatch of work.
+    pub(super) async fn scan(
+        &self,
+        list: &ListFilter,
+        after: Option<ListCursor>,
+        limit: usize,
+        detail: StateDetail,
+    ) -> Result<Page<wire::OrchestrationState>, Status> {
+        let search = self.shared().searches.acquire().await;
+        let (began, newest_first) = (Instant::now(), list.order() != ListOrder::Id);
+        let page =
+            self.api.read_states(list.clone(), newest_first, after, limit, detail).boxed().await?;
+        drop(search);
+        if page.rows > LONG_SCAN_ROWS && page.next.is_some() {
+            tokio::time::sleep((began.elapsed() * PAUSE_FACTOR).min(PAUSE_MAX)).await;
+        }
+        Ok(page)
+    }
+
+    /// Returns an orchestration with its payloads.
+    pub(crate) async fn instance(&self, id: &str) -> Result<Instance, Status> {
+        self.read_instance(id, true).await?.ok_or_else(|| self.no_instance(id))
+    }
+
+    /// Returns an orchestration without payloads and without its error.
+    pub(crate) async fn find_instance(&self, id: &str) -> Result<Option<Instance>, Status> {
+        self.read_instance(id, false).await
+    }
+
+    async fn read_instance(&self, id: &str, payloads: bool) -> Result<Option<Instance>, Status> {
+        let query = GetState { at: InstanceKey::new(self.id, id), payloads, limit: 0 };
+        let answer = read_partition(self.api.0.partitions.of(self.id, id), query).await?;
+        Ok(answer.state.map(|state| self.instance_of(state)))
+    }
+
+    pub(crate) fn no_instance(&self, id: &str) -> Status {
+        Status::not_found(format!(
+            "instance {} does not exist in task hub {}",
+            excerpt(id),
+            self.name
+        ))
+    }
+
+    /// Explains why an orchestration waits, the most important reason first. Empty if the orchestration has ended.
+    pub(crate) async fn waiting_reasons(&self, id: &str) -> Result<Vec<WaitingReason>, Status> {
+        let reasons = self.api.explain_wait(self.id, id, self.shows_payloads).boxed().await?;
+        let filled = |text: String| Some(text).filter(|text| !text.is_empty());
+        let reasons = reasons.into_iter().map(|reason| WaitingReason {
+            kind: reason.kind(),
+            text: reason.text,
+            name: filled(reason.name),
+            instance_id: filled(reason.instance_id),
+            since: reason.since.map(Time::from),
+            until: reason.until.map(Time::from),
+            worker: filled(reason.worker),
+        });
+        Ok(reasons.collect())
+    }
+
+    /// Returns the names of events that an instance, and the last completed instances of its orchestrator, have
+    /// received. The protocol does not say for which event an orchestration waits, so these names are the best guess.
+    pub(crate) async fn event_names(&self, instance: &Instance) -> Result<Vec<String>, Status> {
+        let of_others = async {
+            let query = format!("status:completed name:{}", filter::quote(&instance.name));
+            let list = self.parse_filter(&query, Time::now())?;
+            let page = self.scan(&list, None, EXAMPLE_INSTANCES, StateDetail::NoPayloads).await?;
+            let mut names = Vec::new();
+            for other in &page.entries {
+                names.extend(self.received_events(&other.instance_id).await);
+            }
+            Ok((names, Duration::from_millis(5 * page.rows)))
+        };
+        let of_others =
+            self.shared().event_names.get((self.id, instance.name.clone()), of_others).await?;
+        let mut names = self.received_events(&instance.instance_id).await;
+        names.extend(of_others.iter().cloned());
+        Ok(names.into_iter().take(EVENT_NAMES_MAX).collect())
+    }
+
+    async fn received_events(&self, id: &str) -> BTreeSet<String> {
+        let Ok(run) = self.execution(id).await else { return BTreeSet::new() };
+        let events = run.steps().iter().rev().filter(|step| step.kind == StepKind::EventReceived);
+        events.take(EVENT_NAMES_MAX).map(|step| step.name.clone()).collect()
+    }
+
+    pub(super) fn instance_of(&self, state: wire::OrchestrationState) -> Instance {
+        Instance {
+            status: state.orchestration_status().into(),
+            sizes: [&state.input, &state.output, &state.custom_status]
+                .map(|it| it.as_ref().map(Text::len)),
+            instance_id: state.instance_id,
+            name: state.name,
+            version: state.version.filter(|version| !version.is_empty()).map(String::from),
+            execution_id: state.execution_id.map(String::from).unwrap_or_default(),
+            parent_instance_id: state.parent_instance_id.map(String::from),
+            tags: state.tags,
+            scheduled_start_at: state.scheduled_start_timestamp.map(Time::from),
+            created_at: state.created_timestamp.unwrap_or_default().into(),
+            last_updated_at: state.last_updated_timestamp.unwrap_or_default().into(),
+            completed_at: state.completed_timestamp.map(Time::from),
+            input: self.visible(state.input),
+            output: self.visible(state.output),
+            custom_status: self.visible(state.custom_status),
+            failure: state.failure_details.map(|failure| self.failure_of(failure)),
+        }
+    }
+
+    pub(super) fn failure_of(&self, failure: wire::TaskFailureDetails) -> Failure {
+        Failure {
+            error_type: failure.error_type,
+            error_message: self.visible(Some(failure.error_message)),
+            stack_trace: self.visible(failure.stack_trace),
+            is_non_retriable: failure.is_non_retriable,
+            inner_failure: failure.inner_failure.map(|inner| Box::new(self.failure_of(*inner))),
+        }
+    }
+}

@@ -1,0 +1,384 @@
+//! Jobs as callers see them: dry run, creation, progress, and changes of their state. `api::job_runner` executes them.
+
+use durahub_proto::Text;
+use futures::future::try_join_all;
+use serde::{Deserialize, Serialize};
+use tonic::Status;
+use utoipa::ToSchema;
+
+use super::{HubView, Instance, InstanceStatus, StatusCounts, Time};
+use crate::api::job_runner::UNDO_TIME;
+use crate::api::list::StateDetail;
+use crate::api::pages::PAGE_MAX;
+use crate::api::{filter, propose, read_partition};
+use crate::engine::command::{CreateJob, SetJobState};
+use crate::engine::read::{GetJobs, ListFilter};
+use crate::engine::state::{JobAction, JobProgress, JobRecord, JobSpec, SKIPPED_KEPT, SkipReason};
+use crate::engine::{Command, Reply};
+
+pub(crate) use crate::engine::state::JobState;
+
+/// Default and maximum number of instances per second.
+pub(crate) const DEFAULT_RATE: u32 = 200;
+pub(crate) const RATE_MAX: u32 = 10_000;
+
+/// A dry run stops counting after this many pages, so that the user does not wait long.
+const COUNTED_PAGES: usize = 20;
+
+/// Number of matching instances that a dry run lists.
+const EXAMPLES: usize = 10;
+
+/// Maximum size of the payload of a job in bytes. The job stores the payload and sends it with each command.
+const PAYLOAD_BYTES: usize = 16 << 10;
+
+/// Something that a user can do with an orchestration.
+#[derive(Clone, Debug, Serialize, ToSchema, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum Action {
+    Raise,
+    Suspend,
+    Resume,
+    Terminate,
+    Rewind,
+    Restart,
+    Purge,
+}
+
+impl Action {
+    pub(crate) const ALL: [Self; 7] = [
+        Self::Raise,
+        Self::Suspend,
+        Self::Resume,
+        Self::Terminate,
+        Self::Rewind,
+        Self::Restart,
+        Self::Purge,
+    ];
+
+    pub(crate) fn name(self) -> &'static str {
+        ["raise", "suspend", "resume", "terminate", "rewind", "restart", "purge"][self as usize]
+    }
+
+    /// Whether the action changes an orchestration with this status.
+    pub(crate) fn applies_to(self, status: InstanceStatus) -> bool {
+        self.stored(false).applies_to(status.wire())
+    }
+
+    fn stored(self, new_id: bool) -> JobAction {
+        match self {
+            Self::Raise => JobAction::RaiseEvent,
+            Self::Suspend => JobAction::Suspend,
+            Self::Resume => JobAction::Resume,
+            Self::Terminate => JobAction::Terminate,
+            Self::Rewind => JobAction::Rewind,
+            Self::Restart if new_id => JobAction::RestartWithNewId,
+            Self::Restart => JobAction::Restart,
+            Self::Purge => JobAction::Purge,
+        }
+    }
+}
+
+/// A request for a job.
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub(crate) struct JobRequest {
+    pub(crate) action: Action,
+    /// The filter, such as `status:failed ended:-1h`. The empty text matches all orchestrations.
+    #[schema(example = "status:failed")]
+    pub(crate) q: String,
+    /// Only counts the matches, and creates no job.
+    #[serde(default)]
+    pub(crate) dry_run: bool,
+    /// The job omits instances that were created, or have ended, after this time. Pass the time of a dry run, so that
+    /// later failures do not join the job. The job checks the filter when it reaches an instance, so an active instance
+    /// counts with its status at that time. Default: now.
+    pub(crate) as_of: Option<Time>,
+    /// Maximum number of instances per second. Default: 200.
+    #[schema(minimum = 1, maximum = 10_000)]
+    pub(crate) rate: Option<u32>,
+    /// For `terminate` and `purge`: includes all descendants.
+    #[serde(default)]
+    pub(crate) recursive: bool,
+    /// For `restart`: starts a copy with the id `ID-jobN`, or with a random id if that id is too long.
+    #[serde(default)]
+    pub(crate) new_id: bool,
+    /// For `raise`: name of the event.
+    pub(crate) event: Option<String>,
+    /// Data of the event, output of a termination, or reason of another action. At most 16 KiB.
+    pub(crate) payload: Option<String>,
+}
+
+/// The instances that a job would visit.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct DryRun {
+    pub(crate) as_of: Time,
+    pub(crate) matches: StatusCounts,
+    /// False if counting has stopped early. The numbers are then lower bounds.
+    pub(crate) is_exact: bool,
+    /// Number of matches that the job would change.
+    pub(crate) affected: u64,
+    /// Number of child orchestrations that a restart or rewind skips, because their parents run them again. A filter
+    /// with `root:no` or `parent:` skips none.
+    pub(crate) skipped_children: u64,
+    /// The first ten matches.
+    pub(crate) examples: Vec<Instance>,
+}
+
+/// One action on all orchestrations that match a filter. A job acts on each orchestration at most once.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Job {
+    pub(crate) number: u32,
+    pub(crate) action: Action,
+    /// The filter, with fixed times.
+    pub(crate) q: String,
+    pub(crate) recursive: bool,
+    pub(crate) new_id: bool,
+    pub(crate) event: Option<String>,
+    pub(crate) rate: u32,
+    pub(crate) phase: JobPhase,
+    pub(crate) created_by: String,
+    pub(crate) created_at: Time,
+    /// A job that is stopped before this time has changed nothing.
+    pub(crate) starts_at: Time,
+    pub(crate) ended_at: Option<Time>,
+    /// Number of matches at the creation of the job. The job omits instances that no longer match.
+    pub(crate) matches: u64,
+    /// False if `matches` is a lower bound.
+    pub(crate) is_exact: bool,
+    pub(crate) changed: u64,
+    pub(crate) skipped: u64,
+    /// Up to 100 skipped instances. Empty in a list of jobs.
+    pub(crate) skipped_instances: Vec<Skipped>,
+}
+
+/// Phase of a job. `waiting`: the job is younger than ten seconds, and has changed nothing.
+#[derive(Clone, Debug, Serialize, ToSchema, Copy, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum JobPhase {
+    Waiting,
+    Running,
+    Paused,
+    Stopped,
+    Finished,
+}
+
+/// An instance that a job could not change.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Skipped {
+    pub(crate) instance_id: String,
+    pub(crate) reason: &'static str,
+}
+
+impl HubView {
+    /// Counts the instances that a job would visit.
+    pub(crate) async fn dry_run(
+        &self,
+        action: Action,
+        query: &str,
+        as_of: Option<Time>,
+    ) -> Result<DryRun, Status> {
+        let as_of = as_of.unwrap_or(Time(i64::MAX)).min(Time::now());
+        let list = self.job_filter(query, as_of)?;
+        let (mut matches, mut examples, mut after) = (StatusCounts::default(), Vec::new(), None);
+        let (skips_children, mut affected, mut skipped_children) =
+            (action.stored(false).skips_children(&list), 0, 0);
+        for _ in 0..COUNTED_PAGES {
+            let detail = if examples.len() < EXAMPLES {
+                StateDetail::Excerpts
+            } else {
+                StateDetail::NoPayloads
+            };
+            let page = self.scan(&list, after, PAGE_MAX, detail).await?;
+            for state in &page.entries {
+                let status = state.orchestration_status().into();
+                matches.add(status, 1);
+                match action.applies_to(status) {
+                    true if skips_children && state.parent_instance_id.is_some() => {
+                        skipped_children += 1
+                    }
+                    applies => affected += u64::from(applies),
+                }
+            }
+            examples.extend(
+                page.entries
+                    .into_iter()
+                    .take(EXAMPLES - examples.len())
+                    .map(|it| self.instance_of(it)),
+            );
+            after = page.next;
+            if after.is_none() {
+                break;
+            }
+        }
+        Ok(DryRun {
+            as_of,
+            matches,
+            is_exact: after.is_none(),
+            affected,
+            skipped_children,
+            examples,
+        })
+    }
+
+    fn job_filter(&self, query: &str, as_of: Time) -> Result<ListFilter, Status> {
+        Ok(ListFilter { as_of: Some(as_of.0), ..self.parse_filter(query, as_of)? })
+    }
+
+    /// Checks all fields of a request except the filter.
+    pub(crate) fn check_job(&self, request: &JobRequest) -> Result<(), Status> {
+        let event = request.event.as_deref().unwrap_or_default();
+        let bytes = request.payload.as_ref().map_or(0, String::len);
+        self.api.limits().check_name("event", event).map_err(Status::invalid_argument)?;
+        self.api.check_payload("payload", request.payload.clone().map(Text::from).as_ref())?;
+        Err(Status::invalid_argument(match request.rate {
+            Some(rate) if !(1..=RATE_MAX).contains(&rate) => {
+                format!("rate: {rate} is out of range; use 1 to {RATE_MAX}")
+            }
+            _ if request.action == Action::Raise && event.is_empty() => {
+                "event: is empty; set it to the name of the event".to_owned()
+            }
+            _ if bytes > PAYLOAD_BYTES => format!(
+                "payload: has {bytes} bytes, the limit for a job is {PAYLOAD_BYTES}; send less data"
+            ),
+            _ => return Ok(()),
+        }))
+    }
+
+    /// Creates a job and returns its number.
+    pub(crate) async fn create_job(
+        &self,
+        request: JobRequest,
+        creator: &str,
+    ) -> Result<u32, Status> {
+        self.check_job(&request)?;
+        let metadata = &self.api.0.metadata;
+        if !metadata.all_nodes_know(CreateJob::COMMAND_SET) {
+            return Err(Status::failed_precondition(
+                "a node has an older version without jobs, or has not answered since this node started; \
+                 update or start that node",
+            ));
+        }
+        let found = self.dry_run(request.action, &request.q, request.as_of).await?;
+        let job = JobRecord {
+            spec: JobSpec {
+                filter: self.job_filter(&request.q, found.as_of)?,
+                action: request.action.stored(request.new_id).into(),
+                recursive: request.recursive
+                    && matches!(request.action, Action::Terminate | Action::Purge),
+                event: request.event.unwrap_or_default(),
+                payload: request.payload.map(Text::from),
+            },
+            query: filter::with_fixed_times(&request.q, found.as_of.0),
+            creator: creator.to_owned(),
+            rate: request.rate.unwrap_or(DEFAULT_RATE),
+            matches: found.matches.total(),
+            is_exact: found.is_exact,
+            ..Default::default()
+        };
+        match propose(metadata, Command::CreateJob(CreateJob { hub_name: self.name.clone(), job }))
+            .await?
+        {
+            Reply::Job { number } => {
+                tracing::info!(
+                    hub = self.name,
+                    job = number,
+                    action = request.action.name(),
+                    creator,
+                    "job created"
+                );
+                Ok(number)
+            }
+            other => Err(Status::internal(format!("unexpected reply: {other:?}"))),
+        }
+    }
+
+    /// Pauses, resumes or stops a job. One group of instances that the job has already sent can still change.
+    pub(crate) async fn set_job_state(&self, number: u32, state: JobState) -> Result<(), Status> {
+        let job = self.api.job_record(self.id, number).await?.ok_or_else(|| self.no_job(number))?;
+        if job.state().has_ended() && job.state() != state {
+            return Err(Status::failed_precondition(format!("job {number} has already ended")));
+        }
+        let command = SetJobState { hub: self.id, number, state: state.into() };
+        propose(&self.api.0.metadata, Command::SetJobState(command)).await?;
+        tracing::info!(hub = self.name, job = number, ?state, "state of the job changed");
+        Ok(())
+    }
+
+    /// Returns the last 100 jobs, newest first.
+    pub(crate) async fn jobs(&self) -> Result<Vec<Job>, Status> {
+        self.read_jobs(None).await
+    }
+
+    pub(crate) async fn job(&self, number: u32) -> Result<Job, Status> {
+        self.read_jobs(Some(number)).await?.pop().ok_or_else(|| self.no_job(number))
+    }
+
+    fn no_job(&self, number: u32) -> Status {
+        Status::not_found(format!("job {number} does not exist in task hub {}", self.name))
+    }
+
+    async fn read_jobs(&self, number: Option<u32>) -> Result<Vec<Job>, Status> {
+        let query = GetJobs { hub: self.id, number };
+        // The records come first, so that a finished job always has its final progress.
+        let records = read_partition(&self.api.0.metadata, query).await?.jobs;
+        let parts =
+            try_join_all(self.api.0.partitions.all().iter().map(|it| read_partition(it, query)))
+                .await?;
+        let jobs = records.into_iter().rev().map(|record| {
+            let progress: Vec<_> =
+                parts.iter().filter_map(|part| part.progress.get(&record.number)).collect();
+            job_of(record, &progress)
+        });
+        Ok(jobs.collect())
+    }
+}
+
+fn job_of(record: JobRecord, progress: &[&JobProgress]) -> Job {
+    let (stored, starts_at) = (record.spec.action(), Time(record.created + UNDO_TIME));
+    let skipped =
+        progress.iter().flat_map(|part| &part.first_skipped).take(SKIPPED_KEPT).map(|it| Skipped {
+            instance_id: it.instance.clone(),
+            reason: match it.reason() {
+                SkipReason::WrongStatus => "The status of the instance does not allow this action.",
+                SkipReason::InboxFull => {
+                    "Too many events wait for the instance (limits.max_waiting_events)."
+                }
+                SkipReason::LocksLost => {
+                    "The instance failed inside a critical section. Restart it instead."
+                }
+                SkipReason::Child => "The instance is a child. Its parent runs it again.",
+                SkipReason::ActiveDescendant => "A descendant of the instance has not ended.",
+            },
+        });
+    Job {
+        number: record.number,
+        action: Action::ALL
+            .into_iter()
+            .find(|action| action.stored(false) == stored)
+            .unwrap_or(Action::Restart),
+        phase: match record.state() {
+            JobState::Running if Time::now() < starts_at => JobPhase::Waiting,
+            JobState::Running => JobPhase::Running,
+            JobState::Paused => JobPhase::Paused,
+            JobState::Stopped => JobPhase::Stopped,
+            JobState::Finished => JobPhase::Finished,
+        },
+        ended_at: record.state().has_ended().then_some(Time(record.updated)),
+        q: record.query,
+        recursive: record.spec.recursive,
+        new_id: stored == JobAction::RestartWithNewId,
+        event: (stored == JobAction::RaiseEvent).then_some(record.spec.event),
+        rate: record.rate,
+        created_by: record.creator,
+        created_at: Time(record.created),
+        starts_at,
+        matches: record.matches,
+        is_exact: record.is_exact,
+        changed: progress.iter().map(|part| part.changed).sum(),
+        skipped: progress.iter().map(|part| part.skipped).sum(),
+        skipped_instances: skipped.collect(),
+    }
+}

@@ -1,0 +1,268 @@
+//! The read model of the dashboard and the REST API: typed answers, and the reads that create them.
+//!
+//! The REST API returns these types as JSON, and their comments become the OpenAPI document. So fields may be added,
+//! but never renamed or removed. Every read has a limit, and most reads are methods of [`HubView`].
+
+mod attention;
+mod cache;
+mod cluster;
+mod entities;
+mod hubs;
+mod instances;
+mod jobs;
+mod schedules;
+mod series;
+mod steps;
+mod workers;
+
+use std::fmt;
+use std::hash::{BuildHasher as _, RandomState};
+
+use prost_types::Timestamp;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use tokio::sync::Semaphore;
+use tonic::Status;
+use utoipa::ToSchema;
+
+use super::Api;
+use crate::clock;
+use crate::engine::time::{nanos, timestamp};
+use crate::engine::{InstanceKey, read};
+use crate::partition::state_machine::EngineView;
+use cache::Cache;
+
+pub(crate) use crate::engine::read::{excerpt, short_error_type, wraps_step_error};
+pub(crate) use crate::partition::reader::allow_stale_reads;
+pub(crate) use attention::*;
+pub(crate) use cluster::*;
+pub(crate) use entities::*;
+pub(crate) use hubs::*;
+pub(crate) use instances::*;
+pub(crate) use jobs::*;
+pub(crate) use schedules::*;
+pub(crate) use series::*;
+pub(crate) use steps::*;
+pub(crate) use workers::*;
+
+/// Nanoseconds in a second.
+pub(crate) const SECOND: i64 = 1_000_000_000;
+
+/// Nanoseconds in a minute.
+pub(crate) const MINUTE: i64 = 60 * SECOND;
+
+/// The version of an instance covers this many instances: the instance itself and its newest descendants.
+const VERSIONED_INSTANCES: usize = 8;
+
+/// One task hub, as one caller may see it.
+#[derive(Clone)]
+pub(crate) struct HubView {
+    pub(crate) api: Api,
+    /// Number of the task hub.
+    pub(crate) id: u32,
+    pub(crate) name: String,
+    /// Whether the caller may see payloads and error messages. If not, no answer of this view contains them.
+    pub(crate) shows_payloads: bool,
+}
+
+/// State that the reads of all callers share.
+pub(super) struct SharedReads {
+    /// Limits the searches that run at the same time. The lists of the SDKs keep the other half of the page permits.
+    searches: Semaphore,
+    steps: StepCache,
+    reports: Cache<u32, HubReport>,
+    failures: Cache<u32, Failures>,
+    old_locks: Cache<u32, Vec<Lock>>,
+    event_names: Cache<(u32, String), Vec<String>>,
+    /// Hashes versions, so that they do not reveal the activity of other task hubs.
+    hasher: RandomState,
+}
+
+impl Default for SharedReads {
+    fn default() -> SharedReads {
+        let (steps, reports, failures, old_locks, event_names, hasher) = Default::default();
+        let searches = Semaphore::new(super::pages::PAGES_AT_ONCE / 2);
+        SharedReads { searches, steps, reports, failures, old_locks, event_names, hasher }
+    }
+}
+
+impl Api {
+    /// Opens a task hub for a caller. Never creates the task hub.
+    pub(crate) async fn view(&self, name: &str, shows_payloads: bool) -> Result<HubView, Status> {
+        let missing = || Status::not_found(format!("task hub {} does not exist", excerpt(name)));
+        let id = self.find_hub(name).await?.ok_or_else(missing)?;
+        Ok(HubView { api: self.clone(), id, name: name.to_owned(), shows_payloads })
+    }
+
+    /// Opens a task hub without payloads, if this node knows the task hub. Needs no quorum.
+    pub(crate) fn known_view(&self, name: &str) -> Option<HubView> {
+        let id = self.0.metadata.read_stale(|rows| read::hub(&EngineView(rows), name))?.id;
+        Some(HubView { api: self.clone(), id, name: name.to_owned(), shows_payloads: false })
+    }
+
+    /// Returns a number that changes when an instance changes, or without `instance` when anything changes. An open
+    /// page compares this number instead of reading its data again. `None` if this node lacks a replica and cannot
+    /// know.
+    pub(crate) fn data_version(&self, instance: Option<(&str, &str)>) -> Option<u64> {
+        let super::Shared { metadata, partitions, reads, .. } = &*self.0;
+        let Some((hub, instance)) = instance else {
+            let groups = partitions.all().iter().chain([metadata]);
+            let applied: Option<Vec<_>> =
+                groups.map(|group| group.progress().applied_index).collect();
+            return Some(reads.hasher.hash_one(applied?));
+        };
+        let hub = self.known_view(hub)?.id;
+        let (mut unread, mut states) =
+            (vec![read::TreeNodeRef::root(instance.to_owned())], Vec::new());
+        while states.len() < VERSIONED_INSTANCES
+            && let Some(node) = unread.pop()
+        {
+            partitions.of(hub, &node.instance).try_read_stale(|rows| {
+                let record = read::head(&EngineView(rows), &InstanceKey::new(hub, &node.instance))
+                    .unwrap_or_default();
+                states.push((
+                    record.generation,
+                    record.history_events,
+                    record.status,
+                    record.raised_events,
+                    record.terminating,
+                ));
+                if record.pending > 0 {
+                    let newest = record.next_number.saturating_sub(VERSIONED_INSTANCES as u64);
+                    unread.extend(
+                        read::tree_node(&EngineView(rows), hub, &node, newest, None)
+                            .into_iter()
+                            .flat_map(|it| it.children),
+                    );
+                }
+            })?;
+        }
+        Some(reads.hasher.hash_one(states))
+    }
+}
+
+impl HubView {
+    fn shared(&self) -> &SharedReads {
+        &self.api.0.reads
+    }
+
+    /// Returns a payload only if the caller may see it.
+    fn visible(&self, payload: Option<impl Into<String>>) -> Option<String> {
+        payload.filter(|_| self.shows_payloads).map(Into::into)
+    }
+
+    /// Reads an orchestration or an entity, and the events that wait for it.
+    async fn details(&self, id: &str) -> Result<read::DetailsAnswer, Status> {
+        let query = read::GetDetails { at: InstanceKey::new(self.id, id) };
+        super::read_partition(self.api.0.partitions.of(self.id, id), query).await
+    }
+}
+
+/// A page of a list.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Items<T> {
+    pub(crate) items: Vec<T>,
+    /// Value of the parameter `page` for the next page. Null after the last page.
+    pub(crate) next: Option<String>,
+}
+
+impl<T> From<Vec<T>> for Items<T> {
+    fn from(items: Vec<T>) -> Items<T> {
+        Items { items, next: None }
+    }
+}
+
+/// A time in the format of RFC 3339.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, ToSchema)]
+#[schema(value_type = String, format = DateTime)]
+pub(crate) struct Time(
+    // Nanoseconds since the Unix epoch.
+    pub(crate) i64,
+);
+
+impl Time {
+    pub(crate) fn now() -> Time {
+        Time(clock::now())
+    }
+
+    /// Parses the format of RFC 3339.
+    pub(crate) fn parse(text: &str) -> Option<Time> {
+        text.parse::<Timestamp>().ok().map(Time::from)
+    }
+
+    /// Nanoseconds from `earlier` to this time. Never negative, although the clocks of two nodes can differ.
+    pub(crate) fn since(self, earlier: Time) -> i64 {
+        self.0.saturating_sub(earlier.0).max(0)
+    }
+
+    /// Nanoseconds from this time to now.
+    pub(crate) fn age(self) -> i64 {
+        Time::now().since(self)
+    }
+}
+
+impl From<Timestamp> for Time {
+    fn from(time: Timestamp) -> Time {
+        Time(nanos(&time))
+    }
+}
+
+impl From<Time> for Timestamp {
+    fn from(time: Time) -> Timestamp {
+        timestamp(time.0)
+    }
+}
+
+impl fmt::Display for Time {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        timestamp(self.0).fmt(f)
+    }
+}
+
+impl Serialize for Time {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
+impl<'de> Deserialize<'de> for Time {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Time, D::Error> {
+        let invalid =
+            || serde::de::Error::custom("is not a time; write it like 2030-01-31T08:00:00Z");
+        Time::parse(&String::deserialize(deserializer)?).ok_or_else(invalid)
+    }
+}
+
+/// Parses a duration such as `1h 30m`, and returns its nanoseconds.
+pub(crate) fn parse_nanos(text: &str) -> Option<i64> {
+    // humantime 2.4 panics if the parts add up to exactly 2^64 seconds. A text within these limits cannot reach that
+    // sum.
+    let digits = |part: &str| part.bytes().filter(u8::is_ascii_digit).count();
+    if text.len() > 100 || text.split(char::is_alphabetic).any(|part| digits(part) > 10) {
+        return None;
+    }
+    humantime::parse_duration(text).ok()?.as_nanos().try_into().ok()
+}
+
+/// Writes nanoseconds with one unit, such as `14 min`.
+pub(crate) fn rough_duration(nanos: i64) -> String {
+    match nanos.max(0) / SECOND {
+        seconds @ ..120 => format!("{seconds} s"),
+        seconds @ 120..7200 => format!("{} min", (seconds + 30) / 60),
+        seconds @ 7200..172_800 => format!("{} h", (seconds + 1800) / 3600),
+        seconds => format!("{} days", (seconds + 43_200) / 86_400),
+    }
+}
+
+/// Returns the name in `known` that `name` most likely misspells.
+fn similar_name<'a>(name: &str, known: impl IntoIterator<Item = &'a String>) -> Option<String> {
+    /// The comparison takes quadratic time, so the function limits the number and the length of the names.
+    const NAMES_MAX: usize = 200;
+    let short = |name: &str| name.chars().take(64).collect::<String>().to_lowercase();
+    let name = short(name);
+    let scored = known.into_iter().take(NAMES_MAX).map(|it| (strsim::jaro(&name, &short(it)), it));
+    scored
+        .filter(|(score, _)| *score > 0.8)
+        .max_by(|a, b| a.0.total_cmp(&b.0))
+        .map(|(_, it)| it.clone())
+}

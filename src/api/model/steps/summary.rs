@@ -1,0 +1,295 @@
+//! Turns history events into steps. A step joins the event that begins some work with the event that ends it.
+
+use std::collections::{HashMap, VecDeque};
+
+use bytes::Bytes;
+use durahub_proto::Text;
+use durahub_proto::wire::{self, history_event::EventType};
+use prost::Message as _;
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use crate::api::model::{Time, excerpt};
+use crate::engine::EventExtension;
+
+/// Kind of a step.
+#[derive(Clone, Debug, Serialize, ToSchema, Copy, PartialEq, Eq, Hash)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum StepKind {
+    Activity,
+    Child,
+    Timer,
+    EntityCall,
+    Lock,
+    Suspension,
+    EventReceived,
+    EventSent,
+    Signal,
+    Rewind,
+    Termination,
+}
+
+/// State of a step. `queued`: the event waits for the next turn. `unneeded`: the orchestration has ended first.
+#[derive(Clone, Debug, Serialize, ToSchema, Copy, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum StepState {
+    Open,
+    Queued,
+    Completed,
+    Failed,
+    Unneeded,
+}
+
+/// Something that an orchestration has done or received.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Step {
+    /// Position among the steps of the execution, from 0.
+    pub(crate) number: usize,
+    pub(crate) kind: StepKind,
+    /// Name of the activity, orchestrator, operation or event.
+    pub(crate) name: String,
+    /// Id of the child, of the entity, or of the receiver of an event.
+    pub(crate) instance_id: Option<String>,
+    pub(crate) state: StepState,
+    /// Number of the orchestrator turn that has begun the step, from 1.
+    pub(crate) turn: u32,
+    pub(crate) scheduled_at: Time,
+    /// Time at which a worker received the activity, or at which the lock was granted. Null if the time is unknown.
+    pub(crate) started_at: Option<Time>,
+    pub(crate) ended_at: Option<Time>,
+    /// Time at which a timer or a delayed signal is due.
+    pub(crate) due_at: Option<Time>,
+    /// The worker that is executing the activity. Known for the 50 oldest open activities.
+    pub(crate) worker: Option<String>,
+    /// Whether the activity is known to wait for a worker.
+    pub(crate) waits_for_worker: bool,
+    pub(crate) error_type: Option<String>,
+    pub(crate) input_bytes: Option<usize>,
+    pub(crate) output_bytes: Option<usize>,
+    #[serde(skip)]
+    pub(super) first_event: u32,
+    #[serde(skip)]
+    pub(super) event_id: i32,
+    #[serde(skip)]
+    pub(super) last_event: Option<u32>,
+}
+
+/// The kind of a step, and the id with which its last event refers to the step.
+type StepKey = (StepKind, String);
+
+/// The steps of the first `event_count` events of a history.
+#[derive(Clone, Default)]
+pub(super) struct HistorySummary {
+    pub(super) steps: Vec<Step>,
+    pub(super) event_count: u32,
+    pub(super) began_at: Time,
+    /// Index of the first event of each part. A read of the history can begin only at such an index.
+    part_starts: Vec<u32>,
+    /// Numbers of the open steps. Workers can give several steps the same id (R3.34).
+    open: HashMap<StepKey, VecDeque<usize>>,
+    turn: u32,
+}
+
+impl HistorySummary {
+    pub(super) fn add_part(&mut self, events: &[Bytes]) {
+        self.part_starts.push(self.event_count);
+        events.iter().for_each(|event| self.add(event, StepState::Completed));
+    }
+
+    /// Adds events that wait for the next turn. Without them, a finished activity would look open until that turn.
+    pub(super) fn add_inbox(&mut self, events: &[Bytes]) {
+        self.turn += 1;
+        events.iter().for_each(|event| self.add(event, StepState::Queued));
+    }
+
+    /// Returns the index at which the part with the event `index` begins.
+    pub(super) fn part_start(&self, index: u32) -> u32 {
+        self.part_starts.iter().copied().rfind(|start| *start <= index).unwrap_or(0)
+    }
+
+    /// Adds one event. A step that consists of only this event gets the state `state`.
+    fn add(&mut self, encoded: &Bytes, state: StepState) {
+        let index = self.event_count;
+        self.event_count += 1;
+        let Ok(wire::HistoryEvent { event_id, timestamp, event_type: Some(event) }) =
+            prost::Message::decode(encoded.clone())
+        else {
+            return;
+        };
+        let time = Time::from(timestamp.unwrap_or_default());
+        let (payload, failure) = contents(&event);
+        let bytes = payload.as_ref().map(Text::len);
+        if let Some(Beginning { kind, name, target, id, due }) = beginning(event_id, &event) {
+            let number = self.steps.len();
+            self.steps.push(Step {
+                number,
+                kind,
+                name: excerpt(name).to_owned(),
+                instance_id: target.map(str::to_owned),
+                state: if id.is_some() { StepState::Open } else { state },
+                turn: self.turn,
+                scheduled_at: time,
+                started_at: None,
+                ended_at: id.is_none().then_some(time),
+                due_at: due.map(Time::from),
+                worker: None,
+                waits_for_worker: false,
+                error_type: None,
+                input_bytes: bytes,
+                output_bytes: None,
+                event_id,
+                first_event: index,
+                last_event: None,
+            });
+            if let Some(id) = id {
+                self.open.entry((kind, id)).or_default().push_back(number);
+            }
+        } else if let Some(step) = ended_step(&event).and_then(|key| self.close(&key)) {
+            step.state = if failure.is_some() { StepState::Failed } else { StepState::Completed };
+            step.error_type = failure.map(|failure| excerpt(&failure.error_type).to_owned());
+            (step.ended_at, step.output_bytes, step.last_event) = (Some(time), bytes, Some(index));
+            if let Ok(EventExtension { run_micros: Some(micros) }) =
+                EventExtension::decode(&encoded[..])
+            {
+                let started = Time(time.0.saturating_sub_unsigned(micros.saturating_mul(1000)));
+                step.started_at = Some(started.max(step.scheduled_at));
+            }
+        }
+        match event {
+            EventType::ExecutionStarted(_) => self.began_at = time,
+            EventType::OrchestratorStarted(_) => self.turn += 1,
+            EventType::EntityLockGranted(grant) => {
+                if let Some(number) = self
+                    .open
+                    .get(&(StepKind::Lock, grant.critical_section_id))
+                    .and_then(VecDeque::front)
+                {
+                    self.steps[*number].started_at = Some(time);
+                }
+            }
+            EventType::ExecutionCompleted(_) => {
+                for number in std::mem::take(&mut self.open).into_values().flatten() {
+                    let step = &mut self.steps[number];
+                    // The end of an orchestration releases the lock that it holds.
+                    step.state = if step.started_at.is_some() {
+                        StepState::Completed
+                    } else {
+                        StepState::Unneeded
+                    };
+                    step.ended_at = Some(time);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Removes the oldest step with this key from the open steps, and returns the step.
+    fn close(&mut self, key: &StepKey) -> Option<&mut Step> {
+        let numbers = self.open.get_mut(key)?;
+        let number = numbers.pop_front()?;
+        if numbers.is_empty() {
+            self.open.remove(key);
+        }
+        self.steps.get_mut(number)
+    }
+}
+
+/// The first event of a step.
+struct Beginning<'a> {
+    kind: StepKind,
+    name: &'a str,
+    target: Option<&'a str>,
+    /// Id with which the last event refers to the step. `None` if the step has no further event.
+    id: Option<String>,
+    due: Option<prost_types::Timestamp>,
+}
+
+fn beginning(event_id: i32, event: &EventType) -> Option<Beginning<'_>> {
+    let single = |kind, name| Beginning { kind, name, target: None, id: None, due: None };
+    let action = |kind, name| Beginning { id: Some(event_id.to_string()), ..single(kind, name) };
+    Some(match event {
+        EventType::TaskScheduled(it) => action(StepKind::Activity, it.name.as_str()),
+        EventType::SubOrchestrationInstanceCreated(it) => {
+            Beginning { target: Some(&it.instance_id), ..action(StepKind::Child, &it.name) }
+        }
+        EventType::TimerCreated(it) => {
+            Beginning { due: it.fire_at, ..action(StepKind::Timer, "Timer") }
+        }
+        EventType::EntityOperationCalled(it) => Beginning {
+            target: it.target_instance_id.as_ref().map(Text::as_str),
+            id: Some(it.request_id.clone()),
+            ..single(StepKind::EntityCall, &it.operation)
+        },
+        EventType::EntityLockRequested(it) => Beginning {
+            target: it.lock_set.first().map(String::as_str),
+            id: Some(it.critical_section_id.clone()),
+            ..single(StepKind::Lock, "Lock")
+        },
+        EventType::ExecutionSuspended(_) => {
+            Beginning { id: Some(String::new()), ..single(StepKind::Suspension, "Suspension") }
+        }
+        EventType::EventRaised(it) => single(StepKind::EventReceived, &it.name),
+        EventType::EventSent(it) => {
+            Beginning { target: Some(&it.instance_id), ..single(StepKind::EventSent, &it.name) }
+        }
+        EventType::EntityOperationSignaled(it) => Beginning {
+            target: it.target_instance_id.as_ref().map(Text::as_str),
+            due: it.scheduled_time,
+            ..single(StepKind::Signal, &it.operation)
+        },
+        EventType::ExecutionRewound(_) => single(StepKind::Rewind, "Rewind"),
+        EventType::ExecutionTerminated(_) => single(StepKind::Termination, "Termination"),
+        _ => return None,
+    })
+}
+
+/// Returns the key of the step that an event ends.
+fn ended_step(event: &EventType) -> Option<StepKey> {
+    Some(match event {
+        EventType::TaskCompleted(it) => (StepKind::Activity, it.task_scheduled_id.to_string()),
+        EventType::TaskFailed(it) => (StepKind::Activity, it.task_scheduled_id.to_string()),
+        EventType::SubOrchestrationInstanceCompleted(it) => {
+            (StepKind::Child, it.task_scheduled_id.to_string())
+        }
+        EventType::SubOrchestrationInstanceFailed(it) => {
+            (StepKind::Child, it.task_scheduled_id.to_string())
+        }
+        EventType::TimerFired(it) => (StepKind::Timer, it.timer_id.to_string()),
+        EventType::EntityOperationCompleted(it) => (StepKind::EntityCall, it.request_id.clone()),
+        EventType::EntityOperationFailed(it) => (StepKind::EntityCall, it.request_id.clone()),
+        EventType::EntityUnlockSent(it) => (StepKind::Lock, it.critical_section_id.clone()),
+        EventType::ExecutionResumed(_) => (StepKind::Suspension, String::new()),
+        _ => return None,
+    })
+}
+
+/// Returns the payload and the error of an event that begins or ends a step.
+pub(super) fn contents(event: &EventType) -> (Option<Text>, Option<wire::TaskFailureDetails>) {
+    let failed = |details: &Option<wire::TaskFailureDetails>| {
+        (None, Some(details.clone().unwrap_or_default()))
+    };
+    let payload = match event {
+        EventType::TaskFailed(it) => return failed(&it.failure_details),
+        EventType::SubOrchestrationInstanceFailed(it) => return failed(&it.failure_details),
+        EventType::EntityOperationFailed(it) => return failed(&it.failure_details),
+        EventType::TaskScheduled(it) => &it.input,
+        EventType::TaskCompleted(it) => &it.result,
+        EventType::SubOrchestrationInstanceCreated(it) => &it.input,
+        EventType::SubOrchestrationInstanceCompleted(it) => &it.result,
+        EventType::EntityOperationCalled(it) => &it.input,
+        EventType::EntityOperationCompleted(it) => &it.output,
+        EventType::EntityOperationSignaled(it) => &it.input,
+        EventType::EntityLockRequested(it) => {
+            &Some(serde_json::json!(it.lock_set).to_string().into())
+        }
+        EventType::EventRaised(it) => &it.input,
+        EventType::EventSent(it) => &it.input,
+        EventType::ExecutionSuspended(it) => &it.input,
+        EventType::ExecutionResumed(it) => &it.input,
+        EventType::ExecutionTerminated(it) => &it.input,
+        EventType::ExecutionRewound(it) => &it.reason,
+        _ => &None,
+    };
+    (payload.clone(), None)
+}
