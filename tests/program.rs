@@ -330,6 +330,7 @@ fn metrics_and_the_start_page_are_served() {
     let node = Node::start(durahub(folder.path()).arg("--ephemeral"));
     node.await_page("/readyz", "ready");
     assert!(node.get("/metrics").unwrap().contains("durahub_build_info{version="));
-    assert!(node.get("/").unwrap().contains(&node.addresses["grpc"]));
+    let (_, grpc_port) = node.addresses["grpc"].rsplit_once(':').unwrap();
+    assert!(node.get("/hubs/default").unwrap().contains(&format!(":{grpc_port};TaskHub=default")));
     assert!(node.get("/health").unwrap().contains("\"status\":\"ready\""));
 }

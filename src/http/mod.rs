@@ -1,4 +1,4 @@
-//! The HTTP port: status page, health probes and metrics.
+//! The HTTP port: dashboard, REST API, health probes and metrics.
 //!
 //! | Path | Response |
 //! | --- | --- |
@@ -6,21 +6,32 @@
 //! | `/readyz` | 200 if the node accepts work, otherwise 503; one line for each health check |
 //! | `/health` | the same as JSON, with the version |
 //! | `/metrics` | metrics in the text format of Prometheus |
-//! | `/` | status page with the address of the gRPC port |
+//! | `/api/v1/…` | the REST API ([`rest`]) |
+//! | all others | the [`dashboard`] |
 //!
-//! Every request passes the authorizer ([`Authorizer::authorize_page`]). The probes `/livez`, `/readyz` and `/health`
-//! never need authentication. `/metrics` needs none if `auth.open_metrics` is set.
+//! The probes `/livez`, `/readyz` and `/health` never need authentication. `/metrics` needs none if `auth.open_metrics`
+//! is set. The dashboard and the REST API reach data only through a [`caller`], who must have the role for each read
+//! and for each of the [`changes`]. [`protection`] refuses requests that other web sites have forged.
 //!
 //! The port answers from the start of the node until the end of the drain. It closes connections that do not send the
 //! headers of a request in time.
 
+mod caller;
+mod changes;
+mod cookies;
+mod dashboard;
+mod parameters;
+mod protection;
+mod rest;
+
 use std::future::Future;
-use std::net::SocketAddr;
 use std::pin::pin;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use axum::body::Body;
 use axum::extract::{Request, State};
-use axum::http::{StatusCode, header};
+use axum::http::{StatusCode, Uri, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
@@ -33,7 +44,12 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::MissedTickBehavior;
 use tonic::codegen::Service as _;
+use tower_http::compression::{CompressionLayer, CompressionLevel};
 
+use crate::admission::throttle::Throttle;
+use crate::api::Api;
+use crate::api::model::ClusterView;
+use crate::auth::oidc::OidcClient;
 use crate::auth::{Authorizer, Credentials, Denial};
 use crate::telemetry::health::{Health, Phase};
 use crate::telemetry::metrics::Metrics;
@@ -48,30 +64,86 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 /// if no scraper reads the metrics.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Data that the pages of this port show.
-#[derive(Clone)]
-pub struct PageState {
-    /// Health of the node.
-    pub health: Health,
-    /// Metrics of the process.
-    pub metrics: Metrics,
-    /// Address of the gRPC port, for SDK clients and workers.
-    pub grpc: SocketAddr,
-    /// Decides which callers may see a page.
-    pub authorizer: Authorizer,
+/// Settings of the dashboard and the REST API.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct HttpSettings {
+    /// Whether the port serves the dashboard and the REST API.
+    pub(crate) dashboard: bool,
+    /// Address under which browsers reach this port through a proxy.
+    pub(crate) public_url: Option<Uri>,
+    /// Web sites that may show the dashboard in a frame.
+    pub(crate) frame_ancestors: Vec<String>,
+    pub(crate) has_tls: bool,
+    /// The dashboard needs these two values to show how to connect.
+    pub(crate) grpc_has_tls: bool,
+    pub(crate) grpc_port: u16,
 }
 
-/// Creates the router for all pages of this port. Every request needs authorization, even for an unknown path.
-pub fn router(state: PageState) -> Router {
-    let authorizer = state.authorizer.clone();
-    Router::new()
-        .route("/", get(index))
+impl HttpSettings {
+    /// The path with which all links begin. It does not end with a slash, and is usually empty.
+    fn base_path(&self) -> &str {
+        self.public_url.as_ref().map_or("", |url| url.path().trim_end_matches('/'))
+    }
+}
+
+/// Everything that the handlers of this port use.
+pub(crate) struct HttpState {
+    pub(crate) settings: HttpSettings,
+    pub(crate) health: Health,
+    pub(crate) metrics: Metrics,
+    pub(crate) authorizer: Authorizer,
+    pub(crate) oidc: Option<OidcClient>,
+    pub(crate) throttle: Throttle,
+    /// Empty while the node starts.
+    pub(crate) backend: OnceLock<Arc<Backend>>,
+}
+
+/// Access to the data of a started node.
+pub(crate) struct Backend {
+    pub(crate) api: Api,
+    pub(crate) cluster: ClusterView,
+}
+
+/// Creates the router for all paths of this port.
+pub(crate) fn router(state: Arc<HttpState>) -> Router {
+    let probes = Router::new()
         .route("/livez", get(|| async { "alive\n" }))
         .route("/readyz", get(readyz))
         .route("/health", get(health))
         .route("/metrics", get(metrics))
-        .with_state(state)
-        .layer(middleware::from_fn_with_state(authorizer, authorize))
+        .route_layer(middleware::from_fn_with_state(state.authorizer.clone(), authorize))
+        .with_state(state.clone());
+    if !state.settings.dashboard {
+        return probes;
+    }
+    let pages = dashboard::router()
+        .merge(rest::router())
+        .layer(CompressionLayer::new().quality(CompressionLevel::Precise(2)))
+        .layer(middleware::from_fn_with_state(state.clone(), protection::protect))
+        .with_state(state.clone());
+    match state.settings.base_path() {
+        "" => probes.fallback_service(pages),
+        // Some proxies remove their path from a request, and others keep it.
+        base => probes.fallback_service(
+            Router::new()
+                .without_v07_checks()
+                .nest_service(base, pages.clone())
+                .fallback_service(pages),
+        ),
+    }
+}
+
+/// Returns a payload as a text file. A browser saves the file and never interprets it.
+fn download(name: &str, text: impl Into<Body>) -> Response {
+    let disposition = format!("attachment; filename={name}.txt");
+    (
+        [
+            (header::CONTENT_TYPE, "text/plain; charset=utf-8"),
+            (header::CONTENT_DISPOSITION, &disposition),
+        ],
+        text.into(),
+    )
+        .into_response()
 }
 
 async fn authorize(
@@ -160,22 +232,7 @@ async fn serve_connection(
     }
 }
 
-async fn index(State(node): State<PageState>) -> Response {
-    let text = format!(
-        "<!doctype html><html lang=\"en\"><meta charset=\"utf-8\"><title>Durahub</title>\
-         <style>body{{font:16px/1.5 system-ui;margin:3rem auto;max-width:40rem;padding:0 1rem}}</style>\
-         <h1>Durahub {}</h1><p>A scheduler for durable orchestrations. This node is <b>{}</b>.</p>\
-         <p>SDK clients and workers connect to the gRPC endpoint at <code>{}</code>.</p>\
-         <p><a href=\"/health\">health</a> · <a href=\"/readyz\">readiness</a> · <a href=\"/metrics\">metrics</a></p>\
-         </html>\n",
-        env!("CARGO_PKG_VERSION"),
-        node.health.phase(),
-        node.grpc,
-    );
-    ([(header::CONTENT_TYPE, "text/html; charset=utf-8")], text).into_response()
-}
-
-async fn readyz(State(node): State<PageState>) -> Response {
+async fn readyz(State(node): State<Arc<HttpState>>) -> Response {
     let report = node.health.report();
     let mut text = format!("{}\n", report.phase);
     for check in &report.checks {
@@ -184,7 +241,7 @@ async fn readyz(State(node): State<PageState>) -> Response {
     (status(report.phase), text).into_response()
 }
 
-async fn health(State(node): State<PageState>) -> Response {
+async fn health(State(node): State<Arc<HttpState>>) -> Response {
     let report = node.health.report();
     let checks: serde_json::Map<_, _> = report
         .checks
@@ -200,7 +257,7 @@ async fn health(State(node): State<PageState>) -> Response {
         .into_response()
 }
 
-async fn metrics(State(node): State<PageState>) -> Response {
+async fn metrics(State(node): State<Arc<HttpState>>) -> Response {
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], node.metrics.render())
         .into_response()
 }
@@ -214,6 +271,8 @@ fn status(phase: Phase) -> StatusCode {
 
 #[cfg(test)]
 mod tests {
+    use std::net::SocketAddr;
+
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::{TcpListener, TcpStream};
     use tokio::sync::oneshot;
@@ -239,10 +298,13 @@ mod tests {
     async fn readiness_depends_on_the_health_checks_and_liveness_does_not() {
         let health = Health::new(&["storage"]);
         let metrics = Metrics::detached().unwrap();
-        let node = PageState {
+        let node = HttpState {
             health: health.clone(),
             metrics: metrics.clone(),
-            grpc: "127.0.0.1:9".parse().unwrap(),
+            settings: HttpSettings::default(),
+            oidc: None,
+            throttle: Throttle::new(Default::default(), Clock::system()),
+            backend: OnceLock::new(),
             authorizer: Authorizer::start(
                 AuthSettings::default(),
                 AuditLog::default(),
@@ -256,7 +318,7 @@ mod tests {
         let (stop, stopped) = oneshot::channel::<()>();
         let serving = tokio::spawn(serve(
             crate::tls::accept(listener, None, Default::default(), crate::tls::HTTP1),
-            router(node),
+            router(Arc::new(node)),
             metrics,
             async { stopped.await.unwrap_or(()) },
         ));
@@ -275,7 +337,7 @@ mod tests {
         let body: serde_json::Value = serde_json::from_str(&body).unwrap();
         assert_eq!(line, "HTTP/1.1 200 OK");
         assert_eq!((&body["status"], &body["checks"]["storage"]), (&"ready".into(), &"ok".into()));
-        assert!(get(addr, "/").await.1.contains("127.0.0.1:9"));
+        assert_eq!(get(addr, "/").await.0, "HTTP/1.1 404 Not Found", "the dashboard is off");
         assert_eq!(get(addr, "/metrics").await.0, "HTTP/1.1 200 OK");
         assert_eq!(get(addr, "/nothing").await.0, "HTTP/1.1 404 Not Found");
 

@@ -9,10 +9,12 @@ use std::net::{IpAddr, SocketAddr};
 pub struct Banner<'a> {
     /// Address of the gRPC port, for SDK clients and workers.
     pub grpc: SocketAddr,
-    /// Address of the HTTP port, for the status page, probes and metrics.
+    /// Address of the HTTP port, for the dashboard, probes and metrics.
     pub http: SocketAddr,
     /// Address of the peer port, for other nodes.
     pub peer: SocketAddr,
+    /// Whether the HTTP port serves the dashboard.
+    pub dashboard: bool,
     /// The configured task hubs. The connection string contains the first one.
     pub hubs: &'a [String],
     /// The data folder. `None` if the node keeps its data in memory only.
@@ -45,7 +47,9 @@ impl Banner<'_> {
         if self.hubs.len() > 1 {
             text += &format!("  Task hubs   {}\n", self.hubs.join(", "));
         }
-        text += &format!("  Status      {}\n", url(self.http, self.security.http_tls));
+        if self.dashboard {
+            text += &format!("  Dashboard   {}\n", url(self.http, self.security.http_tls));
+        }
         text += &format!(
             "  Data        {}\n",
             self.data.unwrap_or("in memory, lost when the process ends (--ephemeral)")
@@ -140,6 +144,7 @@ mod tests {
             hubs,
             data: Some("./durahub-data"),
             security: closed,
+            dashboard: true,
         }
     }
 
@@ -151,7 +156,7 @@ mod tests {
             concat!("Durahub ", env!("CARGO_PKG_VERSION"), " is ready."),
             "",
             "  Connect     Endpoint=http://localhost:8080;TaskHub=default;Authentication=None",
-            "  Status      http://localhost:8082",
+            "  Dashboard   http://localhost:8082",
             "  Data        ./durahub-data",
             "  Try         durahub bench sequence",
             "  Learn       README.md has example programs for this server",

@@ -39,14 +39,17 @@ use anyhow::Context as _;
 use durahub_cluster::config::{EXPELLED_EXIT_CODE, PARTITIONS_LIMIT};
 use durahub_cluster::transport::{GrpcTransport, PeerSecurity, PeerServer};
 use durahub_cluster::{FaultHook, GroupId};
+use durahub_proto::peer::{NodeCondition, ResourceUse};
 use metrics::{counter, gauge};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 use tonic::Code;
 
-use crate::admission::pressure::{Level, Pressure, ResourceMonitor};
+use crate::admission::pressure::{Level, Pressure, ResourceKind, ResourceMonitor};
 use crate::admission::throttle::Throttle;
+use crate::api::model::ClusterView;
 use crate::api::{Api, PortState};
+use crate::auth::oidc::OidcClient;
 use crate::clock::Clock;
 use crate::config::{Config, ConfigErrors};
 use crate::dispatch::Dispatch;
@@ -62,6 +65,7 @@ use crate::policy::PolicyHandle;
 use crate::telemetry::health::Health;
 use crate::telemetry::logs;
 use crate::telemetry::metrics::{self as names, Metrics};
+use crate::telemetry::rejections::RejectedClients;
 use crate::telemetry::spans::{ExporterHandle, SpanRecorder};
 use crate::tls;
 use banner::Banner;
@@ -72,8 +76,8 @@ use open_files::OpenFiles;
 use reload::Reloader;
 use security::Security;
 use settings::{
-    api_settings, cluster_settings, configure_pressure, dispatch_settings, instance_policy,
-    spans_settings, throttle_limits,
+    api_settings, cluster_settings, configure_pressure, dispatch_settings, http_settings,
+    instance_policy, oidc_settings, spans_settings, throttle_limits,
 };
 
 /// Time limit for the transfer of partition leadership to other nodes when the node stops.
@@ -146,21 +150,30 @@ pub async fn run(
     let grpc = tls::accept(grpc, security.tls.grpc.clone(), connections.grpc.clone(), tls::HTTP2);
     let http = tls::accept(http, security.tls.http.clone(), connections.http.clone(), tls::HTTP1);
     let health = Health::new(&["storage", readiness::PARTITIONS, "task hubs"]);
-    let pages = http::PageState {
+    let throttle = Throttle::new(throttle_limits(&config), clock.clone());
+    let http_state = Arc::new(http::HttpState {
+        settings: http_settings(&config, addresses.0),
         health: health.clone(),
         metrics: metrics.clone(),
-        grpc: addresses.0,
         authorizer: security.authorizer.clone(),
-    };
+        oidc: oidc_settings(&config).map(OidcClient::new),
+        throttle: throttle.clone(),
+        backend: Default::default(),
+    });
     let (stop_http, http_stopped) = oneshot::channel::<()>();
     let http_stopped = async { http_stopped.await.unwrap_or(()) };
-    let http_server =
-        tokio::spawn(http::serve(http, http::router(pages), metrics.clone(), http_stopped));
+    let http_server = tokio::spawn(http::serve(
+        http,
+        http::router(http_state.clone()),
+        metrics.clone(),
+        http_stopped,
+    ));
     let port = watch::Sender::new(PortState::Open);
-    let throttle = Throttle::new(throttle_limits(&config), clock.clone());
+    let rejected = RejectedClients::default();
     let guards = CallGuards {
         authorizer: security.authorizer.clone(),
         throttle: throttle.clone(),
+        rejected: rejected.clone(),
         connection_streams: config.limits.connection_streams,
     };
     let services = gateway::Services::new(health.clone());
@@ -205,6 +218,7 @@ pub async fn run(
         partitions.clone(),
         node.peers(),
     );
+    dispatch.set_node_condition(describe_node(clock.now(), pressure.clone(), rejected));
     let metadata = node.group(GroupId::METADATA).clone();
     let hub_names = metadata.clone();
     let find_hub_name = move |hub| hub_name(&hub_names, hub);
@@ -241,7 +255,7 @@ pub async fn run(
             audit.record_removed_instances(node_id, &summary.hub, counts);
         }),
     };
-    tasks.spawn(retention.run(metadata_changes));
+    tasks.spawn(retention.run(metadata_changes.clone()));
     let data_dir = (!config.ephemeral).then(|| config.data_dir.clone());
     tasks.spawn(ResourceMonitor::start(pressure.clone(), data_dir).await.run());
     tasks.spawn(halt_while_critical(dispatch.dispatcher.clone(), pressure.level()));
@@ -258,7 +272,8 @@ pub async fn run(
     };
     tasks.spawn(reloader.run()?);
 
-    let entropy = move || clock.entropy();
+    let entropy_source = clock.clone();
+    let entropy = move || entropy_source.entropy();
     let settings = api_settings(&config, policy, spans);
     let api = Api::new(settings, metadata, dispatch.clone(), entropy, port.subscribe());
     tokio::pin!(shutdown);
@@ -273,6 +288,9 @@ pub async fn run(
             return Ok(());
         }
     }
+    tasks.spawn(api.clone().run_jobs(clock, metadata_changes));
+    let cluster = ClusterView::new(api.clone(), node.admin(), changes);
+    http_state.backend.get_or_init(|| Arc::new(http::Backend { api: api.clone(), cluster }));
     services.start(api);
     health.pass("task hubs");
 
@@ -348,6 +366,25 @@ async fn close_port(
     }
     tracing::warn!("the node stops although some clients have not read their last responses");
     Ok(())
+}
+
+/// Returns the function that describes this node for the dashboard.
+fn describe_node(
+    started: i64,
+    pressure: Pressure,
+    rejected: RejectedClients,
+) -> impl Fn() -> NodeCondition {
+    move || {
+        let [disk, memory] = [ResourceKind::Disk, ResourceKind::Memory].map(|resource| {
+            let (capacity, level) = pressure.measurement(resource)?;
+            Some(ResourceUse {
+                free_bytes: capacity.free,
+                total_bytes: capacity.total,
+                is_short: level > Level::Normal,
+            })
+        });
+        NodeCondition { started, disk, memory, rejected: rejected.list() }
+    }
 }
 
 /// Stops the dispatcher while the disk is almost full (pressure level critical), and resumes it afterwards.
@@ -441,6 +478,7 @@ fn print_banner(
         grpc,
         http,
         peer,
+        dashboard: config.http.dashboard,
         hubs: &config.task_hubs,
         data: (!config.ephemeral).then_some(&data),
         security: security.port_security(),

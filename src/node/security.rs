@@ -141,6 +141,10 @@ fn load_tls(config: &Config) -> (PortTls, Vec<String>) {
             report("the export of traces (tracing.headers_file)", &error);
         }
     }
+    if let Some(Err(error)) = config.auth.oidc.client_secret_file.as_ref().map(std::fs::File::open)
+    {
+        report("the login (auth.oidc.client_secret_file)", &error);
+    }
     if let Some(path) = config.audit.file.as_ref().filter(|path| path.as_os_str() != "-")
         && let Err(error) = AuditLog::check(path)
     {

@@ -7,9 +7,11 @@ use durahub_cluster::{NodeConfig, StampSource, Storage};
 use crate::admission::pressure::{self, Pressure, ResourceKind, Watermarks};
 use crate::admission::throttle::{CallLimits, ThrottleLimits};
 use crate::api::{ApiSettings, SEND_LIMIT};
+use crate::auth::oidc::OidcSettings;
 use crate::config::Config;
 use crate::dispatch::{DispatchSettings, LeaseTimes};
 use crate::engine;
+use crate::http::HttpSettings;
 use crate::policy::{InstancePolicy, MessageLimits, PolicyHandle, Retention};
 use crate::telemetry::spans::{SpanRecorder, SpanSettings};
 
@@ -114,6 +116,35 @@ pub(crate) fn api_settings(
         hub_calls: config.task_hub_calls,
         spans,
     }
+}
+
+/// Returns the settings of the HTTP port. `grpc` is the address of the open gRPC port.
+pub(crate) fn http_settings(config: &Config, grpc: SocketAddr) -> HttpSettings {
+    let has_tls = config.tls.cert_file.is_some();
+    HttpSettings {
+        dashboard: config.http.dashboard,
+        public_url: config.http.public_url.as_ref().and_then(|url| url.parse().ok()),
+        frame_ancestors: config.http.frame_ancestors.clone(),
+        has_tls: has_tls && config.tls.http,
+        grpc_has_tls: has_tls,
+        grpc_port: grpc.port(),
+    }
+}
+
+/// Returns the settings of the login with OpenID Connect. `None` if no client id is configured.
+pub(crate) fn oidc_settings(config: &Config) -> Option<OidcSettings> {
+    let (oidc, jwt) = (&config.auth.oidc, &config.auth.jwt);
+    Some(OidcSettings {
+        issuer: jwt.issuer.clone(),
+        client_id: oidc.client_id.clone()?,
+        client_secret_file: oidc.client_secret_file.clone(),
+        scopes: oidc.scopes.clone(),
+        ca: jwt.jwks_ca_file.clone(),
+        redirect_url: format!(
+            "{}/login/callback",
+            config.http.public_url.as_ref()?.trim_end_matches('/')
+        ),
+    })
 }
 
 /// Settings for the export of spans. `None` if no collector is configured.

@@ -97,7 +97,7 @@ pub(crate) const RULES: &[ModuleRule] = &[
     ModuleRule {
         name: "http",
         paths: &["src/http/"],
-        modules: Some(&["api", "engine", "admission", "auth", "telemetry", "tls", "clock"]),
+        modules: Some(&["api", "admission", "auth", "telemetry", "tls", "clock"]),
         forbidden: HIDDEN,
         ..DEFAULT
     },

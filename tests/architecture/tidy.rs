@@ -36,6 +36,13 @@ pub(crate) fn violations(path: &str, text: &str, source: &Source) -> Vec<String>
             found.push(format!("{path}:{line}: now() + a time may panic; use clock::deadline"));
         }
     }
+    // Clients choose most of the text on a page.
+    for token in source.tokens.iter().filter(|token| token.text == "PreEscaped") {
+        found.push(format!(
+            "{path}:{}: PreEscaped inserts text without escapes; use html!",
+            token.line
+        ));
+    }
     found.extend(endless_waits(path, source).into_iter().map(|line| {
         format!("{path}:{line}: waits without a time limit; tests/support/wait.rs has one")
     }));

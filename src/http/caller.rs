@@ -1,0 +1,119 @@
+//! The caller of a request to the dashboard or the REST API: its identity, its permissions and its limits.
+//!
+//! Each route names a call of `auth/calls.rs`. So a role, a limit and an audit line mean the same at both ports.
+
+use std::any::Any;
+use std::sync::Arc;
+
+use axum::body::Body;
+use axum::http::request::Parts;
+use axum::http::{Extensions, header};
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tonic::Status;
+
+use super::{Backend, HttpState, cookies};
+use crate::api::model::{Cluster, HubView, TaskHub};
+use crate::auth::call_authorization::{AuditLine, credentials};
+use crate::auth::{Identity, rule_named};
+use crate::tls::ConnectionInfo;
+
+/// The call for all reads that return no payloads to a viewer.
+pub(super) const VIEW: &str = "ViewTaskHub";
+
+/// An authenticated caller, for the time of one request.
+pub(super) struct Caller {
+    pub(super) port: Arc<HttpState>,
+    pub(super) backend: Arc<Backend>,
+    pub(super) identity: Arc<Identity>,
+    /// Whether the credentials come from the login cookie.
+    pub(super) has_cookie: bool,
+    connection: ConnectionInfo,
+    /// The permits of the throttle. They are released at the end of the request.
+    permits: Mutex<Vec<Box<dyn Any + Send>>>,
+}
+
+impl Caller {
+    /// Finds the identity by the header `Authorization`, the client certificate or the cookie, in this order.
+    pub(super) async fn identify(port: &Arc<HttpState>, request: &Parts) -> Result<Caller, Status> {
+        let mut credentials = credentials(request);
+        let needs_cookie = !request.headers.contains_key(header::AUTHORIZATION)
+            && port.authorizer.identify(&credentials).is_err();
+        let cookie = cookies::token(&request.headers)
+            .filter(|_| needs_cookie)
+            .map(|token| format!("Bearer {token}"));
+        credentials.authorization =
+            cookie.as_ref().map(String::as_bytes).or(credentials.authorization);
+        let identity = port.authorizer.identify_with_refresh(&credentials).await;
+        let identity = identity.map_err(|error| Status::unauthenticated(error.to_string()))?;
+        let backend =
+            port.backend.get().ok_or_else(|| Status::unavailable("this node is still starting"))?;
+        let connection = request
+            .extensions
+            .get()
+            .cloned()
+            .ok_or_else(|| Status::internal("the connection is unknown"))?;
+        Ok(Caller {
+            port: port.clone(),
+            backend: backend.clone(),
+            identity,
+            has_cookie: cookie.is_some(),
+            connection,
+            permits: Mutex::default(),
+        })
+    }
+
+    /// Whether the caller may make a call. Pages use this function to hide actions.
+    pub(super) fn may(&self, call: &str, hub: &str) -> bool {
+        rule_named(call).is_some_and(|rule| self.identity.is_allowed(rule, hub))
+    }
+
+    /// Checks the role of the caller. The audit line of a change is written when the result is dropped.
+    pub(super) fn authorize(&self, call: &str, hub: &str) -> Result<AuditLine<'_>, Status> {
+        self.port.authorizer.authorize_request(
+            &self.identity,
+            rule_named(call),
+            hub,
+            self.connection.remote,
+        )
+    }
+
+    /// Counts the request towards the limits of its connection and its task hub.
+    pub(super) fn count_call(&self, hub: &str) -> Result<(), Status> {
+        let guards = self.port.throttle.begin_http_call(hub, &self.connection)?;
+        self.permits.lock().push(Box::new(guards));
+        Ok(())
+    }
+
+    /// Opens a task hub for a read.
+    pub(super) async fn open(&self, call: &str, hub: &str) -> Result<HubView, Status> {
+        self.authorize(call, hub)?;
+        self.count_call(hub)?;
+        self.backend.api.view(hub, self.identity.may_read(hub)).await
+    }
+
+    /// Returns the task hubs that the caller may view.
+    pub(super) fn hubs(&self) -> Vec<TaskHub> {
+        self.backend.api.known_hubs().into_iter().filter(|hub| self.may(VIEW, &hub.name)).collect()
+    }
+
+    pub(super) async fn cluster(&self) -> Result<Cluster, Status> {
+        self.authorize("Status", "")?;
+        self.count_call("")?;
+        self.backend.cluster.status().await
+    }
+
+    /// Fails if the connection of the caller may not change the cluster.
+    pub(super) fn check_operator_connection(&self) -> Result<(), Status> {
+        let mut extensions = Extensions::new();
+        extensions.insert(self.connection.clone());
+        self.backend.cluster.check_connection(&extensions)
+    }
+
+    /// Reads the body of the request when the node has memory for it.
+    pub(super) async fn read_body(&self, body: Body) -> Result<Bytes, Status> {
+        let (bytes, permits) = self.port.throttle.read_http_body(&self.connection, body).await?;
+        self.permits.lock().push(Box::new(permits));
+        Ok(bytes)
+    }
+}

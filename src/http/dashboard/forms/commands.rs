@@ -1,0 +1,233 @@
+//! Shows a change as a `durahub` command and as a `curl` command, so that users can move a repair into a script.
+
+use maud::{Markup, html};
+use serde_json::{Map, Value, json};
+
+use super::fields::retention_text;
+use crate::api::model::{Action, ClusterChange, JobState, ScheduleChange};
+use crate::http::changes::{ActionOptions, Change};
+use crate::http::dashboard::links::Link;
+use crate::http::dashboard::page::Page;
+use crate::http::dashboard::parts::code_block;
+
+/// A page does not show a longer command, in bytes.
+const COMMAND_BYTES: usize = 8 << 10;
+
+pub(super) fn show(page: &Page, hub: &str, change: &Change) -> Markup {
+    let commands = durahub(page, hub, change)
+        .map(|it| ("Command line", it))
+        .into_iter()
+        .chain([("REST API", curl(page, hub, change))]);
+    html! {
+        @for (label, command) in commands {
+            // A terminal would interpret a pasted control character, even inside quotes.
+            @if command.contains(|c: char| c.is_control() && c != '\n') {
+                p.muted { (label) ": the command would contain control characters." }
+            } @else if command.len() <= COMMAND_BYTES {
+                (code_block(label, &command))
+            } @else {
+                p.muted { (label) ": the command is too long for this page." }
+            }
+        }
+    }
+}
+
+/// Quotes an argument for a POSIX shell.
+fn quote(argument: &str) -> String {
+    match !argument.is_empty()
+        && argument.chars().all(|c| c.is_ascii_alphanumeric() || "-_.:/@,".contains(c))
+    {
+        true => argument.to_owned(),
+        false => format!("'{}'", argument.replace('\'', r"'\''")),
+    }
+}
+
+/// The words of a `durahub` command.
+struct CommandLine {
+    text: String,
+    arguments: Vec<String>,
+}
+
+impl CommandLine {
+    fn new(command: &str, arguments: &[&str]) -> CommandLine {
+        CommandLine {
+            text: format!("durahub {command}"),
+            arguments: arguments.iter().map(|it| (*it).to_owned()).collect(),
+        }
+    }
+
+    /// Adds an option once for each value.
+    fn option(
+        mut self,
+        name: &str,
+        values: impl IntoIterator<Item = impl ToString>,
+    ) -> CommandLine {
+        self.text.extend(
+            values.into_iter().map(|value| format!(" --{name}={}", quote(&value.to_string()))),
+        );
+        self
+    }
+
+    fn flag(mut self, name: &str, is_set: bool) -> CommandLine {
+        self.text.extend(is_set.then(|| format!(" --{name}")));
+        self
+    }
+
+    fn finish(self) -> String {
+        // After `--`, an id cannot be mistaken for an option.
+        let separator =
+            if self.arguments.iter().any(|it| it.starts_with('-')) { " --" } else { "" };
+        self.arguments
+            .iter()
+            .fold(self.text + separator, |text, argument| format!("{text} {}", quote(argument)))
+    }
+}
+
+/// Returns `None` if the command line cannot make this change.
+fn durahub(page: &Page, hub: &str, change: &Change) -> Option<String> {
+    let in_hub = |command: &str, arguments: &[&str]| {
+        CommandLine::new(command, arguments).option("task-hub", [hub])
+    };
+    let line = match change {
+        Change::Start { id, request } => in_hub("instance start", &[&request.name])
+            .option("id", Some(id).filter(|id| !id.is_empty()))
+            .option("input", &request.input)
+            .option("version-name", &request.version)
+            .option("at", request.scheduled_start_at)
+            .option("tag", request.tags.iter().map(|(key, value)| format!("{key}={value}")))
+            .option("replace", request.replace.iter().map(|status| status.name())),
+        Change::Instance {
+            id,
+            action,
+            options: ActionOptions { event, payload, recursive, new_id },
+        } => {
+            let line = in_hub(&format!("instance {}", action.name()), &[id]);
+            match action {
+                Action::Raise => in_hub("instance raise", &[id, event]).option("input", payload),
+                Action::Suspend | Action::Resume | Action::Rewind => line.option("reason", payload),
+                Action::Terminate => {
+                    line.option("output-payload", payload).flag("recursive", *recursive)
+                }
+                Action::Restart => line.flag("new-id", *new_id),
+                Action::Purge => line.flag("recursive", *recursive),
+            }
+        }
+        Change::Signal { id, operation, request, .. } => in_hub("entity signal", &[id, operation])
+            .option("input", &request.input)
+            .option("at", request.scheduled_at),
+        Change::CreateHub => CommandLine::new("hub create", &[hub]),
+        Change::DeleteHub => CommandLine::new("hub delete", &[hub]).flag("yes", true),
+        Change::Retention(times) => CommandLine::new("hub retention", &[hub])
+            .option("completed", times.completed.map(retention_text))
+            .option("failed", times.failed.map(retention_text))
+            .option("terminated", times.terminated.map(retention_text)),
+        Change::Cluster(ClusterChange::Drain { node, undo }) => {
+            CommandLine::new("cluster drain", &[&node.to_string()]).flag("undo", *undo)
+        }
+        Change::Cluster(ClusterChange::Lead { partition, node }) => CommandLine::new(
+            "cluster transfer-leader",
+            &[&partition.to_string(), &node.to_string()],
+        ),
+        Change::PurgeEntity { .. }
+        | Change::Schedule { .. }
+        | Change::CreateJob(_)
+        | Change::JobState { .. } => return None,
+    };
+    Some(line.option("endpoint", [page.grpc_endpoint()]).finish())
+}
+
+fn curl(page: &Page, hub: &str, change: &Change) -> String {
+    let port = &page.caller.port;
+    let origin =
+        match port.settings.public_url.as_ref().and_then(|url| url.scheme().zip(url.authority())) {
+            Some((scheme, host)) => format!("{scheme}://{host}"),
+            None => {
+                format!("{}://{}", if port.settings.has_tls { "https" } else { "http" }, page.host)
+            }
+        };
+    let (method, link, body) = rest_request(&page.links.root("/api/v1"), hub, change);
+    let mut command = format!("curl -X {method} {}", quote(&format!("{origin}{link}")));
+    if !port.authorizer.is_open() {
+        command += " -H \"Authorization: Bearer $DURAHUB_TOKEN\"";
+    }
+    let mut fields: Map<_, _> = body.as_object().cloned().unwrap_or_default();
+    // In a retention request, null has a meaning.
+    if !matches!(change, Change::Retention(_)) {
+        fields
+            .retain(|_, value| ![json!(null), json!(false), json!([]), json!({})].contains(value));
+    }
+    if !fields.is_empty() {
+        command += &format!(
+            " -H 'Content-Type: application/json' -d {}",
+            quote(&Value::from(fields).to_string())
+        );
+    }
+    command
+}
+
+/// Returns the method, the URL and the body of the request for a change.
+fn rest_request(api: &Link, hub: &str, change: &Change) -> (&'static str, Link, Value) {
+    let (cluster, hub) = (api.clone().join("cluster"), api.clone().join("hubs").join(hub));
+    let item = |collection: &str, id: &str| hub.clone().join(collection).join_id(id);
+    let post = |link| ("POST", link, Value::Null);
+    match change {
+        Change::Start { id, request } if id.is_empty() => {
+            ("POST", hub.join("orchestrations"), json!(request))
+        }
+        Change::Start { id, request } => ("PUT", item("orchestrations", id), json!(request)),
+        Change::Instance {
+            id,
+            action,
+            options: ActionOptions { event, payload, recursive, new_id },
+        } => {
+            let link = item("orchestrations", id);
+            match action {
+                Action::Raise => {
+                    ("POST", link.join("events").join(event), json!({ "input": payload }))
+                }
+                Action::Purge => ("DELETE", link.with("recursive", recursive), Value::Null),
+                Action::Terminate => (
+                    "POST",
+                    link.join("terminate"),
+                    json!({ "output": payload, "recursive": recursive }),
+                ),
+                Action::Restart => ("POST", link.join("restart"), json!({ "newId": new_id })),
+                Action::Suspend | Action::Resume | Action::Rewind => {
+                    ("POST", link.join(action.name()), json!({ "reason": payload }))
+                }
+            }
+        }
+        Change::Signal { id, operation, request, .. } => {
+            ("POST", item("entities", id).join("signals").join(operation), json!(request))
+        }
+        Change::PurgeEntity { id } => ("DELETE", item("entities", id), Value::Null),
+        Change::Schedule { id, change: ScheduleChange::Pause } => {
+            post(item("schedules", id).join("pause"))
+        }
+        Change::Schedule { id, change: ScheduleChange::Resume } => {
+            post(item("schedules", id).join("resume"))
+        }
+        Change::Schedule { id, change: ScheduleChange::Delete } => {
+            ("DELETE", item("schedules", id), Value::Null)
+        }
+        Change::CreateJob(request) => ("POST", hub.join("jobs"), json!(request)),
+        Change::JobState { number, state } => {
+            post(hub.join("jobs").join(number).join(match state {
+                JobState::Paused => "pause",
+                JobState::Running => "resume",
+                JobState::Stopped | JobState::Finished => "stop",
+            }))
+        }
+        Change::CreateHub => ("PUT", hub, Value::Null),
+        Change::DeleteHub => ("DELETE", hub, Value::Null),
+        Change::Retention(times) => ("PATCH", hub.join("retention"), json!(times)),
+        Change::Cluster(ClusterChange::Drain { node, undo }) => {
+            post(cluster.join("nodes").join(node).join(if *undo { "undrain" } else { "drain" }))
+        }
+        Change::Cluster(ClusterChange::Lead { partition, node }) => (
+            "POST",
+            cluster.join("partitions").join(partition).join("lead"),
+            json!({ "node": node }),
+        ),
+    }
+}

@@ -1,0 +1,320 @@
+//! The fields of each form, and the sentence that states its effect.
+
+use std::time::Duration;
+
+use maud::{Markup, html};
+use tonic::Status;
+
+use super::{Form, job};
+use crate::api::model::{Action, ClusterChange, HubView, ItemKind, JobState, ScheduleChange};
+use crate::http::caller::VIEW;
+use crate::http::changes::Change;
+use crate::http::dashboard::page::Page;
+use crate::http::dashboard::parts::text::{bytes, capitalize, count, instances, name};
+use crate::http::parameters::Parameters;
+
+/// A form counts at most this many descendants of an instance.
+const DESCENDANTS_MAX: usize = 1000;
+
+/// Maximum number of names that a field suggests.
+const SUGGESTIONS_MAX: usize = 100;
+
+pub(crate) fn label_of(action: Action) -> String {
+    if action == Action::Raise { "Raise event".to_owned() } else { capitalize(action.name()) }
+}
+
+/// Returns the form for a change. Adds the first values of its fields to `values`.
+pub(super) async fn form(
+    page: &Page,
+    change: &Change,
+    values: &mut Parameters,
+) -> Result<Form, Status> {
+    let hub = || page.caller.open(VIEW, page.path.get("hub"));
+    let new = |verb: &str, object: &str, body| Form {
+        title: format!("{verb} {}", name(object)),
+        body,
+        submit: Some(verb.to_owned()),
+        is_destructive: matches!(verb, "Delete" | "Purge" | "Terminate" | "Stop"),
+    };
+    let effect = |text: &str| html! { p { (text) } };
+    Ok(match change {
+        Change::Start { .. } => {
+            new("Start", "an orchestration", start(&hub().await?, values).await?)
+        }
+        Change::Instance { id, action, .. } => {
+            let form = new(
+                &label_of(*action),
+                id,
+                instance_action(&hub().await?, id, *action, values).await?,
+            );
+            match action {
+                Action::Raise => Form { title: format!("Raise an event for {}", name(id)), ..form },
+                _ => form,
+            }
+        }
+        Change::CreateJob(request) => job::form(page, &hub().await?, request, values).await?,
+        Change::Signal { id, .. } => {
+            new("Signal", if id.is_empty() { "an entity" } else { id }, signal(id, values))
+        }
+        Change::PurgeEntity { id } => {
+            let size = bytes(hub().await?.entity(id).await?.entity.state_bytes.unwrap_or(0) as u64);
+            new(
+                "Purge",
+                id,
+                effect(&format!(
+                    "Deletes the entity's state ({size}). The lock and the waiting operations remain."
+                )),
+            )
+        }
+        Change::Schedule { id, change } => match change {
+            ScheduleChange::Pause => {
+                new("Pause", id, effect("The schedule starts nothing until you resume it."))
+            }
+            ScheduleChange::Resume => {
+                new("Resume", id, effect("The schedule starts its orchestration again."))
+            }
+            ScheduleChange::Delete => {
+                new("Delete", id, effect("Deletes the schedule. Its earlier runs remain."))
+            }
+        },
+        Change::JobState { number, state } => {
+            let verb = match state {
+                JobState::Paused => "Pause",
+                JobState::Running => "Resume",
+                JobState::Stopped | JobState::Finished => "Stop",
+            };
+            new(
+                verb,
+                &format!("job {number}"),
+                effect("The changes that the job has already made remain."),
+            )
+        }
+        Change::CreateHub => new("Create", "a task hub", required(values, "name", "Name", &[])),
+        Change::DeleteHub => {
+            let all = instances(hub().await?.counts().await?.total.total());
+            new(
+                "Delete",
+                &format!("task hub {}", page.links.hub),
+                html! {
+                    p { "Deletes the task hub with " (all) " and all entities. You cannot undo this." }
+                    label { "Type the name of the task hub" input name="confirm" required autocomplete="off"; }
+                },
+            )
+        }
+        Change::Retention(_) => new("Change", "the retention", retention(&hub().await?, values)?),
+        Change::Cluster(ClusterChange::Drain { node, undo: true }) => {
+            new("Undrain", &format!("node {node}"), effect("The node may lead partitions again."))
+        }
+        Change::Cluster(ClusterChange::Drain { node, undo: false }) => {
+            let leaders = page
+                .caller
+                .cluster()
+                .await?
+                .nodes
+                .iter()
+                .find(|it| it.node == *node)
+                .map_or(0, |it| it.leaders);
+            let text = format!(
+                "Moves {} to other nodes. The node keeps its replicas.",
+                count(leaders, "leader", "leaders")
+            );
+            new("Drain", &format!("node {node}"), effect(&text))
+        }
+        Change::Cluster(ClusterChange::Lead { partition, node }) => {
+            let text = format!(
+                "Node {node} becomes the leader. The cluster can move the leader again to balance the nodes."
+            );
+            new("Move", &format!("the leader of partition {partition}"), effect(&text))
+        }
+    })
+}
+
+async fn start(hub: &HubView, values: &mut Parameters) -> Result<Markup, Status> {
+    let mut first = Parameters::default();
+    if let Some(id) = values.optional("like") {
+        let model = hub.instance(id).await?;
+        first.set("name", model.name);
+        first.set("payload", model.input.unwrap_or_default());
+        first.set("version", model.version.unwrap_or_default());
+        first.set(
+            "tags",
+            model.tags.iter().map(|(key, value)| format!("{key}={value}\n")).collect::<String>(),
+        );
+    } else if let Some(id) = values.optional("schedule")
+        && let Some(schedule) =
+            hub.schedules(id, "", 1).await?.items.pop().filter(|it| it.schedule_id == id)
+    {
+        first.set("name", schedule.orchestration_name.unwrap_or_default());
+        first.set("payload", schedule.input.unwrap_or_default());
+    }
+    values.0.splice(0..0, first.0);
+    let mut names: Vec<_> = hub.counts().await.unwrap_or_default().by_name.into_keys().collect();
+    names.extend(
+        hub.report()
+            .await?
+            .workers
+            .iter()
+            .filter_map(|it| it.slots[&ItemKind::Orchestrator].names.clone())
+            .flatten(),
+    );
+    names.sort();
+    names.dedup();
+    let replace = [
+        ("none", "Start nothing"),
+        ("ended", "Replace an ended instance"),
+        ("any", "Replace any instance"),
+    ];
+    Ok(html! {
+        (required(values, "name", "Orchestrator", &names))
+        (json(values, "Input"))
+        div.columns {
+            (optional(values, "instance", "Instance id", "random"))
+            (optional(values, "version", "Version", "none"))
+            (optional(values, "at", "Start time", "now; 10m; ISO time"))
+        }
+        label { "Tags" textarea name="tags" rows="2" placeholder="one KEY=VALUE per line" { (values.get("tags")) } }
+        (choice(values, "replace", "If the id is in use", &replace))
+    })
+}
+
+fn signal(id: &str, values: &Parameters) -> Markup {
+    html! {
+        p { "Adds one operation to the queue of the entity." }
+        @if id.is_empty() { (required(values, "entity", "Entity id, as @name@key", &[])) }
+        (required(values, "operation", "Operation", &[]))
+        (json(values, "Input"))
+        (optional(values, "at", "Start time", "now; 10m; ISO time"))
+    }
+}
+
+async fn instance_action(
+    hub: &HubView,
+    id: &str,
+    action: Action,
+    values: &mut Parameters,
+) -> Result<Markup, Status> {
+    let instance = hub.find_instance(id).await?.ok_or_else(|| hub.no_instance(id))?;
+    let (mut events, mut children) = (Vec::new(), None);
+    if action == Action::Raise {
+        events = hub.event_names(&instance).await.unwrap_or_default();
+    }
+    if matches!(action, Action::Terminate | Action::Purge) {
+        let (active, ended) = hub.api.count_descendants(hub.id, id, DESCENDANTS_MAX).await?;
+        let at_least = if active + ended == DESCENDANTS_MAX { "at least " } else { "" };
+        children = (active + ended > 0).then(|| match action {
+            Action::Terminate => {
+                format!("{at_least}{}", count(active, "running child", "running children"))
+            }
+            _ => format!("{at_least}{}", count(active + ended, "child", "children")),
+        });
+    }
+    Ok(
+        html! { p { (effect(action, "this instance")) } (options(action, values, &events, children.as_deref())) },
+    )
+}
+
+/// States what an action does to `targets`, such as "31 instances".
+pub(super) fn effect(action: Action, targets: &str) -> String {
+    match action {
+        Action::Raise => format!("Sends one external event to {targets}."),
+        Action::Suspend => {
+            format!("Suspends {targets}. Running activities finish, and their results wait.")
+        }
+        Action::Resume => format!("Resumes {targets}."),
+        Action::Terminate => format!("Terminates {targets}. Running activities are not cancelled."),
+        Action::Rewind => format!("Rewinds {targets}. Failed and unfinished steps run again."),
+        Action::Restart => format!("Restarts {targets} with the same input. All steps run again."),
+        Action::Purge => format!("Deletes {targets} with all history. You cannot undo this."),
+    }
+}
+
+/// The fields of an action. `children` describes the descendants, and is `None` if there are none.
+pub(super) fn options(
+    action: Action,
+    values: &mut Parameters,
+    events: &[String],
+    children: Option<&str>,
+) -> Markup {
+    let ids = [
+        ("same", "Keep the id, and replace the old history"),
+        ("new", "Use a new id, and keep the old history"),
+    ];
+    html! {
+        @match action {
+            Action::Raise => { (required(values, "event", "Event name", events)) (json(values, "Data")) }
+            Action::Suspend | Action::Resume | Action::Rewind => (optional(values, "payload", "Reason", "none")),
+            Action::Terminate => (json(values, "Output")),
+            Action::Restart => (choice(values, "ids", "Instance id", &ids)),
+            Action::Purge => {}
+        }
+        @if let (Some(children), Action::Terminate | Action::Purge) = (children, action) {
+            @let include = format!("Also {} {children}", action.name());
+            (choice(values, "children", "Children", &[("include", &include), ("keep", "Do not change the children")]))
+        }
+    }
+}
+
+fn retention(hub: &HubView, values: &mut Parameters) -> Result<Markup, Status> {
+    let times = hub.settings()?.retention;
+    for (status, time) in &times {
+        let text = retention_text((!time.is_default).then_some(time.milliseconds));
+        values.0.insert(0, (status.name().to_owned(), text));
+    }
+    Ok(html! {
+        p {
+            "The server purges an instance when this time has passed since its end, including instances that have "
+            "already ended. Write a time such as " code { "30d" } ", " code { "off" } " to keep instances forever, or "
+            code { "default" } " for the setting of the server."
+        }
+        div.columns {
+            @for status in times.keys() { (optional(values, status.name(), &capitalize(status.name()), "unchanged")) }
+        }
+    })
+}
+
+pub(super) fn retention_text(milliseconds: Option<u64>) -> String {
+    const DAY: u64 = 86_400_000;
+    match milliseconds {
+        None => "default".to_owned(),
+        Some(0) => "off".to_owned(),
+        Some(millis) if millis.is_multiple_of(DAY) => format!("{}d", millis / DAY),
+        Some(millis) => humantime::format_duration(Duration::from_millis(millis)).to_string(),
+    }
+}
+
+fn required(values: &Parameters, field: &str, label: &str, suggestions: &[String]) -> Markup {
+    html! {
+        label { (label) input name=(field) value=(values.get(field)) required autocomplete="off" list={ (field) "s" }; }
+        datalist id={ (field) "s" } { @for name in suggestions.iter().take(SUGGESTIONS_MAX) { option value=(name) {} } }
+    }
+}
+
+pub(super) fn optional(values: &Parameters, field: &str, label: &str, default: &str) -> Markup {
+    html! { label { (label) input name=(field) value=(values.get(field)) placeholder=(default) autocomplete="off"; } }
+}
+
+fn json(values: &Parameters, label: &str) -> Markup {
+    html! {
+        label {
+            (label)
+            // Browsers drop the first line break of a text area.
+            textarea name="payload" rows="4" placeholder="JSON, or empty" spellcheck="false" data-json {
+                "\n" (values.get("payload"))
+            }
+        }
+        p #not-json .muted hidden { "This text is not JSON. The server accepts it, but most SDKs cannot read it." }
+    }
+}
+
+/// Radio buttons. The first option is the default.
+fn choice(values: &mut Parameters, field: &str, label: &str, options: &[(&str, &str)]) -> Markup {
+    values.0.insert(0, (field.to_owned(), options[0].0.to_owned()));
+    html! {
+        fieldset {
+            legend { (label) }
+            @for (value, text) in options {
+                label { input type="radio" name=(field) value=(value) checked[values.get(field) == *value]; (text) }
+            }
+        }
+    }
+}

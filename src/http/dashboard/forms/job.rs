@@ -1,0 +1,75 @@
+//! The form that creates a job. It begins with a dry run, so that the user sees the targets before anything changes.
+
+use maud::html;
+use tonic::Status;
+
+use super::Form;
+use super::fields::{effect, label_of, optional, options};
+use crate::api::model::{Action, DEFAULT_RATE, HubView, InstanceStatus, JobRequest, Time};
+use crate::http::dashboard::page::Page;
+use crate::http::dashboard::parts::text::{count, instances, name, number, shorten};
+use crate::http::dashboard::parts::{instance_link, status_badge, symbol, table};
+use crate::http::parameters::Parameters;
+
+pub(super) async fn form(
+    page: &Page,
+    hub: &HubView,
+    request: &JobRequest,
+    values: &mut Parameters,
+) -> Result<Form, Status> {
+    let action = request.action;
+    let found = hub.dry_run(action, &request.q, Time::parse(values.get("as-of"))).await?;
+    let at_least = if found.is_exact { "" } else { "at least " };
+    let targets = format!("{at_least}{}", instances(found.affected));
+    let may_change = found.affected > 0 || !found.is_exact;
+    let body = html! {
+        p.muted {
+            "This is a dry run, and nothing has changed yet. "
+            @if request.q.is_empty() { "No filter is set." } @else { "Filter: " code { (shorten(&request.q, 200)) } }
+        }
+        p.lead {
+            @if may_change { (effect(action, &targets)) } @else { "No matching instance allows this action." }
+        }
+        (table("Effect", &["Status", "#Matches", "Effect"], html! {
+            @for status in InstanceStatus::ALL.into_iter().filter(|status| found.matches.of(*status) > 0) {
+                tr {
+                    td { (status_badge(status)) }
+                    td.number { (at_least) (number(found.matches.of(status))) }
+                    td { @if action.applies_to(status) { (label_of(action)) } @else { span.muted { "Skip" } } }
+                }
+            }
+        }))
+        @if found.skipped_children > 0 {
+            p {
+                "The job skips " (count(found.skipped_children, "child", "children")) ", because a parent runs its "
+                "children again. To run children without their parents, add " code { "root:no" } " to the filter."
+            }
+        }
+        @if !found.examples.is_empty() {
+            ul.examples aria-label="The first matches" {
+                @for it in &found.examples {
+                    li title=(name(&it.name)) {
+                        (symbol(it.status.name())) (instance_link(&page.links, &it.instance_id))
+                    }
+                }
+            }
+        }
+        @if may_change {
+            input type="hidden" name="as-of" value=(found.as_of);
+            (options(action, values, &[], Some("their children")))
+            div.columns { (optional(values, "rate", "Instances per second", &DEFAULT_RATE.to_string())) }
+            p.muted { "The job starts after ten seconds. Until then, you can undo it." }
+        }
+    };
+    let label = format!(
+        "{}{} {targets}",
+        label_of(action),
+        if action == Action::Raise { " for" } else { "" }
+    );
+    Ok(Form {
+        title: label.clone(),
+        body,
+        submit: may_change.then_some(label),
+        is_destructive: matches!(action, Action::Terminate | Action::Purge),
+    })
+}

@@ -1,0 +1,298 @@
+//! The forms that change something. Each form is a page; the script shows the same page in a dialog.
+//!
+//! [`change_of`] turns the values of a form into a [`Change`]. [`fields`] shows the form with its effect, and
+//! [`commands`] shows the same change for the command line. The values come from the query and then from the submitted
+//! fields, so a link can fill a form, and a rejected form keeps its input.
+
+mod commands;
+mod fields;
+mod job;
+
+use std::sync::Arc;
+
+use axum::http::StatusCode;
+use maud::{Markup, html};
+use tonic::Status;
+
+use super::links::{Link, Section};
+use super::page::{Content, Page, PageResult, Reply, redirect};
+use super::parts::frame;
+use super::parts::text::sentence;
+use crate::api::filter::words;
+use crate::api::model::{
+    Action, ClusterChange, InstanceStatus, JobRequest, JobState, ScheduleChange, Time, parse_nanos,
+};
+use crate::http::changes::{
+    ActionOptions, Change, Outcome, RetentionRequest, SignalRequest, StartRequest,
+};
+use crate::http::parameters::Parameters;
+use crate::http::rest::ProblemType;
+
+pub(super) use fields::label_of;
+
+/// The visible parts of a form.
+struct Form {
+    title: String,
+    /// The effect of the form, and its fields.
+    body: Markup,
+    /// Label of the button that submits the form. `None` if the form would change nothing.
+    submit: Option<String>,
+    /// Whether the change destroys data or work.
+    is_destructive: bool,
+}
+
+pub(super) async fn handle(page: Arc<Page>) -> PageResult {
+    let (name, mut values) = (page.path.get("form"), page.query.clone());
+    // Browsers send each line break of a text area as CR LF.
+    values.0.extend(
+        page.form
+            .iter()
+            .flat_map(|form| &form.0)
+            .map(|(name, it)| (name.clone(), it.replace("\r\n", "\n"))),
+    );
+    // The values of the query say which form this is, even if the submitted fields are invalid.
+    let blank = change_of(name, &page.query)?;
+    let hub = match blank {
+        Change::CreateHub => values.get("name").to_owned(),
+        _ => page.path.get("hub").to_owned(),
+    };
+    if values.has("preview") {
+        let commands = change_of(name, &values).map(|change| commands::show(&page, &hub, &change));
+        return Ok(Reply::Raw(frame::fragment(StatusCode::OK, commands.unwrap_or_default())));
+    }
+    let mut problem = None;
+    if page.form.is_some() {
+        match submit(&page, &hub, name, &values).await {
+            Ok(outcome) => {
+                return redirect(
+                    &next_page(&page, &hub, &blank, Some(&outcome)).with("done", name),
+                );
+            }
+            Err(status) => problem = Some(status),
+        }
+    }
+    let call = blank.call().0;
+    if !page.caller.may(call, &hub) && !matches!(blank, Change::CreateHub) {
+        return Err(problem.unwrap_or_else(|| {
+            Status::permission_denied(format!("your roles do not allow the call {call}"))
+        }));
+    }
+    let form = match fields::form(&page, &blank, &mut values).await {
+        Ok(form) => form,
+        Err(status) => return Err(problem.unwrap_or(status)),
+    };
+    let body = html! {
+        form #action .fields method="post" action=(page.here()) {
+            h1 { (form.title) }
+            @if let Some(problem) = &problem { p.problem role="alert" { (sentence(problem.message())) } }
+            (form.body)
+            p.buttons {
+                @if let Some(label) = &form.submit { button.primary.destructive[form.is_destructive] { (label) } }
+                a.button href=(next_page(&page, &hub, &blank, None)) data-close { "Cancel" }
+            }
+            details {
+                summary { "The same from a terminal" }
+                div #commands { (commands::show(&page, &hub, change_of(name, &values).as_ref().unwrap_or(&blank))) }
+            }
+        }
+    };
+    let status = problem.map_or(StatusCode::OK, |problem| ProblemType::of(&problem).status);
+    Ok(Content { status, ..Content::new(&form.title, body) }.into())
+}
+
+async fn submit(
+    page: &Page,
+    hub: &str,
+    name: &str,
+    values: &Parameters,
+) -> Result<Outcome, Status> {
+    let change = change_of(name, values)?;
+    if matches!(change, Change::DeleteHub)
+        && page.form.as_ref().is_none_or(|form| form.get("confirm") != hub)
+    {
+        return Err(Status::invalid_argument("the name differs from the name of the task hub"));
+    }
+    match change.apply(&page.caller, hub).await? {
+        Outcome { is_repeated: true, instance_id, .. } => Err(Status::already_exists(format!(
+            "orchestration instance already exists: {instance_id}"
+        ))),
+        outcome => Ok(outcome),
+    }
+}
+
+/// Returns the change that the form with this name describes.
+fn change_of(name: &str, values: &Parameters) -> Result<Change, Status> {
+    let text = |name| values.get(name).to_owned();
+    let optional = |name| values.optional(name).map(str::to_owned);
+    let action_named = |name| {
+        Action::ALL
+            .into_iter()
+            .find(|it| it.name() == name)
+            .ok_or_else(|| Status::not_found("this page does not exist"))
+    };
+    let (id, payload) = (text("id"), optional("payload"));
+    let (recursive, new_id) = (values.get("children") == "include", values.get("ids") == "new");
+    Ok(match name {
+        "start" => Change::Start { id: text("instance"), request: start_request(values)? },
+        "signal" => {
+            let request = SignalRequest { input: payload, scheduled_at: start_time(values)? };
+            Change::Signal {
+                id: optional("entity").unwrap_or(id),
+                operation: text("operation"),
+                request,
+                request_id: String::new(),
+            }
+        }
+        "purge-entity" => Change::PurgeEntity { id },
+        "pause-schedule" => Change::Schedule { id, change: ScheduleChange::Pause },
+        "resume-schedule" => Change::Schedule { id, change: ScheduleChange::Resume },
+        "delete-schedule" => Change::Schedule { id, change: ScheduleChange::Delete },
+        "create-job" => Change::CreateJob(JobRequest {
+            action: action_named(values.get("do"))?,
+            q: job_filter(values),
+            dry_run: false,
+            as_of: Time::parse(values.get("as-of")),
+            rate: values.has("rate").then(|| values.number("rate")).transpose()?,
+            event: optional("event"),
+            recursive,
+            new_id,
+            payload,
+        }),
+        "pause-job" => Change::JobState { number: values.number("job")?, state: JobState::Paused },
+        "resume-job" => {
+            Change::JobState { number: values.number("job")?, state: JobState::Running }
+        }
+        "stop-job" => Change::JobState { number: values.number("job")?, state: JobState::Stopped },
+        "create-hub" => Change::CreateHub,
+        "delete-hub" => Change::DeleteHub,
+        "retention" => Change::Retention(RetentionRequest {
+            completed: retention_time(values, "completed")?,
+            failed: retention_time(values, "failed")?,
+            terminated: retention_time(values, "terminated")?,
+        }),
+        "drain" | "undrain" => Change::Cluster(ClusterChange::Drain {
+            node: values.number("node")?,
+            undo: name == "undrain",
+        }),
+        "lead" => Change::Cluster(ClusterChange::Lead {
+            partition: values.number("partition")?,
+            node: values.number("node")?,
+        }),
+        _ => Change::Instance {
+            id,
+            action: action_named(name)?,
+            options: ActionOptions { event: text("event"), payload, recursive, new_id },
+        },
+    })
+}
+
+/// Returns the filter for the selected rows of a list, or the filter of the whole list.
+fn job_filter(values: &Parameters) -> String {
+    let (filter, quoted_ids) = (values.get("q"), values.all("selected").collect::<Vec<_>>());
+    if quoted_ids.is_empty() {
+        return filter.to_owned();
+    }
+    // A restart or rewind skips children, unless the filter asks for them.
+    let is_of_children =
+        words(filter).iter().any(|word| *word == "root:no" || word.starts_with("parent:"));
+    format!("id:{}{}", quoted_ids.join(","), if is_of_children { " root:no" } else { "" })
+}
+
+fn start_request(values: &Parameters) -> Result<StartRequest, Status> {
+    let tag =
+        |line: &str| line.split_once('=').map(|(key, value)| (key.to_owned(), value.to_owned()));
+    let tags = values
+        .get("tags")
+        .lines()
+        .filter(|line| !line.trim().is_empty())
+        .map(tag)
+        .collect::<Option<_>>();
+    let is_replaced = |status: &InstanceStatus| match values.get("replace") {
+        "ended" => status.has_ended(),
+        replace => replace == "any",
+    };
+    Ok(StartRequest {
+        name: values.get("name").to_owned(),
+        input: values.optional("payload").map(str::to_owned),
+        version: values.optional("version").map(str::to_owned),
+        scheduled_start_at: start_time(values)?,
+        tags: tags
+            .ok_or_else(|| Status::invalid_argument("tags: write one KEY=VALUE on each line"))?,
+        replace: InstanceStatus::ALL.into_iter().filter(is_replaced).collect(),
+    })
+}
+
+fn start_time(values: &Parameters) -> Result<Option<Time>, Status> {
+    let after = |text| Time::now().0.checked_add(parse_nanos(text)?);
+    let invalid = || {
+        Status::invalid_argument(
+            "start time: write a time such as 2030-01-31T08:00:00Z, or a duration such as 10m",
+        )
+    };
+    values
+        .optional("at")
+        .map(|text| Time::parse(text).or_else(|| after(text).map(Time)).ok_or_else(invalid))
+        .transpose()
+}
+
+fn retention_time(values: &Parameters, field: &str) -> Result<Option<Option<u64>>, Status> {
+    Ok(match values.get(field).trim() {
+        "" => None,
+        "default" => Some(None),
+        "off" => Some(Some(0)),
+        text => match parse_nanos(text).map(|nanos| nanos.unsigned_abs() / 1_000_000) {
+            Some(millis @ 1..) => Some(Some(millis)),
+            _ => {
+                return Err(Status::invalid_argument(format!(
+                    "{field}: write a time such as 12h or 30d, off or default"
+                )));
+            }
+        },
+    })
+}
+
+/// Returns the page that follows a form. `outcome` is `None` if the user cancels the form.
+fn next_page(page: &Page, hub: &str, change: &Change, outcome: Option<&Outcome>) -> Link {
+    let links = &page.links;
+    match (change, outcome) {
+        (_, Some(outcome)) if !outcome.instance_id.is_empty() => {
+            links.instance(&outcome.instance_id)
+        }
+        (Change::Start { .. }, _) | (Change::Instance { action: Action::Purge, .. }, Some(_)) => {
+            links.section(Section::Orchestrations)
+        }
+        (Change::PurgeEntity { .. }, Some(_)) => links.section(Section::Entities),
+        (Change::Signal { id, .. }, _) if id.is_empty() => links.section(Section::Entities),
+        (
+            Change::Instance { id, .. } | Change::Signal { id, .. } | Change::PurgeEntity { id },
+            _,
+        ) => links.instance(id),
+        (Change::Schedule { .. }, _) => links.section(Section::Schedules),
+        (Change::CreateJob(_), Some(outcome)) => links.section(Section::Jobs).join(outcome.job),
+        (Change::CreateJob(_), None) => links.list(page.query.get("q")),
+        (Change::JobState { number, .. }, _) => links.section(Section::Jobs).join(number),
+        (Change::CreateHub, None) | (Change::DeleteHub, Some(_)) => links.root("/hubs"),
+        (Change::CreateHub | Change::DeleteHub | Change::Retention(_), _) => {
+            links.of_hub(hub).overview()
+        }
+        (Change::Cluster(_), _) => links.section(Section::Cluster),
+    }
+}
+
+/// Returns the message that follows the form with this name. Empty if the next page shows the result by itself.
+pub(super) fn confirmation(form: &str) -> &'static str {
+    match form {
+        "raise" => "The event was raised.",
+        "terminate" => "The termination was requested.",
+        "rewind" => "The instance was rewound.",
+        "restart" => "The instance was restarted.",
+        "purge" => "The instance was purged.",
+        "purge-entity" => "The state was deleted.",
+        "signal" | "pause-schedule" | "resume-schedule" | "delete-schedule" => {
+            "The signal was sent to the entity."
+        }
+        "retention" => "The retention was changed.",
+        "delete-hub" => "The task hub was deleted.",
+        _ => "",
+    }
+}

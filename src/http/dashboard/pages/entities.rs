@@ -1,0 +1,167 @@
+//! The list of entities, and the page of one entity.
+
+use std::sync::Arc;
+
+use maud::{Markup, html};
+
+use crate::api::model::{Entity, EntityDetails, HubView, Lock, QueuedOperation};
+use crate::http::dashboard::links::{Links, Section};
+use crate::http::dashboard::page::{Page, PageResult};
+use crate::http::dashboard::parts::payload::payload;
+use crate::http::dashboard::parts::text::{
+    bytes, count, exact_time, name, number, relative_time, rough_duration,
+};
+use crate::http::dashboard::parts::{
+    PAGE_ROWS, copy_button, form_button, instance_link, pager, tab, table,
+};
+
+pub(crate) async fn list(page: Arc<Page>, hub: HubView) -> PageResult {
+    let (links, is_locked) = (&page.links, page.query.has("locked"));
+    let (prefix, token) = (page.query.get("prefix"), page.query.get("page"));
+    let (rows, next) = if is_locked {
+        let locks = hub.locks(prefix, token, PAGE_ROWS).await?;
+        ((!locks.items.is_empty()).then(|| lock_table(links, &locks.items)), locks.next)
+    } else {
+        let entities = hub.entities(prefix, token, PAGE_ROWS).await?;
+        ((!entities.items.is_empty()).then(|| entity_table(links, &entities.items)), entities.next)
+    };
+    let all = links.section(Section::Entities).with("prefix", prefix);
+    page.live("Entities", html! {
+        div.title {
+            h1 { "Entities" }
+            nav.tabs aria-label="Views" {
+                (tab(&all, "All", !is_locked)) (tab(&all.with("locked", 1), "Locked", is_locked))
+            }
+            @if page.may("SignalEntity") { div.actions { (form_button(&links.page("signal"), "Signal…")) } }
+        }
+        form #filter .line action=(links.section(Section::Entities)) data-keep {
+            @if is_locked { input type="hidden" name="locked" value="1"; }
+            input.id name="prefix" value=(prefix) aria-label="Filter" placeholder="Name, or beginning of @name@key";
+            button { "Apply" }
+        }
+        section #entities {
+            @match rows {
+                Some(rows) => (rows),
+                None if !prefix.is_empty() => p.empty { "No entity in this view has such an id." },
+                None if is_locked => p.empty { "No entity is locked." },
+                None => p.empty { "This task hub has no entities. The first signal or call creates an entity." },
+            }
+            (pager(&page, next.as_deref(), ["Previous", "Next"]))
+        }
+    })
+}
+
+fn entity_table(links: &Links, entities: &[Entity]) -> Markup {
+    table(
+        "Entities",
+        &["Id", "#State", "Last change", "#Waiting operations", "Locked by"],
+        html! {
+            @for it in entities {
+                tr data-key=(it.entity_id) {
+                    td { (instance_link(links, &it.entity_id)) }
+                    td.number { @if let Some(size) = it.state_bytes { (bytes(size as u64)) } @else { "none" } }
+                    td { @if let Some(time) = it.last_modified_at { (relative_time(time)) } }
+                    td.number { (number(it.waiting_operations)) }
+                    td { @if let Some(owner) = &it.locked_by { (instance_link(links, owner)) } }
+                }
+            }
+        },
+    )
+}
+
+fn lock_table(links: &Links, locks: &[Lock]) -> Markup {
+    table(
+        "Locks",
+        &["Id", "Locked by", "Since", "#Waiting", "Next in the queue"],
+        html! {
+            @for it in locks {
+                tr data-key=(it.entity_id) {
+                    td { (instance_link(links, &it.entity_id)) }
+                    td { @if let Some(owner) = &it.owner { (instance_link(links, &owner.instance_id)) } }
+                    td {
+                        @if let Some(since) = it.owner.as_ref().and_then(|owner| owner.since) { (relative_time(since)) }
+                    }
+                    td.number { (number(it.waiting_count)) }
+                    td { @for next in it.waiting.iter().take(3) { (instance_link(links, &next.instance_id)) " " } }
+                }
+            }
+        },
+    )
+}
+
+pub(crate) async fn show(page: Arc<Page>, hub: HubView) -> PageResult {
+    let EntityDetails { entity, state, operations, lock } = hub.entity(page.path.get("id")).await?;
+    let (links, id) = (&page.links, &entity.entity_id);
+    let owner = lock.as_ref().and_then(|lock| lock.owner.as_ref());
+    page.live(id, html! {
+        nav.ancestors aria-label="Parents" { a href=(links.section(Section::Entities)) { "Entities" } }
+        div.title {
+            h1 { (id) } (copy_button(id))
+            div.actions {
+                @if page.may("SignalEntity") { (form_button(&links.page("signal").with("id", id), "Signal…")) }
+                @if page.may("PurgeInstances") && entity.state_bytes.is_some() {
+                    (form_button(&links.page("purge-entity").with("id", id), "Purge state…"))
+                }
+            }
+        }
+        section #headline {
+            div.headline.warning[owner.is_some()] {
+                @if let Some(owner) = owner {
+                    p {
+                        (instance_link(links, &owner.instance_id)) " has held the lock"
+                        @if let Some(since) = owner.since { " for " (rough_duration(since.age())) }
+                        ". Only the owner can release the lock. A termination of the owner also releases it."
+                    }
+                }
+                p {
+                    @if owner.is_none() { "This entity is not locked. " }
+                    (count(entity.waiting_operations, "operation is", "operations are")) " waiting."
+                }
+            }
+        }
+        div.halves {
+            section #state {
+                h2 { "State" }
+                @if let Some(time) = entity.last_modified_at { p.muted { "Changed at " (exact_time(time)) "." } }
+                @if entity.state_bytes.is_none() { p.muted { "This entity has no state." } }
+                (payload("Value", state.as_deref(), entity.state_bytes, &links.payload(id, "state")))
+            }
+            section #queue {
+                @if let Some(lock) = lock.as_ref().filter(|lock| lock.waiting_count > 0) { (lock_queue(links, lock)) }
+                @if !operations.is_empty() { h2 { "Queued operations" } (operation_table(links, &operations)) }
+            }
+        }
+    })
+}
+
+fn lock_queue(links: &Links, lock: &Lock) -> Markup {
+    html! {
+        h2 { (count(lock.waiting_count, "orchestration waits", "orchestrations wait")) " for the lock" }
+        ol {
+            @for it in &lock.waiting {
+                li {
+                    (instance_link(links, &it.instance_id))
+                    @if let Some(since) = it.since { span.muted { " for " (rough_duration(since.age())) } }
+                }
+            }
+        }
+    }
+}
+
+fn operation_table(links: &Links, operations: &[QueuedOperation]) -> Markup {
+    table(
+        "Queued operations",
+        &["Operation", "Sent", "Due", "Caller", "Input"],
+        html! {
+            @for it in operations {
+                tr {
+                    td { (name(&it.name)) }
+                    td { (relative_time(it.sent_at)) }
+                    td { @if let Some(due) = it.due_at { (relative_time(due)) } }
+                    td { @if let Some(caller) = &it.caller { (instance_link(links, caller)) } @else { "a signal" } }
+                    td.id.cut { (it.input.as_deref().unwrap_or_default()) }
+                }
+            }
+        },
+    )
+}

@@ -1,0 +1,297 @@
+//! The list of orchestrations, and the search box.
+
+use std::sync::Arc;
+
+use maud::{Markup, html};
+use tonic::Code;
+
+use crate::api::filter::{KEYS, quote, with_fixed_times, words};
+use crate::api::model::{
+    Action, HubView, Instance, InstancePage, InstanceStatus, Time, entity_name,
+};
+use crate::http::dashboard::forms::label_of;
+use crate::http::dashboard::links::{Links, Section};
+use crate::http::dashboard::page::{Content, Page, PageResult, redirect};
+use crate::http::dashboard::parts::text::{
+    duration, error_name, exact_time, instances, name, relative_time, sentence, shorten,
+};
+use crate::http::dashboard::parts::{
+    PAGE_ROWS, form_button, instance_link, pager, status_badge, tab,
+};
+use crate::http::rest::ProblemType;
+
+/// Number of words that an empty list removes, one at a time, to find the word that excludes all instances.
+const TESTED_WORDS: usize = 5;
+
+/// Opens the instance or the entity with the entered id. Other text filters the list.
+pub(crate) async fn search(page: Arc<Page>, hub: HubView) -> PageResult {
+    let text = page.query.get("q").trim();
+    if entity_name(text).is_some() || hub.find_instance(text).await?.is_some() {
+        return redirect(&page.links.instance(text));
+    }
+    if text.starts_with('@') {
+        return redirect(&page.links.section(Section::Entities).with("prefix", text));
+    }
+    redirect(&page.links.list(&filter_of(&hub, text).await))
+}
+
+/// Completes text without filter words: it means a status, the name of an orchestrator, or the beginning of an id.
+async fn filter_of(hub: &HubView, text: &str) -> String {
+    let has_key = |word: &&str| {
+        word.split_once(':').is_some_and(|(key, _)| key.chars().all(|c| c.is_ascii_lowercase()))
+    };
+    let (mut filter, plain): (Vec<_>, Vec<_>) = words(text).into_iter().partition(has_key);
+    if plain.is_empty() {
+        return filter.join(" ");
+    }
+    let (plain, names) = (plain.join(" "), hub.counts().await.unwrap_or_default().by_name);
+    let word = match (
+        names.keys().find(|name| name.eq_ignore_ascii_case(&plain)),
+        InstanceStatus::from_name(&plain),
+    ) {
+        (Some(name), _) => format!("name:{}", quote(name)),
+        (None, Some(status)) => format!("status:{}", status.name()),
+        (None, None) => format!("id:{}*", quote(plain.trim_end_matches('*'))),
+    };
+    filter.push(&word);
+    filter.join(" ")
+}
+
+pub(crate) async fn show(page: Arc<Page>, hub: HubView) -> PageResult {
+    let filter = &filter_of(&hub, page.query.get("q")).await;
+    if let (Some(key), Some(value)) = (page.query.optional("key"), page.query.optional("value")) {
+        let value = if matches!(key, "status" | "id") && !value.contains(' ') {
+            value.to_owned()
+        } else {
+            quote(value)
+        };
+        let others = words(filter)
+            .into_iter()
+            .filter(|word| key == "tag" || !word.starts_with(&format!("{key}:")));
+        return redirect(
+            &page
+                .links
+                .list(format!("{} {key}:{value}", others.collect::<Vec<_>>().join(" ")).trim()),
+        );
+    }
+    // An update of the page contains the time of its first row, so that new instances do not move the rows.
+    let (token, newest) = (page.query.get("page"), Time::parse(page.query.get("newest")));
+    let found = match hub.search(filter, token, PAGE_ROWS, newest).await {
+        Err(status) if status.code() == Code::InvalidArgument => {
+            let body = html! { (controls(&page, filter)) p.problem role="alert" { (sentence(status.message())) } };
+            return Ok(Content {
+                status: ProblemType::of(&status).status,
+                ..Content::new("Orchestrations", body)
+            }
+            .into());
+        }
+        found => found?,
+    };
+    let newer = match newest {
+        Some(newest) => hub.count_newer(filter, newest, PAGE_ROWS).await?,
+        None => 0,
+    };
+    let is_searching = found.next.is_some() && found.items.len() < PAGE_ROWS;
+    let total = page.query.number::<u32>("found")? as usize + found.items.len();
+    let end = match &found.next {
+        Some(next) if is_searching && total < PAGE_ROWS => {
+            search_progress(&page, &found, next, total)
+        }
+        None if total == 0 && newer == 0 => no_matches(&page, &hub, filter).await,
+        _ => {
+            html! { p.muted { (instances(total)) @if found.next.is_some() { " on this page" } "." } }
+        }
+    };
+    let is_by_id = words(filter).iter().any(|word| word.starts_with("id:"));
+    let directions = if is_by_id { ["Previous", "Next"] } else { ["Newer", "Older"] };
+    let body = html! {
+        (controls(&page, filter))
+        // After "Back", a browser would restore check marks by position, although new instances have moved the rows.
+        form #selection action=(page.links.page("create-job")) autocomplete="off" data-dialog {
+            input type="hidden" name="q" value=(filter);
+            div.toolbar {
+                @if page.may("CreateJob") && (total > 0 || is_searching) { (actions(filter)) }
+                @if newer > 0 {
+                    a #newer .button.primary href=(page.links.list(filter)) {
+                        (newer) @if newer == PAGE_ROWS { "+" } " new"
+                    }
+                }
+            }
+            section #instances { (rows(&page, &found.items)) }
+        }
+        div #end { (end) (pager(&page, found.next.as_deref(), directions)) }
+    };
+    // An empty list shows new instances at once.
+    let newest = newest.or(found.newest).filter(|_| token.is_empty() && !found.items.is_empty());
+    let refresh =
+        page.here().with("newest", newest.map(|time| time.to_string()).unwrap_or_default());
+    Ok(Content {
+        refresh: (!is_searching).then_some(refresh),
+        ..Content::new("Orchestrations", body)
+    }
+    .into())
+}
+
+fn controls(page: &Page, filter: &str) -> Markup {
+    let (links, now) = (&page.links, Time::now());
+    let today = format!("status:failed ended:{}", &now.to_string()[..10]);
+    let views = [
+        ("Roots", "root:yes"),
+        ("All", ""),
+        ("Running", "status:pending,running"),
+        ("Failed today", &today),
+    ];
+    html! {
+        div.title data-share=(links.list(&with_fixed_times(filter, now.0))) {
+            h1 { "Orchestrations" }
+            nav.tabs aria-label="Views" {
+                @for (label, view) in views { (tab(&links.list(view), label, view == filter)) }
+                span #saved-views data-keep {}
+            }
+            @if page.may("StartInstance") { div.end { (form_button(&links.page("start"), "Start…")) } }
+        }
+        div #filter data-keep {
+            form.line action=(links.list("")) {
+                input.id name="q" value=(filter) aria-label="Filter" spellcheck="false" autocomplete="off"
+                    placeholder="status:failed ended:-1h name:OrderFlow";
+                button { "Apply" }
+            }
+            details.menu {
+                summary.button { "Add a condition" }
+                div {
+                    form.line action=(links.list("")) {
+                        input type="hidden" name="q" value=(filter);
+                        select name="key" aria-label="Kind of condition" { @for (key, ..) in KEYS { option { (key) } } }
+                        input name="value" aria-label="Value" required;
+                        button { "Add" }
+                    }
+                    dl.facts { @for (key, value, text) in KEYS { dt { code { (key) ":" (value) } } dd { (text) } } }
+                }
+            }
+            details.menu.script-only {
+                summary.button { "Save view" }
+                div { form #save-view .line { input aria-label="Name of the view" required; button { "Save" } } }
+            }
+            p.chips {
+                @for word in words(filter).into_iter().take(KEYS.len()) {
+                    a href=(links.list(&without(filter, word))) title="Remove this word" { (shorten(word, 60)) " ×" }
+                }
+            }
+        }
+    }
+}
+
+fn without(filter: &str, word: &str) -> String {
+    words(filter).into_iter().filter(|own| *own != word).collect::<Vec<_>>().join(" ")
+}
+
+/// The buttons that open a dry run. The bar omits the actions that no status in the filter allows.
+fn actions(filter: &str) -> Markup {
+    let statuses = words(filter)
+        .into_iter()
+        .filter_map(|word| word.strip_prefix("status:"))
+        .flat_map(|it| it.split(','));
+    let statuses: Vec<_> = statuses.filter_map(InstanceStatus::from_name).collect();
+    let is_offered = |action: &Action| {
+        statuses.is_empty() || statuses.iter().any(|status| action.applies_to(*status))
+    };
+    html! {
+        div.actions {
+            span #scope .muted data-keep { "The selected rows, or all matches:" }
+            @for action in Action::ALL.into_iter().filter(is_offered) {
+                button name="do" value=(action.name()) { (label_of(action)) "…" }
+            }
+        }
+    }
+}
+
+fn rows(page: &Page, instances: &[Instance]) -> Markup {
+    let can_select = page.may("CreateJob");
+    html! {
+        table.instances hidden[instances.is_empty()] {
+            thead { tr {
+                @if can_select {
+                    td.check { input #select-page .script-only type="checkbox" aria-label="Select this page"; }
+                }
+                th.status { "Status" } th.name { "Name" } th.instance { "Id" } th.created { "Created" }
+                th.number { "Duration" } th { "Details" }
+            } }
+            tbody { @for instance in instances { (row(&page.links, instance, can_select)) } }
+        }
+    }
+}
+
+fn row(links: &Links, instance: &Instance, can_select: bool) -> Markup {
+    let id = quote(&instance.instance_id);
+    html! {
+        tr data-key=(id) {
+            @if can_select {
+                td.check { input type="checkbox" name="selected" value=(id) aria-label={"Select " (id)}; }
+            }
+            td.status { (status_badge(instance.status)) }
+            td.name {
+                (display_name(instance))
+                @if let Some(version) = &instance.version {
+                    " " span.muted { @if version.starts_with(char::is_numeric) { "v" } (shorten(version, 20)) }
+                }
+            }
+            td.instance { (instance_link(links, &instance.instance_id)) }
+            td.created { (relative_time(instance.created_at)) }
+            td.number { (duration(instance.completed_at.unwrap_or_else(Time::now).since(instance.created_at))) }
+            td.details {
+                @if let Some(failure) = &instance.failure {
+                    span.bad { (error_name(&failure.error_type)) }
+                    @if let Some(message) = &failure.error_message { ": " (message) }
+                } @else if let Some(status) = &instance.custom_status {
+                    span.muted { (status) }
+                }
+            }
+        }
+    }
+}
+
+pub(super) fn display_name(instance: &Instance) -> String {
+    name(instance.tags.get("durabletask.displayName").unwrap_or(&instance.name))
+}
+
+/// The end of a page that has reached its limit of rows to read. The script follows the link until the page is full.
+fn search_progress(page: &Page, found: &InstancePage, next: &str, total: usize) -> Markup {
+    html! {
+        p role="status" {
+            (total) " found. The search is not complete"
+            @if let Some(time) = found.looked_back_to { ", and has reached " (exact_time(time)) } ". "
+            a #continue href=(page.here().with("page", next).with("found", total)) { "Continue" }
+        }
+    }
+}
+
+async fn no_matches(page: &Page, hub: &HubView, filter: &str) -> Markup {
+    if matches!(filter, "" | "root:yes") && !page.query.has("page") {
+        return html! {
+            p.empty {
+                "This list is empty, because the task hub has no such orchestrations yet. "
+                a href=(page.links.overview()) { "The overview shows how to start one." }
+            }
+        };
+    }
+    let mut excluding = None;
+    for word in words(filter).into_iter().rev().take(TESTED_WORDS) {
+        if hub
+            .search(&without(filter, word), "", 1, None)
+            .await
+            .is_ok_and(|found| !found.items.is_empty())
+        {
+            excluding = Some(word);
+            break;
+        }
+    }
+    html! {
+        p.empty {
+            "No instance matches. "
+            @if let Some(word) = excluding {
+                "The word " code { (shorten(word, 60)) } " excludes the instances that match all other words. "
+                a href=(page.links.list(&without(filter, word))) { "Remove it" }
+            }
+        }
+    }
+}

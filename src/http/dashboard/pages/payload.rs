@@ -1,0 +1,78 @@
+//! One whole payload, as a page or as a download.
+
+use std::sync::Arc;
+
+use axum::body::Body;
+use futures::stream;
+use maud::html;
+use tonic::Status;
+
+use crate::api::model::{Failure, HubView};
+use crate::http::dashboard::page::{Content, Page, PageResult, Reply};
+use crate::http::dashboard::parts::instance_link;
+use crate::http::dashboard::parts::payload::causes;
+use crate::http::dashboard::parts::text::capitalize;
+use crate::http::download;
+
+pub(crate) async fn show(page: Arc<Page>, hub: HubView) -> PageResult {
+    page.caller.authorize("GetInstance", &hub.name)?;
+    let (id, field) = (page.query.get("id"), page.query.get("field"));
+    let payloads = match field {
+        "history" => return history(hub, id).await,
+        "state" => vec![("state", hub.entity(id).await?.state)],
+        _ if page.query.has("step") => {
+            let it = hub.step(&hub.execution(id).await?, page.query.number("step")?).await?;
+            vec![
+                ("input", it.input),
+                ("output", it.output),
+                ("error", it.failure.as_ref().map(error_text)),
+            ]
+        }
+        _ => {
+            let it = hub.instance(id).await?;
+            vec![
+                ("input", it.input),
+                ("output", it.output),
+                ("status", it.custom_status),
+                ("error", it.failure.as_ref().map(error_text)),
+            ]
+        }
+    };
+    let Some((name, Some(text))) = payloads.into_iter().find(|(name, _)| *name == field) else {
+        return Err(Status::not_found("this payload does not exist"));
+    };
+    if page.query.has("download") {
+        return Ok(Reply::Raw(download(name, text)));
+    }
+    Ok(Content::new(
+        &capitalize(name),
+        html! {
+            div.title {
+                h1 { (capitalize(name)) } (instance_link(&page.links, id))
+                div.actions { a.button href=(page.here().with("download", 1)) { "Download" } }
+            }
+            pre.whole { (text) }
+        },
+    )
+    .into())
+}
+
+fn error_text(failure: &Failure) -> String {
+    let texts = causes(failure).map(|it| {
+        let [message, stack] =
+            [&it.error_message, &it.stack_trace].map(|text| text.as_deref().unwrap_or_default());
+        format!("{}: {message}\n{stack}\n", it.error_type)
+    });
+    texts.collect::<Vec<_>>().join("Caused by ")
+}
+
+/// Sends the events of a history as JSON lines. The node reads each part only when the browser has taken the last one.
+async fn history(hub: HubView, id: &str) -> PageResult {
+    let run = hub.execution(id).await?;
+    let parts = stream::try_unfold((hub, run, 0), |(hub, run, from)| async move {
+        let events = hub.events(&run, from, usize::MAX).await?;
+        let lines: String = events.iter().map(|it| format!("{}\n", it.event)).collect();
+        Ok::<_, Status>(events.last().map(|last| (lines, (hub, run, last.index + 1))))
+    });
+    Ok(Reply::Raw(download("history", Body::from_stream(parts))))
+}

@@ -1,0 +1,76 @@
+//! The list of schedules.
+
+use std::sync::Arc;
+
+use maud::{Markup, html};
+
+use crate::api::filter::quote;
+use crate::api::model::{HubView, ItemKind, SCHEDULE_PREFIX, Schedule, ScheduleState};
+use crate::http::dashboard::page::{Page, PageResult};
+use crate::http::dashboard::parts::attention::refusal;
+use crate::http::dashboard::parts::text::{name, relative_time};
+use crate::http::dashboard::parts::{PAGE_ROWS, badge, pager, table};
+
+pub(crate) async fn list(page: Arc<Page>, hub: HubView) -> PageResult {
+    let (schedules, report) =
+        (hub.schedules("", page.query.get("page"), PAGE_ROWS).await?, hub.report().await?);
+    let refused =
+        report.refused.iter().find(|it| it.kind == ItemKind::Entity && it.name == "schedule");
+    let headings = ["State", "Id", "Orchestrator", "Interval", "Last run", "Next run", "Actions"];
+    page.live("Schedules", html! {
+        div.title { h1 { "Schedules" } }
+        section #schedules {
+            @if schedules.items.iter().any(|schedule| schedule.state == ScheduleState::Overdue) {
+                div.headline.warning { p {
+                    "A schedule is overdue. "
+                    @match refused {
+                        Some(it) => { (refusal(it)) " Remove that worker, then pause and resume the schedule." },
+                        None => "A schedule runs only while a worker with scheduled tasks is connected.",
+                    }
+                } }
+            }
+            @if schedules.items.is_empty() {
+                p.empty {
+                    "This task hub has no schedules. The scheduled tasks of the .NET and Python SDKs appear here."
+                }
+            } @else {
+                (table("Schedules", &headings, html! { @for it in &schedules.items { (row(&page, it)) } }))
+            }
+            (pager(&page, schedules.next.as_deref(), ["Previous", "Next"]))
+        }
+    })
+}
+
+fn row(page: &Page, schedule: &Schedule) -> Markup {
+    let (links, id) = (&page.links, &schedule.schedule_id);
+    let action =
+        |form, label| html! { a href=(links.page(form).with("id", id)) data-dialog { (label) } };
+    let (state, toggle) = match schedule.state {
+        ScheduleState::Active => (badge("running", "active"), action("pause-schedule", "Pause…")),
+        ScheduleState::Overdue => (badge("warning", "overdue"), action("pause-schedule", "Pause…")),
+        ScheduleState::Paused => {
+            (badge("suspended", "paused"), action("resume-schedule", "Resume…"))
+        }
+        ScheduleState::Unknown => (badge("pending", "unknown"), html! {}),
+    };
+    html! {
+        tr data-key=(id) {
+            td { (state) }
+            td { a.id href=(links.instance(&format!("{SCHEDULE_PREFIX}{id}"))) { (name(id)) } }
+            td { @if let Some(orchestrator) = &schedule.orchestration_name { (name(orchestrator)) } }
+            td { (schedule.interval.as_deref().unwrap_or_default()) }
+            @for time in [schedule.last_run_at, schedule.next_run_at] {
+                td { @if let Some(time) = time { (relative_time(time)) } @else { "–" } }
+            }
+            td.links {
+                @if let Some(orchestrator) = &schedule.orchestration_name {
+                    a href=(links.list(&format!("name:{}", quote(orchestrator)))) { "Runs" }
+                    @if page.may("SignalEntity") {
+                        a href=(links.page("start").with("schedule", id)) data-dialog { "Run now…" }
+                        (toggle) (action("delete-schedule", "Delete…"))
+                    }
+                }
+            }
+        }
+    }
+}

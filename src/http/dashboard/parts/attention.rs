@@ -1,0 +1,178 @@
+//! The lines below the navigation bar. Each line names a current problem and links to its cause.
+
+use maud::{Markup, html};
+
+use super::text::{bytes, count, name, number, rough_duration};
+use crate::api::model::{Cluster, HubProblem, ItemKind, RefusedName};
+use crate::http::caller::VIEW;
+use crate::http::dashboard::links::{Link, Section};
+use crate::http::dashboard::page::Page;
+use crate::telemetry::health::Phase;
+
+/// Number of lines that are visible at once, and number of lines after a click.
+const VISIBLE: usize = 3;
+const LINES_MAX: usize = 20;
+
+/// A replica is far behind with this many missing log entries.
+const FAR_BEHIND: u64 = 10_000;
+
+/// The text of a line, and the label and target of its link.
+type Line = (String, Option<(String, Link)>);
+
+/// Returns the lines, the worst first. `stale` contains the partitions that the page has read without a quorum.
+pub(crate) async fn lines(page: &Page, stale: &[u32]) -> Markup {
+    let (caller, mut lines) = (&page.caller, Vec::<Line>::new());
+    let to_cluster =
+        page.may("Status").then(|| ("Cluster".to_owned(), page.links.section(Section::Cluster)));
+    let mut of_cluster = Vec::from_iter(without_leader(stale, "data may be old"));
+    let health = caller.port.health.report();
+    match health.phase {
+        Phase::Draining => of_cluster.push("This node is draining, and will stop soon.".to_owned()),
+        Phase::Unready => of_cluster
+            .extend(health.obstacle().map(|reason| format!("This node is not ready: {reason}."))),
+        Phase::Starting | Phase::Ready => {}
+    }
+    if page.may("Status")
+        && let Ok(cluster) = caller.backend.cluster.recent_status().await
+    {
+        of_cluster.extend(cluster_problems(&cluster, stale));
+    }
+    lines.extend(of_cluster.into_iter().map(|text| (text, to_cluster.clone())));
+    if page.may(VIEW)
+        && let Some(hub) = caller.backend.api.known_view(&page.links.hub)
+    {
+        let problems = hub.problems(|name| caller.may(VIEW, name)).await;
+        lines.extend(problems.iter().take(LINES_MAX).map(|problem| describe(page, problem)));
+    }
+    let show = |(text, link): &Line| {
+        html! {
+            p {
+                i.symbol.warning {} span { (text) }
+                @if let Some((label, link)) = link { a href=(link) { (label) " ›" } }
+            }
+        }
+    };
+    let (first, more) = lines.split_at(lines.len().min(VISIBLE));
+    html! {
+        @for line in first { (show(line)) }
+        @if !more.is_empty() { details { summary { (more.len()) " more" } @for line in more { (show(line)) } } }
+    }
+}
+
+fn without_leader(partitions: &[u32], consequence: &str) -> Option<String> {
+    let numbers = partitions.iter().map(u32::to_string).collect::<Vec<_>>().join(", ");
+    match partitions {
+        [] => None,
+        [_] => Some(format!("Partition {numbers} has no leader. Its {consequence}.")),
+        _ => Some(format!("Partitions {numbers} have no leader. Their {consequence}.")),
+    }
+}
+
+/// Returns one sentence for each problem of the cluster. Omits the partitions in `reported`.
+pub(crate) fn cluster_problems(cluster: &Cluster, reported: &[u32]) -> Vec<String> {
+    let leaderless =
+        cluster.partitions.iter().filter(|it| it.leader.is_none()).map(|it| it.partition);
+    let leaderless: Vec<_> =
+        leaderless.filter(|partition| *partition > 0 && !reported.contains(partition)).collect();
+    let mut problems = Vec::from_iter(without_leader(&leaderless, "instances do not continue"));
+    for node in cluster.nodes.iter().filter(|node| node.state != "expected") {
+        let id = node.node;
+        let replicas =
+            || cluster.partitions.iter().flat_map(|it| &it.replicas).filter(|it| it.node == id);
+        if !node.is_reachable {
+            problems.push(format!("Node {id} does not answer."));
+        } else if let Some(behind @ FAR_BEHIND..) =
+            replicas().filter_map(|replica| replica.entries_behind).max()
+        {
+            problems
+                .push(format!("A replica on node {id} is {} log entries behind.", number(behind)));
+        }
+        if replicas().any(|replica| replica.is_quarantined) {
+            problems.push(format!(
+                "A replica on node {id} was stopped, because its data differs from the others."
+            ));
+        }
+        for (resource, kind) in [(node.disk, "disk space"), (node.memory, "memory")] {
+            if let Some(free) = resource.filter(|it| it.is_short).map(|it| bytes(it.free_bytes)) {
+                problems.push(format!(
+                    "Node {id} has only {free} of free {kind}, and refuses new instances."
+                ));
+            }
+        }
+    }
+    problems
+}
+
+pub(crate) fn refusal(refused: &RefusedName) -> String {
+    format!(
+        "Worker {} does not know the {} {}.",
+        name(&refused.worker),
+        refused.kind.name(),
+        name(&refused.name)
+    )
+}
+
+fn describe(page: &Page, problem: &HubProblem) -> Line {
+    let links = &page.links;
+    let mut link = Some(("Workers".to_owned(), links.section(Section::Workers)));
+    let text = match problem {
+        HubProblem::MissingNode(node) => {
+            format!("The workers and the measurements of node {node} are missing.")
+        }
+        HubProblem::NoWorker { waiting, since } => format!(
+            "{} waited for up to {}. No worker is connected to task hub {}.",
+            count(waiting, "work item has", "work items have"),
+            rough_duration(since.age()),
+            links.hub
+        ),
+        HubProblem::Unclaimed(work) => {
+            let [one, many] = match work.kind {
+                ItemKind::Orchestrator => ["orchestration has", "orchestrations have"],
+                ItemKind::Activity => ["activity has", "activities have"],
+                ItemKind::Entity => ["entity has", "entities have"],
+            }
+            .map(|words| format!("{} {words}", name(&work.name)));
+            let (waiting, time) =
+                (count(work.waiting, &one, &many), rough_duration(work.since.age()));
+            format!("{waiting} waited for up to {time}. No connected worker handles this name.")
+        }
+        HubProblem::Refused(refused) => format!(
+            "{} It has refused {}.",
+            refusal(refused),
+            count(refused.count, "work item", "work items")
+        ),
+        HubProblem::SlotsFull(backlog) => format!(
+            "All {} {} slots are in use. The oldest work item has waited for {}.",
+            number(backlog.slots_total),
+            backlog.kind.name(),
+            rough_duration(backlog.since.map_or(0, |since| since.age()))
+        ),
+        HubProblem::ManyFailures { failed, ended } => {
+            link = Some(("Failed instances".to_owned(), links.list("status:failed ended:-5m")));
+            format!("{} of {} instances failed in the last 5 min.", number(failed), number(ended))
+        }
+        HubProblem::OldLock(lock) => {
+            link = Some(("Entity".to_owned(), links.instance(&lock.entity_id)));
+            let owner = lock.owner.as_ref();
+            format!(
+                "{} has held the lock of {} for {}. {} waiting.",
+                name(owner.map_or("", |it| &it.instance_id)),
+                name(&lock.entity_id),
+                rough_duration(owner.and_then(|it| it.since).map_or(0, |since| since.age())),
+                count(lock.waiting_count, "orchestration is", "orchestrations are")
+            )
+        }
+        HubProblem::MissingHub { name: hub, is_worker, similar } => {
+            let may_create =
+                page.caller.may("CreateTaskHub", hub) && page.caller.backend.api.allows_hub_calls();
+            link = may_create.then(|| {
+                (format!("Create {}", name(hub)), links.root("/forms/create-hub").with("name", hub))
+            });
+            let client = if *is_worker { "worker" } else { "client" };
+            let similar =
+                similar.as_ref().map(|it| format!(" Similar name: {it}.")).unwrap_or_default();
+            format!("A {client} asked for task hub {}, which does not exist.{similar}", name(hub))
+        }
+    };
+    (text, link)
+}

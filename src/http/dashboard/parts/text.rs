@@ -1,0 +1,185 @@
+//! Numbers, durations, times and names as text for people.
+
+use std::fmt::{Display, Write as _};
+
+use maud::{Markup, html};
+
+use crate::api::model::{SECOND, Time, short_error_type};
+
+pub(crate) use crate::api::model::rough_duration;
+
+/// Writes `1204` as `1,204`.
+pub(crate) fn number(number: impl Display) -> String {
+    let mut text = number.to_string();
+    (1..text.len()).rev().skip(2).step_by(3).for_each(|position| text.insert(position, ','));
+    text
+}
+
+/// Writes a number with the right form of the words after it, such as `1 instance is` or `2 instances are`.
+pub(crate) fn count(count: impl Display, one: &str, many: &str) -> String {
+    let count = number(count);
+    format!("{count} {}", if count == "1" { one } else { many })
+}
+
+pub(crate) fn instances(number: impl Display) -> String {
+    count(number, "instance", "instances")
+}
+
+pub(crate) fn bytes(bytes: u64) -> String {
+    match bytes.max(1).ilog2() / 10 {
+        0 => format!("{bytes} B"),
+        unit => format!(
+            "{:.1} {}iB",
+            bytes as f64 / (1_u64 << (10 * unit)) as f64,
+            char::from(b" KMGTPE"[unit as usize])
+        ),
+    }
+}
+
+/// Writes nanoseconds with two or three digits, such as `312 ms` or `14 min 12 s`.
+pub(crate) fn duration(nanos: i64) -> String {
+    let two_units = |value: i64, size: i64, large: &str, small: &str| match value % size {
+        0 => format!("{} {large}", value / size),
+        rest => format!("{} {large} {rest} {small}", value / size),
+    };
+    match nanos / SECOND {
+        _ if nanos < 10_000_000 => format!("{:.1} ms", nanos as f64 / 1e6),
+        ..1 => format!("{} ms", nanos / 1_000_000),
+        1..10 => format!("{:.1} s", nanos as f64 / 1e9),
+        seconds @ 10..60 => format!("{seconds} s"),
+        seconds @ 60..3600 => two_units(seconds, 60, "min", "s"),
+        seconds @ 3600..86_400 => two_units(seconds / 60, 60, "h", "min"),
+        seconds => two_units(seconds / 3600, 24, "d", "h"),
+    }
+}
+
+/// Returns the date and the time of day in UTC, exact to a millisecond.
+fn utc(time: Time) -> (String, String) {
+    let nanos = time.0.rem_euclid(SECOND);
+    let text = Time(time.0.saturating_sub(nanos)).to_string();
+    (text[..10].to_owned(), format!("{}.{:03}", &text[11..19], nanos / 1_000_000))
+}
+
+/// Shows a time as `2 min ago` or `in 3 h`.
+pub(crate) fn relative_time(time: Time) -> Markup {
+    let ((date, clock), now) = (utc(time), Time::now());
+    html! {
+        time datetime={ (date) "T" (clock) "Z" } title={ (date) " " (clock) " UTC" } {
+            @if time.since(now) >= SECOND {
+                "in " (rough_duration(time.since(now)))
+            } @else {
+                (rough_duration(now.since(time))) " ago"
+            }
+        }
+    }
+}
+
+/// Shows a time exact to a millisecond. The script converts it to local time if the user prefers that.
+pub(crate) fn exact_time(time: Time) -> Markup {
+    let (date, clock) = utc(time);
+    html! { time datetime={ (date) "T" (clock) "Z" } data-format="exact" { (date) " " (clock) " UTC" } }
+}
+
+/// Shows hour and minute.
+pub(crate) fn minute(time: Time) -> Markup {
+    let (date, clock) = utc(time);
+    html! { time datetime={ (date) "T" (clock) "Z" } data-format="minute" { (clock[..5]) } }
+}
+
+/// Removes the middle of a text with more than `length` characters. Ids often differ only at their ends.
+pub(crate) fn shorten(text: &str, length: usize) -> String {
+    let all = text.chars().count();
+    if all <= length {
+        return text.to_owned();
+    }
+    let end = length / 3;
+    text.chars().take(length - end - 1).chain(['…']).chain(text.chars().skip(all - end)).collect()
+}
+
+/// Shortens a name that a client has chosen.
+pub(crate) fn name(name: &str) -> String {
+    if name.trim().is_empty() { "(no name)".to_owned() } else { shorten(name, 60) }
+}
+
+/// Shortens an error type. The panel of an instance shows the whole type.
+pub(crate) fn error_name(error_type: &str) -> String {
+    name(short_error_type(error_type))
+}
+
+pub(crate) fn capitalize(text: &str) -> String {
+    let mut chars = text.chars();
+    chars.next().map(|first| first.to_ascii_uppercase()).into_iter().chain(chars).collect()
+}
+
+/// Turns an error message into a sentence.
+pub(crate) fn sentence(message: &str) -> String {
+    format!(
+        "{}.",
+        capitalize(&shorten(message.strip_prefix("q: ").unwrap_or(message), 1000))
+            .trim_end_matches('.')
+    )
+}
+
+/// Replaces control and direction characters in the visible text of a page with their codes. Otherwise a client could
+/// hide or reorder text. Attributes and text areas stay unchanged, because forms send their values back.
+pub(super) fn reveal_invisible(html: &str) -> String {
+    let is_invisible = |c: char| {
+        (c.is_control() && !matches!(c, '\n' | '\r' | '\t'))
+            || matches!(c, '\u{61c}' | '\u{200b}' | '\u{200e}' | '\u{200f}')
+            || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{2069}' | '\u{feff}')
+    };
+    let mut result = String::with_capacity(html.len());
+    // `maud` escapes each `<` and `>` that does not belong to a tag.
+    for piece in html.split_inclusive('<') {
+        let (tag, text) = piece.split_at(piece.find('>').unwrap_or(0));
+        if tag.starts_with("textarea") || !text.contains(is_invisible) {
+            result += piece;
+            continue;
+        }
+        result += tag;
+        for c in text.chars() {
+            let _ = if is_invisible(c) {
+                write!(result, "\\u{:04x}", u32::from(c))
+            } else {
+                result.write_char(c)
+            };
+        }
+    }
+    result
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn numbers_and_durations_are_short() {
+        assert_eq!(
+            [0, 999, 1000, 123_456, 1_201_556].map(number),
+            ["0", "999", "1,000", "123,456", "1,201,556"]
+        );
+        assert_eq!([0, 1023, 1536, u64::MAX].map(bytes), ["0 B", "1023 B", "1.5 KiB", "16.0 EiB"]);
+        let durations =
+            [2, 312, 2_340, 852_000, 3_600_000].map(|millis| duration(millis * 1_000_000));
+        assert_eq!(durations, ["2.0 ms", "312 ms", "2.3 s", "14 min 12 s", "1 h"]);
+    }
+
+    #[test]
+    fn every_time_can_be_shown() {
+        assert_eq!(utc(Time(-1)), ("1969-12-31".to_owned(), "23:59:59.999".to_owned()));
+        assert_eq!(
+            [i64::MIN, i64::MAX].map(|time| utc(Time(time)).0),
+            ["1677-09-21", "2262-04-11"]
+        );
+    }
+
+    #[test]
+    fn invisible_characters_become_codes_except_in_values_of_forms() {
+        let text = "a\u{202e}>";
+        let html = html! { p title=(text) { (text) } textarea { (text) } }.into_string();
+        assert_eq!(
+            reveal_invisible(&html),
+            "<p title=\"a\u{202e}&gt;\">a\\u202e&gt;</p><textarea>a\u{202e}&gt;</textarea>"
+        );
+    }
+}

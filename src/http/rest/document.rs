@@ -1,0 +1,112 @@
+//! Completes the generated OpenAPI document with the parts that many operations share.
+
+use std::sync::LazyLock;
+
+use serde_json::{Value, json};
+use utoipa::PartialSchema as _;
+
+use super::problem::{PROBLEM_TYPES, ProblemBody};
+use super::request::{DEFAULT_LIMIT, LIMIT_MAX};
+
+/// The OpenAPI document of the REST API.
+pub(crate) static DOCUMENT: LazyLock<Value> = LazyLock::new(|| {
+    let mut document = json!(super::operations().into_openapi());
+    document["info"] = json!({
+        "title": "Durahub REST API",
+        "version": "1",
+        "description": "Payloads are strings, as in the gRPC protocol. Version 1 only gains operations and fields. \
+                        Unknown fields and parameters are errors.",
+    });
+    // The address is relative to the document, so it also works behind a proxy with a path.
+    document["servers"] = json!([{ "url": ".." }]);
+    document["security"] = json!([{ "token": [] }, {}]);
+    let components = &mut document["components"];
+    components["securitySchemes"] = json!({ "token": { "type": "http", "scheme": "bearer" } });
+    components["schemas"]["Problem"] = json!(ProblemBody::schema());
+    components["responses"]["Problem"] = json!({
+        "description": "An error. The page /api explains each type.",
+        "content": { "application/problem+json": { "schema": { "$ref": "#/components/schemas/Problem" } } },
+    });
+    for (path, methods) in document["paths"].as_object_mut().into_iter().flatten() {
+        methods
+            .as_object_mut()
+            .into_iter()
+            .flatten()
+            .for_each(|(_, operation)| complete(path, operation));
+    }
+    document
+});
+
+fn complete(path: &str, operation: &mut Value) {
+    for (_, response) in operation["responses"].as_object_mut().into_iter().flatten() {
+        if response["description"].as_str().is_none_or(str::is_empty) {
+            response["description"] = "Success.".into();
+        }
+    }
+    for problem in PROBLEM_TYPES {
+        operation["responses"][problem.status.as_str()] =
+            json!({ "$ref": "#/components/responses/Problem" });
+    }
+    let in_path =
+        path.split('/').filter_map(|segment| segment.strip_prefix('{')?.strip_suffix('}'));
+    let mut parameters: Vec<_> =
+        in_path.map(|name| json!({ "name": name, "in": "path" })).collect();
+    parameters.extend(operation["parameters"].as_array().cloned().unwrap_or_default());
+    if path.contains("{id}") {
+        parameters.push(json!({ "name": "id", "in": "query" }));
+    }
+    for parameter in &mut parameters {
+        let is_in_path = parameter["in"] == "path";
+        let (schema, description) =
+            describe(parameter["name"].as_str().unwrap_or_default(), is_in_path);
+        *parameter = json!({
+            "name": parameter["name"], "in": parameter["in"],
+            "required": is_in_path, "schema": schema, "description": description,
+        });
+    }
+    operation["parameters"] = parameters.into();
+}
+
+/// Returns the schema and the description of a parameter. A name has the same meaning in all operations.
+fn describe(name: &str, is_in_path: bool) -> (Value, &'static str) {
+    let (text, number) = (
+        json!({ "type": "string" }),
+        json!({ "type": "integer", "minimum": 0, "maximum": u32::MAX }),
+    );
+    let one_of = |values: &[&str]| json!({ "type": "string", "enum": values });
+    match name {
+        "hub" => (
+            json!({ "type": "string", "pattern": "^[A-Za-z0-9_-]{1,64}$", "examples": ["default"] }),
+            "Name of the task hub.",
+        ),
+        "id" if is_in_path => {
+            (text, "The percent-encoded id, or `-` if the query contains the id.")
+        }
+        "id" => (
+            text,
+            "The id, if the path contains `-`. Use this form for ids such as `..` and `a/b`.",
+        ),
+        "event" => (text, "Name of the event."),
+        "operation" => (text, "Name of the operation."),
+        "payload" => (one_of(&["input", "output", "status"]), "`status` is the custom status."),
+        "job" => (number, "Number of the job."),
+        "step" => (number, "Number of the step."),
+        "partition" => (number, "Number of the partition."),
+        "node" => (json!({ "type": "integer", "minimum": 0 }), "Number of the node."),
+        "q" => {
+            (json!({ "type": "string", "examples": ["status:failed ended:-1h"] }), "The filter.")
+        }
+        "prefix" => (text, "Beginning of the ids."),
+        "limit" => (
+            json!({ "type": "integer", "minimum": 1, "maximum": LIMIT_MAX, "default": DEFAULT_LIMIT }),
+            "Maximum number of items.",
+        ),
+        "page" => (text, "The field `next` of the previous page."),
+        "since" => (json!({ "type": "string", "format": "date-time" }), "Default: one hour ago."),
+        "range" => (one_of(&["1h", "24h"]), "Default: `1h`."),
+        "recursive" => (json!({ "type": "boolean" }), "Includes all descendants."),
+        "Idempotency-Key" => (text, "A repeated request with the same key has no further effect."),
+        // `tests/dashboard` fails on a parameter without a description.
+        _ => (text, ""),
+    }
+}

@@ -1,0 +1,122 @@
+//! Operations on task hubs, and on their workers and statistics.
+
+use axum::Json;
+use axum::http::StatusCode;
+use serde::Serialize;
+use utoipa::ToSchema;
+use utoipa_axum::routes;
+
+use super::request::{ApiRequest, invalid};
+use super::{Answer, Problem, Routes};
+use crate::api::model::{
+    Backlog, Failures, HubCounts, Items, MINUTE, RefusedName, Series, SeriesRange, TaskHub, Time,
+    UnclaimedName, Worker,
+};
+use crate::http::changes::{Change, RetentionRequest};
+
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .routes(routes!(list_hubs))
+        .routes(routes!(get_hub, create_hub, delete_hub))
+        .routes(routes!(set_retention))
+        .routes(routes!(list_workers))
+        .routes(routes!(list_unclaimed_names))
+        .routes(routes!(list_refused_names))
+        .routes(routes!(get_failures))
+        .routes(routes!(get_series))
+}
+
+/// A task hub with its numbers of instances and work items.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+struct HubDetails {
+    hub: TaskHub,
+    counts: HubCounts,
+    backlog: Vec<Backlog>,
+    /// Nodes that have not answered. The backlog and the list of workers lack their parts.
+    missing_nodes: Vec<u64>,
+}
+
+/// Lists the task hubs that the caller may view.
+#[utoipa::path(get, path = "/hubs", tag = "Task hubs", responses((status = 200, body = Items<TaskHub>)))]
+async fn list_hubs(request: ApiRequest) -> Answer<Items<TaskHub>> {
+    Ok(Json(request.caller.hubs().into()))
+}
+
+/// Returns a task hub with its counts and its backlog.
+#[utoipa::path(get, path = "/hubs/{hub}", tag = "Task hubs", responses((status = 200, body = HubDetails)))]
+async fn get_hub(request: ApiRequest) -> Answer<HubDetails> {
+    let hub = request.hub().await?;
+    let (counts, report) = (hub.counts().await?, hub.read_report().await);
+    Ok(Json(HubDetails {
+        hub: hub.settings()?,
+        counts,
+        backlog: report.backlog.into(),
+        missing_nodes: report.missing_nodes,
+    }))
+}
+
+/// Creates a task hub, unless it exists.
+#[utoipa::path(put, path = "/hubs/{hub}", tag = "Task hubs", responses((status = 204)))]
+async fn create_hub(request: ApiRequest) -> Result<StatusCode, Problem> {
+    request.apply_without_answer(Change::CreateHub).await
+}
+
+/// Deletes a task hub with all its instances.
+#[utoipa::path(delete, path = "/hubs/{hub}", tag = "Task hubs", responses((status = 204)))]
+async fn delete_hub(request: ApiRequest) -> Result<StatusCode, Problem> {
+    request.apply_without_answer(Change::DeleteHub).await
+}
+
+/// Sets how long a task hub keeps its ended instances.
+#[utoipa::path(patch, path = "/hubs/{hub}/retention", tag = "Task hubs",
+    request_body = RetentionRequest, responses((status = 204)))]
+async fn set_retention(request: ApiRequest) -> Result<StatusCode, Problem> {
+    request.apply_without_answer(Change::Retention(request.json()?)).await
+}
+
+/// Lists the workers that are connected to any node.
+#[utoipa::path(get, path = "/hubs/{hub}/workers", tag = "Workers", responses((status = 200, body = Items<Worker>)))]
+async fn list_workers(request: ApiRequest) -> Answer<Items<Worker>> {
+    Ok(Json(request.hub().await?.read_report().await.workers.into()))
+}
+
+/// Lists the waiting work that no connected worker accepts.
+#[utoipa::path(get, path = "/hubs/{hub}/unclaimed", tag = "Workers",
+    responses((status = 200, body = Items<UnclaimedName>)))]
+async fn list_unclaimed_names(request: ApiRequest) -> Answer<Items<UnclaimedName>> {
+    Ok(Json(request.hub().await?.read_report().await.unclaimed.into()))
+}
+
+/// Lists the names that workers have refused because they do not know them.
+#[utoipa::path(get, path = "/hubs/{hub}/refused", tag = "Workers",
+    responses((status = 200, body = Items<RefusedName>)))]
+async fn list_refused_names(request: ApiRequest) -> Answer<Items<RefusedName>> {
+    Ok(Json(request.hub().await?.read_report().await.refused.into()))
+}
+
+/// Groups the failed and terminated instances by error type and name.
+#[utoipa::path(get, path = "/hubs/{hub}/failures", tag = "Task hubs",
+    params(("since", Query)), responses((status = 200, body = Failures)))]
+async fn get_failures(request: ApiRequest) -> Answer<Failures> {
+    let hub = request.hub().await?;
+    Ok(Json(match request.query.optional("since").map(Time::parse) {
+        None => hub.failures(Time(Time::now().0 - 60 * MINUTE)).await?,
+        Some(Some(since)) => hub.failures(since).await?,
+        Some(None) => {
+            return Err(invalid("since", "is not a time; write it like 2030-01-31T08:00:00Z"));
+        }
+    }))
+}
+
+/// Returns the data of the charts.
+#[utoipa::path(get, path = "/hubs/{hub}/series", tag = "Task hubs",
+    params(("range", Query)), responses((status = 200, body = Series)))]
+async fn get_series(request: ApiRequest) -> Answer<Series> {
+    let range = match request.query.get("range") {
+        "" | "1h" => SeriesRange::Hour,
+        "24h" => SeriesRange::Day,
+        _ => return Err(invalid("range", "must be 1h or 24h")),
+    };
+    Ok(Json(request.hub().await?.series(range).await))
+}

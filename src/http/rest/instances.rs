@@ -1,0 +1,268 @@
+//! Operations on orchestrations.
+
+use axum::Json;
+use axum::http::StatusCode;
+use axum::response::Response;
+use serde::{Deserialize, Serialize};
+use tonic::Status;
+use utoipa::ToSchema;
+use utoipa_axum::routes;
+
+use super::request::{ApiRequest, invalid};
+use super::{Answer, Problem, Routes};
+use crate::api::model::{
+    Action, HistoryEvent, Instance, InstancePage, Items, Step, StepDetails, StepKind, WaitingReason,
+};
+use crate::http::changes::{ActionOptions, Change, StartRequest};
+use crate::http::download;
+
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .routes(routes!(list_orchestrations, start_orchestration))
+        .routes(routes!(get_orchestration, start_orchestration_with_id, purge_orchestration))
+        .routes(routes!(list_waiting_reasons))
+        .routes(routes!(list_steps))
+        .routes(routes!(get_step))
+        .routes(routes!(list_children))
+        .routes(routes!(list_history_events))
+        .routes(routes!(get_payload))
+        .routes(routes!(raise_event))
+        .routes(routes!(suspend_orchestration))
+        .routes(routes!(resume_orchestration))
+        .routes(routes!(terminate_orchestration))
+        .routes(routes!(rewind_orchestration))
+        .routes(routes!(restart_orchestration))
+}
+
+/// An orchestration that was started.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+struct Started {
+    instance_id: String,
+}
+
+/// An external event.
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+struct EventRequest {
+    /// The data as text. The SDKs expect JSON in this text.
+    input: Option<String>,
+}
+
+/// The reason of an action.
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+struct ReasonRequest {
+    /// The history stores this text.
+    reason: Option<String>,
+}
+
+/// Options of a termination.
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+struct TerminateRequest {
+    /// Output of the terminated orchestration.
+    output: Option<String>,
+    /// Also terminates all descendants.
+    #[serde(default)]
+    recursive: bool,
+}
+
+/// Options of a restart.
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+struct RestartRequest {
+    /// Starts a copy with a random id, and keeps the old instance.
+    #[serde(default)]
+    new_id: bool,
+}
+
+/// Lists the orchestrations that match a filter, newest first.
+#[utoipa::path(get, path = "/hubs/{hub}/orchestrations", tag = "Orchestrations",
+    params(("q", Query), ("limit", Query), ("page", Query)), responses((status = 200, body = InstancePage)))]
+async fn list_orchestrations(request: ApiRequest) -> Answer<InstancePage> {
+    let (query, page) = (request.query.get("q"), request.query.get("page"));
+    Ok(Json(request.hub().await?.search(query, page, request.limit()?, None).await?))
+}
+
+/// Starts an orchestration.
+///
+/// The id is random, or a hash of the header `Idempotency-Key`. With this header, the request is safe to repeat.
+#[utoipa::path(post, path = "/hubs/{hub}/orchestrations", tag = "Orchestrations",
+    params(("Idempotency-Key", Header)), request_body = StartRequest,
+    responses((status = 201, body = Started), (status = 200, body = Started, description = "A repeated request.")))]
+async fn start_orchestration(request: ApiRequest) -> Result<(StatusCode, Json<Started>), Problem> {
+    start(&request, request.id_from_key()).await
+}
+
+/// Starts an orchestration with a chosen id.
+///
+/// Without `replace`, the request is safe to repeat. A different request with the same id fails with 409.
+#[utoipa::path(put, path = "/hubs/{hub}/orchestrations/{id}", tag = "Orchestrations", request_body = StartRequest,
+    responses((status = 201, body = Started), (status = 200, body = Started, description = "A repeated request.")))]
+async fn start_orchestration_with_id(
+    request: ApiRequest,
+) -> Result<(StatusCode, Json<Started>), Problem> {
+    start(&request, request.id()).await
+}
+
+async fn start(request: &ApiRequest, id: String) -> Result<(StatusCode, Json<Started>), Problem> {
+    let outcome = request.apply(Change::Start { id, request: request.json()? }).await?;
+    let status = if outcome.is_repeated { StatusCode::OK } else { StatusCode::CREATED };
+    Ok((status, Json(Started { instance_id: outcome.instance_id })))
+}
+
+/// Returns an orchestration with its payloads.
+#[utoipa::path(get, path = "/hubs/{hub}/orchestrations/{id}", tag = "Orchestrations",
+    responses((status = 200, body = Instance)))]
+async fn get_orchestration(request: ApiRequest) -> Answer<Instance> {
+    Ok(Json(request.hub().await?.instance(&request.id()).await?))
+}
+
+/// Explains why an orchestration waits.
+#[utoipa::path(get, path = "/hubs/{hub}/orchestrations/{id}/waiting", tag = "Orchestrations",
+    responses((status = 200, body = Items<WaitingReason>)))]
+async fn list_waiting_reasons(request: ApiRequest) -> Answer<Items<WaitingReason>> {
+    let (hub, id) = (request.hub().await?, request.id());
+    hub.find_instance(&id).await?.ok_or_else(|| hub.no_instance(&id))?;
+    Ok(Json(hub.waiting_reasons(&id).await?.into()))
+}
+
+/// Lists the steps of the current execution, without payloads.
+#[utoipa::path(get, path = "/hubs/{hub}/orchestrations/{id}/steps", tag = "Orchestrations",
+    params(("limit", Query), ("page", Query)), responses((status = 200, body = Items<Step>)))]
+async fn list_steps(request: ApiRequest) -> Answer<Items<Step>> {
+    steps(&request, |_| true).await
+}
+
+/// Lists the steps that have started child orchestrations.
+#[utoipa::path(get, path = "/hubs/{hub}/orchestrations/{id}/children", tag = "Orchestrations",
+    params(("limit", Query), ("page", Query)), responses((status = 200, body = Items<Step>)))]
+async fn list_children(request: ApiRequest) -> Answer<Items<Step>> {
+    steps(&request, |step| step.kind == StepKind::Child).await
+}
+
+async fn steps(request: &ApiRequest, is_wanted: fn(&&Step) -> bool) -> Answer<Items<Step>> {
+    let run = request.hub().await?.execution_with_leases(&request.id()).await?;
+    let mut steps = run.steps().iter().skip(request.query.number("page")?).filter(is_wanted);
+    let items = steps.by_ref().take(request.limit()?).cloned().collect();
+    Ok(Json(Items { items, next: steps.next().map(|step| step.number.to_string()) }))
+}
+
+/// Returns a step with its input, its output and its error.
+#[utoipa::path(get, path = "/hubs/{hub}/orchestrations/{id}/steps/{step}", tag = "Orchestrations",
+    responses((status = 200, body = StepDetails)))]
+async fn get_step(request: ApiRequest) -> Answer<StepDetails> {
+    let hub = request.hub().await?;
+    Ok(Json(
+        hub.step(&hub.execution_with_leases(&request.id()).await?, request.path.number("step")?)
+            .await?,
+    ))
+}
+
+/// Lists the raw events of the current execution. Requires the role reader.
+#[utoipa::path(get, path = "/hubs/{hub}/orchestrations/{id}/history", tag = "Orchestrations",
+    params(("limit", Query), ("page", Query)), responses((status = 200, body = Items<HistoryEvent>)))]
+async fn list_history_events(request: ApiRequest) -> Answer<Items<HistoryEvent>> {
+    let hub = request.hub_with_payloads().await?;
+    let run = hub.execution(&request.id()).await?;
+    let items = hub.events(&run, request.query.number("page")?, request.limit()?).await?;
+    let next = items.last().map(|last| last.index + 1).filter(|next| *next < run.event_count);
+    Ok(Json(Items { items, next: next.map(|next| next.to_string()) }))
+}
+
+/// Returns a payload exactly as it is stored. Requires the role reader.
+#[utoipa::path(get, path = "/hubs/{hub}/orchestrations/{id}/payloads/{payload}", tag = "Orchestrations",
+    responses((status = 200, body = String, content_type = "text/plain")))]
+async fn get_payload(request: ApiRequest) -> Result<Response, Problem> {
+    let instance = request.hub_with_payloads().await?.instance(&request.id()).await?;
+    let (name, payload) = match request.path.get("payload") {
+        "input" => ("input", instance.input),
+        "output" => ("output", instance.output),
+        "status" => ("status", instance.custom_status),
+        _ => return Err(invalid("payload", "must be input, output or status")),
+    };
+    Ok(download(
+        name,
+        payload.ok_or_else(|| Status::not_found(format!("the instance has no {name}")))?,
+    ))
+}
+
+/// Raises an external event.
+///
+/// Events have no key, so a repeated request raises the event twice.
+#[utoipa::path(post, path = "/hubs/{hub}/orchestrations/{id}/events/{event}", tag = "Orchestrations",
+    request_body = EventRequest, responses((status = 204)))]
+async fn raise_event(request: ApiRequest) -> Result<StatusCode, Problem> {
+    let (event, payload) =
+        (request.path.get("event").to_owned(), request.json::<EventRequest>()?.input);
+    act(&request, Action::Raise, ActionOptions { event, payload, ..Default::default() }).await
+}
+
+/// Suspends an orchestration.
+#[utoipa::path(post, path = "/hubs/{hub}/orchestrations/{id}/suspend", tag = "Orchestrations",
+    request_body = ReasonRequest, responses((status = 204)))]
+async fn suspend_orchestration(request: ApiRequest) -> Result<StatusCode, Problem> {
+    act_with_reason(&request, Action::Suspend).await
+}
+
+/// Resumes a suspended orchestration.
+#[utoipa::path(post, path = "/hubs/{hub}/orchestrations/{id}/resume", tag = "Orchestrations",
+    request_body = ReasonRequest, responses((status = 204)))]
+async fn resume_orchestration(request: ApiRequest) -> Result<StatusCode, Problem> {
+    act_with_reason(&request, Action::Resume).await
+}
+
+/// Repeats the failed steps of a failed orchestration.
+#[utoipa::path(post, path = "/hubs/{hub}/orchestrations/{id}/rewind", tag = "Orchestrations",
+    request_body = ReasonRequest, responses((status = 204)))]
+async fn rewind_orchestration(request: ApiRequest) -> Result<StatusCode, Problem> {
+    act_with_reason(&request, Action::Rewind).await
+}
+
+/// Requests the termination of an orchestration. The status changes a moment later.
+#[utoipa::path(post, path = "/hubs/{hub}/orchestrations/{id}/terminate", tag = "Orchestrations",
+    request_body = TerminateRequest, responses((status = 204)))]
+async fn terminate_orchestration(request: ApiRequest) -> Result<StatusCode, Problem> {
+    let TerminateRequest { output, recursive } = request.json()?;
+    act(
+        &request,
+        Action::Terminate,
+        ActionOptions { payload: output, recursive, ..Default::default() },
+    )
+    .await
+}
+
+/// Runs an ended orchestration again from its beginning, with the same input.
+#[utoipa::path(post, path = "/hubs/{hub}/orchestrations/{id}/restart", tag = "Orchestrations",
+    request_body = RestartRequest, responses((status = 200, body = Started)))]
+async fn restart_orchestration(request: ApiRequest) -> Answer<Started> {
+    let options =
+        ActionOptions { new_id: request.json::<RestartRequest>()?.new_id, ..Default::default() };
+    let outcome = request
+        .apply(Change::Instance { id: request.id(), action: Action::Restart, options })
+        .await?;
+    Ok(Json(Started { instance_id: outcome.instance_id }))
+}
+
+/// Purges an ended orchestration.
+#[utoipa::path(delete, path = "/hubs/{hub}/orchestrations/{id}", tag = "Orchestrations",
+    params(("recursive", Query)), responses((status = 204)))]
+async fn purge_orchestration(request: ApiRequest) -> Result<StatusCode, Problem> {
+    let recursive = request.query.optional("recursive").map_or(Ok(false), str::parse);
+    let recursive = recursive.map_err(|_| invalid("recursive", "must be true or false"))?;
+    act(&request, Action::Purge, ActionOptions { recursive, ..Default::default() }).await
+}
+
+async fn act_with_reason(request: &ApiRequest, action: Action) -> Result<StatusCode, Problem> {
+    let payload = request.json::<ReasonRequest>()?.reason;
+    act(request, action, ActionOptions { payload, ..Default::default() }).await
+}
+
+async fn act(
+    request: &ApiRequest,
+    action: Action,
+    options: ActionOptions,
+) -> Result<StatusCode, Problem> {
+    request.apply_without_answer(Change::Instance { id: request.id(), action, options }).await
+}

@@ -1,0 +1,53 @@
+//! The REST API under `/api/v1`. The OpenAPI document is generated from the handlers, and from the types of
+//! `api::model`.
+//!
+//! The first paragraph of a handler's comment becomes the summary of its operation. [`document`] adds the parts that
+//! all operations share.
+
+mod cluster;
+mod document;
+mod entities;
+mod hubs;
+mod instances;
+mod jobs;
+mod problem;
+mod request;
+
+use std::sync::Arc;
+
+use axum::routing::{any, get};
+use axum::{Json, Router};
+use tonic::Status;
+use utoipa_axum::router::OpenApiRouter;
+
+use super::HttpState;
+
+pub(super) use document::DOCUMENT;
+pub(super) use problem::{PROBLEM_TYPES, Problem, ProblemType};
+
+type Routes = OpenApiRouter<Arc<HttpState>>;
+
+/// The answer of an operation that returns JSON with the status 200.
+type Answer<T> = Result<Json<T>, Problem>;
+
+fn operations() -> Routes {
+    let all = [
+        hubs::routes(),
+        instances::routes(),
+        entities::routes(),
+        jobs::routes(),
+        cluster::routes(),
+    ];
+    Routes::new().nest("/api/v1", all.into_iter().fold(Routes::new(), Routes::merge))
+}
+
+pub(super) fn router() -> Router<Arc<HttpState>> {
+    let unknown =
+        async || Problem(Status::not_found("the API has no such path; /api lists all operations"));
+    Router::from(operations())
+        .method_not_allowed_fallback(async || {
+            Problem(Status::unimplemented("this path does not have this method"))
+        })
+        .route("/api/openapi.json", get(async || Json(&*DOCUMENT)))
+        .route("/api/{*unknown}", any(unknown))
+}

@@ -1,0 +1,137 @@
+//! Reads a request to the REST API: its caller, its parameters and its body.
+
+use std::sync::Arc;
+
+use axum::extract::{FromRequest, MatchedPath, Request};
+use axum::http::{HeaderMap, Method, StatusCode};
+use bytes::Bytes;
+use ring::digest::{SHA256, digest};
+use serde::de::DeserializeOwned;
+use tonic::Status;
+
+use super::{DOCUMENT, Problem};
+use crate::api::model::{HubView, excerpt};
+use crate::http::HttpState;
+use crate::http::caller::{Caller, VIEW};
+use crate::http::changes::{Change, Outcome};
+use crate::http::parameters::Parameters;
+
+/// Default and maximum number of items on a page.
+pub(super) const DEFAULT_LIMIT: usize = 50;
+pub(super) const LIMIT_MAX: usize = 1000;
+
+/// An authenticated request.
+pub(super) struct ApiRequest {
+    pub(super) caller: Caller,
+    pub(super) path: Parameters,
+    pub(super) query: Parameters,
+    headers: HeaderMap,
+    body: Bytes,
+}
+
+impl FromRequest<Arc<HttpState>> for ApiRequest {
+    type Rejection = Problem;
+
+    async fn from_request(request: Request, port: &Arc<HttpState>) -> Result<ApiRequest, Problem> {
+        let (mut head, body) = request.into_parts();
+        let caller = Caller::identify(port, &head).await?;
+        let (path, query) = Parameters::of(&mut head).await?;
+        // A misspelt parameter must be an error. Otherwise `?recursiv=true` would silently do something else.
+        let route = head.extensions.get::<MatchedPath>().map_or("", MatchedPath::as_str);
+        // The route begins with the path of a proxy if the proxy keeps that path.
+        let route = route.rfind("/api/v1/").map_or(route, |start| &route[start..]);
+        let method = if head.method == Method::HEAD {
+            "get".to_owned()
+        } else {
+            head.method.as_str().to_lowercase()
+        };
+        let operation = &DOCUMENT["paths"][route][method];
+        let declared = operation["parameters"].as_array().into_iter().flatten();
+        let known: Vec<_> = declared
+            .filter(|it| it["in"] == "query")
+            .filter_map(|it| it["name"].as_str())
+            .collect();
+        for (name, _) in &query.0 {
+            if !known.contains(&name.as_str()) || query.all(name).count() > 1 {
+                return Err(invalid(
+                    excerpt(name),
+                    &format!(
+                        "is unknown or repeated; the parameters of this operation are {known:?}"
+                    ),
+                ));
+            }
+        }
+        let body = caller.read_body(body).await?;
+        if operation["requestBody"].is_null() && !matches!(body.trim_ascii(), b"" | b"{}") {
+            return Err(invalid("body", "must be empty for this operation"));
+        }
+        Ok(ApiRequest { caller, path, query, headers: head.headers, body })
+    }
+}
+
+pub(super) fn invalid(field: &str, problem: &str) -> Problem {
+    Problem(Status::invalid_argument(format!("{field}: {problem}")))
+}
+
+impl ApiRequest {
+    /// Opens the task hub of the path. The answers contain payloads only if the caller has the role reader.
+    pub(super) async fn hub(&self) -> Result<HubView, Problem> {
+        Ok(self.caller.open(VIEW, self.path.get("hub")).await?)
+    }
+
+    /// Opens the task hub of the path for an answer that consists of payloads.
+    pub(super) async fn hub_with_payloads(&self) -> Result<HubView, Problem> {
+        Ok(self.caller.open("GetInstance", self.path.get("hub")).await?)
+    }
+
+    /// The id of the orchestration, entity or schedule.
+    pub(super) fn id(&self) -> String {
+        self.path.get("id").to_owned()
+    }
+
+    pub(super) fn limit(&self) -> Result<usize, Problem> {
+        match self.query.optional("limit").map(str::parse) {
+            None => Ok(DEFAULT_LIMIT),
+            Some(Ok(limit @ 1..=LIMIT_MAX)) => Ok(limit),
+            Some(_) => Err(invalid("limit", &format!("is out of range; use 1 to {LIMIT_MAX}"))),
+        }
+    }
+
+    /// Returns an id of 32 hexadecimal digits that depends only on the header `Idempotency-Key`. Empty without a key.
+    pub(super) fn id_from_key(&self) -> String {
+        let Some(key) = self.headers.get("idempotency-key").filter(|key| !key.is_empty()) else {
+            return String::new();
+        };
+        digest(&SHA256, key.as_bytes()).as_ref()[..16]
+            .iter()
+            .map(|byte| format!("{byte:02x}"))
+            .collect()
+    }
+
+    /// Parses the body. An empty body counts as `{}`.
+    pub(super) fn json<T: DeserializeOwned>(&self) -> Result<T, Problem> {
+        let body = if self.body.is_empty() { b"{}" } else { self.body.trim_ascii() };
+        // serde would also accept an array with the values of the fields.
+        if !body.starts_with(b"{") {
+            return Err(invalid("body", "must be a JSON object"));
+        }
+        let mut json = serde_json::Deserializer::from_slice(body);
+        let value = serde_path_to_error::deserialize(&mut json).map_err(|error| {
+            let field = Some(error.path().to_string()).filter(|path| path != "." && path != "?");
+            invalid(
+                excerpt(field.as_deref().unwrap_or("body")),
+                excerpt(&error.inner().to_string()),
+            )
+        })?;
+        json.end().map(|()| value).map_err(|error| invalid("body", &error.to_string()))
+    }
+
+    pub(super) async fn apply(&self, change: Change) -> Result<Outcome, Problem> {
+        Ok(change.apply(&self.caller, self.path.get("hub")).await?)
+    }
+
+    /// Makes a change whose answer has no body.
+    pub(super) async fn apply_without_answer(&self, change: Change) -> Result<StatusCode, Problem> {
+        self.apply(change).await.map(|_| StatusCode::NO_CONTENT)
+    }
+}
