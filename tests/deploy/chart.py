@@ -546,6 +546,13 @@ def fixed_values_cannot_change():
     render({"persistence": {"size": "20Gi"}}, [claim])
 
 
+def rest_api_does_not_bypass_the_network_policy():
+    limited = {"networkPolicy": {"enabled": True, "clients": [{"podSelector": {}}]}}
+    for values, is_off in [({}, False), (limited, True), (limited | {"config": {"http": {"dashboard": True}}}, False)]:
+        text = one(render(values)[0], "ConfigMap", "durahub")["data"]["durahub-0.toml"]
+        assert bool(re.search(r'dashboard"? = false', text)) == is_off, text
+
+
 def test_pod_keeps_its_log():
     assert one(render({})[0], "Pod")["metadata"]["annotations"]["helm.sh/hook-delete-policy"] == "before-hook-creation"
 
@@ -678,6 +685,7 @@ def main():
     kubectl_scale_adds_only_pods_with_settings()
     changed_claims_are_refused_with_the_remedy()
     fixed_values_cannot_change()
+    rest_api_does_not_bypass_the_network_policy()
     test_pod_keeps_its_log()
     certificates_survive_upgrades()
     cert_manager_writes_the_mounted_secrets()

@@ -23,6 +23,8 @@ pub(crate) fn skipped() -> bool {
 /// An SDK with its programs and its interpreter.
 pub(crate) struct Sdk {
     pub(crate) name: &'static str,
+    /// The folder in `tests` with the pins and the programs.
+    folder: &'static str,
     /// The files that the installation depends on: the versions to install, and the sources of compiled programs.
     pins: &'static [&'static str],
     programs: Programs,
@@ -51,6 +53,7 @@ impl Sdk {
     pub(crate) fn python() -> Sdk {
         Sdk {
             name: "python",
+            folder: "sdk/python",
             pins: &["requirements.txt"],
             programs: Programs::Script("programs.py"),
             interpreter: "python3",
@@ -67,6 +70,7 @@ impl Sdk {
     pub(crate) fn javascript() -> Sdk {
         Sdk {
             name: "javascript",
+            folder: "sdk/javascript",
             pins: &["package.json", "package-lock.json"],
             programs: Programs::Script("programs.mjs"),
             interpreter: "node",
@@ -80,6 +84,7 @@ impl Sdk {
     pub(crate) fn java() -> Sdk {
         Sdk {
             name: "java",
+            folder: "sdk/java",
             pins: &["pom.xml", "Hub.java", "Programs.java"],
             programs: Programs::Class("Programs"),
             interpreter: "java",
@@ -94,6 +99,7 @@ impl Sdk {
     pub(crate) fn go() -> Sdk {
         Sdk {
             name: "go",
+            folder: "sdk/go",
             pins: &["go.mod", "go.sum", "programs.go", "support.go"],
             programs: Programs::Executable("programs"),
             interpreter: "go",
@@ -104,8 +110,14 @@ impl Sdk {
         }
     }
 
+    /// The tools of `tests/dashboard` for the same interpreter. They get their own installation with this name.
+    #[allow(dead_code, reason = "only one of the test programs with this file needs the tools")]
+    pub(crate) fn dashboard_tools(self, name: &'static str) -> Sdk {
+        Sdk { name, folder: "dashboard", ..self }
+    }
+
     fn sources(&self) -> PathBuf {
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/sdk").join(self.name)
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("tests").join(self.folder)
     }
 
     /// The folder `target/sdk/NAME`. `target` may be at another path.

@@ -1,0 +1,131 @@
+// Acceptance criterion 2: axe-core finds nothing on any kind of page, in both themes and at both widths, and no page
+// scrolls sideways.
+
+import assert from "node:assert/strict";
+import fs from "node:fs";
+import { after, before, test } from "node:test";
+import { startWithTokens } from "./credentials.mjs";
+import { buildScene } from "./scene.mjs";
+import { cleanUp, launchBrowser, require, until, withPage } from "./support.mjs";
+
+const AXE = fs.readFileSync(require.resolve("axe-core/axe.min.js"), "utf8");
+const ALL_RULES = { rules: { "target-size": { enabled: true } } };
+// Only these rules depend on the combination of theme and width.
+const VISUAL_RULES = { runOnly: ["color-contrast", "link-in-text-block", "target-size"] };
+const LOOKS = [
+  ["light", 1440, ALL_RULES],
+  ["dark", 1440, VISUAL_RULES],
+  ["dark", 390, ALL_RULES],
+  ["light", 390, VISUAL_RULES],
+];
+
+let server, browser;
+
+before(async () => {
+  [server, browser] = await Promise.all([startWithTokens({ viewer: ["viewer@shop"] }), launchBrowser()]);
+  const hub = await server.hub("shop");
+  await server.hub("empty");
+  await buildScene(hub, 21);
+  await hub.api("POST", "/jobs", { action: "resume", q: "name:Invoice" });
+  await hub.api("POST", "/entities/@account@42/signals/add", { input: "1" });
+});
+after(cleanUp);
+
+/** Returns the findings for the current state of a page. */
+async function findings(page) {
+  const found = [];
+  await page.evaluate(AXE);
+  for (const [colorScheme, width, rules] of LOOKS) {
+    await page.emulateMedia({ colorScheme });
+    await page.setViewportSize({ width, height: 900 });
+    const lines = await page.evaluate(async (rules) => {
+      const { violations } = await axe.run({ ...rules, resultTypes: ["violations"], preload: false });
+      const boxes = [...document.querySelectorAll("html, dialog[open]")];
+      return [
+        ...violations.map(({ id, nodes: [first] }) => `${id} at ${first.target}: ${first.failureSummary}`),
+        ...boxes.filter((box) => box.scrollWidth > box.clientWidth).map((box) => `${box.localName} scrolls sideways`),
+      ];
+    }, rules);
+    found.push(...lines.map((line) => `${colorScheme}, ${width} px: ${line}`));
+  }
+  return found;
+}
+
+const checks = new Map();
+
+/** Adds the test of one page. `prepare` changes the state of the loaded page. */
+function check(name, route, { status = 200, user = "operator", ready, prepare } = {}) {
+  checks.set(`${name} is accessible`, async (page) => {
+    if (ready) await until(`${name} has its data`, ready);
+    await page.context().addCookies([{ name: "durahub", value: server.tokens[user], url: server.url }]);
+    await page.setViewportSize({ width: 1440, height: 900 });
+    assert.equal((await page.goto(server.url + route)).status(), status);
+    await prepare?.(page);
+    assert.deepEqual(await findings(page), []);
+  });
+}
+
+/** Returns the option that clicks some elements and then waits for the last selector. */
+const clicks = (...selectors) => ({
+  async prepare(page) {
+    for (const selector of selectors.slice(0, -1)) await page.locator(selector).first().click();
+    await page.waitForSelector(selectors.at(-1));
+  },
+});
+const [HUB, LIST] = ["/hubs/shop", "/hubs/shop/orchestrations"];
+
+check("the login form with an error", "/login/callback", { status: 401 });
+check("the list of task hubs with the open menu", "/hubs", clicks(".bar summary", ".menu[open]"));
+check("an empty task hub", "/hubs/empty");
+check("the list with a selected row", `${LIST}?q=root:yes`, clicks("[name=selected]", "text=1 selected"));
+check("an empty list with its open menu", `${LIST}?q=name:None`, clicks("text=Add a condition", ".menu[open]"));
+check("a list with an invalid filter", `${LIST}?q=status:none`, { status: 400 });
+check("a waiting instance", `${LIST}/order-stuck`);
+check("a failed instance with its stack trace", `${LIST}/order-failed`, clicks(".stack summary", ".stack[open]"));
+check("a failed step without payloads", `${LIST}/order-failed?step=4`, { user: "viewer" });
+check("an open group of steps", `${LIST}/gallery?open=.g0:18`);
+check("the history with a selected step", `${LIST}/order-failed?tab=history&step=4`);
+check("the list of events with a notice", `${LIST}/approval?tab=events&done=raise`, {
+  prepare: (page) => page.evaluate(() => (notify("The event was raised."), clearTimeout(noticeTimer))),
+});
+check("a whole payload", `${HUB}/payload?id=order-done&field=input`);
+check("the page of a missing instance", `${LIST}/missing`, { status: 404 });
+check("the list of entities", `${HUB}/entities`);
+check("the list of locks", `${HUB}/entities?locked=1`);
+check("a locked entity", `${HUB}/entities/@account@42`);
+check("the list of schedules", `${HUB}/schedules`);
+check("the list of workers", `${HUB}/workers`);
+check("the list of jobs", `${HUB}/jobs`);
+check("a job with skipped instances", `${HUB}/jobs/1`, {
+  ready: async () => (await server.api("GET", `${HUB}/jobs/1`)).skipped > 0,
+});
+check("the overview with an attention line", HUB, {
+  ready: async () => (await server.page("operator", HUB)).text.includes("No connected worker handles"),
+});
+check("the table of the charts", `${HUB}?table=1`);
+check("the cluster", "/cluster");
+check("the reference of the API", "/api", clicks("main summary", "details[open]"));
+check("a form on its own page", `${HUB}/retention`);
+check("the start dialog", HUB, clicks("text=Start…", "#action summary", "#commands pre"));
+check("the dialog of a dry run", `${LIST}?q=name:Invoice`, clicks("text=Purge…", "#action"));
+check("the list of keys", "/hubs", clicks(".bar summary", "#show-keys", "#keys"));
+check("a dialog with an error", "/hubs/empty", {
+  async prepare(page) {
+    await page.click("text=Delete task hub…");
+    await page.fill("[name=confirm]", "another");
+    await clicks("#action .primary", "#action .problem").prepare(page);
+  },
+});
+check("a page whose login has expired", `${LIST}/reminder`, {
+  async prepare(page) {
+    await page.context().clearCookies();
+    await clicks("a.step", "#live[data-state=offline]").prepare(page);
+  },
+});
+
+// All checks share one tab, because a new browser profile takes longer than most checks.
+test("axe-core finds nothing", (t) => withPage(browser, { failedLoads: true }, async (page) => {
+  // The script does not update a hidden page. An update would replace elements while axe-core examines them.
+  await page.addInitScript(() => Object.defineProperty(document, "hidden", { value: true }));
+  for (const [name, run] of checks) await t.test(name, () => run(page));
+}));
