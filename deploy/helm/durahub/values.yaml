@@ -209,6 +209,8 @@ networkPolicy:
   # NetworkPolicyPeer objects. If the list is empty, all pods may connect.
   clients: []
   # Pods that may connect to the HTTP port, for example Prometheus. If the list is empty, all pods may connect.
+  # Without authentication, these pods could change instances through the dashboard and the REST API. So the chart then
+  # turns both off if `clients` is set, unless you set config.http.dashboard.
   monitoring: []
 
 # serviceMonitor and prometheusRule need the Prometheus operator.

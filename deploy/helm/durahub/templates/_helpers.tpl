@@ -135,6 +135,12 @@ programs, which must not join. */}}
 {{- end }}
 {{- $_ := set $own "peer_tls" $peer }}
 {{- end }}
+{{- /* The REST API must not let pods change instances if the network policy keeps them from the gRPC port. */}}
+{{- $isOpen := eq (get (.Values.config.auth | default dict) "mode" | default "none" | toString) "none" }}
+{{- $isChosen := hasKey (.Values.config.http | default dict) "dashboard" }}
+{{- if and .Values.networkPolicy.enabled .Values.networkPolicy.clients $isOpen (not $isChosen) }}
+{{- $_ := set $own "http" (dict "dashboard" false) }}
+{{- end }}
 {{- $auth := dict }}
 {{- with .Values.auth.tokens }}{{- if .secret }}{{- $_ := set $auth "tokens_file" (printf "/etc/durahub/tokens/%s" .key) }}{{- end }}{{- end }}
 {{- with .Values.auth.grants }}{{- if .secret }}{{- $_ := set $auth "grants_file" (printf "/etc/durahub/grants/%s" .key) }}{{- end }}{{- end }}
