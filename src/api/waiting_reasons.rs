@@ -360,8 +360,10 @@ fn suspension_reason(since: i64, reason: &str, events: u32) -> WaitingReason {
     if !reason.is_empty() {
         text += &format!(" Reason: {reason}.");
     }
-    if events > 0 {
-        text += &format!(" {events} external events are waiting.");
+    match events {
+        0 => {}
+        1 => text += " 1 external event is waiting.",
+        _ => text += &format!(" {events} external events are waiting."),
     }
     let (kind, since) = (WaitingFor::Resume.into(), Some(timestamp(since)));
     WaitingReason { kind, text, since, ..Default::default() }

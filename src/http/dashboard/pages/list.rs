@@ -153,7 +153,7 @@ fn controls(page: &Page, filter: &str) -> Markup {
         div #filter data-keep {
             form.line action=(links.list("")) {
                 input.id name="q" value=(filter) aria-label="Filter" spellcheck="false" autocomplete="off"
-                    placeholder="status:failed ended:-1h name:OrderFlow";
+                    placeholder="No filter. Example: status:failed ended:-1h";
                 button { "Apply" }
             }
             details.menu {
