@@ -1,5 +1,7 @@
 //! Tests that the stored counts equal the instances, and that the reads of a dashboard page do not grow with them.
 
+#![allow(clippy::disallowed_types, reason = "the test draws its commands from a fixed seed")]
+
 use super::counting_partition::CountingPartition;
 use super::*;
 use crate::engine::Reply;
