@@ -134,3 +134,8 @@ fn a_read_of_large_failures_ends_early() {
         2
     );
 }
+
+#[test]
+fn an_empty_hub_has_complete_counts_before_the_first_scan() {
+    assert!(GetCounts { hub: HUB }.run(&CountingPartition::default()).is_complete);
+}
