@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::engine::state::CountsRecord;
-use crate::engine::state::tables::{COUNT_CURSOR, HUB_COUNTS, INSTANCES, NAME_COUNTS};
+use crate::engine::state::tables::{COUNT_CURSOR, HUB_COUNTS, NAME_COUNTS};
 use crate::engine::view::View;
 
 /// Maximum number of names in a response.
@@ -43,7 +43,7 @@ impl GetCounts {
             total: HUB_COUNTS.get(view, self.hub).unwrap_or_default(),
             names: names.map(|((_, name), counts)| (name, counts)).collect(),
             // A new partition can answer before its first `CountInstances`. An empty task hub has nothing to count.
-            is_complete: counts_are_complete(view) || INSTANCES.with(self.hub).is_empty(view),
+            is_complete: counts_are_complete(view) || !super::has_instances(view, self.hub),
         }
     }
 }
