@@ -12,6 +12,9 @@ use std::time::Duration;
 use support::wait::{output, until};
 use support::{TestServer, ports};
 
+/// The first file of the Raft log.
+const SEGMENT: &str = "log/0000000001.segment";
+
 /// Names and contents of all files below a folder.
 fn contents(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut found = BTreeMap::new();
@@ -37,9 +40,13 @@ async fn folder_without_its_database_is_refused_and_not_changed() {
     std::fs::write(data.join("sled/current"), "2\n").unwrap();
 
     let aside = data.with_file_name("aside");
-    for (lost, named) in
-        [("sled/current", "sled/current"), ("sled/2/db", "sled/2/db"), ("sled", "sled/current")]
-    {
+    for (lost, named) in [
+        ("sled/current", "sled/current"),
+        ("sled/2/db", "sled/2/db"),
+        ("sled", "sled/current"),
+        ("log", "log/manifest"),
+        (SEGMENT, SEGMENT),
+    ] {
         std::fs::rename(data.join(lost), &aside).unwrap();
         let before = contents(&data);
         let refused = output(&mut server.command());
@@ -113,12 +120,22 @@ async fn copy_of_a_single_node_starts_only_without_the_original() {
 /// sled opens a shortened file without an error. The node would then run finished work again.
 #[tokio::test]
 async fn single_node_with_a_damaged_database_does_not_start() {
+    // These inputs make the node purge its log. Otherwise the log could restore the lost rows.
+    assert_shortened_file_is_refused("sled/1/db", 400_000).await;
+}
+
+#[tokio::test]
+async fn single_node_with_a_damaged_log_does_not_start() {
+    assert_shortened_file_is_refused(SEGMENT, 1000).await;
+}
+
+async fn assert_shortened_file_is_refused(file: &str, input_bytes: usize) {
     let mut server = TestServer::start().await;
     for number in 0..100 {
-        server.client().start(&format!("a{number}"), "Greet", &"x".repeat(1000)).await;
+        server.client().start(&format!("a{number}"), "Greet", &"x".repeat(input_bytes)).await;
     }
     server.kill9();
-    let file = server.data_dir().join("sled/1/db");
+    let file = server.data_dir().join(file);
     let content = std::fs::read(&file).unwrap();
     let used = content.iter().rposition(|byte| *byte != 0).unwrap();
     std::fs::write(&file, &content[..used / 2]).unwrap();

@@ -5,17 +5,18 @@
 //! <data>/lock      locked exclusively while a process uses the folder
 //! <data>/sled/     the database, in a numbered folder; the file `current` contains its number, `log-ends` how far each
 //!                  Raft log was synced, and `starts` the start history of the node
+//! <data>/log/      the Raft logs and votes of all groups
 //! <data>/snap/     snapshot files, one folder per group
 //! ```
 //!
-//! A node does not start if its data folder belongs to another node or cluster, or if the database is missing. Such a
-//! failed start changes nothing in the folder.
+//! A node does not start if its data folder belongs to another node or cluster, or if files are missing. Such a failed
+//! start changes nothing in the folder.
 //!
-//! A node without its database has forgotten its votes and the log entries that it has acknowledged. So the node must
-//! not continue with an empty database.
+//! A node without its files has forgotten its votes and the work that it has acknowledged. So the node must not continue
+//! with an empty log or an empty database.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
-use std::io::{self, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use durahub_proto::peer::Hello;
@@ -24,17 +25,21 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::StartError;
 use crate::metadata::starts::StartHistory;
-use crate::store::sled::{LOG_ENDS, STARTS, missing_file, sync_dir};
+use crate::store::disk::{DATABASE_FOLDER, LOG_FOLDER};
+use crate::store::files::{replace_file, sync_dir};
+use crate::store::segments;
+use crate::store::sled::{LOG_ENDS, STARTS, missing_file};
 use crate::transport::PROTOCOL;
 
 /// Newest format of the data folder that this version can read. New folders get this format. An older folder gets
-/// it when all nodes of its cluster were upgraded.
-pub const FORMAT: u32 = 2;
+/// it at the next start.
+pub const FORMAT: u32 = 3;
+
+/// First format in which the Raft log has its own files.
+const LOG_FILES_FORMAT: u32 = 3;
 
 /// Name of the file that stores the identity of the node.
 const IDENTITY: &str = "node";
-/// Name of the folder that contains the database.
-const DATABASE: &str = "sled";
 
 /// Identity of a node. It is fixed at the first start of the node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,6 +72,12 @@ struct Record {
     /// true.
     #[serde(default = "default_has_database")]
     has_database: bool,
+}
+
+impl Record {
+    fn has_log_files(&self) -> bool {
+        self.has_database && self.identity.format >= LOG_FILES_FORMAT
+    }
 }
 
 fn default_has_database() -> bool {
@@ -144,12 +155,15 @@ impl DataDir {
             Some(record) => {
                 check_identity(path, &record.identity, &wanted)?;
                 if record.has_database {
-                    check_database(path)?;
+                    check_files(path, missing_file(&path.join(DATABASE_FOLDER)))?;
+                }
+                if record.has_log_files() {
+                    check_files(path, segments::missing_file(&path.join(LOG_FOLDER)))?;
                 }
                 record
             }
             None => {
-                if path.join(DATABASE).exists() {
+                if path.join(DATABASE_FOLDER).exists() {
                     let reason = "the folder has a database but no identity".to_owned();
                     return Err(StartError::Identity { path: path.join(IDENTITY), reason });
                 }
@@ -161,11 +175,17 @@ impl DataDir {
         Ok(Self { path: path.to_owned(), record, _lock: lock })
     }
 
-    /// Records in the data folder that the database was created and synced to disk. From now on, the node does not
-    /// start if the database is missing.
+    /// False if the folder is new, or if an older version has stored the Raft log in the database.
+    pub(crate) fn has_log_files(&self) -> bool {
+        self.record.has_log_files()
+    }
+
+    /// Records that the database and the log files were created and synced. From now on, the node does not start without
+    /// them, and older versions refuse the folder.
     pub(crate) fn note_database(&mut self) -> io::Result<()> {
-        if !self.record.has_database {
-            let record = Record { has_database: true, ..self.record.clone() };
+        if !self.has_log_files() {
+            let identity = NodeIdentity { format: FORMAT, ..self.identity().clone() };
+            let record = Record { identity, has_database: true };
             write_record(&self.path, &record)?;
             self.record = record;
         }
@@ -183,13 +203,8 @@ impl DataDir {
         starts.map_err(|cause| StartError::Broken { path: self.path.clone(), cause })
     }
 
-    /// Writes and syncs the start history. Also raises the folder's format version to lock out older releases, which
-    /// cannot apply the `RecordStart` command.
-    pub(crate) fn write_starts(&mut self, history: &StartHistory) -> io::Result<()> {
-        if self.record.identity.format < FORMAT {
-            self.record.identity.format = FORMAT;
-            write_record(&self.path, &self.record)?;
-        }
+    /// Writes and syncs the start history.
+    pub(crate) fn write_starts(&self, history: &StartHistory) -> io::Result<()> {
         replace_file(&self.database(), STARTS, &history.encode_to_vec())
     }
 
@@ -202,7 +217,7 @@ impl DataDir {
     }
 
     pub(crate) fn database(&self) -> PathBuf {
-        self.path.join(DATABASE)
+        self.path.join(DATABASE_FOLDER)
     }
 
     /// Path of the file that records how far each Raft log was synced.
@@ -243,10 +258,9 @@ fn read_record(folder: &Path) -> Result<Option<Record>, StartError> {
     Ok(Some(record))
 }
 
-/// Returns an error if files of the database are missing.
-fn check_database(path: &Path) -> Result<(), StartError> {
-    let database = path.join(DATABASE);
-    match missing_file(&database) {
+/// Returns an error if the search for a missing file has found one.
+fn check_files(path: &Path, missing: io::Result<Option<PathBuf>>) -> Result<(), StartError> {
+    match missing {
         Ok(None) => Ok(()),
         Ok(Some(missing)) => Err(StartError::Incomplete { path: path.to_owned(), missing }),
         Err(cause) => Err(StartError::Broken { path: path.to_owned(), cause }),
@@ -300,16 +314,6 @@ fn write_record(folder: &Path, record: &Record) -> io::Result<()> {
     folder.parent().filter(|parent| !parent.as_os_str().is_empty()).map_or(Ok(()), sync_dir)
 }
 
-/// Writes and syncs a file. After a crash, the file has its old or its new content.
-fn replace_file(folder: &Path, name: &str, content: &[u8]) -> io::Result<()> {
-    let temporary = folder.join(name).with_extension("tmp");
-    let mut file = File::create(&temporary)?;
-    file.write_all(content)?;
-    file.sync_all()?;
-    fs::rename(&temporary, folder.join(name))?;
-    sync_dir(folder)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -354,7 +358,7 @@ mod tests {
         assert_eq!(DataDir::read_identity(&path).unwrap(), Some(wanted()));
         assert_eq!(
             fs::read_to_string(path.join("node")).unwrap(),
-            "{\n  \"format\": 2,\n  \"cluster\": \"00112233445566778899aabbccddeeff\",\n  \"node\": 1,\n  \"partitions\": 8,\n  \"incarnation\": \"00000000000000ab\",\n  \"joined\": false,\n  \"has_database\": false\n}\n"
+            "{\n  \"format\": 3,\n  \"cluster\": \"00112233445566778899aabbccddeeff\",\n  \"node\": 1,\n  \"partitions\": 8,\n  \"incarnation\": \"00000000000000ab\",\n  \"joined\": false,\n  \"has_database\": false\n}\n"
         );
     }
 
@@ -373,6 +377,8 @@ mod tests {
         fs::write(folder.database().join("current"), "1").unwrap();
         folder.note_database().unwrap();
         drop(folder);
+        assert_eq!(missing_file_of(dir.path()), dir.path().join("log/manifest"));
+        segments::SegmentLog::create(&dir.path().join("log"), 100).unwrap();
         drop(open(dir.path()).unwrap());
         fs::remove_file(dir.path().join("sled/1/db")).unwrap();
         assert_eq!(missing_file_of(dir.path()), dir.path().join("sled/1/db"));
@@ -389,17 +395,15 @@ mod tests {
     }
 
     #[test]
-    fn an_older_folder_gets_the_new_format_with_its_first_recorded_start() {
+    fn the_start_history_is_read_back() {
         let dir = tempfile::tempdir().unwrap();
-        let format = || DataDir::read_identity(dir.path()).unwrap().unwrap().format;
-        drop(DataDir::open(dir.path(), NodeIdentity { format: 1, ..wanted() }).unwrap());
-        let mut folder = open(dir.path()).unwrap();
+        let folder = open(dir.path()).unwrap();
         fs::create_dir(folder.database()).unwrap();
         let mut history = folder.read_starts().unwrap();
-        assert_eq!((format(), history.starts), (1, 0));
+        assert_eq!(history.starts, 0);
         history.add(7);
         folder.write_starts(&history).unwrap();
-        assert_eq!((format(), folder.read_starts().unwrap()), (2, history));
+        assert_eq!(folder.read_starts().unwrap(), history);
     }
 
     #[test]
@@ -465,7 +469,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("node"), r#"{"format": 7, "name": "x"}"#).unwrap();
         let error = open(dir.path()).unwrap_err();
-        assert!(matches!(error, StartError::NewerFormat { found: 7, known: 2, .. }), "{error}");
+        assert!(matches!(error, StartError::NewerFormat { found: 7, known: 3, .. }), "{error}");
     }
 
     #[test]

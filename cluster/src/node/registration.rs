@@ -57,7 +57,7 @@ impl<M: StateMachine> Registration<M> {
         // The data folder must contain the start before the cluster records it. Otherwise a node that is killed in
         // between could not start again.
         let (data_dir, history) = (Arc::clone(&self.data_dir), self.history.clone());
-        let write = move || data_dir.lock().as_mut().map(|folder| folder.write_starts(&history));
+        let write = move || data_dir.lock().as_ref().map(|folder| folder.write_starts(&history));
         // A stopped node has no data folder.
         let Ok(Some(written)) = tokio::task::spawn_blocking(write).await else { return };
         if let Err(error) = written {

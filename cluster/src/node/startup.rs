@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use futures::future::join_all;
+use tokio::task::spawn_blocking;
 
 use crate::config::{NodeConfig, Storage};
 use crate::error::StartError;
@@ -13,9 +14,9 @@ use crate::node::data_dir::{DataDir, NodeIdentity};
 use crate::node::join::determine_identity;
 use crate::partition::Partition;
 use crate::raft::group::ReplicaContext;
+use crate::store::disk::DiskEngine;
 use crate::store::log::flusher::Flusher;
 use crate::store::memory::MemoryEngine;
-use crate::store::sled::SledEngine;
 use crate::store::state::rows::StateRows;
 use crate::store::{FaultHook, KeySpace, KeyValueEngine, is_damaged, is_full, keys};
 
@@ -33,7 +34,7 @@ pub(crate) async fn open_data_dir(
 }
 
 /// Opens the database in the data folder. If there is no data folder, creates a database in memory. Also starts the
-/// flusher, which writes the Raft log to the database.
+/// flusher, which writes the Raft log.
 pub(crate) async fn open_store(
     config: &NodeConfig,
     partitions: u32,
@@ -44,10 +45,11 @@ pub(crate) async fn open_store(
     let open = async {
         let mut engine: Arc<dyn KeyValueEngine> = Arc::new(MemoryEngine::default());
         if let Some(data_dir) = data_dir {
-            let (path, cache_bytes) = (data_dir.database(), config.cache_bytes);
-            let open = move || SledEngine::open(&path, partitions + 1, cache_bytes);
-            engine = Arc::new(tokio::task::spawn_blocking(open).await.map_err(io::Error::other)??);
+            let (path, cache_bytes) = (path.clone(), config.cache_bytes);
+            let open = if data_dir.has_log_files() { DiskEngine::open } else { DiskEngine::create };
+            let disk = spawn_blocking(move || open(&path, partitions + 1, cache_bytes)).await??;
             data_dir.note_database()?;
+            engine = Arc::new(spawn_blocking(move || disk.delete_old_log().map(|()| disk)).await??);
         }
         let flusher = Flusher::start(Arc::clone(&engine), config.options.fault.clone())?;
         log_ends.map_or(Ok(()), |path| flusher.log_ends().open(&path))?;
@@ -119,4 +121,52 @@ pub(crate) async fn open_groups<M: StateMachine>(
         })?;
     }
     Ok(groups.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::data_dir::FORMAT;
+    use crate::store::WriteBatch;
+    use crate::store::sled::SledEngine;
+
+    #[tokio::test]
+    async fn log_of_an_older_version_moves_out_of_the_database() {
+        let dir = tempfile::tempdir().unwrap();
+        let open_database = || SledEngine::open(&dir.path().join("sled"), 2, 8 << 20).unwrap();
+        let record = |index: u64| (keys::record(1, index), Some(vec![index as u8; 4000]));
+        let mut log: WriteBatch = (0..2500).map(record).collect();
+        log.push((keys::pointer(keys::VOTE, 1), Some(b"vote".to_vec())));
+        let database = open_database();
+        database.write(KeySpace::Log, log.clone()).unwrap();
+        database.sync().unwrap();
+        database.close();
+        let identity =
+            format!(r#"{{"format": 2, "cluster": "{:032}", "node": 1, "partitions": 1}}"#, 7);
+        std::fs::write(dir.path().join("node"), identity).unwrap();
+
+        // An interrupted start has left a copy. The older version may have changed its log since then.
+        let interrupted = DiskEngine::create(dir.path(), 2, 8 << 20).unwrap();
+        interrupted.write(KeySpace::Log, vec![record(9999)]).unwrap();
+        interrupted.sync().unwrap();
+        interrupted.close();
+        log.push((keys::record(1, 9999), None));
+
+        let config =
+            NodeConfig::new(1, Storage::Folder(dir.path().to_owned()), 1, Arc::new(|| (1, 2)));
+        for _ in 0..2 {
+            let (_, mut data_dir) = open_data_dir(&config).await.unwrap();
+            let (engine, flusher) = open_store(&config, 1, data_dir.as_mut()).await.unwrap();
+            for (key, value) in &log {
+                assert!(
+                    engine.get(KeySpace::Log, key).unwrap().as_deref() == value.as_deref(),
+                    "{key:?}"
+                );
+            }
+            flusher.close();
+            engine.close();
+            assert_eq!(DataDir::read_identity(dir.path()).unwrap().unwrap().format, FORMAT);
+        }
+        assert!(open_database().keys(KeySpace::Log, &(vec![]..vec![0xff]), 1).unwrap().is_empty());
+    }
 }

@@ -1,7 +1,8 @@
 //! Combines the commands of one replica into log entries.
 //!
 //! While a log entry is being committed, new commands wait. Then they share the next entry. So a busy group needs only
-//! one append and one disk sync for many commands. In an idle group, a single command is not delayed.
+//! one append and one disk sync for many commands. In an idle group, a single command is not delayed, unless its
+//! proposer expects a second command.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -10,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio::time::{Instant, timeout_at};
 
 use crate::config::{BatchLimits, StampSource};
 use crate::error::Error;
@@ -26,6 +28,8 @@ pub(crate) struct PendingCommand {
     pub(crate) command: Bytes,
     pub(crate) origin: Option<ProposalId>,
     pub(crate) system: bool,
+    /// Time until which the command may wait for another command. `None` if the command starts a log entry at once.
+    pub(crate) linger_until: Option<Instant>,
     pub(crate) reply: oneshot::Sender<Result<Bytes, Error>>,
 }
 
@@ -51,6 +55,10 @@ impl<M: StateMachine> Batcher<M> {
                 let Some(pending) = proposals.recv().await else { return };
                 self.waiting.push_back(pending);
             }
+            self.linger(&mut proposals).await;
+            // On a busy node, other tasks are about to propose commands. An entry costs much more than a command.
+            tokio::task::yield_now().await;
+
             while self.waiting.len() < self.limits.entry_commands
                 && let Ok(pending) = proposals.try_recv()
             {
@@ -95,6 +103,19 @@ impl<M: StateMachine> Batcher<M> {
                 // receive an error.
                 return;
             }
+        }
+    }
+
+    /// Receives more commands as long as all waiting commands may wait.
+    async fn linger(&mut self, proposals: &mut mpsc::Receiver<PendingCommand>) {
+        // `None` is the smallest value, so one command that must not wait ends the loop.
+        let mut until = self.waiting.iter().map(|pending| pending.linger_until).min().flatten();
+        while let Some(deadline) = until
+            && self.waiting.len() < self.limits.entry_commands
+            && let Ok(Some(pending)) = timeout_at(deadline, proposals.recv()).await
+        {
+            until = until.min(pending.linger_until);
+            self.waiting.push_back(pending);
         }
     }
 

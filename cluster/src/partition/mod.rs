@@ -90,6 +90,8 @@ struct LeaderHint {
 pub(crate) enum ProposalKind {
     /// A command of the state machine. The leader may refuse the command while it is short of disk or memory.
     Machine(AdmissionClass),
+    /// A command of the state machine that waits at most this time for a second command. The leader never refuses it.
+    Lingering(Duration),
     /// A command of the cluster itself, for example a change of the metadata. The leader never refuses the command
     /// because of a lack of disk or memory.
     System,
@@ -156,12 +158,23 @@ impl<M: StateMachine> Partition<M> {
         self.propose_here(command, None, ProposalKind::Machine(AdmissionClass::Always)).await
     }
 
+    /// Like [`Partition::propose_as_leader`], but the command waits up to `linger` for the next command of the group. Both
+    /// commands then share one log entry and one sync. The first poll of the future puts the command into the queue, unless
+    /// the queue is full.
+    pub async fn propose_lingering(
+        &self,
+        command: Bytes,
+        linger: Duration,
+    ) -> Result<Bytes, Error> {
+        self.propose_here(command, None, ProposalKind::Lingering(linger)).await
+    }
+
     /// Checks that this node leads the group. If no quorum has confirmed this recently, the node asks a quorum.
     ///
     /// After `Ok`, this node has led the group at some moment during the call. Otherwise the result is
     /// [`Error::NotLeader`]. [`Partition::leadership`] needs no request, but its value may be outdated.
     pub async fn confirm_leadership(&self) -> Result<(), Error> {
-        self.linearize().await.map(drop)
+        Box::pin(self.linearize()).await.map(drop)
     }
 
     /// Prepares a linearizable read on the leader. Waits until this node has applied everything that was committed
@@ -223,8 +236,12 @@ impl<M: StateMachine> Partition<M> {
         }
         let (reply, answer) = oneshot::channel();
         let system = kind == ProposalKind::System;
+        let linger_until = match kind {
+            ProposalKind::Lingering(linger) => Some(Instant::now() + linger),
+            _ => None,
+        };
         let propose = async {
-            let pending = PendingCommand { command, origin, system, reply };
+            let pending = PendingCommand { command, origin, system, linger_until, reply };
             replica.proposals.send(pending).await.map_err(|_| self.stopped_error())?;
             // The command may already be in the log when the replica stops. So without a reply, the outcome of the
             // command is unknown.
@@ -314,8 +331,7 @@ impl<M: StateMachine> Partition<M> {
     /// Writes the changed rows of this node's replica to disk. Normally, they stay in memory for some time.
     pub(crate) async fn store_rows(&self) -> io::Result<()> {
         let Ok(replica) = self.local_replica() else { return Ok(()) };
-        let write = tokio::task::spawn_blocking(move || replica.rows.flush_buffer());
-        write.await.map_err(io::Error::other)??;
+        replica.rows.flush_buffer_in_background().await?;
         self.inner.context.flusher.sync().await
     }
 

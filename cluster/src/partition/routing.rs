@@ -105,7 +105,7 @@ impl<M: StateMachine> Partition<M> {
                 })
             }
         };
-        self.call_leader(SEARCH_TIMEOUT, Repetition::UntilKnown, attempt).await
+        Box::pin(self.call_leader(SEARCH_TIMEOUT, Repetition::UntilKnown, attempt)).await
     }
 
     async fn forward_proposal(
@@ -123,7 +123,7 @@ impl<M: StateMachine> Partition<M> {
             system: kind == ProposalKind::System,
             demand: match kind {
                 ProposalKind::Machine(class) => class.number(),
-                ProposalKind::System => AdmissionClass::Always.number(),
+                _ => AdmissionClass::Always.number(),
             },
         };
         let answer: ProposalOutcome = self.request(node, Method::Propose, &proposal).await?;

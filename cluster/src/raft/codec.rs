@@ -21,7 +21,8 @@ const CONFIG: Configuration<LittleEndian, Fixint, Limit<LIMIT>> =
 
 /// Encodes a value with the version byte in front.
 pub(crate) fn encode(value: &impl Serialize) -> io::Result<Vec<u8>> {
-    let mut out = vec![VERSION];
+    let mut out = Vec::with_capacity(256);
+    out.push(VERSION);
     bincode::serde::encode_into_std_write(value, &mut out, CONFIG).map_err(io::Error::other)?;
     Ok(out)
 }

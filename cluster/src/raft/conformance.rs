@@ -1,4 +1,4 @@
-//! Runs openraft's own storage tests with the in-memory engine and with sled.
+//! Runs openraft's own storage tests with the in-memory engine and on disk.
 
 use std::io;
 use std::sync::Arc;
@@ -11,9 +11,9 @@ use super::snapshots::SnapshotStore;
 use super::state_machine::ReplicatedState;
 use super::types::TypeConfig;
 use crate::machine::{ApplyOutcome, Changes, GroupId, Rows, Stamp, StateMachine};
+use crate::store::disk::DiskEngine;
 use crate::store::log::flusher::Flusher;
 use crate::store::memory::MemoryEngine;
-use crate::store::sled::SledEngine;
 use crate::store::state::rows::StateRows;
 use crate::store::{FaultHook, KeyValueEngine};
 
@@ -35,15 +35,15 @@ impl StateMachine for NoOpMachine {
 }
 
 struct Builder {
-    sled: bool,
+    on_disk: bool,
 }
 
 async fn build(
-    sled: bool,
+    on_disk: bool,
 ) -> io::Result<(tempfile::TempDir, LogStorage, ReplicatedState<NoOpMachine>)> {
     let dir = tempfile::tempdir()?;
-    let engine: Arc<dyn KeyValueEngine> = if sled {
-        Arc::new(SledEngine::open(&dir.path().join("sled"), 2, 8 << 20)?)
+    let engine: Arc<dyn KeyValueEngine> = if on_disk {
+        Arc::new(DiskEngine::for_test(dir.path()))
     } else {
         Arc::<MemoryEngine>::default()
     };
@@ -52,7 +52,7 @@ async fn build(
     // The log keeps only 200 bytes of entries in memory, so that most reads of these tests use stored records.
     let log = LogStorage::open(1, Arc::clone(&engine), Arc::clone(&flusher), 200)?;
     let rows = Arc::new(StateRows::new(Arc::clone(&engine), 1, fault.clone()));
-    let folder = sled.then(|| dir.path().join("snap"));
+    let folder = on_disk.then(|| dir.path().join("snap"));
     let snapshots = Arc::new(SnapshotStore::new([7; 16], GroupId(1), folder, engine, flusher));
     snapshots.set_running();
     let state = ReplicatedState::open(
@@ -76,7 +76,7 @@ impl StoreBuilder<TypeConfig, LogStorage, ReplicatedState<NoOpMachine>, tempfile
         (tempfile::TempDir, LogStorage, ReplicatedState<NoOpMachine>),
         StorageError<TypeConfig>,
     > {
-        build(self.sled).await.map_err(|error| {
+        build(self.on_disk).await.map_err(|error| {
             StorageError::from_io_error(
                 openraft::ErrorSubject::Store,
                 openraft::ErrorVerb::Write,
@@ -88,10 +88,10 @@ impl StoreBuilder<TypeConfig, LogStorage, ReplicatedState<NoOpMachine>, tempfile
 
 #[tokio::test(flavor = "multi_thread")]
 async fn openraft_suite_on_memory() {
-    Suite::test_all(Builder { sled: false }).await.unwrap();
+    Suite::test_all(Builder { on_disk: false }).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn openraft_suite_on_sled() {
-    Suite::test_all(Builder { sled: true }).await.unwrap();
+async fn openraft_suite_on_disk() {
+    Suite::test_all(Builder { on_disk: true }).await.unwrap();
 }

@@ -227,7 +227,7 @@ mod tests {
                 .map(|sequence| proposal(index % 3 + 1, sequence, first.saturating_sub(8)))
                 .collect();
             let changes = apply(&mut running, index, index as i64 * 20_000_000_000, &all);
-            rows.write(changes, Vec::new()).unwrap();
+            rows.write(changes, Vec::new());
             let restarted = SessionTable::load(&rows).unwrap();
             for session in 1..=3 {
                 for sequence in 0..130 {

@@ -23,6 +23,7 @@ use tokio::task::JoinHandle;
 
 use super::codec::{self, AppliedState};
 use super::leadership::Leadership;
+use super::log_purge::purge_by_size;
 use super::log_storage::{LogStorage, position};
 use super::lost_entries::LostEntryCheck;
 use super::network::{self, Network};
@@ -111,7 +112,7 @@ pub(crate) fn others_have_quorum<M: StateMachine>(
 pub(crate) struct Group<M: StateMachine> {
     id: GroupId,
     pub(super) raft: Raft<TypeConfig, ReplicatedState<M>>,
-    watcher: JoinHandle<()>,
+    tasks: [JoinHandle<()>; 2],
     snapshots: Arc<SnapshotStore>,
     shared: Arc<SharedGroupState>,
     flusher: Arc<Flusher>,
@@ -170,12 +171,15 @@ impl<M: StateMachine> Group<M> {
             .map_err(io::Error::other)?;
         snapshots.set_running();
 
-        let watcher = tokio::spawn(watch_leadership(id, raft.clone(), leadership));
+        let tasks = [
+            tokio::spawn(watch_leadership(id, raft.clone(), leadership)),
+            tokio::spawn(purge_by_size(raft.clone(), Arc::clone(&shared))),
+        ];
         metrics::quarantined(id.0).set(0.0);
         let group = Self {
             id,
             raft,
-            watcher,
+            tasks,
             snapshots,
             shared,
             flusher,
@@ -373,7 +377,7 @@ impl<M: StateMachine> Group<M> {
         if let Err(error) = self.raft.shutdown().await {
             tracing::warn!(partition = self.id.0, %error, "the Raft group stopped with an error");
         }
-        self.watcher.abort();
+        self.tasks.iter().for_each(JoinHandle::abort);
         // openraft's shutdown does not wait until the state machine has finished its work.
         let state_dropped = self.shared.state_exists.closed();
         if tokio::time::timeout(APPLY_TIMEOUT, state_dropped).await.is_err() {

@@ -91,8 +91,10 @@ impl LogStorage {
     }
 
     /// Checks that no log entry is missing after `applied`, the last entry that was applied to the stored rows.
+    /// Also removes a log that contradicts these rows.
     pub(crate) fn check_complete(&self, applied: Option<LogId>) -> io::Result<()> {
-        self.log.check_complete(applied.map(|applied| applied.index()))
+        self.log.check_complete(applied.map(|applied| applied.index()))?;
+        applied.map_or(Ok(()), |applied| self.log.drop_if_outdated(position(&applied)))
     }
 
     async fn read(&self, from: u64, to: u64, max_bytes: usize) -> io::Result<Vec<Entry>> {
@@ -255,7 +257,7 @@ mod tests {
         let rows = Arc::new(StateRows::new(Arc::clone(&engine), 1, fault));
         let position = |index| LogPosition { term: 1, index };
         let applied = AppliedState { last: Some(log_id(position(5))), ..AppliedState::default() };
-        rows.write(Changes::new(), codec::encode(&applied).unwrap()).unwrap();
+        rows.write(Changes::new(), codec::encode(&applied).unwrap());
         let reasons = Arc::new(Mutex::new(Vec::new()));
         let expelled = Arc::clone(&reasons);
         let mut log = LogStorage::open(1, engine, flusher, 1 << 20).unwrap().keep_applied_entries(

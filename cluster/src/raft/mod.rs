@@ -8,6 +8,7 @@
 //! - [`state_hash`]: a running hash over all changes of a replica, to find replicas with a different state;
 //! - [`lost_entries`]: detects a replica that has lost acknowledged log entries;
 //! - [`log_storage`]: gives openraft access to the log of a group;
+//! - [`log_purge`]: limits the bytes in the log of a group;
 //! - [`snapshots`]: lets openraft purge the log, and sends and installs snapshots;
 //! - [`membership`]: changes the members of a group, one step at a time;
 //! - [`network`]: sends the calls of openraft to other nodes, and executes the calls of other nodes;
@@ -27,6 +28,7 @@ mod conformance;
 pub(crate) mod deduplication;
 pub(crate) mod group;
 pub(crate) mod leadership;
+mod log_purge;
 pub(crate) mod log_storage;
 mod lost_entries;
 pub(crate) mod membership;

@@ -21,6 +21,7 @@ use tokio::sync::{Notify, watch};
 
 use super::codec::{self, AppliedState};
 use super::deduplication::SessionTable;
+use super::log_purge::PURGE_STEP_BYTES;
 use super::snapshots::{CompactionPointBuilder, SnapshotStore};
 use super::state_hash::StateHashChain;
 use super::types::{Entry, LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
@@ -48,6 +49,8 @@ pub(crate) struct ReplicatedState<M: StateMachine> {
     shared: Arc<SharedGroupState>,
     /// True if the log entries that are being applied contain a `MetadataCommand`.
     cluster_command_applied: bool,
+    /// Size of the applied log entries since [`SharedGroupState::log_has_grown`] was last notified.
+    log_bytes: usize,
     /// Receiver of the channel [`SharedGroupState::state_exists`]. When openraft drops this struct, the channel closes.
     _exists: watch::Receiver<()>,
 }
@@ -57,6 +60,8 @@ pub(crate) struct ReplicatedState<M: StateMachine> {
 pub(crate) struct SharedGroupState {
     /// True if no other node is a member of the group.
     pub(crate) is_only_member: AtomicBool,
+    /// Notified whenever the replica has applied another [`PURGE_STEP_BYTES`] of log entries.
+    pub(crate) log_has_grown: Notify,
     /// Notified after a command of the cluster itself was applied, and after a snapshot was installed.
     pub(crate) cluster_command_applied: Notify,
     /// Hashes of the replica's state at several log indexes, for the comparison with other replicas. Each pair is a log
@@ -99,6 +104,7 @@ impl<M: StateMachine> ReplicatedState<M> {
             sessions,
             shared,
             cluster_command_applied: false,
+            log_bytes: 0,
         };
         state.update_shared_state();
         Ok(state)
@@ -123,13 +129,17 @@ impl<M: StateMachine> ReplicatedState<M> {
             self.chain.store(&mut changes);
             Ok::<_, io::Error>(changes)
         })?;
-        rows.write(changes, codec::encode(&self.applied)?)?;
+        rows.write(changes, codec::encode(&self.applied)?);
         for (responder, replies) in answers {
             responder.send(replies);
         }
         if std::mem::take(&mut self.cluster_command_applied) {
             *self.shared.state_hashes.lock() = self.chain.checkpoints().iter().copied().collect();
             self.shared.cluster_command_applied.notify_waiters();
+        }
+        if self.log_bytes >= PURGE_STEP_BYTES {
+            self.log_bytes = 0;
+            self.shared.log_has_grown.notify_one();
         }
         if !effects.is_empty() {
             self.machine.committed(self.group, effects);
@@ -151,6 +161,7 @@ impl<M: StateMachine> ReplicatedState<M> {
                 self.update_shared_state();
             }
             EntryPayload::Normal(proposal) => {
+                self.log_bytes += proposal.0.len();
                 let batch = Batch::read(proposal.0)?;
                 replies.reserve(batch.commands.len());
                 for (position, command) in batch.commands.iter().enumerate() {
@@ -198,7 +209,7 @@ impl<M: StateMachine> ReplicatedState<M> {
     /// Applies a chunk of log entries. Reports an error or a panic of the state machine as a storage fault, which
     /// normally ends the process. The group cannot continue without these entries, and readers must not see a part of
     /// them.
-    fn apply_or_fault(&mut self, chunk: Vec<CommittedEntry>) -> io::Result<()> {
+    async fn apply_or_fault(&mut self, chunk: Vec<CommittedEntry>) -> io::Result<()> {
         let first = chunk.first().map_or(0, |(entry, _)| entry.log_id.index());
         let result = catch_unwind(AssertUnwindSafe(|| self.apply_chunk(chunk)))
             .unwrap_or_else(|_| Err(io::Error::other("the state machine panicked")));
@@ -207,6 +218,8 @@ impl<M: StateMachine> ReplicatedState<M> {
                 "cannot apply the log entries from index {first} in partition {}: {error}",
                 self.group
             ));
+        } else if self.rows.is_buffer_full() {
+            self.snapshots.store_rows(&self.rows).await?;
         }
         result
     }
@@ -233,11 +246,11 @@ impl<M: StateMachine> RaftStateMachine<TypeConfig> for ReplicatedState<M> {
             }
             chunk.push(item);
             if bytes > CHUNK_BYTES {
-                self.apply_or_fault(std::mem::take(&mut chunk))?;
+                self.apply_or_fault(std::mem::take(&mut chunk)).await?;
                 bytes = 0;
             }
         }
-        if chunk.is_empty() { Ok(()) } else { self.apply_or_fault(chunk) }
+        if chunk.is_empty() { Ok(()) } else { self.apply_or_fault(chunk).await }
     }
 
     async fn get_snapshot_builder(&mut self) -> CompactionPointBuilder {

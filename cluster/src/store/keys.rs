@@ -19,7 +19,7 @@
 //! ```text
 //! 0x00                              applied record: position, membership, group time
 //! 0x00 0x01                         checksum of all other keys of the group (checksum.rs)
-//! 0x01 key                          row: 0x00 value, or 0x01 length:u32 for a row in chunks
+//! 0x01 key                          row: 0x00 value; 0x01 length:u32 for a row in chunks; 0x02 length:u16 LZ4 block
 //! 0x02 key n:u32                    chunk n of a row
 //! ```
 
@@ -41,6 +41,9 @@ pub(crate) const QUARANTINE: u8 = b'Q';
 pub(crate) const REPLICA_RECORD: u8 = b'H';
 /// First byte of the keys that name the snapshot file of an unfinished installation.
 pub(crate) const INSTALL: u8 = b'I';
+
+/// Upper bound (exclusive) of all keys in the log space.
+pub(crate) const LOG_END: &[u8] = &[0xff];
 
 /// Key of the applied record, which contains the position of the last applied log entry. Each group has one.
 pub(crate) const APPLIED: &[u8] = &[0x00];

@@ -49,10 +49,12 @@ impl KeyValueEngine for MemoryEngine {
         // The function `visit` may read from the engine. To avoid a deadlock, the scan copies some rows and releases
         // the lock before it calls `visit`.
         let mut from = Bound::Included(from.to_vec());
+        // Most scans end after one row, so the first pages are small.
+        let mut page_rows = 1;
         loop {
             let page: Vec<(Vec<u8>, Bytes)> = self.read(space, |rows| {
                 let range = (from.as_ref().map(Vec::as_slice), Bound::Excluded(to));
-                let rows = rows.range::<[u8], _>(range).take(256);
+                let rows = rows.range::<[u8], _>(range).take(page_rows);
                 rows.map(|(key, value)| (key.clone(), value.clone())).collect()
             })?;
             for (key, value) in &page {
@@ -62,6 +64,7 @@ impl KeyValueEngine for MemoryEngine {
             }
             let Some((last, _)) = page.into_iter().last() else { return Ok(()) };
             from = Bound::Excluded(last);
+            page_rows = (page_rows * 4).min(256);
         }
     }
 

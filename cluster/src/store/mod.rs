@@ -1,7 +1,8 @@
 //! Storage of a node. `sled/` is the only folder that uses sled.
 //!
 //! Each node has one [`KeyValueEngine`], an ordered key-value store on disk or in memory. One key space contains the
-//! Raft logs of all groups. Each group also has a key space for its state rows. These modules use the engine:
+//! Raft logs of all groups. Each group also has a key space for its state rows. The engine on [`disk`] stores the logs
+//! in [`segments`] and the rows in [`sled`]. These modules use the engine:
 //!
 //! - [`log`]: the Raft log of one group, and the flusher that syncs the logs of all groups together (group commit);
 //! - [`state`]: the state rows of one group, their snapshots and their deletion;
@@ -13,10 +14,13 @@
 
 #[cfg(test)]
 mod conformance;
+pub(crate) mod disk;
+pub(crate) mod files;
 pub(crate) mod keys;
 pub(crate) mod log;
 pub(crate) mod memory;
 pub(crate) mod replica_record;
+pub(crate) mod segments;
 pub(crate) mod sled;
 pub(crate) mod state;
 
@@ -49,8 +53,7 @@ pub(crate) type WriteBatch = Vec<(Vec<u8>, Option<Vec<u8>>)>;
 /// A function that receives each key and value of a scan. The scan ends when the function returns `Break` or an error.
 pub(crate) type RowVisitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> io::Result<ControlFlow<()>>;
 
-/// An ordered key-value store. All methods block the calling thread. Only [`KeyValueEngine::sync`] makes writes
-/// durable.
+/// An ordered key-value store. All methods block the calling thread. Only a sync makes writes durable.
 pub(crate) trait KeyValueEngine: Send + Sync + 'static {
     /// Returns the value of one key.
     fn get(&self, space: KeySpace, key: &[u8]) -> io::Result<Option<Bytes>>;
@@ -70,16 +73,28 @@ pub(crate) trait KeyValueEngine: Send + Sync + 'static {
     /// own.
     fn write(&self, space: KeySpace, batch: WriteBatch) -> io::Result<()>;
 
-    /// Applies writes one after another. After a crash, only the first writes of the list may be present.
-    ///
-    /// This method can be cheaper than [`KeyValueEngine::write`]. Only callers that can recover from an incomplete list
-    /// may use it.
-    fn write_in_order(&self, space: KeySpace, writes: WriteBatch) -> io::Result<()> {
-        self.write(space, writes)
+    /// Returns the first keys of a range, at most `limit` keys.
+    fn keys(
+        &self,
+        space: KeySpace,
+        range: &Range<Vec<u8>>,
+        limit: usize,
+    ) -> io::Result<Vec<Vec<u8>>> {
+        let mut keys = Vec::new();
+        self.scan(space, &range.start, &range.end, &mut |key, _| {
+            keys.push(key.to_vec());
+            Ok(if keys.len() < limit { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+        })?;
+        Ok(keys)
     }
 
-    /// Makes all earlier writes durable. They survive a power failure.
+    /// Makes all earlier writes to [`KeySpace::Log`] durable. They survive a power failure.
     fn sync(&self) -> io::Result<()>;
+
+    /// Makes all earlier writes to the state rows durable.
+    fn sync_rows(&self) -> io::Result<()> {
+        self.sync()
+    }
 
     /// Size of the engine's files on disk, in bytes.
     fn size_on_disk(&self) -> u64 {
@@ -150,12 +165,18 @@ pub(crate) fn delete_keys(
     range: &Range<Vec<u8>>,
     limit: usize,
 ) -> io::Result<WriteBatch> {
-    let mut batch = WriteBatch::new();
-    engine.scan(space, &range.start, &range.end, &mut |key, _| {
-        batch.push((key.to_vec(), None));
-        Ok(if batch.len() < limit { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
-    })?;
-    Ok(batch)
+    Ok(engine.keys(space, range, limit)?.into_iter().map(|key| (key, None)).collect())
+}
+
+/// Runs a write or a sync of the database on a thread that may block. A call that takes too long fails: there are open
+/// reports about deadlocks in sled, and a restarted node is better than a blocked one.
+async fn run_watched(
+    call: impl FnOnce() -> io::Result<()> + Send + 'static,
+) -> Result<io::Result<()>, tokio::task::JoinError> {
+    let timeout = log::flusher::ROUND_TIMEOUT;
+    let stuck =
+        |_| Ok(Err(io::Error::other(format!("the database has been stuck for {timeout:?}"))));
+    tokio::time::timeout(timeout, tokio::task::spawn_blocking(call)).await.unwrap_or_else(stuck)
 }
 
 /// Reason why stored data cannot be used: the database file has lost or changed data that the node has written.
@@ -187,6 +208,16 @@ pub(crate) fn closed() -> io::Error {
 pub(crate) fn is_full(error: &io::Error) -> bool {
     use io::ErrorKind::{FileTooLarge, QuotaExceeded, StorageFull};
     matches!(error.kind(), StorageFull | QuotaExceeded | FileTooLarge)
+}
+
+/// Adds the remedy to the error of a full disk. The error of the operating system does not tell the operator what to do.
+fn with_remedy(error: io::Error) -> io::Error {
+    let remedy = "free disk space for the data folder and start the node again; no acknowledged work is lost";
+    if is_full(&error) {
+        io::Error::new(error.kind(), format!("{}: {remedy}", error.kind()))
+    } else {
+        error
+    }
 }
 
 /// A function that is called when the disk fails or stored data is corrupt. The node cannot continue after such a

@@ -1,7 +1,6 @@
 //! The client side of a link, which is the connection from this node to one other node. This module connects, performs
 //! the handshake, passes each response to the call that waits for it, and reconnects after errors.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -10,6 +9,7 @@ use bytes::Bytes;
 use durahub_proto::peer::frame::Body;
 use durahub_proto::peer::peer_client::PeerClient;
 use durahub_proto::peer::{Cancel, Frame, Hello, Request};
+use foldhash::HashMap;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
 use tonic::transport::Channel;
@@ -228,7 +228,7 @@ impl PeerLink {
             peer: self.peer,
             send_queue,
             next_call: AtomicU64::new(1),
-            pending: Mutex::new(Some(HashMap::new())),
+            pending: Mutex::new(Some(HashMap::default())),
             long_requests: Semaphore::new(LONG_REQUEST_BYTES),
         };
         Ok((Arc::new(session), frames))

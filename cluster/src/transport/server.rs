@@ -1,6 +1,5 @@
 //! The server for other nodes: accepts connections on the peer port and answers calls.
 
-use std::collections::HashMap;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -13,6 +12,7 @@ use durahub_proto::peer::{
     self as messages, Frame, IdentifyRequest, IdentifyResponse, JoinRequest, JoinResponse, Method,
     Refusal, SnapshotAnswer, SnapshotFrame,
 };
+use foldhash::HashMap;
 use futures::{Stream, StreamExt};
 use parking_lot::Mutex;
 use tokio::net::TcpListener;

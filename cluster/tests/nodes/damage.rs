@@ -17,8 +17,8 @@ const PARTITIONS: u32 = 3;
 async fn start(folder: &Path) -> Result<Node<Counters>, StartError> {
     let mut config = config(Storage::Folder(folder.to_owned()), PARTITIONS);
     // With these small limits, the node also purges its logs. Then the next start needs all stored rows.
-    config.options.snapshot_every = 400;
-    config.options.keep_entries = 100;
+    config.options.snapshot_every = 10;
+    config.options.keep_entries = 2;
     config.options.fault = FaultHook::new(|message| panic!("{message}"));
     let start = Node::start(config, Arc::new(Counters::default()));
     within("the node starts or refuses to start", start).await
@@ -73,7 +73,10 @@ async fn flipped_bit_is_found_or_does_no_harm() {
     // After a kill, the newest rows are only in the log. After a normal stop, they are also in the database.
     let is_copied = async || {
         copy(&folder("data"), &folder("killed"));
-        let content = |name: &str| fs::read(database(&folder(name))).unwrap();
+        let content = |name: &str| {
+            ["sled/1/db", "log/0000000001.segment"]
+                .map(|file| fs::read(folder(name).join(file)).unwrap())
+        };
         content("data") == content("killed")
     };
     until("the node writes nothing while its folder is copied", is_copied).await;
@@ -113,7 +116,8 @@ async fn flipped_bit_is_found_or_does_no_harm() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn damaged_replicas_are_fetched_again() {
     let mut cluster = TcpCluster::start(true, |config| {
-        config.options.snapshot_every = 300;
+        // The nodes must purge their logs. Otherwise a log would restore the lost rows.
+        config.options.snapshot_every = 100;
         config.options.keep_entries = 100;
     })
     .await;

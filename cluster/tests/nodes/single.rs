@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use crate::support::{config, folder, number, propose, rows, stamps, start, wait_until_purged};
+use crate::wait::until;
 use bytes::Bytes;
 use durahub_cluster::{Error, GroupId, Leadership, Node, NodeConfig, StartError, Storage};
 use futures::future::join_all;
@@ -228,4 +229,41 @@ async fn folder_in_use_or_with_another_partition_count_is_refused() {
     node.stop().await;
     assert!(matches!(attempt(3).await, StartError::OtherPartitions { found: 2, wanted: 3, .. }));
     assert!(matches!(attempt(0).await, StartError::Setting { name: "partitions", .. }));
+}
+
+/// The metadata group and the second partition are idle, and their entries are in the oldest segment.
+#[tokio::test(flavor = "multi_thread")]
+async fn log_files_stay_small_with_few_large_entries() {
+    let dir = tempfile::tempdir().unwrap();
+    let (node, _) = start(folder(dir.path()), 2).await;
+    propose(node.group(GroupId(2)), "add idle 7").await;
+    let large = format!("add n 1 {}", "p".repeat(1 << 20));
+    for _ in 0..80 {
+        propose(node.group(P1), &large).await;
+    }
+    let is_small = async || {
+        // Each sync deletes at most one segment.
+        propose(node.group(P1), "add other 1").await;
+        std::fs::read_dir(dir.path().join("data/log")).unwrap().count() <= 4
+    };
+    until("the log has at most three segments", is_small).await;
+    node.stop().await;
+    let (node, _) = start(folder(dir.path()), 2).await;
+    assert_eq!(
+        (number(node.group(P1), "n").await, number(node.group(GroupId(2)), "idle").await),
+        (80, 7)
+    );
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lingering_command_waits_for_the_next_command_or_its_time() {
+    let (node, _) = start(Storage::Memory, 1).await;
+    let linger = |time| Box::pin(node.group(P1).propose_lingering("add n 1".into(), time));
+    assert_eq!(linger(Duration::from_millis(1)).await.unwrap(), "1");
+    let mut first = linger(Duration::from_secs(3600));
+    tokio::time::timeout(Duration::from_millis(50), &mut first).await.unwrap_err();
+    assert_eq!(propose(node.group(P1), "add n 1").await, "3");
+    assert_eq!(first.await.unwrap(), "2");
+    node.stop().await;
 }

@@ -284,7 +284,10 @@ impl<M: StateMachine> Partition<M> {
             context.flusher.log_ends().forget(partition.id().0)?;
             erase(context.engine.as_ref(), partition.id().0, &stop)
         });
-        erasure.await.map_err(io::Error::other)?
+        let is_erased = erasure.await.map_err(io::Error::other)??;
+        // The old rows must not come back after the next record of the replica is durable.
+        self.inner.context.flusher.sync().await?;
+        Ok(is_erased)
     }
 
     /// Stores the record of this node's replica. Returns when the record is on disk.

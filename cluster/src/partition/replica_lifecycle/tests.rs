@@ -16,9 +16,9 @@ use crate::machine::{ApplyOutcome, Changes, GroupId, Rows, Stamp};
 use crate::peer::{Call, Method, NoPeers};
 use crate::raft::group::ReplicaContext;
 use crate::raft::leadership::Leadership;
+use crate::store::disk::DiskEngine;
 use crate::store::log::flusher::Flusher;
 use crate::store::memory::MemoryEngine;
-use crate::store::sled::SledEngine;
 use crate::store::{FaultHook, KeySpace, KeyValueEngine, delete_keys};
 use crate::wait::{until, within};
 
@@ -219,7 +219,7 @@ async fn a_replica_in_memory_is_removed_and_created_again() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_on_disk_is_removed_and_created_again() {
     let dir = tempfile::tempdir().unwrap();
-    create_and_remove(Arc::new(SledEngine::open(dir.path(), 2, 8 << 20).unwrap())).await;
+    create_and_remove(Arc::new(DiskEngine::for_test(dir.path()))).await;
 }
 
 /// A leader may lose its leadership before a new membership is committed. This membership remains in its log, and its

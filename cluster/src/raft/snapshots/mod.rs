@@ -82,6 +82,15 @@ impl SnapshotStore {
         }
     }
 
+    /// Writes the buffered rows to the database and syncs them.
+    ///
+    /// sled overwrites the old version of a page without a sync of the new version. So each large write needs a prompt
+    /// sync, although the log contains the commands.
+    pub(crate) async fn store_rows(&self, rows: &Arc<StateRows>) -> io::Result<()> {
+        rows.flush_buffer_in_background().await?;
+        self.flusher.sync().await
+    }
+
     /// Returns the snapshot for a follower. Its rows are read when the transfer starts, so they may be newer than the
     /// position in the returned metadata.
     pub(crate) fn current(
@@ -183,7 +192,7 @@ impl SnapshotStore {
     /// installation if the process ends too early.
     async fn begin_install(&self, path: &Path) -> io::Result<()> {
         fs::File::open(path)?.sync_all()?;
-        crate::store::sled::sync_dir(path.parent().unwrap_or_else(|| Path::new(".")))?;
+        crate::store::files::sync_dir(path.parent().unwrap_or_else(|| Path::new(".")))?;
         let name = path.file_name().and_then(|name| name.to_str());
         let name = name.ok_or_else(|| invalid("the snapshot file has no valid name"))?;
         self.set_install_marker(Some(name.into())).await
@@ -202,7 +211,7 @@ impl SnapshotStore {
             rows.replace(record, || reader.next_row())
         });
         load_rows.await.map_err(io::Error::other)??;
-        // This call also makes the new rows durable, because the flusher syncs the whole database.
+        self.flusher.sync().await?;
         self.set_install_marker(None).await
     }
 
@@ -235,11 +244,7 @@ impl RaftSnapshotBuilder<TypeConfig> for CompactionPointBuilder {
     type SnapshotData = SnapshotBody;
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
-        let rows = Arc::clone(&self.rows);
-        tokio::task::spawn_blocking(move || rows.flush_buffer())
-            .await
-            .map_err(io::Error::other)??;
-        self.snapshots.flusher.sync().await?;
+        self.snapshots.store_rows(&self.rows).await?;
         Ok(Snapshot { meta: meta_of(&self.applied), snapshot: SnapshotBody::Memory(Bytes::new()) })
     }
 }

@@ -10,7 +10,7 @@ use super::super::types::{CommittedLeaderId, LogId, StoredMembership};
 use super::*;
 use crate::machine::Changes;
 use crate::store::FaultHook;
-use crate::store::sled::SledEngine;
+use crate::store::disk::DiskEngine;
 
 const CLUSTER: [u8; 16] = [5; 16];
 
@@ -25,8 +25,7 @@ struct Replica {
 impl Replica {
     fn open(dir: TempDir) -> Self {
         let fault = FaultHook::new(|message| panic!("{message}"));
-        let engine: Arc<dyn KeyValueEngine> =
-            Arc::new(SledEngine::open(&dir.path().join("sled"), 2, 8 << 20).unwrap());
+        let engine: Arc<dyn KeyValueEngine> = Arc::new(DiskEngine::for_test(dir.path()));
         let flusher = Arc::new(Flusher::start(Arc::clone(&engine), fault.clone()).unwrap());
         let rows = Arc::new(StateRows::new(Arc::clone(&engine), 1, fault));
         let folder = Some(dir.path().join("snap"));
@@ -59,7 +58,7 @@ impl Replica {
         let value = |size| Some(Bytes::from(vec![index as u8; size]));
         let changes: Changes =
             rows.into_iter().map(|(key, size)| (key.to_be_bytes().to_vec(), value(size))).collect();
-        self.rows.write(changes, codec::encode(&applied).unwrap()).unwrap();
+        self.rows.write(changes, codec::encode(&applied).unwrap());
         applied
     }
 

@@ -41,7 +41,7 @@ fn assert_log(log: &GroupLog, from: u64, to: u64) {
 pub(crate) fn log_reads_back_what_was_appended(fixture: TestEngine) {
     let flusher = fixture.flusher();
     for tail in [1, 10_000, 10_000_000] {
-        let fixture = if fixture.dir.is_some() { TestEngine::sled() } else { TestEngine::memory() };
+        let fixture = if fixture.dir.is_some() { TestEngine::disk() } else { TestEngine::memory() };
         let flusher = fixture.flusher();
         let log = fixture.log(&flusher, tail);
         for start in (0..60).step_by(7) {
@@ -76,7 +76,7 @@ pub(crate) fn log_is_complete_after_reopen(fixture: TestEngine) {
 
 pub(crate) fn truncation_keeps_earlier_entries(fixture: TestEngine) {
     for cut in [0, 1, 2, 3, 4, 5, 17, 18, 19, 38] {
-        let fixture = if fixture.dir.is_some() { TestEngine::sled() } else { TestEngine::memory() };
+        let fixture = if fixture.dir.is_some() { TestEngine::disk() } else { TestEngine::memory() };
         let flusher = fixture.flusher();
         let log = fixture.log(&flusher, 3000);
         wait_until_durable(append(&log, 0, 40));
@@ -151,7 +151,7 @@ pub(crate) fn purge_deletes_records_and_chunks(fixture: TestEngine) {
 
 #[test]
 fn reopened_log_finishes_an_interrupted_purge() {
-    let fixture = TestEngine::sled();
+    let fixture = TestEngine::disk();
     let flusher = fixture.flusher();
     let log = fixture.log(&flusher, 1);
     wait_until_durable(append(&log, 0, 20));
@@ -176,7 +176,7 @@ fn reopened_log_finishes_an_interrupted_purge() {
 /// Early versions stored several entries in one record.
 #[test]
 fn records_with_several_entries_are_split_when_the_log_opens() {
-    let fixture = TestEngine::sled();
+    let fixture = TestEngine::disk();
     let all: Vec<_> = (0..3).map(entry).collect();
     let mut writes = Vec::new();
     all.iter().for_each(|entry| entry.push_record(1, &mut writes));
@@ -196,4 +196,15 @@ fn records_with_several_entries_are_split_when_the_log_opens() {
     let flusher = fixture.flusher();
     assert_log(&fixture.log(&flusher, 1), 0, 2);
     flusher.close();
+}
+
+#[test]
+fn log_of_an_old_leader_is_dropped_if_the_rows_are_newer() {
+    let fixture = TestEngine::memory();
+    let log = fixture.log(&fixture.flusher(), 1);
+    wait_until_durable(append(&log, 0, 9));
+    log.drop_if_outdated(LogPosition { term: 1, index: 5 }).unwrap();
+    assert_log(&log, 0, 9);
+    log.drop_if_outdated(LogPosition { term: 2, index: 5 }).unwrap();
+    assert_eq!(log.bounds(), (None, None));
 }

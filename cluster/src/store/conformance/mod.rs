@@ -1,14 +1,14 @@
-//! Tests that run with the engine on disk (sled) and with the engine in memory. They cover the engines, the Raft log,
+//! Tests that run with the engine on disk and with the engine in memory. They cover the engines, the Raft log,
 //! the state rows and the snapshots.
 
 use std::io;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use super::disk::DiskEngine;
 use super::log::GroupLog;
 use super::log::flusher::Flusher;
 use super::memory::MemoryEngine;
-use super::sled::SledEngine;
 use super::state::rows::StateRows;
 use super::{FaultHook, KEY_LIMIT, KeySpace, KeyValueEngine, VALUE_LIMIT, is_damaged, keys};
 
@@ -23,17 +23,17 @@ impl TestEngine {
         Self { engine: Arc::<MemoryEngine>::default(), dir: None }
     }
 
-    fn sled() -> Self {
+    fn disk() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let engine = Arc::new(SledEngine::open(&dir.path().join("sled"), 3, 8 << 20).unwrap());
+        let engine = Arc::new(DiskEngine::for_test(dir.path()));
         Self { engine, dir: Some(dir) }
     }
 
-    /// Closes a sled engine and opens it again. An engine in memory stays open, because its data would be lost.
+    /// Closes an engine on disk and opens it again. An engine in memory stays open, because its data would be lost.
     fn reopen(self) -> Self {
         let Some(dir) = self.dir else { return self };
         self.engine.close();
-        let engine = Arc::new(SledEngine::open(&dir.path().join("sled"), 3, 8 << 20).unwrap());
+        let engine = Arc::new(DiskEngine::for_test(dir.path()));
         Self { engine, dir: Some(dir) }
     }
 
@@ -71,7 +71,7 @@ mod torn;
 macro_rules! on_both_engines {
     ($($name:ident)*) => {
         mod memory { $(#[test] fn $name() { super::$name(super::TestEngine::memory()); })* }
-        mod sled { $(#[test] fn $name() { super::$name(super::TestEngine::sled()); })* }
+        mod disk { $(#[test] fn $name() { super::$name(super::TestEngine::disk()); })* }
     };
 }
 
@@ -90,6 +90,7 @@ on_both_engines! {
     rows_of_any_size_are_read_back
     buffered_rows_hide_stored_rows
     write_buffer_is_bounded
+    random_reads_and_writes_match_a_map
     shrunken_row_leaves_no_chunks
     damaged_rows_are_found
     rows_of_older_versions_get_a_checksum
@@ -111,7 +112,7 @@ fn batches_and_scans(fixture: TestEngine) {
     fixture.engine.write(space, vec![(b"b".to_vec(), None), put(b"c", b"5")]).unwrap();
     fixture.engine.write(KeySpace::State(2), vec![put(b"b", b"other")]).unwrap();
     let fixture = {
-        fixture.engine.sync().unwrap();
+        fixture.engine.sync_rows().unwrap();
         fixture.reopen()
     };
     let scan = |from: &[u8], to: &[u8], limit: usize| {

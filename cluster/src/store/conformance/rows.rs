@@ -39,22 +39,22 @@ pub(crate) fn rows_of_any_size_are_read_back(fixture: TestEngine) {
         .collect();
     let all: Vec<(&[u8], Option<usize>)> =
         expected.iter().map(|(key, size)| (key.as_slice(), Some(*size))).collect();
-    rows.write(changes(&all), b"applied".to_vec()).unwrap();
+    rows.write(changes(&all), b"applied".to_vec());
     assert_eq!(sizes(&rows), expected);
     assert_eq!(rows.applied().unwrap().as_deref(), Some(&b"applied"[..]));
     rows.flush_buffer().unwrap();
-    fixture.engine.sync().unwrap();
+    fixture.engine.sync_rows().unwrap();
     assert_eq!(sizes(&fixture.reopen().rows(1)), expected);
 }
 
 pub(crate) fn buffered_rows_hide_stored_rows(fixture: TestEngine) {
     let rows = fixture.rows(1);
     let (a, b, c) = (b"a".to_vec(), b"b".to_vec(), b"c".to_vec());
-    rows.write(changes(&[(b"a", Some(1)), (b"b", Some(2))]), b"1".to_vec()).unwrap();
+    rows.write(changes(&[(b"a", Some(1)), (b"b", Some(2))]), b"1".to_vec());
     rows.flush_buffer().unwrap();
     let later = [(&b"a"[..], Some(9000)), (b"b", None), (b"c", Some(3)), (b"d", None)];
-    rows.write(changes(&later), b"2".to_vec()).unwrap();
-    rows.write(changes(&[(b"c", Some(4))]), b"3".to_vec()).unwrap();
+    rows.write(changes(&later), b"2".to_vec());
+    rows.write(changes(&[(b"c", Some(4))]), b"3".to_vec());
     let newest = [(a.clone(), 9000), (c, 4)];
     assert_eq!(sizes(&rows), newest);
     assert_eq!(rows.applied().unwrap().as_deref(), Some(&b"3"[..]));
@@ -64,6 +64,7 @@ pub(crate) fn buffered_rows_hide_stored_rows(fixture: TestEngine) {
     assert_eq!(sizes(&stored), [(a, 1), (b, 2)]);
     assert_eq!(stored.applied().unwrap().as_deref(), Some(&b"1"[..]));
     rows.flush_buffer().unwrap();
+    let stored = fixture.rows(1);
     assert_eq!(sizes(&stored), newest);
     assert_eq!(stored.applied().unwrap().as_deref(), Some(&b"3"[..]));
     // The engine contains two rows, three chunks, the applied record and the checksum. Nothing remains of the rows "b"
@@ -75,38 +76,70 @@ pub(crate) fn buffered_rows_hide_stored_rows(fixture: TestEngine) {
 /// rows, or bytes.
 pub(crate) fn write_buffer_is_bounded(fixture: TestEngine) {
     let rows = fixture.rows(1);
-    let stored = |applied: &[u8]| fixture.rows(1).applied().unwrap().as_deref() == Some(applied);
+    let stored = |applied: &[u8]| {
+        if rows.is_buffer_full() {
+            rows.flush_buffer().unwrap();
+        }
+        fixture.rows(1).applied().unwrap().as_deref() == Some(applied)
+    };
     // Many writes of one small row reach the limit of writes.
     for _ in 0..1023 {
-        rows.write(changes(&[(b"a", Some(1))]), b"writes".to_vec()).unwrap();
+        rows.write(changes(&[(b"a", Some(1))]), b"writes".to_vec());
     }
     assert!(!stored(b"writes"));
-    rows.write(changes(&[(b"a", Some(1))]), b"writes".to_vec()).unwrap();
+    rows.write(changes(&[(b"a", Some(1))]), b"writes".to_vec());
     assert!(stored(b"writes"));
     // One write of many rows reaches the limit of rows.
-    let keys: Vec<[u8; 2]> = (0..1024_u16).map(u16::to_be_bytes).collect();
+    let keys: Vec<[u8; 2]> = (0..2048_u16).map(u16::to_be_bytes).collect();
     let many: Vec<(&[u8], Option<usize>)> = keys.iter().map(|key| (&key[..], Some(1))).collect();
-    rows.write(changes(&many), b"rows".to_vec()).unwrap();
+    rows.write(changes(&many), b"rows".to_vec());
     assert!(stored(b"rows"));
     // One large row reaches the limit of bytes.
-    rows.write(changes(&[(b"a", Some((1 << 20) - 1))]), b"bytes".to_vec()).unwrap();
+    rows.write(changes(&[(b"a", Some((1 << 20) - 1))]), b"bytes".to_vec());
     assert!(stored(b"bytes"));
-    rows.write(changes(&[(b"a", Some((1 << 20) - 2))]), b"fewer".to_vec()).unwrap();
+    rows.write(changes(&[(b"a", Some((1 << 20) - 2))]), b"fewer".to_vec());
     assert!(!stored(b"fewer"));
+}
+
+/// Scans remember empty ranges, and deletions in these ranges leave no trace. Neither may hide or revive a row.
+pub(crate) fn random_reads_and_writes_match_a_map(fixture: TestEngine) {
+    let (rows, mut expected) = (fixture.rows(1), BTreeMap::new());
+    for step in 0..20_000 {
+        let [key, width, action, ..] = crate::hash::mix(step).to_le_bytes();
+        let value = (action < 60).then(|| Bytes::from(vec![action; usize::from(width)]));
+        match value.clone() {
+            Some(value) => expected.insert(vec![key], value),
+            None => expected.remove(&[key][..]),
+        };
+        rows.write(Changes::from([(vec![key], value)]), Vec::new());
+        if width < 2 {
+            rows.flush_buffer().unwrap();
+        }
+        let scan = |rows: &dyn Rows| {
+            let mut seen = Vec::new();
+            rows.scan(&[width], &[width.saturating_add(action % 6), 0], &mut |key, value| {
+                seen.push([key, value].concat());
+                ControlFlow::Continue(())
+            });
+            (seen, rows.get(&[action]))
+        };
+        assert_eq!(rows.read(scan), scan(&expected), "step {step}");
+    }
+    fixture.rows(1).verify(true).unwrap();
 }
 
 pub(crate) fn shrunken_row_leaves_no_chunks(fixture: TestEngine) {
     let rows = fixture.rows(1);
     let large: &[(&[u8], Option<usize>)] =
         &[(b"a", Some(50_000)), (b"a\0\0\0\0", Some(9000)), (b"b", Some(5000))];
-    rows.write(changes(large), Vec::new()).unwrap();
+    rows.write(changes(large), Vec::new());
     rows.flush_buffer().unwrap();
     assert_eq!(fixture.stored_keys(KeySpace::State(1)), 5 + 13 + 3 + 2);
-    rows.write(changes(&[(b"a", Some(9000)), (b"b", None)]), Vec::new()).unwrap();
+    rows.write(changes(&[(b"a", Some(9000)), (b"b", None)]), Vec::new());
     rows.flush_buffer().unwrap();
     assert_eq!(sizes(&rows), [(b"a".to_vec(), 9000), (b"a\0\0\0\0".to_vec(), 9000)]);
     assert_eq!(fixture.stored_keys(KeySpace::State(1)), 4 + 3 + 3);
-    rows.write(changes(&[(b"a", Some(10)), (b"a\0\0\0\0", None)]), Vec::new()).unwrap();
+    rows.write(changes(&[(b"a", Some(10)), (b"a\0\0\0\0", None)]), Vec::new());
     rows.flush_buffer().unwrap();
     assert_eq!(fixture.stored_keys(KeySpace::State(1)), 3);
     fixture.rows(1).verify(true).unwrap();
@@ -115,13 +148,12 @@ pub(crate) fn shrunken_row_leaves_no_chunks(fixture: TestEngine) {
 /// Each case changes the stored rows like a damaged database file, which sled opens without an error.
 pub(crate) fn damaged_rows_are_found(fixture: TestEngine) {
     let rows = fixture.rows(1);
-    rows.write(changes(&[(b"a", Some(10)), (b"b", Some(9000)), (b"c", None)]), b"1".to_vec())
-        .unwrap();
+    rows.write(changes(&[(b"a", Some(10)), (b"b", Some(9000)), (b"c", None)]), b"1".to_vec());
     rows.flush_buffer().unwrap();
     let space = KeySpace::State(1);
     let get = |key: &[u8]| fixture.engine.get(space, key).unwrap().map(|value| value.to_vec());
     let old = get(keys::CHECKSUM);
-    rows.write(changes(&[(b"a", Some(11)), (b"d", Some(5))]), b"2".to_vec()).unwrap();
+    rows.write(changes(&[(b"a", Some(11)), (b"d", Some(5))]), b"2".to_vec());
     rows.flush_buffer().unwrap();
     let damages = [
         (keys::row(b"a"), Some(b"\0old".to_vec()), "some of its 7 records have wrong values"),
@@ -155,7 +187,7 @@ pub(crate) fn rows_of_older_versions_get_a_checksum(fixture: TestEngine) {
         fixture.rows(1).verify(false).unwrap();
         let rows = fixture.rows(1);
         rows.verify(true).unwrap();
-        rows.write(changes(&[(&[number], Some(20))]), vec![number + 1]).unwrap();
+        rows.write(changes(&[(&[number], Some(20))]), vec![number + 1]);
         rows.flush_buffer().unwrap();
         fixture.rows(1).verify(true).unwrap();
     }
@@ -166,7 +198,7 @@ fn sample(fixture: &TestEngine) -> (Arc<StateRows>, SnapshotHeader) {
     let keys: Vec<[u8; 2]> = (0..500_u16).map(u16::to_be_bytes).collect();
     let all: Vec<(&[u8], Option<usize>)> =
         keys.iter().enumerate().map(|(n, key)| (&key[..], Some([10, 300, 6000][n % 3]))).collect();
-    rows.write(changes(&all), b"position".to_vec()).unwrap();
+    rows.write(changes(&all), b"position".to_vec());
     (rows, SnapshotHeader { cluster: [9; 16], group: 1, applied: Bytes::from_static(b"position") })
 }
 
@@ -210,7 +242,7 @@ pub(crate) fn dump_shows_one_moment(fixture: TestEngine) {
             };
             changes.insert(key, value);
         }
-        rows.write(changes, count.to_be_bytes().to_vec()).unwrap();
+        rows.write(changes, count.to_be_bytes().to_vec());
         rows.flush_buffer().unwrap();
     };
     change(&mut now, 600);
@@ -251,7 +283,7 @@ pub(crate) fn snapshot_restores_all_rows(fixture: TestEngine) {
     let body = write_body(&fixture, &rows, &header);
     assert_eq!(snapshot::verify(&body).unwrap(), header);
     let target = fixture.rows(2);
-    target.write(changes(&[(b"old", Some(9000))]), b"old".to_vec()).unwrap();
+    target.write(changes(&[(b"old", Some(9000))]), b"old".to_vec());
     let mut reader = snapshot::SnapshotReader::open(&body).unwrap();
     target.replace(header.applied.to_vec(), || reader.next_row()).unwrap();
     assert_eq!(sizes(&target), sizes(&rows));
@@ -278,4 +310,15 @@ pub(crate) fn changed_snapshot_is_refused(fixture: TestEngine) {
         // too.
         assert!(verify(&broken).is_err(), "bit flipped at {at}");
     }
+}
+
+#[test]
+fn scan_ignores_the_chunks_of_a_row_that_a_flush_is_deleting() {
+    let fixture = TestEngine::memory();
+    let rows = fixture.rows(1);
+    rows.write(changes(&[(b"a", Some(9000))]), Vec::new());
+    rows.flush_buffer().unwrap();
+    rows.write(changes(&[(b"a", Some(1))]), Vec::new());
+    fixture.engine.write(KeySpace::State(1), vec![(keys::row_chunk(b"a", 0), None)]).unwrap();
+    assert_eq!(sizes(&rows), [(b"a".to_vec(), 1)]);
 }

@@ -8,7 +8,7 @@ use super::*;
 use crate::store::log::record::{LogEntry, LogPosition};
 use crate::store::{RowVisitor, WriteBatch};
 
-/// An engine that returns errors after a given number of writes. A batch counts as one write.
+/// An engine that returns errors after a given number of written keys. A failed batch changes nothing.
 struct FailingEngine {
     inner: Arc<MemoryEngine>,
     remaining_writes: AtomicUsize,
@@ -37,11 +37,8 @@ impl KeyValueEngine for FailingEngine {
         self.inner.scan(space, from, to, visit)
     }
     fn write(&self, space: KeySpace, batch: WriteBatch) -> io::Result<()> {
-        self.count_write()?;
+        batch.iter().try_for_each(|_| self.count_write())?;
         self.inner.write(space, batch)
-    }
-    fn write_in_order(&self, space: KeySpace, writes: WriteBatch) -> io::Result<()> {
-        writes.into_iter().try_for_each(|write| self.write(space, vec![write]))
     }
     fn sync(&self) -> io::Result<()> {
         Ok(())
@@ -124,11 +121,7 @@ fn crash_within_a_round_leaves_a_log_without_gaps() {
         }
         let found = all(&open(inner));
         let (before, after) = (&states[at - 1], &states[at]);
-        let is_valid = match &steps()[at - 1] {
-            // A crash during an append may leave only the first of the appended entries.
-            Step::Append(_) => found.len() >= before.len() && after.starts_with(&found),
-            _ => found == *before || found == *after,
-        };
+        let is_valid = found == *before || found == *after;
         let indexes: Vec<u64> = found.iter().map(|entry| entry.index).collect();
         assert!(is_valid, "step {at}, killed after {writes} writes: {indexes:?}");
         incomplete_logs += usize::from(found != *after);

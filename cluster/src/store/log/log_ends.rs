@@ -1,11 +1,11 @@
 //! Records how far each Raft log was synced, in a small file beside the database.
 //!
-//! If the end of the database file is damaged, sled silently drops the last writes. That looks like a normal crash,
-//! which loses only unsynced writes. The `log-ends` file reveals when synced log entries were lost too. The node may
-//! already have acknowledged those entries.
+//! If the last frames of the log files are damaged, a start drops them. That looks like a normal crash, which loses
+//! only unsynced writes. The `log-ends` file reveals when synced log entries were lost too. The node may already have
+//! acknowledged those entries.
 //!
-//! The file is written after each sync of the database, and is not synced itself. So after a power failure, it may name
-//! an earlier end than the log has. It never names a later end.
+//! The file is written after each sync of the log, and is not synced itself. So after a power failure, it may name an
+//! earlier end than the log has. It never names a later end.
 //!
 //! Older versions delete this file when they open the database. So if the file exists, no older version has changed the
 //! rows since their checksums were written ([`StateRows::verify`](crate::store::state::rows::StateRows::verify)).
@@ -17,7 +17,7 @@ use std::path::Path;
 
 use crate::hash::mix;
 use crate::store::damaged;
-use crate::store::sled::sync_dir;
+use crate::store::files::sync_dir;
 
 /// Bytes per group in the file. A slot holds two little-endian numbers: the index after the last synced log entry, and
 /// a checksum of that index.

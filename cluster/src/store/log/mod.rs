@@ -153,6 +153,21 @@ impl GroupLog {
         self.flusher.log_ends().check(self.group, end.max(next))
     }
 
+    /// Removes all entries if the log contradicts the rows. `applied` is the position of the stored rows.
+    ///
+    /// A replica applies entries before its own log is synced. So a crash can keep the rows of a new leader's entries, and
+    /// lose the truncation of the old leader's entries. The rows then contain everything that is valid in the log.
+    pub(crate) fn drop_if_outdated(&self, applied: LogPosition) -> io::Result<()> {
+        if self
+            .read(applied.index, applied.index + 1, 0)?
+            .iter()
+            .any(|entry| entry.term < applied.term)
+        {
+            self.truncate_after(self.bounds().0);
+        }
+        Ok(())
+    }
+
     /// Appends consecutive entries. When this method returns, the entries can be read. `done` is called when they are
     /// durable.
     pub(crate) fn append(

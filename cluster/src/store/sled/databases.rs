@@ -8,7 +8,7 @@ use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
-use super::sync_dir;
+use crate::store::files::{has_content, sync_dir};
 
 const CURRENT: &str = "current";
 const CURRENT_NEW: &str = "current.new";
@@ -36,14 +36,6 @@ pub(crate) fn missing_file(path: &Path) -> io::Result<Option<PathBuf>> {
     }
     let rows = path.join(read_current(path)?.to_string()).join(ROWS);
     Ok((!has_content(&rows)?).then_some(rows))
-}
-
-fn has_content(file: &Path) -> io::Result<bool> {
-    match fs::metadata(file) {
-        Ok(found) => Ok(found.len() > 0),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-        Err(error) => Err(error),
-    }
 }
 
 impl DatabaseFolders {

@@ -1,4 +1,4 @@
-//! Storage engine on disk. Each node has one sled database.
+//! The database of the state rows. Each node has one sled database.
 //!
 //! sled's own `flush` writes its buffer to the file but does not sync the disk. Therefore [`SledEngine::sync`] also
 //! calls `fdatasync` on the database file. sled does not expose its file descriptor, so the engine opens the file a
@@ -27,8 +27,10 @@ use sled::{Db, Tree};
 
 use self::databases::DatabaseFolders;
 pub(crate) use self::databases::{LOG_ENDS, STARTS, missing_file};
+use super::files::sync_dir;
 use super::{KeySpace, KeyValueEngine, RowVisitor, WriteBatch, check_limits, closed, damaged};
 
+/// Older versions stored the Raft logs in this tree.
 const LOG_TREE: &str = "raft";
 
 /// A [`KeyValueEngine`] that stores its rows in a sled database.
@@ -77,28 +79,6 @@ impl SledEngine {
     fn with_open<T>(&self, f: impl FnOnce(&OpenDatabase) -> io::Result<T>) -> io::Result<T> {
         let open = self.open.read();
         f(open.as_ref().ok_or_else(closed)?)
-    }
-
-    /// Checks the size of all keys and values in `writes`. Then calls `apply` with the writes and the sled tree of the
-    /// key space.
-    fn apply_writes(
-        &self,
-        space: KeySpace,
-        writes: WriteBatch,
-        apply: impl FnOnce(&Tree, &WriteBatch) -> sled::Result<()>,
-    ) -> io::Result<()> {
-        check_limits(&writes)?;
-        self.with_open(|open| {
-            let bytes = writes.iter().map(|(key, value)| row_bytes(key, value.as_deref())).sum();
-            self.written.fetch_add(bytes, Ordering::Relaxed);
-            apply(open.tree(space)?, &writes).map_err(to_io)?;
-            // The keys are recorded after the write. So when a running compaction copies a recorded key, it reads the
-            // new value.
-            if let Some(changed) = self.changed.lock().as_mut() {
-                changed.extend(writes.into_iter().map(|(key, _)| (space, key)));
-            }
-            Ok(())
-        })
     }
 }
 
@@ -202,32 +182,24 @@ impl KeyValueEngine for SledEngine {
     }
 
     fn write(&self, space: KeySpace, batch: WriteBatch) -> io::Result<()> {
-        self.apply_writes(space, batch, |tree, batch| {
-            let mut writes = sled::Batch::default();
-            for (key, value) in batch {
-                match value {
-                    Some(value) => writes.insert(&key[..], &value[..]),
-                    None => writes.remove(&key[..]),
-                }
+        check_limits(&batch)?;
+        let mut writes = sled::Batch::default();
+        for (key, value) in &batch {
+            match value {
+                Some(value) => writes.insert(&key[..], &value[..]),
+                None => writes.remove(&key[..]),
             }
-            tree.apply_batch(writes)
-        })
-    }
-
-    /// Writes the keys one by one, which is cheaper than a batch. sled writes each batch to its file in at least two
-    /// pieces, and wakes all of its seven threads for each piece.
-    ///
-    /// After a crash, sled restores its own log up to some point. So if a write is present, all earlier writes are
-    /// present too. A batch of another thread remains atomic, because sled does not run single writes during a batch.
-    fn write_in_order(&self, space: KeySpace, writes: WriteBatch) -> io::Result<()> {
-        self.apply_writes(space, writes, |tree, writes| {
-            writes.iter().try_for_each(|(key, value)| {
-                match value {
-                    Some(value) => tree.insert(key, &value[..]),
-                    None => tree.remove(key),
-                }
-                .map(drop)
-            })
+        }
+        let bytes = batch.iter().map(|(key, value)| row_bytes(key, value.as_deref())).sum();
+        self.written.fetch_add(bytes, Ordering::Relaxed);
+        self.with_open(|open| {
+            open.tree(space)?.apply_batch(writes).map_err(to_io)?;
+            // The keys are recorded after the write. So when a running compaction copies a recorded key, it reads the
+            // new value.
+            if let Some(changed) = self.changed.lock().as_mut() {
+                changed.extend(batch.into_iter().map(|(key, _)| (space, key)));
+            }
+            Ok(())
         })
     }
 
@@ -288,19 +260,9 @@ fn remove_unfinished_snapshots(path: &Path) -> io::Result<bool> {
     Ok(removed)
 }
 
-/// Syncs a folder, so that created and renamed files in it survive a crash.
-pub(crate) fn sync_dir(path: &Path) -> io::Result<()> {
-    File::open(path)?.sync_all()
-}
-
 fn to_io(error: sled::Error) -> io::Error {
     match error {
-        // sled returns the plain error of the operating system. The message must also tell the operator what to do.
-        sled::Error::Io(error) if super::is_full(&error) => {
-            let advice = "free disk space for the data folder and start the node again; no acknowledged work is lost";
-            io::Error::new(error.kind(), format!("{}: {advice}", error.kind()))
-        }
-        sled::Error::Io(error) => error,
+        sled::Error::Io(error) => super::with_remedy(error),
         sled::Error::Corruption { .. } => damaged("a page of the database is corrupt"),
         other => io::Error::other(other.to_string()),
     }

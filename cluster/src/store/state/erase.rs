@@ -51,7 +51,7 @@ pub(crate) fn erase_rows(engine: &dyn KeyValueEngine, space: KeySpace) -> io::Re
 
 /// Deletes a range of keys in batches. After each batch, `may_continue` receives the duration of the batch. If it
 /// returns false, the deletion stops and the result is `Ok(false)`.
-fn erase_range(
+pub(crate) fn erase_range(
     engine: &dyn KeyValueEngine,
     space: KeySpace,
     mut range: Range<Vec<u8>>,
@@ -63,6 +63,7 @@ fn erase_range(
         let Some((last, _)) = batch.last() else { return Ok(true) };
         range.start = last.clone();
         engine.write(space, batch)?;
+        engine.sync_rows()?;
         if !may_continue(started.elapsed()) {
             return Ok(false);
         }

@@ -1,6 +1,7 @@
 //! State rows of one group.
 //!
 //! - [`rows`]: reads and writes rows of any size;
+//! - [`read_cache`]: recent answers of the database;
 //! - [`checksum`]: finds damaged rows at the start of a replica;
 //! - [`overlay`]: the rows that a command reads: stored rows, merged with the changes of earlier commands;
 //! - [`dump`]: a consistent copy of the rows, read while the rows change;
@@ -11,5 +12,6 @@ pub(crate) mod checksum;
 pub(crate) mod dump;
 pub(crate) mod erase;
 pub(crate) mod overlay;
+mod read_cache;
 pub(crate) mod rows;
 pub(crate) mod snapshot;

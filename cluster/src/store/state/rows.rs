@@ -28,20 +28,25 @@ use super::checksum::Checksum;
 use super::dump::{Dump, Dumps};
 use super::erase::erase_rows;
 use super::overlay::scan_under;
+use super::read_cache::ReadCache;
 use crate::machine::{Changes, NO_ROWS, Rows};
 use crate::store::{
     FaultHook, KeySpace, KeyValueEngine, VALUE_LIMIT, WriteBatch, closed, corrupt, damaged, keys,
-    push_chunks, read_chunks,
+    push_chunks, read_chunks, run_watched,
 };
 
 const INLINE: u8 = 0;
 const CHUNKED: u8 = 1;
+const COMPRESSED: u8 = 2;
+
+/// Shorter values are not worth a compression.
+const MIN_COMPRESSED_BYTES: usize = 192;
 
 /// Maximum length in bytes of a value that is stored without chunks.
 pub(crate) const INLINE_LIMIT: usize = VALUE_LIMIT - 1;
 
 /// The buffered changes are written to the engine when they affect this number of rows.
-const BUFFER_ROWS: usize = 1024;
+const BUFFER_ROWS: usize = 2048;
 /// The buffered changes are written to the engine when they have this size in bytes.
 const BUFFER_BYTES: usize = 1 << 20;
 /// The buffered changes are written to the engine after this number of writes. This limits the work after a restart if
@@ -71,9 +76,14 @@ struct WriteBuffer {
     /// Size of all changes, in bytes. If a row is written twice, both values count.
     bytes: usize,
     writes: usize,
+    read_cache: Mutex<ReadCache>,
 }
 
 impl WriteBuffer {
+    fn may_be_stored(&self, key: &[u8]) -> bool {
+        self.read_cache.lock().get(key) != Some(None)
+    }
+
     fn is_full(&self) -> bool {
         self.changes.len() >= BUFFER_ROWS
             || self.bytes >= BUFFER_BYTES
@@ -158,22 +168,32 @@ impl StateRows {
         }
     }
 
-    /// Writes changed rows, together with the applied record, which contains the log position of these rows. After a
-    /// crash, either both are present or none.
-    pub(crate) fn write(&self, changes: Changes, applied: Vec<u8>) -> io::Result<()> {
-        let size = |(key, value): (&Vec<u8>, &Option<Bytes>)| {
-            key.len() + value.as_ref().map_or(0, Bytes::len)
-        };
-        let mut buffer = self.buffer.write();
+    /// Adds changed rows to the buffer, together with the applied record, which contains the log position of these
+    /// rows. After a crash, either both are present or none.
+    pub(crate) fn write(&self, changes: Changes, applied: Vec<u8>) {
         // After the removal of a replica, one of its tasks may still apply commands. Their changes are ignored.
-        let Some(open) = &mut *buffer else { return Ok(()) };
-        open.bytes += changes.iter().map(size).sum::<usize>();
-        open.writes += 1;
-        open.changes.extend(changes);
-        open.applied = Some(applied);
-        let is_full = open.is_full();
-        drop(buffer);
-        if is_full { self.flush_buffer() } else { Ok(()) }
+        let Some(buffer) = &mut *self.buffer.write() else { return };
+        for (key, value) in changes {
+            buffer.bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
+            match value.is_some() || buffer.may_be_stored(&key) {
+                true => buffer.changes.insert(key, value),
+                false => buffer.changes.remove(&key),
+            };
+        }
+        buffer.writes += 1;
+        buffer.applied = Some(applied);
+    }
+
+    /// Whether the writer must flush the buffer before its next write.
+    pub(crate) fn is_buffer_full(&self) -> bool {
+        self.buffer.read().as_ref().is_some_and(WriteBuffer::is_full)
+    }
+
+    /// Runs [`StateRows::flush_buffer`] on a thread that may block. Reports an error as a storage fault.
+    pub(crate) async fn flush_buffer_in_background(self: &Arc<Self>) -> io::Result<()> {
+        let rows = Arc::clone(self);
+        let result = run_watched(move || rows.flush_buffer()).await?;
+        result.inspect_err(|error| self.report_unless_closed("write", error))
     }
 
     /// Writes all buffered changes to the engine, in one atomic batch. Other threads can read the rows during this
@@ -198,7 +218,11 @@ impl StateRows {
         let mut batch = WriteBatch::with_capacity(buffer.changes.len() + 2);
         let mut checksum = *self.checksum.lock();
         for (key, value) in &buffer.changes {
-            self.push_change(&mut batch, &mut checksum, key, value.as_ref())?;
+            let old = match buffer.may_be_stored(key) {
+                true => self.engine.get(self.space, &keys::row(key))?,
+                false => None,
+            };
+            self.push_change(&mut batch, &mut checksum, key, old, value.as_ref())?;
         }
         self.write_with_applied(batch, checksum, applied)
     }
@@ -210,10 +234,9 @@ impl StateRows {
         batch: &mut WriteBatch,
         checksum: &mut Checksum,
         key: &[u8],
+        old: Option<Bytes>,
         value: Option<&Bytes>,
     ) -> io::Result<()> {
-        let row = keys::row(key);
-        let old = self.engine.get(self.space, &row)?;
         if old.is_none() && value.is_none() {
             // The row never reached the engine, so there is nothing to delete.
             return Ok(());
@@ -222,7 +245,7 @@ impl StateRows {
         let chunks = push_row(batch, key, value);
         checksum.add_written(&batch[start..]);
         let Some(old) = old else { return Ok(()) };
-        checksum.remove(&row, &old);
+        checksum.remove(&keys::row(key), &old);
         let old_chunks =
             chunked_length(&old)?.map_or(0, |length| length.div_ceil(VALUE_LIMIT as u32));
         for n in 0..old_chunks {
@@ -262,7 +285,9 @@ impl StateRows {
         let applied = self.engine.get(self.space, keys::APPLIED)?;
         let applied =
             applied.ok_or_else(|| io::Error::other("the group has not applied any entry yet"))?;
-        Ok(Dump::begin(Arc::clone(self), applied))
+        let dump = Dump::begin(Arc::clone(self), applied);
+        drop(buffer);
+        self.engine.sync_rows().map(|()| dump)
     }
 
     /// Replaces all rows with the rows that `next` returns, until `next` returns `None`.
@@ -287,6 +312,7 @@ impl StateRows {
             if bytes > LOAD_BYTES {
                 checksum.add_written(&batch);
                 self.engine.write(self.space, std::mem::take(&mut batch))?;
+                self.engine.sync_rows()?;
                 bytes = 0;
             }
         }
@@ -298,13 +324,18 @@ impl StateRows {
         let Some(stored) = self.engine.get(self.space, &keys::row(key))? else { return Ok(None) };
         match stored.first() {
             Some(&INLINE) => Ok(Some(stored.slice(1..))),
-            _ => self.read_large(key, &stored).map(Some),
+            _ => self.unpack(key, &stored).map(Some),
         }
     }
 
-    /// Reads a row that is stored in chunks. `stub` is the value under the key of the row. It contains only the length.
-    fn read_large(&self, key: &[u8], stub: &[u8]) -> io::Result<Bytes> {
-        let length = chunked_length(stub)?.ok_or_else(|| corrupt("row"))?;
+    /// Reads a row that is compressed or stored in chunks. `stored` is the value under the key of the row.
+    fn unpack(&self, key: &[u8], stored: &[u8]) -> io::Result<Bytes> {
+        if let [COMPRESSED, low, high, block @ ..] = stored {
+            let value =
+                lz4_flex::block::decompress(block, u16::from_le_bytes([*low, *high]).into());
+            return value.map(Bytes::from).map_err(|_| corrupt("row"));
+        }
+        let length = chunked_length(stored)?.ok_or_else(|| corrupt("row"))?;
         read_chunks(&*self.engine, self.space, length, |n| keys::row_chunk(key, n))
     }
 
@@ -316,23 +347,32 @@ impl StateRows {
         visit: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>,
     ) -> io::Result<()> {
         self.engine.scan(self.space, from, to, &mut |key, stored| {
-            let key = &key[1..];
-            Ok(match stored {
-                [INLINE, value @ ..] => visit(key, value),
-                _ => visit(key, &self.read_large(key, stored)?),
-            })
+            self.visit_stored(&key[1..], stored, visit)
         })
+    }
+
+    fn visit_stored(
+        &self,
+        key: &[u8],
+        stored: &[u8],
+        visit: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>,
+    ) -> io::Result<ControlFlow<()>> {
+        Ok(match stored {
+            [INLINE, value @ ..] => visit(key, value),
+            _ => visit(key, &self.unpack(key, stored)?),
+        })
+    }
+
+    fn report_unless_closed(&self, verb: &str, error: &io::Error) {
+        if error.kind() != io::ErrorKind::BrokenPipe {
+            self.fault.report(&format!("cannot {verb} state rows: {error}"));
+        }
     }
 
     /// Reports a read error as a storage fault, because a state machine cannot handle read errors. If the engine is
     /// closed, returns no rows and reports no fault.
     fn report_fault<T: Default>(&self, result: io::Result<T>) -> T {
-        result.unwrap_or_else(|error| {
-            if error.kind() != io::ErrorKind::BrokenPipe {
-                self.fault.report(&format!("cannot read state rows: {error}"));
-            }
-            T::default()
-        })
+        result.inspect_err(|error| self.report_unless_closed("read", error)).unwrap_or_default()
     }
 }
 
@@ -340,7 +380,7 @@ impl StateRows {
 /// the value under the key of the row.
 fn chunked_length(stored: &[u8]) -> io::Result<Option<u32>> {
     match stored {
-        [INLINE, ..] => Ok(None),
+        [INLINE | COMPRESSED, ..] => Ok(None),
         [CHUNKED, length @ ..] => {
             let length = length.try_into().map_err(|_| corrupt("row"))?;
             Ok(Some(u32::from_le_bytes(length)))
@@ -354,7 +394,7 @@ fn chunked_length(stored: &[u8]) -> io::Result<Option<u32>> {
 fn push_row(batch: &mut WriteBatch, key: &[u8], value: Option<&Bytes>) -> u32 {
     let (stored, chunks) = match value {
         None => (None, 0),
-        Some(value) if value.len() <= INLINE_LIMIT => (Some([&[INLINE], &value[..]].concat()), 0),
+        Some(value) if value.len() <= INLINE_LIMIT => (Some(pack_inline(value)), 0),
         Some(value) => {
             push_chunks(batch, value, |n| keys::row_chunk(key, n));
             let length = (value.len() as u32).to_le_bytes();
@@ -365,23 +405,78 @@ fn push_row(batch: &mut WriteBatch, key: &[u8], value: Option<&Bytes>) -> u32 {
     chunks
 }
 
+/// Encodes a value that needs no chunks. The value is compressed if that saves an eighth of its size.
+fn pack_inline(value: &[u8]) -> Vec<u8> {
+    if value.len() >= MIN_COMPRESSED_BYTES {
+        let block = lz4_flex::block::compress(value);
+        if block.len() <= value.len() / 8 * 7 {
+            return [&[COMPRESSED][..], &(value.len() as u16).to_le_bytes(), &block].concat();
+        }
+    }
+    [&[INLINE], value].concat()
+}
+
 /// A view of the stored rows, merged with the buffered changes.
 struct BufferedRows<'a> {
     rows: &'a StateRows,
     buffer: &'a WriteBuffer,
 }
 
+impl BufferedRows<'_> {
+    /// Scans the rows in the engine, unless an earlier scan has shown that the range is empty.
+    fn scan_stored(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        visit: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>,
+    ) -> io::Result<()> {
+        let (rows, read_cache) = (self.rows, &self.buffer.read_cache);
+        if read_cache.lock().end_of_empty_range(from).is_some_and(|end| to <= end) {
+            return Ok(());
+        }
+        // The scan looks one row beyond `to`, because that row ends the empty range.
+        let mut first = None;
+        rows.engine.scan(
+            rows.space,
+            &keys::row(from),
+            &[keys::ROW_CHUNK],
+            &mut |key, stored| {
+                let key = &key[1..];
+                first.get_or_insert_with(|| key.to_vec());
+                if key >= to {
+                    return Ok(ControlFlow::Break(()));
+                }
+                // The buffer replaces this row, and a concurrent flush may be deleting its chunks.
+                if stored.first() == Some(&CHUNKED) && self.buffer.changes.contains_key(key) {
+                    return Ok(ControlFlow::Continue(()));
+                }
+                rows.visit_stored(key, stored, visit)
+            },
+        )?;
+        let end = first.as_deref().unwrap_or(&[0xff]);
+        if to <= end {
+            read_cache.lock().add_empty_range(from, end);
+        }
+        Ok(())
+    }
+}
+
 impl Rows for BufferedRows<'_> {
     fn get(&self, key: &[u8]) -> Option<Bytes> {
-        match self.buffer.changes.get(key) {
-            Some(value) => value.clone(),
-            None => self.rows.report_fault(self.rows.get_stored(key)),
+        let WriteBuffer { changes, read_cache, .. } = self.buffer;
+        if let Some(value) = changes.get(key).cloned().or_else(|| read_cache.lock().get(key)) {
+            return value;
         }
+        self.rows.report_fault(self.rows.get_stored(key).inspect(|value| {
+            if value.as_ref().is_none_or(|value| value.len() <= INLINE_LIMIT) {
+                read_cache.lock().add_value(key, value.clone());
+            }
+        }))
     }
 
     fn scan(&self, from: &[u8], to: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>) {
         scan_under(&self.buffer.changes, from, to, visit, |visit| {
-            self.rows.report_fault(self.rows.scan_stored(&keys::row(from), &keys::row(to), visit));
+            self.rows.report_fault(self.scan_stored(from, to, visit));
         });
     }
 }

@@ -4,9 +4,6 @@
 //! the queued jobs up to a size limit, writes them, and syncs the disk once. Then it calls the completion function of
 //! each job, in order. During the sync, new jobs collect in the queue. The flusher has no timer.
 //!
-//! After a crash, only the first writes of a round may be on disk. Their order makes this safe: the chunks of a log
-//! entry come before its record, and a purge position comes before the deletion of the purged entries.
-//!
 //! The first job in an empty queue wakes the flusher thread. On a busy machine, the thread could then run before other
 //! tasks have added their jobs, and each job would get its own sync. So if the last round had more than one job, the
 //! thread yields once before it takes the jobs. This saves almost half of all syncs on a busy cluster and costs nothing
@@ -19,8 +16,7 @@
 //! ends the process. A failed sync is never repeated: the kernel may have dropped the unwritten pages, and a second
 //! sync would then acknowledge data that is not on disk.
 //!
-//! A round that takes longer than [`ROUND_TIMEOUT`] is also a fault. There are open reports about deadlocks in sled,
-//! and a restarted node is better than a blocked one.
+//! A round that takes longer than [`ROUND_TIMEOUT`] is also a fault. A restarted node is better than a blocked one.
 //!
 //! If the engine keeps its data in memory, no sync is necessary. Then each job runs on the thread of its caller.
 
@@ -36,7 +32,9 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 use super::log_ends::LogEnds;
 use super::record::LogPosition;
 use crate::metrics;
-use crate::store::{FaultHook, KeySpace, KeyValueEngine, WriteBatch, delete_keys, keys};
+use crate::store::{
+    FaultHook, KeySpace, KeyValueEngine, WriteBatch, delete_keys, keys, run_watched,
+};
 
 /// A flush round takes no more jobs when its values have this total size in bytes.
 const ROUND_BYTES: usize = 1 << 20;
@@ -153,9 +151,16 @@ impl Flusher {
         receiver.await.unwrap_or_else(|_| Err(io::Error::other("the flusher has stopped")))
     }
 
-    /// Waits until all earlier writes are durable, in all key spaces.
+    /// Waits until all earlier writes are durable, in all key spaces. Another thread syncs the rows, so that commits do
+    /// not wait for the database.
     pub(crate) async fn sync(&self) -> io::Result<()> {
-        self.write(WriteBatch::new()).await
+        self.write(WriteBatch::new()).await?;
+        let engine = Arc::clone(&self.shared.engine);
+        run_watched(move || engine.sync_rows()).await?.inspect_err(|error| {
+            if !self.shared.queue.lock().closed {
+                self.shared.fail(&format!("cannot sync the rows: {error}"));
+            }
+        })
     }
 
     /// Adds a value to the next flush round. This call itself starts no round. An engine in memory ignores the value,
@@ -216,7 +221,12 @@ impl Shared {
                 }
                 jobs.push(job);
             }
-            let deferred = std::mem::take(&mut queue.deferred);
+            // A committed position must not overtake the truncation or the entries that it follows.
+            let deferred = if queue.jobs.is_empty() {
+                std::mem::take(&mut queue.deferred)
+            } else {
+                WriteBatch::new()
+            };
             queue.round_started = Some(Instant::now());
             drop(queue);
             had_several_jobs = jobs.len() > 1;
@@ -224,8 +234,8 @@ impl Shared {
                 return;
             }
         }
-        if let Err(error) = self.engine.sync() {
-            self.fail(&format!("cannot sync the log while the node stops: {error}"));
+        if let Err(error) = self.engine.sync().and_then(|()| self.engine.sync_rows()) {
+            self.fail(&format!("cannot sync the data folder while the node stops: {error}"));
         }
     }
 
@@ -265,7 +275,7 @@ impl Shared {
                 LogWrite::Truncate { group, from } => {
                     // A truncation deletes the keys that it finds in the store. So the appends before it must be
                     // written first.
-                    engine.write_in_order(KeySpace::Log, std::mem::take(&mut batch))?;
+                    engine.write(KeySpace::Log, std::mem::take(&mut batch))?;
                     log_ends.retain(|(appended, _)| *appended != group);
                     self.log_ends.lock().forget(group)?;
                     let mut deletions = WriteBatch::new();
@@ -287,7 +297,7 @@ impl Shared {
             }
         }
         let (records, bytes) = (batch.len(), value_bytes(&batch));
-        engine.write_in_order(KeySpace::Log, batch)?;
+        engine.write(KeySpace::Log, batch)?;
         self.delete_purged_entries(&mut purged)?;
         if needs_sync {
             let started = Instant::now();
@@ -313,7 +323,7 @@ impl Shared {
             if let Some(index) = deletions.last().and_then(|(key, _)| keys::index_of_record(key)) {
                 entries.start = index + 1;
             }
-            engine.write_in_order(KeySpace::Log, deletions)?;
+            engine.write(KeySpace::Log, deletions)?;
             if !is_complete {
                 return Ok(());
             }

@@ -1,0 +1,72 @@
+//! Limits the bytes in the log of a group. openraft limits only the number of entries, and an entry can have megabytes.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use openraft::async_runtime::Instant as _;
+use openraft::async_runtime::watch::WatchReceiver as _;
+use openraft::{Raft, RaftMetrics};
+
+use super::state_machine::{ReplicatedState, SharedGroupState};
+use super::types::TypeConfig;
+use crate::machine::StateMachine;
+
+/// A group creates a compaction point whenever it has applied this many bytes of log entries.
+pub(super) const PURGE_STEP_BYTES: usize = 2 << 20;
+
+/// A group with several members keeps the entries of this many steps, so that a follower can catch up from the log.
+const KEPT_STEPS: usize = 32;
+
+/// If a compaction point takes longer, the next step purges its entries.
+const COMPACTION_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A follower counts as connected for this time after its last answer. It may be silent while it installs a snapshot.
+const FOLLOWER_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// Purges the log while it grows. Returns when the group has stopped.
+pub(super) async fn purge_by_size<M: StateMachine>(
+    raft: Raft<TypeConfig, ReplicatedState<M>>,
+    shared: Arc<SharedGroupState>,
+) {
+    let (mut points, mut requested) = (VecDeque::new(), None);
+    loop {
+        shared.log_has_grown.notified().await;
+        let metrics = raft.metrics().borrow_watched().clone();
+        let before = metrics.snapshot;
+        // openraft postpones a purge while it sends the entries, and must not get another request in that time.
+        if metrics.purged < requested || is_follower_catching_up(&metrics) {
+            continue;
+        }
+        if raft.trigger().snapshot().await.is_err() {
+            return;
+        }
+        let has_new_point = |metrics: &RaftMetrics<TypeConfig>| metrics.snapshot > before;
+        let metrics =
+            raft.wait(Some(COMPACTION_TIMEOUT)).metrics(has_new_point, "compaction point").await;
+        points.extend(metrics.map_or(before, |metrics| metrics.snapshot));
+        let kept = if shared.is_only_member.load(Ordering::Acquire) { 0 } else { KEPT_STEPS };
+        let obsolete = points.drain(..points.len().saturating_sub(kept)).next_back();
+        requested = requested.max(obsolete);
+        if let Some(point) = obsolete
+            && raft.trigger().purge_log(point.index()).await.is_err()
+        {
+            return;
+        }
+    }
+}
+
+/// Whether a connected follower is behind the last compaction point. A purge could then force this follower to receive
+/// one snapshot after the other.
+fn is_follower_catching_up(metrics: &RaftMetrics<TypeConfig>) -> bool {
+    let is_connected = |node| {
+        let answered = metrics.heartbeat.as_ref().and_then(|times| *times.get(node)?);
+        answered.is_some_and(|time| time.into_inner().elapsed() < FOLLOWER_TIMEOUT)
+    };
+    metrics
+        .replication
+        .iter()
+        .flatten()
+        .any(|(node, matched)| *matched < metrics.snapshot && is_connected(node))
+}

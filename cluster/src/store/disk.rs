@@ -1,0 +1,140 @@
+//! The storage engine on disk: the Raft logs are in a [`SegmentLog`], and the state rows are in sled.
+
+use std::io;
+use std::ops::{ControlFlow, Range};
+use std::path::Path;
+
+use bytes::Bytes;
+
+use super::segments::{SEGMENT_BYTES, SegmentLog};
+use super::sled::SledEngine;
+use super::state::erase::erase_range;
+use super::{KeySpace, KeyValueEngine, RowVisitor, WriteBatch, keys, with_remedy};
+
+/// Name of the folder that contains the database.
+pub(crate) const DATABASE_FOLDER: &str = "sled";
+/// Name of the folder that contains the Raft logs.
+pub(crate) const LOG_FOLDER: &str = "log";
+
+/// The copy of an old log syncs after this number of keys, to limit its memory.
+const KEYS_PER_SYNC: usize = 1024;
+
+/// A [`KeyValueEngine`] that stores its data in the data folder of a node.
+pub(crate) struct DiskEngine {
+    log: SegmentLog,
+    database: SledEngine,
+}
+
+impl DiskEngine {
+    /// Creates the log files of a data folder. Older versions stored the Raft logs in the database, so this function
+    /// copies those logs. The database keeps them until [`DiskEngine::delete_old_log`], so a start can repeat the copy.
+    pub(crate) fn create(folder: &Path, groups: u32, cache_bytes: u64) -> io::Result<Self> {
+        let database = SledEngine::open(&folder.join(DATABASE_FOLDER), groups, cache_bytes)?;
+        let log = SegmentLog::create(&folder.join(LOG_FOLDER), SEGMENT_BYTES)?;
+        let mut copied = 0;
+        database.scan(KeySpace::Log, &[], keys::LOG_END, &mut |key, value| {
+            log.write(vec![(key.to_vec(), Some(value.to_vec()))])?;
+            copied += 1;
+            if copied % KEYS_PER_SYNC == 0 {
+                log.sync()?;
+            }
+            Ok(ControlFlow::Continue(()))
+        })?;
+        log.sync()?;
+        if copied > 0 {
+            tracing::info!(
+                records = copied,
+                "moved the Raft log from the database into its own files"
+            );
+        }
+        Ok(Self { log, database })
+    }
+
+    /// Opens a data folder that has log files.
+    pub(crate) fn open(folder: &Path, groups: u32, cache_bytes: u64) -> io::Result<Self> {
+        let log = SegmentLog::open(&folder.join(LOG_FOLDER))?;
+        Ok(Self {
+            log,
+            database: SledEngine::open(&folder.join(DATABASE_FOLDER), groups, cache_bytes)?,
+        })
+    }
+
+    /// Deletes the Raft logs that an older version has left in the database.
+    pub(crate) fn delete_old_log(&self) -> io::Result<()> {
+        erase_range(&self.database, KeySpace::Log, Vec::new()..keys::LOG_END.to_vec(), &|_| true)
+            .map(drop)
+    }
+
+    /// Opens the engine of a test, which has three groups.
+    #[cfg(test)]
+    pub(crate) fn for_test(folder: &Path) -> Self {
+        let open = if folder.join(LOG_FOLDER).exists() { Self::open } else { Self::create };
+        open(folder, 3, 8 << 20).unwrap()
+    }
+}
+
+impl KeyValueEngine for DiskEngine {
+    fn get(&self, space: KeySpace, key: &[u8]) -> io::Result<Option<Bytes>> {
+        match space {
+            KeySpace::Log => self.log.get(key),
+            KeySpace::State(_) => self.database.get(space, key),
+        }
+    }
+
+    fn scan(
+        &self,
+        space: KeySpace,
+        from: &[u8],
+        to: &[u8],
+        visit: RowVisitor<'_>,
+    ) -> io::Result<()> {
+        match space {
+            KeySpace::Log => self.log.scan(from, to, visit),
+            KeySpace::State(_) => self.database.scan(space, from, to, visit),
+        }
+    }
+
+    fn keys(
+        &self,
+        space: KeySpace,
+        range: &Range<Vec<u8>>,
+        limit: usize,
+    ) -> io::Result<Vec<Vec<u8>>> {
+        match space {
+            KeySpace::Log => self.log.keys(&range.start, &range.end, limit),
+            KeySpace::State(_) => self.database.keys(space, range, limit),
+        }
+    }
+
+    fn write(&self, space: KeySpace, batch: WriteBatch) -> io::Result<()> {
+        match space {
+            KeySpace::Log => self.log.write(batch),
+            KeySpace::State(_) => self.database.write(space, batch),
+        }
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.log.sync().map_err(with_remedy)
+    }
+
+    fn sync_rows(&self) -> io::Result<()> {
+        self.database.sync()
+    }
+
+    fn size_on_disk(&self) -> u64 {
+        self.database.size_on_disk() + self.log.size_on_disk().unwrap_or(0)
+    }
+
+    fn compact(&self, disk_is_short: bool) -> io::Result<()> {
+        self.database.compact(disk_is_short)
+    }
+
+    fn is_volatile(&self) -> bool {
+        false
+    }
+
+    fn close(&self) {
+        self.log.close();
+        self.database.close();
+    }
+}

@@ -1,0 +1,275 @@
+//! The files of the Raft log: a key-value store that only appends, so that a commit costs one write and one sync.
+//!
+//! A sync appends all new changes as one [`frame`] to the newest segment file. An [`index`] in memory finds the values.
+//! The [`manifest`] names the segments, and [`recovery`] reads them at the start.
+//!
+//! Raft deletes log entries in about the order in which it wrote them. So the oldest segment soon contains few current
+//! values, such as votes and the entries of idle groups. The log appends these values again and deletes the segment.
+//! It never deletes a newer segment first, because the deletions in that segment would be lost.
+
+mod frame;
+mod index;
+mod manifest;
+mod recovery;
+#[cfg(test)]
+mod tests;
+
+use std::fs::{self, File};
+use std::io;
+use std::ops::Range;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
+
+use self::frame::FrameBuilder;
+use self::index::{Index, Location};
+pub(crate) use self::manifest::missing_file;
+use self::manifest::{Manifest, segment_path};
+use self::recovery::SegmentEnd;
+use super::files::sync_dir;
+use super::{RowVisitor, WriteBatch, check_limits, closed, corrupt, keys};
+
+/// A segment is full when its frames have this size.
+pub(crate) const SEGMENT_BYTES: usize = 8 << 20;
+
+/// The log writes this many zeros ahead of its frames. A sync is faster if the file system allocates no blocks.
+const PREALLOCATION_BYTES: usize = 256 << 10;
+
+/// Number of keys that a scan copies while it holds the lock.
+const SCAN_KEYS: usize = 256;
+
+/// An ordered key-value store in append-only files. After a failed sync, all calls fail.
+pub(crate) struct SegmentLog {
+    /// `None` after the log was closed.
+    open: Mutex<Option<OpenLog>>,
+    /// Allows one sync at a time. Reads and writes continue while a sync waits for the disk.
+    syncing: Mutex<()>,
+}
+
+struct OpenLog {
+    folder: PathBuf,
+    manifest: Manifest,
+    index: Index,
+    newest: Arc<File>,
+    /// The older segment that was read last, and its number. The other segments use no file descriptor.
+    last_read: Option<(u64, File)>,
+    /// Offset of the next frame in the newest segment.
+    end: usize,
+    /// The blocks of the newest segment are allocated up to this offset.
+    allocated: usize,
+    /// The changes since the last sync.
+    next_frame: FrameBuilder,
+}
+
+impl SegmentLog {
+    /// Creates an empty log. Deletes everything that `folder` contained.
+    pub(crate) fn create(folder: &Path, segment_bytes: usize) -> io::Result<Self> {
+        if folder.exists() {
+            fs::remove_dir_all(folder)?;
+        }
+        fs::create_dir_all(folder)?;
+        create_newest_segment(folder, &Manifest::new(segment_bytes))?;
+        folder.parent().map_or(Ok(()), sync_dir)?;
+        Self::open(folder)
+    }
+
+    /// Opens an existing log. If the log is damaged, this function fails and changes nothing.
+    pub(crate) fn open(folder: &Path) -> io::Result<Self> {
+        let manifest = Manifest::read(folder)?;
+        let (mut index, mut end) = (Index::default(), SegmentEnd::default());
+        for number in manifest.first..=manifest.last {
+            end = recovery::read_segment(folder, &manifest, number, &mut index)?;
+        }
+        let newest =
+            File::options().read(true).write(true).open(segment_path(folder, manifest.last))?;
+        let SegmentEnd { last_frame, torn } = end;
+        // After a failed sync, Linux may keep the last frame in its cache and never write it. A new write repairs that.
+        newest.write_all_at(&last_frame, (torn.start - last_frame.len()) as u64)?;
+        write_zeros(&newest, torn.clone())?;
+        // A killed process may have written a frame or the manifest without a sync.
+        newest.sync_data()?;
+        sync_dir(folder)?;
+        // A crash may have interrupted the deletion of a segment.
+        let _ = fs::remove_file(segment_path(folder, manifest.first - 1));
+        let open = OpenLog {
+            folder: folder.to_owned(),
+            manifest,
+            index,
+            newest: Arc::new(newest),
+            last_read: None,
+            end: torn.start,
+            allocated: torn.end,
+            next_frame: FrameBuilder::default(),
+        };
+        Ok(Self { open: Mutex::new(Some(open)), syncing: Mutex::default() })
+    }
+
+    fn lock(&self) -> io::Result<MappedMutexGuard<'_, OpenLog>> {
+        MutexGuard::try_map(self.open.lock(), Option::as_mut).map_err(|_| closed())
+    }
+
+    pub(crate) fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
+        let mut log = self.lock()?;
+        log.index.get(key).map(|location| log.read(location)).transpose()
+    }
+
+    /// Returns the first keys with `from <= key < to`, and reads no file.
+    pub(crate) fn keys(&self, from: &[u8], to: &[u8], limit: usize) -> io::Result<Vec<Vec<u8>>> {
+        Ok(self.lock()?.index.keys(from, to, limit))
+    }
+
+    pub(crate) fn scan(&self, from: &[u8], to: &[u8], visit: RowVisitor<'_>) -> io::Result<()> {
+        let mut page = self.keys(from, to, SCAN_KEYS)?;
+        while let Some(last) = page.last() {
+            for key in &page {
+                if let Some(value) = self.get(key)?
+                    && visit(key, &value)?.is_break()
+                {
+                    return Ok(());
+                }
+            }
+            page = self.keys(&keys::next(last), to, SCAN_KEYS)?;
+        }
+        Ok(())
+    }
+
+    /// Adds changes to the next frame. Reads see them at once, and the next sync makes them durable.
+    pub(crate) fn write(&self, batch: WriteBatch) -> io::Result<()> {
+        check_limits(&batch)?;
+        let mut log = self.lock()?;
+        batch.into_iter().for_each(|(key, value)| log.push(key, value.as_deref()));
+        Ok(())
+    }
+
+    /// Makes all earlier writes durable. Also deletes the oldest segment if most of its values are obsolete.
+    pub(crate) fn sync(&self) -> io::Result<()> {
+        let _syncing = self.syncing.lock();
+        self.write_and_sync().inspect_err(|_| *self.open.lock() = None)
+    }
+
+    fn write_and_sync(&self) -> io::Result<()> {
+        let mut log = self.lock()?;
+        let deletes_oldest = log.should_delete_oldest();
+        if deletes_oldest {
+            log.copy_oldest()?;
+        }
+        if !log.next_frame.is_empty() {
+            log.write_frame()?;
+            if log.end >= log.manifest.segment_bytes {
+                log.begin_segment()?;
+            } else {
+                let file = Arc::clone(&log.newest);
+                drop(log);
+                file.sync_data()?;
+                log = self.lock()?;
+            }
+        }
+        if deletes_oldest { log.delete_oldest() } else { Ok(()) }
+    }
+
+    pub(crate) fn size_on_disk(&self) -> io::Result<u64> {
+        let folder = self.lock()?.folder.clone();
+        let files = fs::read_dir(folder)?.filter_map(|file| file.ok()?.metadata().ok());
+        Ok(files.map(|file| file.blocks() * 512).sum())
+    }
+
+    /// Closes the files. Writes since the last sync are lost.
+    pub(crate) fn close(&self) {
+        let _syncing = self.syncing.lock();
+        *self.open.lock() = None;
+    }
+}
+
+impl OpenLog {
+    fn push(&mut self, key: Vec<u8>, value: Option<&[u8]>) {
+        let position = self.next_frame.push(&key, value).zip(value);
+        let location = position
+            .map(|(at, value)| Location::of(value, self.manifest.last, self.end + at.start));
+        self.index.set(key, location);
+    }
+
+    fn read(&mut self, location: Location) -> io::Result<Bytes> {
+        let Location { segment, offset, length, crc } = location;
+        let mut value = vec![0; length.into()];
+        if segment != self.manifest.last {
+            let file = match self.last_read.take() {
+                Some((number, file)) if number == segment => file,
+                _ => File::open(segment_path(&self.folder, segment))?,
+            };
+            file.read_exact_at(&mut value, offset as u64)?;
+            self.last_read = Some((segment, file));
+        } else if offset <= self.end {
+            self.newest.read_exact_at(&mut value, offset as u64)?;
+        } else {
+            value.copy_from_slice(&self.next_frame.bytes()[offset - self.end..][..length.into()]);
+        }
+        if crc32fast::hash(&value) == crc { Ok(value.into()) } else { Err(corrupt("log record")) }
+    }
+
+    fn write_frame(&mut self) -> io::Result<()> {
+        let tag = self.manifest.tag(self.manifest.last, self.end);
+        let frame = std::mem::take(&mut self.next_frame).finish(tag);
+        self.newest.write_all_at(&frame, self.end as u64)?;
+        self.end += frame.len();
+        if self.end > self.allocated {
+            self.allocated =
+                self.end.next_multiple_of(PREALLOCATION_BYTES).min(self.manifest.segment_bytes);
+            write_zeros(&self.newest, self.end..self.allocated)?;
+        }
+        Ok(())
+    }
+
+    /// Syncs the full segment, ends it with an empty frame, and continues in a new segment.
+    fn begin_segment(&mut self) -> io::Result<()> {
+        self.newest.sync_data()?;
+        self.write_frame()?;
+        self.newest.sync_data()?;
+        self.manifest.last += 1;
+        self.newest = Arc::new(create_newest_segment(&self.folder, &self.manifest)?);
+        (self.end, self.allocated) = (0, 0);
+        Ok(())
+    }
+
+    /// The oldest segment is deleted if the copy of its values is cheap. A segment with many current values is deleted
+    /// only if more than half of all full segments is obsolete. This rule bounds the size of the log.
+    fn should_delete_oldest(&self) -> bool {
+        let Manifest { first, last, segment_bytes, .. } = self.manifest;
+        let full = (last - first) as usize;
+        (full > 0 && self.index.live_bytes_in(first) < segment_bytes / 32)
+            || (full > 2 && self.index.live_bytes_before(last) < full * segment_bytes / 2)
+    }
+
+    fn copy_oldest(&mut self) -> io::Result<()> {
+        for (key, location) in self.index.values_in(self.manifest.first) {
+            let value = self.read(location)?;
+            self.push(key, Some(&value));
+        }
+        Ok(())
+    }
+
+    fn delete_oldest(&mut self) -> io::Result<()> {
+        self.last_read = None;
+        self.manifest.first += 1;
+        self.manifest.write(&self.folder)?;
+        fs::remove_file(segment_path(&self.folder, self.manifest.first - 1))
+    }
+}
+
+/// Creates the last segment of `manifest`, and then stores the manifest.
+fn create_newest_segment(folder: &Path, manifest: &Manifest) -> io::Result<File> {
+    let path = segment_path(folder, manifest.last);
+    let file = File::options().read(true).write(true).create(true).truncate(true).open(path)?;
+    // The file has its full length from the beginning, so that a start recognizes a shortened file.
+    file.set_len(manifest.segment_bytes as u64)?;
+    file.sync_all()?;
+    sync_dir(folder)?;
+    manifest.write(folder)?;
+    Ok(file)
+}
+
+fn write_zeros(file: &File, range: Range<usize>) -> io::Result<()> {
+    file.write_all_at(&vec![0; range.len()], range.start as u64)
+}
