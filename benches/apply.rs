@@ -66,7 +66,8 @@ impl Partition {
     /// Completes a turn that schedules an activity, and then the activity.
     fn step(&mut self, id: i32) {
         let at = InstanceKey::new(1, "a");
-        let turn = read::turn(&self.rows, &at, self.sequence as i64, NO_LIMIT, None);
+        let turn =
+            read::turn(&self.rows, &at, self.sequence as i64, NO_LIMIT, read::TurnEvents::Inbox);
         let Some(Ok(turn)) = turn else { return };
         let generation = turn.id.generation;
         let schedule = wire::ScheduleTaskAction {
@@ -87,6 +88,7 @@ impl Partition {
             result: Some("x".repeat(100).into()),
             failure: None,
             run_micros: None,
+            time: None,
         }));
     }
 }

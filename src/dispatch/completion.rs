@@ -12,6 +12,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use durahub_cluster::Error;
 use durahub_proto::wire;
 use durahub_proto::wire::operation_action::OperationActionType;
@@ -112,14 +113,19 @@ impl CompletionHandler {
     pub(crate) async fn commit_turn(
         &self,
         hub: u32,
-        response: wire::OrchestratorResponse,
+        response: Box<wire::OrchestratorResponse>,
     ) -> Result<(), CompletionError> {
         let target = self.find_target(hub, &response.completion_token, &response.instance_id, None);
         let Some(target) = target.await? else { return Ok(()) };
         let LeasedWork::Turn(turn) = &target.work else { return Ok(()) };
-        let turn = turn.clone();
+        let mut turn = turn.clone();
+        // A worker can forge a token. Older replicas would ignore the field and diverge.
+        if !self.of(hub, &turn.instance).all_nodes_know(TurnId::SPECULATION_COMMAND_SET) {
+            turn.expected_event = None;
+        }
+
         if is_partial(&response) {
-            return self.store_turn_part(&target, turn, response).await;
+            return Box::pin(self.store_turn_part(&target, turn, *response)).await;
         }
         if response.requires_history && response.actions.is_empty() {
             // The worker has lost the history of the turn, so it has not executed the turn. The turn is sent again
@@ -132,12 +138,12 @@ impl CompletionHandler {
             _ => {
                 let queues = &self.dispatcher.queues;
                 let parts = queues.with_hub(hub, |hub| hub.parts(&target.key, target.lease));
-                let Some(whole) = parts.assemble(response) else {
+                let Some(whole) = parts.assemble(*response) else {
                     target.check_queue_complete()?;
                     self.redeliver_incomplete(guard);
                     return Ok(());
                 };
-                whole
+                Box::new(whole)
             }
         };
         let rules = self.policy.get();
@@ -167,7 +173,7 @@ impl CompletionHandler {
     pub(crate) async fn commit_activity(
         &self,
         hub: u32,
-        response: wire::ActivityResponse,
+        response: Box<wire::ActivityResponse>,
     ) -> Result<(), CompletionError> {
         let task = Some(response.task_id);
         let target = self.find_target(hub, &response.completion_token, &response.instance_id, task);
@@ -177,8 +183,13 @@ impl CompletionHandler {
         let limits = self.policy.get().limits;
         let (result, failure) = limits.limit_result(response.result, response.failure_details);
         let (task, run_micros) = (activity.task.clone(), self.run_micros(&target));
-        let command =
-            Command::CompleteActivity(CompleteActivity { task, result, failure, run_micros });
+        let command = Command::CompleteActivity(CompleteActivity {
+            task,
+            result,
+            failure,
+            run_micros,
+            time: None,
+        });
         self.commit(guard, command).await
     }
 
@@ -202,7 +213,7 @@ impl CompletionHandler {
     pub(crate) async fn commit_batch(
         &self,
         hub: u32,
-        mut result: wire::EntityBatchResult,
+        mut result: Box<wire::EntityBatchResult>,
     ) -> Result<(), CompletionError> {
         // The result contains no instance id. Only the token identifies the batch (R3.45).
         let target = self.find_leased_work(hub, &result.completion_token).await?;
@@ -460,17 +471,42 @@ impl CompletionHandler {
         self.dispatcher.partitions.of(hub, instance)
     }
 
-    async fn commit(
+    /// This function is not `async`, because the futures of all callers would then contain the large command.
+    fn commit(
         &self,
-        mut guard: LeaseGuard<'_>,
-        command: Command,
-    ) -> Result<(), CompletionError> {
-        let CompletionTarget { hub, key, lease, .. } = guard.target;
+        guard: LeaseGuard<'_>,
+        mut command: Command,
+    ) -> impl Future<Output = Result<(), CompletionError>> {
+        let CompletionTarget { hub, key, is_known, .. } = guard.target;
         self.unknown_names.check(&self.dispatcher, *hub, key, &command);
         let arrived = self.dispatcher.clock.now();
-        let command = command.into_bytes_with_limits(&self.policy.get().limits.engine);
         let partition = self.of(*hub, key.instance());
-        let reply = partition.propose_as_leader(command).await.inspect_err(|error| {
+        let next_turn = match &mut command {
+            Command::CompleteActivity(result) if *is_known => {
+                self.dispatcher.lease_next_turn(partition, result)
+            }
+            _ => None,
+        };
+        let command = command.into_bytes_with_limits(&self.policy.get().limits.engine);
+        async move {
+            let reply = match next_turn {
+                Some(turn) => self.dispatcher.propose_and_send(partition, command, turn).await,
+                None => partition.propose_as_leader(command).await,
+            };
+            self.end_commit(guard, partition, arrived, reply)
+        }
+    }
+
+    /// Ends the lease according to the reply of the partition. `arrived` is the time at which the completion arrived.
+    fn end_commit(
+        &self,
+        mut guard: LeaseGuard<'_>,
+        partition: &Partition,
+        arrived: i64,
+        reply: Result<Bytes, Error>,
+    ) -> Result<(), CompletionError> {
+        let CompletionTarget { hub, key, lease, .. } = guard.target;
+        let reply = reply.inspect_err(|error| {
             let may_be_committed =
                 matches!(error, Error::NotLeader { .. } | Error::Unavailable(_) | Error::Stopping);
             if may_be_committed && !partition.is_only_member() {

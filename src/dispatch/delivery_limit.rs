@@ -103,5 +103,6 @@ fn lost_delivery(view: &dyn View, hub: u32, key: &WorkKey, limit: u32) -> Option
         result: None,
         failure: Some(failure),
         run_micros: None,
+        time: None,
     }))
 }

@@ -1,7 +1,7 @@
 //! Sends ready work items to worker streams, and ends expired leases.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use durahub_proto::peer::{LeaderItem, leader_item};
@@ -19,6 +19,7 @@ use super::token::CompletionToken;
 use super::work_item::{ItemOptions, TooLargeItem, read_work_item};
 use super::work_queues::WorkQueues;
 use crate::clock::Clock;
+use crate::engine::read::{ExpectedEvent, TurnEvents};
 use crate::engine::state::entity_name;
 use crate::engine::{ActionKey, Effect, FilterKey, InstanceKey, read};
 use crate::partition::Partitions;
@@ -43,6 +44,8 @@ pub(crate) struct Dispatcher {
     /// Records tracing spans of work items if a collector is configured.
     pub(super) spans: SpanRecorder,
     pub(super) watchers: InstanceWatchers,
+    /// Number of work items that this node has sent since its start.
+    pub(crate) sent_items: AtomicU64,
     /// Whether the node is being drained. It then sends no more work items.
     pub(super) paused: AtomicBool,
     /// Whether the node is short of disk space or memory. It then sends no work items and fires no timers.
@@ -53,6 +56,10 @@ impl Dispatcher {
     /// Sends no more work items, because the node is being drained.
     pub(super) fn pause(&self) {
         self.paused.store(true, Ordering::Release);
+    }
+
+    pub(super) fn is_paused(&self) -> bool {
+        self.paused.load(Ordering::Acquire) || *self.halted.borrow()
     }
 
     /// Stops or resumes the dispatch of work items and the firing of timers, for all partitions that this node leads.
@@ -161,13 +168,12 @@ impl Dispatcher {
     /// Sends ready items of a task hub until no worker can accept another one. Then the function reports to the
     /// gateways how much credit this node needs or returns. Credit is the right to send items to a worker.
     pub(crate) fn dispatch_ready(self: &Arc<Self>, hub: u32) {
-        let is_paused = || self.paused.load(Ordering::Acquire) || *self.halted.borrow();
         loop {
-            let paused = is_paused();
+            let paused = self.is_paused();
             if !paused {
                 let (id, now) = (self.queues.next_id(), self.clock.now());
                 if let Some(assignment) = self.queues.with_hub(hub, |hub| hub.assign(now, id)) {
-                    self.send_item(hub, assignment);
+                    self.send_item(hub, assignment, None);
                     continue;
                 }
             }
@@ -181,13 +187,18 @@ impl Dispatcher {
             });
             // Repeat if credit notices were sent, because the local gateway may have granted new credit in response.
             // Also repeat if the dispatcher was paused or resumed in the meantime.
-            if is_settled && paused == is_paused() {
+            if is_settled && paused == self.is_paused() {
                 return;
             }
         }
     }
 
-    fn send_item(self: &Arc<Self>, hub: u32, to: Assignment) {
+    pub(super) fn send_item(
+        self: &Arc<Self>,
+        hub: u32,
+        to: Assignment,
+        expected: Option<&ExpectedEvent>,
+    ) {
         let Assignment { key, stream, lease, .. } = &to;
         let partition = self.partitions.of(hub, key.instance());
         if self.terms.is_transferring(partition) {
@@ -198,7 +209,11 @@ impl Dispatcher {
             now,
             limit: self.item_bytes,
             stream_history_above: to.streams_history.then_some(self.stream_history_above),
-            turn: to.turn.as_ref(),
+            turn: match (expected, &to.turn) {
+                (Some(expected), _) => TurnEvents::Expected(expected),
+                (None, Some(again)) => TurnEvents::Again(again),
+                (None, None) => TurnEvents::Inbox,
+            },
         };
         match partition.read_stale(|rows| read_work_item(rows, hub, key, options)) {
             Some(Ok((work, request))) => {
@@ -233,6 +248,7 @@ impl Dispatcher {
                     None => false,
                 };
                 if is_sent {
+                    self.sent_items.fetch_add(1, Ordering::Relaxed);
                     let meter = self.metrics.for_hub(hub);
                     meter.recent.lock().record_wait(now, now.saturating_sub(to.since));
                     let meter = &meter.kinds[key.kind() as usize];

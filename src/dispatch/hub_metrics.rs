@@ -5,12 +5,12 @@
 //! Metric labels contain the names of task hubs. The node sets a function that finds these names
 //! ([`HubMetrics::set_name_lookup`]).
 
-use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use durahub_proto::peer::Sample;
 use durahub_proto::wire::OrchestrationStatus;
+use foldhash::HashMap;
 use metrics::{Counter, Gauge, Histogram, counter, gauge, histogram};
 use parking_lot::{Mutex, RwLock};
 

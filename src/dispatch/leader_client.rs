@@ -22,7 +22,7 @@ use prost::Message as _;
 
 use super::completion::CompletionError;
 use super::leader_request::LeaderRequest;
-use super::leader_service::{DONE, LeaderService, WAIT_TIMEOUT, run_detached};
+use super::leader_service::{DONE, LeaderService, WAIT_TIMEOUT, run_to_end};
 use super::queue::WorkKind;
 use super::worker_sdk::{restore_activity_token, restore_turn_token};
 use crate::engine::InstanceKey;
@@ -47,14 +47,14 @@ impl LeaderClient {
     ///
     /// # Errors
     /// If the partition cannot be reached, or if its leader has no memory left for parts of completions.
-    pub(crate) async fn complete_turn(
+    pub(crate) fn complete_turn(
         self: &Arc<Self>,
         hub: u32,
         mut response: wire::OrchestratorResponse,
         permit: impl Send + 'static,
-    ) -> Result<(), CompletionError> {
+    ) -> impl Future<Output = Result<(), CompletionError>> {
         restore_turn_token(&mut response);
-        self.complete(hub, LeaderRequest::Turn(response), permit).await
+        self.complete(hub, LeaderRequest::Turn(Box::new(response)), permit)
     }
 
     /// Commits the result of an activity. Returns when the commit is durable, or at once if the completion is outdated.
@@ -62,14 +62,14 @@ impl LeaderClient {
     ///
     /// # Errors
     /// If the partition cannot be reached.
-    pub(crate) async fn complete_activity(
+    pub(crate) fn complete_activity(
         self: &Arc<Self>,
         hub: u32,
         mut response: wire::ActivityResponse,
         permit: impl Send + 'static,
-    ) -> Result<(), CompletionError> {
+    ) -> impl Future<Output = Result<(), CompletionError>> {
         restore_activity_token(&mut response);
-        self.complete(hub, LeaderRequest::Activity(response), permit).await
+        self.complete(hub, LeaderRequest::Activity(Box::new(response)), permit)
     }
 
     /// Commits a batch of entity operations. Returns when the commit is durable, or at once if the completion is
@@ -78,26 +78,29 @@ impl LeaderClient {
     ///
     /// # Errors
     /// If the partition cannot be reached.
-    pub(crate) async fn complete_batch(
+    pub(crate) fn complete_batch(
         self: &Arc<Self>,
         hub: u32,
         result: wire::EntityBatchResult,
         permit: impl Send + 'static,
-    ) -> Result<(), CompletionError> {
-        self.complete(hub, LeaderRequest::Batch(result), permit).await
+    ) -> impl Future<Output = Result<(), CompletionError>> {
+        self.complete(hub, LeaderRequest::Batch(Box::new(result)), permit)
     }
 
     /// Sends a completion to the leader, even if the caller disconnects in the meantime. Otherwise the completion could
     /// be lost, and the worker would keep the lease of an item that it has already completed. If no leader is found,
     /// the lease ends after a time limit (`HubQueue::release_claim`).
-    async fn complete(
+    fn complete(
         self: &Arc<Self>,
         hub: u32,
         request: LeaderRequest,
         permit: impl Send + 'static,
-    ) -> Result<(), CompletionError> {
+    ) -> impl Future<Output = Result<(), CompletionError>> {
         let client = self.clone();
-        run_detached(permit, async move { client.send(hub, request).await.map(drop) }).await
+        run_to_end(async move {
+            let _permit = permit;
+            client.send(hub, request).await.map(drop)
+        })
     }
 
     /// Returns an item to the queue of its leader after the worker has abandoned it. The item is sent again after a

@@ -13,11 +13,11 @@ use super::token::CompletionToken;
 #[derive(Clone)]
 pub(super) enum LeaderRequest {
     /// A worker has completed a turn.
-    Turn(wire::OrchestratorResponse),
+    Turn(Box<wire::OrchestratorResponse>),
     /// A worker has completed an activity.
-    Activity(wire::ActivityResponse),
+    Activity(Box<wire::ActivityResponse>),
     /// A worker has completed a batch of entity operations.
-    Batch(wire::EntityBatchResult),
+    Batch(Box<wire::EntityBatchResult>),
     /// A worker returns a work item without a result.
     Abandon(Abandon),
     /// Asks for the size of the work item that a worker processes for an instance.

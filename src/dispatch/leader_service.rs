@@ -3,7 +3,9 @@
 //! [`super::leader_client`] sends these requests. It also uses this module if the leader is on its own node.
 
 use std::future::Future;
+use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,6 +18,7 @@ use durahub_proto::peer::{
 };
 use futures::future::BoxFuture;
 use prost::Message as _;
+use tokio::runtime::Handle;
 
 use super::completion::{CompletionError, CompletionHandler};
 use super::dispatcher::Dispatcher;
@@ -94,7 +97,8 @@ impl LeaderService {
             LeaderRequest::Wait(WaitFor { instance, completed, known }) => {
                 let wanted =
                     if completed { WaitCondition::Completed } else { WaitCondition::Started };
-                self.wait_for_instance(InstanceKey::new(hub, instance), wanted, known).await?;
+                Box::pin(self.wait_for_instance(InstanceKey::new(hub, instance), wanted, known))
+                    .await?;
             }
         }
         Ok(DONE)
@@ -171,12 +175,11 @@ impl ApplicationHandler for PeerHandler {
             let Ask { hub, about } = Ask::decode(request).map_err(|error| error.to_string())?;
             let about = about.ok_or("this version does not know this kind of request")?;
             let answer = match about {
-                // A wait does not run as a separate task, because it must end when the caller disconnects. It changes
-                // nothing, so it can end at any time.
-                About::WaitFor(_) => service.handle_remote(hub, about).await,
+                // A wait must end when the caller disconnects. It changes nothing, so it can end at any time.
+                About::WaitFor(_) => Box::pin(service.handle_remote(hub, about)).await,
                 _ => {
                     let request = async move { service.handle_remote(hub, about).await };
-                    run_detached((), request).await
+                    run_to_end(request).await
                 }
             };
             Ok(encoded(&AskOutcome { outcome: Some(answer.unwrap_or_else(encode_error)) }))
@@ -192,21 +195,35 @@ impl ApplicationHandler for PeerHandler {
     }
 }
 
-/// Runs a request as a separate task. If the caller disconnects, the task continues, because the lease must not end
-/// while a completion is being committed. `permit` is dropped at the end of the task.
-pub(super) fn run_detached<T: Send + 'static>(
-    permit: impl Send + 'static,
-    request: impl Future<Output = Result<T, CompletionError>> + Send + 'static,
-) -> impl Future<Output = Result<T, CompletionError>> {
-    // The future is large. Boxing avoids copies when the task starts and ends. This function is not `async`, because the
-    // futures of all callers would then contain space for `request`.
-    let request = Box::pin(request);
-    let task = tokio::spawn(async move {
-        let result = request.await;
-        drop(permit);
+/// Runs a request to its end, because a lease must not end while its completion is being committed. If the caller
+/// disconnects, a new task continues the request.
+pub(super) fn run_to_end<T: Send + 'static>(
+    request: impl Future<Output = T> + Send + 'static,
+) -> impl Future<Output = T> {
+    UnfinishedRequest(Some(Box::pin(request)))
+}
+
+struct UnfinishedRequest<T: Send + 'static>(Option<BoxFuture<'static, T>>);
+
+impl<T: Send> Future for UnfinishedRequest<T> {
+    type Output = T;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<T> {
+        let Some(mut request) = self.0.take() else { return Poll::Pending };
+        let result = request.as_mut().poll(cx);
+        self.0 = result.is_pending().then_some(request);
         result
-    });
-    async { task.await.unwrap_or_else(|error| Err(Error::unavailable(error).into())) }
+    }
+}
+
+impl<T: Send> Drop for UnfinishedRequest<T> {
+    fn drop(&mut self) {
+        if let Some(request) = self.0.take()
+            && let Ok(runtime) = Handle::try_current()
+        {
+            runtime.spawn(request);
+        }
+    }
 }
 
 /// Encodes an error for the node that has sent the request.

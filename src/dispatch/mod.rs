@@ -32,6 +32,7 @@
 //!
 //! - [`work_queues`]: the queues of all task hubs, and the table of worker streams;
 //! - [`leader_terms`]: the term and the leader transfer of each partition;
+//! - [`speculation`]: turns that run while the result of an activity is being committed;
 //! - [`delivery_limit`]: activities that repeatedly crash their worker;
 //! - [`leader_request`], [`leader_service`]: requests to the leader; requests and channels of other nodes;
 //! - [`worker_sdk`]: special treatment of the Java SDK and the Go SDK;
@@ -57,6 +58,7 @@ pub(crate) mod leader_service;
 pub(crate) mod leader_terms;
 pub(crate) mod lease_transfer;
 pub(crate) mod queue;
+mod speculation;
 pub(crate) mod streams;
 #[cfg(test)]
 mod tests;
@@ -159,6 +161,7 @@ impl Dispatch {
             spans,
             watchers: watchers.clone(),
             paused: AtomicBool::new(false),
+            sent_items: Default::default(),
             halted: watch::Sender::default(),
         });
         let streams = Arc::new(WorkerStreams {

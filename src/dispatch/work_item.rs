@@ -7,7 +7,7 @@ use prost::Message as _;
 
 use super::queue::WorkKey;
 use super::token::{LeasedActivity, LeasedWork};
-use crate::engine::command::{CompleteActivity, FailBatch, FailTurn, TaskId, TurnId};
+use crate::engine::command::{CompleteActivity, FailBatch, FailTurn, TaskId};
 use crate::engine::{ActionKey, Command, InstanceKey, read};
 use crate::partition::state_machine::EngineView;
 use crate::policy::message_limits::too_large;
@@ -42,8 +42,7 @@ pub(crate) struct ItemOptions<'a> {
     /// Maximum size of the history in the message, in bytes. The worker requests a larger history separately. `None` if
     /// the worker does not support this.
     pub(crate) stream_history_above: Option<usize>,
-    /// The turn that the worker must receive again without changes. A new turn is created if this turn is outdated.
-    pub(crate) turn: Option<&'a TurnId>,
+    pub(crate) turn: read::TurnEvents<'a>,
 }
 
 /// Reads the rows of a work item and builds its message. `None` if the item no longer needs a worker.
@@ -123,7 +122,8 @@ fn read_activity(view: &EngineView<'_>, item: ActionKey, limit: usize) -> Option
             request.name
         );
         let failure = Some(too_large(reason.clone()));
-        let command = CompleteActivity { task: id, result: None, failure, run_micros: None };
+        let command =
+            CompleteActivity { task: id, result: None, failure, run_micros: None, time: None };
         let command = Box::new(Command::CompleteActivity(command));
         return Some(Err(TooLargeItem { command, reason, fits_without_history: false }));
     }

@@ -1,8 +1,9 @@
 //! The work queues of all task hubs on this node, and the worker streams that receive their items.
 
-use std::collections::{BTreeSet, HashMap};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
+use foldhash::HashMap;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
@@ -23,7 +24,9 @@ pub(crate) struct WorkQueues {
     pub(crate) stream_registry: Mutex<StreamRegistry>,
     /// Task hubs that were deleted since the node started. Their worker streams end.
     deleted_hubs: watch::Sender<BTreeSet<u32>>,
-    /// Notified when the next deadline of a queue becomes earlier.
+    /// The last result of [`WorkQueues::next_deadline`]. The value changes only under the lock of the queues.
+    awaited_deadline: AtomicI64,
+    /// Notified when a queue has a deadline before `awaited_deadline`.
     pub(super) earlier_deadline: Notify,
 }
 
@@ -37,6 +40,7 @@ impl WorkQueues {
             stream_registry: Mutex::new(StreamRegistry::new(run)),
             deleted_hubs: watch::Sender::default(),
             earlier_deadline: Notify::new(),
+            awaited_deadline: AtomicI64::new(i64::MAX),
         }
     }
 
@@ -55,14 +59,13 @@ impl WorkQueues {
         let (result, deadline_moved) = {
             let mut hubs = self.hubs.lock();
             let tables = hubs.entry(hub).or_insert_with(|| HubQueue::new(self.lease_times));
-            let before = tables.next_deadline();
             let result = f(tables);
             let after = tables.next_deadline();
             // A late event for a deleted task hub may have created this queue again. An empty queue must not remain.
             if tables.is_unused() && self.deleted_hubs.borrow().contains(&hub) {
                 hubs.remove(&hub);
             }
-            (result, after.is_some_and(|now| before.is_none_or(|before| now < before)))
+            (result, after.is_some_and(|next| next < self.awaited_deadline.load(Ordering::Relaxed)))
         };
         if deadline_moved {
             self.earlier_deadline.notify_one();
@@ -120,7 +123,10 @@ impl WorkQueues {
 
     /// Time at which the next lease or delay ends, in nanoseconds since the Unix epoch.
     pub(crate) fn next_deadline(&self) -> Option<i64> {
-        self.hubs.lock().values().filter_map(HubQueue::next_deadline).min()
+        let hubs = self.hubs.lock();
+        let next = hubs.values().filter_map(HubQueue::next_deadline).min();
+        self.awaited_deadline.store(next.unwrap_or(i64::MAX), Ordering::Relaxed);
+        next
     }
 }
 

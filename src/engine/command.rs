@@ -18,7 +18,7 @@ const VERSION: u32 = 1;
 ///
 /// A leader must not use a new command or field before all nodes support it (`Partition::all_nodes_know`). Otherwise
 /// the replicas on older nodes would diverge.
-pub const COMMAND_SET: u32 = CountInstances::COMMAND_SET;
+pub const COMMAND_SET: u32 = TurnId::SPECULATION_COMMAND_SET;
 
 /// Time, random seed and sequence number that the leader adds to a command. The engine uses no other clock and no other
 /// source of randomness.
@@ -238,9 +238,16 @@ pub struct TurnId {
     /// Number of inbox events in the turn.
     #[prost(uint32, tag = "8")]
     pub inbox_events: u32,
+    /// Set in a speculative turn: the hash of its only inbox event. That event had no position yet, because it was not
+    /// committed.
+    #[prost(fixed64, optional, tag = "9")]
+    pub expected_event: Option<u64>,
 }
 
 impl TurnId {
+    /// The first [`COMMAND_SET`] that contains the fields `expected_event` and [`CompleteActivity::time`].
+    pub const SPECULATION_COMMAND_SET: u32 = 3;
+
     /// The instance that the turn belongs to.
     pub fn at(&self) -> InstanceKey {
         InstanceKey::new(self.hub, self.instance.clone())
@@ -267,6 +274,10 @@ pub struct CompleteActivity {
     /// Time for which the worker had the activity, in microseconds. Unset if another leader sent the activity.
     #[prost(uint64, optional, tag = "4")]
     pub run_micros: Option<u64>,
+    /// Time of the result's event, in nanoseconds since the Unix epoch, if a speculative turn already contains the event.
+    /// Otherwise the event gets the time of the command.
+    #[prost(int64, optional, tag = "5")]
+    pub time: Option<i64>,
 }
 
 impl CompleteActivity {

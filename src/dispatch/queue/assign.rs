@@ -8,6 +8,7 @@ use super::{
     Assignment, HubQueue, LeaseEnd, LeaseId, LeasedWork, NO_STREAM, OpenItemSpan, QueuedItem,
     ReadyKey, StreamId, WorkKey, WorkKind, lease_mut, nanos,
 };
+use crate::engine::FilterKey;
 
 impl HubQueue {
     /// Removes a worker stream that has ended. Its leases end after a grace period, because the worker may still send
@@ -83,6 +84,34 @@ impl HubQueue {
         self.streams.add_lease(stream, &key);
         self.add_lease(key.clone(), item, stream, id, now);
         Some(Assignment { key, stream, lease: id, streams_history, turn, since })
+    }
+
+    /// Leases a turn that is not ready yet. Returns `None` if the queue already has this turn, if no worker stream has
+    /// credit, or if the stream should get an older turn.
+    ///
+    /// A task hub with workers that return no tokens has no speculative turns. After a restart, the leader could mistake
+    /// the completion of a dropped turn for that of the current turn.
+    pub(crate) fn assign_speculative(
+        &mut self,
+        key: WorkKey,
+        class: FilterKey,
+        now: i64,
+        lease: LeaseId,
+    ) -> Option<Assignment> {
+        if self.has_tokenless_workers || self.items.contains_key(&key) {
+            return None;
+        }
+        let (kind, ready_key) = (WorkKind::Turn, Arc::new(ReadyKey::new(class)));
+        let (stream, state) =
+            self.streams.with_credit(kind).find(|(_, it)| it.accepts(kind, &ready_key))?;
+        if self.queues[kind as usize].count_accepted(|older| state.accepts(kind, older)) > 0 {
+            return None;
+        }
+        let streams_history = state.streams_history;
+        let item = QueuedItem { ready_key, age: self.new_age(now), retry_history: None };
+        self.streams.add_lease(stream, &key);
+        self.add_lease(key.clone(), item, stream, lease, now);
+        Some(Assignment { key, stream, lease, streams_history, turn: None, since: now })
     }
 
     pub(crate) fn add_lease(

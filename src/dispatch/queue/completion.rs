@@ -22,6 +22,13 @@ impl HubQueue {
     pub(crate) fn claim(&mut self, key: &WorkKey, id: LeaseId) -> ClaimResult {
         match self.items.get_mut(key) {
             Some(ItemState::Leased(lease)) if lease.id == id => {
+                // The event of a speculative turn arrives during the lease, but is no new work. If other events have
+                // arrived too, the commit of the turn reports them again.
+                if !lease.completing
+                    && matches!(&lease.work, Some(LeasedWork::Turn(turn)) if turn.expected_event.is_some())
+                {
+                    lease.requeue = false;
+                }
                 match std::mem::replace(&mut lease.completing, true) {
                     true => ClaimResult::InProgress,
                     false => ClaimResult::Current,

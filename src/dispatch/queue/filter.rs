@@ -1,8 +1,7 @@
 //! Filters that decide which work items a worker stream accepts (contract section 3.2).
 
-use std::collections::{HashMap, HashSet};
-
 use durahub_proto::wire;
+use foldhash::{HashMap, HashSet};
 
 use super::WorkKind;
 use crate::engine::FilterKey;
@@ -27,7 +26,7 @@ impl WorkItemFilter {
             return WorkItemFilter::default();
         };
         let names = |pairs: Vec<(String, Vec<String>)>| {
-            let mut names = AcceptedNames::new();
+            let mut names = AcceptedNames::default();
             for (name, versions) in pairs {
                 names.entry(name.to_lowercase()).or_default().extend(versions);
             }

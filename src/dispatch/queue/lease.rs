@@ -1,8 +1,9 @@
 //! Leases. A lease is the right of one worker stream to one work item.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
+
+use foldhash::HashMap;
 
 use super::completion_parts::CompletionParts;
 use super::item::{QueuedItem, WorkKey};

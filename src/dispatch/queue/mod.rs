@@ -50,7 +50,7 @@ pub(crate) mod lease_transfer;
 pub(crate) mod ready;
 mod stream;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -71,6 +71,7 @@ use super::token::LeasedWork;
 use crate::engine::FilterKey;
 use crate::engine::command::TurnId;
 use crate::telemetry::spans::OpenItemSpan;
+use foldhash::HashMap;
 use ready::{Age, ReadyKey, ReadyQueue};
 
 /// A work item and the worker stream that receives it.
@@ -124,7 +125,7 @@ impl HubQueue {
         HubQueue {
             times,
             queues: Default::default(),
-            items: HashMap::new(),
+            items: HashMap::default(),
             streams: StreamTable::default(),
             outstanding_activities: OutstandingActivities::default(),
             leased: Default::default(),

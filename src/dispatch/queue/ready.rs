@@ -4,8 +4,10 @@
 //! queue compares only the oldest items of the groups. So the search stays fast even if no connected worker accepts
 //! most of the items. All items of a group share one copy of the name and version.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+
+use foldhash::HashMap;
 
 use super::StreamId;
 use crate::engine::FilterKey;
@@ -44,7 +46,7 @@ pub(crate) struct ReadyQueue<K> {
 
 impl<K> Default for ReadyQueue<K> {
     fn default() -> Self {
-        ReadyQueue { groups: HashMap::new(), ready: 0 }
+        ReadyQueue { groups: HashMap::default(), ready: 0 }
     }
 }
 

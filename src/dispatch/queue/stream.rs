@@ -4,8 +4,10 @@
 //! stream grants and revokes the credit, because leaders on several nodes can send items to the same stream
 //! ([`super::credit`]).
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+
+use foldhash::HashSet;
 
 use super::item::{WorkKey, WorkKind};
 use crate::dispatch::queue::filter::WorkItemFilter;
@@ -53,6 +55,8 @@ pub(crate) struct StreamState {
     /// For each kind of work: the rank of this stream in [`StreamLists::free`]. `None` if that list does not contain
     /// this stream.
     listed: [Option<StreamRank>; WorkKind::COUNT],
+    /// For each kind of work: whether the other three lists of [`StreamLists`] contain this stream.
+    memberships: [[bool; 3]; WorkKind::COUNT],
 }
 
 impl StreamState {
@@ -154,6 +158,7 @@ impl StreamTable {
             accepted: 0,
             in_flight_bytes: 0,
             listed: Default::default(),
+            memberships: Default::default(),
         };
         self.all.insert(id, stream);
         self.change(id, |_| ());
@@ -301,16 +306,19 @@ impl StreamTable {
             // take the single credit of a Java worker from each other in an endless loop.
             let is_exhausted = !is_full && credit.granted <= leased && credit.requested == 0;
             let is_revoked = credit.granted > leased && credit.idle + credit.owed > 0;
-            for (list, is_included) in [
-                (&mut lists.exhausted, is_exhausted),
-                (&mut lists.requested, credit.requested > 0),
-                (&mut lists.revoked, is_revoked),
-            ] {
-                if is_included {
-                    list.insert(id)
-                } else {
-                    list.remove(&id)
-                };
+            let memberships = [is_exhausted, credit.requested > 0, is_revoked];
+            if std::mem::replace(&mut stream.memberships[kind], memberships) != memberships {
+                for (list, is_included) in
+                    [&mut lists.exhausted, &mut lists.requested, &mut lists.revoked]
+                        .into_iter()
+                        .zip(memberships)
+                {
+                    if is_included {
+                        list.insert(id)
+                    } else {
+                        list.remove(&id)
+                    };
+                }
             }
             let rank = (!is_full && credit.granted > leased).then_some(rank);
             let listed = std::mem::replace(&mut stream.listed[kind], rank);

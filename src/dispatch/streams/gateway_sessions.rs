@@ -1,13 +1,14 @@
 //! Worker streams at the gateways of other nodes. Each gateway announces its streams on a channel to this node. The
 //! leaders on this node can then send work items to them.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use durahub_cluster::MessageChannel;
 use durahub_proto::peer::{GatewayItem, Recall, Room, Taken, gateway_item};
 use durahub_proto::wire;
+use foldhash::HashMap;
 use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::sync::mpsc::UnboundedSender;
@@ -45,7 +46,7 @@ impl GatewaySessions {
     pub(crate) fn serve_gateway(&self, from: LeaderNode, channel: MessageChannel) {
         let MessageChannel { sender, mut receiver } = channel;
         let dispatcher = self.dispatcher.clone();
-        let mut session = GatewaySession { dispatcher, sender, streams: HashMap::new() };
+        let mut session = GatewaySession { dispatcher, sender, streams: HashMap::default() };
         let mut task = JoinSet::new();
         task.spawn(async move {
             tracing::debug!(gateway = from, "channel of a gateway opened");

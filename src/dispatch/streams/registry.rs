@@ -1,7 +1,7 @@
 //! The table of all worker streams to which this node can send work items. For each worker that is connected to this
 //! node, the table also contains how many items each leader may send (its credit).
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -9,6 +9,7 @@ use durahub_proto::peer::{
     CloseStream, ConnectedWorker, GatewayItem, LeaderItem, OpenStream, Recall, Room, gateway_item,
     leader_item,
 };
+use foldhash::HashMap;
 use prost::Message as _;
 use tokio::sync::mpsc::UnboundedSender;
 

@@ -131,18 +131,23 @@ async fn a_follower_rejects_completions_and_abandoned_items() {
     // These calls skip the check whether this node is the leader. So the node behaves as if it had not noticed yet that
     // another node leads.
     assert!(is_not_leader(
-        follower.leader_service.completions.commit_turn(1, response(&token)).await
+        follower.leader_service.completions.commit_turn(1, Box::new(response(&token))).await
     ));
     assert!(
-        is_not_leader(follower.leader_service.completions.commit_turn(1, response("")).await),
+        is_not_leader(
+            follower.leader_service.completions.commit_turn(1, Box::new(response(""))).await
+        ),
         "R3.44"
     );
     #[expect(deprecated, reason = "R3.65")]
     let part = wire::OrchestratorResponse { is_partial: true, ..response(&token) };
-    assert!(is_not_leader(follower.leader_service.completions.commit_turn(1, part).await), "R3.66");
+    assert!(
+        is_not_leader(follower.leader_service.completions.commit_turn(1, Box::new(part)).await),
+        "R3.66"
+    );
     let empty = wire::OrchestratorResponse { requires_history: true, ..response(&token) };
     assert!(
-        is_not_leader(follower.leader_service.completions.commit_turn(1, empty).await),
+        is_not_leader(follower.leader_service.completions.commit_turn(1, Box::new(empty)).await),
         "R3.32"
     );
     assert!(
@@ -222,7 +227,7 @@ async fn an_old_leader_cannot_commit_a_completion() {
     partition.transfer_leader(other.number).await.expect("it leads");
     until("the other node leads", async || leads(&other)).await;
     assert!(is_not_leader(
-        leader.dispatch.leader_service.completions.commit_turn(1, response(&token)).await
+        leader.dispatch.leader_service.completions.commit_turn(1, Box::new(response(&token))).await
     ));
     let events = |at: &Member| {
         let partition = &at.dispatch.partitions.all()[0];
@@ -263,7 +268,12 @@ async fn transfer_leader_with_lease() -> (Member, Member, WorkerStream, String) 
 async fn an_old_leader_does_not_end_the_lease_at_the_next_leader() {
     let (leader, other, _stream, token) = transfer_leader_with_lease().await;
     for token in [token.as_str(), ""] {
-        let done = leader.dispatch.leader_service.completions.commit_turn(1, response(token)).await;
+        let done = leader
+            .dispatch
+            .leader_service
+            .completions
+            .commit_turn(1, Box::new(response(token)))
+            .await;
         assert!(is_not_leader(done), "{token:?}");
     }
     tokio::time::sleep(Duration::from_millis(200)).await;

@@ -230,3 +230,26 @@ async fn an_activity_with_a_result_needs_one_log_entry() {
     assert_eq!(last_index() - before, 1);
     node.stop().await;
 }
+
+/// The runtime has one thread, and this test does not yield between the two completions. So time plays no role.
+#[tokio::test]
+async fn a_result_and_its_speculative_turn_share_one_log_entry() {
+    let (node, dispatch, _leading) = start_dispatch().await;
+    let options = StreamRequest { hub: 1, ..Default::default() };
+    let mut stream = dispatch.streams.open(options, futures::future::pending());
+    let activity = activity(&dispatch, &mut stream).await;
+    let last_index = || dispatch.partitions.of(1, "a").progress().last_index.unwrap_or(0);
+    let before = last_index();
+    let mut call = Box::pin(dispatch.leader_client.complete_activity(1, result(&activity), ()));
+    assert!(futures::poll!(&mut call).is_pending(), "the call waits for its commit");
+    let turn = next(&mut stream).now_or_never().expect("the turn does not wait for the commit");
+    let response = wire::OrchestratorResponse {
+        completion_token: turn.completion_token,
+        ..Default::default()
+    };
+    dispatch.leader_client.complete_turn(1, response, ()).await.expect("is OK");
+    call.await.expect("is OK");
+    assert_eq!(last_index() - before, 1);
+    assert!(!dispatch.queues.is_busy(), "the engine has rejected the turn");
+    node.stop().await;
+}

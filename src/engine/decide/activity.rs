@@ -1,6 +1,7 @@
 //! `CompleteActivity` stores the first result of an activity. Later results are rejected. `RecordLostDelivery` stores
 //! how many deliveries of the activity have ended without a result.
 
+use bytes::Bytes;
 use durahub_proto::wire::{self, history_event::EventType};
 
 use super::Plan;
@@ -11,7 +12,7 @@ use crate::engine::state::{ActionKey, InstanceKey, TaskRecord};
 use crate::engine::{Event, read};
 
 pub(crate) fn complete_activity(plan: &mut Plan<'_>, command: CompleteActivity) -> CommandResult {
-    let item = action_key(command.task);
+    let item = command.task.key();
     let task = read::task(plan.view, &item).ok_or(Rejection::TaskNotOpen)?;
     let (at, generation) = (item.at.clone(), item.generation);
     plan.push(Event::TaskClosed { item });
@@ -19,18 +20,7 @@ pub(crate) fn complete_activity(plan: &mut Plan<'_>, command: CompleteActivity) 
     // The result of an activity can arrive after the end of the generation that scheduled the activity. In this case
     // the result is dropped (R4.29).
     if let Some(mut record) = read::active(plan.view, &at, generation) {
-        let event = match command.failure {
-            Some(failure) => EventType::TaskFailed(wire::TaskFailedEvent {
-                task_scheduled_id: task.task_id,
-                failure_details: Some(failure),
-            }),
-            None => EventType::TaskCompleted(wire::TaskCompletedEvent {
-                task_scheduled_id: task.task_id,
-                result: command.result,
-            }),
-        };
-        let extension = EventExtension { run_micros: command.run_micros };
-        plan.add_to_inbox(&at, &mut record, activity_result(plan.stamp.now, event, extension));
+        plan.add_to_inbox(&at, &mut record, command.event(task.task_id, plan.stamp.now));
     }
     Ok(Reply::Done)
 }
@@ -39,14 +29,39 @@ pub(crate) fn record_lost_delivery(
     plan: &mut Plan<'_>,
     command: RecordLostDelivery,
 ) -> CommandResult {
-    let item = action_key(command.task);
+    let item = command.task.key();
     let task = read::task(plan.view, &item).ok_or(Rejection::TaskNotOpen)?;
     let task = TaskRecord { lost_deliveries: command.lost_deliveries, ..task };
     plan.push(Event::DeliveryLost { item, task: Box::new(task) });
     Ok(Reply::Done)
 }
 
-fn action_key(task: TaskId) -> ActionKey {
-    let TaskId { hub, instance, generation, number } = task;
-    ActionKey { at: InstanceKey::new(hub, instance), generation, number }
+impl CompleteActivity {
+    /// Encodes the history event of the result. `now` is the time of the command.
+    pub(crate) fn event(&self, task_scheduled_id: i32, now: i64) -> Bytes {
+        let event = match self.failure.clone() {
+            None => EventType::TaskCompleted(wire::TaskCompletedEvent {
+                task_scheduled_id,
+                result: self.result.clone(),
+            }),
+            failure_details => {
+                EventType::TaskFailed(wire::TaskFailedEvent { task_scheduled_id, failure_details })
+            }
+        };
+        activity_result(
+            self.time.unwrap_or(now),
+            event,
+            EventExtension { run_micros: self.run_micros },
+        )
+    }
+}
+
+impl TaskId {
+    pub(crate) fn key(&self) -> ActionKey {
+        ActionKey {
+            at: InstanceKey::new(self.hub, self.instance.clone()),
+            generation: self.generation,
+            number: self.number,
+        }
+    }
 }

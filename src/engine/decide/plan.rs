@@ -34,7 +34,7 @@ impl<'a> Plan<'a> {
             view,
             stamp,
             limits: InstanceLimits::DEFAULT,
-            events: Vec::new(),
+            events: Vec::with_capacity(8),
             effects: Vec::new(),
             positions: 0,
             budget: DeletionBudget::default(),

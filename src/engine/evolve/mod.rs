@@ -13,7 +13,7 @@ use super::state::tables::{
     ENTITY_STATES, HISTORY, HUBS, INBOX, JOB_PROGRESS, JOBS, LAST_HUB, LOCK_REQUEST, LOCK_REQUESTS,
     OUTBOX, REQUEST_IDS, RUNNING_JOBS, TASKS, TIMERS, TOMBSTONES,
 };
-use super::state::{ChunkWriter, DeliveredRecord, FORMAT, JobState, QueueRecord, QueuedRequest};
+use super::state::{DeliveredRecord, FORMAT, JobState, QueueRecord, QueuedRequest, encode_chunk};
 use super::view::{Changes, View};
 
 /// Adds the row changes of one event to `changes`. Changes of later events replace those of earlier events.
@@ -48,9 +48,7 @@ pub(crate) fn evolve(view: &dyn View, event: &Event, changes: &mut Changes) {
         }
         Event::EventTaken { at, position } => INBOX.delete(changes, (at, position)),
         Event::HistoryAppended { at, generation, first, events } => {
-            let mut chunk = ChunkWriter::default();
-            events.iter().for_each(|event| chunk.push(event));
-            HISTORY.put_raw(changes, (at, generation, first), chunk.freeze());
+            HISTORY.put_raw(changes, (at, generation, first), encode_chunk(events));
         }
         Event::TaskOpened { item, task } | Event::DeliveryLost { item, task } => {
             TASKS.put(changes, item, task);

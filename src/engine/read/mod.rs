@@ -16,6 +16,7 @@ mod open_steps;
 mod open_work;
 mod outbox;
 pub(crate) mod query;
+mod speculation;
 pub(crate) mod tombstones;
 mod tree;
 mod turn;
@@ -49,10 +50,11 @@ pub use query::{
     GetEntity, GetHead, GetHistoryPart, GetHubUsage, GetListedStates, GetState, GetTreeNodes,
     ListEntities, ListInstances, ListLocks, Query, StateAnswer, TreeNodesAnswer, answer,
 };
+pub use speculation::ExpectedEvent;
 pub use tombstones::sweep_due;
 pub(crate) use tombstones::{
     deletable_rows, entity_ranges, generation_ranges, tombstone_rows, tombstones,
 };
 pub use tree::{TreeNode, TreeNodeRef, tree_node};
-pub use turn::{Turn, TurnBudget, TurnTooLarge, termination, turn, turn_is_current};
+pub use turn::{Turn, TurnBudget, TurnEvents, TurnTooLarge, termination, turn, turn_is_current};
 pub(crate) use turn::{current_turn, is_rewound};

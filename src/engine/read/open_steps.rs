@@ -294,8 +294,13 @@ mod tests {
                 ..Default::default()
             };
             let (task, failure) = (task_id(&scheduled[0]), Some(details));
-            let failed =
-                command::CompleteActivity { task, result: None, failure, run_micros: None };
+            let failed = command::CompleteActivity {
+                task,
+                result: None,
+                failure,
+                run_micros: None,
+                time: None,
+            };
             partition.propose(Command::CompleteActivity(failed));
             scheduled = run_turn(&mut partition, vec![schedule_activity(attempt + 1)]);
             let expected = RepeatedFailure {

@@ -10,6 +10,7 @@ use durahub_proto::{Text, wire};
 use super::history::events;
 use super::inbox::{InboxEvents, inbox_through};
 use super::instance::{active, head};
+use super::speculation::{ExpectedEvent, hash_event};
 use crate::engine::command::{Command, CompleteTurn, ForceTerminate, TurnId};
 use crate::engine::event::{EventCategory, NO_ID, event_type, orchestrator_started, time_of};
 use crate::engine::state::keys::Raw;
@@ -57,6 +58,18 @@ pub struct TurnBudget {
     pub history_bytes: Option<u64>,
 }
 
+/// Selects the new events of a turn. If the history has changed since `Again` or `Expected` was created, the turn gets the
+/// events of the inbox.
+#[derive(Clone, Copy, Debug)]
+pub enum TurnEvents<'a> {
+    /// The events of the inbox.
+    Inbox,
+    /// The events of an earlier turn.
+    Again(&'a TurnId),
+    /// An event that is not committed yet. The turn contains this event only if the inbox is empty.
+    Expected(&'a ExpectedEvent),
+}
+
 /// Maximum protobuf overhead for each event in a work item, in bytes.
 const EVENT_OVERHEAD: u64 = 6;
 
@@ -66,8 +79,6 @@ const TERMINATION_BYTES: u64 = 4 << 20;
 /// Creates the next turn of an orchestration. The turn contains as many inbox events as fit into `budget`. `now` is the
 /// current time in nanoseconds since the Unix epoch. Returns `None` if the orchestration has no turn to run.
 ///
-/// To recreate an earlier turn, pass its id as `again`. The id is ignored if the history has changed since then.
-///
 /// # Errors
 ///
 /// Returns an error if the history and the first inbox event do not fit into the budget.
@@ -76,9 +87,10 @@ pub fn turn(
     at: &InstanceKey,
     now: i64,
     budget: TurnBudget,
-    again: Option<&TurnId>,
+    events: TurnEvents<'_>,
 ) -> Option<Result<Turn, Box<TurnTooLarge>>> {
     let record = head(view, at).filter(|record| record.is_dispatchable())?;
+    let again = if let TurnEvents::Again(again) = events { Some(again) } else { None };
     let again = again.filter(|again| {
         again.generation == record.generation && again.history_events == record.history_events
     });
@@ -92,7 +104,7 @@ pub fn turn(
     let history_omitted = budget.history_bytes.is_some_and(|limit| history_bytes > limit);
     let mut bytes = if history_omitted { 0 } else { history_bytes };
     let (mut fits, mut taken) = (true, 0);
-    INBOX.with(at).visit(view, |(_, position), Raw(event)| {
+    let mut take = |position: Position, event: Bytes| {
         let hidden = record.rewinding && is_rewound(&event);
         bytes += if hidden { 0 } else { event.len() as u64 + EVENT_OVERHEAD };
         fits = bytes <= budget.bytes;
@@ -108,7 +120,17 @@ pub fn turn(
             new.push(event);
         }
         continue_if(fits)
+    };
+    let mut expected =
+        if let TurnEvents::Expected(expected) = events { Some(expected) } else { None };
+    INBOX.with(at).visit(view, |(_, position), Raw(event)| {
+        expected = None;
+        take(position, event)
     });
+    let expected = expected.filter(|expected| expected.follows(&record));
+    if let Some(expected) = expected {
+        let _ = take(Position::default(), expected.event.clone());
+    }
     if taken == 0 {
         return None;
     }
@@ -125,6 +147,9 @@ pub fn turn(
         through_sub: through.sub,
         clock,
         inbox_events: taken,
+        expected_event: expected
+            .map(|expected| hash_event(&expected.event))
+            .or_else(|| again?.expected_event),
     };
     if !fits {
         let fits_without_history = !history_omitted && bytes - history_bytes <= budget.bytes;
@@ -154,7 +179,7 @@ pub fn termination(view: &dyn View, at: &InstanceKey, now: i64) -> Option<Comman
     let record = head(view, at).filter(|record| record.terminating)?;
     // No worker will replay this turn, so do not load the history.
     let budget = TurnBudget { bytes: TERMINATION_BYTES, history_bytes: Some(0) };
-    if let Some(Ok(Turn { id, new_events, .. })) = turn(view, at, now, budget, None)
+    if let Some(Ok(Turn { id, new_events, .. })) = turn(view, at, now, budget, TurnEvents::Inbox)
         && let Some(result) = termination_output(new_events)
     {
         let end = wire::CompleteOrchestrationAction {
@@ -200,6 +225,10 @@ pub(crate) fn current_turn(view: &dyn View, id: &TurnId) -> Option<(InstanceReco
     let record = active(view, &id.at(), id.generation)?;
     if record.history_events != id.history_events || id.inbox_events == 0 {
         return None;
+    }
+    if let Some(expected) = id.expected_event {
+        let ((_, position), Raw(event)) = INBOX.with(id.at()).first(view)?;
+        return (hash_event(&event) == expected).then(|| (record, vec![(position, event)]));
     }
     let events = inbox_through(view, &id.at(), id.through());
     (events.len() == id.inbox_events as usize).then_some((record, events))

@@ -2,22 +2,18 @@
 //!
 //! A turn appends one row. The engine sends the events of a row to workers without decoding them.
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Buf, Bytes};
 use prost::encoding::{decode_varint, encode_varint};
 
-/// Writes a history row.
-#[derive(Default)]
-pub(crate) struct ChunkWriter(BytesMut);
-
-impl ChunkWriter {
-    pub(crate) fn push(&mut self, event: &[u8]) {
-        encode_varint(event.len() as u64, &mut self.0);
-        self.0.extend_from_slice(event);
+/// Encodes a history row.
+pub(crate) fn encode_chunk(events: &[Bytes]) -> Bytes {
+    let length = |event: &Bytes| prost::length_delimiter_len(event.len()) + event.len();
+    let mut row = Vec::with_capacity(events.iter().map(length).sum());
+    for event in events {
+        encode_varint(event.len() as u64, &mut row);
+        row.extend_from_slice(event);
     }
-
-    pub(crate) fn freeze(self) -> Bytes {
-        self.0.freeze()
-    }
+    row.into()
 }
 
 /// Iterates over the encoded events of a history row, without copying them.
@@ -48,10 +44,9 @@ mod tests {
 
     #[test]
     fn events_come_back_in_order() {
-        let mut chunk = ChunkWriter::default();
         let events = [Bytes::from_static(b"one"), Bytes::new(), Bytes::from(vec![7; 300])];
-        events.iter().for_each(|event| chunk.push(event));
-        assert_eq!(ChunkEvents::of(chunk.freeze()).collect::<Vec<_>>(), events);
+
+        assert_eq!(ChunkEvents::of(encode_chunk(&events)).collect::<Vec<_>>(), events);
         assert_eq!(ChunkEvents::of(Bytes::new()).next(), None);
     }
 }

@@ -365,7 +365,7 @@ impl WriteKey for String {
 
 impl ReadKey for String {
     fn read(key: &mut &[u8]) -> Option<String> {
-        let mut text = Vec::new();
+        let mut text = Vec::with_capacity(key.iter().position(|byte| *byte == 0)?);
         loop {
             match u8::read(key)? {
                 0 if u8::read(key)? == 0 => return String::from_utf8(text).ok(),

@@ -26,7 +26,7 @@ pub use entity::{
     CriticalSection, EntityRecord, GenerationRef, Lock, LockOwner, LockRequest, Operation,
     QueueLane, QueuePosition, QueueRecord, QueuedRequest, entity_id, entity_name,
 };
-pub(crate) use history_chunk::{ChunkEvents, ChunkWriter};
+pub(crate) use history_chunk::{ChunkEvents, encode_chunk};
 pub use hub::{DeletedHubRecord, HubRecord, RetentionRecord};
 pub use instance::{InstanceRecord, Suspension, TerminationCascade, is_terminal};
 pub use job::{

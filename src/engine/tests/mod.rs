@@ -3,6 +3,7 @@
 //! - [`scripts`] runs the files in `testscripts/`, which contain commands and the expected events and effects.
 //! - [`random`] runs random commands and compares the results with a simple model of an instance.
 //! - [`message_simulation`] and [`lock_simulation`] run several partitions with faulty deliveries between them.
+//! - [`speculation`] lets the leader fail between a speculative turn and the commit of its event.
 //! - [`payloads`] checks that the engine does not change texts, tags and failures on their way to a worker.
 //! - [`instance_limits`] checks that an instance that reaches a limit fails or accepts no further events.
 //! - [`counts`] compares the stored counts with the instances. [`jobs`] repeats and reorders the steps of jobs.
@@ -23,6 +24,7 @@ mod random;
 mod scripts;
 mod seeds;
 mod simulation;
+mod speculation;
 
 use std::collections::BTreeMap;
 

@@ -69,7 +69,7 @@ fn write(rows: &mut Rows, changes: &Changes) {
 /// Returns the turn that a worker would receive now. Returns `None` if the instance has no turn to run.
 pub(crate) fn next_turn(rows: &Rows, instance: &str, now: i64) -> Option<read::Turn> {
     let budget = read::TurnBudget { bytes: 4 << 20, history_bytes: None };
-    let turn = read::turn(rows, &key(instance), now, budget, None)?;
+    let turn = read::turn(rows, &key(instance), now, budget, read::TurnEvents::Inbox)?;
     Some(turn.expect("the turn fits into 4 MiB"))
 }
 
@@ -157,7 +157,8 @@ impl TestPartition {
 
     pub(crate) fn complete_activity(&mut self, item: &ActionKey, result: &str) -> Outcome {
         let (task, result) = (task_id(item), Some(result.into()));
-        let complete = command::CompleteActivity { task, result, failure: None, run_micros: None };
+        let complete =
+            command::CompleteActivity { task, result, failure: None, run_micros: None, time: None };
         self.propose(Command::CompleteActivity(complete))
     }
 

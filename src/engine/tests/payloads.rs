@@ -75,6 +75,7 @@ fn texts_pass_unchanged_everywhere() {
             result: text.clone(),
             failure: None,
             run_micros: None,
+            time: None,
         };
         partition.propose(Command::CompleteActivity(result));
         partition.propose(suspend("a", text.clone()));
@@ -254,6 +255,7 @@ fn failure_details_pass_unchanged() {
         result: None,
         failure: Some(failure.clone()),
         run_micros: None,
+        time: None,
     };
     partition.propose(Command::CompleteActivity(failed));
     let second = turn(&partition);

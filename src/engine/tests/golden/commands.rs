@@ -90,10 +90,12 @@ pub(crate) fn table() -> Vec<Entry> {
             result: Some("out".into()),
             failure: Some(failure()),
             run_micros: Some(1500),
+            time: Some(7),
             ..Default::default()
         }, &[
             "08012a24 0a0f080712026f31188080808080202005 12050a036f7574 1a0a0a044f6f707312026e6f",
             "08012a27 0a0f080712026f31188080808080202005 12050a036f7574 1a0a0a044f6f707312026e6f 20dc0b",
+            "08012a29 0a0f080712026f31188080808080202005 12050a036f7574 1a0a0a044f6f707312026e6f 20dc0b 2807",
         ]),
         command(Command::RecordLostDelivery, RecordLostDelivery { task: task(), lost_deliveries: 3, ..Default::default() }, &[
             "0801b20413 0a0f080712026f31188080808080202005 1003",

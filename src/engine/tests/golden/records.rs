@@ -7,6 +7,7 @@ use prost_types::Timestamp;
 
 use super::commands::{delivery, failure, keep_for, target, task, turn};
 use super::{Entry, TIME, entities, record};
+use crate::engine::command::TurnId;
 use crate::engine::command::{Command, Sweep};
 use crate::engine::limits::InstanceLimits;
 use crate::engine::reply::{CommandResult, Rejection, Reply, decode, encode};
@@ -15,9 +16,9 @@ use crate::engine::state::message::{
     TerminateMessage,
 };
 use crate::engine::state::{
-    ChildRecord, ChunkWriter, DeletedHubRecord, DeliveredRecord, HubRecord, InstanceRecord,
-    MessageRecord, RetentionRecord, Suspension, TaskRecord, TerminationCascade, TimerKind,
-    TimerRecord,
+    ChildRecord, DeletedHubRecord, DeliveredRecord, HubRecord, InstanceRecord, MessageRecord,
+    RetentionRecord, Suspension, TaskRecord, TerminationCascade, TimerKind, TimerRecord,
+    encode_chunk,
 };
 
 fn timestamp() -> Option<Timestamp> {
@@ -128,6 +129,7 @@ pub(crate) fn table() -> Vec<Entry> {
         record(turn(), &[
             "0807 12026f31 18808080808020 20ac02 28808080808040 3002 38959a97ece39fe7cb17 4003",
         ]),
+        record(TurnId { expected_event: Some(5), ..Default::default() }, &["490500000000000000"]),
         record(target(), &["0a026f31 10808080808020"]),
         record(delivery(), &["08808080808040 1002 1a076d657373616765"]),
         record(limits(), &["0801 1002 1803 2004"]),
@@ -297,10 +299,7 @@ fn answer(answer: CommandResult, encodings: &'static [&'static str]) -> Entry {
 /// timer kinds.
 #[test]
 fn encodings_without_a_message_never_change() {
-    let mut chunk = ChunkWriter::default();
-    chunk.push(b"one");
-    chunk.push(&[7; 200]);
-    let row = chunk.freeze();
+    let row = encode_chunk(&["one".into(), vec![7; 200].into()]);
     assert_eq!(row[..6], [3, b'o', b'n', b'e', 0xc8, 1]);
     assert_eq!(row.len(), 6 + 200);
     assert_eq!([TimerKind::Timer, TimerKind::Start].map(|kind| kind as i32), [0, 1]);

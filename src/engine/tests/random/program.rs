@@ -339,6 +339,7 @@ impl Program {
             result: None,
             failure: None,
             run_micros: None,
+            time: None,
         };
         self.accepted.push(Command::CompleteActivity(again));
         let is_current = self.generation(&item.at.instance) == item.generation;

@@ -144,8 +144,13 @@ impl goldenscript::Runner for ScriptPartition {
                 });
                 let task = command::TaskId { hub: HUB, instance, generation, number };
                 let result = args.text("result");
-                let complete =
-                    command::CompleteActivity { task, result, failure, run_micros: None };
+                let complete = command::CompleteActivity {
+                    task,
+                    result,
+                    failure,
+                    run_micros: None,
+                    time: None,
+                };
                 Ok(self.propose(Command::CompleteActivity(complete)))
             }
             "lose" => {
