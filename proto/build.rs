@@ -20,6 +20,7 @@ type Failure = Box<dyn std::error::Error>;
 
 fn main() -> Result<(), Failure> {
     let sdk = configure()
+        .codec_path("crate::codec::SmallBufferCodec")
         .bytes(".")
         .btree_map(".")
         .compile_well_known_types(true)

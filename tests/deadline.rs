@@ -24,6 +24,21 @@ async fn call(
     timeout: &str,
     message: &impl Message,
 ) -> (Code, Duration) {
+    let mut frame = BytesMut::new();
+    frame.put_u8(0);
+    frame.put_u32(u32::try_from(message.encoded_len()).unwrap());
+    message.encode(&mut frame).unwrap();
+    send(server, method, timeout, frame.freeze(), true).await
+}
+
+/// Like [`call`], with the bytes of the request. The request stays open unless `ends` is true.
+async fn send(
+    server: &TestServer,
+    method: &str,
+    timeout: &str,
+    bytes: Bytes,
+    ends: bool,
+) -> (Code, Duration) {
     let socket = tokio::net::TcpStream::connect(server.addresses.grpc).await.unwrap();
     let (mut client, connection) = h2::client::handshake(socket).await.unwrap();
     let connection = tokio::spawn(connection);
@@ -39,11 +54,7 @@ async fn call(
         .unwrap();
     let began = Instant::now();
     let (answer, mut body) = client.send_request(request, false).unwrap();
-    let mut frame = BytesMut::new();
-    frame.put_u8(0);
-    frame.put_u32(u32::try_from(message.encoded_len()).unwrap());
-    message.encode(&mut frame).unwrap();
-    body.send_data(Bytes::from(frame), true).unwrap();
+    body.send_data(bytes, ends).unwrap();
 
     let answer = within("the call is answered", answer).await.unwrap();
     let took = began.elapsed();
@@ -71,7 +82,6 @@ async fn call_ends_with_deadline_exceeded_at_its_deadline() {
     server.client().start("waits", "Nobody", "").await;
     let waits = wire::GetInstanceRequest { instance_id: "waits".into(), ..Default::default() };
 
-    // The test repeats the calls, because the server's answer races with the timeout in tonic.
     for round in 0..30 {
         for method in ["WaitForInstanceStart", "WaitForInstanceCompletion"] {
             let (code, took) = call(&server, method, "60m", &waits).await;
@@ -83,4 +93,28 @@ async fn call_ends_with_deadline_exceeded_at_its_deadline() {
     assert_eq!(code, Code::DeadlineExceeded, "a deadline that has passed already");
     let (code, _) = call(&server, "GetInstance", "10S", &waits).await;
     assert_eq!(code, Code::Ok, "a deadline that is far away changes nothing");
+}
+
+/// Completions have their own path through the gateway.
+#[tokio::test]
+async fn late_or_invalid_completion_gets_the_same_code_as_other_calls() {
+    let server = TestServer::start().await;
+    let cases: [(&[u8], &str, Code); 8] = [
+        (b"\0\0\0\0\x03\x0a\x01a", "10S", Code::Ok),
+        (b"\0\0\0\0\x03\x0a", "60m", Code::DeadlineExceeded),
+        (b"\0\0\0\0\x03\x0a", "10S", Code::Internal),
+        (b"", "10S", Code::Internal),
+        (b"\x01\0\0\0\x03\x0a\x01a", "10S", Code::Internal),
+        (b"\0\0\0\0\x01\xff", "10S", Code::Internal),
+        (b"\0\0\0\0\0\0\0\0\0\0", "10S", Code::InvalidArgument),
+        (b"\0\x7f\0\0\0", "10S", Code::ResourceExhausted),
+    ];
+    for (bytes, timeout, expected) in cases {
+        for method in ["GetInstance", "CompleteActivityTask", "CompleteOrchestratorTask"] {
+            let (code, _) =
+                send(&server, method, timeout, bytes.into(), expected != Code::DeadlineExceeded)
+                    .await;
+            assert_eq!(code, expected, "{method}, {bytes:?}");
+        }
+    }
 }

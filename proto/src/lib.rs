@@ -10,6 +10,7 @@
 //! - A list of history events is a list of encoded events, because the server stores and forwards events without
 //!   decoding them. `wire::HistoryEvent::decode` decodes an event.
 
+mod codec;
 mod instance;
 mod text;
 

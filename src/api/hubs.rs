@@ -105,7 +105,9 @@ impl Api {
     pub(crate) async fn resolve_hub(&self, name: &str) -> Result<u32, Status> {
         match self.find_hub(name).await? {
             Some(hub) => Ok(hub),
-            None if self.0.settings.dynamic_hubs => self.create_hub_for_client(name, false).await,
+            None if self.0.settings.dynamic_hubs => {
+                Box::pin(self.create_hub_for_client(name, false)).await
+            }
             // The protocol contract prescribes the beginning of this error text (R1.9).
             None => Err(Status::not_found(format!(
                 "Task hub not found: {name}. `durahub hub list` shows the task hubs, and `durahub hub create` \
@@ -116,14 +118,16 @@ impl Api {
 
     /// Returns the number of a task hub, or `None` if the task hub does not exist. Never creates a task hub.
     pub(crate) async fn find_hub(&self, name: &str) -> Result<Option<u32>, Status> {
-        let known = self.0.metadata.read_stale(|rows| read::hub(&EngineView(rows), name));
-        let hub = match known {
-            Some(hub) => Some(hub),
-            // The local copy of the metadata may be out of date: another node may have created the task hub a moment
-            // ago.
-            None => self.read_hub(name).await?,
-        };
-        Ok(hub.map(|hub| hub.id))
+        if let Some(hub) = self.known_hub(name) {
+            return Ok(Some(hub));
+        }
+        // The local copy of the metadata may be out of date: another node may have created the task hub a moment ago.
+        Ok(Box::pin(self.read_hub(name)).await?.map(|hub| hub.id))
+    }
+
+    /// Returns the number of a task hub from the local copy of the metadata.
+    pub(crate) fn known_hub(&self, name: &str) -> Option<u32> {
+        self.0.metadata.read_stale(|rows| read::hub(&EngineView(rows), name)).map(|hub| hub.id)
     }
 
     /// Reads a task hub. The result includes all changes that were committed before the call.

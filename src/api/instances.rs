@@ -102,14 +102,20 @@ impl Api {
         let mut unknown_timeout = std::pin::pin!(tokio::time::sleep(UNKNOWN_WAIT));
         let payloads = request.get_inputs_and_outputs;
         let (mut has_begun, mut was_known) = (false, false);
+        // After a notification, the local rows contain the change. The next read then needs no new request to the leader.
+        let mut last_reader = None;
         loop {
             // The call registers for notifications before it reads the instance. Otherwise it could miss a change
             // between the read and the registration.
             let mut waiter = self.0.dispatch.watchers.register(&at, condition);
             let mut is_local = false;
             let reading = async {
-                let reader = reader::linearizable_reader(partition).await?;
+                let reader = match last_reader {
+                    Some(reader) => reader,
+                    None => reader::linearizable_reader(partition).await?,
+                };
                 is_local = reader.is_here();
+                last_reader = is_local.then_some(reader);
                 let head =
                     reader.read_inline(GetHead { at: at.clone(), steps: false }).await?.record;
                 let status = head.map(|head| head.status());
@@ -184,7 +190,7 @@ impl Api {
             };
             tokio::select! {
                 () = waiter.notified() => {}
-                () = change => {}
+                () = change => last_reader = None,
                 () = &mut unknown_timeout, if !was_known => return Ok(no_instance()),
                 () = &mut shutdown => return Err(stopping_status()),
             }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use durahub_proto::wire;
+use futures::TryFutureExt as _;
 use tonic::Status;
 
 use super::{Api, status};
@@ -84,23 +85,23 @@ impl Api {
         }
     }
 
-    pub(crate) async fn complete_turn(
+    pub(crate) fn complete_turn(
         &self,
         hub: u32,
         response: wire::OrchestratorResponse,
         permit: RequestPermit,
-    ) -> Result<(), Status> {
-        let done = self.0.dispatch.leader_client.complete_turn(hub, response, permit).await;
+    ) -> impl Future<Output = Result<(), Status>> {
+        let done = self.0.dispatch.leader_client.complete_turn(hub, response, permit);
         done.map_err(status::from_completion_error)
     }
 
-    pub(crate) async fn complete_activity(
+    pub(crate) fn complete_activity(
         &self,
         hub: u32,
         response: wire::ActivityResponse,
         permit: RequestPermit,
-    ) -> Result<(), Status> {
-        let done = self.0.dispatch.leader_client.complete_activity(hub, response, permit).await;
+    ) -> impl Future<Output = Result<(), Status>> {
+        let done = self.0.dispatch.leader_client.complete_activity(hub, response, permit);
         done.map_err(status::from_completion_error)
     }
 
@@ -114,13 +115,13 @@ impl Api {
         done.map_err(status::from_completion_error)
     }
 
-    pub(crate) async fn complete_batch(
+    pub(crate) fn complete_batch(
         &self,
         hub: u32,
         result: wire::EntityBatchResult,
         permit: RequestPermit,
-    ) -> Result<(), Status> {
-        let done = self.0.dispatch.leader_client.complete_batch(hub, result, permit).await;
+    ) -> impl Future<Output = Result<(), Status>> {
+        let done = self.0.dispatch.leader_client.complete_batch(hub, result, permit);
         done.map_err(status::from_completion_error)
     }
 }

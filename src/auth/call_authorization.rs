@@ -8,6 +8,7 @@ use std::future::Future;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 
+use hyper::HeaderMap;
 use tonic::body::Body;
 use tonic::codegen::http::request::Parts;
 use tonic::codegen::http::{Request, Response};
@@ -96,6 +97,17 @@ impl Authorizer {
         decision.map(|()| line).map_err(|denied| status(&denied, rule))
     }
 
+    /// Whether a short call is allowed and needs no audit line. Otherwise the call needs [`Authorizer::authorize_call`].
+    pub(crate) fn allows_without_audit(
+        &self,
+        rule: &CallRule,
+        headers: &HeaderMap,
+        connection: &ConnectionInfo,
+    ) -> bool {
+        let identity = self.identify(&credentials_in(headers, Some(connection)));
+        !rule.audited && self.decide(&identity, Some(rule), hub(headers)).is_ok()
+    }
+
     /// Executes a call to the gRPC port if its caller is authorized. `rule` is the authorization rule for the call, and
     /// `respond` handles the request.
     pub async fn authorize_call<F: Future<Output = Response<Body>>>(
@@ -110,7 +122,7 @@ impl Authorizer {
         }
         let (mut head, body) = request.into_parts();
         let identity = self.identify_with_refresh(&credentials(&head)).await;
-        let decision = self.decide(&identity, rule, hub(&head));
+        let decision = self.decide(&identity, rule, hub(&head.headers));
         let is_audited = rule.is_some_and(|rule| rule.audited)
             || matches!(decision, Err(Denial::Forbidden(_)))
             // For `ReadNamed`, the handler checks the caller's role, because the task hub is named in the request body.
@@ -123,7 +135,7 @@ impl Authorizer {
                 rule,
                 identity: identity.as_ref().ok().cloned(),
                 from: connection.map(|info| info.remote.to_string()).unwrap_or_default(),
-                hub: hub(&head).to_owned(),
+                hub: hub(&head.headers).to_owned(),
                 subject: AuditSubject::default(),
                 is_allowed: decision.is_ok(),
                 code: None,
@@ -159,9 +171,15 @@ impl Authorizer {
 
 /// Returns the credentials that a request carries.
 pub(crate) fn credentials(head: &Parts) -> Credentials<'_> {
-    let connection = head.extensions.get::<ConnectionInfo>();
+    credentials_in(&head.headers, head.extensions.get())
+}
+
+fn credentials_in<'a>(
+    headers: &'a HeaderMap,
+    connection: Option<&'a ConnectionInfo>,
+) -> Credentials<'a> {
     Credentials {
-        authorization: head.headers.get("authorization").map(|value| value.as_bytes()),
+        authorization: headers.get("authorization").map(|value| value.as_bytes()),
         certificate: connection
             .and_then(|info| info.certificate.as_ref())
             .map(|certificate| certificate.names()),
@@ -170,8 +188,8 @@ pub(crate) fn credentials(head: &Parts) -> Credentials<'_> {
 
 /// Returns the task hub that a call names. If the header `taskhub` is not valid text, the function returns a name that
 /// no task hub can have.
-pub(crate) fn hub(head: &Parts) -> &str {
-    match head.headers.get("taskhub") {
+pub(crate) fn hub(headers: &HeaderMap) -> &str {
+    match headers.get("taskhub") {
         None => DEFAULT_HUB,
         Some(value) => value.to_str().unwrap_or("\u{0}"),
     }

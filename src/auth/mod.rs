@@ -332,7 +332,7 @@ impl Authorizer {
     ) -> Result<Arc<Identity>, Unauthenticated> {
         match self.identify(credentials) {
             Err(Unauthenticated::UnknownKey) => {
-                self.refresh_keys().await;
+                Box::pin(self.refresh_keys()).await;
                 self.identify(credentials)
             }
             result => result,

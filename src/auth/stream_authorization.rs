@@ -49,7 +49,7 @@ impl StreamAuthorization {
         Some(StreamAuthorization {
             authorizer: authorizer.clone(),
             call,
-            hub: hub(head).to_owned(),
+            hub: hub(&head.headers).to_owned(),
             authorization: credentials(head).authorization.map(<[u8]>::to_vec),
             certificate: connection.and_then(|info| info.certificate.clone()),
         })

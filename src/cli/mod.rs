@@ -45,7 +45,11 @@ use bench::BenchArgs;
 
 /// Minimum number of threads of the async runtime. With fewer threads, a task that blocks for a moment could stop all
 /// other tasks.
-const MIN_THREADS: usize = 4;
+const MIN_THREADS: usize = 2;
+
+/// A busy thread runs this many tasks before it looks at sockets, timers and tasks that have yielded. tokio's default is
+/// 61. A higher number makes log entries and writes to sockets larger.
+const EVENT_INTERVAL: u32 = 300;
 
 #[derive(Debug, Parser)]
 #[command(
@@ -260,6 +264,7 @@ fn runtime() -> anyhow::Result<tokio::runtime::Runtime> {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     tokio::runtime::Builder::new_multi_thread()
         .worker_threads(cores.max(MIN_THREADS))
+        .event_interval(EVENT_INTERVAL)
         .thread_name("durahub")
         .enable_all()
         .build()

@@ -1,21 +1,32 @@
 //! Serves the gRPC port. Every call passes the same steps ([`layers`](super::layers)), and then reaches one of the
 //! services.
 
-use std::future::Future;
+use std::future::{Future, poll_fn};
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
-use tonic::transport::server::Server;
+use futures::{FutureExt as _, StreamExt as _};
+use hyper::Request;
+use hyper::body::Incoming;
+use hyper::server::conn::http2;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use tokio::sync::watch;
+use tonic::body::Body;
+use tonic::service::Routes;
+use tonic::transport::server::Connected as _;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
-use tower_layer::layer_fn;
 
-use super::layers::GuardedRoutes;
+use super::layers::{GuardedConnection, GuardedRoutes};
 use super::services::Services;
 use crate::admission::throttle::{self, Throttle};
 use crate::auth::Authorizer;
 use crate::telemetry::health::{Health, Phase};
 use crate::telemetry::rejections::RejectedClients;
-use crate::tls::IncomingConnections;
+use crate::tls::{Connection, IncomingConnections};
 
 /// Interval between two HTTP/2 pings to a client, and the time limit for each answer. A dead connection is therefore
 /// closed within twice this time (R1.31).
@@ -61,26 +72,84 @@ pub(crate) async fn serve(
     let reflection_v1alpha =
         reflection().build_v1alpha()?.max_decoding_message_size(MAX_REFLECTION_REQUEST);
     let (stream_window, connection_window) = throttle::windows(guards.connection_streams);
-    let server = Server::builder()
+    let mut http2 = http2::Builder::new(TokioExecutor::new());
+    http2
+        .timer(TokioTimer::new())
+        .auto_date_header(false)
         .max_concurrent_streams(guards.connection_streams)
         .initial_stream_window_size(stream_window)
         .initial_connection_window_size(connection_window)
-        .http2_max_header_list_size(throttle::HEADER_BYTES)
+        .max_header_list_size(throttle::HEADER_BYTES)
         // These limits protect the server from two attacks: a client opens many streams and resets them at once, or it
         // causes the server to reset them.
-        .http2_max_pending_accept_reset_streams(Some(CLIENT_RESETS_LIMIT))
-        .http2_max_local_error_reset_streams(Some(SERVER_RESETS_LIMIT))
-        .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
-        .http2_keepalive_timeout(Some(KEEPALIVE_INTERVAL))
-        .layer(layer_fn(GuardedRoutes::around(guards, services)))
-        .add_service(health_service)
-        .add_service(reflection_v1)
-        .add_service(reflection_v1alpha);
+        .max_pending_accept_reset_streams(CLIENT_RESETS_LIMIT)
+        .max_local_error_reset_streams(SERVER_RESETS_LIMIT)
+        .keep_alive_interval(KEEPALIVE_INTERVAL)
+        .keep_alive_timeout(KEEPALIVE_INTERVAL);
+    let general =
+        Routes::new(health_service).add_service(reflection_v1).add_service(reflection_v1alpha);
+    let routes = Arc::new(GuardedRoutes::new(guards, services, general.prepare()));
+    let stopping = watch::Sender::new(());
+    let serving = async {
+        incoming
+            .take_until(stopped)
+            .for_each(async |connection| {
+                if let Ok(connection) = connection {
+                    tokio::spawn(serve_connection(
+                        connection,
+                        http2.clone(),
+                        routes.clone(),
+                        stopping.subscribe(),
+                    ));
+                }
+            })
+            .await;
+        stopping.send_replace(());
+        // Each connection holds a receiver.
+        stopping.closed().await;
+    };
     tokio::select! {
-        served = server.serve_with_incoming_shutdown(incoming, stopped) => served?,
+        () = serving => {}
         () = report_readiness(reporter, health) => {}
     }
     Ok(())
+}
+
+/// Serves one connection. After `stopping` has changed, the connection ends as soon as its calls have ended.
+async fn serve_connection(
+    connection: Connection,
+    http2: http2::Builder<TokioExecutor>,
+    routes: Arc<GuardedRoutes>,
+    mut stopping: watch::Receiver<()>,
+) {
+    let client = Arc::new(GuardedConnection { routes, info: connection.connect_info() });
+    let service = service_fn(|request: Request<Incoming>| {
+        client.clone().call(request.map(Body::new)).never_error()
+    });
+    let mut serving = pin!(http2.serve_connection(TokioIo::new(connection), service));
+
+    // tokio runs a woken task first, so the connection would write each response alone. After a yield, one write carries
+    // many responses. On an idle node, the yield delays nothing.
+    let mut was_waiting = false;
+    let batched = poll_fn(|cx| {
+        if std::mem::take(&mut was_waiting) && pin!(tokio::task::yield_now()).poll(cx).is_pending()
+        {
+            return Poll::Pending;
+        }
+        was_waiting = true;
+        serving.as_mut().poll(cx)
+    });
+    let served = tokio::select! {
+        biased;
+        served = batched => served,
+        _ = stopping.changed() => {
+            serving.as_mut().graceful_shutdown();
+            serving.await
+        }
+    };
+    if let Err(error) = served {
+        tracing::debug!(client = %client.info.remote, %error, "a gRPC connection has failed");
+    }
 }
 
 /// Reports the readiness of the node in the gRPC health service.

@@ -4,6 +4,7 @@
 //! call fails at once with `UNAVAILABLE`, and the error names these nodes. The service for operators needs no quorum,
 //! so it works even while nodes are missing.
 
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use durahub_proto::own::entity_service_server::EntityServiceServer;
@@ -11,6 +12,7 @@ use durahub_proto::own::instance_service_server::InstanceServiceServer;
 use durahub_proto::own::task_hub_service_server::TaskHubServiceServer;
 use durahub_proto::scaler::external_scaler_server::ExternalScalerServer;
 use durahub_proto::wire::task_hub_sidecar_service_server::TaskHubSidecarServiceServer;
+use hyper::HeaderMap;
 use tokio::sync::watch;
 use tonic::Status;
 use tonic::service::Routes;
@@ -21,6 +23,7 @@ use super::scaler::ScalerService;
 use super::sidecar::SidecarService;
 use crate::api::Api;
 use crate::auth::CallRule;
+use crate::auth::call_authorization::hub;
 use crate::telemetry::health::Health;
 
 /// Maximum time for which a call waits while the node starts.
@@ -33,6 +36,7 @@ pub(crate) struct Services {
     operators: watch::Sender<Option<Routes>>,
     /// All other services. `None` until the metadata and the partitions work.
     routes: watch::Sender<Option<Routes>>,
+    api: Arc<OnceLock<Api>>,
     health: Health,
 }
 
@@ -40,7 +44,7 @@ impl Services {
     /// Creates the services of a starting node. Calls wait until [`Services::start`].
     pub(crate) fn new(health: Health) -> Services {
         let (operators, routes) = (watch::Sender::new(None), watch::Sender::new(None));
-        Services { operators, routes, health }
+        Services { operators, routes, api: Arc::default(), health }
     }
 
     /// Starts the service for operators, which needs no quorum.
@@ -50,6 +54,7 @@ impl Services {
 
     /// Starts all other services.
     pub(crate) fn start(&self, api: Api) {
+        let _ = self.api.set(api.clone());
         // tonic does not limit the size of messages here. The throttle limits all requests (R1.24, R1.25), and the
         // `api` module limits responses.
         let sidecar = TaskHubSidecarServiceServer::new(SidecarService(api.clone()))
@@ -69,6 +74,12 @@ impl Services {
             .add_service(entities)
             .add_service(scaler);
         self.routes.send_replace(Some(routes.prepare()));
+    }
+
+    /// Returns the number of a call's task hub, if the services have started and this node knows the task hub.
+    pub(super) fn known_hub(&self, headers: &HeaderMap) -> Option<(Api, u32)> {
+        let api = self.api.get()?;
+        Some((api.clone(), api.known_hub(hub(headers))?))
     }
 
     /// Returns the services for a call. While the node starts, this function waits for them.

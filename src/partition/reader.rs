@@ -125,10 +125,11 @@ pub(crate) async fn linearizable_reader(
             is_here: Box::pin(prepare_read_or_stale(partition)).await?,
         });
     }
-    Ok(PartitionReader { partition, is_here: partition.prepare_read().await? })
+    Ok(PartitionReader { partition, is_here: Box::pin(partition.prepare_read()).await? })
 }
 
 /// Reads a partition. Each read includes everything that was committed before the reader was created.
+#[derive(Clone, Copy)]
 pub(crate) struct PartitionReader<'a> {
     partition: &'a Partition,
     is_here: bool,
@@ -176,7 +177,7 @@ impl PartitionReader<'_> {
     }
 
     async fn query_leader<Q: Query>(&self, query: Q) -> Result<Q::Answer, Error> {
-        let answer = self.partition.query(query.into_bytes()).await?;
+        let answer = Box::pin(self.partition.query(query.into_bytes())).await?;
         prost::Message::decode(answer).map_err(|error| Error::Unavailable(error.to_string()))
     }
 }

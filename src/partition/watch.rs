@@ -3,10 +3,10 @@
 //! A notification means that the instance may have reached the expected status, so the call must read the instance
 //! again. A change of an instance costs nothing if no call waits for it.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use durahub_proto::wire::OrchestrationStatus;
+use foldhash::HashMap;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 

@@ -30,9 +30,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use http_body_util::BodyExt as _;
 use parking_lot::{Mutex, RwLock};
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::{HeaderMap, Request, Response};
@@ -227,7 +228,7 @@ impl Throttle {
         }
         let mut calls = Default::default();
         if connection.counts(needs) {
-            calls = self.begin_call(call_authorization::hub(&head), &connection)?;
+            calls = self.begin_call(call_authorization::hub(&head.headers), &connection)?;
         }
         if REFLECTION_METHODS.contains(&head.uri.path()) {
             let call = Arc::clone(&connection.reflection_calls).try_acquire_owned();
@@ -246,6 +247,55 @@ impl Throttle {
         if needs == Some(Requirement::Unimplemented) {
             return Err(Status::unimplemented("no such call"));
         }
+        let mut body = self.request_body(body);
+        let permits =
+            self.reserve_memory(needs, &connection, header_bytes(&head.headers), &mut body).await?;
+        // Handlers that change instances or complete work items keep the message in memory until they respond.
+        // Therefore they also keep the permits of the message. Handlers that only read data keep a small part of the
+        // message, and may wait for a long time. Therefore their permits are released as soon as they have read the
+        // message.
+        let handler_keeps_message = matches!(
+            needs,
+            Some(Requirement::Work | Requirement::Contribute | Requirement::Administer)
+        );
+        let permit = RequestPermit::new(
+            handler_keeps_message.then(|| Arc::clone(&permits)),
+            Arc::clone(&connection.unread),
+        );
+        head.extensions.insert(permit.clone());
+        Ok((Request::from_parts(head, body.into_body()), permit, calls))
+    }
+
+    /// Receives the message of an authorized completion. The limits are the same as in [`Throttle::limit`].
+    pub(crate) async fn read_completion(
+        &self,
+        connection: &ConnectionInfo,
+        header_bytes: usize,
+        body: Body,
+    ) -> Result<(Bytes, RequestPermit), Status> {
+        let (connection, mut body) =
+            (self.connection(Some(connection)), self.request_body(DrainOnDrop(body)));
+        let permits = self
+            .reserve_memory(Some(Requirement::Work), &connection, header_bytes, &mut body)
+            .await?;
+        Ok((
+            body.read_message().await?,
+            RequestPermit::new(Some(permits), Arc::clone(&connection.unread)),
+        ))
+    }
+
+    fn request_body(&self, body: DrainOnDrop) -> RequestBody {
+        RequestBody::new(body, self.0.node.read().limits.request_time)
+    }
+
+    /// Checks the size of a request, and waits until the node has memory for it.
+    async fn reserve_memory(
+        &self,
+        needs: Option<Requirement>,
+        connection: &ConnectionState,
+        header_bytes: usize,
+        body: &mut RequestBody,
+    ) -> Result<Arc<Vec<OwnedSemaphorePermit>>, Status> {
         let kind = usize::from(needs == Some(Requirement::Work));
         let (limits, memory) = {
             let node = self.0.node.read();
@@ -262,13 +312,11 @@ impl Throttle {
                 "the request is larger than the {max_bytes} bytes that this server accepts{setting}; send less at once"
             ))),
         };
-        let header_bytes = size_of(&head.headers);
         check_size(header_bytes)?;
         let needs_permit = |bytes: &usize| *bytes > MAX_WITHOUT_PERMIT;
         let place = needs_permit(&header_bytes)
             .then(|| memory.reserve_place(&connection.memory[kind]))
             .transpose()?;
-        let mut body = RequestBody::new(body, limits.request_time);
         let message_bytes = body.read_length().await?;
         check_size(message_bytes)?;
         let bytes: usize = [header_bytes, message_bytes].into_iter().filter(needs_permit).sum();
@@ -276,20 +324,8 @@ impl Throttle {
             0 => Arc::default(),
             bytes => Arc::new(memory.acquire(&connection.memory[kind], bytes, place).await?),
         };
-        // Handlers that change instances or complete work items keep the message in memory until they respond.
-        // Therefore they also keep the permits of the message. Handlers that only read data keep a small part of the
-        // message, and may wait for a long time. Therefore their permits are released as soon as they have read the
-        // message.
-        let handler_keeps_message = matches!(
-            needs,
-            Some(Requirement::Work | Requirement::Contribute | Requirement::Administer)
-        );
-        let permit = RequestPermit::new(
-            handler_keeps_message.then(|| Arc::clone(&permits)),
-            Arc::clone(&connection.unread),
-        );
-        head.extensions.insert(permit.clone());
-        Ok((Request::from_parts(head, body.with_permits(message_bytes, permits)), permit, calls))
+        body.set_permits(message_bytes, Arc::clone(&permits));
+        Ok(permits)
     }
 
     /// Returns the state of a connection. The first call on the connection creates it.
@@ -335,7 +371,7 @@ impl HubBuckets {
 }
 
 /// Returns the total size of all header names and values, in bytes.
-fn size_of(headers: &HeaderMap) -> usize {
+pub(crate) fn header_bytes(headers: &HeaderMap) -> usize {
     headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum()
 }
 

@@ -68,22 +68,44 @@ impl RequestBody {
         Ok((&self.first[1..PREFIX]).get_u32() as usize)
     }
 
-    /// Returns the body for the handler. The body keeps the permits of the message until the handler has read the
-    /// message.
-    pub(crate) fn with_permits(
-        mut self,
+    /// Allows the rest of the message to arrive. The body keeps the permits until the handler has read the message.
+    pub(crate) fn set_permits(
+        &mut self,
         message_bytes: usize,
         permits: Arc<Vec<OwnedSemaphorePermit>>,
-    ) -> Body {
+    ) {
         self.length = message_bytes;
         self.unread = PREFIX + message_bytes;
         self.permits = permits;
         self.restart_check();
-        Body::new(StreamBody::new(stream::try_unfold(self, RequestBody::next)))
+    }
+
+    /// Returns the body for a handler of tonic.
+    pub(crate) fn into_body(self) -> Body {
+        let frames = stream::try_unfold(self, async |mut body| {
+            Ok::<_, Status>(body.next().await?.map(|data| (Frame::data(data), body)))
+        });
+        Body::new(StreamBody::new(frames))
+    }
+
+    /// Reads the request to its end, and returns its uncompressed message.
+    pub(crate) async fn read_message(&mut self) -> Result<Bytes, Status> {
+        // The bytes are copied, because a part of the connection's buffer would keep the whole buffer in memory.
+        let mut request = Vec::with_capacity(self.unread);
+        while let Some(data) = self.next().await? {
+            request.extend_from_slice(&data);
+        }
+        match (self.unread, request.first()) {
+            (0, Some(0)) => Ok(Bytes::from(request).split_off(PREFIX)),
+            (0, _) => Err(Status::internal(
+                "the message is compressed, but the header grpc-encoding does not say so",
+            )),
+            _ => Err(Status::internal("the request has ended before the end of its message")),
+        }
     }
 
     /// Returns the next part of the message.
-    async fn next(mut self) -> Result<Option<(Frame<Bytes>, RequestBody)>, Status> {
+    async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         let data = match self.first.is_empty() {
             true => self.receive().await?,
             false => Some(std::mem::take(&mut self.first)),
@@ -92,7 +114,7 @@ impl RequestBody {
         let unread = self.unread.checked_sub(data.len());
         self.unread = unread
             .ok_or_else(|| Status::invalid_argument("a request of this call is one message"))?;
-        Ok(Some((Frame::data(data), self)))
+        Ok(Some(data))
     }
 
     /// Waits for more data, as long as the request makes progress. Returns `None` at the end of the request.

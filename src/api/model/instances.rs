@@ -1,6 +1,7 @@
 //! Orchestrations: search, one instance, and the reasons why an instance waits.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use durahub_proto::Text;
@@ -25,6 +26,12 @@ const LONG_SCAN_ROWS: u64 = 2000;
 /// A long search pauses this many times as long as it has read, but at most for [`PAUSE_MAX`].
 const PAUSE_FACTOR: u32 = 3;
 const PAUSE_MAX: Duration = Duration::from_secs(1);
+
+/// A node is busy if it sends more work items per second.
+const BUSY_ITEMS_PER_SECOND: f64 = 1000.0;
+/// On a busy node, a long search without a match pauses this long for each row that it has read. The first
+/// page has no such pause.
+const BUSY_PAUSE_PER_ROW: Duration = Duration::from_micros(200);
 
 /// Number of completed instances whose histories supply the names of events.
 const EXAMPLE_INSTANCES: usize = 3;
@@ -176,7 +183,15 @@ impl HubView {
             list.before = Some(list.before.unwrap_or(i64::MAX).min(newest.0.saturating_add(1)));
         }
         let after = PageToken::parse("page", Some(&page.into()), -list.order)?;
+        let is_continued = after.is_some();
+        let sent_items = || self.api.0.dispatch.dispatcher.sent_items.load(Ordering::Relaxed);
+        let (began, sent_before) = (Instant::now(), sent_items());
         let page = self.scan(&list, after, limit, StateDetail::Excerpts).await?;
+        let is_busy = (sent_items() - sent_before) as f64
+            > BUSY_ITEMS_PER_SECOND * began.elapsed().as_secs_f64();
+        if is_busy && is_continued && page.entries.is_empty() && page.next.is_some() {
+            tokio::time::sleep(BUSY_PAUSE_PER_ROW * page.rows as u32).await;
+        }
         let items: Vec<_> = page.entries.into_iter().map(|state| self.instance_of(state)).collect();
         Ok(InstancePage {
             newest: items.first().and_then(|first| match order {

@@ -1,8 +1,7 @@
 //! Ends a call at its deadline with `DEADLINE_EXCEEDED` (R2.35, R2.91).
 //!
-//! tonic ends a call at the same deadline, but with `CANCELLED`. Clients interpret this code as their own cancellation,
-//! so a waiting call would end with the wrong error or would not be repeated. Therefore [`end_after`] ends the call a
-//! moment before tonic. A command that the call has proposed may still be committed.
+//! Some clients cancel a call at the same deadline, and then report `CANCELLED`. So [`end_after`] ends the call a moment
+//! earlier. A command that the call has proposed may still be committed.
 
 use std::future::Future;
 use std::time::Duration;
@@ -12,7 +11,7 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::{HeaderMap, Response};
 
-/// The node ends a call this much earlier than tonic. The time must be longer than the resolution of tokio's timers.
+/// The node ends a call this much before its deadline. The time must be longer than the resolution of tokio's timers.
 const MARGIN: Duration = Duration::from_millis(3);
 
 /// Waits for the response of a call, at most for the time that the client allows.

@@ -3,14 +3,13 @@
 mod call_metrics;
 mod deadline;
 
-use std::convert::Infallible;
 use std::net::IpAddr;
 use std::pin::pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::Instant;
 
 use durahub_proto::peer::RejectedClient;
+use futures::TryFutureExt as _;
 use futures::future::BoxFuture;
 use tonic::body::Body;
 use tonic::codegen::Service;
@@ -18,81 +17,115 @@ use tonic::codegen::http::{HeaderValue, Request, Response};
 use tonic::service::Routes;
 use tonic::{Code, Status};
 
+use super::completions::CompletionMethod;
 use super::{CallGuards, Services};
+use crate::admission::throttle;
+use crate::api::Api;
 use crate::auth::{CallRule, DEFAULT_HUB, rpc};
 use crate::clock;
 use crate::tls::ConnectionInfo;
 use call_metrics::CallMetrics;
 
 /// The gRPC services. Every call passes metrics, authorization, deadline and limits before it reaches its service.
-#[derive(Clone)]
 pub(crate) struct GuardedRoutes {
-    guards: Arc<CallGuards>,
-    metrics: Arc<CallMetrics>,
+    guards: CallGuards,
+    metrics: CallMetrics,
     services: Services,
     /// Health checks and reflection, which also work while the node starts.
     general: Routes,
 }
 
 impl GuardedRoutes {
-    /// Returns a function that adds metrics, authorization, deadline and limits to the gRPC services.
-    pub(crate) fn around(
-        guards: CallGuards,
-        services: Services,
-    ) -> impl Fn(Routes) -> GuardedRoutes + Clone {
-        let (guards, metrics) = (Arc::new(guards), Arc::new(CallMetrics::new()));
-        move |general| GuardedRoutes {
-            guards: guards.clone(),
-            metrics: metrics.clone(),
-            services: services.clone(),
-            general,
-        }
+    pub(crate) fn new(guards: CallGuards, services: Services, general: Routes) -> GuardedRoutes {
+        GuardedRoutes { guards, metrics: CallMetrics::new(), services, general }
     }
 }
 
-impl Service<Request<Body>> for GuardedRoutes {
-    type Response = Response<Body>;
-    type Error = Infallible;
-    type Future = BoxFuture<'static, Result<Response<Body>, Infallible>>;
+/// The gRPC services, as one connection uses them.
+pub(crate) struct GuardedConnection {
+    pub(crate) routes: Arc<GuardedRoutes>,
+    pub(crate) info: ConnectionInfo,
+}
 
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        Poll::Ready(Ok(()))
+impl GuardedConnection {
+    pub(crate) fn call(
+        self: Arc<Self>,
+        request: Request<Body>,
+    ) -> BoxFuture<'static, Response<Body>> {
+        let GuardedRoutes { guards, services, .. } = &*self.routes;
+        let (rule, headers) = (rpc(request.uri().path()), request.headers());
+        // All denied calls take the general path, which writes their errors and audit lines.
+        if let Some(rule) = rule
+            && let Some(method) = CompletionMethod::of(rule, headers)
+            && let Some(hub) = services.known_hub(headers)
+            && guards.authorizer.allows_without_audit(rule, headers, &self.info)
+        {
+            return self.call_completion(rule, method, hub, request);
+        }
+        Box::pin(self.call_service(rule, request))
     }
 
-    fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let GuardedRoutes { guards, metrics, services, general } = self.clone();
-        let began = Instant::now();
+    /// Handles an authorized completion of a worker.
+    fn call_completion(
+        self: Arc<Self>,
+        rule: &'static CallRule,
+        method: CompletionMethod,
+        (api, hub): (Api, u32),
+        request: Request<Body>,
+    ) -> BoxFuture<'static, Response<Body>> {
+        let (began, time) = (Instant::now(), deadline::remaining_time(request.headers()));
+        let (header_bytes, body) = (throttle::header_bytes(request.headers()), request.into_body());
         Box::pin(async move {
-            let CallGuards { authorizer, throttle, rejected, .. } = &*guards;
-            let path = request.uri().path();
-            let (rule, meter) = (rpc(path), metrics.of_method(path));
-            let hub = request.headers().get("taskhub").cloned();
-            let remote = request.extensions().get::<ConnectionInfo>().map(|it| it.remote.ip());
-            let respond = async |request| {
-                let routes = match rule {
-                    Some(rule) if rule.path.starts_with("/grpc.") => Ok(general),
-                    _ => services.get(rule).await,
-                };
-                match routes {
-                    Ok(mut routes) => {
-                        let Ok(response) = routes.call(request).await;
-                        response
-                    }
-                    Err(status) => status.into_http(),
-                }
+            let GuardedRoutes { guards, metrics, .. } = &*self.routes;
+            let commit = async {
+                let (message, permit) =
+                    guards.throttle.read_completion(&self.info, header_bytes, body).await?;
+                method.commit(&api, hub, message, permit).await
             };
-            let limited = |request: Request<Body>| async move {
-                let time = deadline::remaining_time(request.headers());
-                // The future is large. Without `pin!`, `end_after` would need space for two copies of it.
-                deadline::end_after(time, pin!(throttle.limit(rule, request, respond))).await
-            };
-            let response = authorizer.authorize_call(rule, request, limited).await;
-            meter.count(&response, began);
-            if let Some(client) = rejected_client(rule, hub, remote, &response) {
-                rejected.record(client);
-            }
-            Ok(response)
+            let response =
+                deadline::end_after(time, pin!(commit.unwrap_or_else(Status::into_http))).await;
+            metrics.of_method(rule.path).count(&response, began);
+            response
         })
+    }
+
+    async fn call_service(
+        self: Arc<Self>,
+        rule: Option<&'static CallRule>,
+        mut request: Request<Body>,
+    ) -> Response<Body> {
+        let GuardedRoutes { guards, metrics, services, general } = &*self.routes;
+        let CallGuards { authorizer, throttle, rejected, .. } = guards;
+        let (began, meter) = (Instant::now(), metrics.of_method(request.uri().path()));
+        let hub = request.headers().get("taskhub").cloned();
+        request.extensions_mut().insert(self.info.clone());
+        let respond = async |request| {
+            let routes = match rule {
+                Some(rule) if rule.path.starts_with("/grpc.") => Ok(general.clone()),
+                _ => services.get(rule).await,
+            };
+            match routes {
+                Ok(mut routes) => {
+                    let Ok(response) = routes.call(request).await;
+                    response
+                }
+                Err(status) => status.into_http(),
+            }
+        };
+        // The future is large. Without the box, `authorize_call` would need space for several copies of it.
+        let limited = |request: Request<Body>| {
+            Box::pin(async move {
+                let time = deadline::remaining_time(request.headers())
+                    .map(|time| time.saturating_sub(began.elapsed()));
+                deadline::end_after(time, pin!(throttle.limit(rule, request, respond))).await
+            })
+        };
+        let response = authorizer.authorize_call(rule, request, limited).await;
+        meter.count(&response, began);
+        if let Some(client) = rejected_client(rule, hub, self.info.remote.ip(), &response) {
+            rejected.record(client);
+        }
+        response
     }
 }
 
@@ -100,7 +133,7 @@ impl Service<Request<Body>> for GuardedRoutes {
 fn rejected_client(
     rule: Option<&CallRule>,
     hub: Option<HeaderValue>,
-    remote: Option<IpAddr>,
+    remote: IpAddr,
     response: &Response<Body>,
 ) -> Option<RejectedClient> {
     let status = Status::from_header_map(response.headers())?;
@@ -114,7 +147,7 @@ fn rejected_client(
     }
     Some(RejectedClient {
         hub: hub.as_ref().map_or(Ok(DEFAULT_HUB), HeaderValue::to_str).ok()?.to_owned(),
-        address: remote?.to_canonical().to_string(),
+        address: remote.to_canonical().to_string(),
         is_worker,
         is_hub_missing,
         reason: status.message().to_owned(),
