@@ -1,0 +1,171 @@
+#!/usr/bin/env python3
+"""Compares the speed of two durahub binaries end to end, and prints a Markdown table.
+
+Each run starts new servers with empty data folders. The two binaries alternate, so a change of the machine's speed
+affects both. The baseline binary always generates the load. Linux only. See README.md in this folder.
+"""
+
+import argparse
+import contextlib
+import json
+import math
+import os
+import re
+import statistics
+import subprocess
+import sys
+import tempfile
+import time
+import urllib.request
+from dataclasses import dataclass
+from pathlib import Path
+
+RATE, CPU, P50, P99 = "orchestrations/s", "server CPU, ms", "p50, ms", "p99, ms"
+DISK, MEMORY = "disk, KiB", "memory, MiB"
+
+
+@dataclass
+class Cell:
+    """One measured situation, and the figures that the table shows for it."""
+
+    in_flight: int
+    instances: int
+    figures: tuple
+    nodes: int = 1
+    workload: str = "sequence"
+
+
+CELLS = {
+    "one-client": Cell(1, 500, (P50, CPU)),
+    "100": Cell(100, 8_000, (RATE, CPU, P99)),
+    "256": Cell(256, 8_000, (RATE, CPU, P99)),
+    "fanout": Cell(100, 2_500, (RATE, CPU), workload="fanout"),
+    "three-nodes": Cell(100, 4_000, (RATE, CPU), nodes=3),
+    "three-nodes-one-client": Cell(1, 200, (P50,), nodes=3),
+    "60000": Cell(256, 60_000, (RATE, CPU, DISK, MEMORY)),
+}
+PARTITIONS = 8
+START_SECONDS = 60
+# A figure counts as a regression if its median is worse by this fraction.
+TOLERANCE = 0.05
+
+
+def address(node, port):
+    return f"127.0.0.1:19{node}{port}"
+
+
+def wait_until_balanced(nodes):
+    """Waits until each node is ready and leads its share of the partitions."""
+    deadline = time.monotonic() + START_SECONDS
+    while time.monotonic() < deadline:
+        with contextlib.suppress(OSError):
+            led = []
+            for node in nodes:
+                urllib.request.urlopen(f"http://{address(node, 82)}/readyz").close()
+                with urllib.request.urlopen(f"http://{address(node, 82)}/metrics") as page:
+                    led.append(sum(map(int, re.findall(rb"(?m)^durahub_partitions_led (\d+)", page.read()))))
+            if sum(led) == PARTITIONS and max(led) - min(led) <= 1:
+                return
+        time.sleep(0.1)
+    sys.exit(f"the servers are not ready after {START_SECONDS} s")
+
+
+@contextlib.contextmanager
+def servers(binary, count):
+    """Runs a cluster. Yields the process ids and the folder that contains the data folders."""
+    nodes = range(1, count + 1)
+    with contextlib.ExitStack() as stack:
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="durahub-compare-")))
+        pids = []
+        for node in nodes:
+            command = [binary, "serve", "--data-dir", folder / str(node), "--partitions", str(PARTITIONS)]
+            command += ["--grpc-addr", address(node, 80), "--http-addr", address(node, 82)]
+            command += ["--peer-addr", address(node, 83)]
+            if count > 1:
+                members = ",".join(f"{member}={address(member, 83)}" for member in nodes)
+                command += ["--node-id", str(node), "--initial-cluster", members]
+            process = stack.enter_context(
+                subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+            )
+            stack.callback(process.kill)
+            pids.append(process.pid)
+        wait_until_balanced(nodes)
+        yield pids, folder
+
+
+def cpu_seconds(pids):
+    fields = (Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split() for pid in pids)
+    return sum(int(it[11]) + int(it[12]) for it in fields) / os.sysconf("SC_CLK_TCK")
+
+
+def resident_mib(pid):
+    return int(re.search(r"VmRSS:\s*(\d+)", Path(f"/proc/{pid}/status").read_text())[1]) / 1024
+
+
+def disk_kib(folder):
+    return int(subprocess.run(["du", "-sk", folder], capture_output=True).stdout.split()[0])
+
+
+def generate_load(generator, cell):
+    command = [generator, "bench", cell.workload, "--endpoint", f"http://{address(1, 80)}", "--task-hub", "default"]
+    command += ["--instances", str(cell.instances), "--concurrency", str(cell.in_flight), "--output", "json"]
+    run = subprocess.run(command, capture_output=True, text=True)
+    if run.returncode != 0:
+        sys.exit(f"the load has failed:\n{run.stdout}\n{run.stderr}")
+    return json.loads(run.stdout)
+
+
+def measure(binary, generator, cell):
+    with servers(binary, cell.nodes) as (pids, folder):
+        before = cpu_seconds(pids)
+        report = generate_load(generator, cell)
+        return {
+            RATE: report["orchestrations_per_second"],
+            CPU: (cpu_seconds(pids) - before) * 1000 / cell.instances,
+            P50: report["latency_ms"]["p50"],
+            P99: report["latency_ms"]["p99"],
+            DISK: disk_kib(folder) / cell.instances,
+            MEMORY: max(map(resident_mib, pids)),
+        }
+
+
+def is_regression(figure, ratios):
+    """Whether the median is worse than the tolerance, and chance cannot explain the worse pairs (sign test, 5 %)."""
+    costs = [1 / ratio if figure == RATE else ratio for ratio in ratios]
+    worse = sum(cost > 1 for cost in costs)
+    chance = sum(math.comb(len(costs), count) for count in range(worse, len(costs) + 1)) / 2 ** len(costs)
+    return statistics.median(costs) >= 1 + TOLERANCE and chance < 0.05
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("baseline", help="path of the binary from before the change")
+    parser.add_argument("candidate", help="path of the binary with the change")
+    parser.add_argument("--pairs", type=int, default=5, help="runs of each binary per cell (default: 5)")
+    parser.add_argument("--cells", nargs="+", choices=CELLS, default=CELLS, help="cells to measure (default: all)")
+    args = parser.parse_args()
+
+    print("| Cell | Figure | Baseline | Candidate | Ratio | Lowest and highest ratio |")
+    print("| --- | --- | --: | --: | --: | --- |")
+    has_regression = False
+    for name in args.cells:
+        cell, old, new = CELLS[name], [], []
+        order = [(args.baseline, old), (args.candidate, new)]
+        for _ in range(args.pairs):
+            for binary, results in order:
+                results.append(measure(binary, args.baseline, cell))
+            order.reverse()
+        for figure in cell.figures:
+            ratios = [after[figure] / before[figure] for before, after in zip(old, new)]
+            medians = (statistics.median(run[figure] for run in runs) for runs in (old, new))
+            columns = [name, figure, *(f"{it:.0f}" if it >= 100 else f"{it:.2f}" for it in medians)]
+            columns += [f"{statistics.median(ratios):.2f}", f"{min(ratios):.2f} to {max(ratios):.2f}"]
+            if is_regression(figure, ratios):
+                columns[-1] += " **regression**"
+                has_regression = True
+            print("|", " | ".join(columns), "|", flush=True)
+    sys.exit(int(has_regression))
+
+
+if __name__ == "__main__":
+    main()
