@@ -1,7 +1,7 @@
 //! The short path for the completions of workers, which are 11 of the 13 calls of an orchestration with five activities.
 //!
 //! The path has the same metrics, authorization, deadline and limits as all calls. It omits tonic's router and codec,
-//! because they cost more than the commit of the completion. An unusual completion goes to [`sidecar`](super::sidecar),
+//! which copy and box each call several times. An unusual completion goes to [`sidecar`](super::sidecar),
 //! for example if it is compressed or names an unknown task hub.
 
 use bytes::Bytes;

@@ -28,7 +28,9 @@ const MEMORY_LIMIT: u64 = 40;
 /// An HTTP/2 connection whose flow-control window grows only when the test reads data.
 async fn raw(server: &TestServer) -> SendRequest<Bytes> {
     let tcp = tokio::net::TcpStream::connect(server.addresses.grpc).await.unwrap();
-    let (sender, connection) = h2::client::handshake(tcp).await.unwrap();
+    // With a small window, h2 takes some hundred small answers in one read for an attack. A test here expects 300.
+    let (sender, connection) =
+        h2::client::Builder::new().data_frame_budget(1 << 20).handshake(tcp).await.unwrap();
     tokio::spawn(connection);
     sender
 }

@@ -159,8 +159,8 @@ impl<M: StateMachine> Partition<M> {
     }
 
     /// Like [`Partition::propose_as_leader`], but the command waits up to `linger` for the next command of the group. Both
-    /// commands then share one log entry and one sync. The first poll of the future puts the command into the queue, unless
-    /// the queue is full.
+    /// commands then share one log entry and one sync. The first poll of the future puts the command into the queue,
+    /// unless the queue is full.
     pub async fn propose_lingering(
         &self,
         command: Bytes,

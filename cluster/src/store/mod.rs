@@ -170,7 +170,7 @@ pub(crate) fn delete_keys(
 
 /// Runs a write or a sync of the database on a thread that may block. A call that takes too long fails: there are open
 /// reports about deadlocks in sled, and a restarted node is better than a blocked one.
-async fn run_watched(
+async fn run_with_timeout(
     call: impl FnOnce() -> io::Result<()> + Send + 'static,
 ) -> Result<io::Result<()>, tokio::task::JoinError> {
     let timeout = log::flusher::ROUND_TIMEOUT;

@@ -27,7 +27,7 @@ const LONG_SCAN_ROWS: u64 = 2000;
 const PAUSE_FACTOR: u32 = 3;
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// A node is busy if it sends more work items per second.
+/// A node is busy if it sends more than this number of work items per second.
 const BUSY_ITEMS_PER_SECOND: f64 = 1000.0;
 /// On a busy node, a long search without a match pauses this long for each row that it has read. The first
 /// page has no such pause.

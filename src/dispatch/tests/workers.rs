@@ -342,3 +342,22 @@ fn parts_of_a_completion_have_a_size_limit_and_are_dropped_with_the_lease() {
     let result = hub.store_part(&turn("a"), 2, part(0, 0..100, ""), 50);
     assert!(matches!(result, StoreResult::TooLarge(51..)), "{result:?}");
 }
+
+#[test]
+fn a_speculative_turn_follows_the_rules_of_the_queue() {
+    let mut hub = hub();
+    let speculate = |hub: &mut HubQueue, instance| {
+        hub.assign_speculative(turn(instance), class(), 0, 7).is_some()
+    };
+    stream(&mut hub, 1, 1);
+    assert!(speculate(&mut hub, "a"));
+    assert!(!speculate(&mut hub, "b"), "the stream has no credit");
+    stream(&mut hub, 2, 10);
+    assert!(!speculate(&mut hub, "a"), "R3.16");
+    hub.mark_ready(turn("older"), class(), 0);
+    assert!(!speculate(&mut hub, "b"), "an older turn waits");
+    lease_next_item(&mut hub, 0, 8, 0).unwrap();
+    assert!(speculate(&mut hub, "b"));
+    hub.find_without_token("older", None).unwrap();
+    assert!(!speculate(&mut hub, "c"), "a worker returns no tokens");
+}

@@ -322,3 +322,14 @@ fn scan_ignores_the_chunks_of_a_row_that_a_flush_is_deleting() {
     fixture.engine.write(KeySpace::State(1), vec![(keys::row_chunk(b"a", 0), None)]).unwrap();
     assert_eq!(sizes(&rows), [(b"a".to_vec(), 1)]);
 }
+
+#[test]
+fn repetitive_row_is_stored_compressed() {
+    let fixture = TestEngine::memory();
+    let rows = fixture.rows(1);
+    rows.write(changes(&[(b"a", Some(4000))]), Vec::new());
+    rows.flush_buffer().unwrap();
+    let stored = fixture.engine.get(KeySpace::State(1), &keys::row(b"a")).unwrap().unwrap();
+    assert!(stored.len() < 400, "{} bytes", stored.len());
+    assert_eq!(sizes(&rows), [(b"a".to_vec(), 4000)]);
+}

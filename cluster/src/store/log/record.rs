@@ -69,8 +69,8 @@ impl LogEntry {
         self.body.len() + 64
     }
 
-    /// Adds the record of this entry to `batch`. The chunks of a large entry come before its record. So a crash between
-    /// these writes leaves no record without its chunks.
+    /// Adds the record of this entry to `batch`. The chunks of a large entry come before its record, because the
+    /// flusher takes the last key of an append as the end of the log.
     pub(crate) fn push_record(&self, group: u32, batch: &mut WriteBatch) {
         let length = (self.body.len() as u32).to_le_bytes();
         let (mut kind, mut body) = (self.kind, &self.body[..]);

@@ -32,7 +32,7 @@ use super::read_cache::ReadCache;
 use crate::machine::{Changes, NO_ROWS, Rows};
 use crate::store::{
     FaultHook, KeySpace, KeyValueEngine, VALUE_LIMIT, WriteBatch, closed, corrupt, damaged, keys,
-    push_chunks, read_chunks, run_watched,
+    push_chunks, read_chunks, run_with_timeout,
 };
 
 const INLINE: u8 = 0;
@@ -192,7 +192,7 @@ impl StateRows {
     /// Runs [`StateRows::flush_buffer`] on a thread that may block. Reports an error as a storage fault.
     pub(crate) async fn flush_buffer_in_background(self: &Arc<Self>) -> io::Result<()> {
         let rows = Arc::clone(self);
-        let result = run_watched(move || rows.flush_buffer()).await?;
+        let result = run_with_timeout(move || rows.flush_buffer()).await?;
         result.inspect_err(|error| self.report_unless_closed("write", error))
     }
 

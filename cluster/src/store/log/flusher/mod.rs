@@ -33,7 +33,7 @@ use super::log_ends::LogEnds;
 use super::record::LogPosition;
 use crate::metrics;
 use crate::store::{
-    FaultHook, KeySpace, KeyValueEngine, WriteBatch, delete_keys, keys, run_watched,
+    FaultHook, KeySpace, KeyValueEngine, WriteBatch, delete_keys, keys, run_with_timeout,
 };
 
 /// A flush round takes no more jobs when its values have this total size in bytes.
@@ -156,7 +156,7 @@ impl Flusher {
     pub(crate) async fn sync(&self) -> io::Result<()> {
         self.write(WriteBatch::new()).await?;
         let engine = Arc::clone(&self.shared.engine);
-        run_watched(move || engine.sync_rows()).await?.inspect_err(|error| {
+        run_with_timeout(move || engine.sync_rows()).await?.inspect_err(|error| {
             if !self.shared.queue.lock().closed {
                 self.shared.fail(&format!("cannot sync the rows: {error}"));
             }
