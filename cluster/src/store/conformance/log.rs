@@ -199,12 +199,18 @@ fn records_with_several_entries_are_split_when_the_log_opens() {
 }
 
 #[test]
-fn log_of_an_old_leader_is_dropped_if_the_rows_are_newer() {
-    let fixture = TestEngine::memory();
-    let log = fixture.log(&fixture.flusher(), 1);
-    wait_until_durable(append(&log, 0, 9));
-    log.drop_if_outdated(LogPosition { term: 1, index: 5 }).unwrap();
-    assert_log(&log, 0, 9);
-    log.drop_if_outdated(LogPosition { term: 2, index: 5 }).unwrap();
-    assert_eq!(log.bounds(), (None, None));
+fn log_is_dropped_if_it_contradicts_the_rows() {
+    // All entries of the log have the term 1.
+    for (term, index, is_dropped) in
+        [(1, 5, false), (1, 12, false), (2, 5, true), (0, 5, true), (0, 12, true)]
+    {
+        let fixture = TestEngine::memory();
+        let log = fixture.log(&fixture.flusher(), 1);
+        wait_until_durable(append(&log, 0, 9));
+        log.drop_if_outdated(LogPosition { term, index }).unwrap();
+        match is_dropped {
+            true => assert_eq!(log.bounds(), (None, None), "term {term}, index {index}"),
+            false => assert_log(&log, 0, 9),
+        }
+    }
 }

@@ -158,12 +158,13 @@ impl GroupLog {
     /// A replica applies entries before its own log is synced. So a crash can keep the rows of a new leader's entries, and
     /// lose the truncation of the old leader's entries. The rows then contain everything that is valid in the log.
     pub(crate) fn drop_if_outdated(&self, applied: LogPosition) -> io::Result<()> {
-        if self
-            .read(applied.index, applied.index + 1, 0)?
-            .iter()
-            .any(|entry| entry.term < applied.term)
+        // The old leader's term can be higher than the term of a committed entry, because a new leader keeps old entries.
+        let (purged, last) = self.bounds();
+        let entry = self.read(applied.index, applied.index + 1, 0)?.pop();
+        if entry.is_some_and(|entry| entry.term != applied.term)
+            || last.is_some_and(|last| last.index < applied.index && last.term > applied.term)
         {
-            self.truncate_after(self.bounds().0);
+            self.truncate_after(purged);
         }
         Ok(())
     }
