@@ -54,6 +54,8 @@ struct OpenDatabase {
     /// One sled tree for each key space. [`KeySpace::index`] returns the position of the tree.
     trees: Vec<Tree>,
     file: File,
+    /// Linux reports a failed write to one sync only. So syncs hold this lock, and all syncs after a failure fail too.
+    has_sync_failed: Mutex<bool>,
 }
 
 impl SledEngine {
@@ -108,7 +110,7 @@ impl OpenDatabase {
         let trees = names.map(|name| db.open_tree(name).map_err(to_io));
         let trees = trees.collect::<io::Result<Vec<_>>>()?;
         let file = File::open(path.join("db"))?;
-        Ok(Self { db, trees, file })
+        Ok(Self { db, trees, file, has_sync_failed: Mutex::new(false) })
     }
 
     /// Syncs the database file and the folders that contain it.
@@ -122,12 +124,16 @@ impl OpenDatabase {
     /// Makes all earlier writes durable.
     fn sync(&self) -> io::Result<()> {
         self.db.flush().map_err(to_io)?;
-        self.file.sync_data()
+        let mut has_failed = self.has_sync_failed.lock();
+        if *has_failed {
+            return Err(io::Error::other("an earlier sync of the database has failed"));
+        }
+        self.file.sync_data().inspect_err(|_| *has_failed = true)
     }
 
     /// Closes the database. When this method returns, the folder can be opened again.
     fn close(self) {
-        let Self { db, trees, file } = self;
+        let Self { db, trees, file, .. } = self;
         drop((db, trees));
         // Scans and background jobs of sled can keep the database and its file lock for a short time. Therefore this
         // method waits for the file lock. Otherwise the next process that opens the folder would fail.
@@ -292,6 +298,18 @@ mod tests {
                 });
             }
         });
+    }
+
+    #[test]
+    fn failed_sync_is_never_repeated() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut database = OpenDatabase::new(dir.path(), 1, 16 << 20).unwrap();
+        // A pipe cannot be synced.
+        let pipe = File::from(std::os::fd::OwnedFd::from(io::pipe().unwrap().0));
+        let file = std::mem::replace(&mut database.file, pipe);
+        database.sync().unwrap_err();
+        database.file = file;
+        database.sync().unwrap_err();
     }
 
     #[test]
