@@ -65,12 +65,16 @@ struct OpenLog {
 }
 
 impl SegmentLog {
-    /// Creates an empty log. Deletes everything that `folder` contained.
+    /// Creates an empty log, and deletes the segments of an earlier one. Keeps other files, because an operator may have
+    /// used the name of the folder for log messages.
     pub(crate) fn create(folder: &Path, segment_bytes: usize) -> io::Result<Self> {
-        if folder.exists() {
-            fs::remove_dir_all(folder)?;
-        }
         fs::create_dir_all(folder)?;
+        for file in fs::read_dir(folder)? {
+            let path = file?.path();
+            if path.extension().is_some_and(|extension| extension == "segment") {
+                fs::remove_file(path)?;
+            }
+        }
         create_newest_segment(folder, &Manifest::new(segment_bytes))?;
         folder.parent().map_or(Ok(()), sync_dir)?;
         Self::open(folder)

@@ -175,3 +175,12 @@ fn interrupted_change_of_the_segments_loses_nothing() {
         assert_eq!(values(&SegmentLog::open(dir.path()).unwrap()), values(&log));
     }
 }
+
+#[test]
+fn new_log_replaces_an_earlier_log_and_keeps_other_files() {
+    let (dir, _) = three_segments();
+    fs::write(dir.path().join("server.log"), "started").unwrap();
+    assert_eq!(values(&SegmentLog::create(dir.path(), SMALL_SEGMENT).unwrap()), Values::new());
+    assert!(!segment_path(dir.path(), 2).exists());
+    assert_eq!(fs::read_to_string(dir.path().join("server.log")).unwrap(), "started");
+}
