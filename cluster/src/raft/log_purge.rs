@@ -19,8 +19,8 @@ pub(super) const PURGE_STEP_BYTES: usize = 2 << 20;
 /// A group with several members keeps the entries of this many steps, so that a follower can catch up from the log.
 const KEPT_STEPS: usize = 32;
 
-/// If a compaction point takes longer, the next step purges its entries.
-const COMPACTION_TIMEOUT: Duration = Duration::from_secs(5);
+/// Longest wait for a compaction point, and the pause before a postponed purge is tried again.
+const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 /// A follower counts as connected for this time after its last answer. It may be silent while it installs a snapshot.
 const FOLLOWER_TIMEOUT: Duration = Duration::from_secs(600);
@@ -30,29 +30,36 @@ pub(super) async fn purge_by_size<M: StateMachine>(
     raft: Raft<TypeConfig, ReplicatedState<M>>,
     shared: Arc<SharedGroupState>,
 ) {
-    let (mut points, mut requested) = (VecDeque::new(), None);
+    // The last log entry of each step that the log keeps.
+    let mut steps = VecDeque::new();
+    let (mut obsolete, mut requested) = (None, None);
     loop {
-        shared.log_has_grown.notified().await;
+        // A node that is short of disk space refuses new work. So a postponed purge must not wait for more entries.
+        let has_grown = tokio::select! {
+            () = shared.log_has_grown.notified() => true,
+            () = tokio::time::sleep(RETRY_PAUSE), if requested < obsolete => false,
+        };
         let metrics = raft.metrics().borrow_watched().clone();
-        let before = metrics.snapshot;
-        // openraft postpones a purge while it sends the entries, and must not get another request in that time.
-        if metrics.purged < requested || is_follower_catching_up(&metrics) {
+        steps.extend(metrics.last_applied.filter(|_| has_grown));
+        let kept = if shared.is_only_member.load(Ordering::Acquire) { 0 } else { KEPT_STEPS };
+        obsolete = obsolete.max(steps.drain(..steps.len().saturating_sub(kept)).next_back());
+
+        // A leader postpones a purge while it sends the entries, and must not get another request in that time.
+        let is_purging = metrics.replication.is_some() && metrics.purged < requested;
+        if is_purging || is_follower_catching_up(&metrics) {
             continue;
         }
         if raft.trigger().snapshot().await.is_err() {
             return;
         }
-        let has_new_point = |metrics: &RaftMetrics<TypeConfig>| metrics.snapshot > before;
-        let metrics =
-            raft.wait(Some(COMPACTION_TIMEOUT)).metrics(has_new_point, "compaction point").await;
-        points.extend(metrics.map_or(before, |metrics| metrics.snapshot));
-        let kept = if shared.is_only_member.load(Ordering::Acquire) { 0 } else { KEPT_STEPS };
-        let obsolete = points.drain(..points.len().saturating_sub(kept)).next_back();
-        requested = requested.max(obsolete);
-        if let Some(point) = obsolete
-            && raft.trigger().purge_log(point.index()).await.is_err()
+        let has_point = |now: &RaftMetrics<TypeConfig>| now.snapshot >= metrics.last_applied;
+        if raft.wait(Some(RETRY_PAUSE)).metrics(has_point, "compaction point").await.is_ok()
+            && let Some(last) = obsolete.filter(|_| requested < obsolete)
         {
-            return;
+            requested = obsolete;
+            if raft.trigger().purge_log(last.index()).await.is_err() {
+                return;
+            }
         }
     }
 }

@@ -283,3 +283,24 @@ async fn only_the_first_read_waits_for_a_replica_that_is_behind() {
     assert_eq!(rows(behind).len(), 1);
     cluster.stop().await;
 }
+
+/// The log has far fewer entries than `snapshot_every`, so only its size can cause the purge.
+#[tokio::test(flavor = "multi_thread")]
+async fn large_log_is_purged_without_new_commands_after_a_follower_has_caught_up() {
+    let cluster = Cluster::start(false).await;
+    let (leader, follower) = cluster.wait_until_balanced().await;
+    let group = cluster.nodes[&leader].group(P1);
+    cluster.filter.delayed_node.send_replace(Some(follower));
+    let first = group.progress().last_index.unwrap();
+    let large = format!("add n 1 {}", "p".repeat(2 << 20));
+    for _ in 0..45 {
+        propose(group, &large).await;
+    }
+    assert!(group.progress().purged_index <= Some(first), "the follower needs the entries");
+    cluster.filter.delayed_node.send_replace(None);
+    wait_until_purged(group, first + 5).await;
+    assert!(group.progress().purged_index < Some(first + 20), "the log keeps 64 MiB");
+    for node in cluster.nodes.values() {
+        node.stop().await;
+    }
+}
