@@ -333,3 +333,13 @@ fn repetitive_row_is_stored_compressed() {
     assert!(stored.len() < 400, "{} bytes", stored.len());
     assert_eq!(sizes(&rows), [(b"a".to_vec(), 4000)]);
 }
+
+#[test]
+fn reader_does_not_wait_for_the_installation_of_a_snapshot() {
+    let fixture = TestEngine::memory();
+    let rows = fixture.rows(1);
+    let read = || rows.read_if_present(|_| ());
+    let next_row = || Ok(read().map(|()| panic!("the reader has seen incomplete rows")));
+    rows.replace(Vec::new(), next_row).unwrap();
+    assert_eq!(read(), Some(()));
+}

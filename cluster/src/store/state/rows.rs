@@ -19,6 +19,8 @@
 use std::io;
 use std::ops::ControlFlow;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock, RwLockUpgradableReadGuard};
@@ -59,6 +61,8 @@ pub(crate) struct StateRows {
     space: KeySpace,
     /// `None` if the replica was removed from this node. Then reads return no rows, and writes are ignored.
     buffer: RwLock<Option<WriteBuffer>>,
+    /// True while [`StateRows::replace`] runs, which can take minutes, and after it has failed.
+    is_replacing: AtomicBool,
     /// The running dumps of the rows. The lock is held while the stored rows change or a dump reads them. Code that
     /// needs both locks must lock `buffer` first.
     pub(super) dumps: Mutex<Dumps>,
@@ -94,7 +98,15 @@ impl WriteBuffer {
 impl StateRows {
     pub(crate) fn new(engine: Arc<dyn KeyValueEngine>, group: u32, fault: FaultHook) -> Self {
         let (buffer, space) = (RwLock::new(Some(WriteBuffer::default())), KeySpace::State(group));
-        Self { engine, space, buffer, dumps: Mutex::default(), checksum: Mutex::default(), fault }
+        Self {
+            engine,
+            space,
+            buffer,
+            is_replacing: AtomicBool::new(false),
+            dumps: Mutex::default(),
+            checksum: Mutex::default(),
+            fault,
+        }
     }
 
     /// Reads all stored rows and compares them with their checksum. If the engine contains rows, this method must be
@@ -148,9 +160,15 @@ impl StateRows {
         }
     }
 
-    /// Like [`StateRows::read`], but returns `None` if the replica was removed.
+    /// Like [`StateRows::read`], but returns `None` if the replica was removed, or while it installs a snapshot. Readers
+    /// that waited for the installation could block all threads of the runtime.
     pub(crate) fn read_if_present<T>(&self, f: impl FnOnce(&dyn Rows) -> T) -> Option<T> {
-        self.buffer.read().as_ref().map(|buffer| f(&BufferedRows { rows: self, buffer }))
+        while !self.is_replacing.load(Ordering::Acquire) {
+            if let Some(buffer) = self.buffer.try_read_for(Duration::from_millis(10)) {
+                return buffer.as_ref().map(|buffer| f(&BufferedRows { rows: self, buffer }));
+            }
+        }
+        None
     }
 
     /// Ends all access to the rows before they are deleted. Waits for running reads and writes. Later writes are
@@ -295,6 +313,17 @@ impl StateRows {
     /// The replacement is not atomic. Therefore the caller first stores an install marker, and the next start repeats
     /// an interrupted replacement. The applied record is written together with the last rows.
     pub(crate) fn replace(
+        &self,
+        applied: Vec<u8>,
+        next: impl FnMut() -> io::Result<Option<(Vec<u8>, Bytes)>>,
+    ) -> io::Result<()> {
+        self.is_replacing.store(true, Ordering::Release);
+        self.erase_and_load(applied, next)?;
+        self.is_replacing.store(false, Ordering::Release);
+        Ok(())
+    }
+
+    fn erase_and_load(
         &self,
         applied: Vec<u8>,
         mut next: impl FnMut() -> io::Result<Option<(Vec<u8>, Bytes)>>,
