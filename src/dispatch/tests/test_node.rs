@@ -253,3 +253,26 @@ async fn a_result_and_its_speculative_turn_share_one_log_entry() {
     assert!(!dispatch.queues.is_busy(), "the engine has rejected the turn");
     node.stop().await;
 }
+
+/// The queue ignores notices about a speculative turn until its completion arrives. So the commit must repeat them.
+#[tokio::test]
+async fn an_event_that_arrives_during_a_speculative_turn_gets_the_next_turn() {
+    let (node, dispatch, _leading) = start_dispatch().await;
+    let options = StreamRequest { hub: 1, ..Default::default() };
+    let mut stream = dispatch.streams.open(options, futures::future::pending());
+    let activity = activity(&dispatch, &mut stream).await;
+    dispatch.leader_client.complete_activity(1, result(&activity), ()).await.expect("is OK");
+    let completion_token = next(&mut stream).await.completion_token;
+    let request =
+        wire::RaiseEventRequest { instance_id: "a".into(), name: "E".into(), input: None };
+    let event = Command::RaiseEvent(command::RaiseEvent { hub: 1, request }).into_bytes();
+    dispatch.partitions.of(1, "a").propose(event).await.expect("is OK");
+    let response = wire::OrchestratorResponse { completion_token, ..Default::default() };
+    dispatch.leader_client.complete_turn(1, response, ()).await.expect("is OK");
+    let item = next(&mut stream).await.request;
+    let Some(wire::work_item::Request::OrchestratorRequest(turn)) = item else {
+        panic!("{item:?}")
+    };
+    assert_eq!(turn.new_events.len(), 2, "orchestratorStarted and the raised event");
+    node.stop().await;
+}
