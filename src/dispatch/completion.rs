@@ -119,8 +119,9 @@ impl CompletionHandler {
         let Some(target) = target.await? else { return Ok(()) };
         let LeasedWork::Turn(turn) = &target.work else { return Ok(()) };
         let mut turn = turn.clone();
+        let partition = self.of(hub, &turn.instance);
         // A worker can forge a token. Older replicas would ignore the field and diverge.
-        if !self.of(hub, &turn.instance).all_nodes_know(TurnId::SPECULATION_COMMAND_SET) {
+        if !partition.all_nodes_know(TurnId::SPECULATION_COMMAND_SET) {
             turn.expected_event = None;
         }
 
@@ -160,6 +161,7 @@ impl CompletionHandler {
                     .and_then(|n| u32::try_from(n).ok())
                     .filter(|n| *n > 0),
                 id_length: rules.instance_id_length as u32,
+                merges_history: partition.all_nodes_know(CompleteTurn::MERGE_COMMAND_SET),
             }),
             Err(reason) => Command::FailTurn(FailTurn { turn, reason }),
         };

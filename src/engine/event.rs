@@ -113,6 +113,13 @@ pub enum Event {
         /// The encoded history events.
         events: Vec<Bytes>,
     },
+    /// All rows of a history became one row.
+    HistoryMerged {
+        /// The orchestration.
+        at: InstanceKey,
+        /// The generation that has completed.
+        generation: u64,
+    },
     /// An activity was scheduled.
     TaskOpened {
         /// Key of the activity.

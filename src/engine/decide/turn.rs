@@ -26,10 +26,15 @@ use crate::engine::state::{
 use crate::engine::time::nanos;
 use crate::engine::{Effect, Event, effect::FilterKey, read};
 
+/// A completed history up to this size in bytes becomes one row. One row needs fewer writes than one row per turn, and
+/// compresses better. The store compresses only rows up to 4 KiB.
+const MERGED_HISTORY_BYTES: u64 = 3800;
+
 /// Commits a turn.
 pub(crate) fn complete_turn(plan: &mut Plan<'_>, command: CompleteTurn) -> CommandResult {
     let mut turn = TurnCommit::begin(plan, &command.turn, command.processed)?;
     turn.id_length = command.id_length;
+    turn.merges_history = command.merges_history;
     turn.record.custom_status = command.custom_status.filter(|text| !text.is_empty());
     // If the worker returns no tracing span, the instance record keeps the previous one (R6.6).
     if let Some(span) =
@@ -81,6 +86,7 @@ pub(super) struct TurnCommit {
     pub(super) terminates_self: bool,
     /// Maximum length of a child's instance id in characters. 0 means no limit.
     pub(super) id_length: u32,
+    merges_history: bool,
     pub(super) now: i64,
 }
 
@@ -288,6 +294,18 @@ impl TurnCommit {
         self.appended.push(history(id, self.now, EventType::ExecutionCompleted(end.clone())));
         let appended = std::mem::take(&mut self.appended);
         plan.append(&self.at, &mut self.record, appended);
+        // Other statuses keep their rows, because reads look for the cause of the end in the last turn.
+        if self.merges_history
+            && status == OrchestrationStatus::Completed
+            && self.record.last_chunk > 0
+            && self.record.history_bytes <= MERGED_HISTORY_BYTES
+        {
+            self.record.last_chunk = 0;
+            plan.push(Event::HistoryMerged {
+                at: self.at.clone(),
+                generation: self.record.generation,
+            });
+        }
         plan.clear_inbox(&self.at);
         plan.close_items(&self.at, self.record.generation);
         self.record.status = status.into();

@@ -5,6 +5,8 @@ mod entities;
 pub(super) mod listing;
 mod removal;
 
+use std::ops::ControlFlow;
+
 use bytes::Bytes;
 
 use super::Event;
@@ -13,8 +15,10 @@ use super::state::tables::{
     ENTITY_STATES, HISTORY, HUBS, INBOX, JOB_PROGRESS, JOBS, LAST_HUB, LOCK_REQUEST, LOCK_REQUESTS,
     OUTBOX, REQUEST_IDS, RUNNING_JOBS, TASKS, TIMERS, TOMBSTONES,
 };
-use super::state::{DeliveredRecord, FORMAT, JobState, QueueRecord, QueuedRequest, encode_chunk};
-use super::view::{Changes, View};
+use super::state::{
+    DeliveredRecord, FORMAT, InstanceKey, JobState, QueueRecord, QueuedRequest, encode_chunk,
+};
+use super::view::{Changes, Overlay, View};
 
 /// Adds the row changes of one event to `changes`. Changes of later events replace those of earlier events.
 pub(crate) fn evolve(view: &dyn View, event: &Event, changes: &mut Changes) {
@@ -50,6 +54,7 @@ pub(crate) fn evolve(view: &dyn View, event: &Event, changes: &mut Changes) {
         Event::HistoryAppended { at, generation, first, events } => {
             HISTORY.put_raw(changes, (at, generation, first), encode_chunk(events));
         }
+        Event::HistoryMerged { at, generation } => merge_history(view, at, *generation, changes),
         Event::TaskOpened { item, task } | Event::DeliveryLost { item, task } => {
             TASKS.put(changes, item, task);
         }
@@ -112,6 +117,17 @@ pub(crate) fn evolve(view: &dyn View, event: &Event, changes: &mut Changes) {
         }
         Event::RowsDeleted { keys } => delete(keys, changes),
     }
+}
+
+fn merge_history(view: &dyn View, at: &InstanceKey, generation: u64, changes: &mut Changes) {
+    let (mut keys, mut merged) = (Vec::new(), Vec::new());
+    HISTORY.with((at, generation)).scan(&Overlay::new(view, changes), &mut |key, row| {
+        keys.push((key.to_vec(), None));
+        merged.extend_from_slice(row);
+        ControlFlow::Continue(())
+    });
+    changes.extend(keys);
+    HISTORY.put_raw(changes, (at, generation, 0u32), merged.into());
 }
 
 fn delete(keys: &[Vec<u8>], changes: &mut Changes) {

@@ -33,21 +33,28 @@ pub struct HistoryPart {
 
 impl GetHistoryPart {
     pub(super) fn answer(&self, view: &dyn View) -> HistoryPartAnswer {
+        // The rows may have been merged since the caller has read the previous part.
+        let part = self.read_rows(view, self.from).or_else(|| self.read_rows(view, 0));
+        HistoryPartAnswer { part }
+    }
+
+    /// Reads the requested events from the rows that begin with the event `next`.
+    fn read_rows(&self, view: &dyn View, mut next: u32) -> Option<HistoryPart> {
         let GetHistoryPart { at, generation, from, end, bytes } = self;
-        let mut part = HistoryPart { events: Vec::new(), next: *from };
-        let mut size = 0;
-        let rows = HISTORY.with((at, generation)).from((at, generation, from));
+        let (mut events, mut size) = (Vec::new(), 0);
+        let rows = HISTORY.with((at, generation)).from((at, generation, next));
         rows.before((at, generation, end)).visit(view, |(_, _, first), Raw(row)| {
             // If the indices of the events have a gap, the sweeper has already deleted the missing events.
-            if first != part.next {
+            if first != next {
                 return ControlFlow::Break(());
             }
             size += row.len();
-            let before = part.events.len();
-            part.events.extend(ChunkEvents::of(row));
-            part.next += (part.events.len() - before) as u32;
+            for event in ChunkEvents::of(row).take((end - first) as usize) {
+                events.extend((next >= *from).then_some(event));
+                next += 1;
+            }
             continue_if(size < *bytes as usize)
         });
-        HistoryPartAnswer { part: (part.next > *from).then_some(part) }
+        (next > *from).then_some(HistoryPart { events, next })
     }
 }

@@ -1,6 +1,7 @@
 //! Format of history rows. A row is a list of encoded history events. The length of each event stands before the event.
 //!
-//! A turn appends one row. The engine sends the events of a row to workers without decoding them.
+//! A turn appends one row. The engine sends the events of a row to workers without decoding them. When an orchestration
+//! with a short history completes, the engine concatenates its rows.
 
 use bytes::{Buf, Bytes};
 use prost::encoding::{decode_varint, encode_varint};

@@ -50,7 +50,12 @@ pub(crate) fn rewind(instance: &str, reason: Option<Text>) -> Command {
 }
 
 pub(crate) fn complete_turn(turn: TurnId, actions: Vec<wire::OrchestratorAction>) -> Command {
-    Command::CompleteTurn(command::CompleteTurn { turn, actions, ..Default::default() })
+    Command::CompleteTurn(command::CompleteTurn {
+        turn,
+        actions,
+        merges_history: true,
+        ..Default::default()
+    })
 }
 
 pub(crate) fn task_id(item: &ActionKey) -> TaskId {

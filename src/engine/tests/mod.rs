@@ -4,6 +4,7 @@
 //! - [`random`] runs random commands and compares the results with a simple model of an instance.
 //! - [`message_simulation`] and [`lock_simulation`] run several partitions with faulty deliveries between them.
 //! - [`speculation`] lets the leader fail between a speculative turn and the commit of its event.
+//! - [`history_rows`] checks that readers do not notice the merge of history rows.
 //! - [`payloads`] checks that the engine does not change texts, tags and failures on their way to a worker.
 //! - [`instance_limits`] checks that an instance that reaches a limit fails or accepts no further events.
 //! - [`counts`] compares the stored counts with the instances. [`jobs`] repeats and reorders the steps of jobs.
@@ -13,6 +14,7 @@ pub(crate) mod builders;
 pub(crate) mod counting_partition;
 mod counts;
 mod golden;
+mod history_rows;
 mod index_checks;
 mod instance_limits;
 mod jobs;

@@ -166,6 +166,7 @@ pub(crate) fn show_event(event: &Event) -> Option<String> {
             let events = events.iter().map(|it| format!("{} + {}", at.instance, show_brief(it)));
             events.collect::<Vec<_>>().join("\n")
         }
+        Event::HistoryMerged { at, .. } => format!("{} has one history row", at.instance),
         Event::TaskOpened { item: i, task } => format!("task {} {} opened", item(i), task.name),
         Event::DeliveryLost { item: i, task } => {
             format!("task {} has {} lost deliveries", item(i), task.lost_deliveries)
