@@ -242,8 +242,9 @@ pub(crate) fn dump_shows_one_moment(fixture: TestEngine) {
             };
             changes.insert(key, value);
         }
-        rows.write(changes, count.to_be_bytes().to_vec());
+        // The newest changes stay in the buffer, so each dump begins with stored and with buffered rows.
         rows.flush_buffer().unwrap();
+        rows.write(changes, count.to_be_bytes().to_vec());
     };
     change(&mut now, 600);
     let mut begun = vec![(rows.dump().unwrap(), now.clone(), BTreeMap::new())];
@@ -288,6 +289,7 @@ pub(crate) fn snapshot_restores_all_rows(fixture: TestEngine) {
     target.replace(header.applied.to_vec(), || reader.next_row()).unwrap();
     assert_eq!(sizes(&target), sizes(&rows));
     assert_eq!(target.applied().unwrap(), Some(header.applied));
+    rows.flush_buffer().unwrap();
     assert_eq!(fixture.stored_keys(KeySpace::State(2)), fixture.stored_keys(KeySpace::State(1)));
     fixture.rows(2).verify(true).unwrap();
 }
@@ -342,4 +344,26 @@ fn reader_does_not_wait_for_the_installation_of_a_snapshot() {
     let next_row = || Ok(read().map(|()| panic!("the reader has seen incomplete rows")));
     rows.replace(Vec::new(), next_row).unwrap();
     assert_eq!(read(), Some(()));
+}
+
+#[test]
+fn dump_fails_if_it_holds_too_many_old_values_at_once() {
+    let fixture = TestEngine::memory();
+    let rows = Arc::new(fixture.rows(1));
+    let write = |keys: &[&[u8]]| {
+        rows.write(
+            changes(&keys.iter().map(|key| (*key, Some(1000))).collect::<Vec<_>>()),
+            Vec::new(),
+        );
+        rows.flush_buffer().unwrap();
+    };
+    write(&[b"a", b"b", b"c", b"d", b"e"]);
+    let mut dump = rows.dump().unwrap();
+    dump.set_memory_limit(1500);
+    for key in [b"a", b"b", b"c"] {
+        write(&[key]);
+        assert_eq!(dump.next(1).unwrap()[0].0, key);
+    }
+    write(&[b"d", b"e"]);
+    assert!(dump.next(1).unwrap_err().to_string().contains("too many rows"));
 }

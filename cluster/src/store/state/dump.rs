@@ -17,17 +17,34 @@ use super::rows::StateRows;
 use crate::machine::Changes;
 use crate::store::{KEY_LIMIT, keys};
 
-/// Maximum size of the saved old values of one dump, in bytes.
+/// Default limit for the saved values of one dump, in bytes.
 const SAVED_LIMIT: usize = 256 << 20;
+
+/// Approximate memory of a saved value, in bytes.
+fn saved_size(key: &[u8], value: Option<&Bytes>) -> usize {
+    96 + key.len() + value.map_or(0, Bytes::len)
+}
 
 /// Progress and saved values of one dump.
 #[derive(Default)]
 struct ActiveDump {
     /// Lowest key that the dump has not read yet.
     next: Vec<u8>,
-    /// Old values of changed rows. If a row changes before the dump has read it, the old value is saved here.
+    /// Values that the dump returns instead of the stored ones: buffered changes from before the dump, and the old
+    /// values of rows that have changed since.
     saved: Changes,
     saved_bytes: usize,
+    saved_limit: usize,
+}
+
+impl ActiveDump {
+    fn save(&mut self, key: Vec<u8>, value: Option<Bytes>) {
+        if let Some(replaced) = self.saved.get(&key) {
+            self.saved_bytes -= saved_size(&key, replaced.as_ref());
+        }
+        self.saved_bytes += saved_size(&key, value.as_ref());
+        self.saved.insert(key, value);
+    }
 }
 
 /// All running dumps of a group, by id. If a dump has failed, the map contains the reason instead of the dump.
@@ -51,10 +68,8 @@ impl Dumps {
             if key < active.next.as_slice() || active.saved.contains_key(key) {
                 continue;
             }
-            let old = old()?;
-            active.saved_bytes += key.len() + old.as_ref().map_or(0, Bytes::len);
-            active.saved.insert(key.to_vec(), old);
-            if active.saved_bytes > SAVED_LIMIT {
+            active.save(key.to_vec(), old()?);
+            if active.saved_bytes > active.saved_limit {
                 *dump = Err("too many rows have changed since the snapshot began");
             }
         }
@@ -77,16 +92,30 @@ pub(crate) struct Dump {
 }
 
 impl Dump {
-    /// Begins a dump of the stored rows. `applied` is the stored applied record, which contains the log position of
-    /// these rows.
+    /// Begins a dump of the stored rows. `applied` is the applied record, which contains the log position of the
+    /// dumped rows.
     pub(crate) fn begin(rows: Arc<StateRows>, applied: Bytes) -> Self {
         let id = {
             let Dumps(dumps) = &mut *rows.dumps.lock();
             let id = dumps.last_key_value().map_or(0, |(last, _)| last + 1);
-            dumps.insert(id, Ok(ActiveDump::default()));
+            dumps.insert(id, Ok(ActiveDump { saved_limit: SAVED_LIMIT, ..ActiveDump::default() }));
             id
         };
         Self { rows, id, applied }
+    }
+
+    /// Makes the dump return these values instead of the stored ones. Must be called before the first read.
+    pub(crate) fn add_changes(&mut self, changes: Changes) {
+        if let Some(Ok(dump)) = self.rows.dumps.lock().0.get_mut(&self.id) {
+            changes.into_iter().for_each(|(key, value)| dump.save(key, value));
+        }
+    }
+
+    /// Sets the limit for the saved values, in bytes.
+    pub(crate) fn set_memory_limit(&mut self, bytes: usize) {
+        if let Some(Ok(dump)) = self.rows.dumps.lock().0.get_mut(&self.id) {
+            dump.saved_limit = bytes;
+        }
     }
 
     /// The applied record, which contains the log position of the dumped rows.
@@ -129,6 +158,7 @@ impl Dump {
         dump.next = last.map_or_else(|| vec![0xff; KEY_LIMIT + 1], |last| keys::next(&last));
         let later = dump.saved.split_off(&dump.next);
         for (key, old) in std::mem::replace(&mut dump.saved, later) {
+            dump.saved_bytes -= saved_size(&key, old.as_ref());
             match old {
                 Some(old) => piece.insert(key, old),
                 None => piece.remove(&key),

@@ -294,18 +294,19 @@ impl StateRows {
         Ok(())
     }
 
-    /// Begins a dump of the current rows.
+    /// Begins a dump of the current rows. Writes nothing, so the group waits only for a moment.
     pub(crate) fn dump(self: &Arc<Self>) -> io::Result<Dump> {
-        let mut buffer = self.buffer.write();
-        let open = buffer.as_mut().ok_or_else(closed)?;
-        self.store_changes(open)?;
-        *open = WriteBuffer::default();
-        let applied = self.engine.get(self.space, keys::APPLIED)?;
+        let buffer = self.buffer.read();
+        let open = buffer.as_ref().ok_or_else(closed)?;
+        let applied = match &open.applied {
+            Some(applied) => Some(Bytes::copy_from_slice(applied)),
+            None => self.engine.get(self.space, keys::APPLIED)?,
+        };
         let applied =
             applied.ok_or_else(|| io::Error::other("the group has not applied any entry yet"))?;
-        let dump = Dump::begin(Arc::clone(self), applied);
-        drop(buffer);
-        self.engine.sync_rows().map(|()| dump)
+        let mut dump = Dump::begin(Arc::clone(self), applied);
+        dump.add_changes(open.changes.clone());
+        Ok(dump)
     }
 
     /// Replaces all rows with the rows that `next` returns, until `next` returns `None`.
