@@ -8,17 +8,21 @@ use std::sync::Arc;
 
 use durahub_proto::peer::admin_client;
 use durahub_proto::peer::admin_server::{Admin, AdminServer};
+use durahub_proto::peer::backup_part::Part;
 use durahub_proto::peer::{
-    AddNodeRequest, AddNodeResponse, DrainRequest, DrainResponse, RemoveNodeRequest,
-    RemoveNodeResponse, StatusRequest, StatusResponse, TransferLeaderRequest,
+    AddNodeRequest, AddNodeResponse, BackupPart, BackupRequest, DrainRequest, DrainResponse,
+    RemoveNodeRequest, RemoveNodeResponse, StatusRequest, StatusResponse, TransferLeaderRequest,
     TransferLeaderResponse,
 };
 use futures::future::BoxFuture;
+use futures::stream::{self, BoxStream, StreamExt as _};
 use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 use tonic::{Extensions, Request, Response, Status};
+
+use crate::backup::BackupStream;
 
 pub use durahub_proto::peer as messages;
 
@@ -55,6 +59,13 @@ pub trait AdminService: Send + Sync + 'static {
     /// Drains a node: the controller moves the leaders on this node to other nodes. If `undo` is true, the node may
     /// lead Raft groups again.
     fn drain(&self, node: u64, undo: bool) -> BoxFuture<'_, Result<(), AdminError>>;
+
+    /// Begins a backup with the state of all groups at one moment. If `without_quorum` is true, the backup instead
+    /// contains the newest remaining replica of each group.
+    fn backup(&self, without_quorum: bool) -> BoxFuture<'_, Result<BackupStream, AdminError>>;
+
+    /// The value of `BackupHeader::origin` in the backups of this cluster.
+    fn origin(&self) -> u64;
 }
 
 /// Decides which operators may send which requests.
@@ -154,6 +165,21 @@ impl Admin for AdminGrpcService {
         self.0.drain(node, undo).await.map_err(status)?;
         Ok(Response::new(DrainResponse {}))
     }
+
+    type BackupStream = BoxStream<'static, Result<BackupPart, Status>>;
+
+    async fn backup(
+        &self,
+        request: Request<BackupRequest>,
+    ) -> Result<Response<Self::BackupStream>, Status> {
+        let BackupRequest { without_quorum } = *request.get_ref();
+        self.admit("Backup", if without_quorum { "without quorum" } else { "" }, &request)?;
+        let BackupStream { header, data } = self.0.backup(without_quorum).await.map_err(status)?;
+        let parts =
+            stream::iter([Ok(Part::Header(header))]).chain(data.map(|it| it.map(Part::Data)));
+        let parts = parts.map(|part| Ok(BackupPart { part: Some(part.map_err(status)?) }));
+        Ok(Response::new(parts.boxed()))
+    }
 }
 
 /// Client for the admin requests of one node.
@@ -226,6 +252,23 @@ impl AdminClient {
     pub async fn drain(&mut self, node: u64, undo: bool) -> Result<(), AdminError> {
         self.0.drain(DrainRequest { node, undo }).await.map(drop).map_err(error)
     }
+
+    /// Begins a backup. See [`AdminService::backup`].
+    ///
+    /// # Errors
+    /// [`AdminError`] if the node does not answer or refuses the request.
+    pub async fn backup(&mut self, without_quorum: bool) -> Result<BackupStream, AdminError> {
+        let unexpected = || AdminError::Unavailable("the node has sent an invalid backup".into());
+        let response = self.0.backup(BackupRequest { without_quorum }).await.map_err(error)?;
+        let mut parts = response.into_inner();
+        let first = parts.message().await.map_err(error)?.and_then(|first| first.part);
+        let Some(Part::Header(header)) = first else { return Err(unexpected()) };
+        let data = parts.map(move |part| match part.map_err(error)?.part {
+            Some(Part::Data(data)) => Ok(data),
+            _ => Err(unexpected()),
+        });
+        Ok(BackupStream { header, data: data.boxed() })
+    }
 }
 
 fn error(status: Status) -> AdminError {
@@ -235,6 +278,9 @@ fn error(status: Status) -> AdminError {
         }
         tonic::Code::Unauthenticated | tonic::Code::PermissionDenied => {
             AdminError::Denied(status.message().to_owned())
+        }
+        tonic::Code::Unimplemented => {
+            AdminError::Refused("the node does not know this request: upgrade the node".to_owned())
         }
         _ => AdminError::Unavailable(status.message().to_owned()),
     }

@@ -104,6 +104,24 @@ pub enum StartError {
         /// Path of the data folder.
         path: PathBuf,
     },
+    /// A restore would replace the data of a node.
+    #[error(
+        "the data folder {} contains data, and a restore never replaces data: choose an empty --data-dir",
+        .path.display()
+    )]
+    NotEmpty {
+        /// Path of the data folder.
+        path: PathBuf,
+    },
+    /// A restore into the data folder has ended too early.
+    #[error(
+        "the restore into the data folder {} was interrupted: run `durahub restore` again, or delete the folder",
+        .path.display()
+    )]
+    UnfinishedRestore {
+        /// Path of the data folder.
+        path: PathBuf,
+    },
     /// A newer version wrote the data folder.
     #[error(
         "the data folder {} has format {found}, but this version can read formats up to {known} only: start the \

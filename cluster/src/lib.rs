@@ -18,6 +18,7 @@
 //! - [`hash`]: hash function for placement, ids and state hashes;
 //! - [`admission`]: refuses commands while a node is short of disk or memory;
 //! - [`admin`]: requests of operators;
+//! - [`backup`]: copies the rows of all groups out of a cluster, and into a new one;
 //! - [`raft`]: runs the Raft groups. No other folder uses openraft;
 //! - [`store`]: stores the data on disk. No other folder uses sled.
 //!
@@ -29,6 +30,7 @@
 
 pub mod admin;
 pub mod admission;
+pub mod backup;
 pub mod config;
 pub mod error;
 pub mod machine;

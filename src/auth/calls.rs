@@ -219,6 +219,8 @@ const PEER: &[CallRule] = &[
     action("/durahub.peer.v1.Admin/RemoveNode", Requirement::Operate),
     action("/durahub.peer.v1.Admin/TransferLeader", Requirement::Operate),
     action("/durahub.peer.v1.Admin/Drain", Requirement::Operate),
+    // A backup contains the payloads of all task hubs.
+    action("/durahub.peer.v1.Admin/Backup", Requirement::Operate),
 ];
 
 /// Beginning of the paths of all requests of operators.

@@ -54,8 +54,8 @@ impl AdminAuthorizer for ChangePolicy {
             ChangePolicy::ByRole => Ok(()),
             ChangePolicy::LoopbackOnly if remote.is_some_and(|ip| ip.is_loopback()) => Ok(()),
             ChangePolicy::LoopbackOnly => Err(Status::unauthenticated(
-                "without auth.mode, this port accepts changes of the cluster only from the node's machine: run the \
-                 command there, or send it to the peer port (--endpoint http://HOST:8083)",
+                "without auth.mode, this port accepts changes of the cluster and backups only from the node's machine: \
+                 run the command there, or send it to the peer port (--endpoint http://HOST:8083)",
             )),
             ChangePolicy::Refused => Err(Status::unauthenticated(
                 "this call needs a certificate that the nodes trust: send it to the peer port (--endpoint \

@@ -92,6 +92,7 @@ const MAY: &[(&str, &[&str])] = &[
             "/durahub.peer.v1.Admin/RemoveNode",
             "/durahub.peer.v1.Admin/TransferLeader",
             "/durahub.peer.v1.Admin/Drain",
+            "/durahub.peer.v1.Admin/Backup",
         ],
     ),
     (

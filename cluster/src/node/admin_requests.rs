@@ -1,15 +1,18 @@
-//! Answers the requests of operators: the status of the cluster, and changes of its nodes and leaders.
+//! Answers the requests of operators: the status of the cluster, changes of its nodes and leaders, and backups.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use durahub_proto::peer::{
-    AddNodeRequest, GroupStatus, NodeReport, NodeStatus, ReplicaStatus, StatusResponse,
+    AddNodeRequest, BackupHeader, GroupStatus, NodeReport, NodeStatus, ReplicaStatus,
+    StatusResponse,
 };
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use crate::admin::{AdminError, AdminService};
+use crate::backup::BackupStream;
+use crate::backup::capture::Capture;
 use crate::controller::reports::leader_report;
 use crate::error::Error;
 use crate::machine::{GroupId, StateMachine};
@@ -69,6 +72,22 @@ impl<M: StateMachine> NodeServices<M> {
             outdated: is_removed || groups[0].leader.is_none(),
             groups,
         })
+    }
+
+    async fn begin_backup(&self, without_quorum: bool) -> Result<BackupStream, AdminError> {
+        let mut silent_nodes = Vec::new();
+        let mut backup = if without_quorum {
+            let metadata = self.metadata.read_stale_or_initial();
+            let reports = self.reports.collect(&metadata).await;
+            let others = metadata.nodes.values().filter(|node| self.metadata.is_other_member(node));
+            silent_nodes.extend(others.map(|it| it.node).filter(|id| !reports.contains_key(id)));
+            Capture::from_remaining_replicas(&self.groups, &reports).await?
+        } else {
+            Capture::at_one_moment(&self.groups).await?
+        };
+        let (cluster, origin) = (self.identity.cluster.clone(), self.origin());
+        backup.header = BackupHeader { cluster, origin, silent_nodes, ..backup.header };
+        Ok(backup)
     }
 
     /// Refuses the removal of a node if the cluster would lose data or a quorum.
@@ -142,6 +161,17 @@ impl<M: StateMachine> AdminService for NodeServices<M> {
     fn drain(&self, node: u64, undo: bool) -> BoxFuture<'_, Result<(), AdminError>> {
         let state = if undo { MemberState::Active } else { MemberState::Draining };
         Box::pin(self.set_state(node, state))
+    }
+
+    fn backup(&self, without_quorum: bool) -> BoxFuture<'_, Result<BackupStream, AdminError>> {
+        Box::pin(self.begin_backup(without_quorum))
+    }
+
+    fn origin(&self) -> u64 {
+        // The metadata keeps the records of removed nodes, so the first incarnation does not change.
+        let metadata = self.metadata.read_stale();
+        let mut incarnations = metadata.nodes.values().map(|node| node.incarnation);
+        incarnations.find(|number| *number != 0).unwrap_or(self.identity.incarnation)
     }
 }
 

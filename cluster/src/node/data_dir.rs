@@ -7,6 +7,7 @@
 //!                  Raft log was synced, and `starts` the start history of the node
 //! <data>/log/      the Raft logs and votes of all groups
 //! <data>/snap/     snapshot files, one folder per group
+//! <data>/restore/  exists only while a restore runs, or after an interrupted restore
 //! ```
 //!
 //! A node does not start if its data folder belongs to another node or cluster, or if files are missing. Such a failed
@@ -40,6 +41,8 @@ const LOG_FILES_FORMAT: u32 = 3;
 
 /// Name of the file that stores the identity of the node.
 const IDENTITY: &str = "node";
+/// Name of the folder that marks an unfinished restore and contains its temporary files.
+const RESTORE_FOLDER: &str = "restore";
 
 /// Identity of a node. It is fixed at the first start of the node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -139,18 +142,7 @@ impl DataDir {
     /// Opens the data folder of the node with the identity `wanted`. If the folder is new, the identity is stored in
     /// it.
     pub(crate) fn open(path: &Path, wanted: NodeIdentity) -> Result<Self, StartError> {
-        let folder_error = |path: &Path| {
-            let path = path.to_owned();
-            move |cause: io::Error| StartError::Folder { path, cause }
-        };
-        fs::create_dir_all(path).map_err(folder_error(path))?;
-        let lock_path = path.join("lock");
-        let lock = OpenOptions::new().create(true).truncate(false).write(true).open(&lock_path);
-        let lock = lock.map_err(folder_error(&lock_path))?;
-        lock.try_lock().map_err(|error| match error {
-            TryLockError::WouldBlock => StartError::InUse { path: path.to_owned() },
-            TryLockError::Error(cause) => StartError::Folder { path: lock_path, cause },
-        })?;
+        let lock = lock_folder(path)?;
         let record = match read_record(path)? {
             Some(record) => {
                 check_identity(path, &record.identity, &wanted)?;
@@ -161,6 +153,9 @@ impl DataDir {
                     check_files(path, segments::missing_file(&path.join(LOG_FOLDER)))?;
                 }
                 record
+            }
+            None if path.join(RESTORE_FOLDER).exists() => {
+                return Err(StartError::UnfinishedRestore { path: path.to_owned() });
             }
             None => {
                 if path.join(DATABASE_FOLDER).exists() {
@@ -228,6 +223,80 @@ impl DataDir {
     pub(crate) fn snapshots(&self) -> PathBuf {
         self.path.join("snap")
     }
+}
+
+/// A data folder that a restore fills. If the value is dropped before [`RestoredDir::finish`], the files are deleted.
+pub(crate) struct RestoredDir {
+    path: PathBuf,
+    is_finished: bool,
+    _lock: File,
+}
+
+impl RestoredDir {
+    /// Locks a folder that contains no node. Deletes the files of an interrupted restore.
+    pub(crate) fn begin(path: &Path) -> Result<Self, StartError> {
+        let lock = lock_folder(path)?;
+        let contains = |name| path.join(name).exists();
+        let has_data = contains(DATABASE_FOLDER) || contains(LOG_FOLDER);
+        if contains(IDENTITY) || has_data && !contains(RESTORE_FOLDER) {
+            return Err(StartError::NotEmpty { path: path.to_owned() });
+        }
+        let folder = Self { path: path.to_owned(), is_finished: false, _lock: lock };
+        let prepare = || {
+            fs::create_dir_all(folder.temporary_folder())?;
+            sync_dir(path)?;
+            folder.remove(&[DATABASE_FOLDER, LOG_FOLDER])
+        };
+        prepare().map_err(folder_error(path))?;
+        Ok(folder)
+    }
+
+    pub(crate) fn temporary_folder(&self) -> PathBuf {
+        self.path.join(RESTORE_FOLDER)
+    }
+
+    /// Stores the identity. The database and the log must be synced.
+    pub(crate) fn finish(&mut self, identity: NodeIdentity) -> io::Result<()> {
+        write_record(&self.path, &Record { identity, has_database: true })?;
+        self.is_finished = true;
+        self.remove(&[RESTORE_FOLDER])
+    }
+
+    fn remove(&self, folders: &[&str]) -> io::Result<()> {
+        let folders = folders.iter().map(|name| self.path.join(name));
+        folders.filter(|folder| folder.exists()).try_for_each(fs::remove_dir_all)
+    }
+}
+
+impl Drop for RestoredDir {
+    fn drop(&mut self) {
+        if !self.is_finished {
+            // After an error, the mark of the unfinished restore remains, so no node starts with these files.
+            let _ = self.remove(&[DATABASE_FOLDER, LOG_FOLDER, RESTORE_FOLDER]);
+        }
+    }
+}
+
+/// Creates and locks a data folder. The lock ends when the returned file is dropped.
+fn lock_folder(path: &Path) -> Result<File, StartError> {
+    fs::create_dir_all(path).map_err(folder_error(path))?;
+    let lock_path = path.join("lock");
+    let lock = OpenOptions::new().create(true).truncate(false).write(true).open(&lock_path);
+    let lock = lock.map_err(folder_error(&lock_path))?;
+    lock.try_lock().map_err(|error| match error {
+        TryLockError::WouldBlock => StartError::InUse { path: path.to_owned() },
+        TryLockError::Error(cause) => StartError::Folder { path: lock_path, cause },
+    })?;
+    Ok(lock)
+}
+
+fn folder_error(path: &Path) -> impl FnOnce(io::Error) -> StartError {
+    move |cause| StartError::Folder { path: path.to_owned(), cause }
+}
+
+/// Whether a data folder belongs to a node already.
+pub fn has_node(path: &Path) -> bool {
+    path.join(IDENTITY).exists()
 }
 
 /// Reads the file `node` in a data folder. Returns `None` if the file does not exist.

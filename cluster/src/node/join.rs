@@ -37,7 +37,7 @@ pub(crate) async fn determine_identity(
     known: Option<NodeIdentity>,
 ) -> Result<NodeIdentity, StartError> {
     let members = &config.options.initial_members;
-    let cluster_of_list = (members.len() > 1).then(|| cluster_of_members(members));
+    let cluster_of_list = (members.len() > 1).then(|| cluster_id_text(members));
     if let Some(known) = known {
         let node = if config.node_id == 0 { known.node } else { config.node_id };
         check_members(node, members)?;
@@ -81,7 +81,8 @@ async fn check_with_members(
         if answer.cluster != cluster {
             return refused(format!(
                 "node {} of --initial-cluster belongs to cluster {}, but this list results in cluster {cluster}: \
-                 use the same list on every node",
+                 use the same list on every node. If the other nodes were restored from a backup, restore this node \
+                 from the same backup before its first start",
                 answer.node, answer.cluster
             ));
         }
@@ -116,7 +117,7 @@ pub(crate) async fn check_addresses(
 ) -> Result<(), StartError> {
     let Storage::Folder(path) = &config.storage else { return Ok(()) };
     let Options { initial_members: listed, peer_address, transport, .. } = &config.options;
-    let is_unchanged = listed.len() <= 1 || cluster_of_members(listed) == identity.cluster;
+    let is_unchanged = listed.len() <= 1 || cluster_id_text(listed) == identity.cluster;
     let is_stored = |(node, address): &(&u64, &String)| {
         stored.nodes.get(*node).is_some_and(|known| known.address == **address)
     };
@@ -126,7 +127,7 @@ pub(crate) async fn check_addresses(
         // This node was the only member, so no node can have joined while it was down. The unknown nodes in the list
         // would form a second cluster.
         if !identity.joined && stored.nodes.len() == 1 {
-            let (found, wanted) = (identity.cluster.clone(), cluster_of_members(listed));
+            let (found, wanted) = (identity.cluster.clone(), cluster_id_text(listed));
             return Err(StartError::OtherCluster { path: path.clone(), found, wanted });
         }
         // In a larger cluster, the other node may have joined while this node was down.
@@ -218,7 +219,7 @@ pub(crate) fn check_members(node: u64, members: &BTreeMap<u64, String>) -> Resul
 
 /// Computes the id of a new cluster from its list of members. All members have the same list, so they compute the same
 /// id.
-pub(crate) fn cluster_of_members(members: &BTreeMap<u64, String>) -> String {
+pub(crate) fn cluster_of_members(members: &BTreeMap<u64, String>) -> u128 {
     let text =
         members.iter().map(|(id, address)| format!("{id}={address}")).collect::<Vec<_>>().join(",");
     let mut halves = [0x6475_7261_6875_6231_u64, 0x6475_7261_6875_6232];
@@ -227,7 +228,11 @@ pub(crate) fn cluster_of_members(members: &BTreeMap<u64, String>) -> String {
             *half = mix(*half ^ u64::from(byte));
         }
     }
-    format!("{:016x}{:016x}", halves[0], halves[1])
+    u128::from(halves[0]) << 64 | u128::from(halves[1])
+}
+
+fn cluster_id_text(members: &BTreeMap<u64, String>) -> String {
+    format!("{:032x}", cluster_of_members(members))
 }
 
 #[cfg(test)]
@@ -239,7 +244,7 @@ mod tests {
         let members = |last: &str| BTreeMap::from([(1, "a:1".to_owned()), (2, last.to_owned())]);
         assert_eq!(cluster_of_members(&members("b:1")), cluster_of_members(&members("b:1")));
         assert_ne!(cluster_of_members(&members("b:1")), cluster_of_members(&members("b:2")));
-        assert_eq!(cluster_of_members(&members("b:1")).len(), 32);
+        assert_eq!(cluster_id_text(&members("b:1")).len(), 32);
     }
 
     #[test]

@@ -6,12 +6,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use durahub_proto::peer::{
-    Hello, IdentifyRequest, IdentifyResponse, JoinRequest, JoinResponse, Member,
+    ExportRequest, Hello, IdentifyRequest, IdentifyResponse, JoinRequest, JoinResponse, Member,
 };
 use futures::future::{self, BoxFuture};
 use futures::{FutureExt as _, TryFutureExt as _};
 use prost::Message;
 
+use crate::backup::export;
 use crate::controller::divergence;
 use crate::error::Error;
 use crate::machine::{GroupId, StateMachine};
@@ -116,6 +117,12 @@ impl<M: StateMachine> PeerService for NodeServices<M> {
             Method::Quarantine => {
                 divergence::quarantine(partition, call.payload).map_err(failed).boxed()
             }
+            Method::Export => async move {
+                let request = ExportRequest::decode(call.payload).map_err(Error::unavailable)?;
+                Ok(Bytes::from(export::answer(partition, request).await?.encode_to_vec()))
+            }
+            .map_err(failed)
+            .boxed(),
             Method::Ask => self.call_application(call.payload).boxed(),
             Method::Report => {
                 self.reports.observe_leaders(call.payload);

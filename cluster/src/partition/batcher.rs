@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, RwLock, Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 
 use crate::config::{BatchLimits, StampSource};
@@ -48,8 +48,13 @@ impl<M: StateMachine> Batcher<M> {
         Self { group, limits, stamp, waiting: VecDeque::new(), permits }
     }
 
-    /// Runs until the Raft group stops, or until no more proposals can arrive.
-    pub(crate) async fn run(mut self, mut proposals: mpsc::Receiver<PendingCommand>) {
+    /// Runs until the Raft group stops, or until no more proposals can arrive. Commands wait while another task
+    /// holds the write lock of `pause`.
+    pub(crate) async fn run(
+        mut self,
+        mut proposals: mpsc::Receiver<PendingCommand>,
+        pause: Arc<RwLock<()>>,
+    ) {
         while let Some(permit) = self.wait_for_permit(&mut proposals).await {
             if self.waiting.is_empty() {
                 let Some(pending) = proposals.recv().await else { return };
@@ -58,6 +63,7 @@ impl<M: StateMachine> Batcher<M> {
             self.linger(&mut proposals).await;
             // On a busy node, other tasks are about to propose commands. An entry costs much more than a command.
             tokio::task::yield_now().await;
+            let in_flight = Arc::clone(&pause).read_owned().await;
 
             while self.waiting.len() < self.limits.entry_commands
                 && let Ok(pending) = proposals.try_recv()
@@ -96,7 +102,7 @@ impl<M: StateMachine> Batcher<M> {
                         }
                     }
                 }
-                drop(permit);
+                drop((permit, in_flight));
             };
             if self.group.submit(entry, on_result).await.is_err() {
                 // The Raft group has stopped and has dropped the reply channels of this log entry. So all callers

@@ -28,6 +28,7 @@ use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::Instant;
 
 use crate::admission::AdmissionClass;
+use crate::backup::export::Exports;
 use crate::error::Error;
 use crate::machine::{GroupId, NO_ROWS, Rows, StateMachine};
 use crate::raft::batch::ProposalId;
@@ -75,6 +76,7 @@ pub(crate) struct PartitionState<M: StateMachine> {
     /// True if the replica of this node was too far behind to answer the previous read. The next read then waits for a
     /// shorter time.
     is_lagging: AtomicBool,
+    pub(crate) exports: Exports,
 }
 
 /// Leader and members of a Raft group, as other nodes have reported them. This information may be outdated.
@@ -113,6 +115,7 @@ impl<M: StateMachine> Partition<M> {
             is_stopping: AtomicBool::new(false),
             pending_proposals: Mutex::default(),
             is_lagging: AtomicBool::new(false),
+            exports: Exports::default(),
         };
         let partition = Self { inner: Arc::new(inner) };
         partition.resume(record).await?;

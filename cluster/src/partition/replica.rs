@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{RwLock, mpsc, watch};
 use tokio::task::JoinHandle;
 
 use crate::machine::{GroupId, StateMachine};
@@ -18,6 +18,8 @@ pub(crate) struct Replica<M: StateMachine> {
     pub(crate) group: Arc<Group<M>>,
     pub(crate) rows: Arc<StateRows>,
     pub(crate) proposals: mpsc::Sender<PendingCommand>,
+    /// Each log entry in flight holds a read lock. A backup takes the write lock to pause the group.
+    pub(crate) pause: Arc<RwLock<()>>,
     batcher: JoinHandle<()>,
 }
 
@@ -37,8 +39,9 @@ impl<M: StateMachine> Replica<M> {
         let (proposals, receiver) = mpsc::channel(context.limits.waiting);
         let batcher =
             Batcher::new(Arc::clone(&group), context.limits.clone(), Arc::clone(&context.stamp));
-        let batcher = tokio::spawn(batcher.run(receiver));
-        Ok(Self { group, rows, proposals, batcher })
+        let pause = Arc::<RwLock<()>>::default();
+        let batcher = tokio::spawn(batcher.run(receiver, Arc::clone(&pause)));
+        Ok(Self { group, rows, proposals, pause, batcher })
     }
 
     /// Stops the tasks of the replica. Afterwards, the replica creates no new writes. Writes that are already in the

@@ -198,6 +198,17 @@ impl<M: StateMachine> Partition<M> {
         Ok(is_current)
     }
 
+    /// Returns the leader, and the index of the last log entry that was committed at some moment during the call.
+    pub(crate) async fn committed_index(&self) -> Result<(u64, u64), Error> {
+        let attempt = |node| async move {
+            match node == self.own_id() {
+                true => Ok((node, self.linearize().await?)),
+                false => Ok((node, self.request_read_point(node).await?)),
+            }
+        };
+        self.read_from_leader(attempt).await
+    }
+
     /// Asks the leader for a log index. When this node has applied the log up to this index, it can answer a
     /// linearizable read.
     async fn request_read_point(&self, leader: u64) -> Result<u64, Error> {
@@ -293,7 +304,7 @@ impl<M: StateMachine> Partition<M> {
     }
 
     /// Sends a request to another node and decodes the answer.
-    async fn request<A: Message + Default>(
+    pub(crate) async fn request<A: Message + Default>(
         &self,
         node: u64,
         method: Method,

@@ -110,10 +110,11 @@ pub(crate) fn others_have_quorum<M: StateMachine>(
 
 /// One running Raft group on this node.
 pub(crate) struct Group<M: StateMachine> {
-    id: GroupId,
+    pub(super) id: GroupId,
     pub(super) raft: Raft<TypeConfig, ReplicatedState<M>>,
     tasks: [JoinHandle<()>; 2],
-    snapshots: Arc<SnapshotStore>,
+    pub(super) log: LogStorage,
+    pub(super) snapshots: Arc<SnapshotStore>,
     shared: Arc<SharedGroupState>,
     flusher: Arc<Flusher>,
     quarantined: AtomicBool,
@@ -166,7 +167,7 @@ impl<M: StateMachine> Group<M> {
             ..config(id, context.snapshot_every, context.keep_entries)
         };
         let config = config.validate().map_err(io::Error::other)?;
-        let raft = Raft::new(context.node, Arc::new(config), network, log, state)
+        let raft = Raft::new(context.node, Arc::new(config), network, log.clone(), state)
             .await
             .map_err(io::Error::other)?;
         snapshots.set_running();
@@ -180,6 +181,7 @@ impl<M: StateMachine> Group<M> {
             id,
             raft,
             tasks,
+            log,
             snapshots,
             shared,
             flusher,

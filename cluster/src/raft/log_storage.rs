@@ -97,6 +97,12 @@ impl LogStorage {
         applied.map_or(Ok(()), |applied| self.log.drop_if_outdated(position(&applied)))
     }
 
+    /// Returns all entries after `last`. Blocks the calling thread.
+    pub(super) fn entries_after(&self, last: Option<LogId>) -> io::Result<Vec<Entry>> {
+        let from = last.map_or(0, |last| last.index() + 1);
+        self.log.read(from, u64::MAX, usize::MAX)?.into_iter().map(from_stored).collect()
+    }
+
     async fn read(&self, from: u64, to: u64, max_bytes: usize) -> io::Result<Vec<Entry>> {
         let entries = if self.engine.is_volatile() || from >= to || self.log.is_in_memory(from) {
             self.log.read(from, to, max_bytes)?

@@ -10,6 +10,7 @@
 //! - [`log_storage`]: gives openraft access to the log of a group;
 //! - [`log_purge`]: limits the bytes in the log of a group;
 //! - [`snapshots`]: lets openraft purge the log, and sends and installs snapshots;
+//! - [`backup`]: dumps the rows of a replica, and creates the Raft state of a restored group;
 //! - [`membership`]: changes the members of a group, one step at a time;
 //! - [`network`]: sends the calls of openraft to other nodes, and executes the calls of other nodes;
 //! - [`commit_coalescing`]: sends commit positions together with the next log entries;
@@ -20,6 +21,7 @@
 //! openraft is pinned to one alpha version. DESIGN.md lists the known problems of this version and how this package
 //! avoids them.
 
+mod backup;
 pub(crate) mod batch;
 pub(crate) mod codec;
 pub(crate) mod commit_coalescing;
@@ -38,3 +40,5 @@ pub(crate) mod snapshots;
 pub(crate) mod state_hash;
 pub(crate) mod state_machine;
 pub(crate) mod types;
+
+pub(crate) use backup::restored_state;

@@ -87,6 +87,17 @@ impl<M: StateMachine> ReplicatedState<M> {
     ) -> io::Result<Self> {
         snapshots.resume_install(&rows).await?;
         snapshots.verify_rows(&rows).await?;
+        Self::load(group, machine, rows, snapshots, fault, shared)
+    }
+
+    pub(super) fn load(
+        group: GroupId,
+        machine: Arc<M>,
+        rows: Arc<StateRows>,
+        snapshots: Arc<SnapshotStore>,
+        fault: FaultHook,
+        shared: Arc<SharedGroupState>,
+    ) -> io::Result<Self> {
         let applied = match rows.applied()? {
             Some(bytes) => codec::decode("applied record", &bytes)?,
             None => AppliedState::default(),
@@ -108,6 +119,17 @@ impl<M: StateMachine> ReplicatedState<M> {
         };
         state.update_shared_state();
         Ok(state)
+    }
+
+    /// Returns the row changes that the entries would cause, and the position after them. Changes no rows.
+    pub(super) fn preview(mut self, entries: Vec<Entry>) -> io::Result<(Changes, AppliedState)> {
+        Arc::clone(&self.rows).read(|base| {
+            let mut overlay = Overlay::new(base);
+            for entry in entries {
+                self.apply_entry(entry, &mut overlay, &mut Vec::new())?;
+            }
+            Ok((overlay.into_changes(), self.applied))
+        })
     }
 
     fn update_shared_state(&self) {

@@ -7,6 +7,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod application;
+mod backup;
 mod crash;
 mod damage;
 mod divergence;

@@ -1,0 +1,250 @@
+//! Begins an export of every group, and sends the snapshots as one stream.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use durahub_proto::peer::{
+    BackupData, BackupHeader, BackupSource, ExportPosition, ExportRequest, ExportResponse,
+    ExportStep, NodeReport,
+};
+use futures::StreamExt as _;
+use futures::future::{join_all, try_join_all};
+use parking_lot::Mutex;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep};
+use tokio_stream::wrappers::ReceiverStream;
+
+use super::BackupStream;
+use super::export::{self, LEASE};
+use crate::admin::AdminError;
+use crate::controller::reports::leader_report;
+use crate::error::Error;
+use crate::machine::StateMachine;
+use crate::partition::Partition;
+use crate::peer::Method;
+
+/// A capture is repeated for this time, for example while leaders change.
+const RETRY_TIME: Duration = Duration::from_secs(20);
+/// The groups accept commands for this time between two attempts.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// The backup fails if its receiver reads nothing for this time. The exports need more memory the longer they run.
+const RECEIVER_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// Memory for the old values of rows that change during a backup, for all groups together.
+const MEMORY_LIMIT: u64 = 512 << 20;
+
+/// Lost replicas may have sent messages with positions that no remaining log has reached. Their receivers ignore all
+/// lower positions. So a cluster that is restored from the remaining replicas skips this number of log indexes.
+const LOST_INDEXES: u64 = 1 << 36;
+
+/// The exports of one backup. They end when this value is dropped.
+pub(crate) struct Capture<M: StateMachine> {
+    groups: Arc<[Partition<M>]>,
+    id: u64,
+    /// Group and node of each export that may have begun.
+    begun: Mutex<Vec<(u32, u64)>>,
+}
+
+impl<M: StateMachine> Capture<M> {
+    fn new(groups: &Arc<[Partition<M>]>) -> Self {
+        let (_, id) = (groups[0].inner.context.stamp)();
+        Self { groups: Arc::clone(groups), id, begun: Mutex::default() }
+    }
+
+    /// Begins a backup that contains the state of all groups at one moment.
+    pub(crate) async fn at_one_moment(
+        groups: &Arc<[Partition<M>]>,
+    ) -> Result<BackupStream, AdminError> {
+        let deadline = Instant::now() + RETRY_TIME;
+        loop {
+            let leaders = try_join_all(groups.iter().map(find_leader)).await?;
+            let capture = Self::new(groups);
+            let error = match capture.begin_at_leaders(&leaders).await {
+                Ok(sources) => return Ok(capture.into_stream(sources, 0)),
+                Err(error) if Instant::now() >= deadline => return Err(error),
+                Err(error) => error,
+            };
+            drop(capture);
+            tracing::debug!(%error, "the backup could not begin; the node will try again");
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    async fn begin_at_leaders(&self, leaders: &[u64]) -> Result<Vec<BackupSource>, AdminError> {
+        let begins = (0..).zip(leaders).map(|(group, node)| self.begin_at_leader(group, *node));
+        // `join_all` waits for every answer. Otherwise an export could begin after its end was requested.
+        let sources: Vec<_> = join_all(begins).await.into_iter().collect::<Result<_, _>>()?;
+        // Every export has begun by now. If no group has committed anything since its export began, all exports show
+        // this moment. The pause makes that likely, but only this check makes it certain.
+        let checks = sources.iter().map(|source| async move {
+            let partition = &self.groups[source.group as usize];
+            let committed = partition.committed_index().await;
+            self.call(source.group, source.node, ExportStep::Renew).await?;
+            match committed {
+                Ok((_, index)) if index == source.position.unwrap_or_default().index => Ok(()),
+                Ok(_) => Err(failure(source.group, "its leader has changed, or answers slowly")),
+                Err(error) => Err(failure(source.group, error)),
+            }
+        });
+        try_join_all(checks).await?;
+        Ok(sources)
+    }
+
+    async fn begin_at_leader(&self, group: u32, node: u64) -> Result<BackupSource, AdminError> {
+        let position = self.begin(group, node, ExportStep::BeginPaused).await?;
+        Ok(BackupSource { group, node, position, has_quorum: true })
+    }
+
+    /// Begins a backup of a cluster that has lost a quorum. `reports` contains the nodes that still answer.
+    pub(crate) async fn from_remaining_replicas(
+        groups: &Arc<[Partition<M>]>,
+        reports: &BTreeMap<u64, NodeReport>,
+    ) -> Result<BackupStream, AdminError> {
+        let leader = |group| leader_report(group, reports).filter(|(_, it)| !it.without_quorum);
+        if (0..groups.len() as u32).all(|group| leader(group).is_some()) {
+            let text = "every partition has a quorum, so nothing is lost: use `durahub backup`";
+            return Err(AdminError::Refused(text.to_owned()));
+        }
+        let capture = Self::new(groups);
+        let mut sources = Vec::new();
+        for group in 0..groups.len() as u32 {
+            if let Some((node, _)) = leader(group) {
+                sources.push(capture.begin_at_leader(group, node).await?);
+                capture.call(group, node, ExportStep::Renew).await?;
+                continue;
+            }
+            let mut replicas = Vec::new();
+            for &node in reports.keys() {
+                let position = capture.begin(group, node, ExportStep::BeginWithLog).await?;
+                replicas.extend(position.map(|position| (position, node)));
+            }
+            // An election would choose the same replica.
+            let newest = replicas.into_iter().max_by_key(|(it, _)| (it.term, it.index));
+            sources.extend(newest.map(|(position, node)| BackupSource {
+                group,
+                node,
+                position: Some(position),
+                has_quorum: false,
+            }));
+        }
+        if sources.first().is_none_or(|source| source.group != 0) {
+            // Without the task hubs, new task hubs would get the numbers and the instances of old ones.
+            return Err(failure(0, "no node that answers has the task hubs; restore a backup"));
+        }
+        Ok(capture.into_stream(sources, LOST_INDEXES))
+    }
+
+    async fn begin(
+        &self,
+        group: u32,
+        node: u64,
+        step: ExportStep,
+    ) -> Result<Option<ExportPosition>, AdminError> {
+        self.begun.lock().push((group, node));
+        Ok(self.call(group, node, step).await?.position)
+    }
+
+    fn request(&self, step: ExportStep) -> ExportRequest {
+        let memory_limit = MEMORY_LIMIT / self.groups.len() as u64;
+        ExportRequest { export: self.id, step: step.into(), memory_limit }
+    }
+
+    async fn call(
+        &self,
+        group: u32,
+        node: u64,
+        step: ExportStep,
+    ) -> Result<ExportResponse, AdminError> {
+        let response = send(&self.groups[group as usize], node, self.request(step)).await;
+        response.map_err(|error| failure(group, format!("node {node}: {error}")))
+    }
+
+    fn into_stream(self, sources: Vec<BackupSource>, skipped_indexes: u64) -> BackupStream {
+        let positions = sources.iter().filter_map(|source| source.position);
+        let (now, _) = (self.groups[0].inner.context.stamp)();
+        let header = BackupHeader {
+            partitions: self.groups.len() as u32 - 1,
+            command_set: M::COMMAND_SET,
+            time: positions.clone().map(|it| it.time).fold(now, i64::max),
+            log_index: positions.map(|it| it.index).max().unwrap_or(0) + skipped_indexes,
+            sources: sources.clone(),
+            // The node adds its identity.
+            ..BackupHeader::default()
+        };
+        let (sender, receiver) = mpsc::channel(1);
+        tokio::spawn(async move {
+            let result = tokio::select! {
+                result = self.send_snapshots(&sources, &sender) => result,
+                () = self.renew_leases(&sources) => Ok(()),
+                () = sender.closed() => Ok(()),
+            };
+            drop(self);
+            if let Err(error) = result {
+                let _ = sender.send(Err(error)).await;
+            }
+        });
+        BackupStream { header, data: ReceiverStream::new(receiver).boxed() }
+    }
+
+    async fn send_snapshots(
+        &self,
+        sources: &[BackupSource],
+        sender: &mpsc::Sender<Result<BackupData, AdminError>>,
+    ) -> Result<(), AdminError> {
+        for &BackupSource { group, node, .. } in sources {
+            let mut is_last = false;
+            while !is_last {
+                let data = self.call(group, node, ExportStep::Read).await?.data;
+                is_last = data.is_empty();
+                let sent = sender.send_timeout(Ok(BackupData { group, data }), RECEIVER_TIMEOUT);
+                sent.await.map_err(|_| failure(group, "the receiver has stopped reading"))?;
+            }
+            let _ = self.call(group, node, ExportStep::End).await;
+        }
+        Ok(())
+    }
+
+    /// Keeps the exports alive that wait for their turn. Never returns. The read of an expired export reports the error.
+    async fn renew_leases(&self, sources: &[BackupSource]) {
+        loop {
+            sleep(LEASE / 4).await;
+            join_all(sources.iter().map(|it| self.call(it.group, it.node, ExportStep::Renew)))
+                .await;
+        }
+    }
+}
+
+impl<M: StateMachine> Drop for Capture<M> {
+    fn drop(&mut self) {
+        let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
+        let request = self.request(ExportStep::End);
+        for (group, node) in self.begun.get_mut().drain(..) {
+            let partition = self.groups[group as usize].clone();
+            runtime.spawn(async move { send(&partition, node, request).await });
+        }
+    }
+}
+
+async fn send<M: StateMachine>(
+    partition: &Partition<M>,
+    node: u64,
+    request: ExportRequest,
+) -> Result<ExportResponse, Error> {
+    match node == partition.inner.context.node {
+        true => export::answer(partition, request).await,
+        false => partition.request(node, Method::Export, &request).await,
+    }
+}
+
+async fn find_leader<M: StateMachine>(partition: &Partition<M>) -> Result<u64, AdminError> {
+    let (leader, _) = partition.committed_index().await.map_err(|error| {
+        let remedy = "start the missing nodes, or see `durahub cluster recover --help`";
+        failure(partition.id().0, format!("{error}; {remedy}"))
+    })?;
+    Ok(leader)
+}
+
+fn failure(group: u32, reason: impl std::fmt::Display) -> AdminError {
+    AdminError::Unavailable(format!("cannot back up partition {group}: {reason}"))
+}

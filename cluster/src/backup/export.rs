@@ -1,0 +1,108 @@
+//! An export is the snapshot of one replica. The node that captures a backup reads the export piece by piece.
+//!
+//! An export has a lease, which each request renews. So a lost caller cannot pause a group or use its memory for long.
+
+use std::collections::BTreeMap;
+use std::io::{self, Read as _};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use durahub_proto::peer::{ExportRequest, ExportResponse, ExportStep};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+
+use crate::error::Error;
+use crate::machine::StateMachine;
+use crate::partition::Partition;
+use crate::store::state::snapshot::SnapshotStream;
+
+/// A group accepts commands again after this time, even if the caller has sent no further request.
+const PAUSE_LIMIT: Duration = Duration::from_millis(500);
+/// An export ends after this time without a request.
+pub(super) const LEASE: Duration = Duration::from_secs(60);
+/// Size of the data in one response.
+const PIECE_BYTES: u64 = 1 << 20;
+
+struct Export {
+    snapshot: Mutex<SnapshotStream>,
+    requested: Notify,
+}
+
+/// The running exports of one group, by their ids.
+#[derive(Default)]
+pub(crate) struct Exports(Mutex<BTreeMap<u64, Arc<Export>>>);
+
+/// Executes one step of an export of the replica on this node.
+pub(crate) async fn answer<M: StateMachine>(
+    partition: &Partition<M>,
+    request: ExportRequest,
+) -> Result<ExportResponse, Error> {
+    let (id, exports) = (request.export, &partition.inner.exports.0);
+    let renew = || {
+        let export = exports.lock().get(&id).cloned();
+        let export = export.ok_or_else(|| Error::unavailable("the export has expired"))?;
+        export.requested.notify_one();
+        Ok::<_, Error>(export)
+    };
+    match request.step() {
+        ExportStep::BeginPaused => begin(partition, request).await,
+        ExportStep::BeginWithLog if partition.has_replica() => begin(partition, request).await,
+        ExportStep::BeginWithLog => Ok(ExportResponse::default()),
+        ExportStep::Renew => renew().map(|_| ExportResponse::default()),
+        ExportStep::Read => {
+            let export = renew()?;
+            let data = run_blocking(move || {
+                let mut data = Vec::new();
+                export.snapshot.lock().by_ref().take(PIECE_BYTES).read_to_end(&mut data)?;
+                Ok(Bytes::from(data))
+            });
+            Ok(ExportResponse { data: data.await?, position: None })
+        }
+        ExportStep::End => {
+            exports.lock().remove(&id).inspect(|export| export.requested.notify_one());
+            Ok(ExportResponse::default())
+        }
+        ExportStep::Unspecified => Err(Error::unavailable("this version does not know the step")),
+    }
+}
+
+/// Begins an export. A leader pauses its group until the next request. A replica without a leader adds the log entries
+/// that it has not applied, because a lost leader may have acknowledged them.
+async fn begin<M: StateMachine>(
+    partition: &Partition<M>,
+    request: ExportRequest,
+) -> Result<ExportResponse, Error> {
+    let (id, is_leader) = (request.export, request.step() == ExportStep::BeginPaused);
+    let replica = partition.active_replica()?;
+    let mut pause = None;
+    if is_leader {
+        let paused = timeout(PAUSE_LIMIT, Arc::clone(&replica.pause).write_owned()).await;
+        pause = Some(paused.map_err(|_| Error::unavailable("a commit takes too long"))?);
+    }
+    let context = Arc::clone(&partition.inner.context);
+    let (group, cluster) = (partition.id().0, context.cluster);
+    let dump = move || replica.group.dump(&context, &replica.rows, !is_leader);
+    let (mut dump, position) = run_blocking(dump).await?;
+    dump.set_memory_limit(request.memory_limit as usize);
+    let snapshot = Mutex::new(SnapshotStream::new(cluster, group, dump));
+    let export = Arc::new(Export { snapshot, requested: Notify::new() });
+    let state = Arc::clone(&partition.inner);
+    state.exports.0.lock().insert(id, Arc::clone(&export));
+    tokio::spawn(async move {
+        let _ = timeout(PAUSE_LIMIT, export.requested.notified()).await;
+        drop(pause);
+        let is_open = || state.exports.0.lock().contains_key(&id);
+        while is_open() && timeout(LEASE, export.requested.notified()).await.is_ok() {}
+        state.exports.0.lock().remove(&id);
+    });
+    Ok(ExportResponse { position: Some(position), data: Bytes::new() })
+}
+
+async fn run_blocking<T: Send + 'static>(
+    function: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> Result<T, Error> {
+    spawn_blocking(function).await.map_err(Error::unavailable)?.map_err(Error::unavailable)
+}

@@ -1,0 +1,25 @@
+//! Copies the rows of all groups out of a running cluster, and into a new data folder. The program stores the copy.
+//!
+//! - [`capture`]: makes all groups begin an export at the same moment, and sends their snapshots as one stream;
+//! - [`export`]: the snapshot of one replica, which the capturing node reads piece by piece;
+//! - [`restore`]: creates a data folder from the snapshots.
+//!
+//! DESIGN.md, "Backups", explains why the snapshots are consistent with each other.
+
+pub(crate) mod capture;
+pub(crate) mod export;
+pub mod restore;
+
+use durahub_proto::peer::{BackupData, BackupHeader};
+use futures::stream::BoxStream;
+
+use crate::admin::AdminError;
+pub use crate::store::state::snapshot::SnapshotBody;
+
+/// A backup on its way from the cluster to its storage.
+pub struct BackupStream {
+    /// Describes the backup, and lists its groups.
+    pub header: BackupHeader,
+    /// The snapshots in the order of the header. The stream ends after an error.
+    pub data: BoxStream<'static, Result<BackupData, AdminError>>,
+}

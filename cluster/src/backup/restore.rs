@@ -1,0 +1,112 @@
+//! Creates the data folder of a node from the snapshots of a backup. All functions block the calling thread.
+//!
+//! Each initial member of the new cluster restores the same backup, so all replicas begin with the same rows. The
+//! cluster id depends on the backup. Therefore nodes with different backups refuse each other.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use super::SnapshotBody;
+use crate::config::{NodeConfig, validate};
+use crate::error::StartError;
+use crate::hash::mix;
+use crate::metadata::RESERVED;
+use crate::node::data_dir::{FORMAT, NodeIdentity, RestoredDir};
+use crate::node::join::{check_members, cluster_of_members};
+use crate::raft::restored_state;
+use crate::store::disk::DiskEngine;
+use crate::store::state::rows::StateRows;
+use crate::store::state::snapshot::SnapshotReader;
+use crate::store::{FaultHook, KeySpace, KeyValueEngine};
+
+/// The properties of a backup that a restore needs. They come from its `BackupHeader`.
+#[derive(Clone, Copy, Debug)]
+pub struct RestorePoint {
+    /// A number that differs between backups, such as a checksum.
+    pub backup_id: u128,
+    /// Number of partitions, without the metadata group.
+    pub partitions: u32,
+    /// The logs of all groups continue after this index.
+    pub log_index: u64,
+    /// No new command gets an earlier time, in nanoseconds since the Unix epoch.
+    pub time: i64,
+}
+
+/// A running restore. If the value is dropped before [`Restore::finish`], the restore deletes its files.
+pub struct Restore {
+    engine: Arc<dyn KeyValueEngine>,
+    folder: RestoredDir,
+    identity: NodeIdentity,
+    members: BTreeMap<u64, String>,
+    point: RestorePoint,
+}
+
+impl Restore {
+    /// Locks the data folder `path`, which must contain no node. `config` names the members of the new cluster.
+    pub fn begin(
+        path: &Path,
+        config: &NodeConfig,
+        point: RestorePoint,
+    ) -> Result<Restore, StartError> {
+        validate(config)?;
+        let (node, mut members) = (config.node_id.max(1), config.options.initial_members.clone());
+        check_members(node, &members)?;
+        let random = || mix((config.stamp)().1);
+        let cluster = match members.len() {
+            0 | 1 => u128::from(random()) << 64 | u128::from(random()),
+            _ => cluster_of_members(&members) ^ point.backup_id,
+        };
+        members.entry(node).or_insert_with(|| config.options.peer_address.clone());
+        let identity = NodeIdentity {
+            format: FORMAT,
+            cluster: format!("{cluster:032x}"),
+            node,
+            partitions: point.partitions,
+            incarnation: random() | 1,
+            joined: false,
+        };
+        let folder = RestoredDir::begin(path)?;
+        let engine = DiskEngine::create(path, point.partitions + 1, config.cache_bytes);
+        let engine = engine.map_err(|cause| StartError::Folder { path: path.to_owned(), cause })?;
+        Ok(Restore { engine: Arc::new(engine), folder, identity, members, point })
+    }
+
+    /// A file that the caller may use until the restore ends, for example for a download.
+    pub fn temporary_file(&self) -> PathBuf {
+        self.folder.temporary_folder().join("snapshot")
+    }
+
+    /// Stores the rows of one group. The caller must load every group. A group without a snapshot begins empty.
+    pub fn load_group(&self, group: u32, snapshot: Option<&SnapshotBody>) -> io::Result<()> {
+        let RestorePoint { log_index, time, .. } = self.point;
+        let (applied, log) = restored_state(group, &self.members, log_index, time)?;
+        let mut reader = snapshot.map(SnapshotReader::open).transpose()?;
+        // The reserved rows describe the nodes and the proposals of the old cluster.
+        let next_row = || loop {
+            match reader.as_mut().map_or(Ok(None), SnapshotReader::next_row)? {
+                Some((key, _)) if key.first() == Some(&RESERVED) => {}
+                row => return Ok(row),
+            }
+        };
+        let rows = StateRows::new(Arc::clone(&self.engine), group, FaultHook::default());
+        rows.replace(applied, next_row)?;
+        self.engine.write(KeySpace::Log, log)
+    }
+
+    /// Syncs all data, and then stores the identity of the node. From then on, the node can start.
+    pub fn finish(mut self) -> io::Result<NodeIdentity> {
+        self.engine.sync_rows()?;
+        self.engine.sync()?;
+        self.engine.close();
+        self.folder.finish(self.identity.clone())?;
+        Ok(self.identity.clone())
+    }
+}
+
+impl Drop for Restore {
+    fn drop(&mut self) {
+        self.engine.close();
+    }
+}
