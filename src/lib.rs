@@ -10,6 +10,7 @@
 //! - [`api`]: the operations for clients and workers
 //! - [`gateway`]: the gRPC port, which offers these operations
 //! - [`http`]: the HTTP port with the status page, health probes and metrics
+//! - [`backup`]: stores and restores backups
 //! - [`admission`]: refuses requests when disk space or memory is low, or when a client exceeds its limits
 //! - [`auth`]: authentication, authorization and the audit log
 //! - [`tls`]: certificates and encrypted connections
@@ -28,6 +29,7 @@
 pub mod admission;
 pub mod api;
 pub mod auth;
+pub(crate) mod backup;
 pub mod cli;
 pub mod clock;
 pub mod config;

@@ -1,8 +1,10 @@
-//! The commands `durahub hub`, `durahub instance`, `durahub entity`, `durahub worker`, `durahub bench` and
-//! `durahub completions`, run against a real server.
+//! The commands `durahub hub`, `durahub instance`, `durahub entity`, `durahub worker`, `durahub bench`,
+//! `durahub backup`, `durahub restore` and `durahub completions`, run against a real server.
 
 #![allow(clippy::unwrap_used, reason = "a panic names the line that failed")]
 
+#[path = "commands/backups.rs"]
+mod backups;
 #[path = "commands/benchmark.rs"]
 mod benchmark;
 #[path = "commands/endpoints.rs"]

@@ -90,6 +90,11 @@ fn compose_file_has_valid_node_settings() {
     tools::run("compose.py", &[project("deploy/compose.yaml").to_str().unwrap(), BINARY]);
 }
 
+#[test]
+fn backups_work_with_an_s3_bucket() {
+    tools::run("bucket.py", &[BINARY]);
+}
+
 #[tokio::test]
 async fn health_command_reports_the_state_of_a_node() {
     let server = TestServer::start().await;

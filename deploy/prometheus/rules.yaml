@@ -149,6 +149,13 @@ groups:
         annotations:
           summary: "A certificate of {{ $labels.instance }} ({{ $labels.file }}) expires in {{ $value | humanizeDuration }}."
           runbook: "deploy/RUNBOOK.md#durahubcertificateexpires"
+      - alert: DurahubBackupFails
+        expr: sum by (namespace, job) (increase(durahub_backup_failures_total[10m])) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The scheduled backups of {{ $labels.job }} fail."
+          runbook: "deploy/RUNBOOK.md#durahubbackupfails"
       - alert: DurahubMixedVersions
         expr: count by (namespace, job) (count by (namespace, job, version) (durahub_build_info)) > 1
         for: 1h

@@ -4,11 +4,12 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use durahub_cluster::admin::AdminError;
 use durahub_cluster::admin::messages::{NodeState, NodeStatus, StatusResponse};
-use durahub_cluster::admin::{AdminClient, AdminError};
 use durahub_cluster::node::data_dir::set_cluster_id;
 use serde_json::json;
 
+use super::backup::{self, RecoverArgs};
 use super::client_args::ClientArgs;
 use super::connect::{self, Output, ServerAddress};
 use super::failure::{EXIT_CODES, Failure, Reason};
@@ -107,6 +108,13 @@ enum ClusterCommand {
         #[arg(long)]
         undo: bool,
     },
+    /// Save the remaining data after a majority of the nodes is lost for ever.
+    ///
+    /// The command finds the newest replica of each partition on the nodes that still run. It prints what may be lost,
+    /// and asks for confirmation. Then it stores the replicas as a backup, from which durahub restore creates a new
+    /// cluster. The command changes no node. Stop all clients and workers first, and start every node that still has
+    /// its data.
+    Recover(RecoverArgs),
 }
 
 /// Runs a command and prints its output.
@@ -127,7 +135,7 @@ pub(super) async fn run(args: ClusterArgs) -> anyhow::Result<()> {
 }
 
 /// Adds the matching exit code to an `AdminError`. Other errors are returned unchanged.
-fn with_exit_code(error: anyhow::Error) -> anyhow::Error {
+pub(super) fn with_exit_code(error: anyhow::Error) -> anyhow::Error {
     let reason = match error.downcast_ref::<AdminError>() {
         Some(AdminError::Refused(_)) => Reason::Refused,
         Some(AdminError::Unavailable(_)) => Reason::Unreachable,
@@ -142,14 +150,13 @@ async fn execute(
     endpoint: &ServerAddress,
     dial: &ClientArgs,
 ) -> anyhow::Result<()> {
-    let channel = connect::channel(&endpoint.url, dial).await?;
-    let authorization = dial.authorization().map_err(connect::invalid_argument)?;
-    let mut client = AdminClient::new(channel, authorization);
+    let mut client = connect::admin_client(&endpoint.url, dial).await?;
     let result = match command {
         ClusterCommand::Status { output: Output::Table } => table(&client.status().await?),
         ClusterCommand::Status { output: Output::Json } => {
             return output::print_json(&as_json(&client.status().await?));
         }
+        ClusterCommand::Recover(args) => return backup::recover(&args, &mut client).await,
         ClusterCommand::AddNode { node_id, address, zone } => {
             let id = client.add_node(node_id, address, zone).await?;
             format!("reserved node id {id}; start the node with --join and --node-id {id}\n")

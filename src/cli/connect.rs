@@ -5,6 +5,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use durahub_cluster::admin::AdminClient;
 use durahub_proto::wire::task_hub_sidecar_service_client::TaskHubSidecarServiceClient;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::service::Interceptor;
@@ -111,6 +112,10 @@ impl ServerArgs {
         Ok(durable_task_client(self.connect(Some(task_hub)).await?))
     }
 
+    pub(super) async fn connect_as_operator(&self) -> Result<AdminClient, Failure> {
+        admin_client(&self.endpoint.url, &self.dial).await
+    }
+
     /// Connects to the services of the server, for one task hub or for all.
     pub(super) async fn connect(&self, task_hub: Option<&str>) -> Result<Connection, Failure> {
         let headers = Headers::new(task_hub, &self.dial)?;
@@ -123,6 +128,12 @@ pub(super) fn durable_task_client(connection: Connection) -> Rpc {
     TaskHubSidecarServiceClient::new(connection)
         .max_decoding_message_size(MAX_MESSAGE)
         .max_encoding_message_size(MAX_MESSAGE)
+}
+
+/// Connects a client for the requests of operators.
+pub(super) async fn admin_client(url: &str, args: &ClientArgs) -> Result<AdminClient, Failure> {
+    let channel = channel(url, args).await?;
+    Ok(AdminClient::new(channel, args.authorization().map_err(invalid_argument)?))
 }
 
 /// Opens a connection to the server at a URL. If the URL is that of an HTTP port, the error says so.

@@ -11,10 +11,11 @@
 //! | 3 to 9 | a command for a running server failed; [`failure`] defines the meaning of each code |
 //! | 78 | the data folder of the node is incomplete, damaged or a copy, or the cluster rejected the node |
 //!
-//! The commands in [`hub`], [`instance`], [`entity`], [`worker`] and [`cluster`] are clients of a running server. They
-//! share three modules: [`connect`] opens connections, [`failure`] defines the exit codes and [`output`] formats the
+//! The commands in [`hub`], [`instance`], [`entity`], [`worker`], [`cluster`] and [`backup`] are clients of a running
+//! server. They share three modules: [`connect`] opens connections, [`failure`] defines the exit codes and [`output`] formats the
 //! responses.
 
+mod backup;
 mod bench;
 mod client_args;
 mod cluster;
@@ -61,6 +62,7 @@ const EVENT_INTERVAL: u32 = 300;
         that stores its data on disk, accepts connections from this machine only, and has the task hub \"default\". \
         Every setting is a flag, a DURAHUB_* variable and a key of the TOML file; the first of these wins. \
         `durahub serve --help` lists all settings.",
+    override_usage = "durahub [OPTIONS | COMMAND]",
     args_conflicts_with_subcommands = true,
     max_term_width = 120
 )]
@@ -96,6 +98,17 @@ enum Command {
     Entity(entity::EntityArgs),
     /// Show the connected workers, and work without a worker.
     Worker(worker::WorkerArgs),
+    /// Store a backup of a running server, or list backups.
+    ///
+    /// The backup contains all task hubs, as they were at one moment. The server continues to work. For backups at an
+    /// interval, see the setting backup.to.
+    Backup(backup::BackupArgs),
+    /// Create the data folder of a new node from a backup.
+    ///
+    /// The command accepts all flags of durahub serve, such as --data-dir. The folder must be empty. For a cluster, run
+    /// the command on each node with its --node-id and --initial-cluster, and with the same backup. The number of nodes
+    /// may differ from the old cluster. Stop the old cluster and its workers first.
+    Restore(backup::RestoreArgs),
     /// Print a completion script for a shell.
     #[command(after_help = "Bash: run source <(durahub completions bash)\n\
         Zsh:  write the script to a file named _durahub in a folder of $fpath\n\
@@ -174,6 +187,7 @@ fn exit_code(error: &anyhow::Error) -> ExitCode {
     match error.downcast_ref::<StartError>() {
         Some(
             StartError::Incomplete { .. }
+            | StartError::UnfinishedRestore { .. }
             | StartError::Identity { .. }
             | StartError::SecondProcess { .. }
             | StartError::Broken { .. }
@@ -201,6 +215,10 @@ fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Instance(args) => runtime()?.block_on(instance::run(args)),
         Command::Entity(args) => runtime()?.block_on(entity::run(args)),
         Command::Worker(args) => runtime()?.block_on(worker::run(args)),
+        Command::Backup(args) => runtime()?.block_on(backup::run(args)),
+        Command::Restore(args) => {
+            runtime()?.block_on(backup::restore(&args, &load(&args.flags.0)?))
+        }
         Command::Completions { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Cli::command(), "durahub", &mut script);

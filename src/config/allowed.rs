@@ -199,6 +199,16 @@ pub(super) fn cluster_members() -> Allowed<BTreeMap<u64, String>> {
     }))
 }
 
+/// A folder or a prefix in a bucket.
+pub(super) fn backup_location() -> Allowed<String> {
+    text("LOCATION", "the path of a folder, or s3://BUCKET/PREFIX", |text| {
+        match text.split_once("://") {
+            Some((scheme, rest)) => scheme == "s3" && rest.starts_with(char::is_alphanumeric),
+            None => is_filled(text),
+        }
+    })
+}
+
 /// Allows a list of task hub names.
 pub(super) fn hub_names() -> Allowed<Vec<String>> {
     let allowed = "a list of different names of 1 to 64 characters A-Z a-z 0-9 - _";

@@ -55,6 +55,7 @@ impl Flags {
                 "storage" => "Storage",
                 "limits" => "Limits",
                 "retention" => "Retention",
+                "backup" => "Backups",
                 "tracing" => "Tracing",
                 _ => "Security",
             };

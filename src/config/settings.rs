@@ -111,6 +111,7 @@ settings! {
         storage: StorageConfig,
         limits: LimitsConfig,
         retention: RetentionConfig,
+        backup: BackupConfig,
         http: HttpConfig,
         tls: TlsConfig,
         peer_tls: PeerTlsConfig,
@@ -239,6 +240,23 @@ settings! {
         /// Time for which terminated instances are kept, if their task hub has no retention of its own. Set it to save
         /// disk space. Use the same value on all nodes. off: forever.
         terminated: Option<Duration> = None, or("off", within(SECOND..=TEN_YEARS)), reload: true;
+    }
+
+    /// Scheduled backups, and the restore at the first start.
+    pub struct BackupConfig {
+        /// Location for scheduled backups: a folder that all nodes share, or s3://BUCKET/PREFIX. The AWS_* variables
+        /// contain the credentials of a bucket. Use the same value on all nodes. Empty: no scheduled backups.
+        to: Option<String> = None, or("", backup_location());
+        /// Time between two scheduled backups. A restore loses the work after the last backup, so lower it to lose
+        /// less. Each backup contains all data.
+        every: Duration = HOUR, within(SECOND..=366 * DAY);
+        /// Number of scheduled backups that remain in backup.to; the node deletes older ones. The node never deletes
+        /// other backups, such as those of durahub backup or of another cluster.
+        keep: u32 = 24, within(1..=10_000);
+        /// Backup that a node of a new cluster restores at its first start, as with durahub restore. Set it where you
+        /// cannot run a command before the start, for example in Kubernetes. A node that has data or joins a cluster
+        /// ignores it.
+        restore_from: Option<String> = None, or("", backup_location());
     }
 
     /// The dashboard and the REST API.

@@ -289,6 +289,7 @@ fn settings_of_one_table_are_adjacent() {
             "storage",
             "limits",
             "retention",
+            "backup",
             "http",
             "tls",
             "peer_tls",

@@ -37,8 +37,9 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use durahub_cluster::config::{EXPELLED_EXIT_CODE, PARTITIONS_LIMIT};
+use durahub_cluster::node::data_dir::has_node;
 use durahub_cluster::transport::{GrpcTransport, PeerSecurity, PeerServer};
-use durahub_cluster::{FaultHook, GroupId};
+use durahub_cluster::{FaultHook, GroupId, NodeIdentity};
 use durahub_proto::peer::{NodeCondition, ResourceUse};
 use metrics::{counter, gauge};
 use tokio::sync::{oneshot, watch};
@@ -50,7 +51,8 @@ use crate::admission::throttle::Throttle;
 use crate::api::model::ClusterView;
 use crate::api::{Api, PortState};
 use crate::auth::oidc::OidcClient;
-use crate::clock::Clock;
+use crate::backup::{BackupSchedule, Location, StoredBackup};
+use crate::clock::{self, Clock};
 use crate::config::{Config, ConfigErrors};
 use crate::dispatch::Dispatch;
 use crate::dispatch::dispatcher::Dispatcher;
@@ -127,6 +129,37 @@ pub fn check(config: &Config) -> anyhow::Result<Vec<String>> {
     Ok(certificate_expiry::warnings(&security::check(config)?))
 }
 
+/// Creates the data folder of a node from a backup. Returns the backup and the identity of the node.
+pub(crate) async fn restore(
+    config: &Config,
+    from: &Location,
+) -> anyhow::Result<(StoredBackup, NodeIdentity)> {
+    let backup = StoredBackup::find(from).await?;
+    // The newest backup can change before the last node restores it.
+    anyhow::ensure!(
+        config.initial_cluster.len() <= 1 || backup.folder.name() == from.name(),
+        "all nodes of a cluster must restore the same backup, so name one backup instead of the location {from}; the \
+         newest is {}",
+        backup.folder
+    );
+    let stamp = Arc::new(|| (clock::now(), clock::entropy()));
+    let settings = cluster_settings(config, config.peer_addr, stamp);
+    let identity = backup.restore(&config.data_dir, settings).await?;
+    Ok((backup, identity))
+}
+
+/// Restores `backup.restore_from` if the node begins a new cluster.
+async fn restore_at_first_start(config: &Config) -> anyhow::Result<()> {
+    let is_new = !config.ephemeral && config.join.is_empty() && !has_node(&config.data_dir);
+    if let Some(from) = config.backup.restore_from.as_ref().filter(|_| is_new) {
+        tracing::info!(from, "the data folder is empty, so the node restores a backup");
+        let restored = async { restore(config, &Location::parse(from)?).await };
+        let (backup, _) = restored.await.context("backup.restore_from")?;
+        tracing::info!(backup = %backup.folder, "restored a backup");
+    }
+    Ok(())
+}
+
 /// Runs a node. When the future `shutdown` ends, the node drains and stops.
 ///
 /// # Errors
@@ -142,6 +175,8 @@ pub async fn run(
     let addresses = (grpc.local_addr()?, http.local_addr()?, peer.addr());
 
     let clock = Clock::system();
+    let backup_location = config.backup.to.as_deref().map(Location::parse).transpose();
+    let backup_location = backup_location.context("backup.to")?;
     let security = Security::start(&config, &clock).await?;
     let metrics = Metrics::install()?;
     durahub_cluster::metrics::describe();
@@ -184,6 +219,12 @@ pub async fn run(
     let serving =
         tokio::spawn(gateway::serve(grpc, services.clone(), guards, health.clone(), closed));
 
+    tokio::pin!(shutdown);
+    tokio::select! {
+        biased;
+        restored = Box::pin(restore_at_first_start(&config)) => restored?,
+        () = &mut shutdown => return Ok(()),
+    }
     let (listener, effect_router) = EffectRouter::new(PARTITIONS_LIMIT);
     let peer_security = security.peer_security();
     let state_machine = EngineStateMachine::new(listener);
@@ -275,8 +316,8 @@ pub async fn run(
     let entropy_source = clock.clone();
     let entropy = move || entropy_source.entropy();
     let settings = api_settings(&config, policy, spans);
+    let metadata_leadership = metadata.leadership();
     let api = Api::new(settings, metadata, dispatch.clone(), entropy, port.subscribe());
-    tokio::pin!(shutdown);
     tokio::select! {
         result = create_hubs(&api, &config.task_hubs) => result?,
         // Without a quorum, the cluster cannot create task hubs. The operator must be able to stop the node while it
@@ -287,6 +328,16 @@ pub async fn run(
             security.audit.flush().await;
             return Ok(());
         }
+    }
+    if let Some(location) = backup_location {
+        let schedule = BackupSchedule {
+            location,
+            interval: config.backup.every,
+            keep: config.backup.keep as usize,
+            cluster: node.admin(),
+            clock: clock.clone(),
+        };
+        tasks.spawn(schedule.run(metadata_leadership));
     }
     tasks.spawn(api.clone().run_jobs(clock, metadata_changes));
     let cluster = ClusterView::new(api.clone(), node.admin(), changes);

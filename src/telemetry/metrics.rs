@@ -109,6 +109,10 @@ table! {
         "Log lines that were dropped, because the log could not be written or was read too slowly.";
     CERTIFICATE_EXPIRY = "durahub_certificate_expiry_timestamp_seconds", Gauge, ["file"],
         "Time at which the first certificate in a file expires (Unix time); the label is the setting of the file.";
+    BACKUP_TIMESTAMP = "durahub_backup_timestamp_seconds", Gauge, [],
+        "Time of the newest scheduled backup that this node has seen as the leader of the metadata (Unix time), or 0.";
+    BACKUP_FAILURES = "durahub_backup_failures_total", Counter, [],
+        "Scheduled backups that this node could not store.";
     SPANS_SENT = "durahub_spans_sent_total", Counter, [],
         "Spans that the trace collector (tracing.endpoint) has accepted.";
     SPANS_DROPPED = "durahub_spans_dropped_total", Counter, ["reason"],
@@ -157,6 +161,7 @@ impl Metrics {
         // These counters exist from the start, because Prometheus needs a first value to compute how fast a counter
         // grows.
         drop(metrics::counter!(SPANS_SENT));
+        drop((metrics::counter!(BACKUP_FAILURES), metrics::gauge!(BACKUP_TIMESTAMP)));
         for reason in ["full", "unsent", "refused"] {
             drop(metrics::counter!(SPANS_DROPPED, "reason" => reason));
         }

@@ -56,7 +56,7 @@ pub(crate) const RULES: &[ModuleRule] = &[
     ModuleRule {
         name: "cli",
         paths: &["src/cli/", "src/main.rs", "src/lib.rs"],
-        modules: Some(&["node", "config", "auth", "tls", "telemetry", "clock"]),
+        modules: Some(&["node", "backup", "config", "auth", "tls", "telemetry", "clock"]),
         forbidden: HIDDEN,
         services: true,
         ..DEFAULT
@@ -113,6 +113,13 @@ pub(crate) const RULES: &[ModuleRule] = &[
             "telemetry",
             "clock",
         ]),
+        forbidden: HIDDEN,
+        ..DEFAULT
+    },
+    ModuleRule {
+        name: "backup",
+        paths: &["src/backup/"],
+        modules: Some(&["engine", "telemetry", "clock"]),
         forbidden: HIDDEN,
         ..DEFAULT
     },

@@ -1,0 +1,133 @@
+//! A place for backups: a folder of this machine, or a prefix in an S3 bucket.
+
+use std::fmt;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use anyhow::{Context as _, bail};
+use bytes::Bytes;
+use futures::{StreamExt as _, TryStreamExt as _};
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::local::LocalFileSystem;
+use object_store::path::Path;
+use object_store::{ClientConfigKey, ObjectStore, ObjectStoreExt as _};
+
+/// A folder, or a prefix in a bucket. The folder need not exist.
+#[derive(Clone)]
+pub(crate) struct Location {
+    pub(super) store: Arc<dyn ObjectStore>,
+    prefix: Path,
+    /// The location as the user has written it.
+    text: String,
+    /// `None` for a bucket.
+    folder: Option<PathBuf>,
+}
+
+impl Location {
+    /// Reads a path or `s3://BUCKET/PREFIX`. The `AWS_*` variables contain the endpoint and the credentials of a bucket.
+    pub(crate) fn parse(text: &str) -> anyhow::Result<Location> {
+        let invalid = || format!("cannot use the location {text:?}");
+        let (store, prefix, folder): (Arc<dyn ObjectStore>, _, _) = match text.split_once("://") {
+            Some(("s3", rest)) => {
+                // The HTTP client of the store uses the default of the process. A second installation fails harmlessly.
+                let _ = rustls::crypto::ring::default_provider().install_default();
+                let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+                // The default limit of 30 s for a whole request would end the download of a large snapshot.
+                let store = AmazonS3Builder::from_env()
+                    .with_bucket_name(bucket)
+                    .with_config(AmazonS3ConfigKey::Client(ClientConfigKey::Timeout), "24h")
+                    .with_config(AmazonS3ConfigKey::Client(ClientConfigKey::ReadTimeout), "2m")
+                    .build();
+                (Arc::new(store.with_context(invalid)?), Path::parse(prefix), None)
+            }
+            Some(_) => bail!("{}: write the path of a folder, or s3://BUCKET/PREFIX", invalid()),
+            None => {
+                let folder = resolve(text.as_ref()).with_context(invalid)?;
+                let store = LocalFileSystem::new().with_fsync(true);
+                (Arc::new(store), Path::from_absolute_path(&folder), Some(folder))
+            }
+        };
+        let prefix = prefix.with_context(invalid)?;
+        Ok(Location { store, prefix, text: text.trim_end_matches('/').to_owned(), folder })
+    }
+
+    /// The folder with this name inside this location.
+    pub(super) fn child(&self, name: &str) -> Location {
+        Location {
+            store: Arc::clone(&self.store),
+            prefix: self.file(name),
+            text: format!("{self}/{name}"),
+            folder: self.folder.as_ref().map(|folder| folder.join(name)),
+        }
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        self.prefix.filename().unwrap_or_default()
+    }
+
+    pub(super) fn file(&self, name: &str) -> Path {
+        self.prefix.clone().join(name)
+    }
+
+    /// The folders inside this location, in the order of their names.
+    pub(super) async fn children(&self) -> anyhow::Result<Vec<Location>> {
+        let listing = self.store.list_with_delimiter(Some(&self.prefix)).await;
+        let mut folders = listing.with_context(|| format!("cannot list {self}"))?.common_prefixes;
+        folders.sort();
+        Ok(folders.iter().filter_map(Path::filename).map(|name| self.child(name)).collect())
+    }
+
+    /// Reads a small file. Returns `None` if the file does not exist.
+    pub(super) async fn read(&self, name: &str) -> anyhow::Result<Option<Bytes>> {
+        match async { self.store.get(&self.file(name)).await?.bytes().await }.await {
+            Ok(content) => Ok(Some(content)),
+            Err(object_store::Error::NotFound { .. }) => Ok(None),
+            Err(error) => Err(error).with_context(|| format!("cannot read {self}/{name}")),
+        }
+    }
+
+    pub(super) async fn write(&self, name: &str, content: Vec<u8>) -> anyhow::Result<()> {
+        let written = self.store.put(&self.file(name), content.into()).await;
+        written.map(drop).with_context(|| format!("cannot write {self}/{name}"))
+    }
+
+    /// Deletes this location with all its files. The file `first` is deleted before the others.
+    pub(super) async fn delete(&self, first: &str) -> anyhow::Result<()> {
+        let delete = async {
+            match self.store.delete(&self.file(first)).await {
+                Ok(()) | Err(object_store::Error::NotFound { .. }) => {}
+                Err(error) => bail!(error),
+            }
+            match &self.folder {
+                // The store does not list the temporary files of a killed writer.
+                Some(folder) if folder.exists() => tokio::fs::remove_dir_all(folder).await?,
+                Some(_) => {}
+                None => {
+                    let files = self.store.list(Some(&self.prefix)).map_ok(|file| file.location);
+                    self.store
+                        .delete_stream(files.boxed())
+                        .map_ok(drop)
+                        .try_collect::<()>()
+                        .await?;
+                }
+            }
+            Ok(())
+        };
+        delete.await.with_context(|| format!("cannot delete {self}"))
+    }
+}
+
+impl fmt::Display for Location {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}
+
+/// Returns an absolute path without `..`, which the store refuses. The end of the path need not exist.
+fn resolve(path: &std::path::Path) -> std::io::Result<PathBuf> {
+    let path = std::path::absolute(path)?;
+    match (path.canonicalize(), path.parent().zip(path.file_name())) {
+        (Err(_), Some((parent, name))) => Ok(resolve(parent)?.join(name)),
+        (resolved, _) => resolved,
+    }
+}

@@ -1,0 +1,166 @@
+//! The names of a backup and of its files, the manifest, and the file with the checksums.
+//!
+//! Every later version must be able to read these formats.
+
+use std::collections::BTreeMap;
+use std::fmt::{self, Write as _};
+
+use durahub_proto::peer::BackupHeader;
+use prost_types::Timestamp;
+use ring::digest::Digest;
+use serde::{Deserialize, Serialize};
+
+pub(super) const MANIFEST: &str = "manifest.json";
+pub(super) const CHECKSUMS: &str = "SHA256SUMS";
+
+/// Newest format of a backup that this version can read.
+pub(super) const FORMAT: u32 = 1;
+
+/// The occasion of a backup. Retention deletes only scheduled backups.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum BackupKind {
+    Manual,
+    Scheduled,
+    /// The backup contains the replicas that remained after the loss of a quorum.
+    Recovered,
+}
+
+/// The parts of the name of a backup. The order of the names is the order of their times.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct BackupName {
+    /// Milliseconds since the Unix epoch.
+    pub(super) millis: i64,
+    /// Identifies the cluster. See [`short_origin`].
+    pub(super) origin: u32,
+    pub(super) kind: BackupKind,
+}
+
+/// Shortens `BackupHeader::origin` for the name of a backup.
+pub(super) fn short_origin(origin: u64) -> u32 {
+    (origin >> 32) as u32
+}
+
+impl BackupName {
+    /// Returns `None` if the name does not belong to a backup.
+    pub(super) fn parse(name: &str) -> Option<BackupName> {
+        let mut parts = name.splitn(3, '_');
+        let (date, time) = parts.next()?.split_once('T')?;
+        let time: Timestamp = format!("{date}T{}", time.replace('-', ":")).parse().ok()?;
+        let millis = time.seconds.checked_mul(1000)? + i64::from(time.nanos / 1_000_000);
+        let origin = u32::from_str_radix(parts.next()?, 16).ok()?;
+        let kind = match parts.next() {
+            Some("scheduled") => BackupKind::Scheduled,
+            Some("recovered") => BackupKind::Recovered,
+            _ => BackupKind::Manual,
+        };
+        Some(BackupName { millis, origin, kind })
+    }
+}
+
+impl fmt::Display for BackupName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let time = Timestamp { seconds: self.millis.div_euclid(1000), nanos: 0 }.to_string();
+        let suffix = match self.kind {
+            BackupKind::Manual => "",
+            BackupKind::Scheduled => "_scheduled",
+            BackupKind::Recovered => "_recovered",
+        };
+        let (seconds, millis) =
+            (time.replace(':', "-").replace('Z', ""), self.millis.rem_euclid(1000));
+        write!(f, "{seconds}.{millis:03}Z_{:08x}{suffix}", self.origin)
+    }
+}
+
+/// Content of the file `manifest.json`. `BackupHeader` explains the fields.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Manifest {
+    pub(super) format: u32,
+    /// Version of the program that has written the backup.
+    pub(crate) version: String,
+    pub(crate) cluster: String,
+    pub(crate) partitions: u32,
+    pub(crate) time: i64,
+    pub(super) command_set: u32,
+    pub(super) log_index: u64,
+    /// The groups that have a snapshot.
+    pub(super) groups: Vec<u32>,
+    /// Size of all snapshot files.
+    pub(crate) bytes: u64,
+}
+
+impl Manifest {
+    pub(super) fn of(header: &BackupHeader) -> Manifest {
+        Manifest {
+            format: FORMAT,
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            cluster: header.cluster.clone(),
+            partitions: header.partitions,
+            time: header.time,
+            command_set: header.command_set,
+            log_index: header.log_index,
+            groups: header.sources.iter().map(|source| source.group).collect(),
+            bytes: 0,
+        }
+    }
+}
+
+/// Formats nanoseconds since the Unix epoch as a time in UTC, with whole seconds.
+pub(crate) fn format_time(nanos: i64) -> String {
+    Timestamp { seconds: nanos.div_euclid(1_000_000_000), nanos: 0 }.to_string()
+}
+
+pub(super) fn snapshot_name(group: u32) -> String {
+    format!("partition-{group}.snapshot.gz")
+}
+
+/// The SHA-256 of each file, in the format of the program `sha256sum`.
+#[derive(Clone, Default)]
+pub(super) struct Checksums(BTreeMap<String, String>);
+
+impl Checksums {
+    pub(super) fn parse(text: &str) -> Checksums {
+        let lines = text.lines().filter_map(|line| line.split_once("  "));
+        Checksums(lines.map(|(hash, name)| (name.to_owned(), hash.to_owned())).collect())
+    }
+
+    pub(super) fn add(&mut self, name: &str, digest: Digest) {
+        self.0.insert(name.to_owned(), hex(digest));
+    }
+
+    pub(super) fn matches(&self, name: &str, digest: Digest) -> bool {
+        self.0.get(name) == Some(&hex(digest))
+    }
+
+    pub(super) fn to_text(&self) -> String {
+        self.0.iter().fold(String::new(), |text, (name, hash)| text + hash + "  " + name + "\n")
+    }
+}
+
+fn hex(digest: Digest) -> String {
+    digest.as_ref().iter().fold(String::new(), |mut text, byte| {
+        let _ = write!(text, "{byte:02x}");
+        text
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_and_manifest_never_change() {
+        let text = r#"{"format":1,"version":"0.1.0","cluster":"9f3a01bc77","partitions":2,"time":1798223400007000000,"command_set":3,"log_index":9,"groups":[0,2],"bytes":5}"#;
+        let manifest: Manifest = serde_json::from_str(text).unwrap();
+        assert_eq!(serde_json::to_string(&manifest).unwrap(), text);
+        let name = BackupName {
+            millis: 1_798_223_400_007,
+            origin: 0xf3a01bc,
+            kind: BackupKind::Scheduled,
+        };
+        assert_eq!(name.to_string(), "2026-12-25T18-30-00.007Z_0f3a01bc_scheduled");
+        assert_eq!(BackupName::parse(&name.to_string()), Some(name));
+        assert_eq!(BackupName::parse("lost+found"), None);
+        // A user can rename a backup to keep it.
+        assert_eq!(BackupName::parse(&format!("{name}_keep")).unwrap().kind, BackupKind::Manual);
+    }
+}

@@ -1,0 +1,96 @@
+//! Stores a backup while the cluster sends it. The node or the command keeps only a few pieces in memory.
+
+use std::io::Write as _;
+use std::sync::Arc;
+
+use anyhow::{Context as _, ensure};
+use bytes::Bytes;
+use durahub_cluster::backup::BackupStream;
+use flate2::Compression;
+use flate2::write::GzEncoder;
+use futures::TryStreamExt as _;
+use object_store::buffered::BufWriter;
+use ring::digest::{self, SHA256};
+use tokio::io::AsyncWriteExt as _;
+
+use super::list;
+use super::location::Location;
+use super::manifest::{
+    BackupKind, BackupName, CHECKSUMS, Checksums, MANIFEST, Manifest, short_origin, snapshot_name,
+};
+
+/// Number of parts of a large file that are uploaded at the same time. Each part has 10 MiB.
+const PARALLEL_PARTS: usize = 2;
+
+/// Stores a backup in a new folder of `location`. Returns this folder and the manifest.
+pub(crate) async fn write(
+    location: &Location,
+    mut stream: BackupStream,
+    kind: BackupKind,
+) -> anyhow::Result<(Location, Manifest)> {
+    let mut manifest = Manifest::of(&stream.header);
+    let origin = short_origin(stream.header.origin);
+    // A clock that was ahead must neither cause a second backup with the same name, nor make a new backup look old.
+    let names = list(location).await?.into_iter().filter_map(|it| BackupName::parse(it.name()));
+    let earliest = names.filter(|name| name.origin == origin).map(|name| name.millis + 1);
+    let millis = earliest.fold(manifest.time / 1_000_000, i64::max);
+    let folder = location.child(&BackupName { millis, origin, kind }.to_string());
+    match write_files(&folder, &mut stream, &mut manifest).await {
+        Ok(()) => Ok((folder, manifest)),
+        Err(error) => {
+            // Files that remain do no harm, because a restore refuses a backup without checksums.
+            drop(stream);
+            let _ = folder.delete(CHECKSUMS).await;
+            Err(error)
+        }
+    }
+}
+
+async fn write_files(
+    folder: &Location,
+    stream: &mut BackupStream,
+    manifest: &mut Manifest,
+) -> anyhow::Result<()> {
+    let mut checksums = Checksums::default();
+    for &group in &manifest.groups {
+        let name = snapshot_name(group);
+        let cannot_write = || format!("cannot write {folder}/{name}");
+        let mut file = BufWriter::new(Arc::clone(&folder.store), folder.file(&name))
+            .with_max_concurrency(PARALLEL_PARTS);
+        let mut hash = digest::Context::new(&SHA256);
+        let copied = async {
+            while let Some(piece) = next_piece(stream, group).await? {
+                hash.update(&piece);
+                manifest.bytes += piece.len() as u64;
+                file.put(piece).await.with_context(cannot_write)?;
+            }
+            anyhow::Ok(())
+        };
+        if let Err(error) = copied.await {
+            // A bucket keeps the parts of an unfinished upload, and does not list them.
+            let _ = file.abort().await;
+            return Err(error);
+        }
+        file.shutdown().await.with_context(cannot_write)?;
+        checksums.add(&name, hash.finish());
+    }
+    let text = serde_json::to_vec_pretty(manifest)?;
+    checksums.add(MANIFEST, digest::digest(&SHA256, &text));
+    folder.write(MANIFEST, text).await?;
+    folder.write(CHECKSUMS, checksums.to_text().into()).await
+}
+
+/// Returns the next piece of a snapshot as a gzip member, or `None` after the last piece.
+async fn next_piece(stream: &mut BackupStream, group: u32) -> anyhow::Result<Option<Bytes>> {
+    let piece = stream.data.try_next().await?.context("the node has ended the backup too early")?;
+    ensure!(piece.group == group, "the node has sent the partitions in a wrong order");
+    if piece.data.is_empty() {
+        return Ok(None);
+    }
+    let compress = move || {
+        let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
+        encoder.write_all(&piece.data)?;
+        encoder.finish()
+    };
+    Ok(Some(tokio::task::spawn_blocking(compress).await??.into()))
+}

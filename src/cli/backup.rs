@@ -1,0 +1,227 @@
+//! `durahub backup`, `durahub restore` and `durahub cluster recover`.
+
+use std::io::IsTerminal as _;
+
+use clap::{Args, Subcommand};
+use durahub_cluster::admin::AdminClient;
+use durahub_cluster::admin::messages::BackupHeader;
+use serde_json::{Value, json};
+
+use super::cluster::with_exit_code;
+use super::connect::{Output, ServerArgs, invalid_argument};
+use super::failure::{EXIT_CODES, Failure, Reason};
+use super::output::{self, print};
+use crate::backup::{self, BackupKind, Location, StoredBackup, format_time};
+use crate::config::{Config, UnlistedFlags};
+use crate::node;
+
+/// Explains locations in the help of the commands.
+const LOCATIONS: &str = "A location is a folder, or s3://BUCKET/PREFIX. A bucket needs the variables AWS_REGION, \
+    AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, unless the machine has a role. Other stores than Amazon S3 also need \
+    AWS_ENDPOINT_URL, and AWS_ALLOW_HTTP=true without TLS.";
+
+/// Arguments of `durahub backup`.
+#[derive(Debug, Args)]
+#[command(subcommand_negates_reqs = true, after_help = format!("{LOCATIONS}\n\n{EXIT_CODES}"))]
+pub(super) struct BackupArgs {
+    #[command(subcommand)]
+    command: Option<BackupCommand>,
+    /// Location for the backup. The command creates a new folder in it.
+    #[arg(long, value_name = "LOCATION", required = true)]
+    to: Option<String>,
+    #[command(flatten)]
+    server: ServerArgs,
+}
+
+#[derive(Debug, Subcommand)]
+enum BackupCommand {
+    /// List the backups in a location, the oldest first.
+    List {
+        /// Location that contains the backups.
+        #[arg(long, value_name = "LOCATION")]
+        from: String,
+    },
+    /// Read a backup, and compare its files with their checksums.
+    Verify {
+        /// A backup, or a location. For a location, the command checks the newest complete backup.
+        #[arg(long, value_name = "LOCATION")]
+        from: String,
+    },
+}
+
+/// Arguments of `durahub restore`.
+#[derive(Debug, Args)]
+#[command(after_help = LOCATIONS)]
+pub(super) struct RestoreArgs {
+    /// The backup. A single node also accepts a location, and restores its newest complete backup.
+    #[arg(long, value_name = "LOCATION")]
+    from: String,
+    #[command(flatten)]
+    pub(super) flags: UnlistedFlags,
+}
+
+/// Arguments of `durahub cluster recover`.
+#[derive(Debug, Args)]
+#[command(after_help = LOCATIONS)]
+pub(super) struct RecoverArgs {
+    /// Location for the backup. The command creates a new folder in it.
+    #[arg(long, value_name = "LOCATION")]
+    to: String,
+    /// Accept the loss that the command prints.
+    #[arg(long)]
+    yes: bool,
+}
+
+/// Runs `durahub backup` and prints its output.
+pub(super) async fn run(args: BackupArgs) -> anyhow::Result<()> {
+    let (backup, result) = match args.command {
+        Some(BackupCommand::List { from }) => {
+            return list(&parse(&from)?, args.server.output).await;
+        }
+        Some(BackupCommand::Verify { from }) => {
+            let backup = StoredBackup::find(&parse(&from)?).await?;
+            backup.verify().await?;
+            (backup, "is intact")
+        }
+        None => {
+            let location = parse(&args.to.unwrap_or_default())?;
+            let mut client = args.server.connect_as_operator().await?;
+            (store(&mut client, &location).await.map_err(with_exit_code)?, "is stored")
+        }
+    };
+    match args.server.output {
+        Output::Json => output::print_json(&as_json(&backup)),
+        Output::Table => print(&format!("{} {result}\n", describe(&backup))),
+    }
+}
+
+async fn store(client: &mut AdminClient, location: &Location) -> anyhow::Result<StoredBackup> {
+    let (folder, _) =
+        backup::write(location, client.backup(false).await?, BackupKind::Manual).await?;
+    StoredBackup::find(&folder).await
+}
+
+async fn list(location: &Location, format: Output) -> anyhow::Result<()> {
+    let mut backups = Vec::new();
+    for folder in backup::list(location).await? {
+        backups.push(match StoredBackup::open(&folder).await {
+            Ok(Some(backup)) => as_json(&backup),
+            Ok(None) => json!({"backup": folder.to_string(), "state": "incomplete"}),
+            Err(error) => {
+                json!({"backup": folder.to_string(), "state": "unreadable", "error": format!("{error:#}")})
+            }
+        });
+    }
+    if format == Output::Json {
+        return output::print_json(&backups);
+    }
+    if backups.is_empty() {
+        return print(&format!("{location} contains no backups\n"));
+    }
+    print(&output::list(["BACKUP", "STATE", "SIZE", "PARTITIONS"], &backups, |backup| {
+        let text = |key: &str| output::escape_controls(backup[key].as_str().unwrap_or_default());
+        let number = |key: &str, format: fn(u64) -> String| {
+            backup[key].as_u64().map_or_else(|| "-".to_owned(), format)
+        };
+        let partitions = number("partitions", |count| count.to_string());
+        [text("backup"), text("state"), number("bytes", mebibytes), partitions]
+    }))
+}
+
+/// Runs `durahub restore` and prints its output. `config` contains the settings of the node.
+pub(super) async fn restore(args: &RestoreArgs, config: &Config) -> anyhow::Result<()> {
+    if config.ephemeral || !config.join.is_empty() {
+        let text = "a restore needs a node with a data folder that begins a new cluster: remove the settings \
+            ephemeral and join. A node that joins gets its data from the cluster";
+        return Err(Failure::new(Reason::Usage, text).into());
+    }
+    let (backup, identity) = node::restore(config, &parse(&args.from)?).await?;
+    let mut text = format!(
+        "{} is restored into {}, as node {} of the new cluster {}\n",
+        describe(&backup),
+        config.data_dir.display(),
+        identity.node,
+        identity.cluster
+    );
+    if config.initial_cluster.len() > 1 {
+        text += "Restore the same backup on the other nodes of --initial-cluster.\n";
+    }
+    text += "Start the node with `durahub serve` and the same settings";
+    if identity.partitions != config.partitions {
+        text += &format!(", and with --partitions {}", identity.partitions);
+    }
+    print(&(text + ".\n"))
+}
+
+/// Runs `durahub cluster recover` and prints its output.
+pub(super) async fn recover(args: &RecoverArgs, client: &mut AdminClient) -> anyhow::Result<()> {
+    let location = parse(&args.to)?;
+    let stream = client.backup(true).await?;
+    print(&describe_loss(&stream.header))?;
+    if !args.yes && !is_confirmed().await? {
+        let text = "nothing was stored; add --yes to accept this loss";
+        return Err(Failure::new(Reason::Usage, text).into());
+    }
+    let (folder, _) = backup::write(&location, stream, BackupKind::Recovered).await?;
+    print(&format!(
+        "The remaining data is stored. Stop all nodes of the old cluster, and create the new cluster with:\n  \
+         durahub restore --from {folder}\n"
+    ))
+}
+
+/// Asks the user at a terminal. Without a terminal, the answer is no.
+async fn is_confirmed() -> anyhow::Result<bool> {
+    if !std::io::stdin().is_terminal() {
+        return Ok(false);
+    }
+    print("Type yes to accept this loss: ")?;
+    let answer = tokio::task::spawn_blocking(|| std::io::stdin().lines().next().transpose());
+    Ok(answer.await??.is_some_and(|answer| answer.trim() == "yes"))
+}
+
+fn describe_loss(header: &BackupHeader) -> String {
+    let groups: Vec<u32> = (0..=header.partitions).collect();
+    let table = output::list(["PARTITION", "FROM NODE", "LOSS"], &groups, |&group| {
+        let source = header.sources.iter().find(|source| source.group == group);
+        let subject = if group == 0 { "changes of task hubs and jobs" } else { "calls" };
+        let loss = match source.map(|it| (it.has_quorum, it.position.unwrap_or_default().time)) {
+            None => "no replica remains: all its instances are lost".to_owned(),
+            Some((true, _)) => "none".to_owned(),
+            Some((false, 0)) => format!("all {subject} may be lost"),
+            Some((false, time)) => format!("{subject} after {} may be lost", format_time(time)),
+        };
+        let node = source.map_or_else(|| "-".to_owned(), |source| source.node.to_string());
+        [group.to_string(), node, loss]
+    });
+    let silent: Vec<String> = header.silent_nodes.iter().map(u64::to_string).collect();
+    format!("These nodes do not answer, and count as lost: {}\n\n{table}", silent.join(", "))
+        + "\nLost calls can include acknowledged starts, events and results. Activities without a result run again.\n\
+           The partitions may end at different moments. So a message between two instances, such as the result of a\n\
+           child or the release of a lock, may be lost or arrive twice. If the missing nodes can return, start them\n\
+           instead: that loses nothing.\n\n"
+}
+
+fn parse(location: &str) -> Result<Location, Failure> {
+    Location::parse(location).map_err(invalid_argument)
+}
+
+fn describe(backup: &StoredBackup) -> String {
+    let (time, size) = (format_time(backup.manifest.time), mebibytes(backup.manifest.bytes));
+    format!("the backup {} (state of {time}, {size})", backup.folder)
+}
+
+fn as_json(StoredBackup { folder, manifest, .. }: &StoredBackup) -> Value {
+    json!({
+        "backup": folder.to_string(),
+        "state": "complete",
+        "time": format_time(manifest.time),
+        "cluster": manifest.cluster,
+        "partitions": manifest.partitions,
+        "bytes": manifest.bytes,
+        "version": manifest.version,
+    })
+}
+
+fn mebibytes(bytes: u64) -> String {
+    format!("{:.1} MiB", bytes as f64 / f64::from(1 << 20))
+}
