@@ -11,6 +11,8 @@
 //! - [`quorum`]: the health reports of a node without a quorum;
 //! - [`refusals`]: nodes that may not join;
 //! - [`retention`]: retention while leaders change;
+//! - [`backups`]: backup, restore, and the recovery from a lost majority;
+//! - [`upgrade`]: a rolling upgrade and a rollback (run by hand);
 //! - [`idle`]: CPU time and memory of an idle cluster (run by hand).
 //!
 //! Most tests record the calls of their load and check them at the end (`tests/support/history_checker/`, which lists
@@ -24,6 +26,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod backups;
 mod changes;
 #[cfg(target_os = "linux")]
 mod clocks;
@@ -44,6 +47,7 @@ mod refusals;
 mod retention;
 #[path = "../support/mod.rs"]
 mod support;
+mod upgrade;
 
 /// A number from an environment variable.
 fn setting(name: &str, default: u64) -> u64 {

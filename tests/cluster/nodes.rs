@@ -51,6 +51,8 @@ pub(crate) struct Process {
     pub(crate) args: Vec<String>,
     /// More environment variables of the process.
     pub(crate) variables: Vec<(&'static str, PathBuf)>,
+    /// The program of the next start.
+    pub(crate) binary: std::ffi::OsString,
     child: Option<Child>,
 }
 
@@ -72,7 +74,17 @@ pub(crate) fn binary() -> std::ffi::OsString {
 async fn process(id: u64, links: &Links, options: ClusterOptions) -> Process {
     let [grpc, http, peer] = std::array::from_fn(|_| ports::free().to_string());
     let reach = if options.links { links.open(id, peer.clone()).await } else { peer.clone() };
-    Process { id, grpc, http, peer, reach, args: Vec::new(), variables: Vec::new(), child: None }
+    Process {
+        id,
+        grpc,
+        http,
+        peer,
+        reach,
+        args: Vec::new(),
+        variables: Vec::new(),
+        binary: binary(),
+        child: None,
+    }
 }
 
 impl Cluster {
@@ -127,6 +139,15 @@ impl Cluster {
         }
     }
 
+    /// Adds the processes of another cluster, from the number `first` on. Starts none of them.
+    pub(crate) async fn add_cluster(&mut self, first: u64, members: u64) {
+        for id in first..first + members {
+            self.nodes.push(process(id, &self.links, self.options).await);
+        }
+        self.options.members = members;
+        self.set_members(first);
+    }
+
     /// Adds a process with a copy of the data folder of another one. The copy has its own addresses.
     pub(crate) async fn add_copy(&mut self, id: u64, of: u64) {
         copy_folder(&self.data(of), &self.data(id));
@@ -176,7 +197,7 @@ impl Cluster {
         let snapshot_every = self.options.snapshot_every.to_string();
         let log = OpenOptions::new().create(true).append(true).open(log).expect("a log file");
         let node = self.node_mut(id);
-        let child = Command::new(binary())
+        let child = Command::new(&node.binary)
             .args(["serve", "--log-format", "json", "--partitions", &partitions])
             // `log_errors` needs the leaders of all terms, including those of groups with one voter. The tests of copied
             // data folders need the recorded starts.
