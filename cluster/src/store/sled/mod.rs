@@ -200,6 +200,7 @@ impl KeyValueEngine for SledEngine {
         self.written.fetch_add(bytes, Ordering::Relaxed);
         self.with_open(|open| {
             open.tree(space)?.apply_batch(writes).map_err(to_io)?;
+            free_replaced_pages(batch.len());
             // The keys are recorded after the write. So when a running compaction copies a recorded key, it reads the
             // new value.
             if let Some(changed) = self.changed.lock().as_mut() {
@@ -234,6 +235,15 @@ impl KeyValueEngine for SledEngine {
             open.close();
         }
     }
+}
+
+/// Frees the memory of the pages that a batch with this number of rows has replaced.
+///
+/// sled frees such pages a few at a time, at a rate that depends on the number of calls. A batch counts as one call. So
+/// without this function, a restore of 2 GB needed 14 GB of memory.
+fn free_replaced_pages(rows: usize) {
+    // Each call frees up to 512 objects.
+    (0..rows / 128).for_each(|_| sled::crossbeam_pin().flush());
 }
 
 /// Size of a row in bytes: key and value.

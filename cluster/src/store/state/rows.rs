@@ -339,7 +339,7 @@ impl StateRows {
         while let Some((key, value)) = next()? {
             bytes += key.len() + value.len();
             push_row(&mut batch, &key, Some(&value));
-            if bytes > LOAD_BYTES {
+            if bytes > LOAD_BYTES || batch.len() >= BUFFER_ROWS {
                 checksum.add_written(&batch);
                 self.engine.write(self.space, std::mem::take(&mut batch))?;
                 self.engine.sync_rows()?;
