@@ -4,7 +4,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, anyhow, bail};
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _};
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
@@ -72,7 +72,10 @@ impl Location {
     /// The folders inside this location, in the order of their names.
     pub(super) async fn children(&self) -> anyhow::Result<Vec<Location>> {
         let listing = self.store.list_with_delimiter(Some(&self.prefix)).await;
-        let mut folders = listing.with_context(|| format!("cannot list {self}"))?.common_prefixes;
+        let mut folders = listing
+            .map_err(flatten)
+            .with_context(|| format!("cannot list {self}"))?
+            .common_prefixes;
         folders.sort();
         Ok(folders.iter().filter_map(Path::filename).map(|name| self.child(name)).collect())
     }
@@ -82,13 +85,13 @@ impl Location {
         match async { self.store.get(&self.file(name)).await?.bytes().await }.await {
             Ok(content) => Ok(Some(content)),
             Err(object_store::Error::NotFound { .. }) => Ok(None),
-            Err(error) => Err(error).with_context(|| format!("cannot read {self}/{name}")),
+            Err(error) => Err(flatten(error)).with_context(|| format!("cannot read {self}/{name}")),
         }
     }
 
     pub(super) async fn write(&self, name: &str, content: Vec<u8>) -> anyhow::Result<()> {
         let written = self.store.put(&self.file(name), content.into()).await;
-        written.map(drop).with_context(|| format!("cannot write {self}/{name}"))
+        written.map(drop).map_err(flatten).with_context(|| format!("cannot write {self}/{name}"))
     }
 
     /// Deletes this location with all its files. The file `first` is deleted before the others.
@@ -113,7 +116,7 @@ impl Location {
             }
             Ok(())
         };
-        delete.await.with_context(|| format!("cannot delete {self}"))
+        delete.await.map_err(flatten).with_context(|| format!("cannot delete {self}"))
     }
 }
 
@@ -121,6 +124,13 @@ impl fmt::Display for Location {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.text)
     }
+}
+
+/// Keeps only the text and the root cause of an error of the store. Each error of the store repeats the text of its source.
+pub(super) fn flatten(error: impl Into<anyhow::Error>) -> anyhow::Error {
+    let error = error.into();
+    let (text, cause) = (error.to_string(), error.root_cause().to_string());
+    if text.contains(&cause) { anyhow!(text) } else { anyhow!("{text}: {cause}") }
 }
 
 /// Returns an absolute path without `..`, which the store refuses. The end of the path need not exist.

@@ -16,7 +16,7 @@ use ring::digest::{self, SHA256};
 use tokio::io::{AsyncWrite, AsyncWriteExt as _};
 use tokio::task::spawn_blocking;
 
-use super::location::Location;
+use super::location::{Location, flatten};
 use super::manifest::{
     BackupName, CHECKSUMS, Checksums, FORMAT, MANIFEST, Manifest, snapshot_name,
 };
@@ -130,10 +130,12 @@ impl StoredBackup {
             Err(object_store::Error::NotFound { .. }) => {
                 return Err(damaged(folder, &name, "is missing"));
             }
-            file => file.with_context(cannot_copy)?.into_stream(),
+            file => file.map_err(flatten).with_context(cannot_copy)?.into_stream(),
         };
         let mut hash = digest::Context::new(&SHA256);
-        while let Some(piece) = pieces.try_next().await.with_context(cannot_copy)? {
+        while let Some(piece) =
+            pieces.try_next().await.map_err(flatten).with_context(cannot_copy)?
+        {
             hash.update(&piece);
             to.write_all(&piece).await.with_context(cannot_copy)?;
         }

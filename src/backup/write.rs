@@ -14,7 +14,7 @@ use ring::digest::{self, SHA256};
 use tokio::io::AsyncWriteExt as _;
 
 use super::list;
-use super::location::Location;
+use super::location::{Location, flatten};
 use super::manifest::{
     BackupKind, BackupName, CHECKSUMS, Checksums, MANIFEST, Manifest, short_origin, snapshot_name,
 };
@@ -62,7 +62,7 @@ async fn write_files(
             while let Some(piece) = next_piece(stream, group).await? {
                 hash.update(&piece);
                 manifest.bytes += piece.len() as u64;
-                file.put(piece).await.with_context(cannot_write)?;
+                file.put(piece).await.map_err(flatten).with_context(cannot_write)?;
             }
             anyhow::Ok(())
         };
@@ -71,7 +71,7 @@ async fn write_files(
             let _ = file.abort().await;
             return Err(error);
         }
-        file.shutdown().await.with_context(cannot_write)?;
+        file.shutdown().await.map_err(flatten).with_context(cannot_write)?;
         checksums.add(&name, hash.finish());
     }
     let text = serde_json::to_vec_pretty(manifest)?;
