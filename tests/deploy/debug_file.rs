@@ -1,6 +1,7 @@
 //! `deploy/split-debug` removes the line tables from a program. Its backtraces can still be resolved.
 
 use std::backtrace::Backtrace;
+use std::ops::Range;
 use std::path::Path;
 use std::process::Command;
 
@@ -50,6 +51,19 @@ fn output_of(tool: &str, options: &str, file: &Path, more: &str) -> String {
     String::from_utf8(printed.stdout).unwrap()
 }
 
+fn parse_hex(text: &str) -> u64 {
+    u64::from_str_radix(text.trim_start_matches("0x"), 16).unwrap()
+}
+
+/// Finds a function in the symbol table of a program.
+fn address_range(program: &Path, function: &str) -> Range<u64> {
+    let symbols = output_of("nm", "--print-size", program, "");
+    let line = symbols.lines().find(|line| line.contains(function)).unwrap();
+    let mut numbers = line.split(' ').map(parse_hex);
+    let start = numbers.next().unwrap();
+    start..start + numbers.next().unwrap()
+}
+
 #[test]
 fn backtraces_of_a_split_program_are_resolved_by_its_debug_file() {
     if std::env::var_os(CHILD).is_some() {
@@ -73,6 +87,11 @@ fn backtraces_of_a_split_program_are_resolved_by_its_debug_file() {
     std::fs::rename(folder.path().join("program.debug"), &debug_file).unwrap();
     let Panic { place, addresses, text } = run_child(&program);
     assert!(text.contains("call_panicking_function") && !text.contains(&place), "{text}");
-    let resolved = output_of("addr2line", "-pfCie", &debug_file, &addresses);
+    // For an address in the standard library, `addr2line` decodes the line tables of all dependencies. That takes half a
+    // minute in a debug build, and the test needs only the address of its own call.
+    let function = address_range(&program, "call_panicking_function");
+    let own = addresses.split(' ').find(|address| function.contains(&parse_hex(address)));
+    let own = own.unwrap_or_else(|| panic!("{addresses} has no address in {function:x?}"));
+    let resolved = output_of("addr2line", "-pfCie", &debug_file, own);
     assert!(resolved.contains(&place), "{place} is not in {resolved}");
 }
