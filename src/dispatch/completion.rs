@@ -54,6 +54,8 @@ struct CompletionTarget {
     work: LeasedWork,
     key: WorkKey,
     lease: LeaseId,
+    /// The run of the node that has created the lease.
+    run: u64,
     /// Whether this leader created the lease in its current term or received it in a leader transfer.
     ///
     /// If false, the lease predates a leader change or a restart. The completion still counts if the item is
@@ -85,13 +87,19 @@ struct LeaseGuard<'a> {
 
 impl Drop for LeaseGuard<'_> {
     fn drop(&mut self) {
-        let CompletionTarget { hub, work, key, lease, is_known, .. } = self.target;
+        let CompletionTarget { hub, work, key, lease, run, is_known, .. } = self.target;
         let now = self.dispatcher.clock.now();
         self.dispatcher.queues.with_hub(*hub, |hub| match (*is_known, self.end) {
             (true, Some(end)) => hub.end_lease(key, *lease, end, now),
             (true, None) => hub.release_claim(key, *lease, now),
             (false, Some(LeaseEnd::Done)) => hub.end_completed_lease(key, work, now),
-            (false, _) => {}
+            // The lease may have arrived from the previous leader during the commit. No other completion will end it.
+            (false, Some(end)) => {
+                if let Some(imported) = hub.imported_lease(key, (*run, *lease)) {
+                    hub.end_unclaimed_lease(key, imported, end, now);
+                }
+            }
+            (false, None) => {}
         });
         self.dispatcher.dispatch_ready(*hub);
     }
@@ -371,8 +379,9 @@ impl CompletionHandler {
         let found =
             self.dispatcher.queues.with_hub(hub, |hub| hub.find_without_token(instance, task));
         if let Some((lease, work)) = found {
-            let (key, is_known) = (work.key(), true);
-            let target = CompletionTarget { hub, work, key, lease, is_known, was_queue_complete };
+            let (key, run, is_known) = (work.key(), self.dispatcher.queues.run(), true);
+            let target =
+                CompletionTarget { hub, work, key, lease, run, is_known, was_queue_complete };
             return Ok(Some(target));
         }
         // Only the real leader knows which items the workers have. So a quorum must confirm that this node is the
@@ -409,7 +418,7 @@ impl CompletionHandler {
             partition.confirm_leadership().await?;
         }
         let (lease, is_known) = (known.unwrap_or(lease), known.is_some());
-        Ok(Some(CompletionTarget { hub, work, key, lease, is_known, was_queue_complete }))
+        Ok(Some(CompletionTarget { hub, work, key, lease, run, is_known, was_queue_complete }))
     }
 
     /// Returns whether this leader has loaded all unfinished work of the partition. Fails during a leader transfer,

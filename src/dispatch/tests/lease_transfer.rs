@@ -11,7 +11,7 @@ use super::workers::{lease_next_item, work};
 use super::*;
 use crate::dispatch::queue::TransferredLease;
 use crate::dispatch::{CompletionError, Dispatch, StreamRequest, WorkerStream};
-use crate::engine::command::{Command, RaiseEvent};
+use crate::engine::command::{Command, RaiseEvent, Start};
 use crate::engine::{InstanceKey, read};
 use crate::leader::PartitionLeader;
 use crate::partition::state_machine::EngineView;
@@ -368,6 +368,45 @@ async fn leases_of_another_term_or_of_finished_work_are_ignored() {
     assert_ne!(second.completion_token, first.completion_token);
     dispatch.leader_client.complete_turn(1, response(&second), ()).await.expect("commits");
     assert_eq!(turns(&dispatch), (0, 0), "no lease remains for the finished work");
+    node.stop().await;
+}
+
+/// A completion can reach the next leader before its lease does. The lease must end even if the engine rejects the
+/// completion. Otherwise the instance gets no turn until the lease expires.
+#[tokio::test]
+async fn a_lease_that_arrives_during_a_rejected_commit_ends() {
+    let (node, dispatch, _leading, mut leader, term) = start_leader().await;
+    leader.change_term(Some(term)).await;
+    start(&dispatch).await;
+    let mut stream = open_stream(&dispatch);
+    let item = next(&mut stream).await;
+    let partition = dispatch.partitions.all()[0].clone();
+    let leases = dispatch.lease_transfer.collect_leases(&partition, term).await;
+    leader.change_term(None).await;
+    let mut scan = read::OpenWorkScan::default();
+    while partition.read_stale(|rows| scan.read_next(&EngineView(rows), 10)) {}
+
+    // The runtime has one thread. So the lease arrives after the lookup, and before both commands are applied.
+    let request = durahub_proto::wire::CreateInstanceRequest {
+        instance_id: "a".into(),
+        name: "N".into(),
+        orchestration_id_reuse_policy: Some(durahub_proto::wire::OrchestrationIdReusePolicy {
+            replaceable_status: vec![durahub_proto::wire::OrchestrationStatus::Pending.into()],
+            ..Default::default()
+        }),
+        ..Default::default()
+    };
+    let mut replace =
+        Box::pin(partition.propose(Command::Start(Start { hub: 1, request }).into_bytes()));
+    let mut complete = Box::pin(dispatch.leader_client.complete_turn(1, response(&item), ()));
+    assert!(
+        futures::poll!(&mut replace).is_pending() && futures::poll!(&mut complete).is_pending()
+    );
+    dispatch.lease_transfer.install_leases(&partition, leases, scan.oldest_first());
+    assert_eq!(turns(&dispatch), (0, 1), "the lease has arrived");
+    replace.await.expect("commits");
+    complete.await.expect("is ignored");
+    assert_ne!(next(&mut stream).await.completion_token, item.completion_token);
     node.stop().await;
 }
 
