@@ -443,10 +443,9 @@ fn add_replica_for_balance(view: &ClusterView, id: u32, group: &GroupView) -> Op
 
 /// Removes a leaving node from the cluster when it is no longer a member of any Raft group.
 fn remove_node(view: &ClusterView) -> Option<Step> {
+    // Only a leader reports the members of its group. Without a leader, the group may still need the vote of the node.
     let is_member_anywhere = |node: u64| {
-        view.groups
-            .values()
-            .any(|group| group.voters.contains(&node) || group.learners.contains(&node))
+        view.groups.values().any(|group| group.leader.is_none() || group.is_member(node))
     };
     let leaving = view.nodes.iter().filter(|(_, node)| node.state == MemberState::Leaving);
     let removable = leaving.filter(|(id, _)| !is_member_anywhere(**id));

@@ -208,6 +208,15 @@ fn three_nodes_grow_to_five_and_shrink_to_three() {
 }
 
 #[test]
+fn leaving_node_stays_while_a_partition_has_no_leader() {
+    let nodes = [(1, "", A), (2, "", A), (3, "", A), (4, "", MemberState::Leaving)];
+    let mut view = view(&nodes, 3, &[1, 2, 3]);
+    assert_eq!(remove_node(&view), Some(Step::Remove { node: 4 }));
+    view.groups.insert(2, GroupView::default());
+    assert_eq!(remove_node(&view), None);
+}
+
+#[test]
 fn superfluous_replicas_are_removed() {
     let five = [(1, "", A), (2, "", A), (3, "", A), (4, "", A), (5, "", A)];
     let mut view = view(&five, 9, &[1, 2, 3, 4, 5]);
