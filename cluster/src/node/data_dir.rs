@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! <data>/node      identity of the node and whether the database was created (JSON, synced to disk)
+//! <data>/joining   incarnation of a new node that has asked to join a cluster, until the node has a database
 //! <data>/lock      locked exclusively while a process uses the folder
 //! <data>/sled/     the database, in a numbered folder; the file `current` contains its number, `log-ends` how far each
 //!                  Raft log was synced, and `starts` the start history of the node
@@ -41,6 +42,8 @@ const LOG_FILES_FORMAT: u32 = 3;
 
 /// Name of the file that stores the identity of the node.
 const IDENTITY: &str = "node";
+/// Name of the file that stores the incarnation of a node without an identity.
+const JOINING: &str = "joining";
 /// Name of the folder that marks an unfinished restore and contains its temporary files.
 const RESTORE_FOLDER: &str = "restore";
 
@@ -139,6 +142,19 @@ impl DataDir {
         Ok(read_record(path)?.map(|record| record.identity))
     }
 
+    /// Returns the incarnation with which a new node must ask to join. Stores `new` if the node has never asked.
+    ///
+    /// The process may end after the cluster has added the node, and before the node has stored its identity. The cluster
+    /// then recognizes the next request by its incarnation.
+    pub(crate) fn incarnation_for_join(path: &Path, new: u64) -> Result<u64, StartError> {
+        let _lock = lock_folder(path)?;
+        let stored = fs::read_to_string(path.join(JOINING)).ok().and_then(|text| text.parse().ok());
+        let incarnation = stored.unwrap_or(new);
+        store_file(path, JOINING, incarnation.to_string().as_bytes())
+            .map_err(folder_error(path))?;
+        Ok(incarnation)
+    }
+
     /// Opens the data folder of the node with the identity `wanted`. If the folder is new, the identity is stored in
     /// it.
     pub(crate) fn open(path: &Path, wanted: NodeIdentity) -> Result<Self, StartError> {
@@ -152,6 +168,9 @@ impl DataDir {
                 if record.has_log_files() {
                     check_files(path, segments::missing_file(&path.join(LOG_FOLDER)))?;
                 }
+                // A killed process may have replaced the record without a sync. If a power failure brought back the older
+                // record, the next start would replace the log with an empty one.
+                sync_data_dir(path).map_err(folder_error(path))?;
                 record
             }
             None if path.join(RESTORE_FOLDER).exists() => {
@@ -181,6 +200,8 @@ impl DataDir {
         if !self.has_log_files() {
             let identity = NodeIdentity { format: FORMAT, ..self.identity().clone() };
             let record = Record { identity, has_database: true };
+            // A node that loses its data later must not return with the same incarnation.
+            let _ = fs::remove_file(self.path.join(JOINING));
             write_record(&self.path, &record)?;
             self.record = record;
         }
@@ -245,6 +266,7 @@ impl RestoredDir {
         let prepare = || {
             fs::create_dir_all(folder.temporary_folder())?;
             sync_dir(path)?;
+            let _ = fs::remove_file(path.join(JOINING));
             folder.remove(&[DATABASE_FOLDER, LOG_FOLDER])
         };
         prepare().map_err(folder_error(path))?;
@@ -379,7 +401,18 @@ fn check_identity(
 fn write_record(folder: &Path, record: &Record) -> io::Result<()> {
     let mut text = serde_json::to_vec_pretty(record)?;
     text.push(b'\n');
-    replace_file(folder, IDENTITY, &text)?;
+    store_file(folder, IDENTITY, &text)
+}
+
+/// Writes and syncs a file in a data folder that may be new.
+fn store_file(folder: &Path, name: &str, content: &[u8]) -> io::Result<()> {
+    replace_file(folder, name, content)?;
+    sync_data_dir(folder)
+}
+
+/// Syncs the names in a data folder, and the name of the folder itself.
+fn sync_data_dir(folder: &Path) -> io::Result<()> {
+    sync_dir(folder)?;
     folder.parent().filter(|parent| !parent.as_os_str().is_empty()).map_or(Ok(()), sync_dir)
 }
 

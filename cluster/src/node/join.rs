@@ -22,7 +22,7 @@ use crate::config::{NodeConfig, Options, Storage};
 use crate::error::StartError;
 use crate::hash::mix;
 use crate::metadata::Metadata;
-use crate::node::data_dir::{FORMAT, NodeIdentity};
+use crate::node::data_dir::{DataDir, FORMAT, NodeIdentity};
 use crate::peer::PeerError;
 
 /// Time limit for joining a cluster.
@@ -47,6 +47,10 @@ pub(crate) async fn determine_identity(
     let random = || mix((config.stamp)().1);
     let incarnation = random() | 1;
     if !config.options.join.is_empty() {
+        let incarnation = match &config.storage {
+            Storage::Folder(path) => DataDir::incarnation_for_join(path, incarnation)?,
+            Storage::Memory => incarnation,
+        };
         return join(config, incarnation).await;
     }
     let node = config.node_id.max(1);
@@ -176,6 +180,13 @@ async fn join(config: &NodeConfig, incarnation: u64) -> Result<NodeIdentity, Sta
                 zone: zone.clone(),
             };
             match transport.join(address, request).await {
+                Ok(answer) if ![0, answer.node].contains(&config.node_id) => {
+                    let reason = format!(
+                        "an earlier start with this data folder has joined as node {0}: use --node-id {0}",
+                        answer.node
+                    );
+                    return Err(StartError::Refused { reason });
+                }
                 Ok(answer) => {
                     if let Some(address_book) = transport.addresses() {
                         let members = answer.members.into_iter();

@@ -10,7 +10,7 @@ use crate::support::{number, propose, rows};
 use crate::wait::until;
 use bytes::Bytes;
 use durahub_cluster::admin::AdminError;
-use durahub_cluster::{GroupId, Storage};
+use durahub_cluster::{GroupId, NodeConfig, StartError, Storage};
 
 const P1: GroupId = GroupId(1);
 
@@ -57,6 +57,25 @@ async fn three_nodes_become_five_and_three_again_under_load() {
     cluster.start_node(1).await;
     let first = cluster.wait_for_expelled().await;
     assert!(first.starts_with("1: node 1 was removed from the cluster"), "{first}");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn interrupted_join_continues_at_the_next_start() {
+    let mut cluster = TcpCluster::start(true, |_| {}).await;
+    let Storage::Folder(path) = cluster.storage(4) else { panic!("on disk") };
+    let member = cluster.addresses()[&1].clone();
+    let join = |config: &mut NodeConfig| {
+        config.options.initial_members.clear();
+        config.options.join = vec![member.clone()];
+    };
+    // The cluster adds the node, but the node cannot store its identity.
+    std::fs::create_dir_all(path.join("node.tmp")).unwrap();
+    let error = cluster.try_start_node(4, join).await.unwrap_err();
+    assert!(matches!(error, StartError::Folder { .. }), "{error}");
+    std::fs::remove_dir(path.join("node.tmp")).unwrap();
+    cluster.try_start_node(4, join).await.unwrap();
+    assert!(!path.join("joining").exists());
     cluster.stop().await;
 }
 
