@@ -17,6 +17,7 @@ use crate::node::data_dir::{FORMAT, NodeIdentity, RestoredDir};
 use crate::node::join::{check_members, cluster_of_members};
 use crate::raft::restored_state;
 use crate::store::disk::DiskEngine;
+use crate::store::log::record::INDEX_LIMIT;
 use crate::store::state::rows::StateRows;
 use crate::store::state::snapshot::SnapshotReader;
 use crate::store::{FaultHook, KeySpace, KeyValueEngine};
@@ -50,7 +51,11 @@ impl Restore {
         config: &NodeConfig,
         point: RestorePoint,
     ) -> Result<Restore, StartError> {
-        validate(config)?;
+        validate(&NodeConfig { partitions: point.partitions, ..config.clone() })?;
+        if point.log_index >= INDEX_LIMIT {
+            let (name, value) = ("log_index of the backup", point.log_index.to_string());
+            return Err(StartError::Setting { name, value, rule: "below 2^48" });
+        }
         let (node, mut members) = (config.node_id.max(1), config.options.initial_members.clone());
         check_members(node, &members)?;
         let random = || mix((config.stamp)().1);

@@ -26,6 +26,8 @@ const HEADER: [u8; 3] = [VERSION, 1, 0];
 const ENTRY_HEADER: usize = 13;
 /// This bit of `kind` marks the record of a large entry.
 const LARGE: u8 = 0x80;
+/// All log indexes are below this number, because the sequence of a stamp has 48 bits for the index.
+pub(crate) const INDEX_LIMIT: u64 = 1 << 48;
 
 /// Term and index of a log entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -45,7 +47,8 @@ impl LogPosition {
         if bytes.len() != 17 || bytes.get_u8() != VERSION {
             return Err(corrupt("log position"));
         }
-        Ok(Self { term: bytes.get_u64_le(), index: bytes.get_u64_le() })
+        let (term, index) = (bytes.get_u64_le(), bytes.get_u64_le());
+        if index < INDEX_LIMIT { Ok(Self { term, index }) } else { Err(corrupt("log position")) }
     }
 }
 

@@ -164,13 +164,14 @@ pub(crate) struct SnapshotReader {
     /// Rows of the current block that were not returned yet.
     block: Bytes,
     rows: u64,
+    last_key: Option<Bytes>,
 }
 
 impl SnapshotReader {
     pub(crate) fn open(body: &SnapshotBody) -> io::Result<Self> {
         let header = SnapshotHeader { cluster: [0; 16], group: 0, applied: Bytes::new() };
         let (input, crc) = (body.open()?, crc32fast::Hasher::new());
-        let mut reader = Self { input, crc, header, block: Bytes::new(), rows: 0 };
+        let mut reader = Self { input, crc, header, block: Bytes::new(), rows: 0, last_key: None };
         let [magic @ .., version, _] = reader.read::<8>()?;
         if magic != *MAGIC {
             return Err(invalid("the data is not a snapshot"));
@@ -206,7 +207,12 @@ impl SnapshotReader {
             return Err(corrupt_block());
         }
         self.rows += 1;
-        Ok(Some((self.block.split_to(key).to_vec(), self.block.split_to(value))))
+        let key = self.block.split_to(key);
+        // A repeated key would make the installed rows differ from their checksum.
+        if self.last_key.replace(key.clone()).is_some_and(|last| last >= key) {
+            return Err(invalid("the rows of the snapshot are not in order"));
+        }
+        Ok(Some((key.to_vec(), self.block.split_to(value))))
     }
 
     /// Reads the next block of rows. Returns false after the last block, if the footer is correct.
