@@ -58,16 +58,19 @@ pub fn entropy() -> u64 {
     RandomState::new().hash_one(CALLS.fetch_add(1, Ordering::Relaxed))
 }
 
-/// Source of time and entropy: the system, or a manual clock for tests. Clones of a manual clock show the same time.
+/// Source of time and entropy: the system, or an adjustable clock for tests. Clones show the same time.
 #[derive(Clone, Debug, Default)]
 pub struct Clock {
-    /// The manual clock of a test. `None` for the system clock.
-    manual: Option<Arc<Manual>>,
+    /// `None` for the system clock.
+    adjustable: Option<Arc<Adjustable>>,
 }
 
 #[derive(Debug)]
-struct Manual {
-    now: watch::Sender<i64>,
+struct Adjustable {
+    /// The time of the clock, without the time that has passed since `running_since`.
+    base: watch::Sender<i64>,
+    /// `None` for a manual clock, which stands still.
+    running_since: Option<Instant>,
     entropy_calls: AtomicU64,
 }
 
@@ -82,50 +85,64 @@ impl Clock {
     /// entropy is the same in every run.
     #[must_use]
     pub fn manual(start: i64) -> Clock {
-        Clock {
-            manual: Some(Arc::new(Manual {
-                now: watch::Sender::new(start),
-                entropy_calls: AtomicU64::new(0),
-            })),
-        }
+        Clock::adjustable(start, None)
+    }
+
+    /// Creates a clock that begins at `start` (nanoseconds since the epoch) and runs with tokio's clock. A caller can
+    /// move it, unlike the clock of the system.
+    #[must_use]
+    pub fn running_from(start: i64) -> Clock {
+        Clock::adjustable(start, Some(Instant::now()))
+    }
+
+    fn adjustable(start: i64, running_since: Option<Instant>) -> Clock {
+        let (base, entropy_calls) = (watch::Sender::new(start), AtomicU64::new(0));
+        Clock { adjustable: Some(Arc::new(Adjustable { base, running_since, entropy_calls })) }
     }
 
     /// Nanoseconds since the Unix epoch.
     #[must_use]
     pub fn now(&self) -> i64 {
-        self.manual.as_ref().map_or_else(now, |manual| *manual.now.borrow())
+        let Some(clock) = &self.adjustable else { return now() };
+        let elapsed = clock.running_since.map_or(Duration::ZERO, |since| since.elapsed());
+        clock.base.borrow().saturating_add(elapsed.as_nanos() as i64)
     }
 
     /// Returns 64 bits of entropy, different for every call.
     #[must_use]
     pub fn entropy(&self) -> u64 {
-        self.manual.as_ref().map_or_else(entropy, |manual| {
+        let manual = self.adjustable.as_ref().filter(|clock| clock.running_since.is_none());
+        manual.map_or_else(entropy, |manual| {
             let call = manual.entropy_calls.fetch_add(1, Ordering::Relaxed);
             BuildHasherDefault::<DefaultHasher>::default().hash_one(call)
         })
     }
 
-    /// Moves a manual clock and all its clones forward, and wakes the tasks that wait for the new time.
+    /// Moves the clock and all its clones forward, and wakes the tasks that wait for the new time.
     ///
     /// # Panics
     /// If this is the clock of the system.
     pub fn advance(&self, by: Duration) {
-        let Some(manual) = &self.manual else { panic!("only a manual clock can be advanced") };
-        let by = i64::try_from(by.as_nanos()).unwrap_or(i64::MAX);
-        manual.now.send_modify(|now| *now = now.saturating_add(by));
+        self.shift(i64::try_from(by.as_nanos()).unwrap_or(i64::MAX));
+    }
+
+    /// Like [`Clock::advance`], but a negative number of nanoseconds moves the clock back.
+    pub fn shift(&self, nanos: i64) {
+        let Some(clock) = &self.adjustable else { panic!("the system clock cannot be moved") };
+        clock.base.send_modify(|base| *base = base.saturating_add(nanos));
     }
 
     /// Waits until the clock shows `at` or a later time. Never returns early. If the wall clock is set forward during
     /// the wait, the function returns up to one second late.
     pub async fn sleep_until(&self, at: i64) {
-        if let Some(manual) = &self.manual {
-            // `wait_for` fails only if the sender is dropped. This clock owns the sender.
-            let _ = manual.now.subscribe().wait_for(|now| *now >= at).await;
-            return;
-        }
-        while let Ok(remaining @ 1..) = u64::try_from(at.saturating_sub(now())) {
+        let mut moved = self.adjustable.as_ref().map(|clock| clock.base.subscribe());
+        while let Ok(remaining @ 1..) = u64::try_from(at.saturating_sub(self.now())) {
             // Tokio rounds each sleep up to whole milliseconds. So the wait does not end with many very short sleeps.
-            tokio::time::sleep(Duration::from_nanos(remaining).min(MAX_SLEEP)).await;
+            let pause = Duration::from_nanos(remaining).min(MAX_SLEEP);
+            match &mut moved {
+                Some(moved) => drop(tokio::time::timeout(pause, moved.changed()).await),
+                None => tokio::time::sleep(pause).await,
+            }
         }
     }
 }

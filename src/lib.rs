@@ -32,9 +32,12 @@ pub mod auth;
 pub(crate) mod backup;
 pub mod cli;
 pub mod clock;
+mod collections;
 pub mod config;
 pub mod dispatch;
 pub mod engine;
+#[cfg(feature = "testing")]
+pub mod fuzz;
 pub(crate) mod gateway;
 pub mod http;
 pub(crate) mod leader;

@@ -21,6 +21,9 @@
 mod history_checker;
 mod support;
 
+/// The connections of the history checker.
+type Channel = tonic::transport::Channel;
+
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 

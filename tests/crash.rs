@@ -32,6 +32,9 @@ mod process;
 #[path = "support/wait.rs"]
 mod wait;
 
+/// The connections of the history checker.
+type Channel = tonic::transport::Channel;
+
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 

@@ -16,6 +16,7 @@
 //! - [`transport`]: sends calls between nodes with gRPC;
 //! - [`net`]: accepts and limits the connections of all ports;
 //! - [`hash`]: hash function for placement, ids and state hashes;
+//! - [`host`]: blocking threads and disk syncs;
 //! - [`admission`]: refuses commands while a node is short of disk or memory;
 //! - [`admin`]: requests of operators;
 //! - [`backup`]: copies the rows of all groups out of a cluster, and into a new one;
@@ -33,11 +34,14 @@ pub mod admission;
 pub mod backup;
 pub mod config;
 pub mod error;
+pub mod host;
 pub mod machine;
 pub mod metrics;
 pub mod node;
 pub mod partition;
 pub mod placement;
+#[cfg(feature = "testing")]
+pub mod testing;
 pub mod transport;
 
 mod controller;

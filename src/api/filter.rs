@@ -67,7 +67,7 @@ pub(crate) fn with_fixed_times(text: &str, now: i64) -> String {
 
 /// Returns the conditions of `base` together with those of `text`, and chooses the order of the list. Relative times
 /// refer to `now`. An error names the request field `field`.
-pub(super) fn parse(
+pub(crate) fn parse(
     field: &str,
     text: &str,
     base: ListFilter,

@@ -22,12 +22,12 @@ pub(crate) mod call_authorization;
 mod calls;
 pub(crate) mod https_get;
 mod identity;
-mod jwt;
+pub(crate) mod jwt;
 pub(crate) mod oidc;
-mod roles;
+pub(crate) mod roles;
 pub(crate) mod signatures;
 pub(crate) mod stream_authorization;
-mod tokens;
+pub(crate) mod tokens;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

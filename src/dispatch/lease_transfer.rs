@@ -228,7 +228,7 @@ fn encode_lease(transferred: TransferredLease, stream: Option<GlobalStreamId>) -
 
 fn decode_lease(
     lease: Lease,
-    streams: &foldhash::HashMap<GlobalStreamId, StreamId>,
+    streams: &crate::collections::HashMap<GlobalStreamId, StreamId>,
 ) -> Option<TransferredLease> {
     let CompletionToken { run, lease: given, work } = CompletionToken::from_text(&lease.token)?;
     Some(TransferredLease {

@@ -44,8 +44,6 @@
 //! Lock order: first the queues ([`WorkQueues::with_hub`]), then [`WorkQueues::stream_registry`]. Both locks are held
 //! only for short accesses to the tables, never while rows are read or while a future is awaited.
 
-mod token;
-
 pub(crate) mod backlog;
 pub(crate) mod completion;
 mod delivery_limit;
@@ -63,6 +61,7 @@ pub(crate) mod streams;
 #[cfg(test)]
 mod tests;
 pub(crate) mod time_series;
+pub(crate) mod token;
 pub(crate) mod unknown_names;
 pub(crate) mod work_item;
 pub(crate) mod work_queues;

@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
-use foldhash::HashMap;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 use super::backlog::HubBacklog;
 use super::queue::{HubQueue, LeaseTimes, WorkKind};
 use super::streams::StreamRegistry;
+use crate::collections::HashMap;
 
 /// The work queues of all task hubs, and all worker streams to which this node can send work items.
 pub(crate) struct WorkQueues {

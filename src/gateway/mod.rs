@@ -30,6 +30,8 @@ use crate::auth::DEFAULT_HUB;
 pub(crate) use operators::{ChangePolicy, OperatorRequests};
 pub(crate) use server::{CallGuards, serve};
 pub(crate) use services::Services;
+#[cfg(feature = "testing")]
+pub(crate) use services::routes;
 
 /// Result of a gRPC method.
 type RpcResult<T> = Result<Response<T>, Status>;

@@ -55,25 +55,7 @@ impl Services {
     /// Starts all other services.
     pub(crate) fn start(&self, api: Api) {
         let _ = self.api.set(api.clone());
-        // tonic does not limit the size of messages here. The throttle limits all requests (R1.24, R1.25), and the
-        // `api` module limits responses.
-        let sidecar = TaskHubSidecarServiceServer::new(SidecarService(api.clone()))
-            .max_decoding_message_size(usize::MAX)
-            .max_encoding_message_size(usize::MAX);
-        let own = OwnServices(api.clone());
-        let task_hubs =
-            TaskHubServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
-        let instances =
-            InstanceServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
-        let entities = EntityServiceServer::new(own).max_decoding_message_size(usize::MAX);
-        let scaler =
-            ExternalScalerServer::new(ScalerService(api)).max_decoding_message_size(usize::MAX);
-        let routes = Routes::new(sidecar)
-            .add_service(task_hubs)
-            .add_service(instances)
-            .add_service(entities)
-            .add_service(scaler);
-        self.routes.send_replace(Some(routes.prepare()));
+        self.routes.send_replace(Some(routes(api)));
     }
 
     /// Returns the number of a call's task hub, if the services have started and this node knows the task hub.
@@ -105,6 +87,27 @@ impl Services {
         };
         Err(Status::unavailable(format!("this node cannot answer calls yet: {reason}")))
     }
+}
+
+/// Creates the services for clients, workers and autoscalers.
+pub(crate) fn routes(api: Api) -> Routes {
+    // tonic does not limit the size of messages here. The throttle limits all requests (R1.24, R1.25), and the
+    // `api` module limits responses.
+    let sidecar = TaskHubSidecarServiceServer::new(SidecarService(api.clone()))
+        .max_decoding_message_size(usize::MAX)
+        .max_encoding_message_size(usize::MAX);
+    let own = OwnServices(api.clone());
+    let task_hubs = TaskHubServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
+    let instances = InstanceServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
+    let entities = EntityServiceServer::new(own).max_decoding_message_size(usize::MAX);
+    let scaler =
+        ExternalScalerServer::new(ScalerService(api)).max_decoding_message_size(usize::MAX);
+    let routes = Routes::new(sidecar)
+        .add_service(task_hubs)
+        .add_service(instances)
+        .add_service(entities)
+        .add_service(scaler);
+    routes.prepare()
 }
 
 #[cfg(test)]

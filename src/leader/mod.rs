@@ -256,6 +256,12 @@ impl PartitionLeader {
             // never answer.
             open.iter().for_each(|open| termination::watch(&sender, &open.effect));
             let open = self.lease_transfer.install_leases(&self.partition, leases, open);
+            #[cfg(feature = "testing")]
+            let open = if durahub_cluster::testing::Mistake::ForgetOpenWork.is_on() {
+                Vec::new()
+            } else {
+                open
+            };
             self.apply_effects(open.into_iter().map(|open| (open.effect, open.since)));
             self.terminations = Some((sender, task));
             self.dispatcher.terms.set_queue_complete(&self.partition, new_term);

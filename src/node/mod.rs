@@ -19,11 +19,14 @@ pub mod banner;
 pub(crate) mod certificate_expiry;
 pub(crate) mod connection_limits;
 pub(crate) mod file_watcher;
+#[cfg(feature = "testing")]
+pub mod in_process;
 pub mod listen;
 pub(crate) mod open_files;
 pub mod panics;
 pub(crate) mod readiness;
 pub(crate) mod reload;
+mod scheduler;
 pub(crate) mod security;
 pub(crate) mod settings;
 pub mod shutdown;
@@ -39,7 +42,7 @@ use anyhow::Context as _;
 use durahub_cluster::config::{EXPELLED_EXIT_CODE, PARTITIONS_LIMIT};
 use durahub_cluster::node::data_dir::has_node;
 use durahub_cluster::transport::{GrpcTransport, PeerSecurity, PeerServer};
-use durahub_cluster::{FaultHook, GroupId, NodeIdentity};
+use durahub_cluster::{FaultHook, GroupId, NodeConfig, NodeIdentity};
 use durahub_proto::peer::{NodeCondition, ResourceUse};
 use metrics::{counter, gauge};
 use tokio::sync::{oneshot, watch};
@@ -55,15 +58,11 @@ use crate::backup::{BackupSchedule, Location, StoredBackup};
 use crate::clock::{self, Clock};
 use crate::config::{Config, ConfigErrors};
 use crate::dispatch::Dispatch;
-use crate::dispatch::dispatcher::Dispatcher;
-use crate::engine;
 use crate::gateway::{self, CallGuards, ChangePolicy, OperatorRequests};
 use crate::http;
-use crate::leader::retention::{PurgeSummary, RetentionTask};
-use crate::leader::{EffectRouter, hub_deletion};
-use crate::partition::Partitions;
-use crate::partition::state_machine::{EngineStateMachine, EngineView, Node, Partition};
-use crate::policy::PolicyHandle;
+use crate::leader::EffectRouter;
+use crate::leader::retention::PurgeSummary;
+use crate::partition::state_machine::{EngineStateMachine, Node};
 use crate::telemetry::health::Health;
 use crate::telemetry::logs;
 use crate::telemetry::metrics::{self as names, Metrics};
@@ -76,10 +75,11 @@ use file_watcher::WatchedFiles;
 use listen::{bind, reserve};
 use open_files::OpenFiles;
 use reload::Reloader;
+use scheduler::{Scheduler, SchedulerInputs};
 use security::Security;
 use settings::{
-    api_settings, cluster_settings, configure_pressure, dispatch_settings, http_settings,
-    instance_policy, oidc_settings, spans_settings, throttle_limits,
+    cluster_settings, configure_pressure, http_settings, oidc_settings, spans_settings,
+    throttle_limits,
 };
 
 /// Time limit for the transfer of partition leadership to other nodes when the node stops.
@@ -230,8 +230,8 @@ pub async fn run(
     let state_machine = EngineStateMachine::new(listener);
     let pressure = Pressure::new();
     configure_pressure(&pressure, &config);
-    let node =
-        start_node(&config, &clock, addresses.2, state_machine, &peer_security, &pressure).await?;
+    let settings = node_settings(&config, &clock, addresses.2, &pressure);
+    let node = start_node(settings, state_machine, &peer_security).await?;
     pressure.set_node_id(node.identity().node);
     let peers = PeerServer::start(
         peer.listen()?,
@@ -250,21 +250,20 @@ pub async fn run(
     services.start_operators(OperatorRequests { cluster: node.admin(), changes });
     health.pass("storage");
     let (spans, span_exporter) = start_spans(&config, node.identity().node, &clock)?;
-    let policy = PolicyHandle::new(instance_policy(&config, config.limits.max_message_bytes.0));
-    let partitions =
-        Partitions::new((1..=node.partitions()).map(|id| node.group(GroupId(id)).clone()));
-    let dispatch = Dispatch::new(
-        dispatch_settings(&config, policy.clone(), spans.clone()),
-        clock.clone(),
-        partitions.clone(),
-        node.peers(),
-    );
+    let (audit, node_id) = (security.audit.clone(), node.identity().node);
+    let inputs = SchedulerInputs {
+        clock: clock.clone(),
+        effect_router,
+        pressure: pressure.clone(),
+        spans,
+        port: port.subscribe(),
+        purge_listener: Arc::new(move |summary: &PurgeSummary| {
+            let counts = summary.by_status.iter().map(|(status, count)| (*status, *count));
+            audit.record_removed_instances(node_id, &summary.hub, counts);
+        }),
+    };
+    let Scheduler { dispatch, api, policy, mut tasks } = Scheduler::start(&config, &node, inputs);
     dispatch.set_node_condition(describe_node(clock.now(), pressure.clone(), rejected));
-    let metadata = node.group(GroupId::METADATA).clone();
-    let hub_names = metadata.clone();
-    let find_hub_name = move |hub| hub_name(&hub_names, hub);
-    dispatch.metrics.set_name_lookup(find_hub_name.clone());
-    spans.set_hub_name_lookup(find_hub_name);
     let gauges = (dispatch.dispatcher.clone(), connections.clone(), throttle.clone());
     let update_node_gauges = node.gauge_updater();
     metrics.set_collect_hook(move || {
@@ -276,30 +275,11 @@ pub async fn run(
         gauge!(names::REQUESTS_WAITING).set(waiting as f64);
         counter!(names::LOG_LINES_DROPPED).absolute(logs::dropped_lines());
     });
-    let metadata_changes = effect_router.metadata_changes();
-    let mut tasks = effect_router.run(&dispatch);
-    dispatch.connect(&mut tasks);
-    node.set_application(dispatch.application_handler());
     let readiness =
         readiness::watch(node.reachability(), node.partitions(), node.removed(), health.clone());
     tasks.spawn(readiness);
-    tasks.spawn(hub_deletion::run(metadata.clone(), partitions.clone(), metadata_changes.clone()));
-    let (audit, node_id) = (security.audit.clone(), node.identity().node);
-    let retention = RetentionTask {
-        metadata: metadata.clone(),
-        partitions,
-        policy: policy.clone(),
-        metrics: dispatch.metrics.clone(),
-        clock: clock.clone(),
-        listener: Arc::new(move |summary: &PurgeSummary| {
-            let counts = summary.by_status.iter().map(|(status, count)| (*status, *count));
-            audit.record_removed_instances(node_id, &summary.hub, counts);
-        }),
-    };
-    tasks.spawn(retention.run(metadata_changes.clone()));
     let data_dir = (!config.ephemeral).then(|| config.data_dir.clone());
     tasks.spawn(ResourceMonitor::start(pressure.clone(), data_dir).await.run());
-    tasks.spawn(halt_while_critical(dispatch.dispatcher.clone(), pressure.level()));
     tasks.spawn(security.authorizer.clone().run_key_refresh());
     tasks.spawn(certificate_expiry::run(security.clone()));
     let reloader = Reloader {
@@ -309,15 +289,10 @@ pub async fn run(
         throttle,
         pressure,
         connections,
-        policy: policy.clone(),
+        policy,
     };
     tasks.spawn(reloader.run()?);
 
-    let entropy_source = clock.clone();
-    let entropy = move || entropy_source.entropy();
-    let settings = api_settings(&config, policy, spans);
-    let metadata_leadership = metadata.leadership();
-    let api = Api::new(settings, metadata, dispatch.clone(), entropy, port.subscribe());
     tokio::select! {
         result = create_hubs(&api, &config.task_hubs) => result?,
         // Without a quorum, the cluster cannot create task hubs. The operator must be able to stop the node while it
@@ -335,11 +310,10 @@ pub async fn run(
             interval: config.backup.every,
             keep: config.backup.keep as usize,
             cluster: node.admin(),
-            clock: clock.clone(),
+            clock,
         };
-        tasks.spawn(schedule.run(metadata_leadership));
+        tasks.spawn(schedule.run(node.group(GroupId::METADATA).leadership()));
     }
-    tasks.spawn(api.clone().run_jobs(clock, metadata_changes));
     let cluster = ClusterView::new(api.clone(), node.admin(), changes);
     http_state.backend.get_or_init(|| Arc::new(http::Backend { api: api.clone(), cluster }));
     services.start(api);
@@ -438,16 +412,6 @@ fn describe_node(
     }
 }
 
-/// Stops the dispatcher while the disk is almost full (pressure level critical), and resumes it afterwards.
-async fn halt_while_critical(dispatcher: Arc<Dispatcher>, mut level: watch::Receiver<Level>) {
-    loop {
-        dispatcher.set_halted(*level.borrow_and_update() == Level::Critical);
-        if level.changed().await.is_err() {
-            return;
-        }
-    }
-}
-
 /// Creates the configured task hubs. Tries again until the cluster has a leader that can create them.
 async fn create_hubs(api: &Api, names: &[String]) -> anyhow::Result<()> {
     for hub in names {
@@ -472,27 +436,33 @@ async fn create_hubs(api: &Api, names: &[String]) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn start_node(
+/// Returns the settings of the Raft groups, without transport and hooks.
+fn node_settings(
     config: &Config,
     clock: &Clock,
     peer: SocketAddr,
-    state_machine: EngineStateMachine,
-    peer_security: &Arc<dyn PeerSecurity>,
     pressure: &Pressure,
-) -> anyhow::Result<Node> {
+) -> NodeConfig {
     let clock = clock.clone();
     let stamp = Arc::new(move || (clock.now(), clock.entropy()));
     let mut settings = cluster_settings(config, peer, stamp);
+    let (disk_pressure, pressure) = (pressure.clone(), pressure.clone());
+    settings.options.disk_is_short = Arc::new(move || disk_pressure.is_disk_short());
+    settings.options.admit = Arc::new(move |class| pressure.admit(class));
+    settings
+}
+
+async fn start_node(
+    mut settings: NodeConfig,
+    state_machine: EngineStateMachine,
+    peer_security: &Arc<dyn PeerSecurity>,
+) -> anyhow::Result<Node> {
     let options = &mut settings.options;
     options.expelled = Arc::new(|reason| {
         tracing::error!("the cluster rejects this node, so the process ends: {reason}");
         logs::exit(EXPELLED_EXIT_CODE);
     });
     options.fault = FaultHook::with_exit(|code| logs::exit(code));
-    let disk_pressure = pressure.clone();
-    options.disk_is_short = Arc::new(move || disk_pressure.is_disk_short());
-    let pressure = pressure.clone();
-    options.admit = Arc::new(move |class| pressure.admit(class));
     options.transport = Arc::new(GrpcTransport::new(Arc::clone(peer_security)));
     Ok(Node::start(settings, Arc::new(state_machine)).await?)
 }
@@ -509,13 +479,6 @@ fn start_spans(
     let started = SpanRecorder::start(settings, clock.clone())
         .context("cannot set up the export of traces (tracing)")?;
     Ok((started.0, Some(started.1)))
-}
-
-/// Returns the name of a task hub. `None` if this node does not know the hub, for example because its copy of the
-/// metadata is not up to date.
-fn hub_name(metadata: &Partition, id: u32) -> Option<String> {
-    let hubs = metadata.read_stale(|rows| engine::read::hubs(&EngineView(rows)));
-    hubs.into_iter().find_map(|(name, hub)| (hub.id == id).then_some(name))
 }
 
 /// Prints the banner for people, and logs the same information if programs read the log.

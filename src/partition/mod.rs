@@ -62,7 +62,7 @@ pub(crate) fn leads(partition: &Partition) -> bool {
 pub(crate) async fn run_blocking<T: Send + 'static>(
     function: impl FnOnce() -> T + Send + 'static,
 ) -> Option<T> {
-    match tokio::task::spawn_blocking(function).await.map_err(JoinError::try_into_panic) {
+    match durahub_cluster::host::spawn_blocking(function).await.map_err(JoinError::try_into_panic) {
         Ok(result) => Some(result),
         Err(Ok(panic)) => std::panic::resume_unwind(panic),
         Err(Err(_)) => None,

@@ -6,10 +6,10 @@
 use std::sync::Arc;
 
 use durahub_proto::wire::OrchestrationStatus;
-use foldhash::HashMap;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
+use crate::collections::HashMap;
 use crate::engine::InstanceKey;
 use crate::engine::state::is_terminal;
 

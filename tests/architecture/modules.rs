@@ -1,7 +1,8 @@
 //! The table of allowed imports from ARCHITECTURE.md as data, and the check of one file against it.
 //!
 //! A file belongs to the rule with the longest matching path. A file under `src/` without a rule is a violation, so the
-//! author of a new module must decide what it may import. Test files and items under `#[cfg(test)]` may import anything.
+//! author of a new module must decide what it may import. Test files and items under `#[cfg(test)]` or
+//! `#[cfg(feature = "testing")]` may import anything.
 
 use crate::source::Source;
 
@@ -133,7 +134,7 @@ pub(crate) const RULES: &[ModuleRule] = &[
     ModuleRule {
         name: "dispatch",
         paths: &["src/dispatch/"],
-        modules: Some(&["partition", "policy", "engine", "telemetry", "clock"]),
+        modules: Some(&["partition", "policy", "engine", "telemetry", "clock", "collections"]),
         forbidden: &[
             "openraft",
             "sled",
@@ -188,7 +189,7 @@ pub(crate) const RULES: &[ModuleRule] = &[
     ModuleRule {
         name: "partition",
         paths: &["src/partition/"],
-        modules: Some(&["engine", "clock"]),
+        modules: Some(&["engine", "clock", "collections"]),
         forbidden: HIDDEN,
         ..DEFAULT
     },
@@ -209,7 +210,7 @@ pub(crate) const RULES: &[ModuleRule] = &[
     },
     ModuleRule {
         name: "clock",
-        paths: &["src/clock.rs"],
+        paths: &["src/clock.rs", "src/collections.rs"],
         modules: Some(&[]),
         forbidden: &["openraft", "sled", "durahub_cluster", "durahub_proto"],
         ..DEFAULT
@@ -278,6 +279,7 @@ pub(crate) const RULES: &[ModuleRule] = &[
             "config",
             "error",
             "hash",
+            "host",
             "metrics",
         ]),
         forbidden: &["durahub", "durahub_proto", "sled"],
@@ -287,7 +289,7 @@ pub(crate) const RULES: &[ModuleRule] = &[
     ModuleRule {
         name: "cluster/src/store",
         paths: &["cluster/src/store/"],
-        modules: Some(&["net", "machine", "config", "error", "hash", "metrics"]),
+        modules: Some(&["net", "machine", "config", "error", "hash", "host", "metrics"]),
         forbidden: &["durahub", "durahub_proto", "openraft", "tonic"],
         ..DEFAULT
     },

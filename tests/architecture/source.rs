@@ -47,8 +47,8 @@ impl Source {
     pub(crate) fn test_modules(&self) -> Vec<&str> {
         let word = |at: usize| self.all_tokens.get(at).map_or("", |token| token.text.as_str());
         (0..self.all_tokens.len())
-            .filter(|at| begins_test_item(&self.all_tokens[*at..]))
-            .map(|at| at + TEST_ATTRIBUTE.len())
+            .filter_map(|at| Some(at + test_attribute(&self.all_tokens[at..])?))
+            .map(|at| if word(at) == "pub" { at + 1 } else { at })
             .filter(|at| word(*at) == "mod" && word(at + 2) == ";")
             .map(|at| word(at + 1))
             .collect()
@@ -98,25 +98,37 @@ fn flatten(stream: TokenStream, tokens: &mut Vec<Token>) {
     }
 }
 
-const TEST_ATTRIBUTE: [&str; 7] = ["#", "[", "cfg", "(", "test", ")", "]"];
+/// The attributes of code that no release contains. The packages have only one feature: `testing`.
+const TEST_ATTRIBUTES: [&[&str]; 2] = [
+    &["#", "[", "cfg", "(", "test", ")", "]"],
+    &["#", "[", "cfg", "(", "feature", "=", "\"\"", ")", "]"],
+];
 
-fn begins_test_item(tokens: &[Token]) -> bool {
-    tokens.len() >= TEST_ATTRIBUTE.len()
-        && TEST_ATTRIBUTE.iter().zip(tokens).all(|(expected, token)| token.text == *expected)
+/// The length of the test attribute at the beginning of the tokens, if there is one.
+fn test_attribute(tokens: &[Token]) -> Option<usize> {
+    let begins = |attribute: &&[&str]| {
+        tokens
+            .iter()
+            .take(attribute.len())
+            .map(|token| token.text.as_str())
+            .eq(attribute.iter().copied())
+    };
+    TEST_ATTRIBUTES.into_iter().find(begins).map(<[_]>::len)
 }
 
 fn without_tests(tokens: &[Token]) -> Vec<Token> {
     let mut kept = Vec::new();
     let mut at = 0;
     while at < tokens.len() {
-        if !begins_test_item(&tokens[at..]) {
+        let Some(attribute) = test_attribute(&tokens[at..]) else {
             kept.push(tokens[at].clone());
             at += 1;
             continue;
-        }
-        // The item ends at its outermost closing brace, or at a semicolon before any brace.
+        };
+        // The item ends at its outermost closing brace, or at a semicolon before any brace. A field ends at a comma.
         let mut depth = 0;
-        at += TEST_ATTRIBUTE.len();
+        at += attribute;
+        let is_field = tokens.get(at + 1).is_some_and(|token| token.text == ":");
         while at < tokens.len() {
             let text = tokens[at].text.as_str();
             at += 1;
@@ -125,7 +137,7 @@ fn without_tests(tokens: &[Token]) -> Vec<Token> {
                 "}" | ")" | "]" => depth -= 1,
                 _ => {}
             }
-            if depth == 0 && matches!(text, "}" | ";") {
+            if depth == 0 && (matches!(text, "}" | ";") || is_field && text == ",") {
                 break;
             }
         }

@@ -23,6 +23,7 @@ const OPTIONS: LoadOptions =
     LoadOptions { clients: 6, open: 40, pause: 60, transfer_clients: (2, 400) };
 /// Readers of each register.
 const READERS: usize = 3;
+const REGISTER_PAUSE: Duration = Duration::from_millis(60);
 /// An orchestration that takes longer counts as delayed.
 const DELAYED: Duration = Duration::from_secs(5);
 
@@ -44,7 +45,12 @@ impl Load {
             gateways.add(id, channel(&cluster.node(id).grpc));
         }
         let recorded_history = Arc::new(RecordedHistory::for_cluster());
-        let registers = Registers::begin(&gateways, &one_per_partition(cluster, REGISTER), READERS);
+        let registers = Registers::begin(
+            &gateways,
+            &one_per_partition(cluster, REGISTER),
+            READERS,
+            REGISTER_PAUSE,
+        );
         let random = fastrand::Rng::new();
         let load =
             client_load::run(Arc::clone(&gateways), Arc::clone(&recorded_history), OPTIONS, random);

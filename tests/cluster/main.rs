@@ -12,7 +12,7 @@
 //! - [`refusals`]: nodes that may not join;
 //! - [`retention`]: retention while leaders change;
 //! - [`backups`]: backup, restore, and the recovery from a lost majority;
-//! - [`upgrade`]: a rolling upgrade and a rollback (run by hand);
+//! - [`upgrade`]: a rolling upgrade and a rollback;
 //! - [`idle`]: CPU time and memory of an idle cluster (run by hand).
 //!
 //! Most tests record the calls of their load and check them at the end (`tests/support/history_checker/`, which lists
@@ -48,6 +48,9 @@ mod retention;
 #[path = "../support/mod.rs"]
 mod support;
 mod upgrade;
+
+/// The connections of the history checker.
+type Channel = tonic::transport::Channel;
 
 /// A number from an environment variable.
 fn setting(name: &str, default: u64) -> u64 {

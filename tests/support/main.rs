@@ -9,6 +9,9 @@ mod support;
 #[path = "history_checker/transfer_checker_tests.rs"]
 mod transfer_checker_tests;
 
+/// The connections of the history checker.
+type Channel = tonic::transport::Channel;
+
 use std::io::BufRead as _;
 use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;

@@ -11,10 +11,10 @@ use bytes::Bytes;
 use durahub_proto::peer::{ExportRequest, ExportResponse, ExportStep};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use crate::error::Error;
+use crate::host::spawn_blocking;
 use crate::machine::StateMachine;
 use crate::partition::Partition;
 use crate::store::state::snapshot::SnapshotStream;

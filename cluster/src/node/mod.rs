@@ -46,6 +46,7 @@ use crate::controller::replica_changes::ReplicaChanges;
 use crate::controller::reports::ReportCollector;
 use crate::error::StartError;
 use crate::hash::mix;
+use crate::host::spawn_blocking;
 use crate::machine::{GroupId, StateMachine};
 use crate::metadata::incarnations::IncarnationRegistry;
 use crate::metadata::starts::StartHistory;
@@ -396,7 +397,7 @@ impl<M: StateMachine> Node<M> {
         }
         join_all(self.services.groups.iter().map(Partition::stop)).await;
         let (engine, flusher) = (Arc::clone(&self.engine), Arc::clone(&self.flusher));
-        let close = tokio::task::spawn_blocking(move || {
+        let close = spawn_blocking(move || {
             flusher.close();
             engine.close();
         });

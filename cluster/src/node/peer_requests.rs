@@ -155,7 +155,9 @@ impl<M: StateMachine> PeerService for NodeServices<M> {
     fn install_snapshot(&self, call: SnapshotCall) -> BoxFuture<'_, Result<Bytes, PeerError>> {
         Box::pin(async move {
             let group = self.local_group(self.find(call.group)?)?;
-            let received = group.install_snapshot(&call.payload, call.body).await;
+            // The leader may cancel the call. The installation must continue, because it deletes the received file.
+            let install = async move { group.install_snapshot(&call.payload, call.body).await };
+            let received = tokio::spawn(install).await.map_err(io::Error::other).flatten();
             received.map_err(|error| self.failed(error.to_string()))
         })
     }

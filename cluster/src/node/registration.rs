@@ -7,6 +7,7 @@ use parking_lot::Mutex;
 
 use crate::controller::metadata_client::MetadataClient;
 use crate::controller::reports::ReportCollector;
+use crate::host::spawn_blocking;
 use crate::machine::StateMachine;
 use crate::metadata::NodeRecord;
 use crate::metadata::command::{MetadataCommand, RecordStart};
@@ -59,7 +60,7 @@ impl<M: StateMachine> Registration<M> {
         let (data_dir, history) = (Arc::clone(&self.data_dir), self.history.clone());
         let write = move || data_dir.lock().as_ref().map(|folder| folder.write_starts(&history));
         // A stopped node has no data folder.
-        let Ok(Some(written)) = tokio::task::spawn_blocking(write).await else { return };
+        let Ok(Some(written)) = spawn_blocking(write).await else { return };
         if let Err(error) = written {
             tracing::warn!(%error, "could not write this start to the data folder, so the cluster does not record it");
             return;

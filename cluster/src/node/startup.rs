@@ -4,10 +4,10 @@ use std::io;
 use std::sync::Arc;
 
 use futures::future::join_all;
-use tokio::task::spawn_blocking;
 
 use crate::config::{NodeConfig, Storage};
 use crate::error::StartError;
+use crate::host::spawn_blocking;
 use crate::machine::{GroupId, StateMachine};
 use crate::metadata::Metadata;
 use crate::node::data_dir::{DataDir, NodeIdentity};

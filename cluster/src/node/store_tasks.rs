@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use crate::host::spawn_blocking;
 use crate::metrics;
 use crate::store::{FaultHook, KeyValueEngine};
 
@@ -23,7 +24,7 @@ pub(crate) async fn run_compaction(
         tokio::time::sleep(COMPACTION_CHECK_INTERVAL).await;
         let engine = Arc::clone(&engine);
         let disk_is_short = disk_is_short();
-        match tokio::task::spawn_blocking(move || engine.compact(disk_is_short)).await {
+        match spawn_blocking(move || engine.compact(disk_is_short)).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => fault.report(&format!("compacting the database: {error}")),
             Err(error) => fault.report(&format!("compacting the database: {error}")),
@@ -36,7 +37,7 @@ pub(crate) async fn run_compaction(
 pub(crate) async fn measure_store(engine: Arc<dyn KeyValueEngine>, store_bytes: Arc<AtomicU64>) {
     loop {
         let engine = Arc::clone(&engine);
-        if let Ok(bytes) = tokio::task::spawn_blocking(move || engine.size_on_disk()).await {
+        if let Ok(bytes) = spawn_blocking(move || engine.size_on_disk()).await {
             metrics::SIZE_ON_DISK.set(bytes as f64);
             store_bytes.store(bytes, Ordering::Relaxed);
         }

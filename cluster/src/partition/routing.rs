@@ -31,6 +31,7 @@ use prost::Message;
 
 use crate::admission::{AdmissionClass, Refusal};
 use crate::error::Error;
+use crate::host::spawn_blocking;
 use crate::machine::{GroupId, StateMachine};
 use crate::partition::leader_search::{RESPONSE_TIMEOUT, Repetition, SEARCH_TIMEOUT};
 use crate::partition::{Partition, ProposalKind};
@@ -173,6 +174,10 @@ impl<M: StateMachine> Partition<M> {
     pub async fn prepare_read(&self) -> Result<bool, Error> {
         self.check()?;
         let Some(replica) = self.readable_replica() else { return Ok(false) };
+        #[cfg(feature = "testing")]
+        if crate::testing::Mistake::ReadStaleRows.is_on() && self.id() != GroupId::METADATA {
+            return Ok(true);
+        }
         let attempt = |node| async move {
             if node == self.own_id() {
                 // This node is the leader. When `linearize` returns, this node has applied all committed commands. So
@@ -282,7 +287,7 @@ impl<M: StateMachine> Partition<M> {
     async fn query_here(&self, query: Bytes) -> Result<Bytes, Error> {
         self.confirm_leadership().await?;
         let partition = self.clone();
-        let answer = tokio::task::spawn_blocking(move || {
+        let answer = spawn_blocking(move || {
             partition.try_read_stale(|rows| partition.inner.context.machine.read(rows, &query))
         });
         let answer = answer.await.map_err(Error::unavailable)?;

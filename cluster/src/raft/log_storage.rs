@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 
 use super::codec::{self, AppliedState};
 use super::types::{CommittedLeaderId, Entry, LogId, Membership, Proposal, TypeConfig, Vote};
+use crate::host::spawn_blocking;
 use crate::peer::ExpelledHook;
 use crate::store::log::GroupLog;
 use crate::store::log::flusher::Flusher;
@@ -59,6 +60,8 @@ impl LogStorage {
         let log = GroupLog::open(group, Arc::clone(&engine), Arc::clone(&flusher), tail_limit)?;
         let vote = engine.get(KeySpace::Log, &keys::pointer(keys::VOTE, group))?;
         let vote = vote.map(|bytes| codec::decode("vote", &bytes)).transpose()?;
+        #[cfg(feature = "testing")]
+        let vote = vote.filter(|_| !crate::testing::Mistake::ForgetVote.is_on());
         let (log, vote) = (Arc::new(log), Arc::new(Mutex::new(vote)));
         Ok(Self { group, log, engine, flusher, vote, saved_committed: None, applied: None })
     }
@@ -98,7 +101,7 @@ impl LogStorage {
     }
 
     /// Returns all entries after `last`. Blocks the calling thread.
-    pub(super) fn entries_after(&self, last: Option<LogId>) -> io::Result<Vec<Entry>> {
+    pub(crate) fn entries_after(&self, last: Option<LogId>) -> io::Result<Vec<Entry>> {
         let from = last.map_or(0, |last| last.index() + 1);
         self.log.read(from, u64::MAX, usize::MAX)?.into_iter().map(from_stored).collect()
     }
@@ -108,7 +111,7 @@ impl LogStorage {
             self.log.read(from, to, max_bytes)?
         } else {
             let log = Arc::clone(&self.log);
-            let read = tokio::task::spawn_blocking(move || log.read(from, to, max_bytes));
+            let read = spawn_blocking(move || log.read(from, to, max_bytes));
             read.await.map_err(io::Error::other)??
         };
         entries.into_iter().map(from_stored).collect()

@@ -195,6 +195,17 @@ pub(super) async fn handle_call<M: StateMachine>(
     }
 }
 
+/// Decodes the bytes as each message that this module receives.
+#[cfg(feature = "testing")]
+pub(crate) fn decode_all_messages(bytes: &[u8]) {
+    let _ = codec::decode::<AppendEntriesRequest<TypeConfig>>("", bytes);
+    let _ = codec::decode::<AppendEntriesResponse<TypeConfig>>("", bytes);
+    let _ = codec::decode::<VoteRequest<TypeConfig>>("", bytes);
+    let _ = codec::decode::<VoteResponse<TypeConfig>>("", bytes);
+    let _ = codec::decode::<TransferLeaderRequest<TypeConfig>>("", bytes);
+    let _ = codec::decode::<(Vote, SnapshotMeta)>("", bytes);
+}
+
 async fn answer<Q: DeserializeOwned, A: Serialize, E: Into<BoxError>>(
     call: &Call,
     execute: impl AsyncFnOnce(Q) -> Result<A, E>,

@@ -75,6 +75,9 @@ impl AsyncRuntime for Runtime {
         static ORIGIN: OnceLock<Instant> = OnceLock::new();
         let now = <Instant as openraft::Instant>::now();
         let origin = *ORIGIN.get_or_init(|| now);
+        // Each simulated node has its own clock.
+        #[cfg(feature = "testing")]
+        let origin = crate::testing::simulated_host().map_or(origin, |host| now - host.uptime());
         TokioRuntime::sleep_until(align_to_grid(origin, now, deadline))
     }
 

@@ -189,7 +189,12 @@ impl<M: StateMachine> ReplicatedState<M> {
                 for (position, command) in batch.commands.iter().enumerate() {
                     let stamp = batch.stamp(entry.log_id.index(), position, self.applied.time);
                     self.applied.time = stamp.now;
+                    #[cfg(feature = "testing")]
+                    let stamp = crate::testing::Mistake::distort_time(stamp);
                     let proposal_id = batch.proposal_id(position);
+                    #[cfg(feature = "testing")]
+                    let proposal_id = proposal_id
+                        .filter(|_| !crate::testing::Mistake::ApplyProposalTwice.is_on());
                     if let Some(reply) = proposal_id.and_then(|id| self.sessions.stored_reply(&id))
                     {
                         replies.push(reply);
@@ -284,7 +289,13 @@ impl<M: StateMachine> RaftStateMachine<TypeConfig> for ReplicatedState<M> {
         meta: &SnapshotMeta,
         snapshot: SnapshotBody,
     ) -> io::Result<()> {
-        self.applied = self.snapshots.install(&self.rows, meta, snapshot).await?;
+        let installed = self.snapshots.install(&self.rows, meta, snapshot).await;
+        // openraft stops the group after an error, and only a new process starts the group again.
+        if let Some(error) = installed.as_ref().err().filter(|it| !self.snapshots.is_stop(it)) {
+            self.fault
+                .report(&format!("cannot install a snapshot of partition {}: {error}", self.group));
+        }
+        self.applied = installed?;
         self.sessions = SessionTable::load(&self.rows)?;
         self.chain = StateHashChain::load(&self.rows)?;
         self.shared.state_hashes.lock().clear();

@@ -22,15 +22,15 @@ const KEYS_PER_SYNC: usize = 1024;
 /// A [`KeyValueEngine`] that stores its data in the data folder of a node.
 pub(crate) struct DiskEngine {
     log: SegmentLog,
-    database: SledEngine,
+    database: Box<dyn KeyValueEngine>,
 }
 
 impl DiskEngine {
     /// Creates the log files of a data folder. Older versions stored the Raft logs in the database, so this function
     /// copies those logs. The database keeps them until [`DiskEngine::delete_old_log`], so a start can repeat the copy.
     pub(crate) fn create(folder: &Path, groups: u32, cache_bytes: u64) -> io::Result<Self> {
-        let database = SledEngine::open(&folder.join(DATABASE_FOLDER), groups, cache_bytes)?;
-        let log = SegmentLog::create(&folder.join(LOG_FOLDER), SEGMENT_BYTES)?;
+        let database = open_database(folder, groups, cache_bytes)?;
+        let log = SegmentLog::create(&folder.join(LOG_FOLDER), segment_bytes())?;
         let mut copied = 0;
         database.scan(KeySpace::Log, &[], keys::LOG_END, &mut |key, value| {
             log.write(vec![(key.to_vec(), Some(value.to_vec()))])?;
@@ -53,15 +53,12 @@ impl DiskEngine {
     /// Opens a data folder that has log files.
     pub(crate) fn open(folder: &Path, groups: u32, cache_bytes: u64) -> io::Result<Self> {
         let log = SegmentLog::open(&folder.join(LOG_FOLDER))?;
-        Ok(Self {
-            log,
-            database: SledEngine::open(&folder.join(DATABASE_FOLDER), groups, cache_bytes)?,
-        })
+        Ok(Self { log, database: open_database(folder, groups, cache_bytes)? })
     }
 
     /// Deletes the Raft logs that an older version has left in the database.
     pub(crate) fn delete_old_log(&self) -> io::Result<()> {
-        erase_range(&self.database, KeySpace::Log, Vec::new()..keys::LOG_END.to_vec(), &|_| true)
+        erase_range(&*self.database, KeySpace::Log, Vec::new()..keys::LOG_END.to_vec(), &|_| true)
             .map(drop)
     }
 
@@ -71,6 +68,28 @@ impl DiskEngine {
         let open = if folder.join(LOG_FOLDER).exists() { Self::open } else { Self::create };
         open(folder, 3, 8 << 20).unwrap()
     }
+}
+
+fn open_database(
+    folder: &Path,
+    groups: u32,
+    cache_bytes: u64,
+) -> io::Result<Box<dyn KeyValueEngine>> {
+    let path = folder.join(DATABASE_FOLDER);
+    #[cfg(feature = "testing")]
+    if crate::testing::simulated_host().is_some() {
+        return Ok(Box::new(super::journal::JournalEngine::open(&path)?));
+    }
+    Ok(Box::new(SledEngine::open(&path, groups, cache_bytes)?))
+}
+
+fn segment_bytes() -> usize {
+    // With small segments, a short simulation creates and deletes many of them.
+    #[cfg(feature = "testing")]
+    if crate::testing::simulated_host().is_some() {
+        return 16 << 10;
+    }
+    SEGMENT_BYTES
 }
 
 impl KeyValueEngine for DiskEngine {

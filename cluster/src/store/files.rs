@@ -4,9 +4,11 @@ use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::Path;
 
+use crate::host;
+
 /// Syncs a folder, so that created and renamed files in it survive a crash.
 pub(crate) fn sync_dir(path: &Path) -> io::Result<()> {
-    File::open(path)?.sync_all()
+    host::sync_all(&File::open(path)?)
 }
 
 /// Writes and syncs a file. After a crash, the file has its old or its new content.
@@ -14,8 +16,12 @@ pub(crate) fn replace_file(folder: &Path, name: &str, content: &[u8]) -> io::Res
     let temporary = folder.join(name).with_extension("tmp");
     let mut file = File::create(&temporary)?;
     file.write_all(content)?;
-    file.sync_all()?;
+    host::sync_all(&file)?;
     fs::rename(&temporary, folder.join(name))?;
+    #[cfg(feature = "testing")]
+    if crate::testing::Mistake::SkipFolderSync.is_on() {
+        return Ok(());
+    }
     sync_dir(folder)
 }
 

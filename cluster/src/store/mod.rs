@@ -16,6 +16,8 @@
 mod conformance;
 pub(crate) mod disk;
 pub(crate) mod files;
+#[cfg(feature = "testing")]
+mod journal;
 pub(crate) mod keys;
 pub(crate) mod log;
 pub(crate) mod memory;
@@ -30,6 +32,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::{Bytes, BytesMut};
+
+use crate::host::spawn_blocking;
 
 /// Maximum length of a value in bytes. Callers split longer values into several keys.
 pub(crate) const VALUE_LIMIT: usize = 4096;
@@ -150,7 +154,8 @@ pub(crate) fn read_chunks(
     key: impl Fn(u32) -> Vec<u8>,
 ) -> io::Result<Bytes> {
     let length = length as usize;
-    let mut value = BytesMut::with_capacity(length);
+    // A damaged length must not reserve much memory.
+    let mut value = BytesMut::with_capacity(length.min(8 << 20));
     for number in 0..length.div_ceil(VALUE_LIMIT) as u32 {
         let chunk = engine.get(space, &key(number))?;
         value.extend_from_slice(&chunk.ok_or_else(|| corrupt("chunk"))?);
@@ -176,7 +181,7 @@ async fn run_with_timeout(
     let timeout = log::flusher::ROUND_TIMEOUT;
     let stuck =
         |_| Ok(Err(io::Error::other(format!("the database has been stuck for {timeout:?}"))));
-    tokio::time::timeout(timeout, tokio::task::spawn_blocking(call)).await.unwrap_or_else(stuck)
+    tokio::time::timeout(timeout, spawn_blocking(call)).await.unwrap_or_else(stuck)
 }
 
 /// Reason why stored data cannot be used: the database file has lost or changed data that the node has written.

@@ -22,7 +22,7 @@
 //! fails with [`PeerError::Lost`]. Only the caller can decide whether it may repeat such a message.
 
 mod link;
-mod reassembly;
+pub(crate) mod reassembly;
 mod send_queue;
 mod server;
 mod snapshot;

@@ -181,7 +181,7 @@ impl Pressure {
     }
 
     /// Records a measurement of a resource, and updates level and metrics.
-    fn update(&self, source: ResourceKind, capacity: Capacity) {
+    pub(crate) fn update(&self, source: ResourceKind, capacity: Capacity) {
         let (before, now, highest) = {
             let mut resources = self.0.resources.lock();
             let state = &mut resources[source as usize];

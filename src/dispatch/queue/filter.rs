@@ -1,9 +1,9 @@
 //! Filters that decide which work items a worker stream accepts (contract section 3.2).
 
 use durahub_proto::wire;
-use foldhash::{HashMap, HashSet};
 
 use super::WorkKind;
+use crate::collections::{HashMap, HashSet};
 use crate::engine::FilterKey;
 
 /// The filter of a worker stream. It does not change while the stream is open.

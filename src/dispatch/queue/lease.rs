@@ -3,11 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use foldhash::HashMap;
-
 use super::completion_parts::CompletionParts;
 use super::item::{QueuedItem, WorkKey};
 use super::stream::StreamId;
+use crate::collections::HashMap;
 use crate::dispatch::token::LeasedWork;
 use crate::telemetry::spans::OpenItemSpan;
 

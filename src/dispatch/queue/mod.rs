@@ -68,10 +68,10 @@ use self::lease::{Lease, OutstandingActivities};
 use self::lease_transfer::RETAIN_CREDIT_TIME;
 use self::stream::StreamTable;
 use super::token::LeasedWork;
+use crate::collections::HashMap;
 use crate::engine::FilterKey;
 use crate::engine::command::TurnId;
 use crate::telemetry::spans::OpenItemSpan;
-use foldhash::HashMap;
 use ready::{Age, ReadyKey, ReadyQueue};
 
 /// A work item and the worker stream that receives it.

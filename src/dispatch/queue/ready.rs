@@ -7,9 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use foldhash::HashMap;
-
 use super::StreamId;
+use crate::collections::HashMap;
 use crate::engine::FilterKey;
 
 /// Sort key of a work item, oldest first: (ready time in nanoseconds since the Unix epoch, tie-breaker). The ready time

@@ -7,9 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use foldhash::HashSet;
-
 use super::item::{WorkKey, WorkKind};
+use crate::collections::HashSet;
 use crate::dispatch::queue::filter::WorkItemFilter;
 use crate::dispatch::queue::ready::ReadyKey;
 

@@ -8,13 +8,13 @@ use bytes::Bytes;
 use durahub_cluster::MessageChannel;
 use durahub_proto::peer::{GatewayItem, Recall, Room, Taken, gateway_item};
 use durahub_proto::wire;
-use foldhash::HashMap;
 use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::task::JoinSet;
 
 use super::credit_pool::LeaderNode;
+use crate::collections::HashMap;
 use crate::dispatch::dispatcher::Dispatcher;
 use crate::dispatch::queue::{LeaseEnd, StreamId, StreamOffer, WorkKind};
 use crate::dispatch::streams::worker_stream::stream_offer;

@@ -9,12 +9,12 @@ use durahub_proto::peer::{
     CloseStream, ConnectedWorker, GatewayItem, LeaderItem, OpenStream, Recall, Room, gateway_item,
     leader_item,
 };
-use foldhash::HashMap;
 use prost::Message as _;
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::credit_pool::{CreditHolder, CreditOrder, CreditOrders, CreditPool, LeaderNode};
 use super::{LeaderLink, SELF};
+use crate::collections::HashMap;
 use crate::dispatch::queue::{CreditChange, CreditNotice, HubQueue, StreamId, WorkKind};
 use crate::dispatch::streams::worker_stream::DispatchedItem;
 use crate::dispatch::worker_reports::{LocalStream, WorkerInfo};

@@ -19,6 +19,8 @@ use crate::engine::{Event, Stamp, evolve, read};
 /// of the previous messages.
 pub(crate) fn deliver(view: &dyn View, stamp: Stamp, command: Deliver) -> Applied {
     let before = read::delivered(view, command.from);
+    #[cfg(feature = "testing")]
+    let before = before.filter(|_| !durahub_cluster::testing::Mistake::DeliverMessageTwice.is_on());
     let fresh = command.messages.into_iter().filter(|message| Some(message.position()) > before);
     let reply = reply::encode(&Ok(Reply::Done));
     let mut done =

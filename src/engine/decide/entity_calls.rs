@@ -286,6 +286,10 @@ impl TurnCommit {
 impl Plan<'_> {
     /// Releases the locks of a generation that ends, and withdraws its lock request (R5.31, R5.32).
     pub(crate) fn release_locks(&mut self, at: &InstanceKey, record: &mut InstanceRecord) {
+        #[cfg(feature = "testing")]
+        if durahub_cluster::testing::Mistake::ReleaseNoLock.is_on() {
+            return;
+        }
         if let Some(section) = record.critical_section.take() {
             self.release_section(at, record.generation, section);
         }

@@ -21,6 +21,11 @@ const BATCH: usize = 512;
 pub(crate) fn fire_timers(plan: &mut Plan<'_>, command: FireTimers) -> CommandResult {
     // A timer never fires before its time, even if the leader requests it (R4.46).
     let due = DUE_TIMERS.with(()).through(command.up_to.min(plan.stamp.now));
+    #[cfg(feature = "testing")]
+    let due = match durahub_cluster::testing::Mistake::FireTimerEarly.is_on() {
+        true => DUE_TIMERS.with(()).through(plan.stamp.now + 100_000_000),
+        false => due,
+    };
     let due = due.limit(BATCH).keys(plan.view);
     let more = due.len() == BATCH;
     let mut signals: BTreeMap<InstanceKey, Vec<Operation>> = BTreeMap::new();

@@ -223,6 +223,12 @@ pub fn turn_is_current(view: &dyn View, id: &TurnId) -> bool {
 /// have changed since the turn was created.
 pub(crate) fn current_turn(view: &dyn View, id: &TurnId) -> Option<(InstanceRecord, InboxEvents)> {
     let record = active(view, &id.at(), id.generation)?;
+    #[cfg(feature = "testing")]
+    if durahub_cluster::testing::Mistake::AcceptStaleTurn.is_on()
+        && record.history_events != id.history_events
+    {
+        return Some((record, inbox_through(view, &id.at(), id.through())));
+    }
     if record.history_events != id.history_events || id.inbox_events == 0 {
         return None;
     }

@@ -5,8 +5,10 @@ use std::time::Duration;
 
 use durahub_proto::wire::task_hub_sidecar_service_client::TaskHubSidecarServiceClient;
 use parking_lot::RwLock;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Endpoint;
 use tonic::{Code, Request, Response, Status};
+
+use crate::Channel;
 
 pub(crate) type Client = TaskHubSidecarServiceClient<Channel>;
 
@@ -23,7 +25,7 @@ pub(crate) struct Gateways {
 }
 
 /// A channel that connects when it is first used, and again when the connection breaks.
-pub(crate) fn channel(address: &str) -> Channel {
+pub(crate) fn channel(address: &str) -> tonic::transport::Channel {
     let endpoint = Endpoint::from_shared(format!("http://{address}")).expect("an address");
     endpoint.connect_timeout(Duration::from_secs(2)).tcp_nodelay(true).connect_lazy()
 }

@@ -1,7 +1,7 @@
 //! Compares the recorded history with the state of each server after the load.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use durahub_proto::wire::{
@@ -121,7 +121,7 @@ async fn wait_for_ends(
     recorded_history: &RecordedHistory,
     limit: Duration,
 ) -> anyhow::Result<()> {
-    let deadline = Instant::now() + limit;
+    let deadline = super::now() + limit;
     let expected = || {
         let instances =
             recorded_history.instances().into_iter().filter(|(_, record)| !record.purged);
@@ -147,7 +147,7 @@ async fn wait_for_ends(
         if open_instances.is_empty() && problem.is_none() {
             return Ok(());
         }
-        if Instant::now() > deadline {
+        if super::now() > deadline {
             let shown = &open_instances[..open_instances.len().min(10)];
             anyhow::bail!(
                 "{} instances did not end within {limit:?} (L1), such as {shown:?}; {problem:?}",

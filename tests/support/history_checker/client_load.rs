@@ -296,6 +296,10 @@ pub(crate) async fn may_repeat(
         tokio::time::sleep(Duration::from_millis(10)).await;
         return true;
     }
+    if recorded_history.expects_full_disks && status.code() == Code::ResourceExhausted {
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        return true;
+    }
     recorded_history.violation(format!("{what}: {status}"));
     false
 }

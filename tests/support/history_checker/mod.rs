@@ -29,6 +29,8 @@
 //!
 //! A client cannot see whether a purge leaves rows in the database. `src/engine/decide/purge/tests.rs` checks that.
 //!
+//! The crate that includes this module must define `crate::Channel`: tonic's channel, or a simulated connection.
+//!
 //! `tests/support/main.rs` tests that the checker detects each violation.
 #![allow(dead_code)] // each test uses a part of this module
 
@@ -43,3 +45,8 @@ pub(crate) mod register;
 pub(crate) mod transfer_model;
 pub(crate) mod transfer_orchestration;
 pub(crate) mod worker;
+
+/// The time of the runtime, which a simulation controls.
+fn now() -> std::time::Instant {
+    tokio::time::Instant::now().into_std()
+}

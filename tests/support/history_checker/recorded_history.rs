@@ -12,9 +12,10 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
+use durahub::clock::Clock;
 use parking_lot::Mutex;
 
 use super::transfer_model::TransferModel;
@@ -175,6 +176,9 @@ pub(crate) struct RecordedHistory {
     /// Payments and transfers.
     pub(crate) transfer_model: TransferModel,
     servers: Servers,
+    wall_clock: Clock,
+    /// True if the test fills disks, so that a server may refuse new work.
+    pub(crate) expects_full_disks: bool,
     failed: Mutex<Vec<String>>,
     instances: Mutex<BTreeMap<String, Record>>,
     violations: Mutex<Vec<String>>,
@@ -188,6 +192,15 @@ impl RecordedHistory {
     /// A recorded history of calls to a cluster.
     pub(crate) fn for_cluster() -> RecordedHistory {
         RecordedHistory { servers: Servers::Many, ..RecordedHistory::default() }
+    }
+
+    /// A recorded history of calls to a simulated cluster.
+    pub(crate) fn for_simulation(wall_clock: Clock) -> RecordedHistory {
+        RecordedHistory { wall_clock, expects_full_disks: true, ..RecordedHistory::for_cluster() }
+    }
+
+    pub(crate) fn wall_time(&self) -> SystemTime {
+        SystemTime::UNIX_EPOCH + Duration::from_nanos(self.wall_clock.now() as u64)
     }
 
     /// Records a call that failed although it was repeated as an SDK does.
@@ -251,13 +264,13 @@ impl RecordedHistory {
 
     pub(crate) fn record_start(&self, instance: &str) {
         self.starts.fetch_add(1, Ordering::SeqCst);
-        self.with(instance, |record| record.acknowledged = Some(Instant::now()));
+        self.with(instance, |record| record.acknowledged = Some(super::now()));
     }
 
     /// Records that the server has reported the end of an instance to a client.
     pub(crate) fn record_end(&self, instance: &str) {
         self.with(instance, |record| {
-            record.took = record.acknowledged.map(|begun| begun.elapsed());
+            record.took = record.acknowledged.map(|begun| super::now() - begun);
         });
     }
 

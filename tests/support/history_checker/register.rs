@@ -22,8 +22,6 @@ use super::recorded_history::REGISTER;
 
 /// Writers of each register.
 const WRITERS: usize = 3;
-/// Pause of each client between two calls.
-const PAUSE: Duration = Duration::from_millis(60);
 /// Time limit of a call, in seconds. A write that takes longer has an unknown outcome.
 const CALL_TIMEOUT: u64 = 10;
 
@@ -40,6 +38,11 @@ impl Register {
     /// The time of the last acknowledged write.
     pub(crate) fn last_acknowledged(&self) -> Option<Instant> {
         self.acknowledged.lock().last().copied()
+    }
+
+    /// The number of successful reads.
+    pub(crate) fn reads(&self) -> usize {
+        self.operations.lock().iter().filter(|it| matches!(it.kind, OperationKind::Read(_))).count()
     }
 
     /// The longest time without an acknowledged write between `from` and `to`.
@@ -59,8 +62,14 @@ pub(crate) struct Registers {
 }
 
 impl Registers {
-    /// Starts clients that write and read registers with these ids. Each register has `readers` readers.
-    pub(crate) fn begin(gateways: &Arc<Gateways>, ids: &[String], readers: usize) -> Self {
+    /// Starts clients that write and read registers with these ids. Each register has `readers` readers. Each
+    /// client waits for `pause` between two calls.
+    pub(crate) fn begin(
+        gateways: &Arc<Gateways>,
+        ids: &[String],
+        readers: usize,
+        pause: Duration,
+    ) -> Self {
         let (stop, clock) = (Arc::<AtomicBool>::default(), Arc::<AtomicU64>::default());
         let mut clients = JoinSet::new();
         let mut all = Vec::new();
@@ -71,6 +80,7 @@ impl Registers {
                 register: Arc::clone(register),
                 clock: Arc::clone(&clock),
                 stop: Arc::clone(&stop),
+                pause,
             };
             for writer in 0..WRITERS {
                 clients.spawn(client(&register).write_repeatedly(writer));
@@ -115,6 +125,7 @@ struct RegisterClient {
     register: Arc<Register>,
     clock: Arc<AtomicU64>,
     stop: Arc<AtomicBool>,
+    pause: Duration,
 }
 
 impl RegisterClient {
@@ -147,7 +158,7 @@ impl RegisterClient {
                         OperationKind::Write(value),
                         through,
                     );
-                    self.register.acknowledged.lock().push(Instant::now());
+                    self.register.acknowledged.lock().push(super::now());
                 }
                 // The contract says that the call has changed nothing. A read of this value would therefore be a
                 // violation.
@@ -156,7 +167,7 @@ impl RegisterClient {
                 Err(_) => self.record_operation(begin, None, OperationKind::Write(value), through),
             }
             value += WRITERS as u64;
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(self.pause).await;
         }
     }
 
@@ -178,7 +189,7 @@ impl RegisterClient {
                     through,
                 );
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(self.pause).await;
         }
     }
 }

@@ -6,7 +6,7 @@
 //! payments are sent twice. Some transfers are terminated at a random moment.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::Duration;
 
 use durahub_proto::wire;
 use parking_lot::Mutex;
@@ -95,7 +95,7 @@ async fn pay_in(
         request_id: format!("payment-{id}"),
         // Some payments have a delay.
         scheduled_time: (random.u8(..5) == 0)
-            .then(|| (SystemTime::now() + Duration::from_millis(300)).into()),
+            .then(|| (recorded_history.wall_time() + Duration::from_millis(300)).into()),
         ..Default::default()
     };
     let send = |mut client: Client| {
@@ -126,6 +126,8 @@ async fn transfer(
         input: Some(
             format!("{instance} {} {} {amount} {ending}", account(from), account(to)).into(),
         ),
+        // Without this policy, a repeated call would replace a transfer that has ended.
+        orchestration_id_reuse_policy: Some(Default::default()),
         ..Default::default()
     };
     let start = |mut client: Client| {
@@ -174,7 +176,7 @@ pub(crate) async fn settle(
     recorded_history: &RecordedHistory,
     limit: Duration,
 ) -> Vec<String> {
-    let deadline = Instant::now() + limit;
+    let deadline = super::now() + limit;
     loop {
         let mut wrong = open_transfers(gateways, recorded_history).await;
         for (server, client) in gateways.all() {
@@ -186,7 +188,7 @@ pub(crate) async fn settle(
                 Err(status) => wrong.push(format!("accounts of server {server}: {status}")),
             }
         }
-        if wrong.is_empty() || Instant::now() > deadline {
+        if wrong.is_empty() || super::now() > deadline {
             return wrong;
         }
         tokio::time::sleep(Duration::from_millis(100)).await;

@@ -20,13 +20,13 @@ use durahub_proto::wire::{
 };
 use prost::Message;
 use tokio::task::JoinSet;
-use tonic::transport::Channel;
 
 use super::calls::{Client, is_broken, within};
 use super::recorded_history::{
     Kind, REGISTER, RecordedHistory, Step, TRANSFER, activity_input, child,
 };
 use super::{accounts, transfer_orchestration};
+use crate::Channel;
 
 /// Runs until the task is aborted.
 pub(crate) async fn run(

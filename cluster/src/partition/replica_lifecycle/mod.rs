@@ -18,11 +18,13 @@ use durahub_proto::peer::{BeginReplica, DropReplica, Replica as ReplicaRef};
 use prost::Message;
 
 use crate::error::Error;
+use crate::host::spawn_blocking;
 use crate::machine::StateMachine;
 use crate::metrics;
 use crate::partition::replica::Replica;
 use crate::partition::{Partition, PartitionState};
 use crate::raft::group::{Group, others_have_quorum};
+use crate::store::files::sync_dir;
 use crate::store::replica_record::{ReplicaRecord, ReplicaState};
 use crate::store::state::erase::erase;
 use crate::store::{is_damaged, keys};
@@ -230,7 +232,7 @@ impl<M: StateMachine> Partition<M> {
             // Waits until no task reads or writes the rows of the removed replica. This can take long if the replica is
             // installing a snapshot.
             let rows = Arc::clone(&replica.rows);
-            let marking = tokio::task::spawn_blocking(move || rows.mark_deleted()).await;
+            let marking = spawn_blocking(move || rows.mark_deleted()).await;
             marking.map_err(Error::unavailable)?;
         }
         metrics::reset_replica_gauges(self.id().0);
@@ -257,8 +259,10 @@ impl<M: StateMachine> Partition<M> {
                 return;
             }
         }
+        // Without the sync, a power failure could bring back files that no later start deletes.
         if let Some(folder) = context.snapshots_of(self.id())
             && let Err(error) = std::fs::remove_dir_all(&folder)
+                .and_then(|()| folder.parent().map_or(Ok(()), sync_dir))
             && error.kind() != io::ErrorKind::NotFound
         {
             tracing::warn!(path = %folder.display(), %error, "could not delete the snapshots of a removed replica");
@@ -279,7 +283,7 @@ impl<M: StateMachine> Partition<M> {
         // a new replica may use the same keys.
         context.flusher.sync().await?;
         context.flusher.cancel_deletions(self.id().0);
-        let erasure = tokio::task::spawn_blocking(move || {
+        let erasure = spawn_blocking(move || {
             let stop = || partition.inner.is_stopping.load(Ordering::Acquire);
             context.flusher.log_ends().forget(partition.id().0)?;
             erase(context.engine.as_ref(), partition.id().0, &stop)

@@ -27,11 +27,13 @@ use openraft::storage::RaftSnapshotBuilder;
 
 use super::codec::{self, AppliedState};
 use super::types::{Snapshot, SnapshotMeta, TypeConfig};
+use crate::host::spawn_blocking;
 use crate::machine::GroupId;
+use crate::store::files::sync_dir;
 use crate::store::log::flusher::Flusher;
 use crate::store::state::rows::StateRows;
 use crate::store::state::snapshot::{self, SnapshotBody, SnapshotHeader};
-use crate::store::{KeySpace, KeyValueEngine, damaged, keys};
+use crate::store::{KeySpace, KeyValueEngine, closed, damaged, keys};
 
 /// Creates, sends and installs the snapshots of one Raft group.
 pub(crate) struct SnapshotStore {
@@ -88,6 +90,10 @@ impl SnapshotStore {
     /// sync, although the log contains the commands.
     pub(crate) async fn store_rows(&self, rows: &Arc<StateRows>) -> io::Result<()> {
         rows.flush_buffer_in_background().await?;
+        #[cfg(feature = "testing")]
+        if crate::testing::Mistake::PurgeLogBeforeRowSync.is_on() {
+            return Ok(());
+        }
         self.flusher.sync().await
     }
 
@@ -112,7 +118,7 @@ impl SnapshotStore {
     /// Checks a received snapshot completely and returns its position and membership.
     pub(crate) async fn check(&self, body: &SnapshotBody) -> io::Result<SnapshotMeta> {
         let checked = body.clone();
-        let verify = tokio::task::spawn_blocking(move || snapshot::verify(&checked));
+        let verify = spawn_blocking(move || snapshot::verify(&checked));
         let applied = self.check_header(&verify.await.map_err(io::Error::other)??)?;
         Ok(meta_of(&applied))
     }
@@ -145,6 +151,11 @@ impl SnapshotStore {
         Ok(applied)
     }
 
+    /// Whether an installation has failed only because the node stops or has removed the replica.
+    pub(crate) fn is_stop(&self, error: &io::Error) -> bool {
+        self.flusher.is_closed() || error.kind() == closed().kind()
+    }
+
     /// If the process ended during the installation of a snapshot, repeats the installation. Deletes all other files of
     /// earlier transfers.
     pub(crate) async fn resume_install(&self, rows: &Arc<StateRows>) -> io::Result<()> {
@@ -169,7 +180,7 @@ impl SnapshotStore {
     /// Reads all stored rows and compares them with their checksum.
     pub(crate) async fn verify_rows(&self, rows: &Arc<StateRows>) -> io::Result<()> {
         let (rows, has_checksum) = (Arc::clone(rows), self.flusher.log_ends().has_file());
-        let verify = tokio::task::spawn_blocking(move || rows.verify(has_checksum));
+        let verify = spawn_blocking(move || rows.verify(has_checksum));
         verify.await.unwrap_or_else(|error| match error.is_panic() {
             // sled panics if some of its pages contradict each other.
             true => Err(damaged(error.to_string())),
@@ -191,8 +202,10 @@ impl SnapshotStore {
     /// Syncs a received snapshot file to disk and stores the install marker. The marker makes the next start repeat the
     /// installation if the process ends too early.
     async fn begin_install(&self, path: &Path) -> io::Result<()> {
-        fs::File::open(path)?.sync_all()?;
-        crate::store::files::sync_dir(path.parent().unwrap_or_else(|| Path::new(".")))?;
+        crate::host::sync_all(&fs::File::open(path)?)?;
+        // The folder of the group and the folder of all snapshots may be new, so their names need a sync too.
+        let mut folders = path.ancestors().skip(1).take(3).filter(|it| !it.as_os_str().is_empty());
+        folders.try_for_each(sync_dir)?;
         let name = path.file_name().and_then(|name| name.to_str());
         let name = name.ok_or_else(|| invalid("the snapshot file has no valid name"))?;
         self.set_install_marker(Some(name.into())).await
@@ -206,7 +219,7 @@ impl SnapshotStore {
     ) -> io::Result<()> {
         let record = codec::encode(applied)?;
         let (rows, body) = (Arc::clone(rows), body.clone());
-        let load_rows = tokio::task::spawn_blocking(move || {
+        let load_rows = spawn_blocking(move || {
             let mut reader = snapshot::SnapshotReader::open(&body)?;
             rows.replace(record, || reader.next_row())
         });

@@ -16,6 +16,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use crate::hash::mix;
+use crate::host;
 use crate::store::damaged;
 use crate::store::files::sync_dir;
 
@@ -113,7 +114,7 @@ impl LogEnds {
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.file.as_ref().map_or(Ok(()), File::sync_data)
+        self.file.as_ref().map_or(Ok(()), host::sync_data)
     }
 }
 

@@ -31,6 +31,7 @@ use self::manifest::{Manifest, segment_path};
 use self::recovery::SegmentEnd;
 use super::files::sync_dir;
 use super::{RowVisitor, WriteBatch, check_limits, closed, corrupt, keys};
+use crate::host;
 
 /// A segment is full when its frames have this size.
 pub(crate) const SEGMENT_BYTES: usize = 8 << 20;
@@ -94,7 +95,7 @@ impl SegmentLog {
         newest.write_all_at(&last_frame, (torn.start - last_frame.len()) as u64)?;
         write_zeros(&newest, torn.clone())?;
         // A killed process may have written a frame or the manifest without a sync.
-        newest.sync_data()?;
+        host::sync_data(&newest)?;
         sync_dir(folder)?;
         // A crash may have interrupted the deletion of a segment.
         let _ = fs::remove_file(segment_path(folder, manifest.first - 1));
@@ -167,7 +168,7 @@ impl SegmentLog {
             } else {
                 let file = Arc::clone(&log.newest);
                 drop(log);
-                file.sync_data()?;
+                host::sync_data(&file)?;
                 log = self.lock()?;
             }
         }
@@ -228,9 +229,9 @@ impl OpenLog {
 
     /// Syncs the full segment, ends it with an empty frame, and continues in a new segment.
     fn begin_segment(&mut self) -> io::Result<()> {
-        self.newest.sync_data()?;
+        host::sync_data(&self.newest)?;
         self.write_frame()?;
-        self.newest.sync_data()?;
+        host::sync_data(&self.newest)?;
         self.manifest.last += 1;
         self.newest = Arc::new(create_newest_segment(&self.folder, &self.manifest)?);
         (self.end, self.allocated) = (0, 0);
@@ -268,7 +269,7 @@ fn create_newest_segment(folder: &Path, manifest: &Manifest) -> io::Result<File>
     let file = File::options().read(true).write(true).create(true).truncate(true).open(path)?;
     // The file has its full length from the beginning, so that a start recognizes a shortened file.
     file.set_len(manifest.segment_bytes as u64)?;
-    file.sync_all()?;
+    host::sync_all(&file)?;
     sync_dir(folder)?;
     manifest.write(folder)?;
     Ok(file)

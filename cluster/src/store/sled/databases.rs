@@ -8,12 +8,13 @@ use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
+use crate::host;
 use crate::store::files::{has_content, sync_dir};
 
 const CURRENT: &str = "current";
 const CURRENT_NEW: &str = "current.new";
 /// File that contains the rows of a database.
-const ROWS: &str = "db";
+pub(crate) const ROWS: &str = "db";
 /// File that records how far each Raft log was synced. See [`LogEnds`](crate::store::log::log_ends::LogEnds).
 pub(crate) const LOG_ENDS: &str = "log-ends";
 /// File that contains the start history of the node.
@@ -51,6 +52,8 @@ impl DatabaseFolders {
             }
             Err(error) => return Err(error),
         }
+        // A killed process may have switched the database without a sync. Until the sync, the old one is still needed.
+        sync_dir(path)?;
         databases.remove_others()?;
         Ok(databases)
     }
@@ -80,7 +83,7 @@ impl DatabaseFolders {
         let new = self.path.join(CURRENT_NEW);
         let mut file = File::create(&new)?;
         writeln!(file, "{number}")?;
-        file.sync_all()?;
+        host::sync_all(&file)?;
         fs::rename(&new, self.path.join(CURRENT))?;
         sync_dir(&self.path)?;
         self.current = number;

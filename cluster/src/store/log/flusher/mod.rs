@@ -20,6 +20,9 @@
 //!
 //! If the engine keeps its data in memory, no sync is necessary. Then each job runs on the thread of its caller.
 
+#[cfg(feature = "testing")]
+mod simulated;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::ops::Range;
@@ -69,6 +72,9 @@ struct Shared {
     engine: Arc<dyn KeyValueEngine>,
     queue: Mutex<Queue>,
     work_available: Condvar,
+    /// Wakes the flusher task of a simulated node.
+    #[cfg(feature = "testing")]
+    job_submitted: tokio::sync::Notify,
     /// Notified when the queue is closed.
     closed_signal: Condvar,
     /// Purged log entries that are still on disk: one range of log indexes per group. The lock is held during a flush
@@ -89,6 +95,29 @@ struct Queue {
     closed: bool,
 }
 
+impl Queue {
+    /// Removes the jobs and the deferred writes of the next round.
+    fn take_round(&mut self) -> (Vec<WriteJob>, WriteBatch) {
+        let mut jobs = Vec::with_capacity(self.jobs.len());
+        let mut bytes = 0;
+        while bytes < ROUND_BYTES
+            && let Some(job) = self.jobs.pop_front()
+        {
+            if let LogWrite::Keys(writes) = &job.0 {
+                bytes += value_bytes(writes);
+            }
+            jobs.push(job);
+        }
+        // A committed position must not overtake the truncation or the entries that it follows.
+        let deferred = if self.jobs.is_empty() {
+            std::mem::take(&mut self.deferred)
+        } else {
+            WriteBatch::new()
+        };
+        (jobs, deferred)
+    }
+}
+
 impl Flusher {
     /// Starts the flusher for `engine`. An engine in memory needs no threads.
     pub(crate) fn start(engine: Arc<dyn KeyValueEngine>, fault: FaultHook) -> io::Result<Self> {
@@ -104,6 +133,8 @@ impl Flusher {
             engine,
             queue: Mutex::default(),
             work_available: Condvar::new(),
+            #[cfg(feature = "testing")]
+            job_submitted: Default::default(),
             closed_signal: Condvar::new(),
             purged: Mutex::default(),
             log_ends: Mutex::default(),
@@ -111,6 +142,11 @@ impl Flusher {
         });
         metrics::PENDING_DELETIONS.set(0.0);
         let mut threads = Vec::new();
+        #[cfg(feature = "testing")]
+        if let Some(host) = crate::testing::simulated_host() {
+            tokio::spawn(simulated::run(Arc::clone(&shared), host));
+            return Ok(Self { shared, threads: Mutex::default() });
+        }
         if !shared.engine.is_volatile() {
             let thread = |name: &str| std::thread::Builder::new().name(name.into());
             let (flusher, watchdog) = (Arc::clone(&shared), Arc::clone(&shared));
@@ -140,6 +176,8 @@ impl Flusher {
         drop(queue);
         if was_empty {
             shared.work_available.notify_one();
+            #[cfg(feature = "testing")]
+            shared.job_submitted.notify_one();
         }
     }
 
@@ -177,6 +215,11 @@ impl Flusher {
         self.shared.purged.lock().remove(&group);
     }
 
+    /// True if the node is stopping, or if the flusher has reported a fault.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.shared.queue.lock().closed
+    }
+
     /// Returns how far each Raft log was synced.
     pub(crate) fn log_ends(&self) -> MutexGuard<'_, LogEnds> {
         self.shared.log_ends.lock()
@@ -187,6 +230,10 @@ impl Flusher {
         self.shared.queue.lock().closed = true;
         self.shared.work_available.notify_all();
         self.shared.closed_signal.notify_all();
+        #[cfg(feature = "testing")]
+        if crate::testing::simulated_host().is_some() {
+            self.shared.run();
+        }
         for thread in self.threads.lock().drain(..) {
             if thread.join().is_err() {
                 self.shared.fault.report("the flusher thread panicked");
@@ -211,22 +258,7 @@ impl Shared {
             if queue.closed && queue.jobs.is_empty() && queue.deferred.is_empty() {
                 break;
             }
-            let mut jobs = Vec::with_capacity(queue.jobs.len());
-            let mut bytes = 0;
-            while bytes < ROUND_BYTES
-                && let Some(job) = queue.jobs.pop_front()
-            {
-                if let LogWrite::Keys(writes) = &job.0 {
-                    bytes += value_bytes(writes);
-                }
-                jobs.push(job);
-            }
-            // A committed position must not overtake the truncation or the entries that it follows.
-            let deferred = if queue.jobs.is_empty() {
-                std::mem::take(&mut queue.deferred)
-            } else {
-                WriteBatch::new()
-            };
+            let (jobs, deferred) = queue.take_round();
             queue.round_started = Some(Instant::now());
             drop(queue);
             had_several_jobs = jobs.len() > 1;
@@ -295,6 +327,11 @@ impl Shared {
                     metrics::PENDING_DELETIONS.set(waiting as f64);
                 }
             }
+        }
+        #[cfg(feature = "testing")]
+        if crate::testing::Mistake::AcknowledgeBeforeSync.is_on() {
+            engine.sync()?;
+            return engine.write(KeySpace::Log, batch);
         }
         let (records, bytes) = (batch.len(), value_bytes(&batch));
         engine.write(KeySpace::Log, batch)?;

@@ -1,0 +1,80 @@
+//! A node without ports, for the simulation and the fuzz targets. Its callers pass requests to its services directly.
+
+use std::sync::Arc;
+
+use durahub_cluster::Options;
+use tokio::sync::watch;
+use tonic::service::Routes;
+
+use super::scheduler::{Scheduler, SchedulerInputs};
+use super::settings::configure_pressure;
+use super::{create_hubs, drain, node_settings};
+use crate::admission::pressure::{Capacity, Pressure, ResourceKind};
+use crate::api::PortState;
+use crate::clock::Clock;
+use crate::config::Config;
+use crate::gateway;
+use crate::leader::EffectRouter;
+use crate::partition::state_machine::{EngineStateMachine, Node};
+use crate::telemetry::spans::SpanRecorder;
+
+/// A running node without ports, authorization and request limits.
+pub struct InProcessNode {
+    /// The Raft groups of the node.
+    pub cluster: Node,
+    config: Config,
+    scheduler: Scheduler,
+    pressure: Pressure,
+    port: watch::Sender<PortState>,
+}
+
+impl InProcessNode {
+    /// Starts a node. `adjust` sets its transport and its hooks.
+    pub async fn start(
+        config: Config,
+        clock: Clock,
+        adjust: impl FnOnce(&mut Options),
+    ) -> anyhow::Result<InProcessNode> {
+        let (listener, effect_router) = EffectRouter::new(config.partitions);
+        let pressure = Pressure::new();
+        configure_pressure(&pressure, &config);
+        let mut settings = node_settings(&config, &clock, config.peer_addr, &pressure);
+        adjust(&mut settings.options);
+        let cluster = Node::start(settings, Arc::new(EngineStateMachine::new(listener))).await?;
+        let port = watch::Sender::new(PortState::Open);
+        let inputs = SchedulerInputs {
+            clock,
+            effect_router,
+            pressure: pressure.clone(),
+            spans: SpanRecorder::off(),
+            port: port.subscribe(),
+            purge_listener: Arc::new(|_| ()),
+        };
+        let scheduler = Scheduler::start(&config, &cluster, inputs);
+        Ok(InProcessNode { cluster, config, scheduler, pressure, port })
+    }
+
+    /// Creates the configured task hubs, and returns the services of the gRPC port. Waits for a quorum.
+    pub async fn services(&self) -> anyhow::Result<Routes> {
+        create_hubs(&self.scheduler.api, &self.config.task_hubs).await?;
+        Ok(gateway::routes(self.scheduler.api.clone()))
+    }
+
+    /// Reports a measurement of the disk.
+    pub fn set_disk_capacity(&self, capacity: Capacity) {
+        self.pressure.update(ResourceKind::Disk, capacity);
+    }
+
+    /// Whether a worker has a lease of this node.
+    pub fn has_leases(&self) -> bool {
+        self.scheduler.dispatch.queues.is_busy()
+    }
+
+    /// Drains and stops the node, as SIGTERM does.
+    pub async fn stop(&self) {
+        self.scheduler.dispatch.begin_drain();
+        drain(&self.config, &self.cluster, &self.scheduler.dispatch).await;
+        self.port.send_replace(PortState::Closed);
+        self.cluster.stop().await;
+    }
+}

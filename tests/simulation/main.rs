@@ -1,0 +1,149 @@
+//! Deterministic simulation: a cluster, its clients and its faults run in one thread, and a seed determines everything.
+//!
+//! ```text
+//! DURAHUB_SEED=17 cargo test --workspace --test simulation one_seed -- --ignored
+//! DURAHUB_SEEDS=5000 cargo test --workspace --profile simulation --test simulation random_faults
+//! ```
+//!
+//! The first command repeats one seed, and the second one runs the seeds 0 to 4999. `DURAHUB_LOG=info` prints the
+//! faults and the logs of one seed. `DURAHUB_MISTAKE` turns on a known mistake.
+//! ARCHITECTURE.md, "Simulation", says which code runs and which code is replaced.
+//!
+//! - [`scenario`]: the course of a run; [`faults`], [`load`] and [`checks`] are its parts;
+//! - [`world`], [`process`], [`machine`]: simulated time, processes and their supervisors;
+//! - [`disk`], [`network`], [`peers`], [`clients`]: the simulated disk and connections;
+//! - [`logs`]: finds panics and logged errors.
+//!
+//! The simulation needs `/proc` and replaces a function of the C library, so it runs only on Linux.
+
+#![cfg(target_os = "linux")]
+#![allow(clippy::unwrap_used, clippy::print_stdout)]
+
+mod checks;
+mod clients;
+mod disk;
+mod faults;
+#[path = "../support/history_checker/mod.rs"]
+mod history_checker;
+mod load;
+mod logs;
+mod machine;
+mod network;
+mod peers;
+mod process;
+mod scenario;
+mod world;
+
+use std::env;
+use std::ops::Range;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use clients::Channel;
+use durahub_cluster::testing::Mistake;
+use parking_lot::Mutex;
+
+/// Without `DURAHUB_SEEDS`, the test begins new seeds for this time.
+const DEFAULT_TIME: Duration = Duration::from_secs(60);
+/// The simulation must find each known mistake within these seeds.
+const SEEDS_PER_MISTAKE: Range<u64> = 0..500;
+/// A seed that needs more real time is in an endless loop.
+const SEED_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Runs the seed `DURAHUB_SEED`. The other tests start this test as a new process, because libraries keep global state.
+#[test]
+#[ignore = "needs DURAHUB_SEED"]
+fn one_seed() {
+    let seed = env::var("DURAHUB_SEED").expect("DURAHUB_SEED is set").parse().expect("a number");
+    if let Ok(name) = env::var("DURAHUB_MISTAKE") {
+        let mistake = Mistake::ALL.into_iter().find(|mistake| format!("{mistake:?}") == name);
+        mistake
+            .unwrap_or_else(|| panic!("DURAHUB_MISTAKE must be one of {:?}", Mistake::ALL))
+            .turn_on();
+    }
+    let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
+    let (path, (finished, result)) = (folder.path().to_owned(), std::sync::mpsc::channel());
+    logs::install(env::var("DURAHUB_LOG").ok());
+    seeded_random::set_seed(seed);
+    let thread = std::thread::Builder::new().stack_size(64 << 20);
+    thread.spawn(move || finished.send(world::run(seed, path))).unwrap();
+    match result.recv_timeout(SEED_TIMEOUT).expect("the simulation ends") {
+        Ok(fingerprint) => println!("fingerprint {fingerprint:016x}"),
+        Err(violations) => panic!("violations:\n{}", violations.join("\n")),
+    }
+}
+
+/// Runs a seed in a new process. Returns its fingerprint, or its violations and the command that repeats it.
+fn run_seed(seed: u64, mistake: Option<Mistake>) -> Result<String, String> {
+    let mut variables = vec![("DURAHUB_SEED", seed.to_string())];
+    variables.extend(mistake.map(|mistake| ("DURAHUB_MISTAKE", format!("{mistake:?}"))));
+    let mut command = Command::new(env::current_exe().unwrap());
+    command.args(["one_seed", "--exact", "--ignored", "--nocapture"]).envs(variables.clone());
+    let output = command.env("RUST_BACKTRACE", "0").output().unwrap();
+    let (stdout, stderr) =
+        (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    if let Some((_, fingerprint)) = stdout.split_once("fingerprint ") {
+        return Ok(fingerprint[..16].to_owned());
+    }
+    let violations = stderr.split_once("violations:\n").map(|(_, it)| it).unwrap_or(&stderr);
+    let variables: String =
+        variables.iter().map(|(name, value)| format!("{name}={value} ")).collect();
+    let profile = if cfg!(debug_assertions) { "" } else { " --profile simulation" };
+    Err(format!(
+        "seed {seed} fails {violations}Repeat it with:\n  {variables}DURAHUB_LOG=info cargo test --workspace{profile} \
+         --test simulation one_seed -- --ignored\n"
+    ))
+}
+
+/// Calls `work` for each item, on all processor cores.
+fn on_all_cores<T>(items: impl Iterator<Item = T> + Send, work: impl Fn(T) + Sync) {
+    let items = Mutex::new(items);
+    std::thread::scope(|scope| {
+        for _ in 0..std::thread::available_parallelism().unwrap().get() {
+            scope.spawn(|| std::iter::from_fn(|| items.lock().next()).for_each(&work));
+        }
+    });
+}
+
+/// `DURAHUB_SEEDS` is a number of seeds, or a range such as `5000..6000`.
+#[test]
+fn random_faults_violate_no_invariant() {
+    let range = env::var("DURAHUB_SEEDS").ok().map(|text| {
+        let (first, end) = text.split_once("..").unwrap_or(("0", &text));
+        first.parse().expect("a number")..end.parse().expect("a number")
+    });
+    let (deadline, results) =
+        (range.is_none().then(|| Instant::now() + DEFAULT_TIME), Mutex::new(Vec::new()));
+    let seeds =
+        range.unwrap_or(0..u64::MAX).take_while(|_| deadline.is_none_or(|it| Instant::now() < it));
+    on_all_cores(seeds, |seed| {
+        let result = run_seed(seed, None).inspect_err(|failure| println!("{failure}"));
+        results.lock().push(result);
+    });
+    let results = results.into_inner();
+    let (seeds, failed) = (results.len(), results.iter().filter(|it| it.is_err()).count());
+    println!("{failed} of {seeds} seeds have failed");
+    assert_eq!(failed, 0);
+}
+
+#[test]
+fn a_seed_repeats_its_run_exactly() {
+    let fingerprints = Mutex::new(std::collections::BTreeSet::new());
+    on_all_cores(0..4, |seed| {
+        let first = run_seed(seed, None).unwrap();
+        assert_eq!(first, run_seed(seed, None).unwrap(), "seed {seed} is not deterministic");
+        assert!(fingerprints.lock().insert(first), "two seeds have the same run");
+    });
+}
+
+#[test]
+fn each_known_mistake_is_found() {
+    on_all_cores(Mistake::ALL.into_iter(), |mistake| {
+        let mut failures =
+            SEEDS_PER_MISTAKE.filter_map(|seed| Some((seed, run_seed(seed, Some(mistake)).err()?)));
+        let (seed, failure) =
+            failures.next().unwrap_or_else(|| panic!("no seed finds {mistake:?}"));
+        run_seed(seed, None).expect("the seed passes without the mistake");
+        println!("{mistake:?}: {}", failure.lines().next().unwrap());
+    });
+}

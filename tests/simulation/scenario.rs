@@ -1,0 +1,120 @@
+//! The course of one run: start a cluster, run the load with faults, end the faults, and check all invariants.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use durahub_cluster::placement::partition_of;
+use tokio::time::{sleep, timeout};
+
+use crate::checks::{self, LIMIT};
+use crate::faults::{self, Fault};
+use crate::history_checker::checker;
+use crate::history_checker::client_load::{self, LoadOptions};
+use crate::history_checker::recorded_history::REGISTER;
+use crate::history_checker::register::Registers;
+use crate::load::Load;
+use crate::process::Process;
+use crate::world::{Millis, between, machines, now, random, violation, world};
+
+/// The number of the first task hub of a cluster.
+const DEFAULT_HUB: u32 = 1;
+const CLIENTS: LoadOptions =
+    LoadOptions { clients: 2, open: 8, pause: 400, transfer_clients: (1, 900) };
+const REGISTER_PAUSE: Duration = Duration::from_millis(400);
+
+/// The random properties of a run.
+#[derive(Debug)]
+pub(crate) struct Layout {
+    /// The number of initial members.
+    pub(crate) nodes: u64,
+    pub(crate) partitions: u32,
+    pub(crate) snapshot_every: u64,
+    /// The lease of a turn or an entity batch.
+    pub(crate) lease: Duration,
+    /// The longest delay of a packet without a fault.
+    pub(crate) longest_delay: Millis,
+    /// Each run has only some kinds of faults, so that each kind is frequent in some runs.
+    faults: Vec<Fault>,
+    faults_end: Millis,
+    longest_pause_between_faults: Millis,
+}
+
+impl Layout {
+    pub(crate) fn choose(random: &mut fastrand::Rng) -> Layout {
+        let kinds = random.usize(2..10);
+        Layout {
+            nodes: random.choice([1, 2, 3, 3, 3, 3, 3, 4, 5]).unwrap(),
+            partitions: random.choice([1, 2, 2, 3]).unwrap(),
+            snapshot_every: random.choice([10, 40, 50_000]).unwrap(),
+            lease: Duration::from_secs(random.choice([1, 300]).unwrap()),
+            longest_delay: random.choice([1, 3, 10]).unwrap(),
+            faults: random.choose_multiple(Fault::ALL, kinds),
+            faults_end: random.u64(4000..14_000),
+            longest_pause_between_faults: random.choice([400, 1200, 2400]).unwrap(),
+        }
+    }
+}
+
+/// Returns an instance id that begins with `name` and belongs to a partition.
+pub(crate) fn id_in_partition(name: &str, partition: u32) -> String {
+    let mut ids = (0..).map(|number| format!("{name}-{number}"));
+    ids.find(|id| partition_of(DEFAULT_HUB, id, world().layout.partitions).0 == partition).unwrap()
+}
+
+pub(crate) async fn run(process: Arc<Process>) {
+    let (layout, load) = (&world().layout, Load::new(process));
+    tracing::info!(?layout, "the run begins");
+    (0..layout.nodes).for_each(|_| load.add_machine());
+    let (gateways, history) = (&load.gateways, &load.history);
+    let registers = Registers::begin(gateways, &[id_in_partition(REGISTER, 1)], 3, REGISTER_PAUSE);
+    let clients =
+        client_load::run(Arc::clone(gateways), Arc::clone(history), CLIENTS, random().fork());
+    let clients = tokio::spawn(clients);
+
+    while now() < layout.faults_end && history.violations().is_empty() {
+        sleep(Duration::from_millis(between(1..layout.longest_pause_between_faults))).await;
+        let fault = *random().choice(&layout.faults).unwrap();
+        fault.begin(&load);
+    }
+    faults::end_all();
+
+    let check = async {
+        report(history.violations())?;
+        let (starts, register) = (history.acknowledged_starts(), &registers.all[0]);
+        let (written, reads) = (register.last_acknowledged(), register.reads());
+        checks::eventually("the cluster recovers (L1)", || {
+            let down = machines().into_iter().find(|machine| !machine.serves_clients());
+            match down {
+                Some(machine) => Err(format!("node {} serves no clients", machine.id)),
+                None if load.is_changing_members.load(Ordering::Relaxed) => {
+                    Err("a removal runs".into())
+                }
+                None if register.last_acknowledged() == written => Err("no write succeeds".into()),
+                None if register.reads() == reads => Err("no read succeeds".into()),
+                None if history.acknowledged_starts() == starts => Err("no instance starts".into()),
+                None => Ok(()),
+            }
+        })
+        .await?;
+        // Some reads of the register must follow the writes.
+        sleep(2 * REGISTER_PAUSE).await;
+        history.end_load();
+        report(registers.end().await)?;
+        timeout(LIMIT, clients)
+            .await
+            .map_err(|_| "the clients do not finish (L1)")?
+            .unwrap()
+            .unwrap();
+        checks::wait_until_stable().await?;
+        report(checker::find_violations(gateways, history, LIMIT).await)?;
+        checks::lost_leader_is_replaced(&load).await?;
+        checks::purge_leaves_equal_and_small_replicas(&load).await
+    };
+    check.await.unwrap_or_else(violation);
+    tracing::info!(load = %history.summary(), "the run ends");
+}
+
+fn report(violations: Vec<String>) -> Result<(), String> {
+    if violations.is_empty() { Ok(()) } else { Err(violations.join("\n")) }
+}
