@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -10,32 +9,14 @@ use std::time::Duration;
 use durahub_proto::wire::OrchestrationStatus;
 use durahub_proto::wire::history_event::EventType;
 
-use crate::nodes::{CLUSTER_LIMIT, Cluster, ClusterOptions, binary};
+use crate::nodes::{CLUSTER_LIMIT, Cluster, ClusterOptions};
+use crate::runbook::{printed, runbook};
 use crate::support::actions::{complete, create_timer, schedule_task, start_child};
 use crate::support::program::Running;
-use crate::support::wait::{output_time, until_time};
+use crate::support::wait::until_time;
 use crate::support::{Client, Program, WorkerOptions};
 
 const CHILDREN: i32 = 3;
-
-/// Runs the first block of commands below a heading of the runbook.
-fn runbook(heading: &str, variables: &[(&str, &str)]) -> Output {
-    let text = include_str!("../../deploy/RUNBOOK.md");
-    let (_, section) = text.split_once(&format!("\n### {heading}\n")).expect("the heading");
-    let (script, _) = section.split_once("```sh\n").unwrap().1.split_once("```").unwrap();
-    let folder = Path::new(&binary()).parent().unwrap().display().to_string();
-    let mut shell = Command::new("sh");
-    shell.args(["-euc", script]).envs(variables.iter().copied()).stdin(Stdio::null());
-    shell.env("PATH", format!("{folder}:{}", std::env::var("PATH").unwrap()));
-    output_time(CLUSTER_LIMIT, &mut shell).unwrap()
-}
-
-#[track_caller]
-fn printed(output: &Output, code: i32) -> String {
-    let text = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(code), "{text}");
-    text.into_owned()
-}
 
 fn only_backup(location: &Path) -> PathBuf {
     let backups: Vec<_> = location.read_dir().unwrap().map(|it| it.unwrap().path()).collect();

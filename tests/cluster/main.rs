@@ -45,6 +45,7 @@ mod parts;
 mod quorum;
 mod refusals;
 mod retention;
+mod runbook;
 #[path = "../support/mod.rs"]
 mod support;
 mod upgrade;

@@ -1,53 +1,93 @@
-//! A rolling upgrade and a rollback under load. Run them by hand, because they need a second build.
+//! A rolling upgrade and a rollback under load, between the previous version and the current one.
 //!
-//! ```text
-//! DURAHUB_PREVIOUS_BINARY=/tmp/durahub-before cargo test --test cluster upgrade -- --ignored
-//! ```
-//!
-//! The rollback needs a previous build with the same command set and the same format of the data folder.
+//! The script `build-previous` builds the previous version once. `DURAHUB_PREVIOUS_BINARY` names another program.
 
-use std::ffi::OsString;
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
 
 use crate::load::Load;
-use crate::nodes::{Cluster, ClusterOptions, binary};
+use crate::nodes::{CLUSTER_LIMIT, Cluster, ClusterOptions, binary};
+use crate::runbook::{printed, runbook_in};
+use crate::support::wait::{output_time, until_time};
 
-fn previous_binary() -> OsString {
-    std::env::var_os("DURAHUB_PREVIOUS_BINARY").expect("DURAHUB_PREVIOUS_BINARY names a binary")
+const BUILD_LIMIT: Duration = Duration::from_secs(30 * 60);
+
+/// Replaces systemd: asks the test for a restart, and waits until the test has started the new process.
+const SYSTEMCTL: &str = "#!/bin/sh
+[ \"$*\" = 'restart durahub' ] || exit 1
+touch \"$0.request\"
+while [ -e \"$0.request\" ]; do sleep 0.05; done
+";
+
+fn previous_binary() -> PathBuf {
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cluster/build-previous");
+    let output = output_time(BUILD_LIMIT, &mut Command::new(script)).unwrap();
+    printed(&output, 0);
+    String::from_utf8(output.stdout).unwrap().trim().into()
 }
 
-/// Starts a cluster with the previous build. Then replaces the program on one node after the other, once per build.
-async fn replace_programs(builds: &[OsString]) {
+/// The folder that replaces `/usr/local/bin` on the machine of a node.
+fn programs(cluster: &Cluster, id: u64) -> PathBuf {
+    cluster.data(id).with_extension("bin")
+}
+
+/// Runs a section of the runbook on the machine of a node. Afterwards the node must run `expected`.
+async fn run_steps(cluster: &mut Cluster, id: u64, heading: &'static str, expected: &Path) {
+    // The operator checks the status first.
+    cluster.wait_until_balanced(3).await;
+    let (programs, endpoint) = (programs(cluster, id), format!("http://{}", cluster.node(id).grpc));
+    let (request, program) = (programs.join("systemctl.request"), programs.join("durahub"));
+    let steps = tokio::task::spawn_blocking(move || {
+        let new = binary().into_string().unwrap();
+        runbook_in(&programs, heading, &[("new", &new), ("DURAHUB_ENDPOINT", &endpoint)])
+    });
+    until_time(CLUSTER_LIMIT, "the steps restart the node", async || request.exists()).await;
+    assert_eq!(fs::metadata(program).unwrap().len(), fs::metadata(expected).unwrap().len());
+    cluster.terminate(id).await;
+    cluster.launch(id);
+    fs::remove_file(request).unwrap();
+    printed(&steps.await.unwrap(), 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn upgrade_and_rollback_fail_no_call() {
+    // No other cluster runs from here on, so the build disturbs no test.
     let mut cluster = Cluster::prepare(ClusterOptions::default()).await;
+    let (previous, current) = (previous_binary(), PathBuf::from(binary()));
     for id in 1..=3 {
-        cluster.node_mut(id).binary = previous_binary();
-        cluster.launch(id);
+        let programs = programs(&cluster, id);
+        fs::create_dir(&programs).unwrap();
+        fs::copy(&previous, programs.join("durahub")).unwrap();
+        fs::write(programs.join("systemctl"), SYSTEMCTL).unwrap();
+        fs::set_permissions(programs.join("systemctl"), fs::Permissions::from_mode(0o755)).unwrap();
+        cluster.node_mut(id).binary = programs.join("durahub").into();
     }
+    (1..=3).for_each(|id| cluster.launch(id));
     for id in 1..=3 {
         cluster.wait_until_ready(id).await;
     }
-    cluster.wait_until_balanced(3).await;
     let load = Load::begin(&cluster).await;
-    for build in builds {
-        for id in 1..=3 {
-            cluster.node_mut(id).binary.clone_from(build);
-            cluster.terminate(id).await;
-            cluster.restart(id).await;
-            cluster.wait_until_balanced(3).await;
-            load.wait_for_starts(100).await;
+
+    // The last node keeps the previous version, so the others may return to it.
+    let sections =
+        [("Upgrade without containers", &current), ("Rollback without containers", &previous)];
+    for (heading, expected) in sections {
+        for id in [1, 2] {
+            run_steps(&mut cluster, id, heading, expected).await;
+            load.wait_for_starts(30).await;
         }
     }
+
+    // Kubernetes replaces the pods in descending order, and waits only for the readiness probe.
+    for id in [3, 2, 1] {
+        cluster.node_mut(id).binary = binary();
+        cluster.terminate(id).await;
+        cluster.restart(id).await;
+    }
+    load.wait_for_starts(30).await;
     let figures = load.end(&cluster, "upgrade").await;
     assert!(figures.failed.is_empty(), "calls failed: {:#?}", figures.failed);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs DURAHUB_PREVIOUS_BINARY"]
-async fn rolling_upgrade_fails_no_call() {
-    replace_programs(&[binary()]).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs DURAHUB_PREVIOUS_BINARY"]
-async fn rollback_fails_no_call() {
-    replace_programs(&[binary(), previous_binary()]).await;
 }
