@@ -170,8 +170,10 @@ impl Transport for SimulatedTransport {
         let failed =
             move |error: std::io::Error| PeerError::Failed { peer, reason: error.to_string() };
         let (mut source, mut bytes) = (call.body.open().map_err(failed)?, Vec::new());
-        // The rows change while the leader reads them.
-        while source.by_ref().take(4096).read_to_end(&mut bytes).map_err(failed)? > 0 {
+        let mut piece = [0; 4096];
+        while let length @ 1.. = source.read(&mut piece).map_err(failed)? {
+            bytes.extend(&piece[..length]);
+            // The rows change while the leader reads them.
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
         let install = async move |service: Arc<dyn PeerService>| {

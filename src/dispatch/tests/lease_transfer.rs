@@ -4,6 +4,9 @@ use std::time::Duration;
 
 use durahub_cluster::{Error, Leadership};
 use durahub_proto::peer::TakeOver;
+use durahub_proto::wire::OrchestrationStatus::{
+    Canceled, Completed, Failed, Pending, Running, Suspended, Terminated,
+};
 use futures::future::FutureExt as _;
 
 use super::test_node::{next, start, start_dispatch};
@@ -391,7 +394,11 @@ async fn a_lease_that_arrives_during_a_rejected_commit_ends() {
         instance_id: "a".into(),
         name: "N".into(),
         orchestration_id_reuse_policy: Some(durahub_proto::wire::OrchestrationIdReusePolicy {
-            replaceable_status: vec![durahub_proto::wire::OrchestrationStatus::Pending.into()],
+            replaceable_status: [
+                Pending, Running, Suspended, Completed, Failed, Canceled, Terminated,
+            ]
+            .map(i32::from)
+            .to_vec(),
             ..Default::default()
         }),
         ..Default::default()
@@ -404,7 +411,8 @@ async fn a_lease_that_arrives_during_a_rejected_commit_ends() {
     );
     dispatch.lease_transfer.install_leases(&partition, leases, scan.oldest_first());
     assert_eq!(turns(&dispatch), (0, 1), "the lease has arrived");
-    replace.await.expect("commits");
+    let replaced = crate::engine::decode_answer(replace.await.expect("commits"));
+    assert!(matches!(replaced, Some(Ok(_))), "{replaced:?}");
     complete.await.expect("is ignored");
     assert_ne!(next(&mut stream).await.completion_token, item.completion_token);
     node.stop().await;
