@@ -17,6 +17,7 @@
 //! - [`telemetry`]: logs, metrics, health checks and traces
 //! - [`config`]: the settings of a node
 //! - [`clock`]: the source of time and randomness
+//! - [`collections`]: the fast hash maps
 //! - [`node`]: starts and stops all other modules
 //! - [`cli`]: the command line
 //!

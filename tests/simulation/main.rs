@@ -1,7 +1,7 @@
 //! Deterministic simulation: a cluster, its clients and its faults run in one thread, and a seed determines everything.
 //!
 //! ```text
-//! DURAHUB_SEED=17 cargo test --workspace --test simulation one_seed -- --ignored
+//! DURAHUB_SEED=17 cargo test --workspace --test simulation one_seed -- --ignored --nocapture
 //! DURAHUB_SEEDS=5000 cargo test --workspace --profile simulation --test simulation random_faults
 //! ```
 //!
@@ -91,7 +91,7 @@ fn run_seed(seed: u64, mistake: Option<Mistake>) -> Result<String, String> {
     let profile = if cfg!(debug_assertions) { "" } else { " --profile simulation" };
     Err(format!(
         "seed {seed} fails {violations}Repeat it with:\n  {variables}DURAHUB_LOG=info cargo test --workspace{profile} \
-         --test simulation one_seed -- --ignored\n"
+         --test simulation one_seed -- --ignored --nocapture\n"
     ))
 }
 
