@@ -170,6 +170,7 @@ impl CompletionHandler {
                     .filter(|n| *n > 0),
                 id_length: rules.instance_id_length as u32,
                 merges_history: partition.all_nodes_know(CompleteTurn::MERGE_COMMAND_SET),
+                inherits_tags: partition.all_nodes_know(CompleteTurn::INHERIT_COMMAND_SET),
             }),
             Err(reason) => Command::FailTurn(FailTurn { turn, reason }),
         };

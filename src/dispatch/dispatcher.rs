@@ -21,7 +21,7 @@ use super::work_queues::WorkQueues;
 use crate::clock::Clock;
 use crate::engine::read::{ExpectedEvent, TurnEvents};
 use crate::engine::state::entity_name;
-use crate::engine::{ActionKey, Effect, FilterKey, InstanceKey, read};
+use crate::engine::{ActionKey, Effect, InstanceKey, WorkClass, read};
 use crate::partition::Partitions;
 use crate::partition::state_machine::EngineView;
 use crate::partition::watch::InstanceWatchers;
@@ -348,9 +348,9 @@ impl Dispatcher {
     }
 }
 
-/// Returns the work item that an effect reports as ready: its task hub, its key, and the name and version that workers
-/// can filter by. `None` if the effect does not report a work item.
-pub(super) fn work_key(effect: Effect) -> Option<(u32, WorkKey, FilterKey)> {
+/// Returns the work item that an effect reports as ready: its task hub, its key and its class. `None` if the effect
+/// does not report a work item.
+pub(super) fn work_key(effect: Effect) -> Option<(u32, WorkKey, WorkClass)> {
     Some(match effect {
         Effect::TurnReady { at, class, .. } => {
             (at.hub, WorkKey::Turn { instance: at.instance.into() }, class)

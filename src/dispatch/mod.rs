@@ -8,7 +8,7 @@
 //!
 //! 1. The engine reports with an [`Effect`](crate::engine::Effect) that an item is ready. [`Dispatcher::handle_effect`]
 //!    puts the item into the [`HubQueue`](queue::HubQueue) of its task hub.
-//! 2. [`Dispatcher::dispatch_ready`] takes the oldest item that a worker stream with free credit accepts. *Credit* is
+//! 2. [`Dispatcher::dispatch_ready`] takes the next item that a worker stream with free credit accepts. *Credit* is
 //!    the number of items of one kind that a leader may send to one stream. The gateway divides the credit of a stream
 //!    between the leaders ([`streams`]).
 //! 3. The item gets a *lease*: the right of this worker stream to this item.

@@ -18,7 +18,7 @@ const VERSION: u32 = 1;
 ///
 /// A leader must not use a new command or field before all nodes support it (`Partition::all_nodes_know`). Otherwise
 /// the replicas on older nodes would diverge.
-pub const COMMAND_SET: u32 = CompleteTurn::MERGE_COMMAND_SET;
+pub const COMMAND_SET: u32 = CompleteTurn::INHERIT_COMMAND_SET;
 
 /// Time, random seed and sequence number that the leader adds to a command. The engine uses no other clock and no other
 /// source of randomness.
@@ -200,11 +200,16 @@ pub struct CompleteTurn {
     /// If the turn completes the orchestration, a short history becomes one row. Older replicas do not merge rows.
     #[prost(bool, tag = "13")]
     pub merges_history: bool,
+    /// Children and the next generation inherit the priority and the fairness key. Older replicas copy no tags.
+    #[prost(bool, tag = "14")]
+    pub inherits_tags: bool,
 }
 
 impl CompleteTurn {
     /// The first [`COMMAND_SET`] that contains the field `merges_history`.
     pub const MERGE_COMMAND_SET: u32 = 4;
+    /// The first [`COMMAND_SET`] that contains the field `inherits_tags`.
+    pub const INHERIT_COMMAND_SET: u32 = 5;
 }
 
 /// Fails an instance because its turn cannot be sent to a worker (R1.27).

@@ -5,6 +5,7 @@
 
 use durahub_proto::wire::OrchestrationStatus;
 
+use super::WorkClass;
 use super::state::{ActionKey, EntityRecord, InstanceKey, InstanceRecord, entity_name};
 
 /// A hint for the leader of the partition.
@@ -14,8 +15,8 @@ pub enum Effect {
     TurnReady {
         /// The orchestration.
         at: InstanceKey,
-        /// Name and version of the orchestration. Workers can filter by them.
-        class: FilterKey,
+        /// Decides which workers accept the turn, and its position in the queue.
+        class: WorkClass,
         /// Whether the termination of the orchestration was requested.
         terminating: bool,
     },
@@ -23,15 +24,15 @@ pub enum Effect {
     ActivityReady {
         /// The activity.
         item: ActionKey,
-        /// Name and version of the activity. Workers can filter by them.
-        class: FilterKey,
+        /// Decides which workers accept the activity, and its position in the queue.
+        class: WorkClass,
     },
     /// An entity has operations that a worker can execute.
     EntityReady {
         /// The entity.
         at: InstanceKey,
         /// Name part of the entity id. Workers can filter by it.
-        class: FilterKey,
+        class: WorkClass,
     },
     /// A timer was stored.
     TimerSet {
@@ -85,8 +86,7 @@ impl Effect {
     /// orchestration is suspended, has ended or waits for its start time.
     pub(crate) fn turn_ready(at: &InstanceKey, record: &InstanceRecord) -> Option<Effect> {
         record.is_dispatchable().then(|| {
-            let (name, version) = (record.name.clone(), record.filter_version().to_owned());
-            let class = FilterKey { name, version };
+            let class = WorkClass::of_turn(record);
             Effect::TurnReady { at: at.clone(), class, terminating: record.terminating }
         })
     }
@@ -94,18 +94,8 @@ impl Effect {
     /// Returns [`Effect::EntityReady`] if a worker can execute operations of the entity, otherwise `None`.
     pub(crate) fn entity_ready(at: &InstanceKey, record: &EntityRecord) -> Option<Effect> {
         record.is_runnable().then(|| {
-            let name = entity_name(&at.instance).unwrap_or_default().to_owned();
-            let class = FilterKey { name, version: String::new() };
+            let class = WorkClass::new(entity_name(&at.instance).unwrap_or_default(), "");
             Effect::EntityReady { at: at.clone(), class }
         })
     }
-}
-
-/// Name and version of a work item. Workers can accept only certain names and versions (R3.8, R3.10).
-#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct FilterKey {
-    /// Name of the orchestration, activity or entity.
-    pub name: String,
-    /// Version of the orchestration or activity. An unset version counts as empty.
-    pub version: String,
 }

@@ -66,15 +66,17 @@ mod reply;
 pub mod state;
 pub mod time;
 mod view;
+mod work_class;
 
 #[cfg(test)]
 mod tests;
 
 pub use apply::{Applied, apply};
 pub use command::{Command, Stamp};
-pub use effect::{Effect, FilterKey};
+pub use effect::Effect;
 pub use event::{Event, EventExtension};
 pub use limits::InstanceLimits;
 pub use reply::{CommandResult, Rejection, Reply, decode as decode_answer};
 pub use state::{ActionKey, InstanceKey, InstanceRecord, ListCursor, TaskRecord, is_entity};
 pub use view::{Changes, View};
+pub use work_class::{FAIRNESS_TAG, PRIORITY_TAG, WorkClass, parse_priority};

@@ -90,7 +90,14 @@ impl MessageLimits {
         self.check_name("name", name)?;
         self.check_name("version", text(version))?;
         self.check_payload("input", input.as_ref())?;
-        self.check_tags("tags", tags)
+        self.check_tags("tags", tags)?;
+        match tags.get(engine::PRIORITY_TAG).map(|text| engine::parse_priority(text)) {
+            Some(None) => Err(format!(
+                "tags: the value of {} is not a priority; use 1 (first) to 5 (last)",
+                engine::PRIORITY_TAG
+            )),
+            _ => Ok(()),
+        }
     }
 
     /// Checks the custom status and the actions in the result of a turn.

@@ -8,7 +8,7 @@ use super::{
     Assignment, HubQueue, LeaseEnd, LeaseId, LeasedWork, NO_STREAM, OpenItemSpan, QueuedItem,
     ReadyKey, StreamId, WorkKey, WorkKind, lease_mut, nanos,
 };
-use crate::engine::FilterKey;
+use crate::engine::WorkClass;
 
 impl HubQueue {
     /// Removes a worker stream that has ended. Its leases end after a grace period, because the worker may still send
@@ -38,7 +38,7 @@ impl HubQueue {
     }
 
     /// Leases a ready item to a worker stream. The kinds of work take turns. The function prefers the stream with the
-    /// fewest unfinished items, and selects the oldest item that this stream accepts.
+    /// fewest unfinished items, and selects the first item that this stream accepts.
     pub(crate) fn assign(&mut self, now: i64, lease: LeaseId) -> Option<Assignment> {
         (0..WorkKind::COUNT).find_map(|turn| {
             let index = (self.next_kind + turn) % WorkKind::COUNT;
@@ -94,7 +94,7 @@ impl HubQueue {
     pub(crate) fn assign_speculative(
         &mut self,
         key: WorkKey,
-        class: FilterKey,
+        class: WorkClass,
         now: i64,
         lease: LeaseId,
     ) -> Option<Assignment> {

@@ -4,7 +4,7 @@ use durahub_proto::wire;
 
 use super::WorkKind;
 use crate::collections::{HashMap, HashSet};
-use crate::engine::FilterKey;
+use crate::engine::WorkClass;
 
 /// The filter of a worker stream. It does not change while the stream is open.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -42,7 +42,7 @@ impl WorkItemFilter {
     /// Whether the stream accepts a work item. The filter has one list of names for each kind of work. An empty list
     /// accepts no items of its kind. The only exception is a filter whose lists are all empty: it accepts all items
     /// (R3.8).
-    pub(crate) fn accepts(&self, kind: WorkKind, class: &FilterKey) -> bool {
+    pub(crate) fn accepts(&self, kind: WorkKind, class: &WorkClass) -> bool {
         let Some(kinds) = &self.kinds else { return true };
         kinds[kind as usize]
             .get(&class.name)
@@ -54,8 +54,8 @@ impl WorkItemFilter {
 mod tests {
     use super::*;
 
-    fn class(name: &str, version: &str) -> FilterKey {
-        FilterKey { name: name.into(), version: version.into() }
+    fn class(name: &str, version: &str) -> WorkClass {
+        WorkClass::new(name, version)
     }
 
     #[test]

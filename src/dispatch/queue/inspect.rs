@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::item::ItemState;
 use super::stream::StreamState;
 use super::{HubQueue, LeaseId, StreamId, WorkKey, WorkKind};
-use crate::engine::FilterKey;
+use crate::engine::WorkClass;
 
 /// State of a work item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub(crate) struct ItemStatus {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct UnclaimedGroup {
     pub(crate) kind: WorkKind,
-    pub(crate) class: FilterKey,
+    pub(crate) class: WorkClass,
     pub(crate) waiting: usize,
     pub(crate) oldest: WorkKey,
     /// Time at which the oldest item became ready, in nanoseconds since the Unix epoch.

@@ -11,7 +11,7 @@ use super::{
     Arc, Duration, HubQueue, LeaseId, LeasedWork, NO_STREAM, ReadyKey, StreamId, WorkKey, WorkKind,
     lease_mut, nanos,
 };
-use crate::engine::FilterKey;
+use crate::engine::WorkClass;
 
 /// How long the old leader keeps the credit of exported leases. In this time, the new leader can read its rows and
 /// notify the gateways.
@@ -112,7 +112,7 @@ impl HubQueue {
     pub(crate) fn import_lease(
         &mut self,
         id: LeaseId,
-        (key, class, since): (WorkKey, FilterKey, i64),
+        (key, class, since): (WorkKey, WorkClass, i64),
         transferred: TransferredLease,
         now: i64,
     ) {

@@ -16,8 +16,8 @@
 //! completes or abandons the item, when the lease expires, or a few seconds after the worker stream has ended (R3.49 to
 //! R3.51). If new work arrives for a leased item, the item becomes ready again after the lease.
 //!
-//! The oldest item comes first, whatever its instance and partition are. The kinds of work alternate, so many items of
-//! one kind do not delay the others (R3.21). The stream with the fewest unfinished items of all kinds comes first.
+//! Priority, fairness key and age decide the order of the items ([`ready`]). The kinds of work alternate, so many items
+//! of one kind do not delay the others (R3.21). The stream with the fewest unfinished items of all kinds comes first.
 //!
 //! A worker can abandon an item, for example because it does not support the version of the orchestration. The item
 //! then waits before the connected workers receive it again (R3.62). A worker that connects in the meantime receives it
@@ -32,7 +32,7 @@
 //!
 //! Other modules:
 //!
-//! - [`ready`]: ready items in order of age; [`filter`]: which items a worker stream accepts;
+//! - [`ready`]: the order of the ready items; [`filter`]: which items a worker stream accepts;
 //! - [`completion`]: completions of workers; [`completion_parts`]: completions that arrive in several parts;
 //! - [`credit`]: credit that this leader requests from gateways and returns to them;
 //! - [`lease_transfer`]: leases that move to the next leader;
@@ -69,7 +69,7 @@ use self::lease_transfer::RETAIN_CREDIT_TIME;
 use self::stream::StreamTable;
 use super::token::LeasedWork;
 use crate::collections::HashMap;
-use crate::engine::FilterKey;
+use crate::engine::WorkClass;
 use crate::engine::command::TurnId;
 use crate::telemetry::spans::OpenItemSpan;
 use ready::{Age, ReadyKey, ReadyQueue};
@@ -142,7 +142,7 @@ impl HubQueue {
 
     /// Queues an item for dispatch. `since` is when its work became ready. An item is never queued twice. If the item
     /// is currently leased, it is queued when the lease ends.
-    pub(crate) fn mark_ready(&mut self, key: WorkKey, class: FilterKey, since: i64) {
+    pub(crate) fn mark_ready(&mut self, key: WorkKey, class: WorkClass, since: i64) {
         let ready_key = ReadyKey::new(class);
         let (item, is_ready) = match self.items.get_mut(&key) {
             Some(ItemState::Ready(item)) => (item, true),

@@ -1,25 +1,33 @@
-//! Ready work items of one kind in one task hub.
+//! Ready work items of one kind in one task hub, and their order.
 //!
-//! Items with the same name and version form a group, ordered by age. To find the oldest item for a worker stream, the
-//! queue compares only the oldest items of the groups. So the search stays fast even if no connected worker accepts
-//! most of the items. All items of a group share one copy of the name and version.
+//! 1. The best priority comes first. A waiting priority gets one item after it was passed over 4 times by the next
+//!    better priority, 16 times by the one before, and so on. So no priority starves.
+//! 2. Within a priority, the fairness keys take turns.
+//! 3. Within a fairness key, the oldest item comes first.
+//!
+//! Items that the same workers accept, and that have the same priority, form a group. The search for the next item
+//! looks only at the first item of each group. So neither unaccepted items nor many fairness keys slow it down.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 use super::StreamId;
 use crate::collections::HashMap;
-use crate::engine::FilterKey;
+use crate::engine::WorkClass;
+
+/// While two adjacent priorities wait, the better one gets this many items for each item of the other one.
+const PRIORITY_RATIO: u32 = 4;
 
 /// Sort key of a work item, oldest first: (ready time in nanoseconds since the Unix epoch, tie-breaker). The ready time
 /// survives redeliveries and leader changes.
 pub(crate) type Age = (i64, u64);
 
-/// Properties of a work item that decide which worker streams accept it.
+/// Properties of a work item that decide which worker streams accept it, and its position in the queue.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct ReadyKey {
-    /// Name and version, compared with worker filters. The name is in lower case.
-    pub(crate) class: FilterKey,
+    /// The name in the class is in lower case.
+    pub(crate) class: WorkClass,
     /// Whether the history is so large that the worker must request it separately (R3.30).
     pub(crate) needs_history_streaming: bool,
     /// Streams with ids up to this one cannot receive the item during its retry delay. They were already open when a
@@ -29,7 +37,7 @@ pub(crate) struct ReadyKey {
 
 impl ReadyKey {
     /// The properties of a new item. The name is converted to lower case, because worker filters ignore case (R3.12).
-    pub(crate) fn new(mut class: FilterKey) -> ReadyKey {
+    pub(crate) fn new(mut class: WorkClass) -> ReadyKey {
         if class.name.chars().any(char::is_uppercase) {
             class.name = class.name.to_lowercase();
         }
@@ -37,70 +45,145 @@ impl ReadyKey {
     }
 }
 
-/// Ready work items, grouped by [`ReadyKey`].
+/// A [`ReadyKey`] that is compared without its fairness key.
+struct GroupKey(Arc<ReadyKey>);
+
+impl GroupKey {
+    fn fields(&self) -> (&str, &str, u8, bool, StreamId) {
+        let ReadyKey { class, needs_history_streaming, refused_up_to, .. } = &*self.0;
+        (&class.name, &class.version, class.priority, *needs_history_streaming, *refused_up_to)
+    }
+}
+
+impl PartialEq for GroupKey {
+    fn eq(&self, other: &GroupKey) -> bool {
+        self.fields() == other.fields()
+    }
+}
+
+impl Eq for GroupKey {}
+
+impl Hash for GroupKey {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.fields().hash(state);
+    }
+}
+
+type FairnessKey = Option<Arc<str>>;
+
+/// The items of a group that have the same fairness key.
+struct Lane<K> {
+    /// All items of the lane share this copy.
+    key: Arc<ReadyKey>,
+    /// Key of this lane in [`Group::turns`].
+    turn: u64,
+    items: BTreeMap<Age, K>,
+}
+
+struct Group<K> {
+    lanes: HashMap<FairnessKey, Lane<K>>,
+    /// The lanes in the order in which they send items.
+    turns: BTreeMap<u64, FairnessKey>,
+    len: usize,
+    /// How many items of better priorities were sent since the last item of this priority.
+    passed_over: u32,
+}
+
+impl<K> Default for Group<K> {
+    fn default() -> Self {
+        Group { lanes: HashMap::default(), turns: BTreeMap::new(), len: 0, passed_over: 0 }
+    }
+}
+
+impl<K> Group<K> {
+    fn oldest(&self) -> Option<(&Age, &K)> {
+        self.lanes.values().filter_map(|it| it.items.first_key_value()).min_by_key(|it| it.0)
+    }
+}
+
+/// Ready work items.
 pub(crate) struct ReadyQueue<K> {
-    groups: HashMap<Arc<ReadyKey>, BTreeMap<Age, K>>,
+    groups: HashMap<GroupKey, Group<K>>,
     ready: usize,
+    last_turn: u64,
 }
 
 impl<K> Default for ReadyQueue<K> {
     fn default() -> Self {
-        ReadyQueue { groups: HashMap::default(), ready: 0 }
+        ReadyQueue { groups: HashMap::default(), ready: 0, last_turn: 0 }
     }
 }
 
 impl<K> ReadyQueue<K> {
-    /// Adds an item to its group. All items of a group share one key, which the function returns.
+    /// Adds an item. Items with equal keys share one copy of the key, which the function returns.
     pub(crate) fn push(&mut self, key: Arc<ReadyKey>, age: Age, item: K) -> Arc<ReadyKey> {
-        let key = self.groups.get_key_value(&key).map_or(key, |(shared, _)| shared.clone());
-        if self.groups.entry(key.clone()).or_default().insert(age, item).is_none() {
+        let group = self.groups.entry(GroupKey(key.clone())).or_default();
+        let lane = group.lanes.entry(key.class.fairness_key.clone()).or_insert_with(|| {
+            self.last_turn += 1;
+            group.turns.insert(self.last_turn, key.class.fairness_key.clone());
+            Lane { key, turn: self.last_turn, items: BTreeMap::new() }
+        });
+        if lane.items.insert(age, item).is_none() {
+            group.len += 1;
             self.ready += 1;
         }
-        key
+        lane.key.clone()
     }
 
-    /// Removes and returns the oldest item of all groups that `accepts` selects.
+    /// Removes and returns the next item of the groups that `accepts` selects. The other groups keep their state, so
+    /// workers with different filters do not influence each other.
     pub(crate) fn pop(&mut self, accepts: impl Fn(&ReadyKey) -> bool) -> Option<K> {
-        let (key, age) = self
-            .groups
-            .iter()
-            .filter(|(key, _)| accepts(key))
-            .filter_map(|(key, items)| Some((key, *items.first_key_value()?.0)))
-            .min_by_key(|(_, age)| *age)?;
-        self.remove(&key.clone(), age)
+        let accepted = self.groups.iter_mut().filter(|(key, _)| accepts(&key.0));
+        let mut groups: Vec<_> = accepted.map(|(key, it)| (key.0.class.priority, it)).collect();
+        select_priority(&mut groups)?;
+        let first_turns = groups.iter().filter_map(|(_, group)| group.turns.first_key_value());
+        let fairness_key = first_turns.min()?.1.clone();
+        self.last_turn += 1;
+        let lanes = groups.into_iter().filter_map(|(_, Group { lanes, turns, .. })| {
+            let lane = lanes.get_mut(&fairness_key)?;
+            turns.remove(&std::mem::replace(&mut lane.turn, self.last_turn));
+            turns.insert(self.last_turn, fairness_key.clone());
+            Some((*lane.items.first_key_value()?.0, &lane.key))
+        });
+        let (age, key) = lanes.min_by_key(|(age, _)| *age)?;
+        let key = key.clone();
+        self.remove(&key, age)
     }
 
     /// Removes an item.
     pub(crate) fn remove(&mut self, key: &Arc<ReadyKey>, age: Age) -> Option<K> {
-        let items = self.groups.get_mut(key)?;
-        let item = items.remove(&age);
-        self.ready -= usize::from(item.is_some());
-        if items.is_empty() {
-            self.groups.remove(key);
+        let (group_key, fairness_key) = (GroupKey(key.clone()), &key.class.fairness_key);
+        let group = self.groups.get_mut(&group_key)?;
+        let lane = group.lanes.get_mut(fairness_key)?;
+        let item = lane.items.remove(&age)?;
+        (group.len, self.ready) = (group.len - 1, self.ready - 1);
+        if group.len == 0 {
+            self.groups.remove(&group_key);
+        } else if lane.items.is_empty() {
+            group.turns.remove(&lane.turn);
+            group.lanes.remove(fairness_key);
         }
-        item
+        Some(item)
     }
 
     /// The different values of [`ReadyKey::refused_up_to`], except 0.
     pub(crate) fn refusals(&self) -> BTreeSet<StreamId> {
-        self.groups.keys().map(|key| key.refused_up_to).filter(|id| *id > 0).collect()
+        self.groups.keys().map(|key| key.0.refused_up_to).filter(|id| *id > 0).collect()
     }
 
     /// Age of the oldest item.
     pub(crate) fn oldest(&self) -> Option<Age> {
-        self.groups.values().filter_map(BTreeMap::first_key_value).map(|(age, _)| *age).min()
+        self.groups.values().filter_map(Group::oldest).map(|(age, _)| *age).min()
     }
 
     /// How many items are in the groups that `accepts` selects.
     pub(crate) fn count_accepted(&self, accepts: impl Fn(&ReadyKey) -> bool) -> usize {
-        let accepted = self.groups.iter().filter(|(key, _)| accepts(key));
-        accepted.map(|(_, items)| items.len()).sum()
+        self.groups.iter().filter(|(key, _)| accepts(&key.0)).map(|(_, group)| group.len).sum()
     }
 
     /// All groups, each with the number of its items, and with its oldest item and the age of this item.
     pub(crate) fn groups(&self) -> impl Iterator<Item = (&ReadyKey, usize, (&Age, &K))> {
-        let groups = self.groups.iter();
-        groups.filter_map(|(key, items)| Some((&**key, items.len(), items.first_key_value()?)))
+        self.groups.iter().filter_map(|(key, group)| Some((&*key.0, group.len, group.oldest()?)))
     }
 
     /// How many items are ready.
@@ -109,12 +192,98 @@ impl<K> ReadyQueue<K> {
     }
 }
 
+/// Keeps only the groups of the priority that sends the next item. Each group comes with its priority. Returns `None` if
+/// there is no group.
+fn select_priority<K>(groups: &mut Vec<(u8, &mut Group<K>)>) -> Option<()> {
+    let best = groups.iter().map(|(priority, _)| *priority).min()?;
+    let overdue = groups.iter().filter(|(priority, group)| {
+        group.passed_over >= PRIORITY_RATIO.pow((priority - best).into())
+    });
+    let selected = overdue.map(|(priority, _)| *priority).max().unwrap_or(best);
+    groups.retain_mut(|(priority, group)| {
+        if *priority > selected {
+            group.passed_over += 1;
+        } else if *priority == selected {
+            group.passed_over = 0;
+        }
+        *priority == selected
+    });
+    Some(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn key(name: &str) -> Arc<ReadyKey> {
-        Arc::new(ReadyKey::new(FilterKey { name: name.into(), version: String::new() }))
+        Arc::new(ReadyKey::new(WorkClass::new(name, "")))
+    }
+
+    /// Adds `count` items that are younger than all others. Each item consists of its priority and its fairness key.
+    fn fill(
+        queue: &mut ReadyQueue<(u8, &'static str)>,
+        name: &str,
+        item: (u8, &'static str),
+        count: usize,
+    ) {
+        let (priority, fairness_key) = (item.0, Some(item.1.into()));
+        let class = WorkClass { priority, fairness_key, ..WorkClass::new(name, "") };
+        let key = Arc::new(ReadyKey::new(class));
+        for _ in 0..count {
+            queue.push(key.clone(), (queue.last_turn as i64, queue.len() as u64), item);
+        }
+    }
+
+    fn take<K>(queue: &mut ReadyQueue<K>, count: usize) -> Vec<K> {
+        (0..count).filter_map(|_| queue.pop(|_| true)).collect()
+    }
+
+    #[test]
+    fn a_better_priority_overtakes_older_items_but_does_not_starve_them() {
+        let mut queue = ReadyQueue::default();
+        fill(&mut queue, "a", (3, ""), 4);
+        fill(&mut queue, "b", (2, ""), 9);
+        let order: Vec<_> = take(&mut queue, 13).into_iter().map(|item| item.0).collect();
+        assert_eq!(order, [2, 2, 2, 2, 3, 2, 2, 2, 2, 3, 2, 3, 3]);
+    }
+
+    #[test]
+    fn each_of_five_waiting_priorities_gets_less_than_the_one_before() {
+        let mut queue = ReadyQueue::default();
+        (1..=5).rev().for_each(|priority| fill(&mut queue, "a", (priority, ""), 1000));
+        let sent = take(&mut queue, 1000);
+        let counts = [1, 2, 3, 4, 5].map(|it| sent.iter().filter(|item| item.0 == it).count());
+        assert!(counts.is_sorted_by(|better, worse| *better > 2 * worse), "{counts:?}");
+        assert_eq!(counts[4], 3, "one in 257 items has the last priority");
+    }
+
+    #[test]
+    fn a_tenant_with_many_items_delays_another_tenant_by_one_item() {
+        for name in ["a", "b"] {
+            let mut queue = ReadyQueue::default();
+            fill(&mut queue, "a", (3, "large"), 100_000);
+            take(&mut queue, 10);
+            fill(&mut queue, name, (3, "small"), 1);
+            assert_eq!(take(&mut queue, 3), [(3, "large"), (3, "small"), (3, "large")]);
+        }
+    }
+
+    #[test]
+    fn a_tenant_gets_no_larger_share_for_more_names() {
+        let mut queue = ReadyQueue::default();
+        ["a", "b", "c"].into_iter().for_each(|name| fill(&mut queue, name, (3, "wide"), 50));
+        fill(&mut queue, "a", (3, "narrow"), 50);
+        assert_eq!(take(&mut queue, 60).iter().filter(|item| item.1 == "narrow").count(), 30);
+    }
+
+    #[test]
+    fn workers_for_another_name_do_not_change_the_order() {
+        let mut queue = ReadyQueue::default();
+        for name in ["a", "b"] {
+            ["x", "y"].into_iter().for_each(|tenant| fill(&mut queue, name, (3, tenant), 9));
+        }
+        let mut next = |name| queue.pop(|key| key.class.name == name).unwrap().1;
+        assert_eq!(["a", "b", "a", "b", "a"].map(&mut next), ["x", "x", "y", "y", "x"]);
     }
 
     #[test]

@@ -5,8 +5,8 @@ use durahub_proto::wire;
 use super::*;
 use crate::dispatch::queue::filter::WorkItemFilter;
 
-fn named(name: &str) -> FilterKey {
-    FilterKey { name: name.into(), version: String::new() }
+fn named(name: &str) -> WorkClass {
+    WorkClass::new(name, "")
 }
 
 /// A worker stream that accepts only the activity `name`.

@@ -27,7 +27,7 @@ use super::queue::{
     Assignment, ClaimResult, CreditChange, CreditNotice, HubQueue, LeaseEnd, LeaseTimes,
     StreamOffer, WorkKey, WorkKind,
 };
-use crate::engine::FilterKey;
+use crate::engine::WorkClass;
 
 const SECOND: i64 = 1_000_000_000;
 
@@ -48,8 +48,8 @@ fn activity(number: u64) -> WorkKey {
     WorkKey::Activity { instance: "a".into(), generation: 1, number }
 }
 
-fn class() -> FilterKey {
-    FilterKey { name: "N".into(), version: String::new() }
+fn class() -> WorkClass {
+    WorkClass::new("N", "")
 }
 
 fn stream(hub: &mut HubQueue, id: u64, capacity: usize) {

@@ -227,7 +227,7 @@ fn kinds_of_work_take_turns() {
 
 #[test]
 fn a_new_version_moves_a_waiting_item_to_the_workers_of_that_version() {
-    let version = |version: &str| FilterKey { name: "n".into(), version: version.into() };
+    let version = |version: &str| WorkClass::new("n", version);
     let serving = |text: &str| {
         let name = wire::OrchestrationFilter { name: "N".into(), versions: vec![text.into()] };
         StreamOffer {

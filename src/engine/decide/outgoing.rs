@@ -14,14 +14,18 @@ use crate::engine::state::message::{
     ChildRef, MessageBody, Parent, StartMessage, TerminateMessage,
 };
 use crate::engine::state::{ChildRecord, FORMAT, InstanceKey, InstanceRecord, is_entity};
+use crate::engine::work_class::inherit_tags;
 
 impl TurnCommit {
     pub(super) fn create_child(
         &mut self,
         plan: &mut Plan<'_>,
         id: i32,
-        action: wire::CreateSubOrchestrationAction,
+        mut action: wire::CreateSubOrchestrationAction,
     ) {
+        if self.inherits_tags {
+            inherit_tags(&mut action.tags, &self.record.tags);
+        }
         let trace = action.parent_trace_context.or_else(|| self.record.parent_trace.clone());
         let instance = match action.instance_id.is_empty() {
             // One SDK sends no instance id for a child and lets the server choose it (R4.36).

@@ -24,7 +24,8 @@ use crate::engine::state::{
     TerminationCascade, TimerKind, TimerRecord,
 };
 use crate::engine::time::nanos;
-use crate::engine::{Effect, Event, effect::FilterKey, read};
+use crate::engine::work_class::inherit_tags;
+use crate::engine::{Effect, Event, WorkClass, read};
 
 /// A completed history up to this size in bytes becomes one row. One row needs fewer writes than one row per turn, and
 /// compresses better. The store compresses only rows up to 4 KiB.
@@ -35,6 +36,7 @@ pub(crate) fn complete_turn(plan: &mut Plan<'_>, command: CompleteTurn) -> Comma
     let mut turn = TurnCommit::begin(plan, &command.turn, command.processed)?;
     turn.id_length = command.id_length;
     turn.merges_history = command.merges_history;
+    turn.inherits_tags = command.inherits_tags;
     turn.record.custom_status = command.custom_status.filter(|text| !text.is_empty());
     // If the worker returns no tracing span, the instance record keeps the previous one (R6.6).
     if let Some(span) =
@@ -87,6 +89,7 @@ pub(super) struct TurnCommit {
     /// Maximum length of a child's instance id in characters. 0 means no limit.
     pub(super) id_length: u32,
     merges_history: bool,
+    pub(super) inherits_tags: bool,
     pub(super) now: i64,
 }
 
@@ -190,7 +193,6 @@ impl TurnCommit {
             None => self.record.filter_version(),
         }
         .to_owned();
-        let class = FilterKey { name: action.name.clone(), version: filter_version.clone() };
         let scheduled = wire::TaskScheduledEvent {
             name: action.name.clone(),
             version: action.version.clone(),
@@ -212,6 +214,7 @@ impl TurnCommit {
             scheduled: self.now,
             lost_deliveries: 0,
         };
+        let class = WorkClass::of_activity(&task, &self.record.tags);
         plan.push(Event::TaskOpened { item: item.clone(), task: Box::new(task) });
         plan.emit(Effect::ActivityReady { item, class });
     }
@@ -333,9 +336,12 @@ impl TurnCommit {
     fn continue_as_new(
         self,
         plan: &mut Plan<'_>,
-        action: wire::CompleteOrchestrationAction,
+        mut action: wire::CompleteOrchestrationAction,
         carried: Vec<Bytes>,
     ) {
+        if self.inherits_tags && !action.tags.is_empty() {
+            inherit_tags(&mut action.tags, &self.record.tags);
+        }
         let TurnCommit { at, record: mut old, processed, to_self, terminates_self, now, .. } = self;
         plan.release_locks(&at, &mut old);
         let remaining = read::inbox(plan.view, &at, processed);

@@ -6,11 +6,11 @@
 use super::entity::{entity, first_operation};
 use super::inbox::first_event;
 use super::instance::head;
-use crate::engine::effect::{Effect, FilterKey};
 use crate::engine::event::time_of;
 use crate::engine::state::tables::{INBOX, QUEUED_ENTITIES, TASKS};
 use crate::engine::state::{ActionKey, InstanceKey};
 use crate::engine::view::View;
+use crate::engine::{Effect, WorkClass};
 
 /// A work item that waits for a worker: an orchestrator turn, an entity batch or an activity.
 #[derive(Debug)]
@@ -73,11 +73,14 @@ impl OpenWorkScan {
                     let tasks = TASKS.with(()).after(last.as_ref()).limit(left).rows(view);
                     let last = tasks.last().map(|(item, _)| item.clone());
                     let more = tasks.len() == left;
-                    self.found.extend(tasks.into_iter().map(|(item, task)| {
-                        let class = FilterKey { name: task.name, version: task.filter_version };
-                        let effect = Effect::ActivityReady { item, class };
-                        OpenItem { since: task.scheduled, effect }
-                    }));
+                    for tasks in tasks.chunk_by(|a, b| a.0.at == b.0.at) {
+                        let tags = head(view, &tasks[0].0.at).unwrap_or_default().tags;
+                        self.found.extend(tasks.iter().map(|(item, task)| {
+                            let class = WorkClass::of_activity(task, &tags);
+                            let effect = Effect::ActivityReady { item: item.clone(), class };
+                            OpenItem { since: task.scheduled, effect }
+                        }));
+                    }
                     self.progress = ScanProgress::Activities(last);
                     return more;
                 }

@@ -8,15 +8,15 @@ use bytes::Bytes;
 use super::{active, task};
 use crate::engine::command::CompleteActivity;
 use crate::engine::decide::start::hash_seed;
-use crate::engine::{FilterKey, InstanceRecord, View};
+use crate::engine::{InstanceRecord, View, WorkClass};
 
 /// An event that a proposed command will put into the inbox of an orchestration.
 #[derive(Debug)]
 pub struct ExpectedEvent {
     /// The value for [`CompleteActivity::time`].
     pub time: i64,
-    /// Name and version of the orchestration. Workers can filter by them.
-    pub class: FilterKey,
+    /// The class of the turn.
+    pub class: WorkClass,
     pub(super) event: Bytes,
     generation: u64,
     history_events: u32,
@@ -37,7 +37,7 @@ impl ExpectedEvent {
             event: command.event(task(view, &item)?.task_id, time),
             generation: record.generation,
             history_events: record.history_events,
-            class: FilterKey { version: record.filter_version().to_owned(), name: record.name },
+            class: WorkClass::of_turn(&record),
         })
     }
 

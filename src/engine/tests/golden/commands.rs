@@ -75,6 +75,7 @@ pub(crate) fn table() -> Vec<Entry> {
             processed: Some(2),
             id_length: 100,
             merges_history: true,
+            inherits_tags: true,
             ..Default::default()
         }, &[
             "08011a3f 0a25080712026f311880808080802020ac0228808080808040300238959a97ece39fe7cb174003 \
@@ -83,6 +84,8 @@ pub(crate) fn table() -> Vec<Entry> {
              12020801 1a060a0468616c66 22080a060a047370616e 2802 6064",
             "08011a43 0a25080712026f311880808080802020ac0228808080808040300238959a97ece39fe7cb174003 \
              12020801 1a060a0468616c66 22080a060a047370616e 2802 6064 6801",
+            "08011a45 0a25080712026f311880808080802020ac0228808080808040300238959a97ece39fe7cb174003 \
+             12020801 1a060a0468616c66 22080a060a047370616e 2802 6064 6801 7001",
         ]),
         command(Command::FailTurn, FailTurn { turn: turn(), reason: "too large".into(), ..Default::default() }, &[
             "08012232 0a25080712026f311880808080802020ac0228808080808040300238959a97ece39fe7cb174003 \

@@ -1,5 +1,6 @@
 //! Parses the arguments of commands in test scripts.
 
+use std::collections::BTreeMap;
 use std::num::ParseIntError;
 use std::str::FromStr;
 
@@ -77,6 +78,12 @@ pub(crate) fn parse_time(seconds: &str) -> ScriptResult<prost_types::Timestamp> 
     Ok(time::timestamp((seconds.parse::<f64>()? * SECOND as f64) as i64))
 }
 
+/// Parses tags such as `a=1,b=2`. A tag without `=` has its name as its value.
+pub(crate) fn parse_tags(list: &str) -> BTreeMap<String, String> {
+    let tags = list.split(',').map(|tag| tag.split_once('=').unwrap_or((tag, tag)));
+    tags.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+}
+
 /// Parses a list of statuses such as `running.failed`. The prefixes `ignore-` and `terminate-` set the action field
 /// that older SDKs send.
 pub(crate) fn parse_statuses(list: &str) -> wire::OrchestrationIdReusePolicy {
@@ -101,10 +108,11 @@ pub(crate) fn parse_statuses(list: &str) -> wire::OrchestrationIdReusePolicy {
 /// ```
 ///
 /// `carry=event` adds an external event for the next generation. `status=text` sets the custom status. `processed=1`
-/// sets the number of new events that the worker has processed.
+/// sets the number of new events that the worker has processed. `tags="a=1"` sets the tags of the following actions.
+/// `inherit=no` commits the turn as in a cluster with an older node.
 pub(crate) fn parse_response(values: &[(String, String)]) -> ScriptResult<CompleteTurn> {
-    let mut response = CompleteTurn::default();
-    let mut carried = Vec::new();
+    let mut response = CompleteTurn { inherits_tags: true, ..Default::default() };
+    let (mut carried, mut tags) = (Vec::new(), BTreeMap::new());
     for (kind, value) in values {
         let mut parts = value.split('/').map(str::to_owned);
         let mut next = || parts.next();
@@ -116,6 +124,14 @@ pub(crate) fn parse_response(values: &[(String, String)]) -> ScriptResult<Comple
             "carry" => {
                 let raised = wire::EventRaisedEvent { name: value.clone(), input: None };
                 carried.push(event::history(-1, 0, EventType::EventRaised(raised)));
+                continue;
+            }
+            "tags" => {
+                tags = parse_tags(value);
+                continue;
+            }
+            "inherit" => {
+                response.inherits_tags = value != "no";
                 continue;
             }
             "processed" => {
@@ -130,6 +146,7 @@ pub(crate) fn parse_response(values: &[(String, String)]) -> ScriptResult<Comple
             "task" => Action::ScheduleTask(wire::ScheduleTaskAction {
                 name: next().ok_or("no name")?,
                 input: next().map(Into::into),
+                tags: tags.clone(),
                 ..Default::default()
             }),
             "timer" => Action::CreateTimer(wire::CreateTimerAction {
@@ -147,6 +164,7 @@ pub(crate) fn parse_response(values: &[(String, String)]) -> ScriptResult<Comple
             }),
             "continue-as-new" => Action::CompleteOrchestration(wire::CompleteOrchestrationAction {
                 carryover_events: std::mem::take(&mut carried),
+                tags: tags.clone(),
                 ..end(OrchestrationStatus::ContinuedAsNew, next())
             }),
             "child" => Action::CreateSubOrchestration(wire::CreateSubOrchestrationAction {
@@ -154,6 +172,7 @@ pub(crate) fn parse_response(values: &[(String, String)]) -> ScriptResult<Comple
                 instance_id: next().unwrap_or_default(),
                 input: next().map(Into::into),
                 version: next().map(Into::into),
+                tags: tags.clone(),
                 ..Default::default()
             }),
             "send" => Action::SendEvent(wire::SendEventAction {

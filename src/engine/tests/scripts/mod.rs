@@ -28,7 +28,7 @@ use bytes::Bytes;
 use durahub_proto::wire;
 use goldenscript::Context;
 
-use self::arguments::{Arguments, parse_response, parse_statuses};
+use self::arguments::{Arguments, parse_response, parse_statuses, parse_tags};
 use self::show::{is_for_counting, show_brief, show_effect, show_event, show_state};
 use super::builders::{key, raise_event, resume, rewind, start, suspend, terminate};
 use super::index_checks::check_index;
@@ -92,7 +92,7 @@ impl goldenscript::Runner for ScriptPartition {
                     orchestration_id_reuse_policy: args
                         .value("reuse")
                         .map(|it| parse_statuses(&it)),
-                    tags: args.value("tag").map(|tag| (tag.clone(), tag)).into_iter().collect(),
+                    tags: args.value("tag").as_deref().map(parse_tags).unwrap_or_default(),
                     ..Default::default()
                 };
                 Ok(self.propose(start(request)))

@@ -14,7 +14,7 @@ use crate::engine::state::{
 };
 use crate::engine::tests::builders::decode_event;
 use crate::engine::tests::partition::Rows;
-use crate::engine::{Effect, Event, read, time};
+use crate::engine::{Effect, Event, WorkClass, read, time};
 
 fn status_name(status: OrchestrationStatus) -> &'static str {
     status.as_str_name().trim_start_matches("ORCHESTRATION_STATUS_")
@@ -247,13 +247,25 @@ fn show_message(message: &MessageRecord) -> String {
     format!("to {}: {body}", message.instance)
 }
 
+/// Formats the name of a work item. Adds its priority and its fairness key unless both have their defaults.
+fn show_class(class: &WorkClass) -> String {
+    let WorkClass { name, version, priority, fairness_key } = class;
+    match *class == WorkClass::new(name, version) {
+        true => name.clone(),
+        false => format!(
+            "{name}, priority {priority}, key {}",
+            fairness_key.as_deref().unwrap_or("none")
+        ),
+    }
+}
+
 pub(crate) fn show_effect(effect: &Effect) -> String {
     match effect {
         Effect::TurnReady { at, class, .. } => {
-            format!("turn ready: {} {}", at.instance, class.name)
+            format!("turn ready: {} {}", at.instance, show_class(class))
         }
         Effect::ActivityReady { item, class } => {
-            format!("activity ready: {}/{} {}", item.at.instance, item.number, class.name)
+            format!("activity ready: {}/{} {}", item.at.instance, item.number, show_class(class))
         }
         Effect::EntityReady { at, class } => {
             format!("entity ready: {} {}", at.instance, class.name)
