@@ -12,6 +12,7 @@
 
 mod codec;
 mod instance;
+mod limit;
 mod text;
 
 /// The protocol of the Durable Task SDKs, with the service `TaskHubSidecarService`.

@@ -38,6 +38,8 @@ pub(crate) fn admission_class(command: &Command) -> AdmissionClass {
         | Command::ClearHub(_)
         | Command::ForgetHub(_)
         | Command::SetRetention(_)
+        | Command::SetLimit(_)
+        | Command::UpdatePermits(_)
         | Command::CompleteTurn(_)
         | Command::FailTurn(_)
         | Command::CompleteActivity(_)

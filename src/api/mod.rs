@@ -17,6 +17,7 @@
 //! - [`entities`]: signals, reads, lists and deletes entities;
 //! - [`entity_locks`]: lists locked entities;
 //! - [`hubs`]: creates, deletes and lists task hubs, sets their retention times, and counts their work items;
+//! - [`limits`]: shows and changes the limits of a task hub;
 //! - [`workers`]: opens worker streams and accepts results of work items;
 //! - [`worker_list`]: lists the connected workers, and work that none of them accepts;
 //! - [`waiting_reasons`]: explains what an orchestration waits for;
@@ -37,6 +38,7 @@ mod history;
 mod hubs;
 pub(crate) mod instances;
 mod job_runner;
+mod limits;
 pub(crate) mod list;
 pub(crate) mod model;
 mod pages;
@@ -162,6 +164,16 @@ impl Api {
             "{log_message}"
         );
         Ok(())
+    }
+
+    /// Fails if a node of the cluster does not know the commands of a feature yet.
+    fn check_upgraded(&self, command_set: u32, feature: &str) -> Result<(), Status> {
+        match self.0.metadata.all_nodes_know(command_set) {
+            true => Ok(()),
+            false => Err(Status::failed_precondition(format!(
+                "{feature} need a newer version on all nodes; finish the upgrade first"
+            ))),
+        }
     }
 
     fn limits(&self) -> MessageLimits {

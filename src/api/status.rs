@@ -24,6 +24,8 @@ pub(crate) fn from_rejection(rejection: Rejection) -> Status {
         Rejection::NotFailed { .. }
         | Rejection::NotEnded { .. }
         | Rejection::LocksLost { .. }
+        | Rejection::TooManyLimits
+        | Rejection::StalePermitOwner
         | Rejection::TooManyJobs { .. } => Status::failed_precondition(text),
         // Only results from workers cause these rejections. No caller receives this status, because the server answers
         // a stale result with OK (R3.55).

@@ -309,7 +309,7 @@ impl WorkStates<'_> {
     /// Explains what the work item at `index` in `self.states.items` waits for. `what` names the item in the text, for
     /// example "activity SendMail". `since` is the item's creation time.
     fn reason(&self, index: usize, what: &str, name: &str, since: i64) -> WaitingReason {
-        let state = self.states.items.get(index).copied().unwrap_or_default();
+        let state = self.states.items.get(index).cloned().unwrap_or_default();
         let mut reason = WaitingReason {
             kind: WaitingFor::Worker.into(),
             name: name.to_owned(),
@@ -337,6 +337,16 @@ impl WorkStates<'_> {
                 }
                 None => reason.text = format!("A worker has been executing {what}{time}."),
             }
+            return reason;
+        }
+        if !state.limits.is_empty() {
+            reason.kind = WaitingFor::Limit.into();
+            reason.text = format!(
+                "{what} has waited for a limit{} ({}).",
+                for_time(state.since),
+                state.limits
+            );
+            reason.text[..1].make_ascii_uppercase();
             return reason;
         }
         let problem = match state {

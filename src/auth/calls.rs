@@ -193,6 +193,8 @@ const SERVED: &[CallRule] = &[
     // role.
     call("/durahub.v1.TaskHubService/ListTaskHubs", Requirement::Identity),
     action("/durahub.v1.TaskHubService/SetRetention", Requirement::Administer),
+    call("/durahub.v1.TaskHubService/ListLimits", Requirement::Read),
+    action("/durahub.v1.TaskHubService/SetLimit", Requirement::Administer),
     call("/durahub.v1.InstanceService/ListInstances", Requirement::Read),
     call("/durahub.v1.InstanceService/GetWaitingReasons", Requirement::Read),
     call("/durahub.v1.InstanceService/ListWorkers", Requirement::Read),

@@ -1,4 +1,4 @@
-//! `durahub hub`: creates, lists and deletes task hubs, and sets how long they keep ended instances.
+//! `durahub hub`: creates, lists and deletes task hubs, and sets their retention times and their limits.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::connect::{Output, ServerArgs};
 use super::failure::{EXIT_CODES, Failure, Reason};
-use super::output;
+use super::{limit, output};
 
 /// Arguments of `durahub hub`.
 #[derive(Args, Debug)]
@@ -58,6 +58,12 @@ enum HubCommand {
         #[arg(long, value_name = "TIME", value_parser = parse_retention)]
         terminated: Option<own::KeepFor>,
     },
+    /// Show the limits of a task hub, or change one.
+    ///
+    /// A limit says how many activities, orchestrations or entities with a name may run at the same time, and how many
+    /// may start per second, in the whole cluster. Other work continues. If several limits apply, the work waits for all
+    /// of them. A new limit counts only work that starts afterwards. Flags that you omit keep their values.
+    Limit(limit::LimitArgs),
     /// Delete a task hub and all its data.
     Delete {
         /// Name of the task hub.
@@ -95,6 +101,7 @@ pub(super) async fn run(args: HubArgs) -> anyhow::Result<()> {
             };
             print_done(args.server.output, &name, result)
         }
+        HubCommand::Limit(limit) => limit::run(&args.server, limit).await,
         HubCommand::List => {
             let hubs = list_hubs(&args.server).await?;
             print_hubs(args.server.output, &hubs)

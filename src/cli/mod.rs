@@ -25,6 +25,7 @@ mod failure;
 mod health;
 mod hub;
 mod instance;
+mod limit;
 pub(crate) mod output;
 mod scale_in;
 mod worker;
@@ -90,7 +91,7 @@ enum Command {
     Health(health::HealthArgs),
     /// Show a cluster, add and remove nodes, and move leaders.
     Cluster(cluster::ClusterArgs),
-    /// Create, list and delete task hubs, and set their retention.
+    /// Create, list and delete task hubs, and set retention and limits.
     Hub(hub::HubArgs),
     /// Start, show and control orchestration instances.
     Instance(instance::InstanceArgs),

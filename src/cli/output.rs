@@ -188,6 +188,7 @@ pub(crate) fn waiting_json(reason: &WaitingReason) -> Value {
         WaitingFor::Child => "child",
         WaitingFor::Timer => "timer",
         WaitingFor::Event => "event",
+        WaitingFor::Limit => "limit",
     };
     let mut json = json!({ "kind": kind, "text": reason.text });
     let texts =

@@ -11,6 +11,7 @@ use tokio::sync::watch;
 
 use super::hub_metrics::{HubMetrics, seconds};
 use super::leader_terms::LeaderTerms;
+use super::limits::{LimitedWork, Limiter};
 use super::queue::{Assignment, HubQueue, LeaseEnd, WorkKey, WorkKind};
 use super::streams::StreamTarget;
 use super::streams::worker_stream::{DispatchedItem, ItemSource};
@@ -20,13 +21,21 @@ use super::work_item::{ItemOptions, TooLargeItem, read_work_item};
 use super::work_queues::WorkQueues;
 use crate::clock::Clock;
 use crate::engine::read::{ExpectedEvent, TurnEvents};
-use crate::engine::state::entity_name;
+use crate::engine::state::{entity_name, is_terminal};
 use crate::engine::{ActionKey, Effect, InstanceKey, WorkClass, read};
 use crate::partition::Partitions;
 use crate::partition::state_machine::EngineView;
 use crate::partition::watch::InstanceWatchers;
 use crate::policy::PolicyHandle;
 use crate::telemetry::spans::{ItemOutcome, SpanRecorder};
+
+/// The dispatcher pauses for [`HOLD_BACK_PAUSE`] nanoseconds after it has moved this many items to limit queues. A new limit
+/// can apply to a million waiting items, and other tasks need the thread too.
+const HOLD_BACK_BATCH: usize = 128;
+const HOLD_BACK_PAUSE: i64 = 1_000_000;
+
+/// The reason why an item was not sent: it has no permit.
+pub(super) struct WaitsForLimit;
 
 /// Sends the work items of the partitions that this node leads.
 pub(crate) struct Dispatcher {
@@ -40,6 +49,7 @@ pub(crate) struct Dispatcher {
     pub(crate) partitions: Partitions,
     pub(crate) queues: Arc<WorkQueues>,
     pub(crate) terms: LeaderTerms,
+    pub(crate) limiter: Limiter,
     pub(crate) metrics: Arc<HubMetrics>,
     /// Records tracing spans of work items if a collector is configured.
     pub(super) spans: SpanRecorder,
@@ -59,7 +69,7 @@ impl Dispatcher {
     }
 
     pub(super) fn is_paused(&self) -> bool {
-        self.paused.load(Ordering::Acquire) || *self.halted.borrow()
+        self.paused.load(Ordering::Acquire) || *self.halted.borrow() || self.limiter.is_loading()
     }
 
     /// Stops or resumes the dispatch of work items and the firing of timers, for all partitions that this node leads.
@@ -125,11 +135,20 @@ impl Dispatcher {
                 if status == wire::OrchestrationStatus::Terminated {
                     self.remove_ended_turn(&at);
                 }
+                if is_terminal(status) || status == wire::OrchestrationStatus::Pending {
+                    self.check_instance_permit(&at);
+                }
                 self.watchers.notify_changed(&at, status);
             }
-            Effect::InstanceGone { at } => self.watchers.notify_deleted(&at),
+            Effect::InstanceGone { at } => {
+                self.check_instance_permit(&at);
+                self.watchers.notify_deleted(&at);
+            }
+            Effect::LimitsChanged => self.limiter.limits_changed.notify_one(),
+            Effect::PermitsChanged => self.limiter.wake_keepers(),
             Effect::HubGone { hub } => {
                 self.queues.delete_hub(hub);
+                self.free_hub_permits(hub);
                 self.metrics.forget(hub);
             }
             Effect::InstanceStarted { hub } => self.metrics.for_hub(hub).started.increment(1),
@@ -168,23 +187,30 @@ impl Dispatcher {
     /// Sends ready items of a task hub until no worker can accept another one. Then the function reports to the
     /// gateways how much credit this node needs or returns. Credit is the right to send items to a worker.
     pub(crate) fn dispatch_ready(self: &Arc<Self>, hub: u32) {
+        let mut held_back = 0;
         loop {
             let paused = self.is_paused();
-            if !paused {
+            if !paused && held_back < HOLD_BACK_BATCH {
                 let (id, now) = (self.queues.next_id(), self.clock.now());
                 if let Some(assignment) = self.queues.with_hub(hub, |hub| hub.assign(now, id)) {
-                    self.send_item(hub, assignment, None);
+                    held_back += usize::from(self.send_item(hub, assignment, None).is_err());
                     continue;
                 }
             }
-            let is_settled = self.queues.with_hub(hub, |tables| {
+            let (is_settled, ended) = self.queues.with_hub(hub, |tables| {
+                let ended = std::mem::take(&mut tables.ended_permit_leases);
+                if held_back == HOLD_BACK_BATCH {
+                    tables.resume_at.get_or_insert_with(|| self.clock.now() + HOLD_BACK_PAUSE);
+                    return (true, ended);
+                }
                 let notices = tables.credit_notices(!paused);
                 if !notices.is_empty() {
                     let mut registry = self.queues.stream_registry.lock();
                     notices.iter().for_each(|notice| registry.apply_notice(*notice, tables));
                 }
-                notices.is_empty()
+                (notices.is_empty(), ended)
             });
+            ended.into_iter().for_each(|(key, end)| self.end_permit_lease(hub, key, end));
             // Repeat if credit notices were sent, because the local gateway may have granted new credit in response.
             // Also repeat if the dispatcher was paused or resumed in the meantime.
             if is_settled && paused == self.is_paused() {
@@ -193,16 +219,18 @@ impl Dispatcher {
         }
     }
 
+    /// Sends an assigned item, or ends its lease.
     pub(super) fn send_item(
         self: &Arc<Self>,
         hub: u32,
         to: Assignment,
         expected: Option<&ExpectedEvent>,
-    ) {
+    ) -> Result<(), WaitsForLimit> {
         let Assignment { key, stream, lease, .. } = &to;
         let partition = self.partitions.of(hub, key.instance());
         if self.terms.is_transferring(partition) {
-            return self.end_lease(hub, &to, LeaseEnd::Deferred);
+            self.end_lease(hub, &to, LeaseEnd::Deferred);
+            return Ok(());
         }
         let now = self.clock.now();
         let options = ItemOptions {
@@ -215,8 +243,16 @@ impl Dispatcher {
                 (None, None) => TurnEvents::Inbox,
             },
         };
-        match partition.read_stale(|rows| read_work_item(rows, hub, key, options)) {
+        let limits = self.limiter.limits_of(hub);
+        let (item, limited) = partition.read_stale(|rows| {
+            let limited = limits.and_then(|it| LimitedWork::read(&EngineView(rows), hub, key, &it));
+            (read_work_item(rows, hub, key, options), limited)
+        });
+        match item {
             Some(Ok((work, request))) => {
+                if limited.is_some_and(|limited| !self.use_permit(&to, limited)) {
+                    return Err(WaitsForLimit);
+                }
                 let (run, lease) = (self.queues.run(), *lease);
                 let token = CompletionToken { run, lease, work: Some(work) };
                 let item = Box::new(wire::WorkItem {
@@ -289,6 +325,7 @@ impl Dispatcher {
                 });
             }
         }
+        Ok(())
     }
 
     /// Ends the lease of an item that was not sent.

@@ -52,6 +52,7 @@ struct FinishedMeter {
 /// Metric handles for one kind of work.
 pub(crate) struct KindMeter {
     ready: Gauge,
+    limited: Gauge,
     oldest: Gauge,
     leases: Gauge,
     /// Work items that were sent to a worker.
@@ -81,6 +82,7 @@ impl HubMeter {
         };
         let of_kind = |kind: &'static str| KindMeter {
             ready: gauge!(names::READY_ITEMS, "hub" => hub.clone(), "kind" => kind),
+            limited: gauge!(names::LIMITED_ITEMS, "hub" => hub.clone(), "kind" => kind),
             oldest: gauge!(names::OLDEST_READY, "hub" => hub.clone(), "kind" => kind),
             leases: gauge!(names::LEASES, "hub" => hub.clone(), "kind" => kind),
             sent: counter!(names::WORK_ITEMS_SENT, "hub" => hub.clone(), "kind" => kind),
@@ -121,6 +123,7 @@ impl HubMeter {
         for (kind, meter) in self.kinds.iter().enumerate() {
             let (ready, leased) = load.items[kind];
             meter.ready.set(ready as f64);
+            meter.limited.set(load.limited[kind] as f64);
             meter.leases.set(leased as f64);
             let waiting = load.oldest[kind].map_or(0, |since| now.saturating_sub(since));
             meter.oldest.set(seconds(waiting));

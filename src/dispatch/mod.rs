@@ -33,6 +33,7 @@
 //! - [`work_queues`]: the queues of all task hubs, and the table of worker streams;
 //! - [`leader_terms`]: the term and the leader transfer of each partition;
 //! - [`speculation`]: turns that run while the result of an activity is being committed;
+//! - [`limits`]: the limits of task hubs for concurrent work and for rates;
 //! - [`delivery_limit`]: activities that repeatedly crash their worker;
 //! - [`leader_request`], [`leader_service`]: requests to the leader; requests and channels of other nodes;
 //! - [`worker_sdk`]: special treatment of the Java SDK and the Go SDK;
@@ -55,6 +56,7 @@ mod leader_request;
 pub(crate) mod leader_service;
 pub(crate) mod leader_terms;
 pub(crate) mod lease_transfer;
+pub(crate) mod limits;
 pub(crate) mod queue;
 mod speculation;
 pub(crate) mod streams;
@@ -157,6 +159,7 @@ impl Dispatch {
             queues: queues.clone(),
             terms: LeaderTerms::new(partitions.all().len()),
             metrics: metrics.clone(),
+            limiter: Default::default(),
             spans,
             watchers: watchers.clone(),
             paused: AtomicBool::new(false),

@@ -104,13 +104,15 @@ impl WorkQueues {
     pub(crate) fn loads(&self) -> Vec<(u32, HubLoad)> {
         let load = |queue: &HubQueue| HubLoad {
             items: WorkKind::ALL.map(|kind| queue.counts(kind)),
+            limited: WorkKind::ALL.map(|kind| queue.count_limited(kind)),
             oldest: WorkKind::ALL.map(|kind| queue.oldest(kind)),
             streams: queue.streams.local(),
         };
         self.hubs.lock().iter().map(|(hub, queue)| (*hub, load(queue))).collect()
     }
 
-    /// Counts the waiting and leased work items of a task hub.
+    /// Counts the waiting and leased work items of a task hub. Omits the items that wait for a limit, because more workers
+    /// would not help them.
     pub(crate) fn count_items(&self, hub: u32) -> HubBacklog {
         let hubs = self.hubs.lock();
         let Some(queue) = hubs.get(&hub) else { return HubBacklog::default() };
@@ -136,6 +138,8 @@ impl WorkQueues {
 pub(crate) struct HubLoad {
     /// For each kind of work: how many items wait for a worker, and how many are leased.
     pub(crate) items: [(usize, usize); WorkKind::COUNT],
+    /// For each kind of work: how many items wait for a limit.
+    pub(crate) limited: [usize; WorkKind::COUNT],
     /// For each kind of work: time at which the oldest ready item became ready, in nanoseconds since the Unix epoch.
     pub(crate) oldest: [Option<i64>; WorkKind::COUNT],
     /// How many worker streams are open at the gateway of this node.
@@ -145,7 +149,9 @@ pub(crate) struct HubLoad {
 impl HubLoad {
     /// Whether there are waiting items, leased items or worker streams.
     pub(crate) fn has_any(&self) -> bool {
-        self.streams > 0 || self.items != HubLoad::default().items
+        self.streams > 0
+            || self.items != HubLoad::default().items
+            || self.limited != [0; WorkKind::COUNT]
     }
 
     /// Adds the work items and worker streams of another task hub.
@@ -155,6 +161,7 @@ impl HubLoad {
             let (waiting, leased) = other.items[kind];
             self.items[kind].0 += waiting;
             self.items[kind].1 += leased;
+            self.limited[kind] += other.limited[kind];
             self.oldest[kind] = self.oldest[kind].into_iter().chain(other.oldest[kind]).min();
         }
     }

@@ -124,7 +124,7 @@ impl LeaderService {
         let queues = &self.dispatcher.queues;
         queues.with_hub(hub, |tables| {
             let registry = queues.stream_registry.lock();
-            let state = |key| {
+            let state = |key: &WorkKey| {
                 let Some(status) = tables.item_status(key) else { return ItemState::default() };
                 let phase = match status.leased_to {
                     Some(_) => ItemPhase::Leased,
@@ -139,6 +139,10 @@ impl LeaderService {
                     run,
                     stream,
                     abandoned: status.abandoned,
+                    limits: status
+                        .limited_name
+                        .map(|name| self.dispatcher.limiter.describe(hub, key.kind(), &name))
+                        .unwrap_or_default(),
                 }
             };
             ItemStates {

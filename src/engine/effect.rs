@@ -72,6 +72,10 @@ pub enum Effect {
     RetentionSet,
     /// A job was created, or its state has changed. Only the metadata group emits this effect.
     JobChanged,
+    /// The limits of a task hub have changed. Only the metadata group emits this effect.
+    LimitsChanged,
+    /// Permits were released or acquired. Only the metadata group emits this effect.
+    PermitsChanged,
     /// The partition has tombstoned rows for the sweeper to delete.
     SweepDue,
     /// A task hub was deleted. This partition rejects new instances of the hub.

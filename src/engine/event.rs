@@ -11,9 +11,10 @@ use prost::Message as _;
 use prost::encoding::{DecodeContext, decode_key, skip_field};
 
 use super::state::{
-    ActionKey, ChildRecord, CountCursor, DeletedHubRecord, EntityRecord, HubRecord, InstanceKey,
-    InstanceRecord, JobProgress, JobRecord, LockOwner, MessageRecord, Position, QueuePosition,
-    QueuedRequest, TaskRecord, TimerRecord, Tombstone,
+    ActionKey, ChildRecord, CountCursor, CounterKey, DeletedHubRecord, EntityRecord, HubRecord,
+    InstanceKey, InstanceRecord, JobProgress, JobRecord, LimitCounter, LockOwner, MessageRecord,
+    PermitRecord, Position, QueuePosition, QueuedRequest, TaskRecord, TimerRecord, Tombstone,
+    WorkLimits,
 };
 use super::time::{nanos, timestamp};
 
@@ -246,7 +247,44 @@ pub enum Event {
         /// Progress after the change.
         progress: JobProgress,
     },
-    /// Rows were deleted: rows of a deleted task hub, expired request ids, or old jobs.
+    /// The limits of a task hub have changed.
+    LimitsWritten {
+        /// Number of the task hub.
+        hub: u32,
+        /// All limits after the change.
+        limits: WorkLimits,
+    },
+    /// A leader has taken over the permits of its partition.
+    PermitsTakenOver {
+        /// Number of the partition.
+        partition: u32,
+        /// Fencing token of the leader.
+        owner: u64,
+    },
+    /// Work of a partition has got a permit.
+    PermitGranted {
+        /// Number of the partition.
+        partition: u32,
+        /// The permit.
+        permit: PermitRecord,
+    },
+    /// A counter of a limit was written.
+    CounterWritten {
+        /// Number of the task hub.
+        hub: u32,
+        /// Key of the counter.
+        key: CounterKey,
+        /// The counter after the change.
+        counter: LimitCounter,
+    },
+    /// The search for unused counters has advanced.
+    CountersSwept {
+        /// Keys of the deleted counters.
+        keys: Vec<Vec<u8>>,
+        /// Key at which the search continues. Empty for the beginning.
+        cursor: Vec<u8>,
+    },
+    /// Rows were deleted: rows of a deleted task hub, expired request ids, old jobs, or released permits.
     RowsDeleted {
         /// Keys of the deleted rows.
         keys: Vec<Vec<u8>>,

@@ -26,6 +26,11 @@ pub enum Reply {
         /// Number of the job.
         number: u32,
     },
+    /// Permits were acquired.
+    Permits {
+        /// For each request: how many of its first items have got a permit.
+        granted: Vec<u32>,
+    },
     /// Instances were purged.
     Purged {
         /// Number of purged instances.
@@ -135,6 +140,14 @@ pub enum Rejection {
         /// Number of the oldest job.
         oldest: u32,
     },
+    /// The task hub has reached its number of limits.
+    #[error(
+        "the task hub has 100 limits, the maximum; lift one, or combine several with a pattern"
+    )]
+    TooManyLimits,
+    /// Another leader has taken over the permits of the partition.
+    #[error("another leader owns the permits of the partition")]
+    StalePermitOwner,
     /// The activity already has a result, or its generation no longer exists.
     #[error("task is not open")]
     TaskNotOpen,
@@ -170,6 +183,8 @@ struct ResultRecord {
     instances: Vec<String>,
     #[prost(bool, tag = "42")]
     done: bool,
+    #[prost(uint32, repeated, tag = "90")]
+    counts: Vec<u32>,
 }
 
 /// Declares the encoding of each result: the number of its `kind`, and the fields of [`ResultRecord`] that contain its
@@ -210,6 +225,7 @@ results! {
     42 => Ok Reply::Progress { done: done };
     62 => Ok Reply::BatchFailed {};
     80 => Ok Reply::Job { number: count };
+    90 => Ok Reply::Permits { granted: counts };
     3 => Err Rejection::UnknownCommand {};
     4 => Err Rejection::NotFound { instance: instance };
     5 => Err Rejection::AlreadyExists { instance: instance };
@@ -224,6 +240,8 @@ results! {
     61 => Err Rejection::LocksLost { instance: instance };
     63 => Err Rejection::QueueFull { instance: instance, limit: limit };
     81 => Err Rejection::TooManyJobs { oldest: count };
+    91 => Err Rejection::TooManyLimits {};
+    92 => Err Rejection::StalePermitOwner {};
 }
 
 #[cfg(test)]

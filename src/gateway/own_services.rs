@@ -38,6 +38,18 @@ impl TaskHubService for OwnServices {
         let name = hub_name(request.metadata())?.to_owned();
         self.0.set_retention(&name, request.into_inner()).await.map(Response::new)
     }
+
+    async fn list_limits(
+        &self,
+        request: Request<own::ListLimitsRequest>,
+    ) -> RpcResult<own::ListLimitsResponse> {
+        self.0.list_limits(hub_name(request.metadata())?).await.map(Response::new)
+    }
+
+    async fn set_limit(&self, request: Request<own::Limit>) -> RpcResult<own::ListLimitsResponse> {
+        let name = hub_name(request.metadata())?.to_owned();
+        self.0.set_limit(&name, request.into_inner()).await.map(Response::new)
+    }
 }
 
 #[tonic::async_trait]

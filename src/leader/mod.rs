@@ -7,6 +7,7 @@
 //! - runs the [`outbox`] delivery, which sends messages to other instances;
 //! - runs the [`sweeper`], which deletes the rows of purged instances;
 //! - starts the stored counts of orchestrations ([`counting`]);
+//! - acquires and releases the permits of limits ([`keeper`]);
 //! - ends terminated orchestrations that no worker ends ([`termination`]).
 //!
 //! A new leader finds all open work in the rows of the partition. Afterwards, the engine reports new work with effects,
@@ -38,6 +39,7 @@ use crate::dispatch::Dispatch;
 use crate::dispatch::dispatcher::Dispatcher;
 use crate::dispatch::hub_metrics::seconds;
 use crate::dispatch::lease_transfer::LeaseTransfer;
+use crate::dispatch::limits::keeper;
 use crate::engine::command::FireTimers;
 use crate::engine::read::{self, OpenItem, OpenWorkScan};
 use crate::engine::{Command, Effect};
@@ -83,11 +85,13 @@ impl EffectRouter {
         let mut effects = self.effects.into_iter();
         if let Some(mut metadata_effects) = effects.next() {
             let dispatcher = dispatch.dispatcher.clone();
-            // The metadata group emits effects on every node, but only for deleted task hubs, retention times and
-            // jobs.
+            // The metadata group emits effects on every node, but only for deleted task hubs, retention times, jobs
+            // and limits.
             tasks.spawn(async move {
                 while let Some(effects) = metadata_effects.recv().await {
-                    self.metadata_changes.send_replace(());
+                    if effects.iter().any(|effect| *effect != Effect::PermitsChanged) {
+                        self.metadata_changes.send_replace(());
+                    }
                     for effect in effects {
                         dispatcher.handle_effect(effect, 0);
                     }
@@ -133,6 +137,7 @@ pub(crate) struct PartitionLeader {
     outbox_delivery: Option<LeaderTask>,
     sweeper: Option<LeaderTask>,
     counting: Option<LeaderTask>,
+    permit_keeper: Option<LeaderTask>,
     /// The task that ends terminated orchestrations, and the channel to it.
     terminations: Option<(mpsc::UnboundedSender<termination::Terminated>, JoinSet<()>)>,
     /// The in-flight command that fires timers. `Fuse::terminated()` if there is none.
@@ -150,6 +155,7 @@ impl PartitionLeader {
             outbox_delivery: None,
             sweeper: None,
             counting: None,
+            permit_keeper: None,
             terminations: None,
             timer_command: Fuse::terminated(),
         }
@@ -255,6 +261,7 @@ impl PartitionLeader {
             // Look for terminations before `install_leases` removes the leased turns from `open`. Their workers may
             // never answer.
             open.iter().for_each(|open| termination::watch(&sender, &open.effect));
+            let permits = self.dispatcher.limiter.begin_term(&self.partition);
             let open = self.lease_transfer.install_leases(&self.partition, leases, open);
             #[cfg(feature = "testing")]
             let open = if durahub_cluster::testing::Mistake::ForgetOpenWork.is_on() {
@@ -268,6 +275,8 @@ impl PartitionLeader {
             self.refresh_next_timer();
             let (partition, partitions) = (&self.partition, &self.dispatcher.partitions);
             self.counting = Some(LeaderTask::start(|_| counting::run(partition.clone())));
+            let keeper = keeper::run(self.dispatcher.clone(), partition.clone(), permits);
+            self.permit_keeper = Some(LeaderTask::start(|_| keeper));
             self.sweeper = Some(LeaderTask::start(|wake| sweeper::run(partition.clone(), wake)));
             self.outbox_delivery = Some(LeaderTask::start(|wake| {
                 outbox::run(partitions.clone(), partition.clone(), wake)
@@ -312,6 +321,8 @@ impl PartitionLeader {
         self.outbox_delivery = None;
         self.sweeper = None;
         self.counting = None;
+        self.permit_keeper = None;
+        self.dispatcher.limiter.end_term(&self.partition);
         self.terminations = None;
         let Dispatcher { partitions, queues, clock, .. } = &*self.dispatcher;
         for hub in queues.hub_ids() {

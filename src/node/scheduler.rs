@@ -62,7 +62,9 @@ impl Scheduler {
         spans.set_hub_name_lookup(find_hub_name);
 
         let changes = effect_router.metadata_changes();
+        let limits = dispatch.dispatcher.clone().follow_limits(metadata.clone());
         let mut tasks = effect_router.run(&dispatch);
+        tasks.spawn(limits);
         dispatch.connect(&mut tasks);
         node.set_application(dispatch.application_handler());
         tasks.spawn(hub_deletion::run(metadata.clone(), partitions.clone(), changes.clone()));

@@ -71,6 +71,8 @@ table! {
         "Ended instances that retention removed from partitions that this node leads.";
     READY_ITEMS = "durahub_ready_items", Gauge, ["hub", "kind"],
         "Work items that wait for a worker in partitions that this node leads. A turn is work of an orchestrator.";
+    LIMITED_ITEMS = "durahub_limited_items", Gauge, ["hub", "kind"],
+        "Work items that wait for a limit of their task hub in partitions that this node leads.";
     OLDEST_READY = "durahub_oldest_ready_item_seconds", Gauge, ["hub", "kind"],
         "Waiting time of the oldest work item that waits for a worker, or 0 if none waits.";
     LEASES = "durahub_leases", Gauge, ["hub", "kind"],

@@ -140,6 +140,7 @@ impl HubQueue {
             delivery_number: 0,
             original: None,
             exported: false,
+            has_permit: false,
             work: None,
             requeue: false,
             completing: false,

@@ -50,10 +50,8 @@ impl HubQueue {
     pub(crate) fn restore_expired_lease(&mut self, key: &WorkKey) -> Option<LeaseId> {
         let Some(ItemState::Ready(item)) = self.items.get(key) else { return None };
         let id = item.retry_history.as_ref()?.expired_lease?;
-        self.queues[key.kind() as usize].remove(&item.ready_key, item.age);
-        if let Some(ItemState::Ready(item)) = self.items.remove(key) {
-            self.add_lease(key.clone(), item, NO_STREAM, id, 0);
-        }
+        let item = self.take_ready(key)?;
+        self.add_lease(key.clone(), item, NO_STREAM, id, 0);
         Some(id)
     }
 

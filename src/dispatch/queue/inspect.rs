@@ -8,7 +8,7 @@ use super::{HubQueue, LeaseId, StreamId, WorkKey, WorkKind};
 use crate::engine::WorkClass;
 
 /// State of a work item.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ItemStatus {
     /// The worker stream that has the item. `None` if the item waits for a worker.
     pub(crate) leased_to: Option<StreamId>,
@@ -19,6 +19,8 @@ pub(crate) struct ItemStatus {
     pub(crate) accepting: usize,
     /// How often workers have abandoned the item.
     pub(crate) abandoned: u32,
+    /// The name of the item in lower case, if the item waits for a limit.
+    pub(crate) limited_name: Option<String>,
 }
 
 /// Waiting work items of one kind with the same name and version.
@@ -46,6 +48,11 @@ impl HubQueue {
             since,
             accepting: self.streams.all().filter(accepts).count(),
             abandoned: item.retry_history.as_ref().map_or(0, |past| past.abandoned),
+            limited_name: item
+                .ready_key
+                .limit_queue
+                .as_ref()
+                .map(|_| item.ready_key.class.name.clone()),
         })
     }
 

@@ -69,6 +69,8 @@ pub(crate) struct Lease {
     pub(crate) original: Option<(u64, LeaseId)>,
     /// Whether the next leader has received this lease.
     pub(crate) exported: bool,
+    /// Whether the end of this lease frees a permit.
+    pub(crate) has_permit: bool,
     /// The work that the worker has received. `None` until the message is built.
     pub(crate) work: Option<LeasedWork>,
     /// Whether new work for the item has arrived during the lease.

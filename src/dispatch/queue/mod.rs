@@ -36,6 +36,7 @@
 //! - [`completion`]: completions of workers; [`completion_parts`]: completions that arrive in several parts;
 //! - [`credit`]: credit that this leader requests from gateways and returns to them;
 //! - [`lease_transfer`]: leases that move to the next leader;
+//! - [`limited`]: items that wait for a limit of the task hub;
 //! - [`inspect`]: descriptions of work items for operators.
 
 mod assign;
@@ -47,6 +48,7 @@ mod inspect;
 mod item;
 mod lease;
 pub(crate) mod lease_transfer;
+mod limited;
 pub(crate) mod ready;
 mod stream;
 
@@ -61,6 +63,7 @@ pub use self::item::WorkKind;
 pub use self::lease::LeaseTimes;
 pub(crate) use self::lease::{ClaimResult, LeaseEnd, LeaseId};
 pub(crate) use self::lease_transfer::TransferredLease;
+pub(crate) use self::limited::LimitQueueKey;
 pub(crate) use self::stream::{StreamId, StreamOffer};
 
 use self::item::{Delayed, ItemState, QueuedItem};
@@ -99,6 +102,8 @@ const NO_STREAM: StreamId = 0;
 pub(crate) struct HubQueue {
     times: LeaseTimes,
     queues: [ReadyQueue<WorkKey>; WorkKind::COUNT],
+    /// Ready items that wait for a limit. No queue in this map is empty.
+    limit_queues: BTreeMap<Arc<LimitQueueKey>, ReadyQueue<WorkKey>>,
     items: HashMap<WorkKey, ItemState>,
     /// The worker streams that accept items, with their credit.
     pub(crate) streams: StreamTable,
@@ -116,6 +121,10 @@ pub(crate) struct HubQueue {
     parts_bytes: usize,
     /// Tracing spans of items whose leases have expired. The dispatcher takes them out and ends them.
     pub(crate) expired_spans: Vec<OpenItemSpan>,
+    /// Leases with a permit that have ended. The dispatcher takes them out and frees their permits.
+    pub(crate) ended_permit_leases: Vec<(WorkKey, LeaseEnd)>,
+    /// Time at which the dispatcher continues after a pause, in nanoseconds since the Unix epoch.
+    pub(crate) resume_at: Option<i64>,
     next_age: u64,
     next_kind: usize,
 }
@@ -125,6 +134,7 @@ impl HubQueue {
         HubQueue {
             times,
             queues: Default::default(),
+            limit_queues: BTreeMap::new(),
             items: HashMap::default(),
             streams: StreamTable::default(),
             outstanding_activities: OutstandingActivities::default(),
@@ -135,35 +145,36 @@ impl HubQueue {
             has_tokenless_workers: false,
             parts_bytes: 0,
             expired_spans: Vec::new(),
+            ended_permit_leases: Vec::new(),
+            resume_at: None,
             next_age: 0,
             next_kind: 0,
         }
     }
 
     /// Queues an item for dispatch. `since` is when its work became ready. An item is never queued twice. If the item
-    /// is currently leased, it is queued when the lease ends.
+    /// is currently leased, it is queued when the lease ends. The class of an item can change, for example when its
+    /// orchestration continues as new.
     pub(crate) fn mark_ready(&mut self, key: WorkKey, class: WorkClass, since: i64) {
         let ready_key = ReadyKey::new(class);
-        let (item, is_ready) = match self.items.get_mut(&key) {
-            Some(ItemState::Ready(item)) => (item, true),
-            Some(ItemState::Delayed(delayed)) => (&mut delayed.item, false),
+        let item = match self.items.get_mut(&key) {
+            Some(ItemState::Ready(item)) if item.ready_key.class == ready_key.class => return,
+            Some(ItemState::Ready(_)) => {
+                let Some(item) = self.take_ready(&key) else { return };
+                return self.enqueue(key, QueuedItem { ready_key: Arc::new(ready_key), ..item });
+            }
+            Some(ItemState::Delayed(delayed)) => &mut delayed.item,
             Some(ItemState::Leased(lease)) => {
                 lease.requeue = true;
-                (&mut lease.item, false)
+                &mut lease.item
             }
             None => {
                 let (ready_key, age) = (Arc::new(ready_key), self.new_age(since));
                 return self.enqueue(key, QueuedItem { ready_key, age, retry_history: None });
             }
         };
-        // The name or version of an item can change, for example when its orchestration continues as new.
         if item.ready_key.class != ready_key.class {
-            let old_key = std::mem::replace(&mut item.ready_key, Arc::new(ready_key));
-            if is_ready {
-                let queue = &mut self.queues[key.kind() as usize];
-                queue.remove(&old_key, item.age);
-                item.ready_key = queue.push(item.ready_key.clone(), item.age, key);
-            }
+            item.ready_key = Arc::new(ready_key);
         }
     }
 
@@ -173,9 +184,23 @@ impl HubQueue {
     }
 
     fn enqueue(&mut self, key: WorkKey, mut item: QueuedItem) {
-        item.ready_key =
-            self.queues[key.kind() as usize].push(item.ready_key, item.age, key.clone());
+        let queue = match &item.ready_key.limit_queue {
+            None => &mut self.queues[key.kind() as usize],
+            Some(queue) => self.limit_queues.entry(queue.clone()).or_default(),
+        };
+        item.ready_key = queue.push(item.ready_key, item.age, key.clone());
         self.items.insert(key, ItemState::Ready(item));
+    }
+
+    /// Removes and returns an item if it is ready.
+    fn take_ready(&mut self, key: &WorkKey) -> Option<QueuedItem> {
+        let Some(ItemState::Ready(_)) = self.items.get(key) else { return None };
+        let Some(ItemState::Ready(mut item)) = self.items.remove(key) else { return None };
+        match item.ready_key.limit_queue.clone() {
+            None => drop(self.queues[key.kind() as usize].remove(&item.ready_key, item.age)),
+            Some(queue) => self.leave_limit_queue(&queue, &mut item),
+        }
+        Some(item)
     }
 
     fn delay(&mut self, key: &WorkKey, item: QueuedItem, until: i64) {
@@ -205,6 +230,9 @@ impl HubQueue {
         let Some(ItemState::Leased(lease)) = self.items.remove(key) else { return };
         self.detach_lease(key, &lease);
         self.streams.release(lease.stream, key);
+        if lease.has_permit {
+            self.ended_permit_leases.push((key.clone(), end));
+        }
         let mut item = lease.item;
         match end {
             LeaseEnd::Done if !lease.requeue => {}
@@ -246,6 +274,7 @@ impl HubQueue {
     /// leases have expired.
     pub(crate) fn process_deadlines(&mut self, now: i64) -> Vec<WorkKey> {
         self.release_retained_credit(|until, _| until <= now);
+        self.resume_at = None;
         let mut expired = Vec::new();
         while self.deadlines.first().is_some_and(|(time, _)| *time <= now)
             && let Some((_, key)) = self.deadlines.pop_first()
@@ -264,9 +293,8 @@ impl HubQueue {
                         self.enqueue(key, delayed.item);
                     }
                 }
-                Some(ItemState::Ready(item)) => {
-                    self.queues[key.kind() as usize].remove(&item.ready_key, item.age);
-                    if let Some(ItemState::Ready(mut item)) = self.items.remove(&key) {
+                Some(ItemState::Ready(_)) => {
+                    if let Some(mut item) = self.take_ready(&key) {
                         self.end_retry_delay(&key, &mut item);
                         self.enqueue(key, item);
                     }
@@ -293,7 +321,8 @@ impl HubQueue {
     /// Time at which [`HubQueue::process_deadlines`] must run next, in nanoseconds since the Unix epoch.
     pub(crate) fn next_deadline(&self) -> Option<i64> {
         let retained = self.retained_credit.keys().next().map(|(time, _)| *time);
-        self.deadlines.first().map(|(time, _)| *time).into_iter().chain(retained).min()
+        let first = self.deadlines.first().map(|(time, _)| *time);
+        [first, retained, self.resume_at].into_iter().flatten().min()
     }
 
     /// Removes the items of a partition that this node no longer leads. `is_affected` selects the items by instance id.
@@ -317,11 +346,10 @@ impl HubQueue {
     }
 
     fn remove_item(&mut self, key: WorkKey, now: i64) {
+        if let Some(mut item) = self.take_ready(&key) {
+            return self.end_retry_delay(&key, &mut item);
+        }
         match self.items.remove(&key) {
-            Some(ItemState::Ready(mut item)) => {
-                self.queues[key.kind() as usize].remove(&item.ready_key, item.age);
-                self.end_retry_delay(&key, &mut item);
-            }
             Some(ItemState::Delayed(delayed)) => {
                 self.delayed[key.kind() as usize] -= 1;
                 self.deadlines.remove(&(delayed.until, key));
@@ -335,7 +363,7 @@ impl HubQueue {
                     self.streams.release(lease.stream, &key);
                 }
             }
-            None => {}
+            Some(ItemState::Ready(_)) | None => {}
         }
     }
 

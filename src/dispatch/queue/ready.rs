@@ -13,6 +13,7 @@ use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 use super::StreamId;
+use super::limited::LimitQueueKey;
 use crate::collections::HashMap;
 use crate::engine::WorkClass;
 
@@ -33,6 +34,8 @@ pub(crate) struct ReadyKey {
     /// Streams with ids up to this one cannot receive the item during its retry delay. They were already open when a
     /// worker abandoned the item. 0 if there is no restriction.
     pub(crate) refused_up_to: StreamId,
+    /// The queue in which the item waits for a limit. `None` if the item waits for a worker.
+    pub(crate) limit_queue: Option<Arc<LimitQueueKey>>,
 }
 
 impl ReadyKey {
@@ -41,7 +44,7 @@ impl ReadyKey {
         if class.name.chars().any(char::is_uppercase) {
             class.name = class.name.to_lowercase();
         }
-        ReadyKey { class, needs_history_streaming: false, refused_up_to: 0 }
+        ReadyKey { class, needs_history_streaming: false, refused_up_to: 0, limit_queue: None }
     }
 }
 

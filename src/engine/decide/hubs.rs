@@ -11,7 +11,7 @@ use crate::engine::command::{ClearHub, CreateHub, DeleteHub, ForgetHub, SetReten
 use crate::engine::reply::{CommandResult, Rejection, Reply};
 use crate::engine::state::keys::Raw;
 use crate::engine::state::tables::{
-    INSTANCES, JOB_PROGRESS, JOBS, LAST_HUB, RUNNING_JOBS, TOMBSTONES,
+    INSTANCES, JOB_PROGRESS, JOBS, LAST_HUB, RUNNING_JOBS, TOMBSTONES, WORK_LIMITS,
 };
 use crate::engine::state::{DeletedHubRecord, FORMAT, HubRecord};
 use crate::engine::{Effect, Event, read};
@@ -48,8 +48,9 @@ fn delete(plan: &mut Plan<'_>, name: String, hub: &HubRecord) {
     let deleted = plan.stamp.now;
     let id = hub.id;
     plan.push(Event::HubDeleted { hub: DeletedHubRecord { format: FORMAT, id, name, deleted } });
-    let jobs = [JOBS.with(id).range, RUNNING_JOBS.with(id).range];
-    let keys = read::deletable_rows(plan.view, &jobs, usize::MAX, usize::MAX).keys;
+    // The leaders release the permits of the task hub when its instances are deleted.
+    let ranges = [JOBS.with(id).range, RUNNING_JOBS.with(id).range, WORK_LIMITS.with(id).range];
+    let keys = read::deletable_rows(plan.view, &ranges, usize::MAX, usize::MAX).keys;
     if !keys.is_empty() {
         plan.push(Event::RowsDeleted { keys });
     }

@@ -15,6 +15,7 @@ mod hubs;
 mod jobs;
 mod limits;
 mod outgoing;
+mod permits;
 mod plan;
 mod purge;
 mod raise_event;
@@ -67,5 +68,7 @@ pub(super) fn decide(plan: &mut Plan<'_>, command: Command) -> CommandResult {
         Command::CreateJob(command) => jobs::create_job(plan, command),
         Command::SetJobState(command) => jobs::set_job_state(plan, command),
         Command::AdvanceJob(command) => jobs::advance_job(plan, &command),
+        Command::SetLimit(command) => permits::set_limit(plan, command),
+        Command::UpdatePermits(command) => permits::update_permits(plan, &command),
     }
 }

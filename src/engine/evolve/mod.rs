@@ -11,9 +11,10 @@ use bytes::Bytes;
 
 use super::Event;
 use super::state::tables::{
-    CHILDREN, CLOSED_HUBS, COUNT_CURSOR, DELETED_HUBS, DELIVERED, DUE_TIMERS, ENTITY_QUEUES,
-    ENTITY_STATES, HISTORY, HUBS, INBOX, JOB_PROGRESS, JOBS, LAST_HUB, LOCK_REQUEST, LOCK_REQUESTS,
-    OUTBOX, REQUEST_IDS, RUNNING_JOBS, TASKS, TIMERS, TOMBSTONES,
+    CHILDREN, CLOSED_HUBS, COUNT_CURSOR, COUNTER_CURSOR, DELETED_HUBS, DELIVERED, DUE_TIMERS,
+    ENTITY_QUEUES, ENTITY_STATES, HISTORY, HUBS, INBOX, JOB_PROGRESS, JOBS, LAST_HUB,
+    LIMIT_COUNTERS, LOCK_REQUEST, LOCK_REQUESTS, OUTBOX, PERMIT_OWNERS, PERMITS, REQUEST_IDS,
+    RUNNING_JOBS, TASKS, TIMERS, TOMBSTONES, WORK_LIMITS,
 };
 use super::state::{
     DeliveredRecord, FORMAT, InstanceKey, JobState, QueueRecord, QueuedRequest, encode_chunk,
@@ -114,6 +115,23 @@ pub(crate) fn evolve(view: &dyn View, event: &Event, changes: &mut Changes) {
         }
         Event::JobAdvanced { hub, number, progress } => {
             JOB_PROGRESS.put(changes, (hub, number), progress)
+        }
+        Event::LimitsWritten { hub, limits } if limits.limits.is_empty() => {
+            WORK_LIMITS.delete(changes, hub)
+        }
+        Event::LimitsWritten { hub, limits } => WORK_LIMITS.put(changes, hub, limits),
+        Event::PermitsTakenOver { partition, owner } => {
+            PERMIT_OWNERS.put(changes, partition, owner)
+        }
+        Event::PermitGranted { partition, permit } => {
+            PERMITS.put(changes, (partition, &permit.key), permit)
+        }
+        Event::CounterWritten { hub, key, counter } => {
+            LIMIT_COUNTERS.put(changes, (hub, key), counter)
+        }
+        Event::CountersSwept { keys, cursor } => {
+            delete(keys, changes);
+            COUNTER_CURSOR.put_raw(changes, (), cursor.clone().into());
         }
         Event::RowsDeleted { keys } => delete(keys, changes),
     }

@@ -15,6 +15,7 @@ mod list;
 mod open_steps;
 mod open_work;
 mod outbox;
+mod permits;
 pub(crate) mod query;
 mod speculation;
 pub(crate) mod tombstones;
@@ -46,6 +47,7 @@ pub use open_steps::{OpenActivity, OpenCall, OpenSteps, RepeatedFailure};
 pub use open_work::{OpenItem, OpenWorkScan, open_work};
 pub(crate) use outbox::delivered;
 pub use outbox::{message, outbox_after};
+pub use permits::{permits, running_counts, work_limits};
 pub use query::{
     GetEntity, GetHead, GetHistoryPart, GetHubUsage, GetListedStates, GetState, GetTreeNodes,
     ListEntities, ListInstances, ListLocks, Query, StateAnswer, TreeNodesAnswer, answer,

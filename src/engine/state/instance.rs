@@ -165,6 +165,11 @@ impl InstanceRecord {
         !self.is_terminal() && self.start_timer.is_none() && !held
     }
 
+    /// Whether a rewind has begun the current generation.
+    pub fn is_rewound(&self) -> bool {
+        self.rewinding || !self.hidden.is_empty()
+    }
+
     /// The parent that waits for the result of this orchestration, if there is one.
     pub fn parent(&self) -> Option<Parent> {
         Some(Parent { info: self.parent.clone()?, link: self.link? })

@@ -15,6 +15,7 @@ mod instance;
 mod job;
 pub(crate) mod keys;
 pub mod message;
+mod permit;
 pub(crate) mod tables;
 mod task;
 mod timer;
@@ -35,6 +36,10 @@ pub use job::{
 };
 pub use keys::{ActionKey, InstanceKey, ListCursor, is_entity};
 pub use message::{DeliveredRecord, MessageRecord};
+pub use permit::{
+    CounterKey, LIMITS_MAX, LimitCounter, PermitKey, PermitRecord, PermitWaiter, WorkLimit,
+    WorkLimits,
+};
 pub use task::TaskRecord;
 pub use timer::{TimerKind, TimerRecord};
 pub use tombstone::Tombstone;

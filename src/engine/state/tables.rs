@@ -6,8 +6,9 @@
 use super::keys::{Raw, Table};
 use super::{
     ActionKey, ChildRecord, CountCursor, CountsRecord, DeletedHubRecord, DeliveredRecord,
-    EntityRecord, HubRecord, InstanceKey, InstanceRecord, JobProgress, JobRecord, ListCursor,
-    LockOwner, MessageRecord, Position, QueuePosition, QueueRecord, TaskRecord, TimerRecord,
+    EntityRecord, HubRecord, InstanceKey, InstanceRecord, JobProgress, JobRecord, LimitCounter,
+    ListCursor, LockOwner, MessageRecord, PermitKey, PermitRecord, Position, QueuePosition,
+    QueueRecord, TaskRecord, TimerRecord, WorkLimits,
 };
 
 /// Task hubs by name.
@@ -20,6 +21,16 @@ pub(crate) static DELETED_HUBS: Table<u32, DeletedHubRecord> = Table::new(&[0x03
 pub(crate) static JOBS: Table<(u32, u32), JobRecord> = Table::new(&[0x04]);
 /// Index of the running jobs.
 pub(crate) static RUNNING_JOBS: Table<(u32, u32), ()> = Table::new(&[0x05]);
+/// Limits by task hub.
+pub(crate) static WORK_LIMITS: Table<u32, WorkLimits> = Table::new(&[0x06]);
+/// Counters by task hub, limit and tag value.
+pub(crate) static LIMIT_COUNTERS: Table<(u32, u64, String), LimitCounter> = Table::new(&[0x07]);
+/// One row: the key of [`LIMIT_COUNTERS`] at which the search for unused counters continues.
+pub(crate) static COUNTER_CURSOR: Table<(), Raw> = Table::new(&[0x08]);
+/// Permits by partition.
+pub(crate) static PERMITS: Table<(u32, PermitKey), PermitRecord> = Table::new(&[0x09]);
+/// Fencing token of the leader that may change the permits of a partition.
+pub(crate) static PERMIT_OWNERS: Table<u32, u64> = Table::new(&[0x0a]);
 
 /// Orchestrations.
 pub(crate) static INSTANCES: Table<InstanceKey, InstanceRecord> = Table::new(&[0x10]);

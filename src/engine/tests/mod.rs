@@ -8,6 +8,7 @@
 //! - [`payloads`] checks that the engine does not change texts, tags and failures on their way to a worker.
 //! - [`instance_limits`] checks that an instance that reaches a limit fails or accepts no further events.
 //! - [`counts`] compares the stored counts with the instances. [`jobs`] repeats and reorders the steps of jobs.
+//! - [`permits`] checks the limits of task hubs.
 //! - [`golden`] checks that the encodings of commands, stored records, queries and replies never change.
 
 pub(crate) mod builders;
@@ -22,6 +23,7 @@ mod lock_simulation;
 mod message_simulation;
 pub(crate) mod partition;
 mod payloads;
+mod permits;
 mod random;
 mod scripts;
 mod seeds;

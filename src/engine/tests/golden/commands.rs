@@ -176,7 +176,9 @@ pub(crate) fn table() -> Vec<Entry> {
             ..Default::default()
         }, &["0801d2011b 0a0764656661756c74 120408e8a705 1a0408e8a705 220408e8a705"]),
     ];
-    entries.extend(entities::commands());entries.extend(super::dashboard::commands());
+    entries.extend(entities::commands());
+    entries.extend(super::dashboard::commands());
+    entries.extend(super::permits::commands());
     entries
 }
 

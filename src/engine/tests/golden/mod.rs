@@ -21,6 +21,7 @@ mod bytes;
 mod commands;
 mod dashboard;
 mod entities;
+mod permits;
 mod queries;
 mod records;
 mod source;
@@ -90,6 +91,7 @@ fn tables() -> Vec<Entry> {
         records::answers(),
         queries::table(),
         dashboard::records(),
+        permits::records(),
     ];
     tables.into_iter().flatten().collect()
 }

@@ -276,6 +276,8 @@ pub(crate) fn show_effect(effect: &Effect) -> String {
         Effect::HubGone { hub } => format!("hub removed: {hub}"),
         Effect::RetentionSet => "retention set".into(),
         Effect::JobChanged => "job changed".into(),
+        Effect::LimitsChanged => "limits changed".into(),
+        Effect::PermitsChanged => "permits changed".into(),
         Effect::TimerSet { due } => format!("timer set: {}", seconds(*due)),
         Effect::InstanceChanged { at, status } => {
             format!("changed: {} {}", at.instance, status_name(*status))

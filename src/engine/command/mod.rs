@@ -3,12 +3,18 @@
 //! Commands are stored in the replicated log, so every later version must be able to read them. Fields and variants are
 //! only added. If the meaning of a command changes, the `version` that is stored with each command must change too.
 
+mod jobs;
+mod permits;
+
 use bytes::Bytes;
 use durahub_proto::{Text, wire};
 use prost::Message as _;
 
 use super::limits::InstanceLimits;
-use super::state::{InstanceKey, JobRecord, JobSpec, JobState, ListCursor, Position};
+use super::state::{InstanceKey, Position};
+
+pub use jobs::{AdvanceJob, CreateJob, SetJobState};
+pub use permits::{PermitRequest, SetLimit, UpdatePermits};
 
 /// Format version that this build stores with each command.
 const VERSION: u32 = 1;
@@ -39,7 +45,7 @@ struct Envelope {
     version: u32,
     #[prost(
         oneof = "Command",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 40, 41, 42, 43, 70, 80, 81, 82, 83"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 40, 41, 42, 43, 70, 80, 81, 82, 83, 90, 91"
     )]
     command: Option<Command>,
     /// Instance limits for this command. Unset means [`InstanceLimits::DEFAULT`].
@@ -143,6 +149,12 @@ pub enum Command {
     /// Applies the action of a job to some orchestrations.
     #[prost(message, tag = "83")]
     AdvanceJob(AdvanceJob),
+    /// Adds, replaces or removes a limit of a task hub in the metadata group.
+    #[prost(message, tag = "90")]
+    SetLimit(SetLimit),
+    /// Releases and acquires permits of one partition in the metadata group.
+    #[prost(message, tag = "91")]
+    UpdatePermits(UpdatePermits),
 }
 
 impl Command {
@@ -706,60 +718,4 @@ pub struct CountInstances {}
 impl CountInstances {
     /// The first [`COMMAND_SET`] that contains this command.
     pub const COMMAND_SET: u32 = 2;
-}
-
-/// Stores a new job in the metadata group.
-#[derive(Clone, PartialEq, prost::Message)]
-pub struct CreateJob {
-    /// Name of the task hub.
-    #[prost(string, tag = "1")]
-    pub hub_name: String,
-    /// The job. The engine sets its number and its times.
-    #[prost(message, required, tag = "2")]
-    pub job: JobRecord,
-}
-
-impl CreateJob {
-    /// The first [`COMMAND_SET`] that contains the commands for jobs.
-    pub const COMMAND_SET: u32 = 2;
-}
-
-/// Pauses, resumes or ends a job.
-#[derive(Clone, Copy, Eq, PartialEq, prost::Message)]
-pub struct SetJobState {
-    /// Number of the task hub.
-    #[prost(uint32, tag = "1")]
-    pub hub: u32,
-    /// Number of the job.
-    #[prost(uint32, tag = "2")]
-    pub number: u32,
-    /// The new state.
-    #[prost(enumeration = "JobState", tag = "3")]
-    pub state: i32,
-}
-
-/// Applies the action of a job to one slice of its list. The reply says whether the partition has finished the job.
-#[derive(Clone, PartialEq, prost::Message)]
-pub struct AdvanceJob {
-    /// Number of the job.
-    #[prost(uint32, tag = "1")]
-    pub number: u32,
-    /// The action and the filter. Partitions do not store them.
-    #[prost(message, required, tag = "2")]
-    pub spec: JobSpec,
-    /// The slice begins after this cursor. The command changes nothing if the job has another cursor.
-    #[prost(message, optional, tag = "3")]
-    pub after: Option<ListCursor>,
-    /// The orchestrations of the slice, in the order of the list. The engine checks the filter again.
-    #[prost(message, repeated, tag = "4")]
-    pub targets: Vec<ListCursor>,
-    /// The next slice begins after this cursor. Unset for the last slice.
-    #[prost(message, optional, tag = "5")]
-    pub reached: Option<ListCursor>,
-    /// Ids of the targets that a recursive purge must skip.
-    #[prost(string, repeated, tag = "6")]
-    pub with_active_descendants: Vec<String>,
-    /// Maximum length of a new instance id, in characters.
-    #[prost(uint32, tag = "7")]
-    pub id_length: u32,
 }

@@ -1,0 +1,53 @@
+//! Reads the settings of a limit, and describes them for people.
+
+use std::fmt;
+use std::time::Duration;
+
+use crate::own::{Limit, WorkKind};
+
+const DEFAULT_GRACE: Duration = Duration::from_secs(30);
+
+impl Limit {
+    /// Whether both limits apply to the same work, so that one replaces the other.
+    pub fn has_same_target(&self, other: &Limit) -> bool {
+        (self.kind, &self.per_tag) == (other.kind, &other.per_tag)
+            && self.name.to_lowercase() == other.name.to_lowercase()
+    }
+
+    /// Whether the limit has a number. A limit without a number is removed.
+    pub fn is_set(&self) -> bool {
+        self.concurrent.is_some() || self.per_second.is_some()
+    }
+
+    /// Time for which lost work counts as running.
+    pub fn grace(&self) -> Duration {
+        self.grace_milliseconds.map_or(DEFAULT_GRACE, Duration::from_millis)
+    }
+
+    /// The kind of work, as the flags of the command line name it.
+    pub fn kind_name(&self) -> &'static str {
+        match self.kind() {
+            WorkKind::Orchestrator => "orchestration",
+            WorkKind::Activity => "activity",
+            WorkKind::Entity => "entity",
+        }
+    }
+}
+
+/// Writes a text such as `charge-*: 5 at a time and 10 per second, for each tenant`.
+impl fmt::Display for Limit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: ", self.name)?;
+        match (self.concurrent, self.per_second) {
+            (Some(0), _) => return f.write_str("stopped"),
+            (None, None) => return f.write_str("no limit"),
+            (Some(count), None) => write!(f, "{count} at a time")?,
+            (None, Some(rate)) => write!(f, "{rate} per second")?,
+            (Some(count), Some(rate)) => write!(f, "{count} at a time and {rate} per second")?,
+        }
+        match self.per_tag.as_str() {
+            "" => Ok(()),
+            tag => write!(f, ", for each {tag}"),
+        }
+    }
+}

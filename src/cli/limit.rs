@@ -1,0 +1,139 @@
+//! `durahub hub limit`: shows and changes the limits of a task hub.
+
+use std::str::FromStr;
+use std::time::Duration;
+
+use clap::{ArgGroup, Args};
+use durahub_proto::own::task_hub_service_client::TaskHubServiceClient;
+use durahub_proto::own::{self, WorkKind};
+use serde_json::json;
+
+use super::connect::{Output, ServerArgs};
+use super::failure::{Failure, Reason};
+use super::output;
+
+const EXAMPLES: &str = "Examples:
+  durahub hub limit default --activity charge-card --concurrent 5 --per-second 10
+  durahub hub limit default --orchestration 'import-*' --per-tag tenant --concurrent 1
+  durahub hub limit default --activity charge-card --concurrent 0
+  durahub hub limit default --activity charge-card --lift";
+
+/// Arguments of `durahub hub limit`.
+#[derive(Args, Debug)]
+#[command(after_help = EXAMPLES)]
+#[command(group(ArgGroup::new("target").args(["activity", "orchestration", "entity"]).requires("change")))]
+#[command(group(ArgGroup::new("change").args(["concurrent", "per_second", "grace", "lift"]).multiple(true).requires("target")))]
+pub(super) struct LimitArgs {
+    /// Name of the task hub.
+    hub: String,
+    /// Limit the activities with this name. In a name, * stands for any text, and case does not matter.
+    #[arg(long, value_name = "NAME")]
+    activity: Option<String>,
+    /// Limit the orchestrations with this name. An orchestration runs from its first turn to its end, even while it
+    /// waits for a timer or a child.
+    #[arg(long, value_name = "NAME")]
+    orchestration: Option<String>,
+    /// Limit the entities with this name. An entity runs while a worker executes a batch of its operations.
+    #[arg(long, value_name = "NAME")]
+    entity: Option<String>,
+    /// Give each value of this tag its own limit. An activity also has the tags of its orchestration. All work without
+    /// the tag shares one limit.
+    #[arg(long, value_name = "TAG", requires = "target")]
+    per_tag: Option<String>,
+    /// How many may run at the same time. 0: none starts. off: any number.
+    #[arg(long, value_name = "COUNT")]
+    concurrent: Option<OrOff<u32>>,
+    /// How many may start per second, such as 10 or 0.5. The starts are spread evenly. off: any number.
+    #[arg(long, value_name = "RATE")]
+    per_second: Option<OrOff<f64>>,
+    /// How long an activity or entity batch still counts as running after its worker or its leader is lost. The server
+    /// sends it again only after this time. Use more than its longest run time. Default: 30s.
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    grace: Option<Duration>,
+    /// Remove the limit.
+    #[arg(long, conflicts_with_all = ["concurrent", "per_second", "grace"])]
+    lift: bool,
+}
+
+/// A number, or `None` for the word `off`.
+#[derive(Clone, Copy, Debug)]
+struct OrOff<T>(Option<T>);
+
+impl<T: FromStr> FromStr for OrOff<T> {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<OrOff<T>, &'static str> {
+        match text {
+            "off" => Ok(OrOff(None)),
+            _ => text.parse().map(Some).map(OrOff).map_err(|_| "write a number or off"),
+        }
+    }
+}
+
+impl LimitArgs {
+    /// Returns the changed limit. `None` if the arguments only ask for the list.
+    fn change(self, stored: &[own::LimitStatus]) -> Result<Option<own::Limit>, Failure> {
+        let (kind, name) = match (self.activity, self.orchestration, self.entity) {
+            (Some(name), ..) => (WorkKind::Activity, name),
+            (_, Some(name), _) => (WorkKind::Orchestrator, name),
+            (.., Some(name)) => (WorkKind::Entity, name),
+            _ => return Ok(None),
+        };
+        let per_tag = self.per_tag.unwrap_or_default();
+        let target = own::Limit { kind: kind.into(), name, per_tag, ..Default::default() };
+        let old = stored.iter().flat_map(|it| &it.limit).find(|it| it.has_same_target(&target));
+        let mut limit = old.filter(|_| !self.lift).unwrap_or(&target).clone();
+        limit.concurrent = self.concurrent.map_or(limit.concurrent, |count| count.0);
+        limit.per_second = self.per_second.map_or(limit.per_second, |rate| rate.0);
+        if let Some(grace) = self.grace {
+            limit.grace_milliseconds = Some(grace.as_millis().try_into().unwrap_or(u64::MAX));
+        }
+        if old.is_none() && !limit.is_set() {
+            let text = format!(
+                "task hub {0} has no such limit, so nothing has changed; `durahub hub limit {0}` lists its limits",
+                self.hub
+            );
+            return Err(Failure::new(Reason::Unchanged, text));
+        }
+        Ok(Some(limit))
+    }
+}
+
+/// Changes a limit if the arguments name one, and prints all limits.
+pub(super) async fn run(server: &ServerArgs, args: LimitArgs) -> anyhow::Result<()> {
+    let mut rpc = TaskHubServiceClient::new(server.connect(Some(&args.hub)).await?);
+    let mut answer = rpc.list_limits(own::ListLimitsRequest {}).await.map_err(Failure::from)?;
+    if let Some(limit) = args.change(&answer.get_ref().limits)? {
+        answer = rpc.set_limit(limit).await.map_err(Failure::from)?;
+    }
+    let limits = answer.into_inner().limits.into_iter();
+    let limits: Vec<_> = limits.map(|it| (it.limit.unwrap_or_default(), it.running)).collect();
+    if server.output == Output::Json {
+        let limits = limits.iter().map(|(limit, running)| {
+            json!({
+                "kind": limit.kind_name(),
+                "name": limit.name,
+                "perTag": Some(&limit.per_tag).filter(|tag| !tag.is_empty()),
+                "concurrent": limit.concurrent,
+                "perSecond": limit.per_second,
+                "grace": humantime::format_duration(limit.grace()).to_string(),
+                "running": limit.concurrent.map(|_| running),
+            })
+        });
+        return output::print_json(&json!({ "limits": limits.collect::<Vec<_>>() }));
+    }
+    let head = ["KIND", "NAME", "PER TAG", "CONCURRENT", "PER SECOND", "GRACE", "RUNNING"];
+    output::print(&output::list(head, &limits, |(limit, running)| {
+        let has_grace = limit.concurrent.is_some() && limit.kind() != WorkKind::Orchestrator;
+        [
+            Some(limit.kind_name().to_owned()),
+            Some(output::escape_controls(&limit.name)),
+            Some(output::escape_controls(&limit.per_tag)).filter(|tag| !tag.is_empty()),
+            limit.concurrent.map(|count| count.to_string()),
+            limit.per_second.map(|rate| rate.to_string()),
+            has_grace.then(|| humantime::format_duration(limit.grace()).to_string()),
+            limit.concurrent.map(|_| running.to_string()),
+        ]
+        .map(|cell| cell.unwrap_or_else(|| "-".to_owned()))
+    }))
+}

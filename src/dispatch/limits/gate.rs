@@ -1,0 +1,135 @@
+//! Decides whether the limits of a task hub let the leader send an item now.
+
+use std::collections::BTreeMap;
+
+use durahub_proto::own;
+
+use super::PermitState;
+use crate::dispatch::dispatcher::Dispatcher;
+use crate::dispatch::queue::{Assignment, LeaseEnd, LimitQueueKey, WorkKey, WorkKind};
+use crate::engine::state::{CounterKey, PermitKey, WorkLimit, WorkLimits, entity_name};
+use crate::engine::{ActionKey, InstanceKey, View, read};
+
+/// The current work of a queued item, and the limits that apply to this work.
+pub(crate) struct LimitedWork {
+    key: PermitKey,
+    /// In lower case.
+    name: String,
+    revision: u64,
+    counters: Vec<CounterKey>,
+}
+
+impl LimitedWork {
+    /// Returns `None` if the item needs no permit.
+    pub(crate) fn read(
+        view: &dyn View,
+        hub: u32,
+        item: &WorkKey,
+        limits: &WorkLimits,
+    ) -> Option<LimitedWork> {
+        let kind = item.kind().into();
+        limits.limits.iter().find(|limit| limit.settings.kind() == kind)?;
+        let key = current_permit_key(view, hub, item)?;
+        let at = InstanceKey::new(hub, &**item.instance());
+        let (name, tags, is_rewound) = match *item {
+            WorkKey::Turn { .. } => {
+                // An orchestration needs its permit for the first turn, and again after a rewind.
+                let record = read::head(view, &at).filter(|it| !it.has_run || it.is_rewound())?;
+                (record.name, record.tags, record.has_run)
+            }
+            WorkKey::Activity { generation, number, .. } => {
+                let mut tags = read::head(view, &at).unwrap_or_default().tags;
+                let task = read::task(view, &ActionKey { at, generation, number })?;
+                tags.extend(task.tags);
+                (task.name, tags, false)
+            }
+            WorkKey::Entity { .. } => {
+                (entity_name(&at.instance)?.to_owned(), BTreeMap::new(), false)
+            }
+        };
+        let name = name.to_lowercase();
+        let counter = |limit: &WorkLimit| {
+            let tag = Some(&limit.settings.per_tag).filter(|tag| !tag.is_empty());
+            let value = tag.and_then(|tag| tags.get(tag)).cloned().unwrap_or_default();
+            CounterKey { limit: limit.id, value }
+        };
+        // A rate alone leaves no permit behind, so it would delay every turn of a rewound orchestration.
+        let matching = limits.matching(kind, &name);
+        let matching = matching.filter(|it| !is_rewound || it.settings.concurrent.is_some());
+        let counters: Vec<_> = matching.map(counter).collect();
+        (!counters.is_empty()).then_some(LimitedWork {
+            key,
+            name,
+            revision: limits.revision,
+            counters,
+        })
+    }
+}
+
+/// Returns the key that a permit for the current work of an item has. `None` if the work is over.
+pub(super) fn current_permit_key(view: &dyn View, hub: u32, item: &WorkKey) -> Option<PermitKey> {
+    let at = InstanceKey::new(hub, &**item.instance());
+    let (generation, number) = match *item {
+        WorkKey::Turn { .. } => {
+            (read::head(view, &at).filter(|record| !record.is_terminal())?.created as u64, 0)
+        }
+        WorkKey::Activity { generation, number, .. } => {
+            read::task(view, &ActionKey { at: at.clone(), generation, number })?;
+            (generation, number)
+        }
+        WorkKey::Entity { .. } => (read::entity(view, &at)?.version, 0),
+    };
+    let kind = own::WorkKind::from(item.kind()).into();
+    Some(PermitKey { hub, instance: at.instance, kind, generation, number })
+}
+
+/// Returns the item that a permit belongs to.
+pub(super) fn item_of(permit: &PermitKey) -> WorkKey {
+    let (instance, generation, number) =
+        (permit.instance.as_str().into(), permit.generation, permit.number);
+    match permit.kind() {
+        own::WorkKind::Orchestrator => WorkKey::Turn { instance },
+        own::WorkKind::Activity => WorkKey::Activity { instance, generation, number },
+        own::WorkKind::Entity => WorkKey::Entity { instance },
+    }
+}
+
+impl Dispatcher {
+    /// Returns true if the item has a permit. Otherwise ends the item's lease, and lets the item wait.
+    pub(in crate::dispatch) fn use_permit(&self, to: &Assignment, work: LimitedWork) -> bool {
+        let LimitedWork { key, name, revision, counters } = work;
+        let (hub, kind, now) = (key.hub, to.key.kind(), self.clock.now());
+        let partition = self.partitions.of(hub, &key.instance);
+        let Some(permits) = self.limiter.permits_of(partition) else {
+            self.queues
+                .with_hub(hub, |it| it.end_lease(&to.key, to.lease, LeaseEnd::Deferred, now));
+            return false;
+        };
+        // The table stays locked until the item waits in its queue. Otherwise the keeper could miss the item.
+        let (table, item) = (&mut *permits.table.lock(), (hub, to.key.clone()));
+        let (partition, is_loaded) = (partition.id().0, table.is_loaded);
+        let queue = match table.permits.get_mut(&item) {
+            None if is_loaded => LimitQueueKey { partition, kind, revision, counters, name },
+            Some(permit) if permit.key == key => match &permit.state {
+                PermitState::InUse if kind == WorkKind::Turn => return true,
+                PermitState::Unused(queue)
+                    if (queue.revision, &queue.counters) == (revision, &counters) =>
+                {
+                    let is_running = kind == WorkKind::Turn
+                        || self.queues.with_hub(hub, |it| it.attach_permit(&to.key, Some(to)));
+                    permit.state = if is_running { PermitState::InUse } else { PermitState::Free };
+                    if permit.grace.is_none() {
+                        table.permits.remove(&item);
+                    }
+                    permits.wake.notify_one();
+                    return is_running;
+                }
+                _ => LimitQueueKey::parked(partition, kind),
+            },
+            _ => LimitQueueKey::parked(partition, kind),
+        };
+        self.queues.with_hub(hub, |it| it.hold_back(to, queue, now));
+        permits.wake.notify_one();
+        false
+    }
+}

@@ -1,0 +1,368 @@
+//! The task of a partition's leader that acquires and releases the permits of the partition.
+//!
+//! The task first *takes over*: it stores a new fencing token and reads the stored permits. It does so again after a
+//! command with an unknown outcome. So no late command can change the permits without the knowledge of the task.
+
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use durahub_cluster::Error;
+use tokio::time::Instant;
+
+use super::gate::{current_permit_key, item_of};
+use super::{ItemKey, PartitionPermits, Permit, PermitState, PermitTable, grace_of};
+use crate::dispatch::dispatcher::Dispatcher;
+use crate::dispatch::queue::{LimitQueueKey, WorkKind};
+use crate::engine::command::{PermitRequest, UpdatePermits};
+use crate::engine::state::{PermitKey, PermitRecord};
+use crate::engine::{Command, PermitLedger, Reply, View, decode_answer, read};
+use crate::partition::state_machine::{EngineView, Partition};
+
+/// Pause after an error, and after a command that has changed no permit.
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(20);
+/// Time between two checks of the unused and the lost permits, in nanoseconds.
+const WATCH_INTERVAL: i64 = 100_000_000;
+/// Maximum number of permits that the task reads, checks or requests at a time.
+const BATCH: usize = 256;
+/// After a longer search the task pauses just as long, so that thousands of full counters cannot occupy a thread.
+const LONG_SEARCH: Duration = Duration::from_millis(2);
+
+/// A limit queue and the number of its task hub.
+type QueueKey = (u32, Arc<LimitQueueKey>);
+
+struct PermitKeeper {
+    dispatcher: Arc<Dispatcher>,
+    partition: Partition,
+    metadata: Partition,
+    permits: Arc<PartitionPermits>,
+    /// The fencing token. `None` until the task has taken over.
+    owner: Option<u64>,
+    /// Stored permits that the task has removed from its table.
+    releases: Vec<PermitKey>,
+    /// The next search begins after this queue, so that the queues of one counter take turns.
+    last_served: Option<QueueKey>,
+    /// Whether an item may be parked without a reason.
+    must_unpark: bool,
+}
+
+/// The result of a search for possible requests.
+#[derive(Default)]
+struct Round {
+    requests: Vec<(Arc<LimitQueueKey>, PermitRequest)>,
+    /// Number of items that the search has taken from their queues.
+    taken: usize,
+    /// Time of the next search, in nanoseconds since the Unix epoch, unless an event comes earlier.
+    next: Option<i64>,
+}
+
+impl Round {
+    fn repeat_at(&mut self, time: Option<i64>) {
+        self.next = self.next.into_iter().chain(time).min();
+    }
+}
+
+/// Keeps the permits of a partition until the future is dropped. The queues must contain the leases of the previous leader.
+pub(crate) async fn run(
+    dispatcher: Arc<Dispatcher>,
+    partition: Partition,
+    permits: Arc<PartitionPermits>,
+) {
+    let Some(metadata) = dispatcher.limiter.metadata.get().cloned() else { return };
+    let has_permits = !read::permits(&LocalRows(&metadata), partition.id().0, None, 1).is_empty();
+    dispatcher.limiter.is_used.fetch_or(has_permits, Ordering::AcqRel);
+    while !dispatcher.limiter.is_used.load(Ordering::Acquire) {
+        permits.wake.notified().await;
+    }
+    let mut keeper = PermitKeeper {
+        dispatcher,
+        partition,
+        metadata,
+        permits,
+        owner: None,
+        releases: Vec::new(),
+        last_served: None,
+        must_unpark: false,
+    };
+    loop {
+        if let Err(error) = keeper.step().await {
+            // If the metadata group has lost its quorum, `node/readiness.rs` reports that.
+            let partition = keeper.partition.id();
+            tracing::debug!(%partition, %error, "cannot update the permits now; the leader will try again");
+            keeper.owner = None;
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    }
+}
+
+impl PermitKeeper {
+    /// Proposes one command, or waits until a command may be necessary.
+    async fn step(&mut self) -> Result<(), Error> {
+        let Some(owner) = self.owner else { return self.take_over().await };
+        let began = Instant::now();
+        let Round { requests, taken, next } = self.search();
+        let search_time = began.elapsed();
+        let needs_command = !requests.is_empty() || !self.releases.is_empty();
+        if needs_command {
+            let (queues, requests): (Vec<_>, Vec<_>) = requests.into_iter().unzip();
+            let releases = std::mem::take(&mut self.releases);
+            let is_idle = releases.is_empty();
+            let command =
+                UpdatePermits { owner, releases, requests: requests.clone(), ..Default::default() };
+            let granted = self.propose(command).await?;
+            let is_idle = is_idle && granted.iter().all(|count| *count == 0);
+            for ((queue, request), count) in queues.iter().zip(requests).zip(granted) {
+                self.add_permits(queue, request, count as usize);
+            }
+            self.unpark();
+            // The next search must see this command. If the clock of the metadata group's leader is behind, the search
+            // can still expect permits that the engine refuses.
+            self.metadata.prepare_read().await?;
+            if is_idle {
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
+        }
+        self.unpark();
+        if search_time > LONG_SEARCH {
+            tokio::time::sleep(search_time).await;
+        }
+        if !needs_command && taken == 0 {
+            tokio::select! {
+                () = self.permits.wake.notified() => {}
+                () = self.dispatcher.clock.sleep_until(next.unwrap_or_default()), if next.is_some() => {}
+            }
+        }
+        tokio::task::yield_now().await;
+        Ok(())
+    }
+
+    /// Returns for each request how many items have got a permit.
+    async fn propose(&self, command: UpdatePermits) -> Result<Vec<u32>, Error> {
+        let command = UpdatePermits { partition: self.partition.id().0, ..command };
+        let reply = self.metadata.propose(Command::UpdatePermits(command).into_bytes()).await?;
+        match decode_answer(reply) {
+            Some(Ok(Reply::Permits { granted })) => Ok(granted),
+            other => Err(Error::Unavailable(format!("the reply is {other:?}"))),
+        }
+    }
+
+    async fn take_over(&mut self) -> Result<(), Error> {
+        let (owner, number) = (self.dispatcher.clock.entropy(), self.partition.id().0);
+        // The first check keeps a former leader from disturbing its successor. After the second check, a successor can
+        // only take over later than this task.
+        self.partition.confirm_leadership().await?;
+        self.propose(UpdatePermits { owner, takes_over: true, ..Default::default() }).await?;
+        self.partition.confirm_leadership().await?;
+        self.releases.clear();
+        let mut last = None;
+        loop {
+            let after = last.as_ref();
+            let stored = self
+                .metadata
+                .read(|rows| read::permits(&EngineView(rows), number, after, BATCH))
+                .await?;
+            let Some(permit) = stored.last() else { break };
+            last = Some(permit.key.clone());
+            self.dispatcher.read_limits(&self.metadata);
+            stored.into_iter().for_each(|permit| self.load_permit(permit));
+            tokio::task::yield_now().await;
+        }
+        self.permits.table.lock().is_loaded = true;
+        (self.owner, self.must_unpark) = (Some(owner), true);
+        Ok(())
+    }
+
+    fn load_permit(&mut self, PermitRecord { key, counters }: PermitRecord) {
+        let Dispatcher { limiter, queues, clock, .. } = &*self.dispatcher;
+        let (table, item) = (&mut *self.permits.table.lock(), (key.hub, item_of(&key)));
+        if table.permits.get(&item).is_some_and(|known| known.key == key) {
+            return;
+        }
+        // After the first load, an unknown permit stems from a command of this task whose reply was lost.
+        if table.is_loaded || self.current_key(&item).as_ref() != Some(&key) {
+            return self.releases.push(key);
+        }
+        let grace = limiter.limits_of(key.hub).and_then(|it| grace_of(&it, &counters)).unwrap_or(0);
+        let is_running = item.1.kind() == WorkKind::Turn
+            || queues.with_hub(key.hub, |queue| queue.attach_permit(&item.1, None));
+        let state = match is_running {
+            true => PermitState::InUse,
+            false => PermitState::Lost(clock.now().saturating_add(grace)),
+        };
+        table.changed.extend((!is_running).then(|| item.clone()));
+        table.permits.insert(item, Permit { key, grace: Some(grace), state });
+    }
+
+    /// Adds the permits of the first `count` items of a request to the table.
+    fn add_permits(&self, queue: &Arc<LimitQueueKey>, request: PermitRequest, count: usize) {
+        let limits = self.dispatcher.limiter.limits_of(request.hub).unwrap_or_default();
+        // After a change of the limits, the permit is released unused. The task must then assume a stored record.
+        let grace = match limits.revision == request.revision {
+            true => grace_of(&limits, &request.counters),
+            false => Some(0),
+        };
+        let mut table = self.permits.table.lock();
+        for key in request.items.into_iter().take(count) {
+            let (item, state) = ((key.hub, item_of(&key)), PermitState::Unused(queue.clone()));
+            table.watched.insert(item.clone());
+            table.permits.insert(item, Permit { key, grace, state });
+        }
+    }
+
+    /// Returns the parked items to the items that wait for a worker.
+    fn unpark(&mut self) {
+        if !std::mem::take(&mut self.must_unpark) {
+            return;
+        }
+        let parked = WorkKind::ALL.map(|kind| LimitQueueKey::parked(self.partition.id().0, kind));
+        for hub in self.dispatcher.queues.hub_ids() {
+            self.dispatcher
+                .queues
+                .with_hub(hub, |it| parked.iter().for_each(|key| it.release_limit_queue(key)));
+            self.dispatcher.dispatch_ready(hub);
+        }
+    }
+
+    /// Finds the permits to release, and the permits that the limits would grant now.
+    fn search(&mut self) -> Round {
+        let (now, mut round) = (self.dispatcher.clock.now(), Round::default());
+        let busy_queues = self.check_permits(now, &mut round);
+        let metadata = self.metadata.clone();
+        let rows = LocalRows(&metadata);
+        let mut ledger = PermitLedger::new(&rows, self.partition.id().0, now);
+        self.releases.iter().for_each(|permit| ledger.release(permit));
+        for (hub, queue) in self.queues_in_turn() {
+            if round.taken + round.requests.len() >= BATCH {
+                break;
+            }
+            let revision = self.dispatcher.limiter.limits_of(hub).map_or(0, |it| it.revision);
+            if queue.revision != revision {
+                self.dispatcher.queues.with_hub(hub, |it| it.release_limit_queue(&queue));
+                round.taken += 1;
+            } else if ledger.revision(hub) == revision
+                && !busy_queues.contains(&(hub, queue.clone()))
+            {
+                self.request_permits(&mut ledger, (hub, queue), &mut round);
+            }
+        }
+        self.must_unpark |= round.taken > 0;
+        round
+    }
+
+    /// Removes the permits that are no longer needed from the table. Returns the queues that have unused permits. They
+    /// get no further permits, or their items would start in a burst when a worker becomes free.
+    fn check_permits(&mut self, now: i64, round: &mut Round) -> BTreeSet<QueueKey> {
+        let permits = self.permits.clone();
+        let PermitTable { permits, changed, watched, .. } = &mut *permits.table.lock();
+        let mut busy_queues = BTreeSet::new();
+        watched.extend(changed.drain(changed.len().saturating_sub(BATCH)..));
+        watched.retain(|item| {
+            let Some(permit) = permits.get(item) else { return false };
+            if !self.is_needed(item, permit, now) {
+                self.must_unpark = true;
+                self.releases.extend(permits.remove(item).map(|permit| permit.key));
+                return false;
+            }
+            if let PermitState::Unused(queue) = &permit.state {
+                busy_queues.insert((item.0, queue.clone()));
+            }
+            !matches!(permit.state, PermitState::InUse)
+        });
+        round.repeat_at((!watched.is_empty()).then(|| now.saturating_add(WATCH_INTERVAL)));
+        round.repeat_at((!changed.is_empty()).then_some(now));
+        busy_queues
+    }
+
+    fn is_needed(&self, item: &ItemKey, permit: &Permit, now: i64) -> bool {
+        let is_current = || self.current_key(item).as_ref() == Some(&permit.key);
+        match &permit.state {
+            PermitState::Free => false,
+            // A worker continues an activity even if its orchestration was terminated.
+            PermitState::InUse => item.1.kind() != WorkKind::Turn || is_current(),
+            PermitState::Lost(until) => now < *until && is_current(),
+            PermitState::Unused(queue) => {
+                let limits = self.dispatcher.limiter.limits_of(item.0);
+                let status = self.dispatcher.queues.with_hub(item.0, |it| it.item_status(&item.1));
+                // An item that is in a limit queue again would never use its permit.
+                let can_start =
+                    status.is_some_and(|it| it.accepting > 0 && it.limited_name.is_none());
+                limits.is_some_and(|it| it.revision == queue.revision) && can_start && is_current()
+            }
+        }
+    }
+
+    fn current_key(&self, (hub, key): &ItemKey) -> Option<PermitKey> {
+        self.partition.read_stale(|rows| current_permit_key(&EngineView(rows), *hub, key))
+    }
+
+    fn has_worker(&self, (hub, key): &ItemKey) -> bool {
+        let status = self.dispatcher.queues.with_hub(*hub, |queue| queue.item_status(key));
+        status.is_some_and(|status| status.accepting > 0)
+    }
+
+    /// Returns the limit queues of the partition. The queue that has got the last permit comes last.
+    fn queues_in_turn(&self) -> Vec<QueueKey> {
+        let (queues, number) = (&self.dispatcher.queues, self.partition.id().0);
+        let (mut hubs, mut all) = (queues.hub_ids(), Vec::new());
+        hubs.sort_unstable();
+        for hub in hubs {
+            queues.with_hub(hub, |it| {
+                all.extend(it.limit_queues(number).map(|key| (hub, key.clone())))
+            });
+        }
+        let served = all.partition_point(|queue| Some(queue) <= self.last_served.as_ref());
+        all.rotate_left(served);
+        all
+    }
+
+    /// Parks the items of a queue that the ledger allows, and adds their request to `round`.
+    fn request_permits(
+        &mut self,
+        ledger: &mut PermitLedger<'_>,
+        (hub, queue): QueueKey,
+        round: &mut Round,
+    ) {
+        let (queues, counters) = (&self.dispatcher.queues, &queue.counters);
+        let (mut items, mut has_more, mut has_queued) = (Vec::new(), false, false);
+        while round.taken < BATCH && queues.with_hub(hub, |it| it.has_limited_items(&queue)) {
+            if let Err(refusal) = ledger.check(hub, counters) {
+                (has_more, has_queued) = (true, refusal.has_queued);
+                round.repeat_at(refusal.retry_at);
+                break;
+            }
+            let Some(key) = queues.with_hub(hub, |it| it.park_next(&queue)) else { break };
+            round.taken += 1;
+            // An item without work or without a worker must not use up the rate.
+            let item = (hub, key);
+            if let Some(permit) = self.current_key(&item).filter(|_| self.has_worker(&item)) {
+                ledger.acquire(hub, counters);
+                items.push(permit);
+            }
+        }
+        if !items.is_empty() {
+            self.last_served = Some((hub, queue.clone()));
+        }
+        if !items.is_empty() || has_queued {
+            let (revision, counters) = (queue.revision, counters.clone());
+            round
+                .requests
+                .push((queue, PermitRequest { hub, revision, counters, items, has_more }));
+        }
+    }
+}
+
+/// This node's rows of the metadata group. The group can apply commands between two reads.
+struct LocalRows<'a>(&'a Partition);
+
+impl View for LocalRows<'_> {
+    fn get(&self, key: &[u8]) -> Option<Bytes> {
+        self.0.try_read_stale(|rows| rows.get(key))?
+    }
+
+    fn scan(&self, from: &[u8], to: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>) {
+        self.0.try_read_stale(|rows| rows.scan(from, to, visit));
+    }
+}

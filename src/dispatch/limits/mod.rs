@@ -1,0 +1,230 @@
+//! Enforces the limits of task hubs (`durahub hub limit`, invariant S17).
+//!
+//! 1. Before the leader sends an item to which a limit applies, it looks for the item's *permit* ([`gate`]). Without a
+//!    permit, the item waits in a limit queue.
+//! 2. A task of the partition's leader requests permits from the metadata group ([`keeper`]), which counts them for the
+//!    whole cluster.
+//! 3. An activity or entity batch keeps its permit until its lease ends. An orchestration keeps it until it ends.
+//!
+//! A worker can continue an item after its stream has ended, or after the leader has failed. Such a *lost* item keeps its
+//! permit and is not sent again, until its result arrives or the grace period of its limits is over.
+//!
+//! Lock order: first a [`PermitTable`], then rows or queues.
+
+mod gate;
+pub(crate) mod keeper;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use durahub_proto::own;
+use parking_lot::{Mutex, RwLock};
+use tokio::sync::Notify;
+
+pub(super) use self::gate::LimitedWork;
+use super::dispatcher::Dispatcher;
+use super::queue::{LeaseEnd, LimitQueueKey, WorkKey, WorkKind};
+use crate::collections::HashMap;
+use crate::engine::state::{CounterKey, PermitKey, WorkLimits};
+use crate::engine::{InstanceKey, read};
+use crate::partition::state_machine::{EngineView, Partition};
+
+/// A starting node waits this long for the current limits. Afterwards it uses the limits in its own rows.
+const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(5);
+/// The node reads the limits at this interval, because a replica that catches up from a snapshot reports no changes.
+const READ_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The limits of all task hubs, and the permits of the partitions that this node leads.
+#[derive(Default)]
+pub(crate) struct Limiter {
+    metadata: OnceLock<Partition>,
+    limits: RwLock<BTreeMap<u32, Arc<WorkLimits>>>,
+    /// Whether this node has seen a limit or a permit. Until then, limits cost a work item only the read of this flag.
+    is_used: AtomicBool,
+    /// Whether the node has not read the limits yet. It then sends no work items.
+    is_loading: AtomicBool,
+    pub(super) limits_changed: Notify,
+    /// By the number of the partition.
+    permits: RwLock<BTreeMap<u32, Arc<PartitionPermits>>>,
+}
+
+/// The permits of one partition, during one term of its leader.
+#[derive(Default)]
+pub(crate) struct PartitionPermits {
+    table: Mutex<PermitTable>,
+    /// Wakes the [`keeper`].
+    wake: Notify,
+}
+
+/// A work item and the number of its task hub.
+type ItemKey = (u32, WorkKey);
+
+#[derive(Default)]
+struct PermitTable {
+    /// Whether `permits` contains the permits of the earlier leaders.
+    is_loaded: bool,
+    permits: HashMap<ItemKey, Permit>,
+    /// Permits that the keeper must check once.
+    changed: Vec<ItemKey>,
+    /// Unused and lost permits. The keeper checks them repeatedly.
+    watched: BTreeSet<ItemKey>,
+}
+
+struct Permit {
+    key: PermitKey,
+    /// Longest grace period of the limits that count the permit, in nanoseconds. `None` if they only have rates.
+    grace: Option<i64>,
+    state: PermitState,
+}
+
+enum PermitState {
+    /// The item came from this queue, and waits for a worker.
+    Unused(Arc<LimitQueueKey>),
+    InUse,
+    /// A worker may be running the item until this time, in nanoseconds since the Unix epoch.
+    Lost(i64),
+    /// The lease has ended.
+    Free,
+}
+
+impl From<WorkKind> for own::WorkKind {
+    fn from(kind: WorkKind) -> own::WorkKind {
+        match kind {
+            WorkKind::Turn => own::WorkKind::Orchestrator,
+            WorkKind::Activity => own::WorkKind::Activity,
+            WorkKind::Entity => own::WorkKind::Entity,
+        }
+    }
+}
+
+/// Returns the value of [`Permit::grace`].
+fn grace_of(limits: &WorkLimits, counters: &[CounterKey]) -> Option<i64> {
+    let counting =
+        counters.iter().filter_map(|it| limits.of(it)).filter(|it| it.concurrent.is_some());
+    counting.map(|limit| limit.grace().as_nanos().try_into().unwrap_or(i64::MAX)).max()
+}
+
+impl Limiter {
+    pub(super) fn is_loading(&self) -> bool {
+        self.is_loading.load(Ordering::Acquire)
+    }
+
+    /// Returns the limits of a task hub. `None` if it has none.
+    pub(super) fn limits_of(&self, hub: u32) -> Option<Arc<WorkLimits>> {
+        self.is_used.load(Ordering::Acquire).then(|| self.limits.read().get(&hub).cloned())?
+    }
+
+    fn permits_of(&self, partition: &Partition) -> Option<Arc<PartitionPermits>> {
+        self.permits.read().get(&partition.id().0).cloned()
+    }
+
+    /// Describes the limits that apply to a name in lower case.
+    pub(super) fn describe(&self, hub: u32, kind: WorkKind, name: &str) -> String {
+        let limits = self.limits_of(hub).unwrap_or_default();
+        let texts = limits.matching(kind.into(), name).map(|limit| limit.settings.to_string());
+        texts.collect::<Vec<_>>().join("; ")
+    }
+
+    /// Creates the empty table of a partition whose term begins.
+    pub(crate) fn begin_term(&self, partition: &Partition) -> Arc<PartitionPermits> {
+        let permits = Arc::<PartitionPermits>::default();
+        self.permits.write().insert(partition.id().0, permits.clone());
+        permits
+    }
+
+    /// Forgets the permits of a partition that this node no longer leads. The next leader takes them over.
+    pub(crate) fn end_term(&self, partition: &Partition) {
+        self.permits.write().remove(&partition.id().0);
+    }
+
+    pub(super) fn wake_keepers(&self) {
+        self.permits.read().values().for_each(|permits| permits.wake.notify_one());
+    }
+}
+
+impl Dispatcher {
+    /// Stops the dispatch until the returned future has read the limits from `metadata`. The future then keeps the limits
+    /// up to date.
+    pub(crate) fn follow_limits(self: Arc<Self>, metadata: Partition) -> impl Future<Output = ()> {
+        self.limiter.metadata.get_or_init(|| metadata.clone());
+        self.limiter.is_loading.store(true, Ordering::Release);
+        async move {
+            let caught_up = async {
+                while !matches!(metadata.prepare_read().await, Ok(true)) {
+                    tokio::time::sleep(keeper::RETRY_PAUSE).await;
+                }
+            };
+            let _ = tokio::time::timeout(FIRST_READ_TIMEOUT, caught_up).await;
+            self.read_limits(&metadata);
+            self.limiter.is_loading.store(false, Ordering::Release);
+            self.queues.hub_ids().into_iter().for_each(|hub| self.dispatch_ready(hub));
+            loop {
+                let _ = tokio::time::timeout(READ_INTERVAL, self.limiter.limits_changed.notified())
+                    .await;
+                self.read_limits(&metadata);
+            }
+        }
+    }
+
+    /// Copies the limits from this node's rows of the metadata group.
+    pub(crate) fn read_limits(&self, metadata: &Partition) {
+        let limiter = &self.limiter;
+        // The write lock is part of the read, so that an older copy cannot replace a newer one.
+        metadata.try_read_stale(|rows| {
+            let stored = read::work_limits(&EngineView(rows));
+            if stored.is_empty() && !limiter.is_used.load(Ordering::Acquire) {
+                return;
+            }
+            let limits = stored.into_iter().map(|(hub, limits)| (hub, Arc::new(limits)));
+            *limiter.limits.write() = limits.collect();
+            limiter.is_used.store(true, Ordering::Release);
+            limiter.wake_keepers();
+        });
+    }
+
+    /// Frees the permit of an item whose lease has ended. After an expired lease, the permit counts as lost.
+    pub(super) fn end_permit_lease(&self, hub: u32, key: WorkKey, end: LeaseEnd) {
+        self.change_permit((hub, key), |permit| {
+            let until = self.clock.now().saturating_add(permit.grace.unwrap_or(0));
+            permit.state = match (&permit.state, end) {
+                (PermitState::InUse, LeaseEnd::Expired) => PermitState::Lost(until),
+                (PermitState::InUse, _) => PermitState::Free,
+                _ => return,
+            };
+        });
+    }
+
+    /// Lets the keeper check the permit of an orchestration that has ended, or that was replaced or deleted.
+    pub(super) fn check_instance_permit(&self, at: &InstanceKey) {
+        if self.limiter.is_used.load(Ordering::Acquire) {
+            let key = WorkKey::Turn { instance: at.instance.as_str().into() };
+            self.change_permit((at.hub, key), |_| ());
+        }
+    }
+
+    fn change_permit(&self, item: ItemKey, change: impl FnOnce(&mut Permit)) {
+        let partition = self.partitions.of(item.0, item.1.instance());
+        let Some(permits) = self.limiter.permits_of(partition) else { return };
+        let mut table = permits.table.lock();
+        if let Some(permit) = table.permits.get_mut(&item) {
+            change(permit);
+            table.changed.push(item);
+            permits.wake.notify_one();
+        }
+    }
+
+    /// Frees the permits of a deleted task hub. Its queue is gone, so no lease of it will end.
+    pub(super) fn free_hub_permits(&self, hub: u32) {
+        let all: Vec<_> = self.limiter.permits.read().values().cloned().collect();
+        for permits in all {
+            let PermitTable { permits: held, changed, .. } = &mut *permits.table.lock();
+            for (item, permit) in held.iter_mut().filter(|(item, _)| item.0 == hub) {
+                permit.state = PermitState::Free;
+                changed.push(item.clone());
+            }
+            permits.wake.notify_one();
+        }
+    }
+}

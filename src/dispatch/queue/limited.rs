@@ -1,0 +1,103 @@
+//! Ready items that wait for a limit of the task hub. They wait in separate queues, so they do not delay other items.
+//!
+//! A *parked* item waits in a queue without counters. The leader parks an item while it requests a permit for the item,
+//! or while it cannot decide about the item yet. Afterwards the item returns to the items that wait for a worker.
+
+use std::sync::Arc;
+
+use super::item::{ItemState, QueuedItem};
+use super::ready::ReadyKey;
+use super::{Assignment, HubQueue, LeaseEnd, WorkKey, WorkKind, lease_mut};
+use crate::engine::state::CounterKey;
+
+/// Identifies a queue of items that need the same permits.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct LimitQueueKey {
+    pub(crate) partition: u32,
+    pub(crate) kind: WorkKind,
+    /// Revision of the limits from which `counters` were derived.
+    pub(crate) revision: u64,
+    pub(crate) counters: Vec<CounterKey>,
+    /// Each name has its own queue, because one name may have no free worker.
+    pub(crate) name: String,
+}
+
+impl LimitQueueKey {
+    /// The queue of parked items. It is the first queue of its partition and kind.
+    pub(crate) fn parked(partition: u32, kind: WorkKind) -> LimitQueueKey {
+        LimitQueueKey { partition, kind, revision: 0, counters: Vec::new(), name: String::new() }
+    }
+}
+
+impl HubQueue {
+    /// Ends the lease of an item that was not sent, and lets the item wait in a limit queue.
+    pub(crate) fn hold_back(&mut self, to: &Assignment, queue: LimitQueueKey, now: i64) {
+        let Some(lease) = lease_mut(&mut self.items, &to.key, to.lease) else { return };
+        if let Some(turn) = &to.turn {
+            lease.item.retry_history_mut().turn = Some(turn.clone());
+        }
+        lease.item.set_limit_queue(Some(Arc::new(queue)));
+        self.end_lease(&to.key, to.lease, LeaseEnd::Retry, now);
+    }
+
+    /// Lets the end of an item's lease free the item's permit. `to` is `None` for a lease of the previous leader. Returns
+    /// false if there is no such lease.
+    pub(crate) fn attach_permit(&mut self, key: &WorkKey, to: Option<&Assignment>) -> bool {
+        let Some(ItemState::Leased(lease)) = self.items.get_mut(key) else { return false };
+        let is_expected = to.map_or(lease.work.is_some(), |to| to.lease == lease.id);
+        lease.has_permit |= is_expected;
+        is_expected
+    }
+
+    /// Returns the limit queues of a partition, without those of parked items.
+    pub(crate) fn limit_queues(&self, partition: u32) -> impl Iterator<Item = &Arc<LimitQueueKey>> {
+        let [first, end] =
+            [partition, partition + 1].map(|it| LimitQueueKey::parked(it, WorkKind::Turn));
+        let queues = self.limit_queues.range::<LimitQueueKey, _>(first..end).map(|(key, _)| key);
+        queues.filter(|key| !key.counters.is_empty())
+    }
+
+    pub(crate) fn has_limited_items(&self, queue: &LimitQueueKey) -> bool {
+        self.limit_queues.contains_key(queue)
+    }
+
+    /// Parks the next item of a limit queue, and returns it.
+    pub(crate) fn park_next(&mut self, queue: &LimitQueueKey) -> Option<WorkKey> {
+        let key = self.limit_queues.get_mut(queue)?.pop(|_| true)?;
+        let mut item = self.take_ready(&key)?;
+        item.set_limit_queue(Some(Arc::new(LimitQueueKey::parked(queue.partition, queue.kind))));
+        self.enqueue(key.clone(), item);
+        Some(key)
+    }
+
+    /// Returns all items of a limit queue to the items that wait for a worker.
+    pub(crate) fn release_limit_queue(&mut self, queue: &LimitQueueKey) {
+        while let Some(key) = self.limit_queues.get_mut(queue).and_then(|it| it.pop(|_| true))
+            && let Some(item) = self.take_ready(&key)
+        {
+            self.enqueue(key, item);
+        }
+    }
+
+    pub(super) fn leave_limit_queue(&mut self, key: &LimitQueueKey, item: &mut QueuedItem) {
+        if let Some(queue) = self.limit_queues.get_mut(key) {
+            queue.remove(&item.ready_key, item.age);
+            if queue.len() == 0 {
+                self.limit_queues.remove(key);
+            }
+        }
+        item.set_limit_queue(None);
+    }
+
+    /// How many items of a kind wait for a limit.
+    pub(crate) fn count_limited(&self, kind: WorkKind) -> usize {
+        let queues = self.limit_queues.iter().filter(|(key, _)| key.kind == kind);
+        queues.map(|(_, queue)| queue.len()).sum()
+    }
+}
+
+impl QueuedItem {
+    fn set_limit_queue(&mut self, limit_queue: Option<Arc<LimitQueueKey>>) {
+        self.ready_key = Arc::new(ReadyKey { limit_queue, ..ReadyKey::clone(&self.ready_key) });
+    }
+}

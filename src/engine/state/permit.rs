@@ -1,0 +1,156 @@
+//! Stored records of limits and permits. Only the metadata group stores them.
+//!
+//! A limit has one counter for each value of its tag. A permit lets one piece of work run, and is counted in one counter
+//! of each limit that applies to this work.
+
+use durahub_proto::own::{self, WorkKind};
+
+use super::keys::WriteKey;
+
+/// Maximum number of limits of a task hub.
+pub const LIMITS_MAX: usize = 100;
+
+/// All limits of a task hub.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct WorkLimits {
+    /// Sequence number of the last command that has changed the limits.
+    #[prost(uint64, tag = "1")]
+    pub revision: u64,
+    /// The limits, oldest first.
+    #[prost(message, repeated, tag = "2")]
+    pub limits: Vec<WorkLimit>,
+}
+
+impl WorkLimits {
+    /// Returns the limits that apply to a name in lower case.
+    pub fn matching<'a>(
+        &'a self,
+        kind: WorkKind,
+        name: &'a str,
+    ) -> impl Iterator<Item = &'a WorkLimit> {
+        let of_kind = self.limits.iter().filter(move |it| it.settings.kind() == kind);
+        of_kind.filter(move |it| matches_pattern(&it.settings.name, name))
+    }
+
+    /// Returns the limit of a counter. `None` if the limit was removed.
+    pub fn of(&self, counter: &CounterKey) -> Option<&own::Limit> {
+        self.limits.iter().find(|it| it.id == counter.limit).map(|it| &it.settings)
+    }
+}
+
+/// Whether `name` matches a pattern in which `*` stands for any text.
+fn matches_pattern(pattern: &str, name: &str) -> bool {
+    let Some((first, rest)) = pattern.split_once('*') else { return pattern == name };
+    let (middle, last) = rest.rsplit_once('*').unwrap_or(("", rest));
+    let between = name.strip_prefix(first).and_then(|name| name.strip_suffix(last));
+    let skip = |text, part| str::split_once(text, part).map(|(_, after)| after);
+    between.and_then(|between| middle.split('*').try_fold(between, skip)).is_some()
+}
+
+/// One limit.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct WorkLimit {
+    /// Sequence number of the command that has added the limit. New numbers keep the id, and so keep the counters.
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    /// The settings. Their name is in lower case.
+    #[prost(message, required, tag = "2")]
+    pub settings: own::Limit,
+}
+
+/// Identifies a counter in its task hub.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, prost::Message)]
+pub struct CounterKey {
+    /// Id of the limit.
+    #[prost(uint64, tag = "1")]
+    pub limit: u64,
+    /// Value of the limit's tag. Empty if the limit has no tag, or if the work lacks the tag.
+    #[prost(string, tag = "2")]
+    pub value: String,
+}
+
+impl WriteKey for CounterKey {
+    fn write(&self, key: &mut Vec<u8>) {
+        (self.limit, &self.value).write(key);
+    }
+}
+
+/// The use of a limit by the work with one value of the limit's tag.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct LimitCounter {
+    /// Number of permits.
+    #[prost(uint32, tag = "1")]
+    pub running: u32,
+    /// The rate allows the next start at this time, in nanoseconds since the Unix epoch.
+    #[prost(int64, tag = "2")]
+    pub next_start: i64,
+    /// The partitions that get the next permits, in this order.
+    #[prost(message, repeated, tag = "3")]
+    pub waiters: Vec<PermitWaiter>,
+}
+
+/// A partition that waits for a permit.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct PermitWaiter {
+    /// Number of the partition.
+    #[prost(uint32, tag = "1")]
+    pub partition: u32,
+    /// Set when a permit is free for the partition. The partition loses its place at this time, in nanoseconds since the
+    /// Unix epoch.
+    #[prost(int64, optional, tag = "2")]
+    pub deadline: Option<i64>,
+}
+
+/// Identifies the work that a permit belongs to: one run of an orchestration, one activity, or one entity batch.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct PermitKey {
+    /// Number of the task hub.
+    #[prost(uint32, tag = "1")]
+    pub hub: u32,
+    /// Id of the instance.
+    #[prost(string, tag = "2")]
+    pub instance: String,
+    /// Kind of the work.
+    #[prost(enumeration = "WorkKind", tag = "3")]
+    pub kind: i32,
+    /// Creation time of an orchestration, generation of an activity, or version of an entity.
+    #[prost(uint64, tag = "4")]
+    pub generation: u64,
+    /// Number of an activity, otherwise 0.
+    #[prost(uint64, tag = "5")]
+    pub number: u64,
+}
+
+impl WriteKey for PermitKey {
+    fn write(&self, key: &mut Vec<u8>) {
+        (self.hub, &self.instance, self.kind as u32).write(key);
+        (self.generation, self.number).write(key);
+    }
+}
+
+/// A permit. Work whose limits only have rates needs no record.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct PermitRecord {
+    /// The work.
+    #[prost(message, required, tag = "1")]
+    pub key: PermitKey,
+    /// The counters that count this permit.
+    #[prost(message, repeated, tag = "2")]
+    pub counters: Vec<CounterKey>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::matches_pattern;
+
+    #[test]
+    fn a_star_stands_for_any_text() {
+        for pattern in ["charge-card", "*", "charge-*", "*-card", "c*-*d", "charge-card*", "**a*a*"]
+        {
+            assert!(matches_pattern(pattern, "charge-card"), "{pattern}");
+        }
+        for pattern in ["", "charge", "card*", "*charge", "charge-*-card", "*a*a*a*", "*d*c*"] {
+            assert!(!matches_pattern(pattern, "charge-card"), "{pattern}");
+        }
+    }
+}
