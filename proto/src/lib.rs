@@ -13,6 +13,7 @@
 mod codec;
 mod instance;
 mod limit;
+mod schedule;
 mod text;
 
 /// The protocol of the Durable Task SDKs, with the service `TaskHubSidecarService`.
@@ -34,8 +35,7 @@ mod own_wire {
     include!(concat!(env!("OUT_DIR"), "/durahub/mod.rs"));
 }
 
-/// Durahub's own services for task hubs, instances and entities. Generated from `durahub/hubs.proto`,
-/// `durahub/instances.proto` and `durahub/entities.proto`.
+/// Durahub's own services. Generated from the files in `durahub/`.
 pub use own_wire::durahub::v1 as own;
 /// The protocol between KEDA and an external scaler. Generated from `durahub/scaler.proto`.
 pub use own_wire::externalscaler as scaler;

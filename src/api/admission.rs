@@ -11,7 +11,11 @@ use crate::engine::state::JobAction;
 /// Returns the admission class of a command.
 pub(crate) fn admission_class(command: &Command) -> AdmissionClass {
     match command {
-        Command::Start(_) | Command::Restart(_) | Command::Rewind(_) => AdmissionClass::NewWork,
+        Command::Start(_)
+        | Command::Restart(_)
+        | Command::Rewind(_)
+        | Command::AddRuns(_)
+        | Command::PutSchedule(_) => AdmissionClass::NewWork,
         // With `recreate`, a `CreateHub` command first deletes the existing task hub, and so frees disk space.
         Command::CreateHub(create) if !create.recreate => AdmissionClass::NewWork,
         Command::RaiseEvent(_) | Command::SignalEntity(_) | Command::Resume(_) => {
@@ -39,6 +43,9 @@ pub(crate) fn admission_class(command: &Command) -> AdmissionClass {
         | Command::ForgetHub(_)
         | Command::SetRetention(_)
         | Command::SetLimit(_)
+        | Command::PauseSchedule(_)
+        | Command::DeleteSchedule(_)
+        | Command::AdvanceSchedule(_)
         | Command::UpdatePermits(_)
         | Command::CompleteTurn(_)
         | Command::FailTurn(_)

@@ -18,6 +18,7 @@
 //! - [`entity_locks`]: lists locked entities;
 //! - [`hubs`]: creates, deletes and lists task hubs, sets their retention times, and counts their work items;
 //! - [`limits`]: shows and changes the limits of a task hub;
+//! - [`schedules`]: creates, shows and controls the schedules that the server runs;
 //! - [`workers`]: opens worker streams and accepts results of work items;
 //! - [`worker_list`]: lists the connected workers, and work that none of them accepts;
 //! - [`waiting_reasons`]: explains what an orchestration waits for;
@@ -44,6 +45,7 @@ pub(crate) mod model;
 mod pages;
 mod purge;
 pub(crate) mod restart;
+mod schedules;
 mod status;
 mod waiting_reasons;
 mod worker_list;
@@ -174,6 +176,11 @@ impl Api {
                 "{feature} need a newer version on all nodes; finish the upgrade first"
             ))),
         }
+    }
+
+    /// Nanoseconds since the Unix epoch.
+    fn now(&self) -> i64 {
+        self.0.dispatch.dispatcher.clock.now()
     }
 
     fn limits(&self) -> MessageLimits {

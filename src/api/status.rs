@@ -14,8 +14,12 @@ const PUSHBACK: &str = "grpc-retry-pushback-ms";
 pub(crate) fn from_rejection(rejection: Rejection) -> Status {
     let text = rejection.to_string();
     match rejection {
-        Rejection::NotFound { .. } | Rejection::HubDeleted => Status::not_found(text),
-        Rejection::AlreadyExists { .. } => Status::already_exists(text),
+        Rejection::NotFound { .. } | Rejection::NoSchedule { .. } | Rejection::HubDeleted => {
+            Status::not_found(text)
+        }
+        Rejection::AlreadyExists { .. } | Rejection::ScheduleExists { .. } => {
+            Status::already_exists(text)
+        }
         Rejection::InvalidReusePolicy => Status::invalid_argument(text),
         Rejection::InboxFull { .. } | Rejection::QueueFull { .. } => {
             Status::resource_exhausted(text)
@@ -25,6 +29,8 @@ pub(crate) fn from_rejection(rejection: Rejection) -> Status {
         | Rejection::NotEnded { .. }
         | Rejection::LocksLost { .. }
         | Rejection::TooManyLimits
+        | Rejection::ScheduleChanged { .. }
+        | Rejection::TooManyRuns { .. }
         | Rejection::StalePermitOwner
         | Rejection::TooManyJobs { .. } => Status::failed_precondition(text),
         // Only results from workers cause these rejections. No caller receives this status, because the server answers

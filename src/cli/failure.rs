@@ -12,7 +12,7 @@ pub(super) const EXIT_CODES: &str = "Exit codes:
   0  the command succeeded
   1  the command failed for a reason without a code of its own
   2  the arguments are invalid, or the confirmation --yes is missing
-  3  the instance, entity or task hub does not exist
+  3  the instance, entity, schedule or task hub does not exist
   4  the server refused the request, for example because of the state of the instance
   5  the server is not reachable or not ready
   6  the caller is not authenticated or has no permission
@@ -27,7 +27,7 @@ pub(super) enum Reason {
     Other = 1,
     /// The arguments are invalid, or the confirmation `--yes` is missing.
     Usage = 2,
-    /// The instance, entity or task hub does not exist.
+    /// The instance, entity, schedule or task hub does not exist.
     NotFound = 3,
     /// The server refused the request, for example because of the state of the instance.
     Refused = 4,

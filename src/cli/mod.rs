@@ -11,9 +11,9 @@
 //! | 3 to 9 | a command for a running server failed; [`failure`] defines the meaning of each code |
 //! | 78 | the data folder of the node is incomplete, damaged or a copy, or the cluster rejected the node |
 //!
-//! The commands in [`hub`], [`instance`], [`entity`], [`worker`], [`cluster`] and [`backup`] are clients of a running
-//! server. They share three modules: [`connect`] opens connections, [`failure`] defines the exit codes and [`output`] formats the
-//! responses.
+//! The commands in [`hub`], [`instance`], [`entity`], [`schedule`], [`worker`], [`cluster`] and [`backup`] are clients
+//! of a running server. They share three modules: [`connect`] opens connections, [`failure`] defines the exit codes and
+//! [`output`] formats the responses.
 
 mod backup;
 mod bench;
@@ -28,6 +28,7 @@ mod instance;
 mod limit;
 pub(crate) mod output;
 mod scale_in;
+mod schedule;
 mod worker;
 
 use std::process::ExitCode;
@@ -65,6 +66,8 @@ const EVENT_INTERVAL: u32 = 300;
         `durahub serve --help` lists all settings.",
     override_usage = "durahub [OPTIONS | COMMAND]",
     args_conflicts_with_subcommands = true,
+    // The short help must fit into 24 lines.
+    help_template = "{about-with-newline}{usage-heading} {usage}\nCommands:\n{subcommands}\nOptions:\n{options}",
     max_term_width = 120
 )]
 struct Cli {
@@ -97,6 +100,8 @@ enum Command {
     Instance(instance::InstanceArgs),
     /// Show and signal entities, and show their locks.
     Entity(entity::EntityArgs),
+    /// Start orchestrations at planned times.
+    Schedule(schedule::ScheduleArgs),
     /// Show the connected workers, and work without a worker.
     Worker(worker::WorkerArgs),
     /// Store a backup of a running server, or list backups.
@@ -215,6 +220,7 @@ fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Hub(args) => runtime()?.block_on(hub::run(args)),
         Command::Instance(args) => runtime()?.block_on(instance::run(args)),
         Command::Entity(args) => runtime()?.block_on(entity::run(args)),
+        Command::Schedule(args) => runtime()?.block_on(schedule::run(args)),
         Command::Worker(args) => runtime()?.block_on(worker::run(args)),
         Command::Backup(args) => runtime()?.block_on(backup::run(args)),
         Command::Restore(args) => {

@@ -159,6 +159,7 @@ impl Dispatcher {
             | Effect::TimerSet { .. }
             | Effect::MessageSent
             | Effect::JobChanged
+            | Effect::ScheduleChanged
             | Effect::RetentionSet => {}
         }
         None

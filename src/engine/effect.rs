@@ -39,6 +39,8 @@ pub enum Effect {
         /// Time at which the timer is due, in nanoseconds since the Unix epoch.
         due: i64,
     },
+    /// A schedule may have a new due time.
+    ScheduleChanged,
     /// The outbox contains a new message.
     MessageSent,
     /// The status, history or existence of an instance has changed.

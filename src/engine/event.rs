@@ -13,8 +13,8 @@ use prost::encoding::{DecodeContext, decode_key, skip_field};
 use super::state::{
     ActionKey, ChildRecord, CountCursor, CounterKey, DeletedHubRecord, EntityRecord, HubRecord,
     InstanceKey, InstanceRecord, JobProgress, JobRecord, LimitCounter, LockOwner, MessageRecord,
-    PermitRecord, Position, QueuePosition, QueuedRequest, TaskRecord, TimerRecord, Tombstone,
-    WorkLimits,
+    PermitRecord, Position, QueuePosition, QueuedRequest, ScheduleRecord, TaskRecord, TimerRecord,
+    Tombstone, WorkLimits,
 };
 use super::time::{nanos, timestamp};
 
@@ -246,6 +246,13 @@ pub enum Event {
         number: u32,
         /// Progress after the change.
         progress: JobProgress,
+    },
+    /// A schedule was written or deleted.
+    ScheduleWritten {
+        /// Task hub and name of the schedule.
+        at: InstanceKey,
+        /// The record after the change. `None` deletes the schedule.
+        record: Option<Box<ScheduleRecord>>,
     },
     /// The limits of a task hub have changed.
     LimitsWritten {

@@ -31,6 +31,15 @@ pub enum Reply {
         /// For each request: how many of its first items have got a permit.
         granted: Vec<u32>,
     },
+    /// Runs were added to a schedule.
+    Runs {
+        /// Number of runs that have started.
+        started: u32,
+        /// Number of runs that wait for the previous run.
+        waiting: u32,
+        /// Number of runs that will not start.
+        skipped: u32,
+    },
     /// Instances were purged.
     Purged {
         /// Number of purged instances.
@@ -148,6 +157,32 @@ pub enum Rejection {
     /// Another leader has taken over the permits of the partition.
     #[error("another leader owns the permits of the partition")]
     StalePermitOwner,
+    /// The schedule does not exist.
+    #[error("schedule not found: {name}")]
+    NoSchedule {
+        /// Name of the schedule.
+        name: String,
+    },
+    /// A new schedule has the name of an existing one.
+    #[error("schedule already exists: {name}; update it, or choose another name")]
+    ScheduleExists {
+        /// Name of the schedule.
+        name: String,
+    },
+    /// The schedule has changed since the caller has read it.
+    #[error("another user has changed schedule {name}; read it again, and repeat the change")]
+    ScheduleChanged {
+        /// Name of the schedule.
+        name: String,
+    },
+    /// Too many runs would wait.
+    #[error(
+        "more than 1000 runs of schedule {name} would wait; wait for some of them, or choose a shorter period"
+    )]
+    TooManyRuns {
+        /// Name of the schedule.
+        name: String,
+    },
     /// The activity already has a result, or its generation no longer exists.
     #[error("task is not open")]
     TaskNotOpen,
@@ -185,6 +220,10 @@ struct ResultRecord {
     done: bool,
     #[prost(uint32, repeated, tag = "90")]
     counts: Vec<u32>,
+    #[prost(uint32, tag = "100")]
+    waiting: u32,
+    #[prost(uint32, tag = "101")]
+    skipped: u32,
 }
 
 /// Declares the encoding of each result: the number of its `kind`, and the fields of [`ResultRecord`] that contain its
@@ -226,6 +265,7 @@ results! {
     62 => Ok Reply::BatchFailed {};
     80 => Ok Reply::Job { number: count };
     90 => Ok Reply::Permits { granted: counts };
+    100 => Ok Reply::Runs { started: count, waiting: waiting, skipped: skipped };
     3 => Err Rejection::UnknownCommand {};
     4 => Err Rejection::NotFound { instance: instance };
     5 => Err Rejection::AlreadyExists { instance: instance };
@@ -242,6 +282,10 @@ results! {
     81 => Err Rejection::TooManyJobs { oldest: count };
     91 => Err Rejection::TooManyLimits {};
     92 => Err Rejection::StalePermitOwner {};
+    101 => Err Rejection::NoSchedule { name: instance };
+    102 => Err Rejection::ScheduleExists { name: instance };
+    103 => Err Rejection::ScheduleChanged { name: instance };
+    104 => Err Rejection::TooManyRuns { name: instance };
 }
 
 #[cfg(test)]

@@ -1,14 +1,15 @@
-//! Durahub's own gRPC services. `durahub hub`, `durahub instance`, `durahub worker` and `durahub entity` call them.
+//! Durahub's own gRPC services. The command line calls them.
 
 use std::sync::Arc;
 
 use durahub_proto::own;
 use durahub_proto::own::entity_service_server::EntityService;
 use durahub_proto::own::instance_service_server::InstanceService;
+use durahub_proto::own::schedule_service_server::ScheduleService;
 use durahub_proto::own::task_hub_service_server::TaskHubService;
 use tonic::{Request, Response};
 
-use super::{RpcResult, hub_name, open_call};
+use super::{RpcResult, empty_response, hub_name, open_call};
 use crate::admission::throttle::RequestPermit;
 use crate::api::Api;
 use crate::auth::Identity;
@@ -87,5 +88,74 @@ impl EntityService for OwnServices {
     ) -> RpcResult<own::ListEntityLocksResponse> {
         let (hub, request, permit) = open_call(&self.0, request).await?;
         self.0.list_entity_locks(hub, request, &permit).await
+    }
+}
+
+#[tonic::async_trait]
+impl ScheduleService for OwnServices {
+    async fn put_schedule(
+        &self,
+        request: Request<own::PutScheduleRequest>,
+    ) -> RpcResult<own::Schedule> {
+        let (hub, request, permit) = open_call(&self.0, request).await?;
+        let reserved = self.0.reserve_response(&permit).await?;
+        Ok(reserved.respond(self.0.put_schedule(hub, request).await?))
+    }
+
+    async fn get_schedule(&self, request: Request<own::ScheduleName>) -> RpcResult<own::Schedule> {
+        let (hub, request, permit) = open_call(&self.0, request).await?;
+        let reserved = self.0.reserve_response(&permit).await?;
+        Ok(reserved.respond(self.0.get_schedule(hub, &request.name).await?))
+    }
+
+    async fn list_schedules(
+        &self,
+        request: Request<own::ListSchedulesRequest>,
+    ) -> RpcResult<own::ListSchedulesResponse> {
+        let (hub, request, permit) = open_call(&self.0, request).await?;
+        let reserved = self.0.reserve_response(&permit).await?;
+        Ok(reserved.respond(self.0.list_schedules(hub, request).await?))
+    }
+
+    async fn pause_schedule(
+        &self,
+        request: Request<own::ScheduleName>,
+    ) -> RpcResult<own::Schedule> {
+        let (hub, request, permit) = open_call(&self.0, request).await?;
+        let reserved = self.0.reserve_response(&permit).await?;
+        Ok(reserved.respond(self.0.pause_schedule(hub, &request.name, true).await?))
+    }
+
+    async fn resume_schedule(
+        &self,
+        request: Request<own::ScheduleName>,
+    ) -> RpcResult<own::Schedule> {
+        let (hub, request, permit) = open_call(&self.0, request).await?;
+        let reserved = self.0.reserve_response(&permit).await?;
+        Ok(reserved.respond(self.0.pause_schedule(hub, &request.name, false).await?))
+    }
+
+    async fn trigger_schedule(
+        &self,
+        request: Request<own::TriggerScheduleRequest>,
+    ) -> RpcResult<own::AddedRuns> {
+        let (hub, request, _permit) = open_call(&self.0, request).await?;
+        self.0.trigger_schedule(hub, request).await.map(Response::new)
+    }
+
+    async fn backfill_schedule(
+        &self,
+        request: Request<own::BackfillScheduleRequest>,
+    ) -> RpcResult<own::AddedRuns> {
+        let (hub, request, _permit) = open_call(&self.0, request).await?;
+        self.0.backfill_schedule(hub, request).await.map(Response::new)
+    }
+
+    async fn delete_schedule(
+        &self,
+        request: Request<own::ScheduleName>,
+    ) -> RpcResult<own::DeleteScheduleResponse> {
+        let (hub, request, _permit) = open_call(&self.0, request).await?;
+        self.0.delete_schedule(hub, &request.name).await.map(empty_response)
     }
 }

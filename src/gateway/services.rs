@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use durahub_proto::own::entity_service_server::EntityServiceServer;
 use durahub_proto::own::instance_service_server::InstanceServiceServer;
+use durahub_proto::own::schedule_service_server::ScheduleServiceServer;
 use durahub_proto::own::task_hub_service_server::TaskHubServiceServer;
 use durahub_proto::scaler::external_scaler_server::ExternalScalerServer;
 use durahub_proto::wire::task_hub_sidecar_service_server::TaskHubSidecarServiceServer;
@@ -99,6 +100,7 @@ pub(crate) fn routes(api: Api) -> Routes {
     let own = OwnServices(api.clone());
     let task_hubs = TaskHubServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
     let instances = InstanceServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
+    let schedules = ScheduleServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
     let entities = EntityServiceServer::new(own).max_decoding_message_size(usize::MAX);
     let scaler =
         ExternalScalerServer::new(ScalerService(api)).max_decoding_message_size(usize::MAX);
@@ -106,6 +108,7 @@ pub(crate) fn routes(api: Api) -> Routes {
         .add_service(task_hubs)
         .add_service(instances)
         .add_service(entities)
+        .add_service(schedules)
         .add_service(scaler);
     routes.prepare()
 }

@@ -13,8 +13,8 @@ use utoipa::ToSchema;
 
 use super::caller::Caller;
 use crate::api::model::{
-    Action, ClusterChange, HubView, InstanceStatus, JobRequest, JobState, SCHEDULE_PREFIX,
-    ScheduleChange, Time,
+    Action, AddedRuns, ClusterChange, HubView, InstanceStatus, JobRequest, JobState,
+    SCHEDULE_PREFIX, ScheduleChange, ServerScheduleChange, Time,
 };
 
 /// A change.
@@ -43,6 +43,10 @@ pub(super) enum Change {
     Schedule {
         id: String,
         change: ScheduleChange,
+    },
+    ServerSchedule {
+        name: String,
+        change: ServerScheduleChange,
     },
     CreateJob(JobRequest),
     JobState {
@@ -74,6 +78,8 @@ pub(super) struct Outcome {
     pub(super) is_repeated: bool,
     /// Number of the new job.
     pub(super) job: u32,
+    /// The runs of a schedule's trigger or backfill.
+    pub(super) runs: AddedRuns,
 }
 
 /// A request to start an orchestration.
@@ -144,6 +150,17 @@ impl Change {
             Change::Instance { id, action, .. } => (call_of(*action), id.clone()),
             Change::Signal { id, .. } | Change::Schedule { id, .. } => ("SignalEntity", id.clone()),
             Change::PurgeEntity { id } => ("PurgeInstances", id.clone()),
+            Change::ServerSchedule { name, change } => {
+                let call = match change {
+                    ServerScheduleChange::Put { .. } => "PutSchedule",
+                    ServerScheduleChange::Pause => "PauseSchedule",
+                    ServerScheduleChange::Resume => "ResumeSchedule",
+                    ServerScheduleChange::Trigger(_) => "TriggerSchedule",
+                    ServerScheduleChange::Backfill(_) => "BackfillSchedule",
+                    ServerScheduleChange::Delete => "DeleteSchedule",
+                };
+                (call, name.clone())
+            }
             Change::CreateJob(job) => ("CreateJob", format!("{} {}", job.action.name(), job.q)),
             Change::JobState { number, state } => ("ChangeJob", format!("job {number}, {state:?}")),
             Change::CreateHub => ("CreateTaskHub", String::new()),
@@ -208,6 +225,10 @@ impl Change {
                     .await?;
                 }
             }
+            Change::ServerSchedule { name, change } => {
+                let runs = view().await?.change_server_schedule(name, change).boxed().await?;
+                return Ok(Outcome { runs, ..Default::default() });
+            }
             Change::CreateJob(request) => {
                 let job = view().await?.create_job(request, &caller.identity.name).await?;
                 return Ok(Outcome { job, ..Default::default() });
@@ -255,7 +276,7 @@ async fn start(hub: &HubView, id: String, request: StartRequest) -> Result<Outco
             let is_repeated = (old.name, old.version, old.input, old.tags, old.scheduled_start_at)
                 == (name, version, input, tags, scheduled_start_at);
             if is_repeated {
-                Ok(Outcome { instance_id: id, is_repeated, job: 0 })
+                Ok(Outcome { instance_id: id, is_repeated, ..Default::default() })
             } else {
                 Err(status)
             }

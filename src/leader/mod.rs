@@ -3,7 +3,7 @@
 //! Every node runs one [`PartitionLeader`] for each partition. While this node leads the partition, the
 //! [`PartitionLeader`]
 //! - passes work to the dispatcher, which sends it to workers;
-//! - fires timers that are due;
+//! - fires timers that are due, and advances [`schedules`];
 //! - runs the [`outbox`] delivery, which sends messages to other instances;
 //! - runs the [`sweeper`], which deletes the rows of purged instances;
 //! - starts the stored counts of orchestrations ([`counting`]);
@@ -22,6 +22,7 @@ mod counting;
 pub(crate) mod hub_deletion;
 pub(crate) mod outbox;
 pub(crate) mod retention;
+mod schedules;
 pub(crate) mod sweeper;
 mod termination;
 
@@ -138,6 +139,7 @@ pub(crate) struct PartitionLeader {
     sweeper: Option<LeaderTask>,
     counting: Option<LeaderTask>,
     permit_keeper: Option<LeaderTask>,
+    schedules: Option<LeaderTask>,
     /// The task that ends terminated orchestrations, and the channel to it.
     terminations: Option<(mpsc::UnboundedSender<termination::Terminated>, JoinSet<()>)>,
     /// The in-flight command that fires timers. `Fuse::terminated()` if there is none.
@@ -156,6 +158,7 @@ impl PartitionLeader {
             sweeper: None,
             counting: None,
             permit_keeper: None,
+            schedules: None,
             terminations: None,
             timer_command: Fuse::terminated(),
         }
@@ -277,6 +280,9 @@ impl PartitionLeader {
             self.counting = Some(LeaderTask::start(|_| counting::run(partition.clone())));
             let keeper = keeper::run(self.dispatcher.clone(), partition.clone(), permits);
             self.permit_keeper = Some(LeaderTask::start(|_| keeper));
+            self.schedules = Some(LeaderTask::start(|wake| {
+                schedules::run(self.dispatcher.clone(), partition.clone(), wake)
+            }));
             self.sweeper = Some(LeaderTask::start(|wake| sweeper::run(partition.clone(), wake)));
             self.outbox_delivery = Some(LeaderTask::start(|wake| {
                 outbox::run(partitions.clone(), partition.clone(), wake)
@@ -321,6 +327,7 @@ impl PartitionLeader {
         self.outbox_delivery = None;
         self.sweeper = None;
         self.counting = None;
+        self.schedules = None;
         self.permit_keeper = None;
         self.dispatcher.limiter.end_term(&self.partition);
         self.terminations = None;
@@ -342,6 +349,9 @@ impl PartitionLeader {
             match effect {
                 Effect::TimerSet { due } => self.schedule_timer(due),
                 Effect::SweepDue => self.sweeper.iter().for_each(|task| task.wake.notify_one()),
+                Effect::ScheduleChanged => {
+                    self.schedules.iter().for_each(|task| task.wake.notify_one())
+                }
                 Effect::MessageSent => {
                     self.outbox_delivery.iter().for_each(|task| task.wake.notify_one());
                 }

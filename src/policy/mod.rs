@@ -1,5 +1,6 @@
 //! Limits and retention times of instances. They can change while the node runs.
 
+pub(crate) mod calendar;
 pub(crate) mod message_limits;
 pub(crate) mod retention;
 

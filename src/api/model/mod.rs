@@ -12,6 +12,7 @@ mod instances;
 mod jobs;
 mod schedules;
 mod series;
+mod server_schedules;
 mod steps;
 mod workers;
 
@@ -41,6 +42,7 @@ pub(crate) use instances::*;
 pub(crate) use jobs::*;
 pub(crate) use schedules::*;
 pub(crate) use series::*;
+pub(crate) use server_schedules::*;
 pub(crate) use steps::*;
 pub(crate) use workers::*;
 

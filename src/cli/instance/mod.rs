@@ -320,7 +320,7 @@ fn parse_json(text: &str) -> Result<String, String> {
     Err(format!("this is not JSON; write '{}'", json.replace('\'', r"'\''")))
 }
 
-fn parse_tag(text: &str) -> Result<(String, String), String> {
+pub(super) fn parse_tag(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
         _ => Err("write KEY=VALUE".to_owned()),

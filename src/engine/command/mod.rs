@@ -5,6 +5,7 @@
 
 mod jobs;
 mod permits;
+mod schedules;
 
 use bytes::Bytes;
 use durahub_proto::{Text, wire};
@@ -15,6 +16,7 @@ use super::state::{InstanceKey, Position};
 
 pub use jobs::{AdvanceJob, CreateJob, SetJobState};
 pub use permits::{PermitRequest, SetLimit, UpdatePermits};
+pub use schedules::{AddRuns, AdvanceSchedule, DeleteSchedule, PauseSchedule, PutSchedule};
 
 /// Format version that this build stores with each command.
 const VERSION: u32 = 1;
@@ -45,7 +47,7 @@ struct Envelope {
     version: u32,
     #[prost(
         oneof = "Command",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 40, 41, 42, 43, 70, 80, 81, 82, 83, 90, 91"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 40, 41, 42, 43, 70, 80, 81, 82, 83, 90, 91, 100, 101, 102, 103, 104"
     )]
     command: Option<Command>,
     /// Instance limits for this command. Unset means [`InstanceLimits::DEFAULT`].
@@ -155,6 +157,21 @@ pub enum Command {
     /// Releases and acquires permits of one partition in the metadata group.
     #[prost(message, tag = "91")]
     UpdatePermits(UpdatePermits),
+    /// Creates a schedule, or replaces its settings.
+    #[prost(message, tag = "100")]
+    PutSchedule(PutSchedule),
+    /// Pauses or resumes a schedule.
+    #[prost(message, tag = "101")]
+    PauseSchedule(PauseSchedule),
+    /// Deletes a schedule.
+    #[prost(message, tag = "102")]
+    DeleteSchedule(DeleteSchedule),
+    /// Handles the planned time of a due schedule.
+    #[prost(message, tag = "103")]
+    AdvanceSchedule(AdvanceSchedule),
+    /// Adds the runs of a trigger or a backfill to a schedule.
+    #[prost(message, tag = "104")]
+    AddRuns(AddRuns),
 }
 
 impl Command {

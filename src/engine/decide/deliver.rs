@@ -6,7 +6,9 @@
 
 use prost::Message as _;
 
-use super::{Plan, children, entity_calls, entity_queue, raise_event, rewind, start, terminate};
+use super::{
+    Plan, children, entity_calls, entity_queue, raise_event, rewind, schedules, start, terminate,
+};
 use crate::engine::apply::Applied;
 use crate::engine::command::{Deliver, TruncateOutbox};
 use crate::engine::reply::{self, CommandResult, Reply};
@@ -62,6 +64,7 @@ fn apply_message(plan: &mut Plan<'_>, message: MessageRecord) {
         Some(
             MessageBody::Start(_)
                 | MessageBody::Rewind(_)
+                | MessageBody::StartRun(_)
                 | MessageBody::Operation(_)
                 | MessageBody::Lock(_)
         )
@@ -86,6 +89,8 @@ fn apply_message(plan: &mut Plan<'_>, message: MessageRecord) {
         Some(MessageBody::Lock(request)) => entity_queue::receive_lock_request(plan, &at, request),
         Some(MessageBody::LockGranted(owner)) => entity_calls::receive_lock_grant(plan, &at, owner),
         Some(MessageBody::Release(release)) => entity_queue::receive_release(plan, &at, release),
+        Some(MessageBody::StartRun(message)) => start::start_run(plan, &at, message),
+        Some(MessageBody::RunEnded(message)) => schedules::receive_run_end(plan, at, &message),
         None => {}
     }
 }

@@ -11,7 +11,7 @@ use crate::engine::command::{ClearHub, CreateHub, DeleteHub, ForgetHub, SetReten
 use crate::engine::reply::{CommandResult, Rejection, Reply};
 use crate::engine::state::keys::Raw;
 use crate::engine::state::tables::{
-    INSTANCES, JOB_PROGRESS, JOBS, LAST_HUB, RUNNING_JOBS, TOMBSTONES, WORK_LIMITS,
+    INSTANCES, JOB_PROGRESS, JOBS, LAST_HUB, RUNNING_JOBS, SCHEDULES, TOMBSTONES, WORK_LIMITS,
 };
 use crate::engine::state::{DeletedHubRecord, FORMAT, HubRecord};
 use crate::engine::{Effect, Event, read};
@@ -84,7 +84,10 @@ pub(crate) fn clear_hub(plan: &mut Plan<'_>, command: ClearHub) -> CommandResult
             plan.remove(at, &record);
         }
     }
-    if !instances.is_empty() {
+    let schedules = SCHEDULES.with(hub).limit(INSTANCE_LIMIT).keys(plan.view);
+    let has_more = !instances.is_empty() || !schedules.is_empty();
+    schedules.into_iter().for_each(|at| plan.push(Event::ScheduleWritten { at, record: None }));
+    if has_more {
         return Ok(Reply::Progress { done: false });
     }
     let ranges = [&read::entity_ranges(hub)[..], &[JOB_PROGRESS.with(hub).range]].concat();

@@ -21,6 +21,7 @@ mod purge;
 mod raise_event;
 mod rewind;
 mod rewrite;
+mod schedules;
 mod signal_entity;
 pub(super) mod start;
 mod suspend;
@@ -70,5 +71,10 @@ pub(super) fn decide(plan: &mut Plan<'_>, command: Command) -> CommandResult {
         Command::AdvanceJob(command) => jobs::advance_job(plan, &command),
         Command::SetLimit(command) => permits::set_limit(plan, command),
         Command::UpdatePermits(command) => permits::update_permits(plan, &command),
+        Command::PutSchedule(command) => schedules::put_schedule(plan, command),
+        Command::PauseSchedule(command) => schedules::pause_schedule(plan, command),
+        Command::DeleteSchedule(command) => schedules::delete_schedule(plan, command),
+        Command::AdvanceSchedule(command) => schedules::advance_schedule(plan, command),
+        Command::AddRuns(command) => schedules::add_runs(plan, command),
     }
 }

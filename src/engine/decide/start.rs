@@ -9,7 +9,7 @@ use super::Plan;
 use crate::engine::command::{Restart, Start};
 use crate::engine::event::{START_ID, failure, history};
 use crate::engine::reply::{CommandResult, Rejection, Reply};
-use crate::engine::state::message::{Parent, StartMessage};
+use crate::engine::state::message::{Parent, StartMessage, StartRunMessage};
 use crate::engine::state::{
     ActionKey, FORMAT, InstanceKey, InstanceRecord, TimerKind, TimerRecord,
 };
@@ -81,6 +81,15 @@ pub(crate) fn start_by_message(plan: &mut Plan<'_>, at: &InstanceKey, message: S
     create(plan, at, existing.as_ref(), request, parent);
 }
 
+/// Starts the orchestration of a schedule's run. The run replaces no instance, so that a planned time runs only once.
+pub(super) fn start_run(plan: &mut Plan<'_>, at: &InstanceKey, message: StartRunMessage) {
+    if read::head(plan.view, at).is_some() {
+        return plan.report_run_end(at.hub, Some(&message.run), None);
+    }
+    let record = new_record(plan, at, message.request, None);
+    plan.write(at, InstanceRecord { run: Some(Box::new(message.run)), ..record });
+}
+
 /// Creates an orchestration. It replaces the orchestration `existing`, if there is one.
 pub(crate) fn create(
     plan: &mut Plan<'_>,
@@ -93,7 +102,20 @@ pub(crate) fn create(
         plan.clear_inbox(at);
         plan.release_locks(at, &mut old.clone());
         plan.discard(at, old);
+        let run = old.run.as_deref().filter(|_| !old.is_terminal());
+        plan.report_run_end(at.hub, run, Some(OrchestrationStatus::Terminated));
     }
+    let record = new_record(plan, at, request, parent);
+    plan.write(at, record);
+}
+
+/// Fills the inbox of a new orchestration, and returns its record. The caller must write the record.
+fn new_record(
+    plan: &mut Plan<'_>,
+    at: &InstanceKey,
+    request: wire::CreateInstanceRequest,
+    parent: Option<Parent>,
+) -> InstanceRecord {
     let (parent, link) = parent.map(|Parent { info, link }| (info, link)).unzip();
     let now = plan.stamp.now;
     let execution_id = match request.execution_id {
@@ -129,7 +151,7 @@ pub(crate) fn create(
     }
     add_execution_started(plan, at, &mut record, now, request.input);
     plan.emit(Effect::InstanceStarted { hub: at.hub });
-    plan.write(at, record);
+    record
 }
 
 /// Puts `executionStarted` into the inbox of an orchestration. Each generation begins with this event.

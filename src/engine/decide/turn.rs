@@ -325,6 +325,7 @@ impl TurnCommit {
         }
         plan.release_locks(&self.at, &mut self.record);
         plan.send_result_to_parent(&self.at, &self.record, end);
+        plan.report_run_end(self.at.hub, self.record.run.as_deref(), Some(status));
         let nanos = self.now.saturating_sub(self.record.created);
         plan.emit(Effect::InstanceEnded { hub: self.at.hub, status, nanos });
         plan.write(&self.at, self.record);
@@ -363,6 +364,7 @@ impl TurnCommit {
             tags,
             parent: old.parent,
             link: old.link,
+            run: old.run,
             custom_status: old.custom_status,
             span: old.span,
             parent_trace: old.parent_trace,

@@ -11,13 +11,14 @@ use bytes::Bytes;
 
 use super::Event;
 use super::state::tables::{
-    CHILDREN, CLOSED_HUBS, COUNT_CURSOR, COUNTER_CURSOR, DELETED_HUBS, DELIVERED, DUE_TIMERS,
-    ENTITY_QUEUES, ENTITY_STATES, HISTORY, HUBS, INBOX, JOB_PROGRESS, JOBS, LAST_HUB,
+    CHILDREN, CLOSED_HUBS, COUNT_CURSOR, COUNTER_CURSOR, DELETED_HUBS, DELIVERED, DUE_SCHEDULES,
+    DUE_TIMERS, ENTITY_QUEUES, ENTITY_STATES, HISTORY, HUBS, INBOX, JOB_PROGRESS, JOBS, LAST_HUB,
     LIMIT_COUNTERS, LOCK_REQUEST, LOCK_REQUESTS, OUTBOX, PERMIT_OWNERS, PERMITS, REQUEST_IDS,
-    RUNNING_JOBS, TASKS, TIMERS, TOMBSTONES, WORK_LIMITS,
+    RUNNING_JOBS, SCHEDULES, TASKS, TIMERS, TOMBSTONES, WORK_LIMITS,
 };
 use super::state::{
-    DeliveredRecord, FORMAT, InstanceKey, JobState, QueueRecord, QueuedRequest, encode_chunk,
+    DeliveredRecord, FORMAT, InstanceKey, JobState, QueueRecord, QueuedRequest, ScheduleRecord,
+    encode_chunk,
 };
 use super::view::{Changes, Overlay, View};
 
@@ -133,7 +134,26 @@ pub(crate) fn evolve(view: &dyn View, event: &Event, changes: &mut Changes) {
             delete(keys, changes);
             COUNTER_CURSOR.put_raw(changes, (), cursor.clone().into());
         }
+        Event::ScheduleWritten { at, record } => {
+            write_schedule(view, at, record.as_deref(), changes)
+        }
         Event::RowsDeleted { keys } => delete(keys, changes),
+    }
+}
+
+fn write_schedule(
+    view: &dyn View,
+    at: &InstanceKey,
+    record: Option<&ScheduleRecord>,
+    changes: &mut Changes,
+) {
+    if let Some(due) = SCHEDULES.get(view, at).and_then(|old| old.due) {
+        DUE_SCHEDULES.delete(changes, (due, at));
+    }
+    let Some(record) = record else { return SCHEDULES.delete(changes, at) };
+    SCHEDULES.put(changes, at, record);
+    if let Some(due) = record.due {
+        DUE_SCHEDULES.put(changes, (due, at), &());
     }
 }
 

@@ -17,6 +17,7 @@ mod open_work;
 mod outbox;
 mod permits;
 pub(crate) mod query;
+mod schedules;
 mod speculation;
 pub(crate) mod tombstones;
 mod tree;
@@ -52,6 +53,7 @@ pub use query::{
     GetEntity, GetHead, GetHistoryPart, GetHubUsage, GetListedStates, GetState, GetTreeNodes,
     ListEntities, ListInstances, ListLocks, Query, StateAnswer, TreeNodesAnswer, answer,
 };
+pub use schedules::{GetSchedules, due_schedules, next_schedule_due};
 pub use speculation::ExpectedEvent;
 pub use tombstones::sweep_due;
 pub(crate) use tombstones::{

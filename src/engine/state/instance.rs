@@ -6,7 +6,7 @@ use durahub_proto::Text;
 use durahub_proto::wire::{self, OrchestrationStatus};
 
 use super::message::{ChildRef, Parent};
-use super::{ActionKey, CriticalSection, InstanceKey, Position};
+use super::{ActionKey, CriticalSection, InstanceKey, Position, RunRef};
 
 /// Record of an orchestration. Every turn writes it again.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -113,6 +113,9 @@ pub struct InstanceRecord {
     /// this field.
     #[prost(enumeration = "OrchestrationStatus", optional, tag = "40")]
     pub indexed_status: Option<i32>,
+    /// Set if a schedule has started the orchestration, and waits for its end.
+    #[prost(message, optional, boxed, tag = "70")]
+    pub run: Option<Box<RunRef>>,
 }
 
 /// A termination that also applies to the children. They receive it when their parent has ended.

@@ -7,7 +7,7 @@
 
 use durahub_proto::{Text, wire};
 
-use super::{ActionKey, InstanceKey, LockOwner, LockRequest, Operation, Position};
+use super::{ActionKey, InstanceKey, LockOwner, LockRequest, Operation, Position, RunRef};
 
 /// A message in the outbox.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -18,12 +18,12 @@ pub struct MessageRecord {
     /// Number of the task hub. Sender and receiver are in the same task hub.
     #[prost(uint32, tag = "2")]
     pub hub: u32,
-    /// Id of the receiving instance.
+    /// Id of the receiving instance, or name of the receiving schedule.
     #[prost(string, tag = "3")]
     pub instance: String,
     /// Content of the message. `None` if this version does not know the kind of the message. Such a message is
     /// dropped.
-    #[prost(oneof = "MessageBody", tags = "4, 5, 6, 7, 8, 10, 11, 12, 13, 14")]
+    #[prost(oneof = "MessageBody", tags = "4, 5, 6, 7, 8, 10, 11, 12, 13, 14, 30, 31")]
     pub body: Option<MessageBody>,
 }
 
@@ -67,6 +67,12 @@ pub enum MessageBody {
     /// Releases the lock of an entity or withdraws the lock request.
     #[prost(message, tag = "14")]
     Release(ReleaseMessage),
+    /// Starts the orchestration of a schedule's run, unless its id is in use.
+    #[prost(message, tag = "30")]
+    StartRun(StartRunMessage),
+    /// Tells a schedule that one of its runs has ended.
+    #[prost(message, tag = "31")]
+    RunEnded(RunEndedMessage),
 }
 
 /// Starts an orchestration.
@@ -78,6 +84,28 @@ pub struct StartMessage {
     /// The parent that waits for the result, if there is one.
     #[prost(message, optional, tag = "2")]
     pub parent: Option<Parent>,
+}
+
+/// Starts the orchestration of a schedule's run.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct StartRunMessage {
+    /// Name, version, input and tags. The instance id is that of the message's receiver.
+    #[prost(message, required, tag = "1")]
+    pub request: wire::CreateInstanceRequest,
+    /// The run.
+    #[prost(message, required, tag = "2")]
+    pub run: RunRef,
+}
+
+/// The result of a schedule's run.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct RunEndedMessage {
+    /// The run.
+    #[prost(message, required, tag = "1")]
+    pub run: RunRef,
+    /// Terminal status of the orchestration. Unset if the run has not started, because its id was in use.
+    #[prost(enumeration = "wire::OrchestrationStatus", optional, tag = "2")]
+    pub status: Option<i32>,
 }
 
 /// Data about the parent of an orchestration. The child stores this data.

@@ -16,6 +16,7 @@ mod job;
 pub(crate) mod keys;
 pub mod message;
 mod permit;
+mod schedule;
 pub(crate) mod tables;
 mod task;
 mod timer;
@@ -40,6 +41,7 @@ pub use permit::{
     CounterKey, LIMITS_MAX, LimitCounter, PermitKey, PermitRecord, PermitWaiter, WorkLimit,
     WorkLimits,
 };
+pub use schedule::{PlannedRun, RunRef, ScheduleRecord, WAITING_RUNS_MAX};
 pub use task::TaskRecord;
 pub use timer::{TimerKind, TimerRecord};
 pub use tombstone::Tombstone;

@@ -8,7 +8,7 @@ use super::{
     ActionKey, ChildRecord, CountCursor, CountsRecord, DeletedHubRecord, DeliveredRecord,
     EntityRecord, HubRecord, InstanceKey, InstanceRecord, JobProgress, JobRecord, LimitCounter,
     ListCursor, LockOwner, MessageRecord, PermitKey, PermitRecord, Position, QueuePosition,
-    QueueRecord, TaskRecord, TimerRecord, WorkLimits,
+    QueueRecord, ScheduleRecord, TaskRecord, TimerRecord, WorkLimits,
 };
 
 /// Task hubs by name.
@@ -92,6 +92,10 @@ pub(crate) static HUB_COUNTS: Table<u32, CountsRecord> = Table::new(&[0x21]);
 pub(crate) static NAME_COUNTS: Table<(u32, String), CountsRecord> = Table::new(&[0x22]);
 /// Progress of jobs in this partition, by task hub and job number.
 pub(crate) static JOB_PROGRESS: Table<(u32, u32), JobProgress> = Table::new(&[0x23]);
+/// Schedules by task hub and name.
+pub(crate) static SCHEDULES: Table<InstanceKey, ScheduleRecord> = Table::new(&[0x24]);
+/// Index of the schedules by due time.
+pub(crate) static DUE_SCHEDULES: Table<(i64, InstanceKey), ()> = Table::new(&[0x25]);
 
 /// Index for lists of orchestrations: task hub, number of the status, and position in the list. A list of several
 /// statuses merges the rows of these statuses. Entities are in other indexes.

@@ -39,6 +39,10 @@ pub(super) fn router() -> Router<Arc<HttpState>> {
         .route("/hubs/{hub}/entities", hub_route(Entities, pages::entities::list))
         .route("/hubs/{hub}/entities/{id}", hub_route(Entities, pages::entities::show))
         .route("/hubs/{hub}/schedules", hub_route(Schedules, pages::schedules::list))
+        .route(
+            "/hubs/{hub}/schedules/{schedule}",
+            hub_route(Schedules, pages::server_schedules::show),
+        )
         .route("/hubs/{hub}/workers", hub_route(Workers, pages::workers::show))
         .route("/hubs/{hub}/jobs", hub_route(Jobs, pages::jobs::list))
         .route("/hubs/{hub}/jobs/{job}", hub_route(Jobs, pages::jobs::show))

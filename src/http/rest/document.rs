@@ -86,6 +86,10 @@ fn describe(name: &str, is_in_path: bool) -> (Value, &'static str) {
             text,
             "The id, if the path contains `-`. Use this form for ids such as `..` and `a/b`.",
         ),
+        "schedule" => (
+            json!({ "type": "string", "pattern": "^[A-Za-z0-9][A-Za-z0-9_.-]{0,63}$", "examples": ["nightly"] }),
+            "Name of the schedule.",
+        ),
         "event" => (text, "Name of the event."),
         "operation" => (text, "Name of the operation."),
         "payload" => (one_of(&["input", "output", "status"]), "`status` is the custom status."),

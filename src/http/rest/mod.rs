@@ -12,6 +12,7 @@ mod instances;
 mod jobs;
 mod problem;
 mod request;
+mod schedules;
 
 use std::sync::Arc;
 
@@ -35,6 +36,7 @@ fn operations() -> Routes {
         hubs::routes(),
         instances::routes(),
         entities::routes(),
+        schedules::routes(),
         jobs::routes(),
         cluster::routes(),
     ];

@@ -8,12 +8,13 @@
 //! part begins.
 
 use bytes::Bytes;
-use durahub_proto::wire;
+use durahub_proto::{own, wire};
 use prost::Message as _;
 
 use super::{
     CountsAnswer, DetailsAnswer, EntityListFilter, EntityLock, EntitySlice, GetCounts, GetDetails,
-    GetJobs, HistoryPart, JobsAnswer, ListFilter, ListSlice, OpenSteps, TreeNode, TreeNodeRef,
+    GetJobs, GetSchedules, HistoryPart, JobsAnswer, ListFilter, ListSlice, OpenSteps, TreeNode,
+    TreeNodeRef,
 };
 use crate::engine::state::{InstanceKey, InstanceRecord, ListCursor};
 use crate::engine::view::{MeteredView, View};
@@ -43,7 +44,7 @@ pub trait Query: Clone + Send + Sync + 'static {
 struct Envelope {
     #[prost(uint32, tag = "1")]
     version: u32,
-    #[prost(oneof = "AnyQuery", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14")]
+    #[prost(oneof = "AnyQuery", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15")]
     query: Option<AnyQuery>,
 }
 
@@ -94,6 +95,7 @@ queries! {
     Counts(GetCounts) => CountsAnswer, "12";
     Details(GetDetails) => DetailsAnswer, "13";
     Jobs(GetJobs) => JobsAnswer, "14";
+    Schedules(GetSchedules) => own::ListSchedulesResponse, "15";
 }
 
 impl AnyQuery {

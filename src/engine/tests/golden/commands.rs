@@ -179,6 +179,7 @@ pub(crate) fn table() -> Vec<Entry> {
     entries.extend(entities::commands());
     entries.extend(super::dashboard::commands());
     entries.extend(super::permits::commands());
+    entries.extend(super::schedules::commands());
     entries
 }
 

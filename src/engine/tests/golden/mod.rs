@@ -24,6 +24,7 @@ mod entities;
 mod permits;
 mod queries;
 mod records;
+mod schedules;
 mod source;
 
 use std::collections::BTreeSet;
@@ -92,6 +93,7 @@ fn tables() -> Vec<Entry> {
         queries::table(),
         dashboard::records(),
         permits::records(),
+        schedules::records(),
     ];
     tables.into_iter().flatten().collect()
 }

@@ -53,8 +53,12 @@ pub(crate) fn commands() -> Vec<Entry> {
             SetLimit { hub_name: "h".into(), limit: settings() },
             &["0801d2051a 0a0168 1215080112016e1a0174200229000000000000e03f3003"],
         ),
-        command(Command::UpdatePermits, update, &["0801da0536 0801 110200000000000000 1801 220b0801120169180220032804 \
-             2a1a080110021a050804120176220b08011201691802200328042801"]),
+        command(
+            Command::UpdatePermits,
+            update,
+            &["0801da0536 0801 110200000000000000 1801 220b0801120169180220032804 \
+             2a1a080110021a050804120176220b08011201691802200328042801"],
+        ),
     ]
 }
 
@@ -64,7 +68,10 @@ pub(crate) fn records() -> Vec<Entry> {
     vec![
         record(request(), &["0801 1002 1a050804120176 220b0801120169180220032804 2801"]),
         record(limit.clone(), &["0801 1215080112016e1a0174200229000000000000e03f3003"]),
-        record(WorkLimits { revision: 2, limits: vec![limit] }, &["0802 121908011215080112016e1a0174200229000000000000e03f3003"]),
+        record(
+            WorkLimits { revision: 2, limits: vec![limit] },
+            &["0802 121908011215080112016e1a0174200229000000000000e03f3003"],
+        ),
         record(counter(), &["0804 120176"]),
         record(waiter, &["0801 10959a97ece39fe7cb17"]),
         record(
@@ -72,6 +79,9 @@ pub(crate) fn records() -> Vec<Entry> {
             &["0801 10959a97ece39fe7cb17 1a0c080110959a97ece39fe7cb17"],
         ),
         record(permit(), &["0801 120169 1802 2003 2804"]),
-        record(PermitRecord { key: permit(), counters: vec![counter()] }, &["0a0b0801120169180220032804 12050804120176"]),
+        record(
+            PermitRecord { key: permit(), counters: vec![counter()] },
+            &["0a0b0801120169180220032804 12050804120176"],
+        ),
     ]
 }

@@ -18,6 +18,7 @@
 
 mod arguments;
 mod entities;
+mod schedules;
 mod show;
 
 use std::collections::BTreeMap;
@@ -209,6 +210,8 @@ impl goldenscript::Runner for ScriptPartition {
                 Ok(lines(hubs.iter().map(|hub| format!("{} {}", hub.id, hub.name))))
             }
 
+            "schedule" => self.run_schedule_command(&mut args),
+
             // Queries that read the rows of the partition.
             "history" => {
                 let history = encoded_history(&self.partition.rows, &key(&args.next()?));
@@ -334,6 +337,8 @@ impl ScriptPartition {
             (0x1d, "entity", false),
             (0x1e, "entity state, index and requests", false),
             (0x1f, "entity queue", false),
+            (0x24, "schedule", false),
+            (0x25, "due schedule", false),
         ];
         let mut shown = Vec::new();
         for (kind, name, is_always_shown) in kinds {

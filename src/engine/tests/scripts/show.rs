@@ -227,6 +227,11 @@ fn show_message(message: &MessageRecord) -> String {
             Some(failure) => format!("child failed {:?}", failure.error_message),
             None => format!("child completed {}", text(&it.result)),
         },
+        MessageBody::StartRun(it) => format!("start run {}", it.run.number),
+        MessageBody::RunEnded(it) => {
+            let status = it.status.map_or("not started", |_| status_name(it.status()));
+            format!("run {} is {status}", it.run.number)
+        }
         MessageBody::Raise(it) => format!("event {}", it.name),
         MessageBody::Terminate(it) => {
             format!("terminate{}", if it.recurse { " recursively" } else { "" })
@@ -276,6 +281,7 @@ pub(crate) fn show_effect(effect: &Effect) -> String {
         Effect::HubGone { hub } => format!("hub removed: {hub}"),
         Effect::RetentionSet => "retention set".into(),
         Effect::JobChanged => "job changed".into(),
+        Effect::ScheduleChanged => "schedule changed".into(),
         Effect::LimitsChanged => "limits changed".into(),
         Effect::PermitsChanged => "permits changed".into(),
         Effect::TimerSet { due } => format!("timer set: {}", seconds(*due)),

@@ -4,7 +4,7 @@ use maud::{Markup, html};
 use serde_json::{Map, Value, json};
 
 use super::fields::retention_text;
-use crate::api::model::{Action, ClusterChange, JobState, ScheduleChange};
+use crate::api::model::{Action, ClusterChange, JobState, ScheduleChange, ServerScheduleChange};
 use crate::http::changes::{ActionOptions, Change};
 use crate::http::dashboard::links::Link;
 use crate::http::dashboard::page::Page;
@@ -115,6 +115,41 @@ fn durahub(page: &Page, hub: &str, change: &Change) -> Option<String> {
         Change::Signal { id, operation, request, .. } => in_hub("entity signal", &[id, operation])
             .option("input", &request.input)
             .option("at", request.scheduled_at),
+        Change::ServerSchedule { name, change } => {
+            let line = |verb: &str| in_hub(&format!("schedule {verb}"), &[name]);
+            let seconds = |seconds: &u32| format!("{seconds}s");
+            match change {
+                ServerScheduleChange::Put { settings, is_new } => {
+                    line(if *is_new { "create" } else { "update" })
+                        .option("unset", (!is_new).then_some("first,last,input,version-name,tag"))
+                        .option("cron", &settings.cron)
+                        .option("every", settings.every_seconds.iter().map(seconds))
+                        .option("zone", &settings.zone)
+                        .option("start", [&settings.orchestration])
+                        .option("input", &settings.input)
+                        .option("version-name", &settings.version)
+                        .option(
+                            "tag",
+                            settings.tags.iter().map(|(key, value)| format!("{key}={value}")),
+                        )
+                        .option("overlap", settings.overlap.map(|it| it.name()))
+                        .option("catch-up", settings.catch_up_seconds.iter().map(seconds))
+                        .option("jitter", settings.jitter_seconds.iter().map(seconds))
+                        .option("first", settings.first_at)
+                        .option("last", settings.last_at)
+                }
+                ServerScheduleChange::Pause => line("pause"),
+                ServerScheduleChange::Resume => line("resume"),
+                ServerScheduleChange::Delete => line("delete"),
+                ServerScheduleChange::Trigger(overlap) => {
+                    line("trigger").option("overlap", overlap.map(|it| it.name()))
+                }
+                ServerScheduleChange::Backfill(period) => line("backfill")
+                    .option("from", [period.from])
+                    .option("to", period.to)
+                    .flag("at-once", period.at_once),
+            }
+        }
         Change::CreateHub => CommandLine::new("hub create", &[hub]),
         Change::DeleteHub => CommandLine::new("hub delete", &[hub]).flag("yes", true),
         Change::Retention(times) => CommandLine::new("hub retention", &[hub])
@@ -209,6 +244,21 @@ fn rest_request(api: &Link, hub: &str, change: &Change) -> (&'static str, Link, 
         }
         Change::Schedule { id, change: ScheduleChange::Delete } => {
             ("DELETE", item("schedules", id), Value::Null)
+        }
+        Change::ServerSchedule { name, change } => {
+            let link = hub.join("server-schedules").join(name);
+            match change {
+                ServerScheduleChange::Put { settings, .. } => ("PUT", link, json!(settings)),
+                ServerScheduleChange::Pause => post(link.join("pause")),
+                ServerScheduleChange::Resume => post(link.join("resume")),
+                ServerScheduleChange::Delete => ("DELETE", link, Value::Null),
+                ServerScheduleChange::Trigger(overlap) => {
+                    ("POST", link.join("trigger"), json!({ "overlap": overlap }))
+                }
+                ServerScheduleChange::Backfill(period) => {
+                    ("POST", link.join("backfill"), json!(period))
+                }
+            }
         }
         Change::CreateJob(request) => ("POST", hub.join("jobs"), json!(request)),
         Change::JobState { number, state } => {

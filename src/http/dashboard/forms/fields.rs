@@ -5,7 +5,7 @@ use std::time::Duration;
 use maud::{Markup, html};
 use tonic::Status;
 
-use super::{Form, job};
+use super::{Form, job, schedule};
 use crate::api::model::{Action, ClusterChange, HubView, ItemKind, JobState, ScheduleChange};
 use crate::http::caller::VIEW;
 use crate::http::changes::Change;
@@ -77,6 +77,10 @@ pub(super) async fn form(
                 new("Delete", id, effect("Deletes the schedule. Its earlier runs remain."))
             }
         },
+        Change::ServerSchedule { name, change } => {
+            let (verb, body) = schedule::form(&hub().await?, name, change, values).await?;
+            new(verb, if name.is_empty() { "a schedule" } else { name }, body)
+        }
         Change::JobState { number, state } => {
             let verb = match state {
                 JobState::Paused => "Pause",
@@ -282,7 +286,12 @@ pub(super) fn retention_text(milliseconds: Option<u64>) -> String {
     }
 }
 
-fn required(values: &Parameters, field: &str, label: &str, suggestions: &[String]) -> Markup {
+pub(super) fn required(
+    values: &Parameters,
+    field: &str,
+    label: &str,
+    suggestions: &[String],
+) -> Markup {
     html! {
         label { (label) input name=(field) value=(values.get(field)) required autocomplete="off" list={ (field) "s" }; }
         datalist id={ (field) "s" } { @for name in suggestions.iter().take(SUGGESTIONS_MAX) { option value=(name) {} } }
@@ -293,7 +302,7 @@ pub(super) fn optional(values: &Parameters, field: &str, label: &str, default: &
     html! { label { (label) input name=(field) value=(values.get(field)) placeholder=(default) autocomplete="off"; } }
 }
 
-fn json(values: &Parameters, label: &str) -> Markup {
+pub(super) fn json(values: &Parameters, label: &str) -> Markup {
     html! {
         label {
             (label)
@@ -307,7 +316,12 @@ fn json(values: &Parameters, label: &str) -> Markup {
 }
 
 /// Radio buttons. The first option is the default.
-fn choice(values: &mut Parameters, field: &str, label: &str, options: &[(&str, &str)]) -> Markup {
+pub(super) fn choice(
+    values: &mut Parameters,
+    field: &str,
+    label: &str,
+    options: &[(&str, &str)],
+) -> Markup {
     values.0.insert(0, (field.to_owned(), options[0].0.to_owned()));
     html! {
         fieldset {

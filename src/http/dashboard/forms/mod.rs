@@ -7,7 +7,9 @@
 mod commands;
 mod fields;
 mod job;
+mod schedule;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::http::StatusCode;
@@ -20,7 +22,8 @@ use super::parts::frame;
 use super::parts::text::sentence;
 use crate::api::filter::words;
 use crate::api::model::{
-    Action, ClusterChange, InstanceStatus, JobRequest, JobState, ScheduleChange, Time, parse_nanos,
+    Action, ClusterChange, InstanceStatus, JobRequest, JobState, ScheduleChange,
+    ServerScheduleChange, Time, parse_nanos,
 };
 use crate::http::changes::{
     ActionOptions, Change, Outcome, RetentionRequest, SignalRequest, StartRequest,
@@ -29,6 +32,7 @@ use crate::http::parameters::Parameters;
 use crate::http::rest::ProblemType;
 
 pub(super) use fields::label_of;
+pub(super) use schedule::duration_text;
 
 /// The visible parts of a form.
 struct Form {
@@ -112,7 +116,15 @@ async fn submit(
     {
         return Err(Status::invalid_argument("the name differs from the name of the task hub"));
     }
+    let is_backfill =
+        matches!(change, Change::ServerSchedule { change: ServerScheduleChange::Backfill(_), .. });
     match change.apply(&page.caller, hub).await? {
+        Outcome { runs, .. } if runs.skipped > 0 => Err(Status::failed_precondition(
+            "the previous run has not ended, so the schedule has skipped this run",
+        )),
+        Outcome { runs, .. } if is_backfill && runs.instance_id.is_none() => {
+            Err(Status::invalid_argument("the schedule has no planned time in this period"))
+        }
         Outcome { is_repeated: true, instance_id, .. } => Err(Status::already_exists(format!(
             "orchestration instance already exists: {instance_id}"
         ))),
@@ -132,6 +144,12 @@ fn change_of(name: &str, values: &Parameters) -> Result<Change, Status> {
     };
     let (id, payload) = (text("id"), optional("payload"));
     let (recursive, new_id) = (values.get("children") == "include", values.get("ids") == "new");
+    if let Some(verb) = name.strip_prefix("schedule-") {
+        return Ok(Change::ServerSchedule {
+            name: text("schedule"),
+            change: schedule::change_of(verb, values)?,
+        });
+    }
     Ok(match name {
         "start" => Change::Start { id: text("instance"), request: start_request(values)? },
         "signal" => {
@@ -198,15 +216,15 @@ fn job_filter(values: &Parameters) -> String {
     format!("id:{}{}", quoted_ids.join(","), if is_of_children { " root:no" } else { "" })
 }
 
-fn start_request(values: &Parameters) -> Result<StartRequest, Status> {
+fn parse_tags(values: &Parameters) -> Result<BTreeMap<String, String>, Status> {
     let tag =
         |line: &str| line.split_once('=').map(|(key, value)| (key.to_owned(), value.to_owned()));
-    let tags = values
-        .get("tags")
-        .lines()
-        .filter(|line| !line.trim().is_empty())
-        .map(tag)
-        .collect::<Option<_>>();
+    let lines = values.get("tags").lines().filter(|line| !line.trim().is_empty());
+    let tags: Option<_> = lines.map(tag).collect();
+    tags.ok_or_else(|| Status::invalid_argument("tags: write one KEY=VALUE on each line"))
+}
+
+fn start_request(values: &Parameters) -> Result<StartRequest, Status> {
     let is_replaced = |status: &InstanceStatus| match values.get("replace") {
         "ended" => status.has_ended(),
         replace => replace == "any",
@@ -216,8 +234,7 @@ fn start_request(values: &Parameters) -> Result<StartRequest, Status> {
         input: values.optional("payload").map(str::to_owned),
         version: values.optional("version").map(str::to_owned),
         scheduled_start_at: start_time(values)?,
-        tags: tags
-            .ok_or_else(|| Status::invalid_argument("tags: write one KEY=VALUE on each line"))?,
+        tags: parse_tags(values)?,
         replace: InstanceStatus::ALL.into_iter().filter(is_replaced).collect(),
     })
 }
@@ -267,7 +284,17 @@ fn next_page(page: &Page, hub: &str, change: &Change, outcome: Option<&Outcome>)
             Change::Instance { id, .. } | Change::Signal { id, .. } | Change::PurgeEntity { id },
             _,
         ) => links.instance(id),
-        (Change::Schedule { .. }, _) => links.section(Section::Schedules),
+        (Change::Schedule { .. }, _)
+        | (
+            Change::ServerSchedule {
+                change: ServerScheduleChange::Put { is_new: true, .. }, ..
+            },
+            _,
+        )
+        | (Change::ServerSchedule { change: ServerScheduleChange::Delete, .. }, Some(_)) => {
+            links.section(Section::Schedules)
+        }
+        (Change::ServerSchedule { name, .. }, _) => links.section(Section::Schedules).join(name),
         (Change::CreateJob(_), Some(outcome)) => links.section(Section::Jobs).join(outcome.job),
         (Change::CreateJob(_), None) => links.list(page.query.get("q")),
         (Change::JobState { number, .. }, _) => links.section(Section::Jobs).join(number),
@@ -291,6 +318,9 @@ pub(super) fn confirmation(form: &str) -> &'static str {
         "signal" | "pause-schedule" | "resume-schedule" | "delete-schedule" => {
             "The signal was sent to the entity."
         }
+        "schedule-create" => "The schedule was created.",
+        "schedule-update" => "The schedule was changed.",
+        "schedule-delete" => "The schedule was deleted.",
         "retention" => "The retention was changed.",
         "delete-hub" => "The task hub was deleted.",
         _ => "",

@@ -10,4 +10,5 @@ pub(super) mod overview;
 pub(super) mod payload;
 pub(super) mod reference;
 pub(super) mod schedules;
+pub(super) mod server_schedules;
 pub(super) mod workers;

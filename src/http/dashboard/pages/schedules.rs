@@ -1,24 +1,37 @@
-//! The list of schedules.
+//! The lists of schedules: those that the server runs, and those of the SDKs.
 
 use std::sync::Arc;
 
 use maud::{Markup, html};
 
+use super::server_schedules;
 use crate::api::filter::quote;
 use crate::api::model::{HubView, ItemKind, SCHEDULE_PREFIX, Schedule, ScheduleState};
 use crate::http::dashboard::page::{Page, PageResult};
 use crate::http::dashboard::parts::attention::refusal;
 use crate::http::dashboard::parts::text::{name, relative_time};
-use crate::http::dashboard::parts::{PAGE_ROWS, badge, pager, table};
+use crate::http::dashboard::parts::{PAGE_ROWS, badge, form_button, pager, table};
 
 pub(crate) async fn list(page: Arc<Page>, hub: HubView) -> PageResult {
     let (schedules, report) =
         (hub.schedules("", page.query.get("page"), PAGE_ROWS).await?, hub.report().await?);
+    let after = page.query.get("after");
+    let of_server = hub.server_schedules(after, PAGE_ROWS).await?;
     let refused =
         report.refused.iter().find(|it| it.kind == ItemKind::Entity && it.name == "schedule");
     let headings = ["State", "Id", "Orchestrator", "Interval", "Last run", "Next run", "Actions"];
     page.live("Schedules", html! {
-        div.title { h1 { "Schedules" } }
+        div.title {
+            h1 { "Schedules" }
+            @if page.may("PutSchedule") { div.actions { (form_button(&page.links.page("schedule-create"), "Create…")) } }
+        }
+        section #server-schedules {
+            @if !of_server.items.is_empty() { (server_schedules::list(&page, &of_server.items)) }
+            p.pager {
+                @if !after.is_empty() { a href=(page.here().with("after", "")) { "‹ First" } }
+                @if let Some(next) = &of_server.next { a href=(page.here().with("after", next)) { "Next ›" } }
+            }
+        }
         section #schedules {
             @if schedules.items.iter().any(|schedule| schedule.state == ScheduleState::Overdue) {
                 div.headline.warning { p {
@@ -29,12 +42,14 @@ pub(crate) async fn list(page: Arc<Page>, hub: HubView) -> PageResult {
                     }
                 } }
             }
-            @if schedules.items.is_empty() {
-                p.empty {
-                    "This task hub has no schedules. The scheduled tasks of the .NET and Python SDKs appear here."
-                }
-            } @else {
+            @if !schedules.items.is_empty() {
+                h2 { "Schedules of the SDKs" }
                 (table("Schedules", &headings, html! { @for it in &schedules.items { (row(&page, it)) } }))
+            } @else if of_server.items.is_empty() {
+                p.empty {
+                    "This task hub has no schedules. A schedule starts an orchestration at planned times. The "
+                    "scheduled tasks of the .NET and Python SDKs appear here too."
+                }
             }
             (pager(&page, schedules.next.as_deref(), ["Previous", "Next"]))
         }

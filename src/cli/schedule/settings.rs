@@ -1,0 +1,108 @@
+//! The flags for the settings of a schedule.
+
+use clap::Args;
+use clap::builder::{PossibleValuesParser, TypedValueParser};
+use durahub_proto::own::{Overlap, ScheduleSpec};
+use prost_types::Timestamp;
+
+use crate::cli::instance::{Input, parse_future_time, parse_tag};
+
+/// The settings that `--unset` can remove.
+pub(super) const OPTIONAL: [&str; 5] = ["first", "last", "input", "version-name", "tag"];
+
+/// Settings of a schedule. An omitted flag changes nothing.
+#[derive(Args, Debug)]
+pub(super) struct Settings {
+    /// Planned times as minute, hour, day, month and weekday, or @hourly, @daily, @weekly, @monthly or @yearly. Can be
+    /// repeated.
+    ///
+    /// When clocks change, a fixed time such as "30 2 * * *" still runs once per day: at the end of a skipped hour, and in
+    /// the first pass of a repeated hour. An expression with * in its minutes or hours follows the clock.
+    #[arg(long, value_name = "EXPRESSION")]
+    cron: Vec<String>,
+    /// Planned times as an interval, such as 90s or 6h. The interval counts from --first, or else from the beginning of
+    /// 1970 in UTC. Can be repeated.
+    #[arg(long, value_name = "DURATION", value_parser = parse_seconds)]
+    every: Vec<u32>,
+    /// Time zone of --cron, such as Europe/Berlin. Default: UTC.
+    #[arg(long)]
+    zone: Option<String>,
+    /// Name of the orchestration to start.
+    #[arg(long, value_name = "NAME")]
+    start: Option<String>,
+    #[command(flatten)]
+    input: Input,
+    /// Version of the orchestration.
+    #[arg(long, value_name = "VERSION")]
+    version_name: Option<String>,
+    /// Tag of each run. Can be repeated.
+    #[arg(long, value_name = "KEY=VALUE", value_parser = parse_tag)]
+    tag: Vec<(String, String)>,
+    /// What happens if the previous run has not ended. skip (the default): the new run does not start. wait: it starts
+    /// after the previous run. allow: both run. terminate: the server terminates the previous run first.
+    #[arg(long, value_parser = overlap_parser())]
+    overlap: Option<Overlap>,
+    /// After an outage, make up for the planned times that are at most this old. Default: 1h.
+    #[arg(long, value_name = "DURATION", value_parser = parse_seconds)]
+    catch_up: Option<u32>,
+    /// Delay each run by a random time up to this one. Default: 0s.
+    #[arg(long, value_name = "DURATION", value_parser = parse_seconds)]
+    jitter: Option<u32>,
+    /// Plan no time before this one: a time such as 2030-01-31T08:00:00Z, or a duration after now such as 1h.
+    #[arg(long, value_name = "TIME", value_parser = parse_future_time)]
+    first: Option<Timestamp>,
+    /// Plan no time after this one.
+    #[arg(long, value_name = "TIME", value_parser = parse_future_time)]
+    last: Option<Timestamp>,
+}
+
+impl Settings {
+    pub(super) fn apply(self, old: ScheduleSpec) -> anyhow::Result<ScheduleSpec> {
+        let has_times = !self.cron.is_empty() || !self.every.is_empty();
+        // Intervals count from the first time, and a fraction of a second would appear in each instance id.
+        let in_seconds = |time: Timestamp| to_nanos(Timestamp { nanos: 0, ..time });
+        Ok(ScheduleSpec {
+            cron: if has_times { self.cron } else { old.cron },
+            every_seconds: if has_times { self.every } else { old.every_seconds },
+            zone: self.zone.unwrap_or(old.zone),
+            jitter_seconds: self.jitter.unwrap_or(old.jitter_seconds),
+            first: self.first.map(in_seconds).or(old.first),
+            last: self.last.map(in_seconds).or(old.last),
+            overlap: self.overlap.map_or(old.overlap, Into::into),
+            catch_up_seconds: self.catch_up.or(old.catch_up_seconds),
+            orchestration: self.start.unwrap_or(old.orchestration),
+            version: self.version_name.or(old.version),
+            input: self.input.payload()?.map(String::from).or(old.input),
+            tags: if self.tag.is_empty() { old.tags } else { self.tag.into_iter().collect() },
+        })
+    }
+}
+
+/// Removes the settings with these names, which come from [`OPTIONAL`].
+pub(super) fn unset(mut spec: ScheduleSpec, names: &[String]) -> ScheduleSpec {
+    for name in names {
+        match name.as_str() {
+            "first" => spec.first = None,
+            "last" => spec.last = None,
+            "input" => spec.input = None,
+            "version-name" => spec.version = None,
+            _ => spec.tags.clear(),
+        }
+    }
+    spec
+}
+
+pub(super) fn overlap_parser() -> impl TypedValueParser<Value = Overlap> {
+    PossibleValuesParser::new(Overlap::ALL.map(Overlap::name))
+        .map(|name| Overlap::named(&name).unwrap_or_default())
+}
+
+pub(super) fn to_nanos(time: Timestamp) -> i64 {
+    time.seconds.saturating_mul(1_000_000_000).saturating_add(time.nanos.into())
+}
+
+fn parse_seconds(text: &str) -> Result<u32, &'static str> {
+    let duration = humantime::parse_duration(text).ok().filter(|it| it.subsec_nanos() == 0);
+    let seconds = duration.and_then(|it| it.as_secs().try_into().ok());
+    seconds.ok_or("write whole seconds or a longer unit, such as 30s, 10m or 2d")
+}

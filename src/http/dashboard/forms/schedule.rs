@@ -1,0 +1,200 @@
+//! The forms for the schedules that the server runs.
+
+use std::time::Duration;
+
+use maud::{Markup, html};
+use tonic::Status;
+
+use super::fields::{choice, json, optional, required};
+use super::parse_tags;
+use crate::api::model::{
+    BackfillRequest, HubView, Overlap, SECOND, ScheduleSettings, ServerScheduleChange, Time,
+    parse_nanos,
+};
+use crate::http::parameters::Parameters;
+
+const OVERLAPS: [(&str, &str); 4] = [
+    ("skip", "Skip the new run"),
+    ("wait", "Start the new run afterwards"),
+    ("allow", "Run both"),
+    ("terminate", "Terminate the previous run"),
+];
+
+/// Returns the change of the form `schedule-{verb}`.
+pub(super) fn change_of(verb: &str, values: &Parameters) -> Result<ServerScheduleChange, Status> {
+    let overlap = Overlap::ALL.into_iter().find(|it| it.name() == values.get("overlap"));
+    Ok(match verb {
+        "create" | "update" => ServerScheduleChange::Put {
+            settings: Box::new(settings(values, overlap)?),
+            is_new: verb == "create",
+        },
+        "pause" => ServerScheduleChange::Pause,
+        "resume" => ServerScheduleChange::Resume,
+        "delete" => ServerScheduleChange::Delete,
+        "trigger" => ServerScheduleChange::Trigger(overlap),
+        "backfill" => ServerScheduleChange::Backfill(BackfillRequest {
+            from: time(values, "from", -1)?.unwrap_or_else(Time::now),
+            to: time(values, "to", -1)?,
+            at_once: values.get("order") == "at-once",
+        }),
+        _ => return Err(Status::not_found("this page does not exist")),
+    })
+}
+
+fn settings(values: &Parameters, overlap: Option<Overlap>) -> Result<ScheduleSettings, Status> {
+    let text = |field| values.optional(field).map(str::to_owned);
+    let lines = |field| values.get(field).lines().map(str::trim).filter(|line| !line.is_empty());
+    let optional_seconds =
+        |field| values.optional(field).map(|text| seconds(field, text)).transpose();
+    Ok(ScheduleSettings {
+        cron: lines("cron").map(str::to_owned).collect(),
+        every_seconds: lines("every")
+            .map(|line| seconds("every", line))
+            .collect::<Result<_, _>>()?,
+        zone: text("zone"),
+        jitter_seconds: optional_seconds("jitter")?,
+        first_at: time(values, "first", 1)?,
+        last_at: time(values, "last", 1)?,
+        overlap,
+        catch_up_seconds: optional_seconds("catch-up")?,
+        orchestration: values.get("name").to_owned(),
+        version: text("version"),
+        input: text("payload"),
+        tags: parse_tags(values)?,
+    })
+}
+
+fn seconds(field: &str, text: &str) -> Result<u32, Status> {
+    let seconds = parse_nanos(text)
+        .filter(|it| it % SECOND == 0)
+        .and_then(|it| (it / SECOND).try_into().ok());
+    seconds.ok_or_else(|| {
+        Status::invalid_argument(format!("{field}: write a duration such as 30s, 10m or 2d"))
+    })
+}
+
+/// Reads a time, or a duration from now. `direction` is 1 for the future and -1 for the past.
+fn time(values: &Parameters, field: &str, direction: i64) -> Result<Option<Time>, Status> {
+    let relative = |text| {
+        (Time::now().0 / SECOND * SECOND).checked_add(direction * parse_nanos(text)?).map(Time)
+    };
+    let invalid = || {
+        Status::invalid_argument(format!(
+            "{field}: write a time such as 2030-01-31T08:00:00Z, or a duration such as 7d"
+        ))
+    };
+    let parse = |text| Time::parse(text).or_else(|| relative(text)).ok_or_else(invalid);
+    values.optional(field).map(parse).transpose()
+}
+
+pub(crate) fn duration_text(seconds: u32) -> String {
+    humantime::format_duration(Duration::from_secs(seconds.into())).to_string()
+}
+
+/// Returns the verb and the content of a form. Adds the first values of its fields to `values`.
+pub(super) async fn form(
+    hub: &HubView,
+    name: &str,
+    change: &ServerScheduleChange,
+    values: &mut Parameters,
+) -> Result<(&'static str, Markup), Status> {
+    let effect = |text: &str| html! { p { (text) } };
+    if let ServerScheduleChange::Put { is_new: true, .. } = change {
+        return Ok((
+            "Create",
+            html! { (required(values, "schedule", "Name of the schedule", &[])) (fields(values)) },
+        ));
+    }
+    let stored = hub.server_schedule(name).await?.settings;
+    values.0.splice(0..0, values_of(stored).0);
+    Ok(match change {
+        ServerScheduleChange::Put { .. } => ("Change", fields(values)),
+        ServerScheduleChange::Pause => (
+            "Pause",
+            effect(
+                "The schedule starts no planned run until you resume it, and drops the runs that wait.",
+            ),
+        ),
+        ServerScheduleChange::Resume => {
+            ("Resume", effect("The schedule continues with its next planned time."))
+        }
+        ServerScheduleChange::Delete => {
+            ("Delete", effect("Deletes the schedule. Its orchestrations remain."))
+        }
+        ServerScheduleChange::Trigger(_) => {
+            ("Trigger", html! { (effect("Adds one run now.")) (overlap(values)) })
+        }
+        ServerScheduleChange::Backfill(_) => {
+            let orders = [("in-turn", "One after the other"), ("at-once", "All at once")];
+            (
+                "Backfill",
+                html! {
+                    (effect("Adds a run for each planned time of a period. A time whose orchestration exists does not run again."))
+                    div.columns {
+                        (required(values, "from", "From: an ISO time, or a duration before now", &[]))
+                        (optional(values, "to", "To", "now"))
+                    }
+                    (choice(values, "order", "Start the runs", &orders))
+                },
+            )
+        }
+    })
+}
+
+fn values_of(settings: ScheduleSettings) -> Parameters {
+    let time = |time: Option<Time>| time.map(|time| time.to_string());
+    let mut values = Parameters::default();
+    for (field, value) in [
+        ("cron", Some(settings.cron.join("\n"))),
+        (
+            "every",
+            Some(settings.every_seconds.into_iter().map(|it| duration_text(it) + "\n").collect()),
+        ),
+        ("zone", settings.zone),
+        ("jitter", settings.jitter_seconds.map(duration_text)),
+        ("first", time(settings.first_at)),
+        ("last", time(settings.last_at)),
+        ("overlap", settings.overlap.map(|it| it.name().to_owned())),
+        ("catch-up", settings.catch_up_seconds.map(duration_text)),
+        ("name", Some(settings.orchestration)),
+        ("version", settings.version),
+        ("payload", settings.input),
+        (
+            "tags",
+            Some(settings.tags.iter().map(|(key, value)| format!("{key}={value}\n")).collect()),
+        ),
+    ] {
+        values.set(field, value.unwrap_or_default());
+    }
+    values
+}
+
+fn fields(values: &mut Parameters) -> Markup {
+    let lines = |values: &Parameters, field: &str, label: &str, example: &str| {
+        html! { label { (label) textarea name=(field) rows="2" placeholder=(example) { (values.get(field)) } } }
+    };
+    html! {
+        div.columns {
+            (lines(values, "cron", "Cron expressions", "0 3 * * mon-fri"))
+            (lines(values, "every", "Intervals", "10m"))
+            (optional(values, "zone", "Time zone", "UTC"))
+        }
+        div.columns {
+            (required(values, "name", "Orchestrator", &[]))
+            (optional(values, "version", "Version", "none"))
+        }
+        (json(values, "Input"))
+        (lines(values, "tags", "Tags", "one KEY=VALUE per line"))
+        (overlap(values))
+        div.columns {
+            (optional(values, "first", "First time", "now; 10m; ISO time"))
+            (optional(values, "last", "Last time", "none"))
+            (optional(values, "jitter", "Jitter", "0s"))
+            (optional(values, "catch-up", "Catch up for", "1h"))
+        }
+    }
+}
+
+fn overlap(values: &mut Parameters) -> Markup {
+    choice(values, "overlap", "If the previous run has not ended", &OVERLAPS)
+}

@@ -1,0 +1,129 @@
+//! The table of the schedules that the server runs, and the page of one such schedule.
+
+use std::sync::Arc;
+
+use maud::{Markup, html};
+
+use crate::api::model::{HubView, ScheduleSettings, ServerSchedule};
+use crate::http::dashboard::forms::duration_text;
+use crate::http::dashboard::links::Section;
+use crate::http::dashboard::page::{Page, PageResult};
+use crate::http::dashboard::parts::text::{exact_time, name, number, relative_time, shorten};
+use crate::http::dashboard::parts::{badge, form_button, instance_link, status_badge, table};
+
+pub(super) fn list(page: &Page, schedules: &[ServerSchedule]) -> Markup {
+    table(
+        "Schedules of the server",
+        &["State", "Name", "Orchestrator", "Times", "Last run", "Next run"],
+        html! {
+            @for schedule in schedules {
+                tr data-key=(schedule.name) {
+                    td { (state(schedule)) }
+                    td { a.id href=(page.links.section(Section::Schedules).join(&schedule.name)) { (schedule.name) } }
+                    td { (name(&schedule.settings.orchestration)) }
+                    td { (times(&schedule.settings)) }
+                    td {
+                        @if let Some(run) = schedule.runs.first() { (status_badge(run.status)) " " (relative_time(run.started_at)) }
+                        @else { "–" }
+                    }
+                    td { @if let Some(time) = schedule.next_times.first() { (relative_time(*time)) } @else { "–" } }
+                }
+            }
+        },
+    )
+}
+
+pub(crate) async fn show(page: Arc<Page>, hub: HubView) -> PageResult {
+    let (schedule, links) = (hub.server_schedule(page.path.get("schedule")).await?, &page.links);
+    let toggle = if schedule.is_paused { ("resume", "Resume…") } else { ("pause", "Pause…") };
+    let forms = [
+        ("trigger", "Trigger…"),
+        toggle,
+        ("update", "Change…"),
+        ("backfill", "Backfill…"),
+        ("delete", "Delete…"),
+    ];
+    page.live(&schedule.name, html! {
+        nav.ancestors aria-label="Parents" { a href=(links.section(Section::Schedules)) { "Schedules" } }
+        div.title {
+            h1 { (schedule.name) }
+            div.actions {
+                @for (verb, label) in forms.into_iter().filter(|_| page.may("PutSchedule")) {
+                    (form_button(&links.page(&format!("schedule-{verb}")).with("schedule", &schedule.name), label))
+                }
+            }
+        }
+        section #facts { (facts(&schedule)) }
+        section #next {
+            @if !schedule.next_times.is_empty() {
+                h2 { "Next times" }
+                (table("Next times", &["Planned", "From now"], html! {
+                    @for time in &schedule.next_times { tr { td { (exact_time(*time)) } td { (relative_time(*time)) } } }
+                }))
+            }
+        }
+        section #runs {
+            h2 { "Last runs" }
+            @if schedule.runs.is_empty() {
+                p.empty { "The schedule has not started an orchestration yet." }
+            } @else {
+                (table("Last runs", &["Status", "Id", "Planned", "Started", "Ended"], html! {
+                    @for run in &schedule.runs {
+                        tr data-key=(run.instance_id) {
+                            td { (status_badge(run.status)) }
+                            td { (instance_link(links, &run.instance_id)) }
+                            td { (exact_time(run.planned_at)) }
+                            td { (relative_time(run.started_at)) }
+                            td { @if let Some(time) = run.ended_at { (relative_time(time)) } @else { "–" } }
+                        }
+                    }
+                }))
+                p { a href=(links.list(&format!("tag:durahub.schedule={}", schedule.name))) { "All runs ›" } }
+            }
+        }
+    })
+}
+
+fn facts(schedule: &ServerSchedule) -> Markup {
+    let settings = &schedule.settings;
+    let counts = [
+        ("Waiting", schedule.waiting.into(), "for the previous run"),
+        ("Skipped", schedule.skipped, "because of an overlap or a pause"),
+        ("Missed", schedule.missed, "during an outage"),
+        ("Existing", schedule.existing, "not started, because the instance existed"),
+    ];
+    html! {
+        dl.facts {
+            dt { "State" } dd { (state(schedule)) }
+            dt { "Times" } dd { (times(settings)) }
+            @if let Some(time) = settings.first_at { dt { "First" } dd { (exact_time(time)) } }
+            @if let Some(time) = settings.last_at { dt { "Last" } dd { (exact_time(time)) } }
+            @if let Some(seconds @ 1..) = settings.jitter_seconds { dt { "Jitter" } dd { (duration_text(seconds)) } }
+            @if let Some(overlap) = settings.overlap { dt { "Overlap" } dd { (overlap.name()) } }
+            @if let Some(seconds) = settings.catch_up_seconds { dt { "Catch up" } dd { (duration_text(seconds)) } }
+            dt { "Orchestrator" } dd { (name(&settings.orchestration)) }
+            @if let Some(version) = &settings.version { dt { "Version" } dd { (name(version)) } }
+            @if let Some(input) = &settings.input { dt { "Input" } dd { code { (shorten(input, 300)) } } }
+            @for (key, value) in settings.tags.iter().take(20) { dt { "Tag" } dd { (name(key)) "=" (name(value)) } }
+            @for (label, count, reason) in counts {
+                @if count > 0 { dt { (label) } dd { (number(count)) " " (reason) } }
+            }
+        }
+    }
+}
+
+fn state(schedule: &ServerSchedule) -> Markup {
+    match schedule.is_paused {
+        true => badge("suspended", "paused"),
+        false if schedule.next_times.is_empty() => badge("completed", "finished"),
+        false => badge("running", "active"),
+    }
+}
+
+fn times(settings: &ScheduleSettings) -> String {
+    let zone = settings.zone.as_deref().unwrap_or_default();
+    let crons = settings.cron.iter().map(|cron| format!("{cron} ({zone})"));
+    let intervals =
+        settings.every_seconds.iter().map(|seconds| format!("every {}", duration_text(*seconds)));
+    crons.chain(intervals).collect::<Vec<_>>().join("; ")
+}
