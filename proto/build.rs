@@ -36,8 +36,14 @@ fn main() -> Result<(), Failure> {
         ["orchestrator_service.proto", "backend_service.proto", "sandbox_service.proto"];
     generate("durabletask", &sdk_files, sdk)?;
     generate("peer", &["peer.proto"], configure().bytes(".").btree_map("."))?;
-    let own_files =
-        ["hubs.proto", "instances.proto", "entities.proto", "schedules.proto", "scaler.proto"];
+    let own_files = [
+        "hubs.proto",
+        "instances.proto",
+        "entities.proto",
+        "schedules.proto",
+        "time.proto",
+        "scaler.proto",
+    ];
     generate("durahub", &own_files, configure().btree_map("."))
 }
 

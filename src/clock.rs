@@ -6,11 +6,11 @@
 //! ensures that the times of its stamps never go backwards.
 //!
 //! Tests use a manual clock, which moves only when the test advances it. Timeouts and metrics use tokio's clock,
-//! because their times are never stored.
+//! because their times are never stored. A server without a data folder has a movable clock, for the tests of its users.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, RandomState};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tokio::sync::watch;
@@ -25,6 +25,15 @@ const MAX_SLEEP: Duration = Duration::from_secs(1);
 pub fn now() -> i64 {
     let elapsed = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
     i64::try_from(elapsed.as_nanos()).unwrap_or(i64::MAX)
+}
+
+/// The clock of this process, if it is movable.
+static MOVABLE: OnceLock<Clock> = OnceLock::new();
+
+/// Like [`now`], but includes the time that this process has skipped. Use it to show the age of stored times.
+#[must_use]
+pub fn scheduler_now() -> i64 {
+    MOVABLE.get().map_or_else(now, Clock::now)
 }
 
 /// Returns the instant `limit` from now, or `None` (no deadline) if that overflows.
@@ -67,11 +76,28 @@ pub struct Clock {
 
 #[derive(Debug)]
 struct Adjustable {
-    /// The time of the clock, without the time that has passed since `running_since`.
+    /// The time of the clock, without the time of `source`.
     base: watch::Sender<i64>,
-    /// `None` for a manual clock, which stands still.
-    running_since: Option<Instant>,
+    source: TimeSource,
     entropy_calls: AtomicU64,
+}
+
+/// The time that passes for an adjustable clock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum TimeSource {
+    None,
+    TokioSince(Instant),
+    System,
+}
+
+impl TimeSource {
+    fn passed(self) -> i64 {
+        match self {
+            TimeSource::None => 0,
+            TimeSource::TokioSince(start) => start.elapsed().as_nanos() as i64,
+            TimeSource::System => now(),
+        }
+    }
 }
 
 impl Clock {
@@ -85,33 +111,44 @@ impl Clock {
     /// entropy is the same in every run.
     #[must_use]
     pub fn manual(start: i64) -> Clock {
-        Clock::adjustable(start, None)
+        Clock::adjustable(start, TimeSource::None)
     }
 
     /// Creates a clock that begins at `start` (nanoseconds since the epoch) and runs with tokio's clock. A caller can
     /// move it, unlike the clock of the system.
     #[must_use]
     pub fn running_from(start: i64) -> Clock {
-        Clock::adjustable(start, Some(Instant::now()))
+        Clock::adjustable(start, TimeSource::TokioSince(Instant::now()))
     }
 
-    fn adjustable(start: i64, running_since: Option<Instant>) -> Clock {
+    /// Returns the one clock of this process that follows the system's clock, and that users can move ahead of it.
+    #[must_use]
+    pub fn movable() -> Clock {
+        MOVABLE.get_or_init(|| Clock::adjustable(0, TimeSource::System)).clone()
+    }
+
+    /// Whether this clock comes from [`Clock::movable`].
+    #[must_use]
+    pub fn is_movable(&self) -> bool {
+        self.adjustable.as_ref().is_some_and(|clock| clock.source == TimeSource::System)
+    }
+
+    fn adjustable(start: i64, source: TimeSource) -> Clock {
         let (base, entropy_calls) = (watch::Sender::new(start), AtomicU64::new(0));
-        Clock { adjustable: Some(Arc::new(Adjustable { base, running_since, entropy_calls })) }
+        Clock { adjustable: Some(Arc::new(Adjustable { base, source, entropy_calls })) }
     }
 
     /// Nanoseconds since the Unix epoch.
     #[must_use]
     pub fn now(&self) -> i64 {
         let Some(clock) = &self.adjustable else { return now() };
-        let elapsed = clock.running_since.map_or(Duration::ZERO, |since| since.elapsed());
-        clock.base.borrow().saturating_add(elapsed.as_nanos() as i64)
+        clock.base.borrow().saturating_add(clock.source.passed())
     }
 
     /// Returns 64 bits of entropy, different for every call.
     #[must_use]
     pub fn entropy(&self) -> u64 {
-        let manual = self.adjustable.as_ref().filter(|clock| clock.running_since.is_none());
+        let manual = self.adjustable.as_ref().filter(|clock| clock.source == TimeSource::None);
         manual.map_or_else(entropy, |manual| {
             let call = manual.entropy_calls.fetch_add(1, Ordering::Relaxed);
             BuildHasherDefault::<DefaultHasher>::default().hash_one(call)
@@ -130,6 +167,14 @@ impl Clock {
     pub fn shift(&self, nanos: i64) {
         let Some(clock) = &self.adjustable else { panic!("the system clock cannot be moved") };
         clock.base.send_modify(|base| *base = base.saturating_add(nanos));
+    }
+
+    /// Moves the clock forward to `time`, unless it shows a later time. Concurrent calls do not add up.
+    pub fn advance_to(&self, time: i64) {
+        let Some(clock) = &self.adjustable else { panic!("the system clock cannot be moved") };
+        clock
+            .base
+            .send_modify(|base| *base = (*base).max(time.saturating_sub(clock.source.passed())));
     }
 
     /// Waits until the clock shows `at` or a later time. Never returns early. If the wall clock is set forward during

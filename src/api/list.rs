@@ -105,7 +105,8 @@ impl Api {
             updated_before: filter.updated_to.as_ref().map(exclusive_end),
             ..Default::default()
         };
-        let list = super::filter::parse("filter.query", &filter.query, list, clock::now())?;
+        let list =
+            super::filter::parse("filter.query", &filter.query, list, clock::scheduler_now())?;
         let newest_first = filter.newest_first && list.order() != ListOrder::Id;
         // A page token is valid for one direction only.
         let token_order = if newest_first { -list.order } else { list.order };

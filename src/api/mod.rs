@@ -19,6 +19,7 @@
 //! - [`hubs`]: creates, deletes and lists task hubs, sets their retention times, and counts their work items;
 //! - [`limits`]: shows and changes the limits of a task hub;
 //! - [`schedules`]: creates, shows and controls the schedules that the server runs;
+//! - [`time`]: moves the clock of a server for tests;
 //! - [`workers`]: opens worker streams and accepts results of work items;
 //! - [`worker_list`]: lists the connected workers, and work that none of them accepts;
 //! - [`waiting_reasons`]: explains what an orchestration waits for;
@@ -47,6 +48,7 @@ mod purge;
 pub(crate) mod restart;
 mod schedules;
 mod status;
+mod time;
 mod waiting_reasons;
 mod worker_list;
 pub(crate) mod workers;

@@ -413,14 +413,14 @@ fn for_time(since: i64) -> String {
     match since {
         0 => String::new(),
         since => {
-            format!(" for {}", rough_duration(clock::now().saturating_sub(since)))
+            format!(" for {}", rough_duration(clock::scheduler_now().saturating_sub(since)))
         }
     }
 }
 
 /// Returns a phrase for a future time, such as "at 2030-01-31T08:00:00Z, in 3 h".
 fn at_time(time: &prost_types::Timestamp) -> String {
-    let left = nanos(time).saturating_sub(clock::now());
+    let left = nanos(time).saturating_sub(clock::scheduler_now());
     let time = prost_types::Timestamp { nanos: 0, ..*time };
     format!("at {time}, in {}", rough_duration(left))
 }

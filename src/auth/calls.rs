@@ -207,6 +207,7 @@ const SERVED: &[CallRule] = &[
     action("/durahub.v1.ScheduleService/TriggerSchedule", Requirement::Contribute),
     action("/durahub.v1.ScheduleService/BackfillSchedule", Requirement::Contribute),
     action("/durahub.v1.ScheduleService/DeleteSchedule", Requirement::Contribute),
+    action("/durahub.v1.TimeService/AdvanceTime", Requirement::Operate),
     // The autoscaler KEDA names the task hub in the message and sends no headers.
     call("/externalscaler.ExternalScaler/IsActive", Requirement::ReadNamed),
     call("/externalscaler.ExternalScaler/StreamIsActive", Requirement::ReadNamed),

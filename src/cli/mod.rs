@@ -29,6 +29,7 @@ mod limit;
 pub(crate) mod output;
 mod scale_in;
 mod schedule;
+mod time;
 mod worker;
 
 use std::process::ExitCode;
@@ -115,6 +116,8 @@ enum Command {
     /// the command on each node with its --node-id and --initial-cluster, and with the same backup. The number of nodes
     /// may differ from the old cluster. Stop the old cluster and its workers first.
     Restore(backup::RestoreArgs),
+    /// Move the clock of a server for tests.
+    Time(time::TimeArgs),
     /// Print a completion script for a shell.
     #[command(after_help = "Bash: run source <(durahub completions bash)\n\
         Zsh:  write the script to a file named _durahub in a folder of $fpath\n\
@@ -221,6 +224,7 @@ fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Instance(args) => runtime()?.block_on(instance::run(args)),
         Command::Entity(args) => runtime()?.block_on(entity::run(args)),
         Command::Schedule(args) => runtime()?.block_on(schedule::run(args)),
+        Command::Time(args) => runtime()?.block_on(time::run(args)),
         Command::Worker(args) => runtime()?.block_on(worker::run(args)),
         Command::Backup(args) => runtime()?.block_on(backup::run(args)),
         Command::Restore(args) => {

@@ -47,6 +47,9 @@ settings! {
             checked("the path of a folder", |path: &PathBuf| !path.as_os_str().is_empty()), placeholder: "DIR";
         /// Keeps all data in memory. Use it for development and tests: the data is lost when the process ends.
         ephemeral: bool = false, any();
+        /// Moves the clock to the next timer whenever no work can run. Use it to test orchestrations that wait for days.
+        /// Needs the setting ephemeral.
+        skip_time: bool = false, any();
         /// Address for SDK clients and workers (gRPC). Change it to accept connections from other machines. Port 0
         /// selects a free port.
         grpc_addr: SocketAddr = loopback(8080), any();

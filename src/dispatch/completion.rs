@@ -190,7 +190,10 @@ impl CompletionHandler {
         let target = self.find_target(hub, &response.completion_token, &response.instance_id, task);
         let Some(target) = target.await? else { return Ok(()) };
         let LeasedWork::Activity(activity) = &target.work else { return Ok(()) };
-        let Some(guard) = self.claim_lease(&target).await? else { return Ok(()) };
+        let Some(guard) = self.claim_lease(&target).await? else {
+            self.dispatcher.free_lost_permit(hub, &target.key);
+            return Ok(());
+        };
         let limits = self.policy.get().limits;
         let (result, failure) = limits.limit_result(response.result, response.failure_details);
         let (task, run_micros) = (activity.task.clone(), self.run_micros(&target));
@@ -201,7 +204,9 @@ impl CompletionHandler {
             run_micros,
             time: None,
         });
-        self.commit(guard, command).await
+        self.commit(guard, command).await?;
+        self.dispatcher.free_lost_permit(hub, &target.key);
+        Ok(())
     }
 
     /// Returns the time for which a worker has had an activity, in microseconds. With this time, the dashboard can tell

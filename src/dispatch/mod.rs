@@ -37,6 +37,7 @@
 //! - [`delivery_limit`]: activities that repeatedly crash their worker;
 //! - [`leader_request`], [`leader_service`]: requests to the leader; requests and channels of other nodes;
 //! - [`worker_sdk`]: special treatment of the Java SDK and the Go SDK;
+//! - [`idle`]: whether a server for tests may skip time;
 //! - [`backlog`]: number of open work items, for autoscalers;
 //! - [`worker_reports`]: connected workers and the state of work items, for operators;
 //! - [`time_series`], [`unknown_names`]: recent measurements, and names that workers refuse, for the dashboard;
@@ -50,6 +51,7 @@ pub(crate) mod completion;
 mod delivery_limit;
 pub(crate) mod dispatcher;
 pub(crate) mod hub_metrics;
+pub(crate) mod idle;
 pub(crate) mod item_spans;
 pub(crate) mod leader_client;
 mod leader_request;

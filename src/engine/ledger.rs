@@ -53,12 +53,17 @@ impl<'a> PermitLedger<'a> {
     /// Returns a counter without its expired waiters, and its limit unless the limit was removed.
     fn counter(&mut self, hub: u32, key: &CounterKey) -> (&mut LimitCounter, Option<&Limit>) {
         self.revision(hub);
+        let limit = self.limits[&hub].of(key);
         let counter = self.counters.entry((hub, key.clone())).or_insert_with(|| {
             let mut counter = LIMIT_COUNTERS.get(self.view, (hub, key)).unwrap_or_default();
             counter.waiters.retain(|it| it.deadline.is_none_or(|deadline| deadline > self.now));
+            // The conversion saturates, and the division gives the same result on all machines.
+            counter.set_interval(
+                limit.and_then(|it| it.per_second).map_or(0, |rate| (SECOND as f64 / rate) as i64),
+            );
             counter
         });
-        (counter, self.limits[&hub].of(key))
+        (counter, limit)
     }
 
     /// Checks whether all `counters` allow one more permit. Otherwise queues the partition.
@@ -91,7 +96,7 @@ impl<'a> PermitLedger<'a> {
         for key in counters {
             let (counter, Some(limit)) = self.counter(hub, key) else { continue };
             counter.waiters.retain(|it| it.partition != partition);
-            counter.next_start = counter.start_time(limit, 1, now);
+            counter.next_start = counter.start_time(1, now);
             if limit.concurrent.is_some() {
                 counter.running = counter.running.saturating_add(1);
                 counted.push(key.clone());
@@ -114,20 +119,31 @@ impl<'a> PermitLedger<'a> {
 }
 
 impl LimitCounter {
+    /// Applies a changed rate to the next start. The reservations stem from the old rate, so they end.
+    fn set_interval(&mut self, interval: i64) {
+        if self.interval != interval {
+            let last_start = self.next_start.saturating_sub(self.interval);
+            self.next_start =
+                if self.interval == 0 { 0 } else { last_start.saturating_add(interval) };
+            self.interval = interval;
+            self.waiters.clear();
+        }
+    }
+
     /// Time at which the rate allows a start, after `ahead` other starts.
-    fn start_time(&self, limit: &Limit, ahead: usize, now: i64) -> i64 {
-        let Some(rate) = limit.per_second else { return 0 };
-        // The conversion saturates, and the division gives the same result on all machines.
-        let interval = (SECOND as f64 / rate) as i64;
+    fn start_time(&self, ahead: usize, now: i64) -> i64 {
+        if self.interval == 0 {
+            return 0;
+        }
         let first = self.next_start.max(now.saturating_sub(RATE_TOLERANCE));
-        first.saturating_add(interval.saturating_mul(ahead as i64))
+        first.saturating_add(self.interval.saturating_mul(ahead as i64))
     }
 
     /// Time at which a permit is free, after `ahead` other permits. `None` if running work must end first.
     fn free_at(&self, limit: &Limit, ahead: usize, now: i64) -> Option<i64> {
         let has_room =
             limit.concurrent.is_none_or(|it| self.running as usize + ahead < it as usize);
-        has_room.then(|| self.start_time(limit, ahead, now))
+        has_room.then(|| self.start_time(ahead, now))
     }
 
     /// Gives a deadline to each waiter for which a permit is free. Returns whether a waiter has changed.

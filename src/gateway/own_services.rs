@@ -7,8 +7,10 @@ use durahub_proto::own::entity_service_server::EntityService;
 use durahub_proto::own::instance_service_server::InstanceService;
 use durahub_proto::own::schedule_service_server::ScheduleService;
 use durahub_proto::own::task_hub_service_server::TaskHubService;
+use durahub_proto::own::time_service_server::TimeService;
 use tonic::{Request, Response};
 
+use super::sidecar::audit_subject;
 use super::{RpcResult, empty_response, hub_name, open_call};
 use crate::admission::throttle::RequestPermit;
 use crate::api::Api;
@@ -48,6 +50,7 @@ impl TaskHubService for OwnServices {
     }
 
     async fn set_limit(&self, request: Request<own::Limit>) -> RpcResult<own::ListLimitsResponse> {
+        audit_subject(&request, |it| &it.name);
         let name = hub_name(request.metadata())?.to_owned();
         self.0.set_limit(&name, request.into_inner()).await.map(Response::new)
     }
@@ -97,6 +100,7 @@ impl ScheduleService for OwnServices {
         &self,
         request: Request<own::PutScheduleRequest>,
     ) -> RpcResult<own::Schedule> {
+        audit_subject(&request, |it| &it.name);
         let (hub, request, permit) = open_call(&self.0, request).await?;
         let reserved = self.0.reserve_response(&permit).await?;
         Ok(reserved.respond(self.0.put_schedule(hub, request).await?))
@@ -121,6 +125,7 @@ impl ScheduleService for OwnServices {
         &self,
         request: Request<own::ScheduleName>,
     ) -> RpcResult<own::Schedule> {
+        audit_subject(&request, |it| &it.name);
         let (hub, request, permit) = open_call(&self.0, request).await?;
         let reserved = self.0.reserve_response(&permit).await?;
         Ok(reserved.respond(self.0.pause_schedule(hub, &request.name, true).await?))
@@ -130,6 +135,7 @@ impl ScheduleService for OwnServices {
         &self,
         request: Request<own::ScheduleName>,
     ) -> RpcResult<own::Schedule> {
+        audit_subject(&request, |it| &it.name);
         let (hub, request, permit) = open_call(&self.0, request).await?;
         let reserved = self.0.reserve_response(&permit).await?;
         Ok(reserved.respond(self.0.pause_schedule(hub, &request.name, false).await?))
@@ -139,6 +145,7 @@ impl ScheduleService for OwnServices {
         &self,
         request: Request<own::TriggerScheduleRequest>,
     ) -> RpcResult<own::AddedRuns> {
+        audit_subject(&request, |it| &it.name);
         let (hub, request, _permit) = open_call(&self.0, request).await?;
         self.0.trigger_schedule(hub, request).await.map(Response::new)
     }
@@ -147,6 +154,7 @@ impl ScheduleService for OwnServices {
         &self,
         request: Request<own::BackfillScheduleRequest>,
     ) -> RpcResult<own::AddedRuns> {
+        audit_subject(&request, |it| &it.name);
         let (hub, request, _permit) = open_call(&self.0, request).await?;
         self.0.backfill_schedule(hub, request).await.map(Response::new)
     }
@@ -155,7 +163,18 @@ impl ScheduleService for OwnServices {
         &self,
         request: Request<own::ScheduleName>,
     ) -> RpcResult<own::DeleteScheduleResponse> {
+        audit_subject(&request, |it| &it.name);
         let (hub, request, _permit) = open_call(&self.0, request).await?;
         self.0.delete_schedule(hub, &request.name).await.map(empty_response)
+    }
+}
+
+#[tonic::async_trait]
+impl TimeService for OwnServices {
+    async fn advance_time(
+        &self,
+        request: Request<own::AdvanceTimeRequest>,
+    ) -> RpcResult<own::AdvanceTimeResponse> {
+        self.0.advance_time(request.into_inner()).await.map(Response::new)
     }
 }

@@ -11,6 +11,7 @@ use durahub_proto::own::entity_service_server::EntityServiceServer;
 use durahub_proto::own::instance_service_server::InstanceServiceServer;
 use durahub_proto::own::schedule_service_server::ScheduleServiceServer;
 use durahub_proto::own::task_hub_service_server::TaskHubServiceServer;
+use durahub_proto::own::time_service_server::TimeServiceServer;
 use durahub_proto::scaler::external_scaler_server::ExternalScalerServer;
 use durahub_proto::wire::task_hub_sidecar_service_server::TaskHubSidecarServiceServer;
 use hyper::HeaderMap;
@@ -101,6 +102,7 @@ pub(crate) fn routes(api: Api) -> Routes {
     let task_hubs = TaskHubServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
     let instances = InstanceServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
     let schedules = ScheduleServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
+    let time = TimeServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
     let entities = EntityServiceServer::new(own).max_decoding_message_size(usize::MAX);
     let scaler =
         ExternalScalerServer::new(ScalerService(api)).max_decoding_message_size(usize::MAX);
@@ -109,6 +111,7 @@ pub(crate) fn routes(api: Api) -> Routes {
         .add_service(instances)
         .add_service(entities)
         .add_service(schedules)
+        .add_service(time)
         .add_service(scaler);
     routes.prepare()
 }

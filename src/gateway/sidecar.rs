@@ -28,8 +28,8 @@ const WORKER_TEXT_MAX: usize = 200;
 /// Implements `TaskHubSidecarService`, the gRPC service of the SDKs.
 pub(super) struct SidecarService(pub(super) Api);
 
-/// Adds the instance id of a request to the audit record of the call.
-fn audit_subject<T>(request: &Request<T>, id: impl FnOnce(&T) -> &str) -> AuditSubject {
+/// Adds the id of a request's instance, schedule or limit to the audit record of the call.
+pub(super) fn audit_subject<T>(request: &Request<T>, id: impl FnOnce(&T) -> &str) -> AuditSubject {
     let subject = AuditSubject::of(request.extensions());
     subject.set_instance(id(request.get_ref()));
     subject

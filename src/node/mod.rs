@@ -175,6 +175,9 @@ pub async fn run(
     let addresses = (grpc.local_addr()?, http.local_addr()?, peer.addr());
 
     let clock = Clock::system();
+    // Tokens, request limits and backups always use the real time.
+    let is_for_tests = config.ephemeral && config.join.is_empty();
+    let scheduler_clock = if is_for_tests { Clock::movable() } else { clock.clone() };
     let backup_location = config.backup.to.as_deref().map(Location::parse).transpose();
     let backup_location = backup_location.context("backup.to")?;
     let security = Security::start(&config, &clock).await?;
@@ -230,7 +233,7 @@ pub async fn run(
     let state_machine = EngineStateMachine::new(listener);
     let pressure = Pressure::new();
     configure_pressure(&pressure, &config);
-    let settings = node_settings(&config, &clock, addresses.2, &pressure);
+    let settings = node_settings(&config, &scheduler_clock, addresses.2, &pressure);
     let node = start_node(settings, state_machine, &peer_security).await?;
     pressure.set_node_id(node.identity().node);
     let peers = PeerServer::start(
@@ -249,10 +252,10 @@ pub async fn run(
     };
     services.start_operators(OperatorRequests { cluster: node.admin(), changes });
     health.pass("storage");
-    let (spans, span_exporter) = start_spans(&config, node.identity().node, &clock)?;
+    let (spans, span_exporter) = start_spans(&config, node.identity().node, &scheduler_clock)?;
     let (audit, node_id) = (security.audit.clone(), node.identity().node);
     let inputs = SchedulerInputs {
-        clock: clock.clone(),
+        clock: scheduler_clock,
         effect_router,
         pressure: pressure.clone(),
         spans,

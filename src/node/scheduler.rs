@@ -84,6 +84,9 @@ impl Scheduler {
         let settings = api_settings(config, policy.clone(), spans);
         let api = Api::new(settings, metadata, dispatch.clone(), entropy, port);
         tasks.spawn(api.clone().run_jobs(clock, changes));
+        if config.skip_time {
+            tasks.spawn(api.clone().skip_time());
+        }
         Scheduler { dispatch, api, policy, tasks }
     }
 }

@@ -1,8 +1,8 @@
 //! Computes the planned times of a schedule. All times are in nanoseconds since the Unix epoch.
 //!
 //! **When clocks change**, a cron expression with fixed minutes and hours, such as `30 2 * * *`, keeps one run per day. It
-//! runs at the end of a skipped hour, and only in the first pass of a repeated hour. An expression with `*` in its minutes
-//! or hours follows the clock: it omits the skipped hour, and runs in both passes. Intervals ignore time zones.
+//! runs at the end of a skipped hour, and only in the first pass of a repeated hour. An expression with `*` or `/` in its
+//! minutes or hours follows the clock: it omits the skipped hour, and runs in both passes. Intervals ignore time zones.
 
 use croner::Cron;
 use croner::parser::{CronParser, FixedTimeRule, Seconds, Year};
@@ -82,23 +82,29 @@ impl Calendar {
 
     /// Returns the planned times after `time`, in ascending order.
     pub(crate) fn times_after(&self, time: i64) -> impl Iterator<Item = i64> {
-        let mut last = Some(time);
+        let mut last = Some(self.first.map_or(time, |first| time.max(first.saturating_sub(1))));
+        // The search for a rare date is slow, so each expression keeps its next time.
+        let mut of_crons = vec![last; self.crons.len()];
         std::iter::from_fn(move || {
-            last = self.next_after(last?);
+            let time = last?;
+            for (cron, next) in
+                self.crons.iter().zip(&mut of_crons).filter(|(_, next)| **next == last)
+            {
+                *next = self.next_of(cron, time);
+            }
+            let next = of_crons.iter().flatten().copied().chain(self.next_of_intervals(time)).min();
+            last = next.filter(|next| self.last.is_none_or(|last| *next <= last));
             last
         })
     }
 
-    fn next_after(&self, time: i64) -> Option<i64> {
-        let time = self.first.map_or(time, |first| time.max(first.saturating_sub(1)));
+    fn next_of_intervals(&self, time: i64) -> Option<i64> {
         let origin = i128::from(self.first.unwrap_or(0));
-        let of_intervals = self.intervals.iter().map(|it| i128::from(*it)).filter_map(|interval| {
+        let next = |interval: i128| {
             let passed = (i128::from(time) - origin).div_euclid(interval);
             i64::try_from(origin + (passed + 1) * interval).ok()
-        });
-        let next =
-            self.crons.iter().filter_map(|cron| self.next_of(cron, time)).chain(of_intervals).min();
-        next.filter(|next| self.last.is_none_or(|last| *next <= last))
+        };
+        self.intervals.iter().map(|it| i128::from(*it)).filter_map(next).min()
     }
 
     fn next_of(&self, cron: &Cron, time: i64) -> Option<i64> {
@@ -138,7 +144,9 @@ pub(crate) fn advance(
     let (spec, calendar) = (&record.spec, Calendar::new(&record.spec)?);
     let oldest =
         now.saturating_sub((i64::from(spec.catch_up()) + i64::from(spec.jitter_seconds)) * SECOND);
-    let mut times = calendar.times_after(record.next.unwrap_or(record.cursor)).peekable();
+    let mut times = calendar
+        .times_after(record.next.map_or(record.cursor, |it| it.max(record.cursor)))
+        .peekable();
     let mut missed = 0;
     while missed < MISSED_AT_ONCE && times.next_if(|time| *time < oldest).is_some() {
         missed += 1;

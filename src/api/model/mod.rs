@@ -184,7 +184,7 @@ pub(crate) struct Time(
 
 impl Time {
     pub(crate) fn now() -> Time {
-        Time(clock::now())
+        Time(clock::scheduler_now())
     }
 
     /// Parses the format of RFC 3339.

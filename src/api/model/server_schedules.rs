@@ -70,6 +70,8 @@ pub(crate) struct ServerSchedule {
     pub(crate) name: String,
     pub(crate) settings: ScheduleSettings,
     pub(crate) is_paused: bool,
+    #[serde(skip)]
+    pub(crate) revision: u64,
     pub(crate) created_at: Time,
     /// The next five planned times, without jitter. A list has only the first one.
     pub(crate) next_times: Vec<Time>,
@@ -123,10 +125,10 @@ pub(crate) struct AddedRuns {
 /// A change of a schedule that the server runs.
 #[derive(Clone, Debug)]
 pub(crate) enum ServerScheduleChange {
-    /// With `is_new`, the change fails if the schedule exists.
+    /// The change fails unless the schedule has the given revision. A missing schedule has the revision 0.
     Put {
         settings: Box<ScheduleSettings>,
-        is_new: bool,
+        revision: Option<u64>,
     },
     Pause,
     Resume,
@@ -160,8 +162,8 @@ impl HubView {
     ) -> Result<AddedRuns, Status> {
         let (api, hub) = (&self.api, self.id);
         let runs = match change {
-            ServerScheduleChange::Put { settings, is_new } => {
-                let (spec, revision) = (Some((*settings).into()), is_new.then_some(0));
+            ServerScheduleChange::Put { settings, revision } => {
+                let spec = Some((*settings).into());
                 api.put_schedule(
                     hub,
                     own::PutScheduleRequest { name, spec, revision, is_paused: false },
@@ -226,6 +228,7 @@ impl HubView {
                 tags: spec.tags,
             },
             is_paused: schedule.is_paused,
+            revision: schedule.revision,
             created_at: Time(schedule.created),
             next_times: schedule.next_times.into_iter().map(Time).collect(),
             runs: schedule.runs.into_iter().map(run).collect(),

@@ -60,7 +60,7 @@ enum ScheduleCommand {
     Get(Name),
     /// Change a schedule.
     ///
-    /// Flags that you omit keep their values. --cron and --every together replace all times, and --tag replaces all tags.
+    /// Flags that you omit keep their values. Either --cron or --every replaces all times, and --tag replaces all tags.
     Update {
         /// Name of the schedule.
         name: String,
@@ -84,7 +84,8 @@ enum ScheduleCommand {
     },
     /// Add a run for each planned time of a past period, at most 1,000.
     ///
-    /// The runs start one after the other. A time whose orchestration exists does not run again.
+    /// The runs start one after the other. A time whose orchestration still exists does not run again. If a planned time
+    /// arrives meanwhile, the setting --overlap applies: `terminate` also drops the rest of the backfill.
     Backfill {
         /// Name of the schedule.
         name: String,

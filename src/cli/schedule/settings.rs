@@ -17,7 +17,7 @@ pub(super) struct Settings {
     /// repeated.
     ///
     /// When clocks change, a fixed time such as "30 2 * * *" still runs once per day: at the end of a skipped hour, and in
-    /// the first pass of a repeated hour. An expression with * in its minutes or hours follows the clock.
+    /// the first pass of a repeated hour. An expression with * or / in its minutes or hours follows the clock.
     #[arg(long, value_name = "EXPRESSION")]
     cron: Vec<String>,
     /// Planned times as an interval, such as 90s or 6h. The interval counts from --first, or else from the beginning of

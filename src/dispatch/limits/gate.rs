@@ -121,7 +121,7 @@ impl Dispatcher {
                     if permit.grace.is_none() {
                         table.permits.remove(&item);
                     }
-                    permits.wake.notify_one();
+                    permits.wake_keeper();
                     return is_running;
                 }
                 _ => LimitQueueKey::parked(partition, kind),
@@ -129,7 +129,7 @@ impl Dispatcher {
             _ => LimitQueueKey::parked(partition, kind),
         };
         self.queues.with_hub(hub, |it| it.hold_back(to, queue, now));
-        permits.wake.notify_one();
+        permits.wake_keeper();
         false
     }
 }

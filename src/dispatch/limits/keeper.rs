@@ -19,13 +19,15 @@ use crate::dispatch::dispatcher::Dispatcher;
 use crate::dispatch::queue::{LimitQueueKey, WorkKind};
 use crate::engine::command::{PermitRequest, UpdatePermits};
 use crate::engine::state::{PermitKey, PermitRecord};
-use crate::engine::{Command, PermitLedger, Reply, View, decode_answer, read};
+use crate::engine::{Command, InstanceKey, PermitLedger, Reply, View, decode_answer, read};
 use crate::partition::state_machine::{EngineView, Partition};
 
 /// Pause after an error, and after a command that has changed no permit.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// Time between two checks of the unused and the lost permits, in nanoseconds.
 const WATCH_INTERVAL: i64 = 100_000_000;
+/// Longest time between two batches of items that need a new check, in nanoseconds.
+const RECHECK_INTERVAL: i64 = 10_000_000;
 /// Maximum number of permits that the task reads, checks or requests at a time.
 const BATCH: usize = 256;
 /// After a longer search the task pauses just as long, so that thousands of full counters cannot occupy a thread.
@@ -130,10 +132,12 @@ impl PermitKeeper {
             tokio::time::sleep(search_time).await;
         }
         if !needs_command && taken == 0 {
+            *self.permits.next_search.lock() = next;
             tokio::select! {
                 () = self.permits.wake.notified() => {}
                 () = self.dispatcher.clock.sleep_until(next.unwrap_or_default()), if next.is_some() => {}
             }
+            *self.permits.next_search.lock() = Some(0);
         }
         tokio::task::yield_now().await;
         Ok(())
@@ -182,7 +186,7 @@ impl PermitKeeper {
             return;
         }
         // After the first load, an unknown permit stems from a command of this task whose reply was lost.
-        if table.is_loaded || self.current_key(&item).as_ref() != Some(&key) {
+        if table.is_loaded || !self.may_be_running(&item, &key) {
             return self.releases.push(key);
         }
         let grace = limiter.limits_of(key.hub).and_then(|it| grace_of(&it, &counters)).unwrap_or(0);
@@ -219,9 +223,9 @@ impl PermitKeeper {
         }
         let parked = WorkKind::ALL.map(|kind| LimitQueueKey::parked(self.partition.id().0, kind));
         for hub in self.dispatcher.queues.hub_ids() {
-            self.dispatcher
-                .queues
-                .with_hub(hub, |it| parked.iter().for_each(|key| it.release_limit_queue(key)));
+            self.dispatcher.queues.with_hub(hub, |it| {
+                parked.each_ref().map(|key| it.release_limit_queue(key, usize::MAX))
+            });
             self.dispatcher.dispatch_ready(hub);
         }
     }
@@ -234,21 +238,26 @@ impl PermitKeeper {
         let rows = LocalRows(&metadata);
         let mut ledger = PermitLedger::new(&rows, self.partition.id().0, now);
         self.releases.iter().for_each(|permit| ledger.release(permit));
+        // After a change of the limits, all waiting items need a new check. In small batches they delay no other work.
+        let mut rechecked = 0;
         for (hub, queue) in self.queues_in_turn() {
             if round.taken + round.requests.len() >= BATCH {
                 break;
             }
             let revision = self.dispatcher.limiter.limits_of(hub).map_or(0, |it| it.revision);
             if queue.revision != revision {
-                self.dispatcher.queues.with_hub(hub, |it| it.release_limit_queue(&queue));
-                round.taken += 1;
+                rechecked += self
+                    .dispatcher
+                    .queues
+                    .with_hub(hub, |it| it.release_limit_queue(&queue, BATCH - rechecked));
+                round.repeat_at(Some(now.saturating_add(RECHECK_INTERVAL)));
             } else if ledger.revision(hub) == revision
                 && !busy_queues.contains(&(hub, queue.clone()))
             {
                 self.request_permits(&mut ledger, (hub, queue), &mut round);
             }
         }
-        self.must_unpark |= round.taken > 0;
+        self.must_unpark |= round.taken + rechecked > 0;
         round
     }
 
@@ -282,7 +291,7 @@ impl PermitKeeper {
             PermitState::Free => false,
             // A worker continues an activity even if its orchestration was terminated.
             PermitState::InUse => item.1.kind() != WorkKind::Turn || is_current(),
-            PermitState::Lost(until) => now < *until && is_current(),
+            PermitState::Lost(until) => now < *until && self.may_be_running(item, &permit.key),
             PermitState::Unused(queue) => {
                 let limits = self.dispatcher.limiter.limits_of(item.0);
                 let status = self.dispatcher.queues.with_hub(item.0, |it| it.item_status(&item.1));
@@ -292,6 +301,17 @@ impl PermitKeeper {
                 limits.is_some_and(|it| it.revision == queue.revision) && can_start && is_current()
             }
         }
+    }
+
+    /// Whether the work of a permit is still open, or is an activity whose orchestration has not waited for it.
+    fn may_be_running(&self, item: &ItemKey, key: &PermitKey) -> bool {
+        let is_left_behind = || {
+            let at = InstanceKey::new(key.hub, &*key.instance);
+            let record = self.partition.read_stale(|rows| read::head(&EngineView(rows), &at));
+            record.is_none_or(|it| it.is_terminal() || it.generation != key.generation)
+        };
+        self.current_key(item).as_ref() == Some(key)
+            || item.1.kind() == WorkKind::Activity && is_left_behind()
     }
 
     fn current_key(&self, (hub, key): &ItemKey) -> Option<PermitKey> {

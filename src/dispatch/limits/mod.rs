@@ -56,6 +56,16 @@ pub(crate) struct PartitionPermits {
     table: Mutex<PermitTable>,
     /// Wakes the [`keeper`].
     wake: Notify,
+    /// Time of the keeper's next search, in nanoseconds since the Unix epoch. 0 while the keeper has something to do, and
+    /// `None` while it only waits for events.
+    next_search: Mutex<Option<i64>>,
+}
+
+impl PartitionPermits {
+    fn wake_keeper(&self) {
+        *self.next_search.lock() = Some(0);
+        self.wake.notify_one();
+    }
 }
 
 /// A work item and the number of its task hub.
@@ -139,8 +149,13 @@ impl Limiter {
         self.permits.write().remove(&partition.id().0);
     }
 
+    /// Returns the earliest time at which a keeper can request permits, in nanoseconds since the Unix epoch.
+    pub(super) fn next_search(&self) -> Option<i64> {
+        self.permits.read().values().filter_map(|permits| *permits.next_search.lock()).min()
+    }
+
     pub(super) fn wake_keepers(&self) {
-        self.permits.read().values().for_each(|permits| permits.wake.notify_one());
+        self.permits.read().values().for_each(|permits| permits.wake_keeper());
     }
 }
 
@@ -196,6 +211,17 @@ impl Dispatcher {
         });
     }
 
+    /// Frees the permit of a lost activity whose result has arrived.
+    pub(super) fn free_lost_permit(&self, hub: u32, key: &WorkKey) {
+        if self.limiter.is_used.load(Ordering::Acquire) {
+            self.change_permit((hub, key.clone()), |permit| {
+                if matches!(permit.state, PermitState::Lost(_)) {
+                    permit.state = PermitState::Free;
+                }
+            });
+        }
+    }
+
     /// Lets the keeper check the permit of an orchestration that has ended, or that was replaced or deleted.
     pub(super) fn check_instance_permit(&self, at: &InstanceKey) {
         if self.limiter.is_used.load(Ordering::Acquire) {
@@ -211,7 +237,7 @@ impl Dispatcher {
         if let Some(permit) = table.permits.get_mut(&item) {
             change(permit);
             table.changed.push(item);
-            permits.wake.notify_one();
+            permits.wake_keeper();
         }
     }
 
@@ -224,7 +250,7 @@ impl Dispatcher {
                 permit.state = PermitState::Free;
                 changed.push(item.clone());
             }
-            permits.wake.notify_one();
+            permits.wake_keeper();
         }
     }
 }

@@ -40,6 +40,17 @@ impl HubQueue {
                 self.restore_expired_lease(key);
                 self.claim(key, id)
             }
+            // The new lease has not reached a worker. The item of a lost permit returns to its queue in a moment.
+            Some(ItemState::Leased(lease))
+                if lease.work.is_none()
+                    && lease
+                        .item
+                        .retry_history
+                        .as_ref()
+                        .is_some_and(|it| it.is_held_back && it.expired_lease == Some(id)) =>
+            {
+                ClaimResult::InProgress
+            }
             Some(ItemState::Leased(_)) => ClaimResult::Stale,
             _ => ClaimResult::Unleased,
         }

@@ -85,6 +85,8 @@ pub(crate) struct RetryHistory {
     /// The turn that must be sent again without changes. This is necessary for workers without completion tokens,
     /// because their completions do not show whether they belong to the old turn or to a new one.
     pub(crate) turn: Option<TurnId>,
+    /// Whether a limit has held the item back while `expired_lease` was set.
+    pub(crate) is_held_back: bool,
 }
 
 impl QueuedItem {

@@ -36,6 +36,9 @@ impl HubQueue {
         if let Some(turn) = &to.turn {
             lease.item.retry_history_mut().turn = Some(turn.clone());
         }
+        if let Some(history) = &mut lease.item.retry_history {
+            history.is_held_back = history.expired_lease.is_some();
+        }
         lease.item.set_limit_queue(Some(Arc::new(queue)));
         self.end_lease(&to.key, to.lease, LeaseEnd::Retry, now);
     }
@@ -44,7 +47,7 @@ impl HubQueue {
     /// false if there is no such lease.
     pub(crate) fn attach_permit(&mut self, key: &WorkKey, to: Option<&Assignment>) -> bool {
         let Some(ItemState::Leased(lease)) = self.items.get_mut(key) else { return false };
-        let is_expected = to.map_or(lease.work.is_some(), |to| to.lease == lease.id);
+        let is_expected = to.map_or_else(|| lease.work.is_some(), |to| to.lease == lease.id);
         lease.has_permit |= is_expected;
         is_expected
     }
@@ -70,13 +73,17 @@ impl HubQueue {
         Some(key)
     }
 
-    /// Returns all items of a limit queue to the items that wait for a worker.
-    pub(crate) fn release_limit_queue(&mut self, queue: &LimitQueueKey) {
-        while let Some(key) = self.limit_queues.get_mut(queue).and_then(|it| it.pop(|_| true))
+    /// Returns at most `count` items of a limit queue to the items that wait for a worker. Returns their number.
+    pub(crate) fn release_limit_queue(&mut self, queue: &LimitQueueKey, count: usize) -> usize {
+        let mut released = 0;
+        while released < count
+            && let Some(key) = self.limit_queues.get_mut(queue).and_then(|it| it.pop(|_| true))
             && let Some(item) = self.take_ready(&key)
         {
             self.enqueue(key, item);
+            released += 1;
         }
+        released
     }
 
     pub(super) fn leave_limit_queue(&mut self, key: &LimitQueueKey, item: &mut QueuedItem) {

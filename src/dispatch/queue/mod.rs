@@ -356,6 +356,10 @@ impl HubQueue {
             }
             Some(ItemState::Leased(lease)) => {
                 self.detach_lease(&key, &lease);
+                // No worker has the item, and the next leader does not get this lease.
+                if lease.has_permit && lease.work.is_none() {
+                    self.ended_permit_leases.push((key.clone(), LeaseEnd::Retry));
+                }
                 if lease.exported && lease.stream != NO_STREAM {
                     let until = now.saturating_add(nanos(RETAIN_CREDIT_TIME));
                     self.retained_credit.insert((until, key), lease.stream);

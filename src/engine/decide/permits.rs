@@ -1,5 +1,6 @@
 //! `SetLimit` changes the limits of a task hub. `UpdatePermits` counts the work that they apply to (invariant S17).
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use durahub_proto::own;
@@ -28,6 +29,12 @@ pub(crate) fn set_limit(plan: &mut Plan<'_>, command: SetLimit) -> CommandResult
         (None, true) => all.limits.push(WorkLimit { id: plan.stamp.sequence, settings }),
         (None, false) => return Ok(Reply::Done),
     }
+    // A partition queues at the first limit that refuses its work. If that were a general limit, work that a specific limit
+    // stops would reserve the permits of other work.
+    all.limits.sort_by_key(|WorkLimit { settings, .. }| {
+        let pattern = settings.name.contains('*').then_some(Reverse(settings.name.len()));
+        (settings.concurrent != Some(0), settings.per_tag.is_empty(), pattern)
+    });
     all.revision = plan.stamp.sequence;
     plan.push(Event::LimitsWritten { hub, limits: all });
     plan.emit(Effect::LimitsChanged);

@@ -93,11 +93,13 @@ pub(crate) fn advance_schedule(plan: &mut Plan<'_>, command: AdvanceSchedule) ->
     let is_too_late = now.saturating_sub(due) > i64::from(record.spec.catch_up()) * SECOND;
     record.omitted.missed +=
         u64::from(command.missed) + u64::from(is_too_late && command.planned.is_some());
-    record.cursor = command.planned.unwrap_or(record.cursor);
+    record.cursor = command.planned.map_or(record.cursor, |time| time.max(record.cursor));
     record.next = command.next.filter(|next| *next > record.cursor);
     let jitter =
         hash_seed(plan.stamp.seed) % (u64::from(record.spec.jitter_seconds) * SECOND as u64 + 1);
-    record.due = record.next.map(|next| next.saturating_add_unsigned(jitter));
+    // The jitter of a run also delays the following times. They must not count as missed because of it.
+    let earliest = command.planned.map_or(i64::MIN, |_| due);
+    record.due = record.next.map(|next| next.saturating_add_unsigned(jitter).max(earliest));
     if let Some(time) = command.planned.filter(|_| !is_too_late) {
         let overlap = record.spec.overlap();
         schedule.add_run(plan, PlannedRun { time, is_manual: false }, due, overlap);
@@ -145,7 +147,10 @@ pub(super) fn receive_run_end(plan: &mut Plan<'_>, at: InstanceKey, message: &Ru
             record.omitted.existing += 1;
         }
     }
-    if record.active_run().is_none() && !record.waiting.is_empty() {
+    // A schedule that allows overlaps may always have an active run.
+    let may_start =
+        record.spec.overlap() == Overlap::Allow || record.active_runs().next().is_none();
+    if may_start && !record.waiting.is_empty() {
         let run = record.waiting.remove(0);
         schedule.start_run(plan, run);
     }
@@ -192,10 +197,16 @@ impl Schedule {
         plan.push(Event::ScheduleWritten { at: self.at, record: Some(Box::new(self.record)) });
     }
 
-    /// Asks the leader for the next planned time after `now`. A past time that still waits for its jitter or for the
-    /// leader stays possible.
+    /// Asks the leader for the next planned time after `now`. A past time that still waits for the leader stays possible.
     fn plan_again(&mut self, now: i64) {
         let record = &mut self.record;
+        // A past time that waits for its jitter starts now. The new settings apply only to later times.
+        let is_delayed =
+            |next: i64| next <= now && (record.due > Some(now) || next <= record.cursor);
+        if !record.is_paused && record.next.is_some_and(is_delayed) {
+            (record.cursor, record.due) = (now, Some(now));
+            return;
+        }
         // If the leader has not answered the last change yet, the cursor is already right.
         if record.next.is_some() || record.due.is_none() {
             let unhandled = record.next.take().map(|next| next.saturating_sub(1));
@@ -212,17 +223,22 @@ impl Schedule {
         due: i64,
         overlap: Overlap,
     ) -> RunOutcome {
-        let Some(previous) = self.record.active_run().filter(|_| overlap != Overlap::Allow) else {
+        if overlap == Overlap::Allow || self.record.active_runs().next().is_none() {
             self.start_run(plan, run);
             return RunOutcome::Started;
-        };
+        }
         // After an outage, the previous run has started later than this run was due. The two would not have overlapped
-        // without the outage, so this run only waits.
-        let overlap = if previous.started > due { Overlap::Wait } else { overlap };
+        // without the outage, so this run only waits. A run that a backfill has started must not terminate itself.
+        let id = run.instance_id(&self.at.instance);
+        let must_wait =
+            self.record.active_runs().all(|it| it.started > due || it.instance_id == id);
+        let overlap = if must_wait { Overlap::Wait } else { overlap };
         if overlap == Overlap::Terminate {
-            let output = Some("\"the next run of the schedule has replaced this run\"".into());
-            let message = TerminateMessage { output, recurse: true, from: None };
-            plan.send(self.at.hub, &previous.instance_id, MessageBody::Terminate(message));
+            for previous in self.record.active_runs() {
+                let output = Some("\"the next run of the schedule has replaced this run\"".into());
+                let message = TerminateMessage { output, recurse: true, from: None };
+                plan.send(self.at.hub, &previous.instance_id, MessageBody::Terminate(message));
+            }
             self.drop_waiting_runs();
         }
         if overlap == Overlap::Skip || self.record.waiting.len() >= WAITING_RUNS_MAX {
@@ -266,6 +282,9 @@ impl Schedule {
             ended: None,
             status: InstanceStatus::Running.into(),
         });
-        record.runs.drain(..record.runs.len().saturating_sub(RUNS_KEPT));
+        if record.runs.len() > RUNS_KEPT {
+            // The oldest active run stays, because the rule for overlaps needs it.
+            record.runs.remove(usize::from(record.runs[0].status() == InstanceStatus::Running));
+        }
     }
 }

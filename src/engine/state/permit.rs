@@ -87,6 +87,9 @@ pub struct LimitCounter {
     /// The partitions that get the next permits, in this order.
     #[prost(message, repeated, tag = "3")]
     pub waiters: Vec<PermitWaiter>,
+    /// Time between two starts from which `next_start` was computed, in nanoseconds. 0 without a rate.
+    #[prost(int64, tag = "4")]
+    pub interval: i64,
 }
 
 /// A partition that waits for a permit.

@@ -25,7 +25,7 @@ pub struct ScheduleRecord {
     /// Time of the creation.
     #[prost(int64, tag = "5")]
     pub created: i64,
-    /// The schedule is done with all planned times up to this one.
+    /// The schedule is done with all planned times up to this one, except for `next`.
     #[prost(int64, tag = "6")]
     pub cursor: i64,
     /// The next planned time. Unset if there is none, or if the leader has yet to compute it.
@@ -37,7 +37,7 @@ pub struct ScheduleRecord {
     /// Runs that wait for the previous run, oldest first.
     #[prost(message, repeated, tag = "9")]
     pub waiting: Vec<PlannedRun>,
-    /// The last runs, oldest first.
+    /// The last runs and the oldest active run, oldest first.
     #[prost(message, repeated, tag = "10")]
     pub runs: Vec<own::ScheduleRun>,
     /// Number of the last run.
@@ -49,9 +49,9 @@ pub struct ScheduleRecord {
 }
 
 impl ScheduleRecord {
-    /// Returns the last run, unless it has ended.
-    pub fn active_run(&self) -> Option<&own::ScheduleRun> {
-        self.runs.last().filter(|run| run.status() == InstanceStatus::Running)
+    /// Returns the runs that have not ended, oldest first.
+    pub fn active_runs(&self) -> impl Iterator<Item = &own::ScheduleRun> {
+        self.runs.iter().filter(|run| run.status() == InstanceStatus::Running)
     }
 }
 

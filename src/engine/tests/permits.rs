@@ -133,6 +133,30 @@ fn a_rate_spreads_the_starts_and_saves_up_none() {
 }
 
 #[test]
+fn a_changed_rate_applies_to_the_next_start() {
+    let mut metadata = Metadata::with(&[limit("charge", None, Some(0.001))]);
+    metadata.0.now += SECOND;
+    assert_eq!([metadata.acquire(1, &["a"]), metadata.acquire(2, &["b"])], [1, 0]);
+    metadata.set(limit("charge", None, Some(1.0))).unwrap();
+    assert_eq!(metadata.acquire(1, &["c"]), 0);
+    metadata.0.now += SECOND;
+    assert_eq!(metadata.acquire(1, &["c"]), 1);
+}
+
+#[test]
+fn stopped_work_reserves_no_permit_of_a_general_limit() {
+    let mut metadata = Metadata::with(&[limit("*", Some(1), None), limit("charge", Some(0), None)]);
+    let limits = metadata.limits();
+    let general = limits
+        .matching(WorkKind::Activity, "other")
+        .map(|it| CounterKey { limit: it.id, value: String::new() });
+    let other = PermitRequest { counters: general.collect(), ..metadata.request("", &["other"]) };
+    assert_eq!([metadata.send(1, other.clone()), metadata.acquire(2, &["a"])], [1, 0]);
+    metadata.release(1, &["other"]);
+    assert_eq!(metadata.send(1, other), 1);
+}
+
+#[test]
 fn work_needs_all_its_limits_and_a_refusal_uses_none_of_them() {
     let per_tenant = Limit { per_tag: "tenant".into(), ..limit("charge", Some(2), None) };
     let mut metadata = Metadata::with(&[limit("ch*", Some(5), None), per_tenant]);

@@ -151,6 +151,6 @@ fn rejected_client(
         is_worker,
         is_hub_missing,
         reason: status.message().to_owned(),
-        time: clock::now(),
+        time: clock::scheduler_now(),
     })
 }

@@ -92,8 +92,9 @@ async fn log_in(port: &HttpState, headers: &HeaderMap, token: &str, next: &str) 
         Credentials { authorization: Some(authorization.as_bytes()), certificate: None };
     match port.authorizer.identify_with_refresh(&credentials).await {
         Ok(identity) => {
-            let seconds =
-                identity.expires.map(|expires| Time(expires).since(Time::now()) / SECOND + 1);
+            let seconds = identity
+                .expires
+                .map(|expires| Time(expires).since(Time(crate::clock::now())) / SECOND + 1);
             (
                 cookies::store_token(token, seconds, is_https(port, headers)),
                 Redirect::to(&own_url(port, next)),

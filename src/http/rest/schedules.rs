@@ -55,7 +55,7 @@ async fn get_server_schedule(request: ApiRequest) -> Answer<ServerSchedule> {
 #[utoipa::path(put, path = "/hubs/{hub}/server-schedules/{schedule}", tag = "Schedules",
     request_body = ScheduleSettings, responses((status = 204)))]
 async fn put_server_schedule(request: ApiRequest) -> Result<StatusCode, Problem> {
-    let put = ServerScheduleChange::Put { settings: request.json()?, is_new: false };
+    let put = ServerScheduleChange::Put { settings: request.json()?, revision: None };
     request.apply_without_answer(change(&request, put)).await
 }
 

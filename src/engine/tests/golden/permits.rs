@@ -75,8 +75,8 @@ pub(crate) fn records() -> Vec<Entry> {
         record(counter(), &["0804 120176"]),
         record(waiter, &["0801 10959a97ece39fe7cb17"]),
         record(
-            LimitCounter { running: 1, next_start: TIME, waiters: vec![waiter] },
-            &["0801 10959a97ece39fe7cb17 1a0c080110959a97ece39fe7cb17"],
+            LimitCounter { running: 1, next_start: TIME, waiters: vec![waiter], interval: 5 },
+            &["0801 10959a97ece39fe7cb17 1a0c080110959a97ece39fe7cb17 2005"],
         ),
         record(permit(), &["0801 120169 1802 2003 2804"]),
         record(

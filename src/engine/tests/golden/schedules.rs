@@ -46,15 +46,27 @@ pub(crate) fn commands() -> Vec<Entry> {
     let advance =
         AdvanceSchedule { at: key("s"), revision: 2, planned: Some(3), missed: 4, next: Some(5) };
     vec![
-        command(Command::PutSchedule, PutSchedule { hub: 1, request }, &["0801a20631 0801 \
-             122d0a017312240a01631201021a017a200428053006380340084a016f5201765a016962060a016b12017618032001"]),
+        command(
+            Command::PutSchedule,
+            PutSchedule { hub: 1, request },
+            &["0801a20631 0801 \
+             122d0a017312240a01631201021a017a200428053006380340084a016f5201765a016962060a016b12017618032001"],
+        ),
         command(
             Command::PauseSchedule,
             PauseSchedule { at: key("s"), is_paused: true },
             &["0801aa0609 0a050801120173 1001"],
         ),
-        command(Command::DeleteSchedule, DeleteSchedule { at: key("s") }, &["0801b20607 0a050801120173"]),
-        command(Command::AdvanceSchedule, advance, &["0801ba060f 0a050801120173 1002 1803 2004 2805"]),
+        command(
+            Command::DeleteSchedule,
+            DeleteSchedule { at: key("s") },
+            &["0801b20607 0a050801120173"],
+        ),
+        command(
+            Command::AdvanceSchedule,
+            advance,
+            &["0801ba060f 0a050801120173 1002 1803 2004 2805"],
+        ),
         command(
             Command::AddRuns,
             AddRuns { at: key("s"), runs: vec![PLANNED], overlap: Some(1) },
@@ -92,14 +104,25 @@ pub(crate) fn records() -> Vec<Entry> {
     let message =
         |body| MessageRecord { format: 1, hub: 1, instance: "i".into(), body: Some(body) };
     vec![
-        record(schedule, &["0801 1002 1a240a01631201021a017a200428053006380340084a016f5201765a016962060a016b120176 2001 2805 \
-             3006 3807 4008 4a0408051001 520d08011201691803200428053001 580b 6206080110021803"]),
+        record(
+            schedule,
+            &[
+                "0801 1002 1a240a01631201021a017a200428053006380340084a016f5201765a016962060a016b120176 2001 2805 \
+             3006 3807 4008 4a0408051001 520d08011201691803200428053001 580b 6206080110021803",
+            ],
+        ),
         record(PLANNED, &["0805 1001"]),
         record(run(), &["0a0173 1002 1803"]),
         record(start.clone(), &["0a0312016e 12070a017310021803"]),
         record(ended.clone(), &["0a070a017310021803 1001"]),
-        record(message(MessageBody::StartRun(start)), &["0801 1001 1a0169 f2010e0a0312016e12070a017310021803"]),
-        record(message(MessageBody::RunEnded(ended)), &["0801 1001 1a0169 fa010b0a070a0173100218031001"]),
+        record(
+            message(MessageBody::StartRun(start)),
+            &["0801 1001 1a0169 f2010e0a0312016e12070a017310021803"],
+        ),
+        record(
+            message(MessageBody::RunEnded(ended)),
+            &["0801 1001 1a0169 fa010b0a070a0173100218031001"],
+        ),
         record(GetSchedules { hub: 1, name: "s".into(), limit: Some(3) }, &["0801 120173 1803"]),
     ]
 }

@@ -119,8 +119,9 @@ fn durahub(page: &Page, hub: &str, change: &Change) -> Option<String> {
             let line = |verb: &str| in_hub(&format!("schedule {verb}"), &[name]);
             let seconds = |seconds: &u32| format!("{seconds}s");
             match change {
-                ServerScheduleChange::Put { settings, is_new } => {
-                    line(if *is_new { "create" } else { "update" })
+                ServerScheduleChange::Put { settings, revision } => {
+                    let is_new = *revision == Some(0);
+                    line(if is_new { "create" } else { "update" })
                         .option("unset", (!is_new).then_some("first,last,input,version-name,tag"))
                         .option("cron", &settings.cron)
                         .option("every", settings.every_seconds.iter().map(seconds))

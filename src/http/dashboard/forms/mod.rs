@@ -287,7 +287,8 @@ fn next_page(page: &Page, hub: &str, change: &Change, outcome: Option<&Outcome>)
         (Change::Schedule { .. }, _)
         | (
             Change::ServerSchedule {
-                change: ServerScheduleChange::Put { is_new: true, .. }, ..
+                change: ServerScheduleChange::Put { revision: Some(0), .. },
+                ..
             },
             _,
         )

@@ -26,7 +26,7 @@ pub(super) fn change_of(verb: &str, values: &Parameters) -> Result<ServerSchedul
     Ok(match verb {
         "create" | "update" => ServerScheduleChange::Put {
             settings: Box::new(settings(values, overlap)?),
-            is_new: verb == "create",
+            revision: if verb == "create" { Some(0) } else { values.get("revision").parse().ok() },
         },
         "pause" => ServerScheduleChange::Pause,
         "resume" => ServerScheduleChange::Resume,
@@ -99,16 +99,20 @@ pub(super) async fn form(
     values: &mut Parameters,
 ) -> Result<(&'static str, Markup), Status> {
     let effect = |text: &str| html! { p { (text) } };
-    if let ServerScheduleChange::Put { is_new: true, .. } = change {
+    if let ServerScheduleChange::Put { revision: Some(0), .. } = change {
         return Ok((
             "Create",
             html! { (required(values, "schedule", "Name of the schedule", &[])) (fields(values)) },
         ));
     }
-    let stored = hub.server_schedule(name).await?.settings;
-    values.0.splice(0..0, values_of(stored).0);
+    let stored = hub.server_schedule(name).await?;
+    let revision = values.get("revision").parse().unwrap_or(stored.revision);
+    values.0.splice(0..0, values_of(stored.settings).0);
     Ok(match change {
-        ServerScheduleChange::Put { .. } => ("Change", fields(values)),
+        ServerScheduleChange::Put { .. } => (
+            "Change",
+            html! { input type="hidden" name="revision" value=(revision); (fields(values)) },
+        ),
         ServerScheduleChange::Pause => (
             "Pause",
             effect(

@@ -1,0 +1,49 @@
+//! `durahub time`: moves the clock of a server for tests.
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use durahub_proto::own::AdvanceTimeRequest;
+use durahub_proto::own::time_service_client::TimeServiceClient;
+use serde_json::json;
+
+use super::connect::{Output, ServerArgs};
+use super::failure::{EXIT_CODES, Failure};
+use super::output;
+
+/// Arguments of `durahub time`.
+#[derive(Args, Debug)]
+#[command(after_help = EXIT_CODES)]
+pub(super) struct TimeArgs {
+    #[command(subcommand)]
+    command: TimeCommand,
+    #[command(flatten)]
+    server: ServerArgs,
+}
+
+#[derive(Debug, Subcommand)]
+enum TimeCommand {
+    /// Move the clock forward, and print the new time. The server must run with --ephemeral.
+    ///
+    /// The clock stops at each timer on the way, until all work is done or for at most two seconds. After 30 seconds of
+    /// such stops, the clock jumps to the end.
+    Advance {
+        /// Time to skip, such as 2h or 30d.
+        #[arg(value_parser = humantime::parse_duration)]
+        duration: Duration,
+    },
+}
+
+/// Runs a command and prints its output.
+pub(super) async fn run(args: TimeArgs) -> anyhow::Result<()> {
+    let TimeCommand::Advance { duration } = args.command;
+    let request =
+        AdvanceTimeRequest { milliseconds: duration.as_millis().try_into().unwrap_or(u64::MAX) };
+    let mut rpc = TimeServiceClient::new(args.server.connect(None).await?);
+    let now = rpc.advance_time(request).await.map_err(Failure::from)?.into_inner().now;
+    let now = output::time(Some(&output::nanos_to_timestamp(now)));
+    match args.server.output {
+        Output::Table => output::print(&format!("the server's time is {now}\n")),
+        Output::Json => output::print_json(&json!({ "now": now })),
+    }
+}
