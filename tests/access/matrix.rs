@@ -30,6 +30,9 @@ const MAY: &[(&str, &[&str])] = &[
             "/durahub.v1.InstanceService/GetWaitingReasons",
             "/durahub.v1.InstanceService/ListWorkers",
             "/durahub.v1.EntityService/ListEntityLocks",
+            "/durahub.v1.TaskHubService/ListLimits",
+            "/durahub.v1.ScheduleService/GetSchedule",
+            "/durahub.v1.ScheduleService/ListSchedules",
         ],
     ),
     (
@@ -59,6 +62,12 @@ const MAY: &[(&str, &[&str])] = &[
             "/TaskHubSidecarService/SignalEntity",
             "/TaskHubSidecarService/CleanEntityStorage",
             "/TaskHubSidecarService/SkipGracefulOrchestrationTerminations",
+            "/durahub.v1.ScheduleService/PutSchedule",
+            "/durahub.v1.ScheduleService/PauseSchedule",
+            "/durahub.v1.ScheduleService/ResumeSchedule",
+            "/durahub.v1.ScheduleService/TriggerSchedule",
+            "/durahub.v1.ScheduleService/BackfillSchedule",
+            "/durahub.v1.ScheduleService/DeleteSchedule",
         ],
     ),
     (
@@ -67,6 +76,7 @@ const MAY: &[(&str, &[&str])] = &[
             "/TaskHubSidecarService/CreateTaskHub",
             "/TaskHubSidecarService/DeleteTaskHub",
             "/durahub.v1.TaskHubService/SetRetention",
+            "/durahub.v1.TaskHubService/SetLimit",
         ],
     ),
     (
@@ -93,6 +103,7 @@ const MAY: &[(&str, &[&str])] = &[
             "/durahub.peer.v1.Admin/TransferLeader",
             "/durahub.peer.v1.Admin/Drain",
             "/durahub.peer.v1.Admin/Backup",
+            "/durahub.v1.TimeService/AdvanceTime",
         ],
     ),
     (

@@ -27,6 +27,8 @@ before(async () => {
   await server.hub("empty");
   await buildScene(hub, 21);
   await hub.api("POST", "/jobs", { action: "resume", q: "name:Invoice" });
+  await hub.api("PUT", "/server-schedules/yearly", { cron: ["@yearly"], orchestration: "Echo", input: "1" });
+  await hub.api("POST", "/server-schedules/yearly/trigger", {});
   await hub.api("POST", "/entities/@account@42/signals/add", { input: "1" });
 });
 after(cleanUp);
@@ -94,6 +96,8 @@ check("the list of entities", `${HUB}/entities`);
 check("the list of locks", `${HUB}/entities?locked=1`);
 check("a locked entity", `${HUB}/entities/@account@42`);
 check("the list of schedules", `${HUB}/schedules`);
+check("a schedule with a run", `${HUB}/schedules/yearly`);
+check("the dialog of a schedule", `${HUB}/schedules/yearly`, clicks("text=Change…", "#action"));
 check("the list of workers", `${HUB}/workers`);
 check("the list of jobs", `${HUB}/jobs`);
 check("a job with skipped instances", `${HUB}/jobs/1`, {

@@ -119,6 +119,26 @@ const ACTIONS = {
     await until("the state is 3", async () => (await read(hub, "/entities/@account@7")).body.state === "3");
   },
 
+  async "A schedule of the server is created, changed, run, paused, resumed and deleted."(hub, act) {
+    const [route, state] = ["/schedules/yearly", () => hub.api("GET", "/server-schedules/yearly")];
+    const values = { "Name of": "yearly", Cron: "0 0 1 1 *", "Time zone": "Asia/Tokyo", Orchestrator: "Echo" };
+    await act("/schedules", "Create…", { ...values, Input: PAYLOAD, Tags: "tenant=a, b" });
+    const { settings } = await state();
+    await act(route, "Change…", { Jitter: "5m", "Run both": true });
+    assert.deepEqual((await state()).settings, { ...settings, jitterSeconds: 300, overlap: "allow" });
+    await act(route, "Trigger…");
+    await act(route, "Backfill…", { From: "2020-01-01T00:00:00Z", To: "2021-01-01T00:00:00Z", "All at once": true });
+    const { runs } = await state();
+    assert.deepEqual([runs.length, runs[0].instanceId], [2, "yearly-2020-12-31T15:00:00Z"]);
+    for (const run of runs) assert.equal((await hub.untilStatus(run.instanceId, "completed")).output, PAYLOAD);
+    for (const [label, isPaused] of [["Pause…", true], ["Resume…", false]]) {
+      await act(route, label);
+      assert.equal((await state()).isPaused, isPaused);
+    }
+    await act(route, "Delete…");
+    assert.equal((await read(hub, "/server-schedules/yearly")).status, 404);
+  },
+
   async "A task hub is created, gets a retention, and is deleted."(hub, act) {
     const own = { name: `${hub.name}x` };
     await act("/../../hubs", "Create…", { Name: own.name });
@@ -313,6 +333,13 @@ for (const [mode, options] of MODES) {
       await fill(page, { "Instance id": "free" });
       await submit(page);
       await shows(page, "h1", /^Echo free$/);
+
+      const putSchedule = (name) => hub.api("PUT", "/server-schedules/s", { cron: ["@yearly"], orchestration: name });
+      await putSchedule("Echo");
+      await page.goto(`${hub.url}/schedule-update?schedule=s`);
+      await putSchedule("Approval");
+      await button(page, "Change").click();
+      await shows(page, "#action .problem", /[Aa]nother user has changed/);
 
       await page.goto(`${hub.url}/delete-hub`);
       await fill(page, { "Type the name": "another" });

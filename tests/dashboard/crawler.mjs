@@ -15,6 +15,8 @@ export async function fillAllFields(hub, id, name, text) {
   await hub.instance(id, "POST", "/suspend", { reason: text });
   await hub.untilStatus(id, "suspended");
   await hub.instance(id, "POST", `/events/${encodeURIComponent(name)}`, { input: text });
+  const schedule = { cron: ["@yearly"], orchestration: name, version: name, tags: { [name]: name } };
+  await hub.api("PUT", "/server-schedules/yearly", { ...schedule, input: text.slice(0, 10_000) });
   const job = { action: "raise", q: `name:${JSON.stringify(name)} status:failed`, event: name };
   await hub.api("POST", "/jobs", { ...job, payload: text.slice(0, 1000) });
 }

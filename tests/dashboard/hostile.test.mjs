@@ -188,7 +188,7 @@ test("no parameter of a page harms the server", async () => {
     "/entities": "prefix page",
     "/entities?locked=1": "prefix page",
     "/entities/-": "id",
-    "/schedules": "page",
+    "/schedules": "page after",
     "/workers": "page",
   }, (route) => request(`/hubs/query${route}`));
   const others = { "/": "taskhub", "/hubs": "page", "/cluster": "taskhub", "/login": "next", "/login/oidc": "next" };
@@ -216,6 +216,8 @@ test("no value of a form harms the server", async () => {
     "raise?id=a&event=go": "id event payload",
     "purge-entity": "id",
     "pause-schedule": "id",
+    "schedule-create?schedule=a&name=Flow&cron=@yearly": "schedule cron every zone first last jitter catch-up tags",
+    "schedule-backfill?schedule=a": "from to",
     "create-job?do=raise&event=go": "do q selected as-of rate event",
     "stop-job": "job",
     "retention": "failed",

@@ -243,7 +243,7 @@ test("every filter word selects the same instances in the API and on the command
 
 test("the API and the command line give the same waiting reasons and workers", async () => {
   // The texts contain the length of the wait, which grows between the two reads.
-  const stable = (reasons) => rows(reasons.map((it) => ({ ...it, text: it.text.replace(/( \d+[a-z]+)+/g, "") })),
+  const stable = (reasons) => rows(reasons.map((it) => ({ ...it, text: it.text.replace(/( \d+ ?[a-z]+)+/g, "") })),
     "kind", "name", "since", "worker", "text");
   for (const [id, kind] of Object.entries({
     "order-stuck": "worker", "order-slow": "result", reminder: "timer", approval: "event", "transfer-next": "lock",
@@ -323,6 +323,27 @@ test("a schedule can be paused, resumed and deleted", async () => {
   }
 });
 
+test("a schedule of the server can be created, triggered, backfilled, paused, resumed and deleted", async () => {
+  const route = "/server-schedules/yearly";
+  const settings = { cron: ["@yearly"], zone: "Asia/Tokyo", orchestration: "Echo", input: "7", overlap: "allow" };
+  await shop.api("PUT", route, settings);
+  const created = await shop.api("GET", route);
+  assertHas(created.settings, settings);
+  assert.deepEqual(created.nextTimes.map((time) => time.slice(4, 19)), Array(5).fill("-12-31T15:00:00"));
+  const { instanceId } = await shop.api("POST", `${route}/trigger`, {});
+  assert.equal((await shop.untilStatus(instanceId, "completed")).output, "7");
+  const period = { from: "2020-01-01T00:00:00Z", to: "2022-01-01T00:00:00Z", atOnce: true };
+  assertHas(await shop.api("POST", `${route}/backfill`, period), { started: 2, instanceId: "yearly-2020-12-31T15:00:00Z" });
+  await until("all runs complete", async () =>
+    rows((await shop.api("GET", route)).runs, "status").join() === "completed,completed,completed");
+  for (const [change, isPaused] of [["pause", true], ["resume", false]]) {
+    await shop.api("POST", `${route}/${change}`);
+    assertHas((await items(shop, "/server-schedules"))[0], { name: "yearly", isPaused });
+  }
+  await shop.api("DELETE", route);
+  assert.deepEqual(await items(shop, "/server-schedules"), []);
+});
+
 test("a dry run creates no job, and a job can be paused, resumed and stopped", async () => {
   const hub = await server.hub("jobs");
   await startMany(hub, "Approval", 60);
@@ -362,6 +383,9 @@ test("an error is a problem that names the field and links to its explanation", 
     [400, "body", "POST", "/jobs", { action: "purge" }],
     [400, "event", "POST", "/jobs", { action: "raise", q: "" }],
     [400, "rate", "POST", "/jobs", { action: "purge", q: "", rate: 0 }],
+    [400, "cron", "PUT", "/server-schedules/a", { cron: ["61 * * * *"], orchestration: "Echo" }],
+    [400, "zone", "PUT", "/server-schedules/a", { cron: ["@daily"], zone: "Mars", orchestration: "Echo" }],
+    [404, null, "GET", "/server-schedules/missing"],
     [404, null, "GET", "-missing"],
     ...["/missing", "/jobs/9", "/entities/@a@b", "/orchestrations/gallery/steps/9"].map((it) => [404, null, "GET", it]),
     ...["", "/steps", "/waiting", "/history"].map((it) => [404, null, "GET", `/orchestrations/missing${it}`]),
@@ -401,6 +425,7 @@ test("schemathesis finds no server error, and no answer that the document lacks"
   const [hub, cwd] = [await server.hub("fuzz"), temporaryFolder()];
   await buildScene(hub, 5);
   await hub.api("POST", "/jobs", { action: "resume", q: "name:Invoice" });
+  await hub.api("PUT", "/server-schedules/yearly", { cron: ["@yearly"], orchestration: "Echo" });
   const fuzz = async (selection) => {
     const args = [
       `--config-file=${path.join(SOURCES, "schemathesis.toml")}`, "run", `${server.url}/api/openapi.json`, selection,

@@ -72,7 +72,7 @@ async function checkRoles(allowed, statuses, route, options) {
 async function operations() {
   const { paths } = JSON.parse((await send(`${server.url}/api/openapi.json`)).text);
   return Object.entries(paths).flatMap(([path, methods]) => Object.entries(methods).map(([method, { operationId }]) => {
-    const usual = { id: path.includes("entities") ? "@thing@a" : "a", payload: "input", node: 9 };
+    const usual = { id: path.includes("entities") ? "@thing@a" : "a", payload: "input", node: 9, schedule: "yearly" };
     const route = (values) => path.replace(/{(\w+)}/g, (_, key) => encodeURIComponent(values[key] ?? usual[key] ?? 1));
     return { name: operationId, method, route };
   }));
@@ -81,7 +81,7 @@ async function operations() {
 test("each page requires its role", async () => {
   const inHub = [
     ...each(VIEW, `?range=24h /search?q=a /orchestrations /orchestrations/a /orchestrations/a?tab=events /entities
-      /entities/@thing@a /schedules /workers /jobs /jobs/1 /workers?taskhub=shop2`),
+      /entities/@thing@a /schedules /schedules/yearly /workers /jobs /jobs/1 /workers?taskhub=shop2`),
     ...each(READ, "/payload?id=a&field=input /payload?id=a&field=history /payload?id=@thing@a&field=state"),
     ...each(CONTRIBUTE, "/start?like=a /start?schedule=a"),
   ];
@@ -99,11 +99,12 @@ test("each page requires its role", async () => {
 
 test("each form requires its role", async () => {
   await (await server.hub("forms")).start("a", "Flow");
-  const query = "id=a&job=1&do=purge&node=9&partition=1";
+  const query = "id=a&job=1&do=purge&node=9&partition=1&schedule=a&cron=@yearly";
   const form = { name: "forms", confirm: "forms", event: "go", entity: "@a@b", operation: "go", failed: "1d" };
   const forms = [
     ...each(CONTRIBUTE, `start raise suspend resume terminate rewind restart purge signal purge-entity pause-schedule
-      resume-schedule delete-schedule create-job pause-job resume-job stop-job`),
+      resume-schedule delete-schedule create-job pause-job resume-job stop-job schedule-create schedule-update
+      schedule-pause schedule-resume schedule-trigger schedule-delete schedule-backfill`),
     ...each(OPERATE, "drain undrain lead"),
     ...each(ADMINISTER, "retention delete-hub"),
   ];
@@ -123,21 +124,28 @@ test("each operation of the REST API requires its role", async () => {
     ...each(LOGGED_IN, "get_caller list_hubs"),
     ...each(VIEW, `get_hub list_workers list_unclaimed_names list_refused_names get_failures get_series
       list_orchestrations get_orchestration list_waiting_reasons list_steps get_step list_children list_entities
-      get_entity list_locks list_schedules list_jobs get_job`),
+      get_entity list_locks list_schedules list_server_schedules get_server_schedule list_jobs get_job`),
     ...each(READ, "list_history_events get_payload"),
     ...each(CONTRIBUTE, `start_orchestration start_orchestration_with_id raise_event suspend_orchestration
       resume_orchestration terminate_orchestration rewind_orchestration restart_orchestration purge_orchestration
       signal_entity purge_entity pause_schedule resume_schedule delete_schedule
-      create_job pause_job resume_job stop_job`),
+      put_server_schedule pause_server_schedule resume_server_schedule trigger_server_schedule
+      delete_server_schedule backfill_server_schedule create_job pause_job resume_job stop_job`),
     ...each(ADMINISTER, "set_retention delete_hub create_hub"),
     ...each(OBSERVE, "get_cluster"),
     ...each(OPERATE, "drain_node undrain_node transfer_leader"),
   ]);
   const [all, job] = [await operations(), { action: "purge", q: "" }];
   assert.deepEqual(all.map((it) => it.name).sort(), [...expected.keys()].sort());
+  const bodies = {
+    create_job: job,
+    transfer_leader: { node: 9 },
+    put_server_schedule: { cron: ["@yearly"], orchestration: "Flow" },
+    backfill_server_schedule: { from: "2020-01-01T00:00:00Z" },
+  };
   for (const [name, users] of expected) {
     const { method, route } = all.find((it) => it.name === name);
-    const body = name.startsWith("start") ? { name: "Flow" } : { create_job: job, transfer_leader: { node: 9 } }[name];
+    const body = name.startsWith("start") ? { name: "Flow" } : bodies[name];
     const [hub, statuses] = method === "get" ? ["shop", [200]] : ["rest", [200, 201, 204, 404, 409]];
     await checkRoles(users, statuses, route({ hub }), { method, body: JSON.stringify(body) });
   }
@@ -161,7 +169,9 @@ test("no answer to a viewer contains a payload", async () => {
   }
   await compare("/api/v1/hubs/shop/jobs", { body: JSON.stringify({ action: "purge", q: "", dryRun: true }) });
   const parts = "?q= =history =events step= =error like= entities/ /a/waiting /resumed/waiting /steps/ /schedules";
-  for (const part of parts.split(" ")) assert.ok(marked.some((it) => it.includes(part)), `${part} has a payload`);
+  for (const part of [...parts.split(" "), "/schedules/yearly", "/server-schedules/yearly"]) {
+    assert.ok(marked.some((it) => it.includes(part)), `${part} has a payload`);
+  }
   assert.match((await server.page("viewer", "/hubs/shop/orchestrations/a")).text, /Hidden\. Requires role reader\./);
 });
 

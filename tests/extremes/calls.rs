@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use durahub_proto::{DESCRIPTORS, OWN_DESCRIPTORS, PEER_DESCRIPTORS, wire};
+use durahub_proto::own::schedule_service_client::ScheduleServiceClient;
+use durahub_proto::{DESCRIPTORS, OWN_DESCRIPTORS, PEER_DESCRIPTORS, own, wire};
 use prost_reflect::{DescriptorPool, MethodDescriptor};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
@@ -15,8 +16,9 @@ use super::{call, check_alive, check_answer, start};
 /// Deadline of calls that wait for an event which does not happen.
 const WAIT: &str = "50m";
 
-/// Methods that refuse all of these calls: only a failed instance can be rewound.
-const ALWAYS_REFUSED: &[&str] = &["TaskHubSidecarService.RewindInstance"];
+/// Methods that refuse all of these calls: only a failed instance can be rewound, and this server keeps its data.
+const ALWAYS_REFUSED: &[&str] =
+    &["TaskHubSidecarService.RewindInstance", "durahub.v1.TimeService.AdvanceTime"];
 
 /// The methods of all services whose names begin with `service`.
 fn methods(sets: &[&[u8]], service: &str) -> Vec<MethodDescriptor> {
@@ -26,7 +28,7 @@ fn methods(sets: &[&[u8]], service: &str) -> Vec<MethodDescriptor> {
     services.flat_map(|service| service.methods().collect::<Vec<_>>()).collect()
 }
 
-/// Makes sure that one instance runs and another one has ended. Some calls end, purge or replace them.
+/// Makes sure that one instance runs, another one has ended, and a schedule exists. Some calls end, purge or replace them.
 async fn prepare(client: &Client) {
     let mut rpc = client.rpc();
     for id in ["waiting", "ended"] {
@@ -45,6 +47,17 @@ async fn prepare(client: &Client) {
         reason: None,
     };
     expect_ok("end an instance", rpc.skip_graceful_orchestration_terminations(request).await);
+    let spec = own::ScheduleSpec {
+        cron: vec!["@yearly".into()],
+        orchestration: "sample".into(),
+        ..Default::default()
+    };
+    let request =
+        own::PutScheduleRequest { name: "1000".into(), spec: Some(spec), ..Default::default() };
+    expect_ok(
+        "put a schedule",
+        ScheduleServiceClient::new(client.channel()).put_schedule(request).await,
+    );
 }
 
 /// Number of calls of one method.
@@ -163,4 +176,12 @@ async fn every_deadline_is_accepted_or_refused() {
         }
     }
     check_alive(&server, "deadlines").await;
+}
+
+#[tokio::test]
+async fn a_movable_clock_survives_the_extremes() {
+    let server = start(&[], &["--ephemeral"]).await;
+    for method in methods(&[OWN_DESCRIPTORS], "durahub.v1.TimeService") {
+        assert!(try_method(&server, &server.client().channel(), &method).await.accepted > 0);
+    }
 }

@@ -159,6 +159,7 @@ impl Filler<'_> {
             within.len() <= self.sparse && !["results", "actions"].contains(&field.name());
         Some(match field.kind() {
             Kind::String => Value::String(self.text(field)?),
+            _ if field.name() == "revision" => return None,
             _ if is_sparse => return None,
             Kind::Int32 | Kind::Sint32 | Kind::Sfixed32 => Value::I32(USUAL),
             Kind::Int64 | Kind::Sint64 | Kind::Sfixed64 => Value::I64(USUAL.into()),
@@ -205,6 +206,8 @@ impl Filler<'_> {
             {
                 entity
             }
+            "cron" => "0 3 * * *",
+            "zone" => "Europe/Berlin",
             "lockset" => entity,
             "instanceid" | "instanceids" | "parentinstanceid" => instance,
             "completiontoken" => token,
