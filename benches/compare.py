@@ -7,6 +7,7 @@ affects both. The baseline binary always generates the load. Linux only. See REA
 
 import argparse
 import contextlib
+import http.client
 import json
 import math
 import os
@@ -17,6 +18,7 @@ import sys
 import tempfile
 import time
 import urllib.request
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -33,6 +35,8 @@ class Cell:
     figures: tuple
     nodes: int = 1
     workload: str = "sequence"
+    # Number of orchestrations that wait in the same task hub, because no worker accepts their name.
+    backlog: int = 0
 
 
 CELLS = {
@@ -43,6 +47,7 @@ CELLS = {
     "three-nodes": Cell(100, 4_000, (RATE, CPU), nodes=3),
     "three-nodes-one-client": Cell(1, 200, (P50,), nodes=3),
     "60000": Cell(256, 60_000, (RATE, CPU, DISK, MEMORY)),
+    "backlog": Cell(100, 20_000, (RATE, CPU, MEMORY), backlog=100_000),
 }
 PARTITIONS = 8
 START_SECONDS = 60
@@ -115,8 +120,23 @@ def generate_load(generator, cell):
     return json.loads(run.stdout)
 
 
+def create_backlog(count, connections=20):
+    def start_share(_):
+        connection = http.client.HTTPConnection(address(1, 82))
+        for _ in range(count // connections):
+            connection.request("POST", "/api/v1/hubs/default/orchestrations", b'{"name":"Waiting"}')
+            response = connection.getresponse()
+            if response.read() and response.status != 201:
+                sys.exit(f"a start of the backlog has failed with the status {response.status}")
+
+    with ThreadPoolExecutor(connections) as threads:
+        list(threads.map(start_share, range(connections)))
+
+
 def measure(binary, generator, cell):
     with servers(binary, cell.nodes) as (pids, folder):
+        if cell.backlog:
+            create_backlog(cell.backlog)
         before = cpu_seconds(pids)
         report = generate_load(generator, cell)
         return {

@@ -63,8 +63,9 @@ impl HubQueue {
             if checked.contains(&filter) {
                 return None;
             }
-            checked.push(filter);
-            queue.pop(|ready_key| it.accepts(kind, ready_key)).map(|key| (stream, key))
+            let key = queue.pop(|ready_key| it.accepts(kind, ready_key));
+            checked.extend(key.is_none().then_some(filter));
+            key.map(|key| (stream, key))
         })?;
         let Some(ItemState::Ready(mut item)) = self.items.remove(&key) else { return None };
         self.end_retry_delay(&key, &mut item);

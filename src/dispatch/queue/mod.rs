@@ -322,7 +322,8 @@ impl HubQueue {
     pub(crate) fn next_deadline(&self) -> Option<i64> {
         let retained = self.retained_credit.keys().next().map(|(time, _)| *time);
         let first = self.deadlines.first().map(|(time, _)| *time);
-        [first, retained, self.resume_at].into_iter().flatten().min()
+        let earlier = |a: Option<i64>, b: Option<i64>| a.zip(b).map(|(a, b)| a.min(b)).or(a).or(b);
+        earlier(earlier(first, retained), self.resume_at)
     }
 
     /// Removes the items of a partition that this node no longer leads. `is_affected` selects the items by instance id.

@@ -19,6 +19,8 @@ use crate::engine::WorkClass;
 
 /// While two adjacent priorities wait, the better one gets this many items for each item of the other one.
 const PRIORITY_RATIO: u32 = 4;
+/// An empty group with memory for more lanes is not used again.
+const SPARE_LANES: usize = 16;
 
 /// Sort key of a work item, oldest first: (ready time in nanoseconds since the Unix epoch, tie-breaker). The ready time
 /// survives redeliveries and leader changes.
@@ -109,22 +111,34 @@ pub(crate) struct ReadyQueue<K> {
     groups: HashMap<GroupKey, Group<K>>,
     ready: usize,
     last_turn: u64,
+    /// Empty collections that keep their memory. While workers are free, each item creates and removes a group.
+    spare_group: Option<Group<K>>,
+    spare_items: BTreeMap<Age, K>,
 }
 
 impl<K> Default for ReadyQueue<K> {
     fn default() -> Self {
-        ReadyQueue { groups: HashMap::default(), ready: 0, last_turn: 0 }
+        ReadyQueue {
+            groups: HashMap::default(),
+            ready: 0,
+            last_turn: 0,
+            spare_group: None,
+            spare_items: BTreeMap::new(),
+        }
     }
 }
 
 impl<K> ReadyQueue<K> {
     /// Adds an item. Items with equal keys share one copy of the key, which the function returns.
     pub(crate) fn push(&mut self, key: Arc<ReadyKey>, age: Age, item: K) -> Arc<ReadyKey> {
-        let group = self.groups.entry(GroupKey(key.clone())).or_default();
+        let group = self
+            .groups
+            .entry(GroupKey(key.clone()))
+            .or_insert_with(|| self.spare_group.take().unwrap_or_default());
         let lane = group.lanes.entry(key.class.fairness_key.clone()).or_insert_with(|| {
             self.last_turn += 1;
             group.turns.insert(self.last_turn, key.class.fairness_key.clone());
-            Lane { key, turn: self.last_turn, items: BTreeMap::new() }
+            Lane { key, turn: self.last_turn, items: std::mem::take(&mut self.spare_items) }
         });
         if lane.items.insert(age, item).is_none() {
             group.len += 1;
@@ -160,11 +174,15 @@ impl<K> ReadyQueue<K> {
         let lane = group.lanes.get_mut(fairness_key)?;
         let item = lane.items.remove(&age)?;
         (group.len, self.ready) = (group.len - 1, self.ready - 1);
-        if group.len == 0 {
-            self.groups.remove(&group_key);
-        } else if lane.items.is_empty() {
+        if lane.items.is_empty() {
             group.turns.remove(&lane.turn);
+            self.spare_items = std::mem::take(&mut lane.items);
             group.lanes.remove(fairness_key);
+        }
+        if group.len == 0 {
+            let group =
+                self.groups.remove(&group_key).filter(|it| it.lanes.capacity() <= SPARE_LANES);
+            self.spare_group = group.map(|group| Group { passed_over: 0, ..group });
         }
         Some(item)
     }
