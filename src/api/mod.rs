@@ -175,7 +175,8 @@ impl Api {
         match self.0.metadata.all_nodes_know(command_set) {
             true => Ok(()),
             false => Err(Status::failed_precondition(format!(
-                "{feature} need a newer version on all nodes; finish the upgrade first"
+                "{feature} need a newer version on all nodes; finish the upgrade, or start each node that is down and has \
+                 not reported its version"
             ))),
         }
     }

@@ -133,18 +133,18 @@ impl Api {
         request: own::ListSchedulesRequest,
     ) -> Result<own::ListSchedulesResponse, Status> {
         let count = own_page_size(request.page_size, PAGE_MAX)?;
-        // An older node does not know the query, and a cluster with such a node has no schedules.
-        if !self.0.metadata.all_nodes_know(PutSchedule::COMMAND_SET) {
-            return Ok(own::ListSchedulesResponse::default());
-        }
         let query = GetSchedules {
             hub,
             name: excerpt(&request.after).to_owned(),
             limit: Some(count as u32 + 1),
         };
         let parts = self.0.partitions.all().iter().map(|it| read_partition(it, query.clone()));
-        let mut all: Vec<_> =
-            try_join_all(parts).await?.into_iter().flat_map(|it| it.schedules).collect();
+        let parts = match try_join_all(parts).await {
+            // An older node does not know the query, and a cluster with such a node has no schedules.
+            Err(_) if !self.0.metadata.all_nodes_know(PutSchedule::COMMAND_SET) => Vec::new(),
+            parts => parts?,
+        };
+        let mut all: Vec<_> = parts.into_iter().flat_map(|it| it.schedules).collect();
         all.sort_by(|a, b| a.name.cmp(&b.name));
         let (mut page, mut bytes) = (own::ListSchedulesResponse::default(), 0);
         for mut schedule in all {
