@@ -28,7 +28,7 @@ fn methods(sets: &[&[u8]], service: &str) -> Vec<MethodDescriptor> {
     services.flat_map(|service| service.methods().collect::<Vec<_>>()).collect()
 }
 
-/// Makes sure that one instance runs, another one has ended, and a schedule exists. Some calls end, purge or replace them.
+/// Makes sure that one instance runs and another one has ended. Some calls end, purge or replace them.
 async fn prepare(client: &Client) {
     let mut rpc = client.rpc();
     for id in ["waiting", "ended"] {
@@ -47,6 +47,10 @@ async fn prepare(client: &Client) {
         reason: None,
     };
     expect_ok("end an instance", rpc.skip_graceful_orchestration_terminations(request).await);
+}
+
+/// Creates the schedule that the requests name.
+async fn prepare_schedule(client: &Client) {
     let spec = own::ScheduleSpec {
         cron: vec!["@yearly".into()],
         orchestration: "sample".into(),
@@ -98,6 +102,9 @@ async fn try_method(server: &TestServer, channel: &Channel, method: &MethodDescr
             continue;
         }
         prepare(&server.client()).await;
+        if path.contains("ScheduleService") {
+            prepare_schedule(&server.client()).await;
+        }
         for (filler, values) in fillers.iter().zip(values) {
             // The first value is sent again at the end, because a maximum that the server has stored must not break
             // the next call.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::support::actions::{complete, create_timer, schedule_task};
 use super::support::client::ANSWER_LIMIT;
 use super::support::server::ServerOptions;
+use super::support::wait::until;
 use super::support::{TestServer, Worker, WorkerOptions};
 use super::{Scrape, scrape};
 
@@ -58,7 +59,8 @@ async fn bench(server: &TestServer, workload: &str, instances: u32) {
     assert!(output.status.success(), "{workload}: {}", String::from_utf8_lossy(&output.stderr));
 }
 
-/// Causes events that do not happen in `durahub bench`: a timer, an abandoned item, and a repeated completion.
+/// Causes events that do not happen in `durahub bench`: a timer, an abandoned item, a repeated completion, and an
+/// item that waits for a limit.
 async fn cause_rare_events(server: &TestServer) {
     let client = server.client_in("mishaps");
     let mut worker = Worker::connect(&client, WorkerOptions::default()).await;
@@ -76,6 +78,16 @@ async fn cause_rare_events(server: &TestServer) {
     let turn = worker.next_turn().await;
     worker.complete_turn(&turn, vec![complete(3, "done")]).await;
     client.wait("one").await;
+
+    let mut stop = tokio::process::Command::new(env!("CARGO_BIN_EXE_durahub"));
+    stop.args(["hub", "limit", "mishaps", "--orchestration", "Stopped", "--concurrent", "0"]);
+    let stopped = stop.args(["--endpoint", &format!("http://{}", server.addresses.grpc)]).output();
+    assert!(stopped.await.unwrap().status.success());
+    client.start("two", "Stopped", "").await;
+    until("an item waits for its limit", async || {
+        sums(&scrape(server).await)["durahub_limited_items"] > 0.0
+    })
+    .await;
 }
 
 /// The server runs several workloads of `durahub bench`, and retention removes the ended instances.
