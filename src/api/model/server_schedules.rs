@@ -43,7 +43,7 @@ pub(crate) struct ScheduleSettings {
     pub(crate) tags: BTreeMap<String, String>,
 }
 
-/// What happens to a run if the previous run has not ended. The default of a schedule is `skip`.
+/// The rule for a run whose previous run has not ended. The default of a schedule is `skip`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) enum Overlap {
@@ -111,7 +111,7 @@ pub(crate) struct BackfillRequest {
     pub(crate) at_once: bool,
 }
 
-/// What has happened to the runs of a trigger or a backfill.
+/// The numbers of runs that a trigger or a backfill has started, queued or skipped.
 #[derive(Clone, Debug, Default, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct AddedRuns {

@@ -78,7 +78,7 @@ enum ScheduleCommand {
     Trigger {
         /// Name of the schedule.
         name: String,
-        /// What happens if the previous run has not ended. Default: the setting of the schedule.
+        /// The rule for a run whose previous run has not ended. Default: the setting of the schedule.
         #[arg(long, value_parser = overlap_parser())]
         overlap: Option<Overlap>,
     },

@@ -38,7 +38,7 @@ pub(super) struct Settings {
     /// Tag of each run. Can be repeated.
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse_tag)]
     tag: Vec<(String, String)>,
-    /// What happens if the previous run has not ended. skip (the default): the new run does not start. wait: it starts
+    /// The rule for a run whose previous run has not ended. skip (the default): the new run does not start. wait: it starts
     /// after the previous run. allow: both run. terminate: the server terminates the previous run first.
     #[arg(long, value_parser = overlap_parser())]
     overlap: Option<Overlap>,
