@@ -253,10 +253,10 @@ impl<M: StateMachine> Group<M> {
         }
     }
 
-    /// True if this node leads and has recently received responses from a quorum, or if the group has only one voter.
+    /// True if this node leads and has recently received responses from a quorum, or if this node is the only voter.
     /// Does not wait for other nodes.
     pub(crate) async fn has_quorum(&self) -> bool {
-        self.raft.voter_ids().count() <= 1
+        self.raft.voter_ids().eq([*self.raft.node_id()])
             || self.raft.get_read_linearizer(ReadPolicy::LeaseRead).await.is_ok()
     }
 
@@ -347,7 +347,8 @@ impl<M: StateMachine> Group<M> {
                 .flatten()
                 .map(|(node, matched)| (*node, matched.as_ref().map(LogId::index)))
                 .collect(),
-            has_quorum: metrics.membership_config.voter_ids().count() <= 1
+            // While a partition moves, its only voter can be another node than its leader.
+            has_quorum: metrics.membership_config.voter_ids().eq([metrics.id])
                 || metrics
                     .last_quorum_acked
                     .is_some_and(|acked| acked.into_inner().elapsed() < QUORUM_TIMEOUT),
@@ -417,8 +418,8 @@ pub struct Progress {
     pub membership_index: u64,
     /// For each member, the index of the last log entry that it has stored. Empty if this node does not lead the group.
     pub followers: BTreeMap<u64, Option<u64>>,
-    /// True if this node leads and has received responses from a quorum within the last 0.75 s. Always true in a group
-    /// with one voter.
+    /// True if this node leads and has received responses from a quorum within the last 0.75 s. Always true if this
+    /// node is the only voter.
     pub has_quorum: bool,
 }
 

@@ -11,7 +11,7 @@ use crate::support::local_network::LocalNetwork;
 use crate::support::{Counters, config, number, propose, rows, same_rows, wait_until_purged};
 use crate::wait::{until, within};
 use bytes::Bytes;
-use durahub_cluster::{GroupId, Leadership, Node, Storage};
+use durahub_cluster::{GroupId, Leadership, Node, NodeConfig, Storage};
 use parking_lot::Mutex;
 
 const P1: GroupId = GroupId(1);
@@ -25,20 +25,26 @@ struct Cluster {
     filter: Arc<CallFilter>,
     dir: Option<tempfile::TempDir>,
     nodes: BTreeMap<u64, Node<Counters>>,
+    adjust: fn(&mut NodeConfig),
     /// The reasons for which nodes were expelled from the cluster.
     expelled: Arc<Mutex<Vec<String>>>,
 }
 
 impl Cluster {
     async fn start(on_disk: bool) -> Self {
-        let dir = on_disk.then(|| tempfile::tempdir().unwrap());
-        let (network, filter) = (LocalNetwork::new(), Arc::default());
-        let (nodes, expelled) = (BTreeMap::new(), Arc::default());
-        let mut cluster = Self { network, filter, dir, nodes, expelled };
+        let mut cluster = Self::new(on_disk, |_| {});
         for id in 1..=3 {
             cluster.start_node(id).await;
         }
         cluster
+    }
+
+    /// Creates a cluster in which no node runs yet. `adjust` changes the configuration of each node.
+    fn new(on_disk: bool, adjust: fn(&mut NodeConfig)) -> Self {
+        let dir = on_disk.then(|| tempfile::tempdir().unwrap());
+        let (network, filter) = (LocalNetwork::new(), Arc::default());
+        let (nodes, expelled) = (BTreeMap::new(), Arc::default());
+        Self { network, filter, dir, nodes, adjust, expelled }
     }
 
     async fn start_node(&mut self, id: u64) {
@@ -55,6 +61,7 @@ impl Cluster {
         config.options.keep_entries = 10;
         let expelled = Arc::clone(&self.expelled);
         config.options.expelled = Arc::new(move |reason| expelled.lock().push(reason.to_owned()));
+        (self.adjust)(&mut config);
         let node = Node::start(config, Arc::new(Counters::default()));
         let node = within(format!("node {id} starts"), node).await.unwrap();
         self.network.join(id, &node.service());
@@ -258,6 +265,35 @@ async fn leader_transfer_is_repeated_until_the_log_of_the_target_is_complete() {
     within("the other node leads", leads).await.unwrap();
     cluster.filter.block_elections.store(false, Ordering::SeqCst);
     assert_eq!(propose(new, "add n 1").await, "2");
+    cluster.stop().await;
+}
+
+/// With one copy of each partition, a partition moves in two steps: first its vote, and then its leader. Between these
+/// steps, the leader depends on the only voter.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn leader_without_a_vote_has_no_quorum_after_the_only_voter_is_lost() {
+    let mut cluster = Cluster::new(false, |config| {
+        config.partitions = 3;
+        config.options.replication_factor = 1;
+    });
+    // Node 3 starts after the first elections, so that the controller must move a vote to this node.
+    for id in 1..=2 {
+        cluster.start_node(id).await;
+        let replicas = (1..=3).map(|group| (id, cluster.nodes[&id].group(GroupId(group)).clone()));
+        cluster.filter.watched.lock().extend(replicas);
+    }
+    for group in 0..=3 {
+        cluster.leader(GroupId(group), None).await;
+    }
+    cluster.start_node(3).await;
+    let has_moved = async || cluster.filter.leaders_without_vote().pop();
+    let (group, leader, voters) = until("a vote moves to another node", has_moved).await;
+    assert_eq!(voters.len(), 1);
+    cluster.network.set_isolated(voters[0], true);
+
+    let check = cluster.nodes[&leader].reachability();
+    let is_lost = async || check().await.without_leader.contains(&group);
+    until("the partition counts as lost", is_lost).await;
     cluster.stop().await;
 }
 

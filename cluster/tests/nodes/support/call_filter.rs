@@ -1,15 +1,18 @@
-//! A transport for tests that can disturb partition 1: it can delay large log entries to one node, and it can block
-//! elections.
+//! A transport for tests. It can delay large log entries and block elections in partition 1. It can also interrupt the
+//! move of a partition.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use durahub_cluster::GroupId;
 use durahub_cluster::peer::application::MessageChannel;
 use durahub_cluster::peer::{Call, Method, Peer, PeerError, SnapshotCall, Transport};
+use durahub_cluster::{GroupId, Partition};
+use parking_lot::Mutex;
 use tokio::sync::watch;
+
+use super::Counters;
 
 /// A Raft append call is delayed if it has more than this number of bytes. Only the command of [`long_command`] is so
 /// large.
@@ -28,6 +31,22 @@ pub(crate) struct CallFilter {
     pub(crate) delayed_node: watch::Sender<Option<u64>>,
     /// If true, normal elections are blocked. A node can then become the leader only by a leader transfer.
     pub(crate) block_elections: AtomicBool,
+    /// Replicas with the ids of their nodes. While one of these replicas leads without a vote, all calls of its
+    /// partition fail. So the leadership cannot follow the vote.
+    pub(crate) watched: Mutex<Vec<(u64, Partition<Counters>)>>,
+}
+
+impl CallFilter {
+    /// Returns the watched replicas that lead without a vote: the partition, the leader, and the voters.
+    pub(crate) fn leaders_without_vote(&self) -> Vec<(GroupId, u64, Vec<u64>)> {
+        let watched = self.watched.lock();
+        let found = watched.iter().filter_map(|(node, partition)| {
+            let progress = partition.progress();
+            let fits = progress.leader == Some(*node) && !progress.voters.contains(node);
+            fits.then(|| (partition.id(), *node, progress.voters))
+        });
+        found.collect()
+    }
 }
 
 /// Ends the delay of large log entries when this value is dropped.
@@ -49,6 +68,10 @@ pub(crate) struct FilteredTransport {
 impl Transport for FilteredTransport {
     async fn call(&self, to: &Peer, call: Call, timeout: Duration) -> Result<Bytes, PeerError> {
         let (filter, is_partition_1) = (&*self.filter, call.group == GroupId(1));
+        if filter.leaders_without_vote().iter().any(|(group, ..)| *group == call.group) {
+            let reason = "the test interrupts the move of this partition".into();
+            return Err(PeerError::Unreachable { peer: to.id, reason });
+        }
         let mut resume = None;
         match call.method {
             Method::PreVote if is_partition_1 && filter.block_elections.load(Ordering::SeqCst) => {
