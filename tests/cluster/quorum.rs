@@ -4,6 +4,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use durahub_proto::wire;
+use serde_json::Value;
 use tonic::Code;
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
@@ -155,6 +156,20 @@ async fn a_node_that_waits_for_others_answers_calls_at_once() {
     assert!(cluster.client(1).get("a").await.is_none());
 }
 
+/// Returns the leader of each group, if the controller has placed four partitions with one copy each on three nodes.
+/// Index 0 is the metadata group. A kill during a move would affect other partitions than the status shows.
+fn final_placement(status: &Value) -> Option<Vec<u64>> {
+    let leader = |group: &Value| {
+        let replicas = group["replicas"].as_array().unwrap();
+        // Every node has a replica of the metadata, but only one of these replicas votes.
+        let counts = |replica: &&Value| group["partition"] != 0 || replica["voter"] == true;
+        let nodes: Vec<_> = replicas.iter().filter(counts).map(|it| &it["node"]).collect();
+        group["leader"].as_u64().filter(|_| nodes == [&group["leader"]])
+    };
+    let leaders: Option<Vec<_>> = status["partitions"].as_array()?.iter().map(leader).collect();
+    leaders.filter(|leaders| (1..=3).all(|node| leaders[1..].contains(&node)))
+}
+
 /// With one copy of each partition, a killed node makes its partitions unavailable, but no others.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_stays_ready_while_some_partitions_have_a_leader() {
@@ -166,27 +181,15 @@ async fn a_node_stays_ready_while_some_partitions_have_a_leader() {
     for id in 1..=3 {
         cluster.wait_until_ready(id).await;
     }
-    let some_partitions = async || {
+    let placement = async || {
         let status = cluster.status(1);
-        let voters = |partition: &serde_json::Value| -> Vec<u64> {
-            let replicas = partition["replicas"].as_array().unwrap().iter();
-            let voters = replicas.filter(|replica| replica["voter"] == true);
-            voters.map(|replica| replica["node"].as_u64().unwrap()).collect()
-        };
-        let places: Vec<_> = status["partitions"].as_array().unwrap().iter().map(voters).collect();
-        let has_moved = places.iter().all(|voters| voters.len() == 1);
-        // Find a node that holds some partitions, but neither all of them nor the metadata. Node 1 is excluded,
-        // because the test reads its reports.
-        let found = [2, 3].into_iter().filter(|_| has_moved).find_map(|node| {
-            let lost = (0..).zip(&places).filter(|(_, voters)| voters[0] == node);
-            let lost: Vec<u32> = lost.map(|(partition, _)| partition).collect();
-            let fits = !lost.is_empty() && lost.len() < 4 && lost[0] != 0;
-            fits.then_some((node, lost))
-        });
-        found.ok_or(places)
+        final_placement(&status).ok_or(status)
     };
-    let (killed, lost) =
-        until_time(CLUSTER_LIMIT, "a node has some of the partitions", some_partitions).await;
+    let leaders = until_time(CLUSTER_LIMIT, "no partition moves any more", placement).await;
+    // Node 1 must survive, because the test reads its reports. The metadata must survive too.
+    let killed = if leaders[0] == 2 { 3 } else { 2 };
+    let lost = (0..).zip(&leaders).filter(|(_, leader)| **leader == killed);
+    let lost: Vec<u32> = lost.map(|(partition, _)| partition).collect();
     cluster.kill9(killed);
     // Node 1 stays ready. Its page and the command name the lost partitions and the killed node.
     let list = lost.iter().map(u32::to_string).collect::<Vec<_>>().join(", ");
