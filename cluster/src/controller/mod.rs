@@ -11,11 +11,13 @@
 //! - [`metadata_client`]: reads and changes the nodes and settings of the cluster;
 //! - [`reports`]: collects reports of the nodes about their replicas;
 //! - [`clock_skew`]: compares the clocks of the nodes;
+//! - [`command_sets`]: determines which commands all nodes know;
 //! - [`plan`]: chooses the next step;
 //! - [`replica_changes`]: requests and executes changes of members, replicas and leaders;
 //! - [`divergence`]: compares the state of the replicas.
 
 pub(crate) mod clock_skew;
+pub(crate) mod command_sets;
 pub(crate) mod divergence;
 pub(crate) mod metadata_client;
 pub(crate) mod plan;

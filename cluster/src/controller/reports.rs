@@ -17,6 +17,7 @@ use prost::Message;
 
 use crate::admission::{AdmissionCheck, AdmissionClass};
 use crate::controller::clock_skew::{ClockSkew, clock_lead};
+use crate::controller::command_sets::CommandSets;
 use crate::controller::metadata_client::MetadataClient;
 use crate::machine::{GroupId, StateMachine};
 use crate::metadata::Metadata;
@@ -38,8 +39,7 @@ pub(crate) struct ReportCollector<M: StateMachine> {
     is_draining: AtomicBool,
     /// Leader and members of each partition, according to the last reports.
     leads: Mutex<Vec<Lead>>,
-    /// The last known [`StateMachine::COMMAND_SET`] of each other node.
-    command_sets: Mutex<BTreeMap<u64, u32>>,
+    command_sets: CommandSets,
     pub(crate) clock_skew: ClockSkew,
 }
 
@@ -50,6 +50,7 @@ impl<M: StateMachine> ReportCollector<M> {
         metadata: Arc<MetadataClient<M>>,
         admit: AdmissionCheck,
         store_bytes: Arc<AtomicU64>,
+        command_sets: CommandSets,
     ) -> Self {
         Self {
             groups,
@@ -59,7 +60,7 @@ impl<M: StateMachine> ReportCollector<M> {
             store_bytes,
             is_draining: AtomicBool::new(false),
             leads: Mutex::default(),
-            command_sets: Mutex::default(),
+            command_sets,
             clock_skew: ClockSkew::default(),
         }
     }
@@ -114,7 +115,7 @@ impl<M: StateMachine> ReportCollector<M> {
         timeout: Duration,
         payload: impl Fn(u64) -> Vec<u8>,
     ) -> BTreeMap<u64, NodeReport> {
-        // A node that is down delays the answers. The stored starts show its command set at once.
+        // A node that is down delays the answers. The stored command set applies at once.
         self.update_common_command_set(metadata);
         let others = metadata.nodes.values().filter(|node| self.metadata.is_other_member(node));
         let requests = others.map(|node| {
@@ -135,7 +136,7 @@ impl<M: StateMachine> ReportCollector<M> {
         let answers: Vec<_> = join_all(requests).await.into_iter().flatten().collect();
         self.clock_skew.update(answers.iter().filter_map(|(_, _, lead)| *lead).collect());
         let reported = answers.iter().map(|(node, report, _)| (*node, report.command_set));
-        self.command_sets.lock().extend(reported);
+        self.command_sets.record(reported);
         self.update_common_command_set(metadata);
         answers.into_iter().map(|(node, report, _)| (node, report)).collect()
     }
@@ -143,14 +144,9 @@ impl<M: StateMachine> ReportCollector<M> {
     /// Determines the newest command set that all nodes know.
     fn update_common_command_set(&self, metadata: &Metadata) {
         let others = metadata.nodes.values().filter(|node| self.metadata.is_other_member(node));
-        let mut known = self.command_sets.lock();
-        // A node that is down may not have reported its command set. If it has a start record in the metadata, it knows
-        // at least command set 1: the same release introduced start records and command set 1.
-        for node in metadata.starts.keys() {
-            known.entry(*node).or_insert(1);
-        }
+        let others: Vec<u64> = others.map(|node| node.node).collect();
         let common = match metadata.nodes.contains_key(&self.metadata.node_id) {
-            true => common_command_set(M::COMMAND_SET, others.map(|node| node.node), &known),
+            true => self.command_sets.update_common(M::COMMAND_SET, &others, metadata),
             // A single node serves workers before it has written its metadata.
             false if self.groups[0].is_only_member() => M::COMMAND_SET,
             // The local metadata does not list this node yet, so other members may be missing from it too.
@@ -225,29 +221,4 @@ pub(crate) fn leader_report(
         (report.leader == Some(*node)).then_some((*node, report))
     });
     leaders.max_by_key(|(_, report)| report.term)
-}
-
-/// Returns the newest command set that all nodes know. `own` is the command set of this node, and `known` contains the
-/// last reports of other nodes. A node that has never reported a command set may have an older version.
-fn common_command_set(
-    own: u32,
-    others: impl Iterator<Item = u64>,
-    known: &BTreeMap<u64, u32>,
-) -> u32 {
-    others.map(|node| known.get(&node).copied().unwrap_or(0)).fold(own, u32::min)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn new_commands_wait_until_all_nodes_have_reported_that_they_know_them() {
-        let known = BTreeMap::from([(1, 2), (2, 3), (3, 1)]);
-        let common = |others: &[u64]| common_command_set(2, others.iter().copied(), &known);
-        assert_eq!(common(&[]), 2, "a single node");
-        assert_eq!(common(&[1, 2]), 2);
-        assert_eq!(common(&[1, 2, 3]), 1, "node 3 has an older version");
-        assert_eq!(common(&[1, 4]), 0, "node 4 has not reported anything yet");
-    }
 }

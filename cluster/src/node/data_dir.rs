@@ -3,6 +3,7 @@
 //! ```text
 //! <data>/node      identity of the node and whether the database was created (JSON, synced to disk)
 //! <data>/joining   incarnation of a new node that has asked to join a cluster, until the node has a database
+//! <data>/commands  the newest command set that all nodes of the cluster have confirmed; a single node has no such file
 //! <data>/lock      locked exclusively while a process uses the folder
 //! <data>/sled/     the database, in a numbered folder; the file `current` contains its number, `log-ends` how far each
 //!                  Raft log was synced, and `starts` the start history of the node
@@ -44,6 +45,8 @@ const LOG_FILES_FORMAT: u32 = 3;
 const IDENTITY: &str = "node";
 /// Name of the file that stores the incarnation of a node without an identity.
 const JOINING: &str = "joining";
+/// Name of the file that stores the command set that all nodes have confirmed.
+const COMMAND_SET: &str = "commands";
 /// Name of the folder that marks an unfinished restore and contains its temporary files.
 const RESTORE_FOLDER: &str = "restore";
 
@@ -222,6 +225,17 @@ impl DataDir {
     /// Writes and syncs the start history.
     pub(crate) fn write_starts(&self, history: &StartHistory) -> io::Result<()> {
         replace_file(&self.database(), STARTS, &history.encode_to_vec())
+    }
+
+    /// Reads the command set that all nodes have confirmed. A missing or damaged file gives 0, which is always safe.
+    pub(crate) fn read_command_set(&self) -> u32 {
+        let text = fs::read_to_string(self.path.join(COMMAND_SET)).unwrap_or_default();
+        text.parse().unwrap_or(0)
+    }
+
+    /// Writes and syncs the command set that all nodes have confirmed.
+    pub(crate) fn write_command_set(&self, command_set: u32) -> io::Result<()> {
+        replace_file(&self.path, COMMAND_SET, command_set.to_string().as_bytes())
     }
 
     pub(crate) fn identity(&self) -> &NodeIdentity {

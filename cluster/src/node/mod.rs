@@ -15,7 +15,7 @@
 //! - [`peer_requests`]: answers the calls of other nodes;
 //! - [`admin_requests`]: answers the requests of operators;
 //! - [`reachability`]: finds the groups whose leader this node cannot reach;
-//! - [`store_tasks`]: background tasks for the database.
+//! - [`store_tasks`]: background tasks for the database and the data folder.
 
 pub(crate) mod admin_requests;
 pub mod data_dir;
@@ -40,6 +40,7 @@ use tokio::time::Instant;
 use crate::admin::AdminService;
 use crate::config::{NodeConfig, validate};
 use crate::controller::Controller;
+use crate::controller::command_sets::CommandSets;
 use crate::controller::divergence::compare_replicas;
 use crate::controller::metadata_client::MetadataClient;
 use crate::controller::replica_changes::ReplicaChanges;
@@ -65,7 +66,7 @@ use join::check_addresses;
 use reachability::Reachability;
 use registration::Registration;
 use removal::{Removal, refusal_hook};
-use store_tasks::{measure_store, run_compaction};
+use store_tasks::{measure_store, run_compaction, store_command_set};
 
 /// Time limit for the start of a single node. If the node does not lead all Raft groups within this time, the start
 /// fails.
@@ -178,12 +179,15 @@ impl<M: StateMachine> Node<M> {
             options.initial_members.clone(),
             cached_metadata,
         ));
+        let command_sets = CommandSets::new(data_dir.as_ref().map_or(0, DataDir::read_command_set));
+        let confirmed_command_set = command_sets.watch_confirmed();
         let reports = Arc::new(ReportCollector::new(
             Arc::clone(&groups),
             Arc::clone(&transport),
             Arc::clone(&metadata),
             Arc::clone(&options.admit),
             store_bytes,
+            command_sets,
         ));
         let replica_changes =
             Arc::new(ReplicaChanges::new(Arc::clone(&groups), Arc::clone(&metadata)));
@@ -250,6 +254,7 @@ impl<M: StateMachine> Node<M> {
                 tokio::spawn(membership),
                 tokio::spawn(controller.run()),
                 tokio::spawn(comparison),
+                tokio::spawn(store_command_set(confirmed_command_set, Arc::clone(&node.data_dir))),
             ]);
         }
         Ok(node)

@@ -1,11 +1,15 @@
-//! Background tasks for the database of a node.
+//! Background tasks for the database and the data folder of a node.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
 use crate::host::spawn_blocking;
 use crate::metrics;
+use crate::node::data_dir::DataDir;
 use crate::store::{FaultHook, KeyValueEngine};
 
 /// Time between two checks whether the database should be compacted.
@@ -42,5 +46,19 @@ pub(crate) async fn measure_store(engine: Arc<dyn KeyValueEngine>, store_bytes: 
             store_bytes.store(bytes, Ordering::Relaxed);
         }
         tokio::time::sleep(SIZE_INTERVAL).await;
+    }
+}
+
+/// Writes each change of the command set that all nodes have confirmed to the data folder, if the node has one.
+pub(crate) async fn store_command_set(
+    mut confirmed: watch::Receiver<u32>,
+    data_dir: Arc<Mutex<Option<DataDir>>>,
+) {
+    while confirmed.changed().await.is_ok() {
+        let (command_set, data_dir) = (*confirmed.borrow_and_update(), Arc::clone(&data_dir));
+        let write = move || data_dir.lock().as_ref().map(|it| it.write_command_set(command_set));
+        if let Ok(Some(Err(error))) = spawn_blocking(write).await {
+            tracing::warn!(%error, "could not store the version of the cluster; after a restart, new features of this node wait until all nodes answer");
+        }
     }
 }
