@@ -1,4 +1,4 @@
-//! Schedules and limits on three nodes, while leaders are killed and all nodes restart.
+//! Schedules and limits under faults: killed leaders, restarts, a node that stays down, and a restore from a backup.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
@@ -7,7 +7,7 @@ use serde_json::json;
 
 use crate::application::{Application, Charge, most_concurrent};
 use crate::command::Operator;
-use crate::nodes::{CLUSTER_LIMIT, Cluster};
+use crate::nodes::{CLUSTER_LIMIT, Cluster, ClusterOptions};
 use crate::sdks::{Sdk, skipped};
 use crate::support::wait::until_time;
 
@@ -42,11 +42,8 @@ impl Workload {
                 json!({}),
             );
         }
-        let create = r#"schedule create tick --every 1s --overlap allow --first 1s --start charges --input {"count":1}"#;
-        let first = humantime::parse_rfc3339(
-            operator.json(create)["nextTimes"][0].as_str().expect("a time"),
-        );
-        Workload { operator, applications, first: first.expect("a time") }
+        let first = create_schedule(&operator, r#"--start charges --input {"count":1}"#);
+        Workload { operator, applications, first }
     }
 
     fn charges(&self) -> Vec<Charge> {
@@ -55,28 +52,11 @@ impl Workload {
 
     /// Ends the schedule and the backlog, and checks all executions.
     async fn check(&self) {
-        let schedule = self.operator.json("schedule update tick --last 1s");
-        let last =
-            humantime::parse_rfc3339(schedule["lastAt"].as_str().expect("a time")).expect("a time");
+        let times = end_schedule(&self.operator, self.first);
         for number in 0..BACKLOGS {
             self.operator.text(&format!("instance terminate backlog-{number}"));
         }
-        let times = (0..)
-            .map(|seconds| self.first + Duration::from_secs(seconds))
-            .take_while(|time| *time <= last);
-        let expected: Vec<_> =
-            times.map(|time| format!("tick-{}", humantime::format_rfc3339(time))).collect();
-        let have_completed = async || match self.operator.ids("status:completed id:tick-*") {
-            ids if ids == expected => Ok(()),
-            ids => Err((ids, &expected)),
-        };
-        until_time(CLUSTER_LIMIT, "each planned time has completed", have_completed).await;
-        let schedule = self.operator.json("schedule get tick");
-        assert_eq!(
-            ["skipped", "missed", "existing"].map(|name| &schedule[name]),
-            [0; 3],
-            "{schedule}"
-        );
+        check_runs(&self.operator, &times).await;
 
         let have_ended =
             async || Some(self.charges()).filter(|all| all.iter().all(|it| it.ended.is_some()));
@@ -84,9 +64,38 @@ impl Workload {
         // An activity can run twice with the same label. A second start of its orchestration would give another label.
         let labels: BTreeSet<_> =
             charges.iter().map(|it| &it.label).filter(|it| it.starts_with("tick")).collect();
-        assert_eq!(labels.len(), expected.len(), "{labels:#?}");
+        assert_eq!(labels.len(), times.len(), "{labels:#?}");
         assert_eq!(most_concurrent(&charges), LIMIT, "{charges:#?}");
     }
+}
+
+/// Creates the schedule `tick`, which starts an orchestration every second. Returns the first planned time.
+fn create_schedule(operator: &Operator, action: &str) -> SystemTime {
+    let create = format!("schedule create tick --every 1s --overlap allow --first 1s {action}");
+    let schedule = operator.json(&create);
+    humantime::parse_rfc3339(schedule["nextTimes"][0].as_str().expect("a time")).expect("a time")
+}
+
+/// Gives the schedule `tick` a last time. Returns all its planned times.
+fn end_schedule(operator: &Operator, first: SystemTime) -> Vec<SystemTime> {
+    let schedule = operator.json("schedule update tick --last 1s");
+    let last =
+        humantime::parse_rfc3339(schedule["lastAt"].as_str().expect("a time")).expect("a time");
+    let times = (0..).map(|seconds| first + Duration::from_secs(seconds));
+    times.take_while(|time| *time <= last).collect()
+}
+
+/// Checks that the schedule `tick` completes one run for each of these times, and has no other runs.
+async fn check_runs(operator: &Operator, times: &[SystemTime]) {
+    let expected: Vec<_> =
+        times.iter().map(|time| format!("tick-{}", humantime::format_rfc3339(*time))).collect();
+    let have_completed = async || match operator.ids("status:completed id:tick-*") {
+        ids if ids == expected => Ok(()),
+        ids => Err((ids, &expected)),
+    };
+    until_time(CLUSTER_LIMIT, "each planned time has completed", have_completed).await;
+    let schedule = operator.json("schedule get tick");
+    assert_eq!(["skipped", "missed", "existing"].map(|name| &schedule[name]), [0; 3], "{schedule}");
 }
 
 /// Waits until each task hub begins a new activity of its backlog. A fault that follows interrupts this activity.
@@ -134,4 +143,59 @@ async fn each_time_runs_once_and_no_limit_is_exceeded() {
         workload.check().await;
     }
     assert_eq!(cluster.log_errors(), [""; 0]);
+}
+
+/// A node uses limits, schedules and inherited tags only if all nodes know their commands. A node that is down cannot
+/// report its commands, so the other nodes must remember them.
+#[tokio::test]
+async fn restarted_nodes_change_limits_and_schedules_while_another_node_is_down() {
+    let mut cluster = Cluster::start().await;
+    let have_stored = async || (1..=2).all(|node| cluster.data(node).join("commands").exists());
+    until_time(CLUSTER_LIMIT, "the nodes store the common command set", have_stored).await;
+    (1..=3).for_each(|node| cluster.kill9(node));
+    (1..=2).for_each(|node| cluster.launch(node));
+    for node in 1..=2 {
+        cluster.wait_until_ready(node).await;
+        let operator = Operator::new(&cluster.node(node).grpc, "default");
+        operator.text(&format!("hub limit default --activity charge-{node} --concurrent 0"));
+        operator.text(&format!("schedule create daily-{node} --every 1d --start report"));
+    }
+}
+
+#[tokio::test]
+async fn a_restored_backup_continues_its_schedules_and_keeps_its_limits() {
+    if skipped() {
+        return;
+    }
+    let sdk = Sdk::python();
+    sdk.install();
+    let options = ClusterOptions { members: 1, ..ClusterOptions::default() };
+    let mut cluster = Cluster::start_with_options(options).await;
+    let operator = Operator::new(&cluster.node(1).grpc, "default");
+    let mut application = Application::start(&sdk, &cluster.node(1).grpc, "default");
+    operator.text("hub limit default --activity charge --concurrent 2 --grace 1s");
+    let first = create_schedule(&operator, "--start other");
+    // The backup contains two permits whose activities never end in the restored cluster.
+    application.hold();
+    application.start_instance("charges", "backlog", json!({ "count": 6, "ms": 200 }), json!({}));
+    application.wait_for_charges(2).await;
+    let has_run = async || !operator.ids("status:completed id:tick-*").is_empty();
+    until_time(CLUSTER_LIMIT, "the schedule has a completed run", has_run).await;
+    let location = tempfile::tempdir().expect("a folder");
+    let location = location.path().display();
+    operator.text(&format!("backup --to {location}"));
+    drop(application);
+    cluster.kill9(1);
+
+    cluster.add_cluster(2, 1).await;
+    operator.text(&format!("restore --from {location} --data-dir {}", cluster.data(2).display()));
+    cluster.restart(2).await;
+    let operator = Operator::new(&cluster.node(2).grpc, "default");
+    let mut application = Application::start(&sdk, &cluster.node(2).grpc, "default");
+    application.result("backlog");
+    let charges = application.charges();
+    assert!(charges.len() == 6 && most_concurrent(&charges) <= 2, "{charges:#?}");
+    let is_unused = async || operator.json("hub limit default")["limits"][0]["running"] == 0;
+    until_time(CLUSTER_LIMIT, "all permits are released", is_unused).await;
+    check_runs(&operator, &end_schedule(&operator, first)).await;
 }

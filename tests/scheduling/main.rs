@@ -2,7 +2,7 @@
 //!
 //! - [`application`]: controls `application.py` and `application.mjs`, which have the same orchestrations;
 //! - [`schedules`], [`limits`], [`priorities`], [`time`]: each feature on one node;
-//! - [`faults`]: schedules and limits on three nodes, while leaders are killed and all nodes restart;
+//! - [`faults`]: schedules and limits after killed leaders, restarts and a restore;
 //! - [`readme`]: the examples of the README.
 //!
 //! `DURAHUB_SKIP_SDK=1` skips these tests.
