@@ -23,4 +23,4 @@ pub(crate) use location::Location;
 pub(crate) use manifest::{BackupKind, format_time};
 pub(crate) use read::{StoredBackup, list};
 pub(crate) use schedule::BackupSchedule;
-pub(crate) use write::write;
+pub(crate) use write::{write, write_with_retries};

@@ -13,7 +13,7 @@ use tokio::sync::watch;
 
 use super::location::Location;
 use super::manifest::{BackupKind, BackupName, CHECKSUMS, short_origin};
-use super::{list, write};
+use super::{list, write_with_retries};
 use crate::clock::Clock;
 use crate::telemetry::metrics::{BACKUP_FAILURES, BACKUP_TIMESTAMP};
 
@@ -61,8 +61,11 @@ impl BackupSchedule {
             let last = newest.min(self.clock.now());
             self.clock.sleep_until(last.saturating_add(self.interval.as_nanos() as i64)).await;
         }
-        let stream = self.cluster.backup(false).await?;
-        let (folder, manifest) = write(&self.location, stream, BackupKind::Scheduled).await?;
+        let warn = |error: &anyhow::Error| {
+            tracing::info!(error = format!("{error:#}"), "a scheduled backup starts again");
+        };
+        let (kind, begin) = (BackupKind::Scheduled, || self.cluster.backup(false));
+        let (folder, manifest) = write_with_retries(&self.location, kind, begin, warn).await?;
         tracing::info!(backup = %folder, bytes = manifest.bytes, "stored a scheduled backup");
         Ok(())
     }

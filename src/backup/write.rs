@@ -2,9 +2,11 @@
 
 use std::io::Write as _;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
+use durahub_cluster::admin::AdminError;
 use durahub_cluster::backup::BackupStream;
 use flate2::Compression;
 use flate2::write::GzEncoder;
@@ -12,6 +14,7 @@ use futures::TryStreamExt as _;
 use object_store::buffered::BufWriter;
 use ring::digest::{self, SHA256};
 use tokio::io::AsyncWriteExt as _;
+use tokio::time::Instant;
 
 use super::list;
 use super::location::{Location, flatten};
@@ -21,6 +24,40 @@ use super::manifest::{
 
 /// Number of parts of a large file that are uploaded at the same time. Each part has 10 MiB.
 const PARALLEL_PARTS: usize = 2;
+/// Number of backups that may begin and fail, before the error is final.
+const MAX_BACKUPS: u32 = 5;
+/// The error is also final if no backup can begin for this time.
+const BEGIN_TIME: Duration = Duration::from_secs(30);
+/// A partition needs about this time for a new leader.
+const RETRY_PAUSE: Duration = Duration::from_secs(2);
+
+/// Like [`write()`], but begins a new backup if a node is lost meanwhile. The snapshots of a backup show one moment, so
+/// another replica cannot continue the old one. `warn` receives each error that causes a new attempt.
+pub(crate) async fn write_with_retries<F: Future<Output = Result<BackupStream, AdminError>>>(
+    location: &Location,
+    kind: BackupKind,
+    begin: impl Fn() -> F,
+    warn: impl Fn(&anyhow::Error),
+) -> anyhow::Result<(Location, Manifest)> {
+    let (mut begun, mut last_progress) = (0, Instant::now());
+    loop {
+        let error = match begin().await {
+            Ok(stream) => {
+                let written = write(location, stream, kind).await;
+                (begun, last_progress) = (begun + 1, Instant::now());
+                let Err(error) = written else { return written };
+                error
+            }
+            Err(error) => error.into(),
+        };
+        let is_lost_node = matches!(error.downcast_ref(), Some(AdminError::Unavailable(_)));
+        if !is_lost_node || begun == MAX_BACKUPS || last_progress.elapsed() > BEGIN_TIME {
+            return Err(error);
+        }
+        warn(&error);
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+}
 
 /// Stores a backup in a new folder of `location`. Returns this folder and the manifest.
 pub(crate) async fn write(

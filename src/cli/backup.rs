@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::cluster::with_exit_code;
 use super::connect::{Output, ServerArgs, invalid_argument};
 use super::failure::{EXIT_CODES, Failure, Reason};
-use super::output::{self, print};
+use super::output::{self, mebibytes, print};
 use crate::backup::{self, BackupKind, Location, StoredBackup, format_time};
 use crate::config::{Config, UnlistedFlags};
 use crate::node;
@@ -85,8 +85,8 @@ pub(super) async fn run(args: BackupArgs) -> anyhow::Result<()> {
         }
         None => {
             let location = parse(&args.to.unwrap_or_default())?;
-            let mut client = args.server.connect_as_operator().await?;
-            (store(&mut client, &location).await.map_err(with_exit_code)?, "is stored")
+            let client = args.server.connect_as_operator().await?;
+            (store(client, &location).await.map_err(with_exit_code)?, "is stored")
         }
     };
     match args.server.output {
@@ -95,9 +95,14 @@ pub(super) async fn run(args: BackupArgs) -> anyhow::Result<()> {
     }
 }
 
-async fn store(client: &mut AdminClient, location: &Location) -> anyhow::Result<StoredBackup> {
-    let (folder, _) =
-        backup::write(location, client.backup(false).await?, BackupKind::Manual).await?;
+async fn store(client: AdminClient, location: &Location) -> anyhow::Result<StoredBackup> {
+    // The channel of the client connects again after it has lost its node.
+    let begin = || {
+        let mut client = client.clone();
+        async move { client.backup(false).await }
+    };
+    let warn = |error: &anyhow::Error| output::note(&format!("{error:#}; the backup starts again"));
+    let (folder, _) = backup::write_with_retries(location, BackupKind::Manual, begin, warn).await?;
     StoredBackup::find(&folder).await
 }
 
@@ -220,8 +225,4 @@ fn as_json(StoredBackup { folder, manifest, .. }: &StoredBackup) -> Value {
         "bytes": manifest.bytes,
         "version": manifest.version,
     })
-}
-
-fn mebibytes(bytes: u64) -> String {
-    format!("{:.1} MiB", bytes as f64 / f64::from(1 << 20))
 }

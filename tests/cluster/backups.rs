@@ -13,7 +13,7 @@ use crate::nodes::{CLUSTER_LIMIT, Cluster, ClusterOptions};
 use crate::runbook::{printed, runbook};
 use crate::support::actions::{complete, create_timer, schedule_task, start_child};
 use crate::support::program::Running;
-use crate::support::wait::until_time;
+use crate::support::wait::{output_time, until_time, within_time};
 use crate::support::{Client, Program, WorkerOptions};
 
 const CHILDREN: i32 = 3;
@@ -244,5 +244,42 @@ async fn empty_cluster_at_the_same_addresses_keeps_the_backups_of_the_lost_one()
         }
         assert!(complete_backups().is_superset(&earlier), "{earlier:?}");
         earlier = complete_backups();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_starts_again_after_a_node_is_killed_or_paused() {
+    let mut cluster = Cluster::start().await;
+    // With these inputs, a backup takes some seconds.
+    let input: String = std::iter::repeat_with(fastrand::alphanumeric).take(500_000).collect();
+    for number in 0..60 {
+        cluster.client(1).start(&format!("large-{number}"), "Wait", &input).await;
+    }
+    // The command connects to the node that it names, and the lost node leads the last partition.
+    for (signal, is_endpoint) in [("KILL", false), ("STOP", false), ("KILL", true)] {
+        cluster.wait_until_balanced(3).await;
+        let lost = cluster.leader(1, 4).unwrap();
+        let endpoint = &cluster.node(if is_endpoint { lost } else { lost % 3 + 1 }).grpc;
+        let location = tempfile::tempdir().unwrap();
+        let mut command = tokio::process::Command::new(crate::nodes::binary());
+        command.args(["backup", "--endpoint", endpoint, "--to"]).arg(location.path());
+        let backup = tokio::spawn(command.kill_on_drop(true).output());
+        let has_begun = async || location.path().read_dir().unwrap().next().is_some();
+        until_time(CLUSTER_LIMIT, "the backup begins", has_begun).await;
+        cluster.signal(lost, signal);
+        if is_endpoint {
+            cluster.kill9(lost);
+            cluster.restart(lost).await;
+        }
+        let output = within_time(CLUSTER_LIMIT, "the backup ends", backup).await.unwrap().unwrap();
+        let text = printed(&output, 0);
+        assert!(text.contains("the backup starts again") && text.contains("is stored"), "{text}");
+        if !is_endpoint {
+            cluster.kill9(lost);
+            cluster.restart(lost).await;
+        }
+        let mut verify = std::process::Command::new(crate::nodes::binary());
+        verify.args(["backup", "verify", "--from"]).arg(only_backup(location.path()));
+        printed(&output_time(CLUSTER_LIMIT, &mut verify).unwrap(), 0);
     }
 }
