@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use durahub::admission::pressure::Capacity;
 use durahub::node::in_process::InProcessNode;
-use tokio::time::sleep;
+use durahub_cluster::{GroupId, Leadership};
+use tokio::time::{sleep, timeout};
 
 use crate::load::Load;
 use crate::machine::Machine;
 use crate::process::{End, Process};
-use crate::world::{CLIENTS, Millis, between, machines, now, one_in, random, world};
+use crate::world::{CLIENTS, Millis, between, machines, now, one_in, random, violation, world};
 
 const DISK_BYTES: u64 = 100 << 30;
 
@@ -22,6 +23,7 @@ pub(crate) enum Fault {
     PowerFailureOfAllMachines,
     Pause,
     Restart,
+    RestartDuringLease,
     CutOneDirection,
     Isolate,
     Split,
@@ -40,11 +42,11 @@ pub(crate) enum Fault {
 
 impl Fault {
     #[rustfmt::skip]
-    pub(crate) const ALL: [Fault; 19] = [
+    pub(crate) const ALL: [Fault; 20] = [
         Fault::Kill, Fault::PowerFailure, Fault::PowerFailureOfAllMachines, Fault::Pause, Fault::Restart,
         Fault::CutOneDirection, Fault::Isolate, Fault::Split, Fault::CutClients, Fault::ResetConnections,
         Fault::SlowNetwork, Fault::SlowDisk, Fault::LowDisk, Fault::FullDisk, Fault::FailedSync, Fault::ClockJump,
-        Fault::KillWorker, Fault::TransferLeader, Fault::ChangeMembers,
+        Fault::KillWorker, Fault::TransferLeader, Fault::ChangeMembers, Fault::RestartDuringLease,
     ];
 
     /// Begins the fault on a random machine.
@@ -71,6 +73,7 @@ impl Fault {
             Fault::FailedSync => machine.disk.lock().syncs_until_failure = Some(between(0..30)),
             Fault::KillWorker => load.restart_worker(id),
             Fault::ChangeMembers => load.change_members(),
+            Fault::RestartDuringLease => drop(tokio::spawn(restart_during_lease(id))),
             _ => machine.process().iter().for_each(|it| self.begin_in(it, duration, any_id())),
         }
     }
@@ -117,6 +120,53 @@ impl Fault {
             _ => unreachable!("{self:?} needs no node"),
         }
     }
+}
+
+/// The leader of partition 1 first loses all nodes except `follower`. Then it loses this node too, which restarts at
+/// once. The old leader must answer no read after another node has begun to lead (S12).
+async fn restart_during_lease(follower: u64) -> Option<()> {
+    let group = |machine: &Machine| Some(machine.node()?.cluster.group(GroupId(1)).clone());
+    let term = |machine: &Machine| match *group(machine)?.leadership().borrow() {
+        Leadership::Leader { term } => Some(term),
+        Leadership::Follower { .. } => None,
+    };
+    let newest =
+        || machines().into_iter().filter_map(|it| Some((term(&it)?, it))).max_by_key(|it| it.0);
+    let (old_term, leader) = newest().filter(|(_, leader)| leader.id != follower)?;
+    let others = || machines().into_iter().filter(|it| it.id != leader.id);
+    // After this time, the other nodes ask for votes.
+    let (wait, until) = (between(1400..2000), now() + 3000);
+    for other in others().filter(|it| it.id != follower) {
+        cut(leader.id, other.id, until);
+        cut(other.id, leader.id, until);
+    }
+    sleep(Duration::from_millis(wait)).await;
+    if now() >= world().layout.faults_end {
+        return None;
+    }
+    split(&[leader.id], until);
+    let follower = others().find(|it| it.id == follower)?;
+    follower.process()?.end_now(End::Killed);
+    while newest().is_none_or(|(term, _)| term <= old_term) && now() < until {
+        sleep(Duration::from_millis(10)).await;
+        follower.down_until.store(0, Ordering::Relaxed);
+    }
+    let is_isolated = || {
+        let network = world().network.lock();
+        others().all(|it| network.cuts.get(&(it.id, leader.id)).is_some_and(|end| now() < *end))
+    };
+    let (partition, was_isolated) = (group(&leader)?, is_isolated() && now() < until);
+    let read = async move { timeout(Duration::from_millis(20), partition.read(|_| ())).await };
+    if let Ok(Ok(Ok(()))) = leader.process()?.spawn(read).await
+        && was_isolated
+        && is_isolated()
+    {
+        violation(format!(
+            "S12: node {} answers a read, although a later leader exists",
+            leader.id
+        ));
+    }
+    Some(())
 }
 
 fn processes() -> impl Iterator<Item = Arc<Process>> {

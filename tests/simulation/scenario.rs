@@ -36,7 +36,7 @@ pub(crate) struct Layout {
     pub(crate) longest_delay: Millis,
     /// Each run has only some kinds of faults, so that each kind is frequent in some runs.
     faults: Vec<Fault>,
-    faults_end: Millis,
+    pub(crate) faults_end: Millis,
     longest_pause_between_faults: Millis,
 }
 

@@ -30,6 +30,7 @@ use super::network::{self, Network};
 use super::snapshots::SnapshotStore;
 use super::state_machine::{ReplicatedState, SharedGroupState};
 use super::types::{CallbackResponder, LogId, Proposal, TypeConfig};
+use super::voting::{LEASE, Obstacles, VotingRight};
 use crate::admission::AdmissionCheck;
 use crate::config::{BatchLimits, StampSource};
 use crate::error::Error;
@@ -112,14 +113,13 @@ pub(crate) fn others_have_quorum<M: StateMachine>(
 pub(crate) struct Group<M: StateMachine> {
     pub(super) id: GroupId,
     pub(super) raft: Raft<TypeConfig, ReplicatedState<M>>,
-    tasks: [JoinHandle<()>; 2],
+    tasks: [JoinHandle<()>; 3],
     pub(super) log: LogStorage,
     pub(super) snapshots: Arc<SnapshotStore>,
     shared: Arc<SharedGroupState>,
     flusher: Arc<Flusher>,
     quarantined: AtomicBool,
-    /// True if the replica has applied everything that was committed when it was created. Only then may it vote.
-    has_caught_up: AtomicBool,
+    voting: Arc<VotingRight>,
     lost_entry_check: LostEntryCheck,
 }
 
@@ -161,9 +161,13 @@ impl<M: StateMachine> Group<M> {
         let transport = Arc::clone(&context.transport);
         let network = Network { node: context.node, group: id, transport };
         let has_caught_up = record.stage() == ReplicaState::Active;
+        // A replica whose last vote names itself has promised nothing to another node.
+        let has_old_promise = log.voted_for().is_some_and(|node| node != context.node);
+        #[cfg(feature = "testing")]
+        let has_old_promise = has_old_promise && !crate::testing::Mistake::ForgetLease.is_on();
+        let obstacles = Obstacles { is_catching_up: !has_caught_up, has_old_promise };
         let config = Config {
-            // A replica that is still catching up must not vote, so it must not become a candidate either.
-            enable_elect: has_caught_up,
+            enable_elect: obstacles.reason().is_none(),
             ..config(id, context.snapshot_every, context.keep_entries)
         };
         let config = config.validate().map_err(io::Error::other)?;
@@ -172,7 +176,16 @@ impl<M: StateMachine> Group<M> {
             .map_err(io::Error::other)?;
         snapshots.set_running();
 
+        let voting = Arc::new(VotingRight::new(obstacles));
+        let end_of_promise = {
+            let (voting, raft) = (Arc::clone(&voting), raft.clone());
+            async move {
+                tokio::time::sleep(LEASE).await;
+                voting.remove(&raft, |obstacles| obstacles.has_old_promise = false);
+            }
+        };
         let tasks = [
+            tokio::spawn(end_of_promise),
             tokio::spawn(watch_leadership(id, raft.clone(), leadership)),
             tokio::spawn(purge_by_size(raft.clone(), Arc::clone(&shared))),
         ];
@@ -186,7 +199,7 @@ impl<M: StateMachine> Group<M> {
             shared,
             flusher,
             quarantined: AtomicBool::new(false),
-            has_caught_up: AtomicBool::new(has_caught_up),
+            voting,
             lost_entry_check: LostEntryCheck::new(
                 id,
                 has_caught_up && !is_volatile,
@@ -205,7 +218,8 @@ impl<M: StateMachine> Group<M> {
     /// starts an election at once, instead of waiting for the election timeout.
     async fn bootstrap(&self, context: &ReplicaContext<M>) -> io::Result<()> {
         if self.raft.is_initialized().await.map_err(io::Error::other)? {
-            if self.raft.voter_ids().collect::<Vec<_>>() == [context.node] {
+            if self.raft.voter_ids().eq([context.node]) && !self.voting.obstacles().has_old_promise
+            {
                 self.raft.trigger().elect(false).await.map_err(io::Error::other)?;
             }
             return Ok(());
@@ -291,13 +305,12 @@ impl<M: StateMachine> Group<M> {
 
     /// True if the replica has caught up and may vote.
     pub(crate) fn has_caught_up(&self) -> bool {
-        self.has_caught_up.load(Ordering::Acquire)
+        !self.voting.obstacles().is_catching_up
     }
 
     /// Allows the replica to vote, because it has applied everything that was committed when the replica was created.
     pub(crate) fn set_caught_up(&self) {
-        self.has_caught_up.store(true, Ordering::Release);
-        self.raft.runtime_config().elect(true);
+        self.voting.remove(&self.raft, |obstacles| obstacles.is_catching_up = false);
     }
 
     /// Whether this node leads the group, or a leader has confirmed that the log lacks no acknowledged entries.
@@ -356,8 +369,10 @@ impl<M: StateMachine> Group<M> {
     }
 
     pub(crate) async fn handle_call(&self, call: &Call) -> io::Result<Bytes> {
-        if !matches!(call.method, Method::Append) && !self.has_caught_up() {
-            return Err(io::Error::other("this replica is still catching up and cannot vote"));
+        if let Some(reason) = self.voting.obstacles().reason()
+            && call.method != Method::Append
+        {
+            return Err(io::Error::other(format!("this replica {reason} and cannot vote")));
         }
         network::handle_call(&self.raft, &self.lost_entry_check, call).await
     }
@@ -431,7 +446,7 @@ fn config(id: GroupId, snapshot_every: u64, keep_entries: u64) -> Config {
         // longest election timeout, 0.7 s. Then the follower waits for its own election timeout, 0.4 to 0.7 s.
         heartbeat_interval: 250,
         election_timeout_min: 400,
-        election_timeout_max: 700,
+        election_timeout_max: LEASE.as_millis() as u64,
         install_snapshot_timeout: 600_000,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(snapshot_every),
         max_in_snapshot_log_to_keep: keep_entries,

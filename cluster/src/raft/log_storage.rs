@@ -66,6 +66,11 @@ impl LogStorage {
         Ok(Self { group, log, engine, flusher, vote, saved_committed: None, applied: None })
     }
 
+    /// The candidate or the leader that the last vote names.
+    pub(crate) fn voted_for(&self) -> Option<u64> {
+        self.vote.lock().as_ref().map(|vote| vote.leader_id.voted_for)
+    }
+
     /// Refuses to delete log entries that were applied to `rows`, and calls `expelled` in this case.
     pub(crate) fn keep_applied_entries(self, rows: Arc<StateRows>, expelled: ExpelledHook) -> Self {
         Self { applied: Some(AppliedEntries { rows, expelled }), ..self }

@@ -2,6 +2,7 @@
 //!
 //! - [`group`]: one running Raft group. The rest of the crate uses openraft only through this module;
 //! - [`leadership`]: whether this node leads a group, and in which term;
+//! - [`voting`]: when a replica may take part in elections;
 //! - [`batch`]: the content of a log entry: commands and the ids of their proposals;
 //! - [`deduplication`]: stores replies by proposal id, so that a repeated proposal is not applied again;
 //! - [`state_machine`]: applies committed log entries to the rows of a group;
@@ -40,5 +41,6 @@ pub(crate) mod snapshots;
 pub(crate) mod state_hash;
 pub(crate) mod state_machine;
 pub(crate) mod types;
+mod voting;
 
 pub(crate) use backup::restored_state;

@@ -11,6 +11,8 @@ pub enum Mistake {
     AcknowledgeBeforeSync,
     /// A restarted replica does not read its stored vote.
     ForgetVote,
+    /// A restarted replica votes during the lease of its leader.
+    ForgetLease,
     /// A replica purges its log although its rows are not synced.
     PurgeLogBeforeRowSync,
     /// A file is replaced without a sync of its folder.
@@ -37,9 +39,10 @@ static ACTIVE: OnceLock<Mistake> = OnceLock::new();
 
 impl Mistake {
     /// All variants.
-    pub const ALL: [Mistake; 12] = [
+    pub const ALL: [Mistake; 13] = [
         Mistake::AcknowledgeBeforeSync,
         Mistake::ForgetVote,
+        Mistake::ForgetLease,
         Mistake::PurgeLogBeforeRowSync,
         Mistake::SkipFolderSync,
         Mistake::ApplyProposalTwice,
