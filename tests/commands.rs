@@ -7,6 +7,8 @@
 mod backups;
 #[path = "commands/benchmark.rs"]
 mod benchmark;
+#[path = "commands/compact.rs"]
+mod compact;
 #[path = "commands/endpoints.rs"]
 mod endpoints;
 #[path = "commands/entities.rs"]

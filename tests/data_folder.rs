@@ -1,7 +1,15 @@
-//! Incomplete and copied data folders.
+//! Incomplete, damaged and copied data folders, and those of older versions.
 
-#![allow(clippy::unwrap_used, reason = "a panic names the line that failed")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::print_stdout,
+    reason = "the output names the case that failed"
+)]
 
+#[path = "data_folder/formats.rs"]
+mod formats;
+#[path = "data_folder/small_files.rs"]
+mod small_files;
 mod support;
 
 use std::collections::BTreeMap;
@@ -35,15 +43,12 @@ async fn folder_without_its_database_is_refused_and_not_changed() {
     server.client().start("kept", "Greet", "").await;
     server.terminate().await;
     let data = server.data_dir();
-    // The folder `sled/2` exists after the server has compacted the database for the first time.
-    std::fs::rename(data.join("sled/1"), data.join("sled/2")).unwrap();
-    std::fs::write(data.join("sled/current"), "2\n").unwrap();
 
     let aside = data.with_file_name("aside");
     for (lost, named) in [
-        ("sled/current", "sled/current"),
-        ("sled/2/db", "sled/2/db"),
-        ("sled", "sled/current"),
+        ("sled/shard-2.1", "sled/shard-2.*"),
+        ("sled/shard-2.1/db", "sled/shard-2.1/db"),
+        ("sled", "sled"),
         ("log", "log/manifest"),
         (SEGMENT, SEGMENT),
     ] {
@@ -58,10 +63,10 @@ async fn folder_without_its_database_is_refused_and_not_changed() {
         std::fs::rename(&aside, data.join(lost)).unwrap();
     }
     // An empty file counts as missing.
-    std::fs::copy(data.join("sled/2/db"), &aside).unwrap();
-    std::fs::write(data.join("sled/2/db"), "").unwrap();
+    std::fs::copy(data.join("sled/shard-2.1/db"), &aside).unwrap();
+    std::fs::write(data.join("sled/shard-2.1/db"), "").unwrap();
     assert_eq!(output(&mut server.command()).status.code(), Some(78));
-    std::fs::rename(&aside, data.join("sled/2/db")).unwrap();
+    std::fs::rename(&aside, data.join("sled/shard-2.1/db")).unwrap();
 
     server.restart().await;
     assert!(server.client().get("kept").await.is_some());
@@ -121,7 +126,7 @@ async fn copy_of_a_single_node_starts_only_without_the_original() {
 #[tokio::test]
 async fn single_node_with_a_damaged_database_does_not_start() {
     // These inputs make the node purge its log. Otherwise the log could restore the lost rows.
-    assert_shortened_file_is_refused("sled/1/db", 400_000).await;
+    assert_shortened_file_is_refused("sled/shard-1.1/db", 400_000).await;
 }
 
 #[tokio::test]

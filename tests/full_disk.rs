@@ -1,12 +1,16 @@
 //! A full disk: the server exits at once with one error message, and every acknowledged instance exists after space
 //! was freed (S1).
 //!
-//! Normally the server refuses new work before the disk is full (`full_disk/short.rs`). These tests turn that off.
+//! Normally the server refuses new work before the disk is full (`full_disk/short.rs`), and deletions free the disk
+//! (`full_disk/purge.rs`). These tests turn the refusal off.
 //! One test limits the size of the server's files, which needs no privileges. The other one uses a small file system,
-//! which needs a user namespace. On a machine without user namespaces this test prints a message and passes.
+//! which needs a user namespace. On a machine without user namespaces such a test prints a message and passes,
+//! except in CI.
 
 #![allow(clippy::unwrap_used, clippy::print_stderr, reason = "a panic names the line that failed")]
 
+#[path = "full_disk/purge.rs"]
+mod purge;
 #[path = "full_disk/short.rs"]
 mod short;
 mod support;
@@ -150,7 +154,7 @@ impl SmallDisk {
     fn mount(bytes: u64) -> Option<SmallDisk> {
         let folder = tempfile::tempdir().unwrap();
         let script =
-            r#"mount -t tmpfs -o size="$1" none "$2" && touch "$2/mounted" && exec sleep 600"#;
+            r#"mount -t tmpfs -o size="$1" none "$2" && touch "$2/mounted" && exec sleep 3600"#;
         let process = Command::new("unshare")
             .args(["--user", "--map-root-user", "--mount", "sh", "-c", script, "sh"])
             .args([&bytes.to_string(), folder.path().to_str().unwrap()])
@@ -160,8 +164,7 @@ impl SmallDisk {
         let mut disk = match process {
             Ok(process) => SmallDisk { process, folder },
             Err(error) => {
-                eprintln!("skipped: this machine cannot run unshare: {error}");
-                return None;
+                return skip(&format!("this machine cannot run unshare: {error}"));
             }
         };
         let ended =
@@ -174,12 +177,23 @@ impl SmallDisk {
         let mut why = String::new();
         let output = disk.process.stderr.as_mut().unwrap();
         std::io::Read::read_to_string(output, &mut why).unwrap();
-        eprintln!("skipped: no small file system for this user ({status}): {}", why.trim());
-        None
+        skip(&format!("no small file system for this user ({status}): {}", why.trim()))
     }
 
     fn path(&self, file: &str) -> String {
         self.folder.path().join(file).to_str().unwrap().to_owned()
+    }
+
+    /// The path under which this process reaches a file in the namespace.
+    fn outside_path(&self, file: &str) -> String {
+        format!("/proc/{}/root{}", self.process.id(), self.path(file))
+    }
+
+    /// The disk space of a file or a folder. Files may disappear during the measurement.
+    fn used_bytes(&self, file: &str) -> u64 {
+        let output = Command::new("du").args(["-sk", &self.outside_path(file)]).output().unwrap();
+        let text = String::from_utf8(output.stdout).unwrap();
+        text.split_whitespace().next().map_or(0, |kib| kib.parse::<u64>().unwrap() << 10)
     }
 
     /// The beginning of a command line that runs a command in the namespace.
@@ -197,6 +211,12 @@ impl SmallDisk {
         inside.args(&enter[1..]).args(command).stderr(Stdio::null());
         inside.status().is_ok_and(|status| status.success())
     }
+}
+
+fn skip(reason: &str) -> Option<SmallDisk> {
+    assert!(std::env::var_os("CI").is_none(), "CI must not skip this test: {reason}");
+    eprintln!("skipped: {reason}");
+    None
 }
 
 impl Drop for SmallDisk {

@@ -150,7 +150,16 @@ async fn each_metric_counts_its_event() {
         (r#"durahub_leases{hub="orders",kind="turn"}"#, 0.0),
         ("durahub_timer_lag_seconds_count", 1.0),
         ("durahub_ready", 1.0),
-        (concat!("durahub_build_info{version=\"", env!("CARGO_PKG_VERSION"), "\"}"), 1.0),
+        (
+            concat!(
+                "durahub_build_info{version=\"",
+                env!("CARGO_PKG_VERSION"),
+                "\",commit=\"",
+                env!("BUILD_COMMIT"),
+                "\"}"
+            ),
+            1.0,
+        ),
     ];
     for status in ["completed", "terminated", "failed"] {
         let finished =

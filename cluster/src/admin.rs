@@ -10,9 +10,9 @@ use durahub_proto::peer::admin_client;
 use durahub_proto::peer::admin_server::{Admin, AdminServer};
 use durahub_proto::peer::backup_part::Part;
 use durahub_proto::peer::{
-    AddNodeRequest, AddNodeResponse, BackupPart, BackupRequest, DrainRequest, DrainResponse,
-    RemoveNodeRequest, RemoveNodeResponse, StatusRequest, StatusResponse, TransferLeaderRequest,
-    TransferLeaderResponse,
+    AddNodeRequest, AddNodeResponse, BackupPart, BackupRequest, CompactRequest, CompactResponse,
+    DrainRequest, DrainResponse, RemoveNodeRequest, RemoveNodeResponse, StatusRequest,
+    StatusResponse, TransferLeaderRequest, TransferLeaderResponse,
 };
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream, StreamExt as _};
@@ -63,6 +63,11 @@ pub trait AdminService: Send + Sync + 'static {
     /// Begins a backup with the state of all groups at one moment. If `without_quorum` is true, the backup instead
     /// contains the newest remaining replica of each group.
     fn backup(&self, without_quorum: bool) -> BoxFuture<'_, Result<BackupStream, AdminError>>;
+
+    /// Makes a node begin a compaction of its whole database. The status of the node shows when it has finished.
+    fn compact(&self, _node: u64) -> BoxFuture<'_, Result<(), AdminError>> {
+        Box::pin(async { Err(AdminError::Refused("this node cannot compact".to_owned())) })
+    }
 
     /// The value of `BackupHeader::origin` in the backups of this cluster.
     fn origin(&self) -> u64;
@@ -166,6 +171,15 @@ impl Admin for AdminGrpcService {
         Ok(Response::new(DrainResponse {}))
     }
 
+    async fn compact(
+        &self,
+        request: Request<CompactRequest>,
+    ) -> Result<Response<CompactResponse>, Status> {
+        self.admit("Compact", &format!("node {}", request.get_ref().node), &request)?;
+        self.0.compact(request.into_inner().node).await.map_err(status)?;
+        Ok(Response::new(CompactResponse {}))
+    }
+
     type BackupStream = BoxStream<'static, Result<BackupPart, Status>>;
 
     async fn backup(
@@ -183,6 +197,7 @@ impl Admin for AdminGrpcService {
 }
 
 /// Client for the admin requests of one node.
+#[derive(Clone)]
 pub struct AdminClient(admin_client::AdminClient<InterceptedService<Channel, AuthorizationHeader>>);
 
 /// Adds an `authorization` header to every request.
@@ -251,6 +266,14 @@ impl AdminClient {
     /// [`AdminError`] if the node does not answer or refuses the request.
     pub async fn drain(&mut self, node: u64, undo: bool) -> Result<(), AdminError> {
         self.0.drain(DrainRequest { node, undo }).await.map(drop).map_err(error)
+    }
+
+    /// Makes a node begin a compaction. See [`AdminService::compact`].
+    ///
+    /// # Errors
+    /// [`AdminError`] if the node does not answer or refuses the request.
+    pub async fn compact(&mut self, node: u64) -> Result<(), AdminError> {
+        self.0.compact(CompactRequest { node }).await.map(drop).map_err(error)
     }
 
     /// Begins a backup. See [`AdminService::backup`].

@@ -94,10 +94,15 @@ pub struct Options {
     /// Function that a leader calls before it appends a command to the log. The function can refuse the command. The
     /// default function accepts all commands.
     pub admit: AdmissionCheck,
-    /// Function that returns true while the disk of this node is almost full. The database then checks more often
-    /// whether a compaction would free space. The function must return immediately. The default function always returns
+    /// Function that returns true while the disk of this node is almost full. The node then compacts its database for a
+    /// small gain, and keeps few log entries. The function must return immediately. The default function always returns
     /// false.
     pub disk_is_short: Arc<dyn Fn() -> bool + Send + Sync>,
+    /// Function that receives the size of the disk, and returns how many bytes the file `reserve` must leave free. With
+    /// these free bytes, the program should refuse new work and continue existing work. The default function returns 0.
+    pub kept_free: Arc<dyn Fn(u64) -> u64 + Send + Sync>,
+    /// Commit from which the program was built, for the status of the cluster. Empty if it is unknown.
+    pub commit: String,
     /// Number of log entries between two snapshots of a Raft group. After a snapshot, the group may purge old log
     /// entries.
     pub snapshot_every: u64,
@@ -126,6 +131,8 @@ impl Default for Options {
             limits: BatchLimits::default(),
             admit: admit_all(),
             disk_is_short: Arc::new(|| false),
+            kept_free: Arc::new(|_| 0),
+            commit: String::new(),
             snapshot_every: 50_000,
             keep_entries: 10_000,
             compare_every: Duration::from_secs(60),

@@ -49,7 +49,11 @@ table! {
         CLOCK_SKEW = "durahub_clock_skew_seconds", Seconds,
             "Time by which the clock of this node is ahead of most other nodes, negative if it is behind";
         SIZE_ON_DISK = "durahub_store_size_bytes", Bytes,
-            "Size of the database on disk";
+            "Size of the files of the database and of the log";
+        ROW_BYTES = "durahub_store_row_bytes", Bytes,
+            "Size of the live rows. After a compaction, their files are about twice as large";
+        RESERVE_BYTES = "durahub_store_reserve_bytes", Bytes,
+            "Disk space that the node has reserved for a start and for a compaction";
     }
     partition_gauges {
         log_tail_bytes = "durahub_log_tail_bytes", Bytes,

@@ -230,6 +230,7 @@ const PEER: &[CallRule] = &[
     action("/durahub.peer.v1.Admin/RemoveNode", Requirement::Operate),
     action("/durahub.peer.v1.Admin/TransferLeader", Requirement::Operate),
     action("/durahub.peer.v1.Admin/Drain", Requirement::Operate),
+    action("/durahub.peer.v1.Admin/Compact", Requirement::Operate),
     // A backup contains the payloads of all task hubs.
     action("/durahub.peer.v1.Admin/Backup", Requirement::Operate),
 ];

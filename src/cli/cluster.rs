@@ -11,6 +11,7 @@ use serde_json::json;
 
 use super::backup::{self, RecoverArgs};
 use super::client_args::ClientArgs;
+use super::compact;
 use super::connect::{self, Output, ServerAddress};
 use super::failure::{EXIT_CODES, Failure, Reason};
 use super::output;
@@ -108,6 +109,14 @@ enum ClusterCommand {
         #[arg(long)]
         undo: bool,
     },
+    /// Return the space of deleted instances to the disk now, and wait until that is done.
+    ///
+    /// The nodes continue to work meanwhile. They also compact by themselves, when much of their database is unused or
+    /// when their disk is almost full.
+    Compact {
+        /// Id of the node. Default: all nodes, one after the other.
+        node_id: Option<u64>,
+    },
     /// Save the remaining data after a majority of the nodes is lost for ever.
     ///
     /// The command finds the newest replica of each partition on the nodes that still run. It prints what may be lost,
@@ -157,6 +166,7 @@ async fn execute(
             return output::print_json(&as_json(&client.status().await?));
         }
         ClusterCommand::Recover(args) => return backup::recover(&args, &mut client).await,
+        ClusterCommand::Compact { node_id } => return compact::run(&mut client, node_id).await,
         ClusterCommand::AddNode { node_id, address, zone } => {
             let id = client.add_node(node_id, address, zone).await?;
             format!("reserved node id {id}; start the node with --join and --node-id {id}\n")
@@ -252,6 +262,8 @@ fn table(status: &StatusResponse) -> String {
         "ZONE",
         "VERSION",
         "ADDRESS",
+        "COMMIT",
+        "LIVE-MIB",
     ];
     let nodes = output::list(head, &status.nodes, |node| {
         [
@@ -265,6 +277,8 @@ fn table(status: &StatusResponse) -> String {
             or(node.zone.clone(), "-"),
             or(node.version.clone(), "?"),
             node.address.clone(),
+            or(node.commit.clone(), "?"),
+            format!("{:.1}", node.row_bytes as f64 / f64::from(1 << 20)),
         ]
     });
     let head = ["PARTITION", "LEADER", "TERM", "VOTERS", "LEARNERS", "LAG"];
@@ -334,6 +348,8 @@ fn as_json(status: &StatusResponse) -> serde_json::Value {
             "reachable": node.reachable,
             "version": node.version,
             "storeBytes": node.store_bytes,
+            "rowBytes": node.row_bytes,
+            "commit": node.commit,
             "leads": node.leads,
             "votesIn": node.votes_in,
             "holds": node.holds,
@@ -382,6 +398,8 @@ mod tests {
             state: NodeState::Draining.into(),
             reachable: true,
             store_bytes: 3 << 19,
+            row_bytes: 1 << 19,
+            commit: "4f2e7ca".into(),
             leads: 1,
             votes_in: 1,
             holds: 2,
@@ -414,8 +432,8 @@ mod tests {
         assert_eq!(
             table(&status()),
             "cluster c0, 1 partitions, replication factor 3, seen by node 2\n\n\
-             NODE  STATE     REACHABLE  LEADS  VOTES  HOLDS  MIB  ZONE  VERSION  ADDRESS\n\
-             2     draining  yes        1      1      2      1.5  -     ?        b:8083\n\n\
+             NODE  STATE     REACHABLE  LEADS  VOTES  HOLDS  MIB  ZONE  VERSION  ADDRESS  COMMIT   LIVE-MIB\n\
+             2     draining  yes        1      1      2      1.5  -     ?        b:8083   4f2e7ca  0.5\n\n\
              PARTITION     LEADER  TERM  VOTERS  LEARNERS  LAG\n\
              0 (metadata)  none    0     -       -         ?\n\
              1             2       9     2       5         17\n"

@@ -27,6 +27,11 @@ pub(crate) fn print(text: &str) -> anyhow::Result<()> {
     }
 }
 
+/// Writes a line to standard error about a problem that does not end the command.
+pub(crate) fn note(text: &str) {
+    let _ = writeln!(io::stderr(), "warning: {text}");
+}
+
 /// Prints JSON with line breaks and indentation.
 pub(crate) fn print_json(value: &impl Serialize) -> anyhow::Result<()> {
     let text = serde_json::to_string_pretty(value).context("convert the output to JSON")?;
@@ -257,6 +262,11 @@ fn failure_json(failure: &Failure) -> Value {
         json["innerFailure"] = failure_json(inner);
     }
     json
+}
+
+/// Formats a size such as `1.5 MiB`.
+pub(super) fn mebibytes(bytes: u64) -> String {
+    format!("{:.1} MiB", bytes as f64 / f64::from(1 << 20))
 }
 
 #[cfg(test)]

@@ -449,6 +449,9 @@ fn node_settings(
     let clock = clock.clone();
     let stamp = Arc::new(move || (clock.now(), clock.entropy()));
     let mut settings = cluster_settings(config, peer, stamp);
+    settings.options.commit = crate::telemetry::COMMIT.to_owned();
+    let watermarks = pressure.clone();
+    settings.options.kept_free = Arc::new(move |disk_bytes| watermarks.kept_free(disk_bytes));
     let (disk_pressure, pressure) = (pressure.clone(), pressure.clone());
     settings.options.disk_is_short = Arc::new(move || disk_pressure.is_disk_short());
     settings.options.admit = Arc::new(move |class| pressure.admit(class));

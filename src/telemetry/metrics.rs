@@ -49,7 +49,7 @@ macro_rules! table {
 }
 
 table! {
-    BUILD_INFO = "durahub_build_info", Gauge, ["version"],
+    BUILD_INFO = "durahub_build_info", Gauge, ["version", "commit"],
         "Version of the running program in the label `version`; the value is always 1.";
     READY = "durahub_ready", Gauge, [],
         "1 if the node is ready for work, otherwise 0.";
@@ -159,7 +159,8 @@ impl Metrics {
         let handle = recorder.handle();
         metrics::set_global_recorder(recorder).map_err(|_| MetricsError::AlreadyInstalled)?;
         describe();
-        metrics::gauge!(BUILD_INFO, "version" => env!("CARGO_PKG_VERSION")).set(1.0);
+        let version = env!("CARGO_PKG_VERSION");
+        metrics::gauge!(BUILD_INFO, "version" => version, "commit" => super::COMMIT).set(1.0);
         // These counters exist from the start, because Prometheus needs a first value to compute how fast a counter
         // grows.
         drop(metrics::counter!(SPANS_SENT));

@@ -20,3 +20,12 @@ pub mod logs;
 pub mod metrics;
 pub mod rejections;
 pub mod spans;
+
+/// The commit from which this program was built. Empty if the build did not know it.
+pub const COMMIT: &str = env!("BUILD_COMMIT");
+
+/// Returns a version as people read it, for example `0.1.0 (4f2e7ca)`. `commit` may be empty.
+#[must_use]
+pub fn version_text(version: &str, commit: &str) -> String {
+    if commit.is_empty() { version.to_owned() } else { format!("{version} ({commit})") }
+}

@@ -102,6 +102,7 @@ const MAY: &[(&str, &[&str])] = &[
             "/durahub.peer.v1.Admin/RemoveNode",
             "/durahub.peer.v1.Admin/TransferLeader",
             "/durahub.peer.v1.Admin/Drain",
+            "/durahub.peer.v1.Admin/Compact",
             "/durahub.peer.v1.Admin/Backup",
             "/durahub.v1.TimeService/AdvanceTime",
         ],

@@ -5,15 +5,12 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
-use std::process::Command;
-use std::time::Duration;
 
 use crate::load::Load;
 use crate::nodes::{CLUSTER_LIMIT, Cluster, ClusterOptions, binary};
 use crate::runbook::{printed, runbook_in};
-use crate::support::wait::{output_time, until_time};
-
-const BUILD_LIMIT: Duration = Duration::from_secs(30 * 60);
+use crate::support::server::previous_binary;
+use crate::support::wait::until_time;
 
 /// Replaces systemd: asks the test for a restart, and waits until the test has started the new process.
 const SYSTEMCTL: &str = "#!/bin/sh
@@ -21,13 +18,6 @@ const SYSTEMCTL: &str = "#!/bin/sh
 touch \"$0.request\"
 while [ -e \"$0.request\" ]; do sleep 0.05; done
 ";
-
-fn previous_binary() -> PathBuf {
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cluster/build-previous");
-    let output = output_time(BUILD_LIMIT, &mut Command::new(script)).unwrap();
-    printed(&output, 0);
-    String::from_utf8(output.stdout).unwrap().trim().into()
-}
 
 /// The folder that replaces `/usr/local/bin` on the machine of a node.
 fn programs(cluster: &Cluster, id: u64) -> PathBuf {
@@ -86,6 +76,11 @@ async fn upgrade_and_rollback_fail_no_call() {
         cluster.node_mut(id).binary = binary();
         cluster.terminate(id).await;
         cluster.restart(id).await;
+    }
+    // Only now may the nodes convert their data folders.
+    for id in 1..=3 {
+        let is_split = async || !cluster.data(id).join("sled/current").exists();
+        until_time(CLUSTER_LIMIT, format!("node {id} splits its database"), is_split).await;
     }
     load.wait_for_starts(30).await;
     let figures = load.end(&cluster, "upgrade").await;

@@ -66,13 +66,6 @@ fn check(refused: &Status, setting: &str) {
     assert_eq!(refused.metadata().get("grpc-retry-pushback-ms").unwrap(), "5000");
 }
 
-async fn metric(server: &TestServer, series: &str) -> f64 {
-    let (_, text) = server.http_get("/metrics").await.unwrap();
-    let value = text.lines().find_map(|line| line.strip_prefix(series));
-    // A metric that was never set is not on the page.
-    value.map_or(0.0, |value| value.trim().parse().unwrap())
-}
-
 fn lines(server: &TestServer, text: &str) -> usize {
     server.log().lines().filter(|line| line.contains(text)).count()
 }
@@ -131,7 +124,7 @@ async fn low_disk_space_refuses_new_work_first_and_growth_later() {
     client.start_with(start("slow", "Slow")).await;
     client.start_with(start("ended", "Wait")).await;
     finish(&client, "ended").await;
-    assert_eq!(metric(&server, r#"durahub_pressure{source="disk"}"#).await, 0.0);
+    assert_eq!(server.metric(r#"durahub_pressure{source="disk"}"#).await, 0.0);
 
     // Free space is low: the server refuses new work.
     let fill = |name: &str, mib: u64| {
@@ -169,8 +162,8 @@ async fn low_disk_space_refuses_new_work_first_and_growth_later() {
     for id in &waiting[..WAITING / 2] {
         finish(&client, id).await;
     }
-    assert_eq!(metric(&server, r#"durahub_pressure{source="disk"}"#).await, 1.0);
-    let free = metric(&server, "durahub_disk_free_bytes").await as u64;
+    assert_eq!(server.metric(r#"durahub_pressure{source="disk"}"#).await, 1.0);
+    let free = server.metric("durahub_disk_free_bytes").await as u64;
     assert!((CRITICAL..LOW).contains(&free), "{free}");
 
     // Free space is critical: the server also refuses events and other calls that need more space.
@@ -203,7 +196,7 @@ async fn low_disk_space_refuses_new_work_first_and_growth_later() {
     let leases = r#"durahub_leases{hub="default",kind="activity"}"#;
     let ready = r#"durahub_ready_items{hub="default",kind="turn"}"#;
     let is_accepted =
-        async || metric(&server, leases).await == 0.0 && metric(&server, ready).await >= 1.0;
+        async || server.metric(leases).await == 0.0 && server.metric(ready).await >= 1.0;
     wait::until("the result is accepted", is_accepted).await;
     assert_eq!(client.status("slow").await, Running);
     // Calls that read, terminate or purge instances succeed.
@@ -228,7 +221,7 @@ async fn low_disk_space_refuses_new_work_first_and_growth_later() {
         let purged = rpc.purge_instances(purge).await.unwrap().into_inner();
         assert_eq!((purged.deleted_instance_count, client.get(id).await), (1, None), "{id}");
     }
-    assert_eq!(metric(&server, r#"durahub_pressure{source="disk"}"#).await, 2.0);
+    assert_eq!(server.metric(r#"durahub_pressure{source="disk"}"#).await, 2.0);
 
     // When space is free again, the same process accepts everything.
     assert!(disk.inside(&["rm", &disk.path("ballast-1"), &disk.path("ballast-2")]));
@@ -245,7 +238,7 @@ async fn low_disk_space_refuses_new_work_first_and_growth_later() {
         finish(&client, id).await;
     }
     assert_eq!(server.pid(), pid);
-    assert_eq!(metric(&server, r#"durahub_pressure{source="disk"}"#).await, 0.0);
+    assert_eq!(server.metric(r#"durahub_pressure{source="disk"}"#).await, 0.0);
     server.wait_for_log("DISK SPACE IS BACK").await;
     assert_eq!(lines(&server, "DISK SPACE IS CRITICAL"), 1);
     assert_eq!(lines(&server, "DISK SPACE IS BACK"), 1);
@@ -269,12 +262,12 @@ async fn timers_wait_for_free_disk_space() {
 
     let ballast = disk.path("ballast");
     assert!(disk.inside(&["fallocate", "--length", "200M", &ballast]));
-    let is_seen = async || metric(&server, r#"durahub_pressure{source="disk"}"#).await >= 2.0;
+    let is_seen = async || server.metric(r#"durahub_pressure{source="disk"}"#).await >= 2.0;
     wait::until("the server reports critical disk space", is_seen).await;
     // The timer is due, but does not fire.
     tokio::time::sleep_until(overdue).await;
     assert_eq!(client.status("sleep").await, Running);
-    assert_eq!(metric(&server, "durahub_timer_lag_seconds_count").await, 0.0);
+    assert_eq!(server.metric("durahub_timer_lag_seconds_count").await, 0.0);
     assert!(disk.inside(&["rm", &ballast]));
     assert_eq!(client.output("sleep").await, "awake");
 }

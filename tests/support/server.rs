@@ -13,8 +13,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::client::Client;
 use super::ports;
-use super::wait::{until, within};
+use super::wait::{output_time, until, within};
 
+const BUILD_LIMIT: std::time::Duration = std::time::Duration::from_secs(30 * 60);
 /// Number of log lines that a failed test prints.
 const SHOWN_LINES: usize = 60;
 
@@ -30,6 +31,10 @@ pub struct ServerOptions {
     /// A command that runs the server, such as `nsenter` or `sh -c 'exec "$@"'`, with its arguments. The command line
     /// of the server follows them.
     pub within: Vec<String>,
+    /// Another program than the one under test.
+    pub program: Option<PathBuf>,
+    /// A fixed address of the peer port, for a member of a cluster.
+    pub peer: Option<SocketAddr>,
 }
 
 /// The addresses of a server.
@@ -169,6 +174,18 @@ impl TestServer {
         self.launch(self.addresses).await;
     }
 
+    /// The options of the next start.
+    pub fn options(&self) -> &ServerOptions {
+        &self.options
+    }
+
+    /// The value of a series on the metrics page. A metric that was never set is not on the page, and counts as 0.
+    pub async fn metric(&self, series: &str) -> f64 {
+        let (_, text) = self.http_get("/metrics").await.expect("the server answers");
+        let value = text.lines().find_map(|line| line.strip_prefix(series));
+        value.map_or(0.0, |value| value.trim().parse().expect("a number"))
+    }
+
     /// Sets the options for later starts.
     pub fn set_options(&mut self, options: ServerOptions) {
         self.options = options;
@@ -188,7 +205,8 @@ impl TestServer {
     }
 
     fn command_on(&self, at: Addresses) -> Command {
-        let other = std::env::var_os("DURAHUB_TEST_BINARY");
+        let other = self.options.program.clone().map(Into::into);
+        let other = other.or_else(|| std::env::var_os("DURAHUB_TEST_BINARY"));
         let program = other.unwrap_or_else(|| env!("CARGO_BIN_EXE_durahub").into());
         let mut words = self.options.within.iter().map(Into::into).chain([program]);
         let mut command = Command::new(words.next().expect("a program"));
@@ -199,7 +217,7 @@ impl TestServer {
             .arg(self.data_dir())
             .args(["--grpc-addr", &at.grpc.to_string()])
             .args(["--http-addr", &at.http.to_string()])
-            .args(["--peer-addr", &at.peer.to_string()])
+            .args(["--peer-addr", &self.options.peer.unwrap_or(at.peer).to_string()])
             .args(["--log-format", "json"])
             .current_dir(self.folder.path());
         if !self.options.task_hubs.is_empty() {
@@ -250,6 +268,14 @@ impl Drop for TestServer {
             let _ = process.wait();
         }
     }
+}
+
+/// The program of the last release. The script `tests/cluster/build-previous` builds it once per machine.
+pub fn previous_binary() -> PathBuf {
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cluster/build-previous");
+    let output = output_time(BUILD_LIMIT, &mut Command::new(script)).expect("run the script");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8_lossy(&output.stdout).trim().into()
 }
 
 fn show_end(log: &Path) {

@@ -93,8 +93,7 @@ impl<M: StateMachine> MetadataClient<M> {
 
     /// Whether `node` is a member of the cluster other than this node.
     pub(crate) fn is_other_member(&self, node: &NodeRecord) -> bool {
-        let is_member = !matches!(node.state(), MemberState::Removed | MemberState::Expected);
-        is_member && node.node != self.node_id
+        node.is_member() && node.node != self.node_id
     }
 
     /// Sends a call to another node. The address of the node comes from the cluster metadata.

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use prost::Message;
 
 use crate::admission::{AdmissionCheck, AdmissionClass};
+use crate::config::Options;
 use crate::controller::clock_skew::{ClockSkew, clock_lead};
 use crate::controller::command_sets::CommandSets;
 use crate::controller::metadata_client::MetadataClient;
@@ -27,6 +28,15 @@ use crate::peer::{Call, Method, Peer, Transport};
 /// Time limit for the report of another node.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The disk space of this node at the last measurement. The fields are those of [`NodeReport`].
+#[derive(Clone, Default)]
+pub(crate) struct StoreReport {
+    pub(crate) store_bytes: u64,
+    pub(crate) row_bytes: u64,
+    pub(crate) is_compaction_requested: bool,
+    pub(crate) obstacle: String,
+}
+
 /// Creates the report of this node about its replicas, and requests the reports of the other nodes.
 pub(crate) struct ReportCollector<M: StateMachine> {
     /// One handle per Raft group: index 0 is the metadata group, and the other indexes are the partitions.
@@ -34,8 +44,10 @@ pub(crate) struct ReportCollector<M: StateMachine> {
     transport: Arc<dyn Transport>,
     metadata: Arc<MetadataClient<M>>,
     admit: AdmissionCheck,
-    /// Size of the database in bytes at the last measurement.
-    store_bytes: Arc<AtomicU64>,
+    /// Commit of this build, and the newest format of the data folder that it knows.
+    commit: String,
+    data_format: u32,
+    pub(crate) store: Mutex<StoreReport>,
     is_draining: AtomicBool,
     /// Leader and members of each partition, according to the last reports.
     leads: Mutex<Vec<Lead>>,
@@ -46,18 +58,19 @@ pub(crate) struct ReportCollector<M: StateMachine> {
 impl<M: StateMachine> ReportCollector<M> {
     pub(crate) fn new(
         groups: Arc<[Partition<M>]>,
-        transport: Arc<dyn Transport>,
         metadata: Arc<MetadataClient<M>>,
-        admit: AdmissionCheck,
-        store_bytes: Arc<AtomicU64>,
+        options: &Options,
+        data_format: u32,
         command_sets: CommandSets,
     ) -> Self {
         Self {
             groups,
-            transport,
+            transport: Arc::clone(&options.transport),
             metadata,
-            admit,
-            store_bytes,
+            admit: Arc::clone(&options.admit),
+            commit: options.commit.clone(),
+            data_format,
+            store: Mutex::default(),
             is_draining: AtomicBool::new(false),
             leads: Mutex::default(),
             command_sets,
@@ -72,10 +85,16 @@ impl<M: StateMachine> ReportCollector<M> {
 
     /// Creates the report of this node about its replicas.
     pub(crate) fn local(&self) -> NodeReport {
+        let store = self.store.lock().clone();
         NodeReport {
             node: self.metadata.node_id,
             version: env!("CARGO_PKG_VERSION").into(),
-            store_bytes: self.store_bytes.load(Ordering::Relaxed),
+            commit: self.commit.clone(),
+            data_format: self.data_format,
+            store_bytes: store.store_bytes,
+            row_bytes: store.row_bytes,
+            compacting: store.is_compaction_requested,
+            compaction_obstacle: store.obstacle,
             groups: self.groups.iter().filter_map(group_report).collect(),
             draining: self.is_draining.load(Ordering::Acquire),
             short: (self.admit)(AdmissionClass::Growth).is_err(),
@@ -139,6 +158,18 @@ impl<M: StateMachine> ReportCollector<M> {
         self.command_sets.record(reported);
         self.update_common_command_set(metadata);
         answers.into_iter().map(|(node, report, _)| (node, report)).collect()
+    }
+
+    /// Whether all members answer, and know the newest format of the data folder that this node knows.
+    pub(crate) async fn do_all_nodes_know_format(&self) -> bool {
+        let (node, metadata) = (self.metadata.node_id, self.metadata.read_stale_or_initial());
+        if !metadata.nodes.contains_key(&node) {
+            // The local metadata does not list this node yet, so other members may be missing from it too.
+            return self.groups[0].is_only_member();
+        }
+        let reports = self.collect_from_others(&metadata, REPORT_TIMEOUT, |_| Vec::new()).await;
+        let knows = |report: &NodeReport| report.data_format >= self.data_format;
+        metadata.other_members(node).all(|other| reports.get(&other.node).is_some_and(knows))
     }
 
     /// Determines the newest command set that all nodes know.

@@ -71,6 +71,13 @@ pub(crate) struct NodeRecord {
     pub(crate) incarnation: u64,
 }
 
+impl NodeRecord {
+    /// Whether the node has joined the cluster, and is not removed.
+    pub(crate) fn is_member(&self) -> bool {
+        !matches!(self.state(), MemberState::Removed | MemberState::Expected)
+    }
+}
+
 /// State of a node in the cluster. The numbers are the same as in `NodeState` of the peer protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
@@ -101,6 +108,11 @@ pub(crate) struct Metadata {
 }
 
 impl Metadata {
+    /// All members except the node `own`.
+    pub(crate) fn other_members(&self, own: u64) -> impl Iterator<Item = &NodeRecord> {
+        self.nodes.values().filter(move |node| node.is_member() && node.node != own)
+    }
+
     pub(crate) fn read(rows: &dyn Rows) -> Self {
         let settings = rows.get(&settings_key()).and_then(decode);
         let mut nodes = BTreeMap::new();

@@ -54,6 +54,18 @@ impl StartHistory {
         self.runs.last().map(|run| StartRecord { node, number: self.starts, run: *run })
     }
 
+    /// Whether the history contains the recorded start, and the cluster would accept the next start.
+    pub(crate) fn is_complete(&self, recorded: Option<&StartRecord>) -> bool {
+        let mut next = self.clone();
+        next.add(0);
+        next.starts > recorded.map_or(0, |it| it.number) && next.check(recorded).is_ok()
+    }
+
+    /// Replaces a lost history. The log may contain later records than `recorded`, so the new history skips numbers.
+    pub(crate) fn after(recorded: Option<&StartRecord>) -> Self {
+        Self { starts: recorded.map_or(0, |it| it.number) + RUNS_LIMIT as u64, runs: Vec::new() }
+    }
+
     /// Returns an error if the data folder lacks the start that the cluster has recorded for its node.
     ///
     /// Replicas store the error text, so it must never change; see [`command`](super::command).

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use bytes::Bytes;
 use durahub_proto::peer::{
     AddNodeRequest, BackupHeader, GroupStatus, NodeReport, NodeStatus, ReplicaStatus,
     StatusResponse,
@@ -19,6 +20,7 @@ use crate::machine::{GroupId, StateMachine};
 use crate::metadata::command::{MetadataCommand, MetadataReply, SetState};
 use crate::metadata::{MemberState, Metadata, NodeRecord};
 use crate::node::NodeServices;
+use crate::peer::{Call, Method};
 
 /// Time limit for a leader transfer that an operator has requested. It includes repeated attempts.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -88,6 +90,27 @@ impl<M: StateMachine> NodeServices<M> {
         let (cluster, origin) = (self.identity.cluster.clone(), self.origin());
         backup.header = BackupHeader { cluster, origin, silent_nodes, ..backup.header };
         Ok(backup)
+    }
+
+    async fn request_compaction(&self, node: u64) -> Result<(), AdminError> {
+        if node == self.identity.node {
+            self.reports.store.lock().is_compaction_requested = true;
+            return Ok(());
+        }
+        let metadata = self.metadata.read_stale();
+        if !metadata.nodes.get(&node).is_some_and(NodeRecord::is_member) {
+            let text = format!("node {node} is not a member: see `durahub cluster status`");
+            return Err(AdminError::Refused(text));
+        }
+        let reports = self.reports.collect(&metadata).await;
+        if reports.get(&node).is_some_and(|report| report.data_format == 0) {
+            let text = format!("node {node} does not know this request: upgrade the node");
+            return Err(AdminError::Refused(text));
+        }
+        let call =
+            Call { group: GroupId::METADATA, method: Method::Compact, payload: Bytes::new() };
+        let answer = self.metadata.call(node, call, TRANSFER_TIMEOUT).await;
+        answer.map(drop).map_err(|error| AdminError::Unavailable(error.to_string()))
     }
 
     /// Refuses the removal of a node if the cluster would lose data or a quorum.
@@ -167,6 +190,10 @@ impl<M: StateMachine> AdminService for NodeServices<M> {
         Box::pin(self.begin_backup(without_quorum))
     }
 
+    fn compact(&self, node: u64) -> BoxFuture<'_, Result<(), AdminError>> {
+        Box::pin(self.request_compaction(node))
+    }
+
     fn origin(&self) -> u64 {
         // The metadata keeps the records of removed nodes, so the first incarnation does not change.
         let metadata = self.metadata.read_stale();
@@ -205,6 +232,10 @@ fn node_status(
         reachable: report.is_some(),
         version: report.map(|report| report.version.clone()).unwrap_or_default(),
         store_bytes: report.map_or(0, |report| report.store_bytes),
+        commit: report.map(|report| report.commit.clone()).unwrap_or_default(),
+        row_bytes: report.map_or(0, |report| report.row_bytes),
+        compacting: report.is_some_and(|report| report.compacting),
+        compaction_obstacle: report.map(|it| it.compaction_obstacle.clone()).unwrap_or_default(),
         leads: groups.iter().filter(|group| group.leader == Some(node.node)).count() as u32,
         votes_in: groups.iter().filter(votes).count() as u32,
         holds: report.map_or(0, |report| report.groups.len() as u32),

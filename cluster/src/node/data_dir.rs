@@ -1,12 +1,13 @@
-//! The data folder of a node, and the identity of the node in this folder.
+//! The data folder of a node.
 //!
 //! ```text
-//! <data>/node      identity of the node and whether the database was created (JSON, synced to disk)
+//! <data>/node      identity of the node and whether the database was created (JSON); `node.copy` has the same content
 //! <data>/joining   incarnation of a new node that has asked to join a cluster, until the node has a database
 //! <data>/commands  the newest command set that all nodes of the cluster have confirmed; a single node has no such file
 //! <data>/lock      locked exclusively while a process uses the folder
-//! <data>/sled/     the database, in a numbered folder; the file `current` contains its number, `log-ends` how far each
-//!                  Raft log was synced, and `starts` the start history of the node
+//! <data>/reserve   occupies disk space for a start and for a compaction
+//! <data>/sled/     the databases, one folder each; the file `log-ends` says how far each Raft log was synced, and
+//!                  `starts` contains the start history of the node
 //! <data>/log/      the Raft logs and votes of all groups
 //! <data>/snap/     snapshot files, one folder per group
 //! <data>/restore/  exists only while a restore runs, or after an interrupted restore
@@ -22,113 +23,24 @@ use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use durahub_proto::peer::Hello;
 use prost::Message as _;
-use serde::{Deserialize, Serialize};
 
+pub use super::identity::{FORMAT, NodeIdentity, has_node};
+use super::identity::{IDENTITY, LOG_FILES_FORMAT, Record, read_record, write_record};
 use crate::error::StartError;
 use crate::metadata::starts::StartHistory;
 use crate::store::disk::{DATABASE_FOLDER, LOG_FOLDER};
 use crate::store::files::{replace_file, sync_dir};
-use crate::store::segments;
+use crate::store::reserve::Reserve;
 use crate::store::sled::{LOG_ENDS, STARTS, missing_file};
-use crate::transport::PROTOCOL;
+use crate::store::{is_full, segments};
 
-/// Newest format of the data folder that this version can read. New folders get this format. An older folder gets
-/// it at the next start.
-pub const FORMAT: u32 = 3;
-
-/// First format in which the Raft log has its own files.
-const LOG_FILES_FORMAT: u32 = 3;
-
-/// Name of the file that stores the identity of the node.
-const IDENTITY: &str = "node";
 /// Name of the file that stores the incarnation of a node without an identity.
 const JOINING: &str = "joining";
 /// Name of the file that stores the command set that all nodes have confirmed.
 const COMMAND_SET: &str = "commands";
 /// Name of the folder that marks an unfinished restore and contains its temporary files.
 const RESTORE_FOLDER: &str = "restore";
-
-/// Identity of a node. It is fixed at the first start of the node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NodeIdentity {
-    /// Format version of the data folder.
-    pub format: u32,
-    /// Id of the cluster: 32 hexadecimal digits.
-    pub cluster: String,
-    /// Node id, unique in the cluster and never reused.
-    pub node: u64,
-    /// Number of partitions of the cluster, without the metadata group.
-    pub partitions: u32,
-    /// Random number that identifies the data folder. If a node returns under the same id with another number, it has
-    /// lost its data. The number is 0 in folders of old versions, which did not have this field.
-    #[serde(default, with = "hex")]
-    pub incarnation: u64,
-    /// True if the node has joined a running cluster. Such a node never bootstraps a cluster.
-    #[serde(default)]
-    pub joined: bool,
-}
-
-/// Content of the file `node` in the data folder.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-struct Record {
-    #[serde(flatten)]
-    identity: NodeIdentity,
-    /// True if the database was created. A new data folder has no database yet, so the value is false for a short time.
-    ///
-    /// Old versions did not write this field. They always created the database immediately, so a missing field means
-    /// true.
-    #[serde(default = "default_has_database")]
-    has_database: bool,
-}
-
-impl Record {
-    fn has_log_files(&self) -> bool {
-        self.has_database && self.identity.format >= LOG_FILES_FORMAT
-    }
-}
-
-fn default_has_database() -> bool {
-    true
-}
-
-/// Stores a number as 16 hexadecimal digits, because many JSON readers round large numbers.
-mod hex {
-    use serde::{Deserialize, Deserializer, Serializer};
-
-    pub(crate) fn serialize<S: Serializer>(value: &u64, out: S) -> Result<S::Ok, S::Error> {
-        out.serialize_str(&format!("{value:016x}"))
-    }
-
-    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
-        let text = String::deserialize(from)?;
-        u64::from_str_radix(&text, 16).map_err(serde::de::Error::custom)
-    }
-}
-
-impl NodeIdentity {
-    /// Creates the `Hello` message that opens each connection to the node `to`. It contains the identity and the start
-    /// history of this node.
-    pub(crate) fn greeting(&self, to: u64, history: &StartHistory) -> Hello {
-        Hello {
-            version: PROTOCOL,
-            cluster: self.cluster.clone(),
-            node: self.node,
-            to,
-            incarnation: self.incarnation,
-            partitions: self.partitions,
-            starts: history.starts,
-            runs: history.runs.clone(),
-        }
-    }
-
-    /// Returns the cluster id as bytes, or `None` if the id is not valid.
-    pub(crate) fn cluster_bytes(&self) -> Option<[u8; 16]> {
-        Some(u128::from_str_radix(&self.cluster, 16).ok()?.to_be_bytes())
-            .filter(|_| self.cluster.len() == 32)
-    }
-}
 
 /// An open data folder. The folder is locked until this value is dropped.
 #[derive(Debug)]
@@ -153,7 +65,8 @@ impl DataDir {
         let _lock = lock_folder(path)?;
         let stored = fs::read_to_string(path.join(JOINING)).ok().and_then(|text| text.parse().ok());
         let incarnation = stored.unwrap_or(new);
-        store_file(path, JOINING, incarnation.to_string().as_bytes())
+        replace_file(path, JOINING, incarnation.to_string().as_bytes())
+            .and_then(|()| sync_data_dir(path))
             .map_err(folder_error(path))?;
         Ok(incarnation)
     }
@@ -166,14 +79,13 @@ impl DataDir {
             Some(record) => {
                 check_identity(path, &record.identity, &wanted)?;
                 if record.has_database {
-                    check_files(path, missing_file(&path.join(DATABASE_FOLDER)))?;
+                    let groups = record.identity.partitions + 1;
+                    check_files(path, missing_file(&path.join(DATABASE_FOLDER), groups))?;
                 }
                 if record.has_log_files() {
                     check_files(path, segments::missing_file(&path.join(LOG_FOLDER)))?;
                 }
-                // A killed process may have replaced the record without a sync. If a power failure brought back the older
-                // record, the next start would replace the log with an empty one.
-                sync_data_dir(path).map_err(folder_error(path))?;
+                Reserve::new(path).release_for_start().map_err(folder_error(path))?;
                 record
             }
             None if path.join(RESTORE_FOLDER).exists() => {
@@ -184,11 +96,12 @@ impl DataDir {
                     let reason = "the folder has a database but no identity".to_owned();
                     return Err(StartError::Identity { path: path.join(IDENTITY), reason });
                 }
-                let record = Record { identity: wanted, has_database: false };
-                write_record(path, &record).map_err(folder_error(path))?;
-                record
+                Record { identity: wanted, has_database: false }
             }
         };
+        // A killed process may have replaced the record without a sync. If a power failure brought back the older record,
+        // the next start would replace the log with an empty one.
+        store_record(path, &record).map_err(folder_error(path))?;
         Ok(Self { path: path.to_owned(), record, _lock: lock })
     }
 
@@ -198,28 +111,39 @@ impl DataDir {
     }
 
     /// Records that the database and the log files were created and synced. From now on, the node does not start without
-    /// them, and older versions refuse the folder.
-    pub(crate) fn note_database(&mut self) -> io::Result<()> {
-        if !self.has_log_files() {
-            let identity = NodeIdentity { format: FORMAT, ..self.identity().clone() };
-            let record = Record { identity, has_database: true };
-            // A node that loses its data later must not return with the same incarnation.
-            let _ = fs::remove_file(self.path.join(JOINING));
-            write_record(&self.path, &record)?;
-            self.record = record;
+    /// them. `is_shared` is true if the database has the layout of format 3.
+    pub(crate) fn note_database(&mut self, is_shared: bool) -> io::Result<()> {
+        if self.has_log_files() {
+            return Ok(());
         }
+        // A node that loses its data later must not return with the same incarnation.
+        let _ = fs::remove_file(self.path.join(JOINING));
+        self.set_format(if is_shared { LOG_FILES_FORMAT } else { FORMAT })
+    }
+
+    /// From now on, older versions refuse the folder.
+    pub(crate) fn set_newest_format(&mut self) -> io::Result<()> {
+        self.set_format(FORMAT)
+    }
+
+    fn set_format(&mut self, format: u32) -> io::Result<()> {
+        let identity = NodeIdentity { format, ..self.identity().clone() };
+        let record = Record { identity, has_database: true };
+        store_record(&self.path, &record)?;
+        self.record = record;
         Ok(())
     }
 
     /// Reads the start history. It has its own file, so that a damaged database is not mistaken for an outdated copy of
     /// the data folder.
     pub(crate) fn read_starts(&self) -> Result<StartHistory, StartError> {
-        let starts = match fs::read(self.database().join(STARTS)) {
+        let file = self.database().join(STARTS);
+        let starts = match fs::read(&file) {
             Ok(bytes) => StartHistory::decode(&bytes[..]).map_err(io::Error::other),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(StartHistory::default()),
             Err(error) => Err(error),
         };
-        starts.map_err(|cause| StartError::Broken { path: self.path.clone(), cause })
+        starts.map_err(|cause| StartError::Broken { path: file, cause })
     }
 
     /// Writes and syncs the start history.
@@ -273,7 +197,7 @@ impl RestoredDir {
         let lock = lock_folder(path)?;
         let contains = |name| path.join(name).exists();
         let has_data = contains(DATABASE_FOLDER) || contains(LOG_FOLDER);
-        if contains(IDENTITY) || has_data && !contains(RESTORE_FOLDER) {
+        if has_node(path) || has_data && !contains(RESTORE_FOLDER) {
             return Err(StartError::NotEmpty { path: path.to_owned() });
         }
         let folder = Self { path: path.to_owned(), is_finished: false, _lock: lock };
@@ -293,7 +217,7 @@ impl RestoredDir {
 
     /// Stores the identity. The database and the log must be synced.
     pub(crate) fn finish(&mut self, identity: NodeIdentity) -> io::Result<()> {
-        write_record(&self.path, &Record { identity, has_database: true })?;
+        store_record(&self.path, &Record { identity, has_database: true })?;
         self.is_finished = true;
         self.remove(&[RESTORE_FOLDER])
     }
@@ -327,40 +251,10 @@ fn lock_folder(path: &Path) -> Result<File, StartError> {
 }
 
 fn folder_error(path: &Path) -> impl FnOnce(io::Error) -> StartError {
-    move |cause| StartError::Folder { path: path.to_owned(), cause }
-}
-
-/// Whether a data folder belongs to a node already.
-pub fn has_node(path: &Path) -> bool {
-    path.join(IDENTITY).exists()
-}
-
-/// Reads the file `node` in a data folder. Returns `None` if the file does not exist.
-fn read_record(folder: &Path) -> Result<Option<Record>, StartError> {
-    #[derive(Deserialize)]
-    struct FormatOnly {
-        format: u32,
+    move |cause| match is_full(&cause) {
+        true => StartError::Full { path: path.to_owned() },
+        false => StartError::Folder { path: path.to_owned(), cause },
     }
-    let path = folder.join(IDENTITY);
-    let bytes = match fs::read(&path) {
-        Ok(bytes) => bytes,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(cause) => return Err(StartError::Folder { path, cause }),
-    };
-    let broken = |reason: String| StartError::Identity { path: path.clone(), reason };
-    // The format number is read first, because a newer format may have other fields.
-    let FormatOnly { format } =
-        serde_json::from_slice(&bytes).map_err(|error| broken(error.to_string()))?;
-    if format > FORMAT {
-        let path = folder.to_owned();
-        return Err(StartError::NewerFormat { path, found: format, known: FORMAT });
-    }
-    let record: Record =
-        serde_json::from_slice(&bytes).map_err(|error| broken(error.to_string()))?;
-    if record.identity.cluster_bytes().is_none() {
-        return Err(broken(format!("{:?} is not a cluster id", record.identity.cluster)));
-    }
-    Ok(Some(record))
 }
 
 /// Returns an error if the search for a missing file has found one.
@@ -386,7 +280,7 @@ pub fn set_cluster_id(folders: &[PathBuf], cluster: u128) -> Result<Vec<NodeIden
     }
     for DataDir { path, record, .. } in &mut opened {
         record.identity.cluster = format!("{cluster:032x}");
-        write_record(path, record)
+        store_record(path, record)
             .map_err(|cause| StartError::Folder { path: path.clone(), cause })?;
     }
     Ok(opened.iter().map(|folder| folder.identity().clone()).collect())
@@ -412,15 +306,9 @@ fn check_identity(
     Ok(())
 }
 
-fn write_record(folder: &Path, record: &Record) -> io::Result<()> {
-    let mut text = serde_json::to_vec_pretty(record)?;
-    text.push(b'\n');
-    store_file(folder, IDENTITY, &text)
-}
-
-/// Writes and syncs a file in a data folder that may be new.
-fn store_file(folder: &Path, name: &str, content: &[u8]) -> io::Result<()> {
-    replace_file(folder, name, content)?;
+/// Writes and syncs the record in a data folder that may be new.
+fn store_record(folder: &Path, record: &Record) -> io::Result<()> {
+    write_record(folder, record)?;
     sync_data_dir(folder)
 }
 
@@ -474,7 +362,7 @@ mod tests {
         assert_eq!(DataDir::read_identity(&path).unwrap(), Some(wanted()));
         assert_eq!(
             fs::read_to_string(path.join("node")).unwrap(),
-            "{\n  \"format\": 3,\n  \"cluster\": \"00112233445566778899aabbccddeeff\",\n  \"node\": 1,\n  \"partitions\": 8,\n  \"incarnation\": \"00000000000000ab\",\n  \"joined\": false,\n  \"has_database\": false\n}\n"
+            "{\n  \"format\": 4,\n  \"cluster\": \"00112233445566778899aabbccddeeff\",\n  \"node\": 1,\n  \"partitions\": 8,\n  \"incarnation\": \"00000000000000ab\",\n  \"joined\": false,\n  \"has_database\": false,\n  \"checksum\": 4120405373\n}\n"
         );
     }
 
@@ -491,7 +379,7 @@ mod tests {
         fs::create_dir_all(folder.database().join("1")).unwrap();
         fs::write(folder.database().join("1/db"), "rows").unwrap();
         fs::write(folder.database().join("current"), "1").unwrap();
-        folder.note_database().unwrap();
+        folder.note_database(true).unwrap();
         drop(folder);
         assert_eq!(missing_file_of(dir.path()), dir.path().join("log/manifest"));
         segments::SegmentLog::create(&dir.path().join("log"), 100).unwrap();
@@ -499,15 +387,14 @@ mod tests {
         fs::remove_file(dir.path().join("sled/1/db")).unwrap();
         assert_eq!(missing_file_of(dir.path()), dir.path().join("sled/1/db"));
         fs::remove_dir_all(dir.path().join("sled")).unwrap();
-        assert_eq!(missing_file_of(dir.path()), dir.path().join("sled/current"));
+        assert_eq!(missing_file_of(dir.path()), dir.path().join("sled"));
 
         // Old versions did not write the field `has_database`. They always created the database immediately, so the
         // database must exist.
         let text = fs::read_to_string(dir.path().join("node")).unwrap();
-        let older = text.replace(",\n  \"has_database\": true", "");
-        assert_ne!(older, text);
+        let older = text.split_once(",\n  \"has_database\": true").unwrap().0.to_owned() + "}";
         fs::write(dir.path().join("node"), older).unwrap();
-        assert_eq!(missing_file_of(dir.path()), dir.path().join("sled/current"));
+        assert_eq!(missing_file_of(dir.path()), dir.path().join("sled"));
     }
 
     #[test]
@@ -585,7 +472,23 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("node"), r#"{"format": 7, "name": "x"}"#).unwrap();
         let error = open(dir.path()).unwrap_err();
-        assert!(matches!(error, StartError::NewerFormat { found: 7, known: 3, .. }), "{error}");
+        assert!(matches!(error, StartError::NewerFormat { found: 7, known: 4, .. }), "{error}");
+    }
+
+    #[test]
+    fn no_flipped_bit_changes_the_identity() {
+        let dir = tempfile::tempdir().unwrap();
+        drop(open(dir.path()).unwrap());
+        let (file, intact) = (dir.path().join("node"), contents(dir.path()));
+        let text = fs::read(&file).unwrap();
+        for bit in 0..text.len() * 8 {
+            let mut damaged = text.clone();
+            damaged[bit / 8] ^= 1 << (bit % 8);
+            fs::write(&file, damaged).unwrap();
+            assert_eq!(DataDir::read_identity(dir.path()).unwrap(), Some(wanted()), "bit {bit}");
+        }
+        drop(open(dir.path()).unwrap());
+        assert_eq!(contents(dir.path()), intact);
     }
 
     #[test]

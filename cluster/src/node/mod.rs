@@ -8,7 +8,7 @@
 //! data folder.
 //!
 //! - [`startup`]: opens the data folder, the database and the groups;
-//! - [`data_dir`]: the data folder and the identity of the node;
+//! - [`data_dir`], [`identity`]: the data folder, and the identity of the node in it;
 //! - [`join`]: determines the node id and the cluster id;
 //! - [`registration`]: registers the node in the cluster metadata;
 //! - [`removal`]: notices that the cluster has removed the node;
@@ -19,6 +19,7 @@
 
 pub(crate) mod admin_requests;
 pub mod data_dir;
+mod identity;
 pub mod join;
 pub(crate) mod peer_requests;
 pub(crate) mod reachability;
@@ -28,7 +29,7 @@ pub(crate) mod startup;
 pub(crate) mod store_tasks;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use durahub_proto::peer::Hello;
@@ -61,12 +62,12 @@ use crate::raft::leadership::Leadership;
 use crate::store::KeyValueEngine;
 use crate::store::log::flusher::Flusher;
 use admin_requests::TRANSFER_RETRY_PAUSE;
-use data_dir::{DataDir, NodeIdentity};
+use data_dir::{DataDir, FORMAT, NodeIdentity};
 use join::check_addresses;
 use reachability::Reachability;
 use registration::Registration;
 use removal::{Removal, refusal_hook};
-use store_tasks::{measure_store, run_compaction, store_command_set};
+use store_tasks::{StoreTasks, store_command_set};
 
 /// Time limit for the start of a single node. If the node does not lead all Raft groups within this time, the start
 /// fails.
@@ -121,7 +122,7 @@ impl<M: StateMachine> Node<M> {
         let session = mix((config.stamp)().1 ^ identity.node.rotate_left(48)) | 1;
         let mut history = StartHistory::default();
         if let Some(data_dir) = &data_dir {
-            history = data_dir.read_starts()?;
+            history = startup::read_starts(data_dir, &stored_metadata)?;
             history.add(session);
         }
 
@@ -162,15 +163,6 @@ impl<M: StateMachine> Node<M> {
         let groups = startup::open_groups(context, partitions, data_dir.as_ref()).await?;
 
         let (node_id, options) = (identity.node, config.options);
-        let store_bytes = Arc::<AtomicU64>::default();
-        let tasks = vec![
-            tokio::spawn(measure_store(Arc::clone(&engine), Arc::clone(&store_bytes))),
-            tokio::spawn(run_compaction(
-                Arc::clone(&engine),
-                Arc::clone(&options.disk_is_short),
-                options.fault.clone(),
-            )),
-        ];
         let transport = Arc::clone(&options.transport);
         let metadata = Arc::new(MetadataClient::new(
             node_id,
@@ -183,12 +175,24 @@ impl<M: StateMachine> Node<M> {
         let confirmed_command_set = command_sets.watch_confirmed();
         let reports = Arc::new(ReportCollector::new(
             Arc::clone(&groups),
-            Arc::clone(&transport),
             Arc::clone(&metadata),
-            Arc::clone(&options.admit),
-            store_bytes,
+            &options,
+            FORMAT,
             command_sets,
         ));
+        let data_dir = Arc::new(Mutex::new(data_dir));
+        let store = StoreTasks::new(
+            Arc::clone(&engine),
+            Arc::clone(&groups),
+            Arc::clone(&reports),
+            &options,
+        )
+        .await;
+        let tasks = vec![
+            tokio::spawn(Arc::clone(&store).store_rows_regularly()),
+            tokio::spawn(Arc::clone(&store).compact_regularly()),
+            tokio::spawn(store.allow_split(Arc::clone(&data_dir))),
+        ];
         let replica_changes =
             Arc::new(ReplicaChanges::new(Arc::clone(&groups), Arc::clone(&metadata)));
         let incarnation = identity.incarnation;
@@ -208,7 +212,7 @@ impl<M: StateMachine> Node<M> {
             services: Arc::new(services),
             engine,
             flusher,
-            data_dir: Arc::new(Mutex::new(data_dir)),
+            data_dir,
             tasks: Mutex::new(tasks),
             is_stopped: AtomicBool::new(false),
         };
@@ -396,6 +400,7 @@ impl<M: StateMachine> Node<M> {
             task.abort();
         }
         self.services.replica_changes.set_application(None);
+        self.engine.disk_space().inspect(|space| space.stop());
         // The metadata rows must be on disk, because the next start reads them before it replays the log.
         if let Err(error) = self.group(GroupId::METADATA).store_rows().await {
             tracing::warn!(%error, "could not write the cluster metadata to disk");

@@ -124,6 +124,10 @@ impl<M: StateMachine> PeerService for NodeServices<M> {
             .map_err(failed)
             .boxed(),
             Method::Ask => self.call_application(call.payload).boxed(),
+            Method::Compact => {
+                self.reports.store.lock().is_compaction_requested = true;
+                future::ready(Ok(Bytes::new())).boxed()
+            }
             Method::Report => {
                 self.reports.observe_leaders(call.payload);
                 future::ready(Ok(Bytes::from(self.reports.local().encode_to_vec()))).boxed()

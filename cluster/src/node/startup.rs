@@ -10,6 +10,7 @@ use crate::error::StartError;
 use crate::host::spawn_blocking;
 use crate::machine::{GroupId, StateMachine};
 use crate::metadata::Metadata;
+use crate::metadata::starts::StartHistory;
 use crate::node::data_dir::{DataDir, NodeIdentity};
 use crate::node::join::determine_identity;
 use crate::partition::Partition;
@@ -17,6 +18,7 @@ use crate::raft::group::ReplicaContext;
 use crate::store::disk::DiskEngine;
 use crate::store::log::flusher::Flusher;
 use crate::store::memory::MemoryEngine;
+use crate::store::sled::STARTS;
 use crate::store::state::rows::StateRows;
 use crate::store::{FaultHook, KeySpace, KeyValueEngine, is_damaged, is_full, keys};
 
@@ -48,7 +50,7 @@ pub(crate) async fn open_store(
             let (path, cache_bytes) = (path.clone(), config.cache_bytes);
             let open = if data_dir.has_log_files() { DiskEngine::open } else { DiskEngine::create };
             let disk = spawn_blocking(move || open(&path, partitions + 1, cache_bytes)).await??;
-            data_dir.note_database()?;
+            data_dir.note_database(disk.disk_space().is_some_and(|it| it.has_shared_database()))?;
             engine = Arc::new(spawn_blocking(move || disk.delete_old_log().map(|()| disk)).await??);
         }
         let flusher = Flusher::start(Arc::clone(&engine), config.options.fault.clone())?;
@@ -71,6 +73,26 @@ pub(crate) fn read_stored_metadata(engine: &Arc<dyn KeyValueEngine>) -> Metadata
     }
     // Read errors are ignored here. The metadata replica detects damaged data when it starts.
     StateRows::new(Arc::clone(engine), group, FaultHook::new(|_| ())).read(Metadata::read)
+}
+
+/// Reads the start history of the node, without the current start. `stored` is the metadata in the same folder.
+pub(crate) fn read_starts(
+    data_dir: &DataDir,
+    stored: &Metadata,
+) -> Result<StartHistory, StartError> {
+    let (node, history) = (data_dir.identity().node, data_dir.read_starts());
+    let recorded = stored.starts.get(&node);
+    let is_intact = history.as_ref().is_ok_and(|history| history.is_complete(recorded));
+    let is_alone = stored.nodes.contains_key(&node) && stored.other_members(node).next().is_none();
+    if is_intact || !is_alone {
+        return history;
+    }
+    // No other node can have run the metadata group. So the file is damaged, and the folder is no outdated copy.
+    tracing::warn!(
+        path = %data_dir.database().join(STARTS).display(),
+        "the file with the starts of this node is missing or damaged, so the node writes it again"
+    );
+    Ok(StartHistory::after(recorded))
 }
 
 /// Opens the handles of the metadata group and of all partitions, and starts the replicas of this node. Each replica
@@ -126,14 +148,18 @@ pub(crate) async fn open_groups<M: StateMachine>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::data_dir::FORMAT;
     use crate::store::WriteBatch;
+    use crate::store::reserve::Reserve;
     use crate::store::sled::SledEngine;
 
     #[tokio::test]
     async fn log_of_an_older_version_moves_out_of_the_database() {
         let dir = tempfile::tempdir().unwrap();
-        let open_database = || SledEngine::open(&dir.path().join("sled"), 2, 8 << 20).unwrap();
+        std::fs::create_dir_all(dir.path().join("sled/1")).unwrap();
+        let open_database = || {
+            SledEngine::open(&dir.path().join("sled"), 2, 8 << 20, Reserve::new(dir.path()))
+                .unwrap()
+        };
         let record = |index: u64| (keys::record(1, index), Some(vec![index as u8; 4000]));
         let mut log: WriteBatch = (0..2500).map(record).collect();
         log.push((keys::pointer(keys::VOTE, 1), Some(b"vote".to_vec())));
@@ -165,7 +191,7 @@ mod tests {
             }
             flusher.close();
             engine.close();
-            assert_eq!(DataDir::read_identity(dir.path()).unwrap().unwrap().format, FORMAT);
+            assert_eq!(DataDir::read_identity(dir.path()).unwrap().unwrap().format, 3);
         }
         assert!(open_database().keys(KeySpace::Log, &(vec![]..vec![0xff]), 1).unwrap().is_empty());
     }

@@ -1,51 +1,214 @@
 //! Background tasks for the database and the data folder of a node.
 
+use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
 
+use crate::config::Options;
+use crate::controller::reports::{ReportCollector, StoreReport};
 use crate::host::spawn_blocking;
+use crate::machine::StateMachine;
 use crate::metrics;
-use crate::node::data_dir::DataDir;
-use crate::store::{FaultHook, KeyValueEngine};
+use crate::node::data_dir::{DataDir, FORMAT};
+use crate::partition::Partition;
+use crate::store::space::{DiskSpace, Urgency};
+use crate::store::{FaultHook, KeyValueEngine, WriteBatch};
 
-/// Time between two checks whether the database should be compacted.
-const COMPACTION_CHECK_INTERVAL: Duration = Duration::from_secs(60);
-/// Time between two measurements of the database size.
-const SIZE_INTERVAL: Duration = Duration::from_secs(10);
+/// Time between two checks of the disk space.
+const CHECK_PAUSE: Duration = Duration::from_secs(1);
+/// Changed rows go to the database after at most this time. A node without changes for this time counts as idle.
+const IDLE_TIME: Duration = Duration::from_secs(10);
+/// A node that is short of disk space keeps the log entries of about this time.
+const SHORT_LOG_TIME: Duration = Duration::from_secs(3);
 
-/// Compacts the database when a large part of its file is unused. While `disk_is_short` returns true, the size of the
-/// unused part is measured more often.
-pub(crate) async fn run_compaction(
+/// Returns the space of deleted rows and of old log entries to the disk.
+pub(crate) struct StoreTasks<M: StateMachine> {
     engine: Arc<dyn KeyValueEngine>,
+    groups: Arc<[Partition<M>]>,
+    reports: Arc<ReportCollector<M>>,
     disk_is_short: Arc<dyn Fn() -> bool + Send + Sync>,
+    kept_free: Arc<dyn Fn(u64) -> u64 + Send + Sync>,
     fault: FaultHook,
-) {
-    loop {
-        tokio::time::sleep(COMPACTION_CHECK_INTERVAL).await;
-        let engine = Arc::clone(&engine);
-        let disk_is_short = disk_is_short();
-        match spawn_blocking(move || engine.compact(disk_is_short)).await {
-            Ok(Ok(())) => {}
-            Ok(Err(error)) => fault.report(&format!("compacting the database: {error}")),
-            Err(error) => fault.report(&format!("compacting the database: {error}")),
-        }
-    }
+    /// Only the first of several failures in a row is logged.
+    has_reserve_failed: AtomicBool,
 }
 
-/// Measures the size of the database at regular intervals and stores the result. A measurement reads the file system,
-/// so it would be too slow for each request.
-pub(crate) async fn measure_store(engine: Arc<dyn KeyValueEngine>, store_bytes: Arc<AtomicU64>) {
-    loop {
-        let engine = Arc::clone(&engine);
-        if let Ok(bytes) = spawn_blocking(move || engine.size_on_disk()).await {
-            metrics::SIZE_ON_DISK.set(bytes as f64);
-            store_bytes.store(bytes, Ordering::Relaxed);
+impl<M: StateMachine> StoreTasks<M> {
+    /// Creates the reserve, and measures the store once.
+    pub(crate) async fn new(
+        engine: Arc<dyn KeyValueEngine>,
+        groups: Arc<[Partition<M>]>,
+        reports: Arc<ReportCollector<M>>,
+        options: &Options,
+    ) -> Arc<Self> {
+        let tasks = Arc::new(Self {
+            engine,
+            groups,
+            reports,
+            disk_is_short: Arc::clone(&options.disk_is_short),
+            kept_free: Arc::clone(&options.kept_free),
+            fault: options.fault.clone(),
+            has_reserve_failed: AtomicBool::new(false),
+        });
+        tasks.with_space(|_| Ok(())).await;
+        tasks
+    }
+
+    /// Writes the changes that wait in memory. Without this task, the last deletions of a purge would free no space.
+    pub(crate) async fn store_rows_regularly(self: Arc<Self>) {
+        let (mut stored, mut shortened) = (Instant::now(), Instant::now());
+        loop {
+            sleep(CHECK_PAUSE).await;
+            let is_short = (self.disk_is_short)();
+            let is_due = is_short || stored.elapsed() >= IDLE_TIME;
+            if is_due {
+                stored = Instant::now();
+            }
+            self.store_rows(is_due).await;
+            if is_short && shortened.elapsed() >= SHORT_LOG_TIME {
+                self.shorten_logs().await;
+                shortened = Instant::now();
+            }
         }
-        tokio::time::sleep(SIZE_INTERVAL).await;
+    }
+
+    /// Compacts the database when that is worthwhile, or when an operator requests it.
+    pub(crate) async fn compact_regularly(self: Arc<Self>) {
+        let (mut row_bytes, mut changed) = (0, Instant::now());
+        loop {
+            let report = self.reports.store.lock().clone();
+            if report.row_bytes != row_bytes {
+                (row_bytes, changed) = (report.row_bytes, Instant::now());
+            }
+            if report.is_compaction_requested {
+                self.compact_all().await;
+            }
+            let urgency = match ((self.disk_is_short)(), changed.elapsed() >= IDLE_TIME) {
+                (true, _) => Urgency::Short,
+                (false, true) => Urgency::Idle,
+                (false, false) => Urgency::Busy,
+            };
+            if self.with_space(move |space| space.compact(urgency)).await != Some(true) {
+                sleep(CHECK_PAUSE).await;
+            }
+        }
+    }
+
+    /// Allows the split of a shared database when no node can return to an older version.
+    pub(crate) async fn allow_split(self: Arc<Self>, data_dir: Arc<Mutex<Option<DataDir>>>) {
+        let Some(space) = self.engine.disk_space().filter(|it| it.has_shared_database()) else {
+            return;
+        };
+        loop {
+            let format = data_dir.lock().as_ref().map(|folder| folder.identity().format);
+            if format == Some(FORMAT) {
+                break;
+            }
+            if self.reports.do_all_nodes_know_format().await {
+                let data_dir = Arc::clone(&data_dir);
+                let write = move || data_dir.lock().as_mut().map(DataDir::set_newest_format);
+                match spawn_blocking(write).await {
+                    Ok(Some(Ok(()))) => break,
+                    Ok(Some(Err(error))) => {
+                        tracing::warn!(%error, "could not store the format of the data folder");
+                        sleep(IDLE_TIME).await;
+                    }
+                    _ => return,
+                }
+            }
+            sleep(CHECK_PAUSE).await;
+        }
+        space.allow_split();
+        if let Some(reason) = space.obstacle() {
+            tracing::warn!(
+                reason,
+                "the node cannot split its database into shards yet, so a purge frees little disk space"
+            );
+        }
+    }
+
+    async fn compact_all(self: &Arc<Self>) {
+        // The second call purges the log up to the position of the first one.
+        self.shorten_logs().await;
+        self.store_rows(true).await;
+        self.with_space(|space| space.compact_all()).await;
+        self.shorten_logs().await;
+        self.with_space(|_| Ok(())).await;
+        self.reports.store.lock().is_compaction_requested = false;
+    }
+
+    /// Deletes the surplus chunks of all replicas. If `with_buffers` is true, also writes their buffered changes.
+    async fn store_rows(&self, with_buffers: bool) {
+        for partition in self.groups.iter() {
+            let Ok(replica) = partition.local_replica() else { continue };
+            let mut is_due = with_buffers && replica.rows.has_buffered_changes();
+            // A failed write has been reported as a fault.
+            while std::mem::take(&mut is_due) || replica.rows.has_surplus_chunks() {
+                if partition.store_rows().await.is_err() || !partition.has_replica() {
+                    break;
+                }
+            }
+        }
+    }
+
+    /// Purges the log entries that were applied before the previous call, and deletes their files.
+    async fn shorten_logs(&self) {
+        let replicas = self.groups.iter().filter_map(|partition| partition.group().ok());
+        replicas.for_each(|group| group.shared_state().needs_shorter_log.notify_one());
+        sleep(CHECK_PAUSE).await;
+        // Each sync deletes at most one file.
+        let (flusher, mut before) = (&self.groups[0].inner.context.flusher, u64::MAX);
+        while flusher.write(WriteBatch::new()).await.is_ok() {
+            let bytes = self.engine.log_bytes();
+            if bytes >= std::mem::replace(&mut before, bytes) {
+                break;
+            }
+        }
+    }
+
+    /// Runs `work` on a thread that may block. Then adapts the reserve, and publishes the sizes.
+    async fn with_space<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&dyn DiskSpace) -> io::Result<T> + Send + 'static,
+    ) -> Option<T> {
+        self.engine.disk_space()?;
+        let tasks = Arc::clone(self);
+        let run = move || {
+            let space = tasks.engine.disk_space()?;
+            let result = work(space);
+            tasks.resize_reserve(space);
+            tasks.publish(space);
+            Some(result)
+        };
+        let result = match spawn_blocking(run).await {
+            Err(error) if error.is_panic() => Err(io::Error::other(error)),
+            joined => joined.ok()??,
+        };
+        result.map_err(|error| self.fault.report(&format!("compacting the database: {error}"))).ok()
+    }
+
+    fn resize_reserve(&self, space: &dyn DiskSpace) {
+        let resized = space.resize_reserve(&*self.kept_free, (self.disk_is_short)());
+        if !self.has_reserve_failed.swap(resized.is_err(), Ordering::Relaxed)
+            && let Err(error) = resized
+        {
+            tracing::warn!(%error, "could not reserve disk space for a compaction");
+        }
+    }
+
+    fn publish(&self, space: &dyn DiskSpace) {
+        let (sizes, obstacle) = (space.sizes(), space.obstacle().unwrap_or_default());
+        let store_bytes = sizes.database_bytes + self.engine.log_bytes();
+        metrics::SIZE_ON_DISK.set(store_bytes as f64);
+        metrics::ROW_BYTES.set(sizes.row_bytes as f64);
+        metrics::RESERVE_BYTES.set(sizes.reserve_bytes as f64);
+        let mut report = self.reports.store.lock();
+        *report = StoreReport { store_bytes, row_bytes: sizes.row_bytes, obstacle, ..*report };
     }
 }
 

@@ -35,18 +35,21 @@ pub(super) async fn purge_by_size<M: StateMachine>(
     let (mut obsolete, mut requested) = (None, None);
     loop {
         // A node that is short of disk space refuses new work. So a postponed purge must not wait for more entries.
-        let has_grown = tokio::select! {
-            () = shared.log_has_grown.notified() => true,
-            () = tokio::time::sleep(RETRY_PAUSE), if requested < obsolete => false,
+        let is_only_member = || shared.is_only_member.load(Ordering::Acquire);
+        let (is_new_step, kept) = tokio::select! {
+            () = shared.log_has_grown.notified() => (true, KEPT_STEPS),
+            () = shared.needs_shorter_log.notified() => (true, 1),
+            () = tokio::time::sleep(RETRY_PAUSE), if requested < obsolete => (false, KEPT_STEPS),
         };
         let metrics = raft.metrics().borrow_watched().clone();
-        steps.extend(metrics.last_applied.filter(|_| has_grown));
-        let kept = if shared.is_only_member.load(Ordering::Acquire) { 0 } else { KEPT_STEPS };
+        steps.extend(metrics.last_applied.filter(|_| is_new_step));
+        let kept = if is_only_member() { 0 } else { kept };
         obsolete = obsolete.max(steps.drain(..steps.len().saturating_sub(kept)).next_back());
 
         // A leader postpones a purge while it sends the entries, and must not get another request in that time.
         let is_purging = metrics.replication.is_some() && metrics.purged < requested;
-        if is_purging || is_follower_catching_up(&metrics) {
+        let is_done = metrics.snapshot >= metrics.last_applied && requested >= obsolete;
+        if is_done || is_purging || is_follower_catching_up(&metrics) {
             continue;
         }
         if raft.trigger().snapshot().await.is_err() {

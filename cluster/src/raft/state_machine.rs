@@ -62,6 +62,8 @@ pub(crate) struct SharedGroupState {
     pub(crate) is_only_member: AtomicBool,
     /// Notified whenever the replica has applied another [`PURGE_STEP_BYTES`] of log entries.
     pub(crate) log_has_grown: Notify,
+    /// Notified if the log should keep only the entries since the previous notification.
+    pub(crate) needs_shorter_log: Notify,
     /// Notified after a command of the cluster itself was applied, and after a snapshot was installed.
     pub(crate) cluster_command_applied: Notify,
     /// Hashes of the replica's state at several log indexes, for the comparison with other replicas. Each pair is a log

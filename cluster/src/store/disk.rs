@@ -6,8 +6,10 @@ use std::path::Path;
 
 use bytes::Bytes;
 
+use super::reserve::Reserve;
 use super::segments::{SEGMENT_BYTES, SegmentLog};
 use super::sled::SledEngine;
+use super::space::DiskSpace;
 use super::state::erase::erase_range;
 use super::{KeySpace, KeyValueEngine, RowVisitor, WriteBatch, keys, with_remedy};
 
@@ -80,7 +82,7 @@ fn open_database(
     if crate::testing::simulated_host().is_some() {
         return Ok(Box::new(super::journal::JournalEngine::open(&path)?));
     }
-    Ok(Box::new(SledEngine::open(&path, groups, cache_bytes)?))
+    Ok(Box::new(SledEngine::open(&path, groups, cache_bytes, Reserve::new(folder))?))
 }
 
 fn segment_bytes() -> usize {
@@ -140,12 +142,12 @@ impl KeyValueEngine for DiskEngine {
         self.database.sync()
     }
 
-    fn size_on_disk(&self) -> u64 {
-        self.database.size_on_disk() + self.log.size_on_disk().unwrap_or(0)
+    fn log_bytes(&self) -> u64 {
+        self.log.size_on_disk().unwrap_or(0)
     }
 
-    fn compact(&self, disk_is_short: bool) -> io::Result<()> {
-        self.database.compact(disk_is_short)
+    fn disk_space(&self) -> Option<&dyn DiskSpace> {
+        self.database.disk_space()
     }
 
     fn is_volatile(&self) -> bool {

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 
 use super::files::sync_dir;
 use super::memory::MemoryEngine;
-use super::sled::databases::{DatabaseFolders, ROWS};
+use super::sled::folders::ROWS;
 use super::{KeySpace, KeyValueEngine, RowVisitor, WriteBatch};
 use crate::host;
 
@@ -45,7 +45,8 @@ pub(crate) struct JournalEngine {
 
 impl JournalEngine {
     pub(crate) fn open(path: &Path) -> io::Result<Self> {
-        let folder = DatabaseFolders::open(path)?.current();
+        // One file has the rows of all groups, like a shared database.
+        let folder = path.join("1");
         fs::create_dir_all(&folder)?;
         let file = File::options().create(true).append(true).open(folder.join(ROWS))?;
         let journal = Self { rows: MemoryEngine::default(), file, buffer: Mutex::default() };

@@ -101,6 +101,12 @@ pub(crate) fn row_chunk(key: &[u8], n: u32) -> Vec<u8> {
     [&[ROW_CHUNK][..], key, &n.to_be_bytes()].concat()
 }
 
+/// Returns the key of the row and the number of the chunk. `None` if `key` is not the key of a row's chunk.
+pub(crate) fn split_row_chunk(key: &[u8]) -> Option<(&[u8], u32)> {
+    let (key, n) = key.strip_prefix(&[ROW_CHUNK])?.split_last_chunk()?;
+    Some((key, u32::from_be_bytes(*n)))
+}
+
 /// The lowest key above `key`.
 pub(crate) fn next(key: &[u8]) -> Vec<u8> {
     [key, &[0]].concat()

@@ -7,7 +7,8 @@
 //! - [`log`]: the Raft log of one group, and the flusher that syncs the logs of all groups together (group commit);
 //! - [`state`]: the state rows of one group, their snapshots and their deletion;
 //! - [`replica_record`]: whether a node has a replica of a group, and the state of this replica;
-//! - [`keys`]: all stored keys.
+//! - [`keys`]: all stored keys;
+//! - [`space`] and [`reserve`]: keep the disk from filling up.
 //!
 //! The engine has no flush timer, no asynchronous flush and no transactions. Values are limited to [`VALUE_LIMIT`]
 //! bytes, because sled 0.34 writes larger leaves into separate files that it never syncs.
@@ -22,8 +23,10 @@ pub(crate) mod keys;
 pub(crate) mod log;
 pub(crate) mod memory;
 pub(crate) mod replica_record;
+pub(crate) mod reserve;
 pub(crate) mod segments;
 pub(crate) mod sled;
+pub(crate) mod space;
 pub(crate) mod state;
 
 use std::io;
@@ -100,20 +103,14 @@ pub(crate) trait KeyValueEngine: Send + Sync + 'static {
         self.sync()
     }
 
-    /// Size of the engine's files on disk, in bytes.
-    fn size_on_disk(&self) -> u64 {
+    /// Size of the files of the Raft logs, in bytes.
+    fn log_bytes(&self) -> u64 {
         0
     }
 
-    /// Frees disk space if the database is much larger than its rows.
-    ///
-    /// A compaction can take long, and other threads can read and write during this time. `disk_is_short` means that
-    /// the disk is almost full. The engine then checks more often whether a compaction is worthwhile.
-    ///
-    /// # Errors
-    /// After an error, the engine must not be used any more.
-    fn compact(&self, _disk_is_short: bool) -> io::Result<()> {
-        Ok(())
+    /// The disk space of the rows. `None` if the engine does not manage any.
+    fn disk_space(&self) -> Option<&dyn space::DiskSpace> {
+        None
     }
 
     /// True if the engine loses its data when the process ends. Such an engine needs no disk syncs.

@@ -35,14 +35,14 @@ fn copy(from: &Path, to: &Path) {
         let (path, to) = (entry.as_ref().unwrap().path(), to.join(entry.unwrap().file_name()));
         if path.is_dir() {
             copy(&path, &to);
-        } else {
+        } else if !path.ends_with("reserve") {
             fs::copy(path, to).unwrap();
         }
     }
 }
 
 fn database(folder: &Path) -> PathBuf {
-    folder.join("sled/1/db")
+    folder.join("sled/shard-1.1/db")
 }
 
 /// Creates, changes and deletes small and large rows.
@@ -74,7 +74,7 @@ async fn flipped_bit_is_found_or_does_no_harm() {
     let is_copied = async || {
         copy(&folder("data"), &folder("killed"));
         let content = |name: &str| {
-            ["sled/1/db", "log/0000000001.segment"]
+            ["sled/shard-1.1/db", "log/0000000001.segment"]
                 .map(|file| fs::read(folder(name).join(file)).unwrap())
         };
         content("data") == content("killed")

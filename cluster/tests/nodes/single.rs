@@ -114,11 +114,9 @@ async fn large_rows_and_commands_survive() {
         matches!(error, Error::TooLarge { bytes, limit } if bytes == 9 << 20 && limit == 8 << 20)
     );
     node.stop().await;
-    assert_eq!(
-        std::fs::read_dir(dir.path().join("data/sled/1/blobs")).unwrap().count(),
-        0,
-        "sled wrote blob files"
-    );
+    let shards = std::fs::read_dir(dir.path().join("data/sled")).unwrap();
+    let blobs = shards.filter_map(|shard| shard.unwrap().path().join("blobs").read_dir().ok());
+    assert_eq!(blobs.map(Iterator::count).collect::<Vec<_>>(), [0, 0], "sled wrote blob files");
 
     let (node, _) = start(folder(dir.path()), 1).await;
     let found = rows(node.group(P1));

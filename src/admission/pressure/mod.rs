@@ -135,6 +135,15 @@ impl Pressure {
         self.0.resources.lock()[ResourceKind::Disk as usize].level > Level::Normal
     }
 
+    /// Returns the free bytes that the reserve file must leave on a disk of this size. With them, the level is `Low`. So
+    /// the node refuses new work until its reserve is complete, and existing work continues.
+    #[must_use]
+    pub fn kept_free(&self, disk_bytes: u64) -> u64 {
+        let (watermarks, disk) =
+            (self.watermarks(ResourceKind::Disk), Capacity { free: 0, total: disk_bytes });
+        watermarks.low_bytes(disk).midpoint(watermarks.critical_bytes(disk))
+    }
+
     /// Returns the last measurement of a resource, and its level. `None` if the node does not measure the resource.
     #[must_use]
     pub fn measurement(&self, resource: ResourceKind) -> Option<(Capacity, Level)> {

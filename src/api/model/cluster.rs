@@ -41,9 +41,16 @@ pub(crate) struct Node {
     /// The following fields are empty if the node has not answered.
     pub(crate) is_reachable: bool,
     pub(crate) version: String,
+    /// The commit from which the program was built. Empty if it is unknown.
+    pub(crate) commit: String,
     /// Number of partitions that the node leads.
     pub(crate) leaders: u32,
+    /// Size of the files of the database and of the log.
     pub(crate) data_bytes: u64,
+    /// Size of the live rows. After a compaction, their files are about twice as large.
+    pub(crate) row_bytes: u64,
+    /// Why the node cannot compact its database now, and the remedy. Empty if it can.
+    pub(crate) compaction_obstacle: String,
     pub(crate) disk: Option<Resource>,
     pub(crate) memory: Option<Resource>,
 }
@@ -128,8 +135,11 @@ impl ClusterView {
             zone: node.zone,
             is_reachable: node.reachable,
             version: node.version,
+            commit: node.commit,
             leaders: node.leads,
             data_bytes: node.store_bytes,
+            row_bytes: node.row_bytes,
+            compaction_obstacle: node.compaction_obstacle,
             disk: condition(node.node).and_then(|it| it.disk).map(resource),
             memory: condition(node.node).and_then(|it| it.memory).map(resource),
         });

@@ -92,6 +92,7 @@ on_both_engines! {
     write_buffer_is_bounded
     random_reads_and_writes_match_a_map
     shrunken_row_leaves_no_chunks
+    chunks_of_many_large_rows_are_deleted_in_several_batches
     damaged_rows_are_found
     rows_of_older_versions_get_a_checksum
     dump_shows_one_moment

@@ -145,6 +145,35 @@ pub(crate) fn shrunken_row_leaves_no_chunks(fixture: TestEngine) {
     fixture.rows(1).verify(true).unwrap();
 }
 
+pub(crate) fn chunks_of_many_large_rows_are_deleted_in_several_batches(fixture: TestEngine) {
+    let (rows, chunks) = (fixture.rows(1), |count: usize| Some(count * VALUE_LIMIT));
+    let stored_chunks =
+        || fixture.stored_keys(KeySpace::State(1)) - 2 - sizes(&fixture.rows(1)).len();
+    rows.write(
+        changes(&[(b"a", chunks(2000)), (b"b", chunks(2000)), (b"c", chunks(9))]),
+        b"1".to_vec(),
+    );
+    rows.flush_buffer().unwrap();
+    rows.write(changes(&[(b"a", None), (b"b", None), (b"c", chunks(2))]), b"2".to_vec());
+    rows.flush_buffer().unwrap();
+    assert_eq!(stored_chunks(), 4009 - 1024);
+    // A new row reuses some of the surplus chunks.
+    rows.write(changes(&[(b"b", chunks(5))]), b"3".to_vec());
+    rows.flush_buffer().unwrap();
+
+    // The next process finds the other surplus chunks.
+    let rows = fixture.rows(1);
+    rows.verify(true).unwrap();
+    for _ in 0..2 {
+        assert!(rows.has_surplus_chunks());
+        rows.flush_buffer().unwrap();
+        fixture.rows(1).verify(true).unwrap();
+    }
+    assert_eq!((rows.has_surplus_chunks(), stored_chunks()), (false, 7));
+    assert_eq!(sizes(&rows), [(b"b".to_vec(), 5 * VALUE_LIMIT), (b"c".to_vec(), 2 * VALUE_LIMIT)]);
+    assert_eq!(rows.applied().unwrap().as_deref(), Some(&b"3"[..]));
+}
+
 /// Each case changes the stored rows like a damaged database file, which sled opens without an error.
 pub(crate) fn damaged_rows_are_found(fixture: TestEngine) {
     let rows = fixture.rows(1);

@@ -1,4 +1,7 @@
 //! The file `manifest` names the segments of the log. With this file, a start finds out that a segment is missing.
+//!
+//! No frame can be read without the random number in this file. So each start stores a copy, which replaces a lost or
+//! damaged manifest.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::path::{Path, PathBuf};
@@ -11,8 +14,9 @@ use crate::store::damaged;
 use crate::store::files::{has_content, replace_file};
 
 const NAME: &str = "manifest";
+const COPY: &str = "manifest.copy";
 
-#[derive(Clone, Copy, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub(super) struct Manifest {
     /// Numbers of the oldest and of the newest segment.
     pub(super) first: u64,
@@ -29,15 +33,39 @@ impl Manifest {
     }
 
     pub(super) fn read(folder: &Path) -> io::Result<Self> {
-        let path = folder.join(NAME);
-        match serde_json::from_slice::<(Self, u64)>(&fs::read(&path)?) {
+        Self::read_file(&folder.join(NAME)).or_else(|error| Self::from_copy(folder).ok_or(error))
+    }
+
+    fn read_file(path: &Path) -> io::Result<Self> {
+        match serde_json::from_slice::<(Self, u64)>(&fs::read(path)?) {
             Ok((manifest, checksum)) if checksum == manifest.checksum() => Ok(manifest),
             _ => Err(damaged(format!("the file {} is damaged", path.display()))),
         }
     }
 
+    /// The copy names the segments of the last start. The folder shows which segments exist now.
+    fn from_copy(folder: &Path) -> Option<Self> {
+        let copy = Self::read_file(&folder.join(COPY)).ok()?;
+        let number = |name: &str| name.strip_suffix(".segment")?.parse().ok();
+        let files = fs::read_dir(folder).ok()?;
+        let numbers: Vec<u64> =
+            files.filter_map(|file| number(file.ok()?.file_name().to_str()?)).collect();
+        let (first, last) = (*numbers.iter().min()?, *numbers.iter().max()?);
+        Some(Self { first: first.max(copy.first), last: last.max(copy.last), ..copy })
+    }
+
     pub(super) fn write(&self, folder: &Path) -> io::Result<()> {
-        replace_file(folder, NAME, &serde_json::to_vec(&(self, self.checksum()))?)
+        self.write_file(folder, NAME)
+    }
+
+    /// Writes the manifest and its copy, if they differ from this value.
+    pub(super) fn repair(&self, folder: &Path) -> io::Result<()> {
+        let differs = |name: &&str| Self::read_file(&folder.join(name)).ok() != Some(*self);
+        [NAME, COPY].into_iter().filter(differs).try_for_each(|name| self.write_file(folder, name))
+    }
+
+    fn write_file(&self, folder: &Path, name: &str) -> io::Result<()> {
+        replace_file(folder, name, &serde_json::to_vec(&(self, self.checksum()))?)
     }
 
     fn checksum(&self) -> u64 {
@@ -56,10 +84,10 @@ pub(super) fn segment_path(folder: &Path, number: u64) -> PathBuf {
 
 /// Returns the first missing file of the log in `folder`. Changes nothing.
 pub(crate) fn missing_file(folder: &Path) -> io::Result<Option<PathBuf>> {
-    if !has_content(&folder.join(NAME))? {
-        return Ok(Some(folder.join(NAME)));
-    }
-    let manifest = Manifest::read(folder)?;
+    let manifest = match Manifest::read(folder) {
+        Err(_) if !has_content(&folder.join(NAME))? => return Ok(Some(folder.join(NAME))),
+        manifest => manifest?,
+    };
     for path in (manifest.first..=manifest.last).map(|number| segment_path(folder, number)) {
         if !has_content(&path)? {
             return Ok(Some(path));

@@ -97,6 +97,7 @@ impl SegmentLog {
         // A killed process may have written a frame or the manifest without a sync.
         host::sync_data(&newest)?;
         sync_dir(folder)?;
+        manifest.repair(folder)?;
         // A crash may have interrupted the deletion of a segment.
         let _ = fs::remove_file(segment_path(folder, manifest.first - 1));
         let open = OpenLog {

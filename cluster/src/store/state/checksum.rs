@@ -29,15 +29,6 @@ impl Checksum {
         self.keys = self.keys.wrapping_sub(1);
         self.hash = self.hash.wrapping_sub(hash(key, value));
     }
-
-    /// Adds all keys that a batch writes. Ignores the keys that it deletes.
-    pub(crate) fn add_written(&mut self, batch: &[(Vec<u8>, Option<Vec<u8>>)]) {
-        for (key, value) in batch {
-            if let Some(value) = value {
-                self.add(key, value);
-            }
-        }
-    }
 }
 
 /// Hash of a key with its value. Nodes store sums of this hash, so it must never change.

@@ -1,9 +1,11 @@
 //! Deletes many rows in small batches. Pauses between the batches leave time for the other groups.
 
+use std::cell::Cell;
 use std::io;
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 use std::time::{Duration, Instant};
 
+use crate::store::space::{RowTotals, begin_write_blocking};
 use crate::store::{KeySpace, KeyValueEngine, delete_keys, keys};
 
 /// Number of keys that one batch deletes.
@@ -24,7 +26,6 @@ pub(crate) fn erase(
     is_stopping: &dyn Fn() -> bool,
 ) -> io::Result<bool> {
     let [chunks, records] = keys::log_entries(group, 0, u64::MAX);
-    let rows = Vec::new()..keys::STATE_END.to_vec();
     let pause = |worked: Duration| {
         if !engine.is_volatile() {
             std::thread::sleep(worked.min(MAX_PAUSE));
@@ -32,7 +33,7 @@ pub(crate) fn erase(
         !is_stopping()
     };
     if is_stopping()
-        || !(erase_range(engine, KeySpace::State(group), rows, &pause)?
+        || !(erase_state(engine, group, &pause)?
             && erase_range(engine, KeySpace::Log, chunks, &pause)?
             && erase_range(engine, KeySpace::Log, records, &pause)?)
     {
@@ -45,8 +46,36 @@ pub(crate) fn erase(
 }
 
 /// Deletes all rows and the applied record of a group. Makes no pauses, because the caller has locked the rows.
-pub(crate) fn erase_rows(engine: &dyn KeyValueEngine, space: KeySpace) -> io::Result<()> {
-    erase_range(engine, space, Vec::new()..keys::STATE_END.to_vec(), &|_| true).map(drop)
+pub(crate) fn erase_rows(engine: &dyn KeyValueEngine, group: u32) -> io::Result<()> {
+    erase_state(engine, group, &|_| true).map(drop)
+}
+
+/// Like [`erase_range`] for all rows of a group. The engine learns how many rows remain, so that it can compact them
+/// if the deletion needs disk space.
+fn erase_state(
+    engine: &dyn KeyValueEngine,
+    group: u32,
+    may_continue: &dyn Fn(Duration) -> bool,
+) -> io::Result<bool> {
+    let (space, mut all) = (KeySpace::State(group), RowTotals::default());
+    // The deletion reports damaged rows.
+    let _ = engine.scan(space, &[], keys::STATE_END, &mut |key, value| {
+        all = RowTotals { keys: all.keys + 1, bytes: all.bytes + (key.len() + value.len()) as u64 };
+        Ok(ControlFlow::Continue(()))
+    });
+    let average_bytes = all.bytes / all.keys.max(1);
+    let remaining = Cell::new(all.keys);
+    let report = |deleted: u64| {
+        let keys = remaining.get().saturating_sub(deleted);
+        remaining.set(keys);
+        let rows = RowTotals { keys, bytes: keys * average_bytes };
+        engine.disk_space().inspect(|space| space.set_rows(group, rows));
+    };
+    report(0);
+    erase_range(engine, space, Vec::new()..keys::STATE_END.to_vec(), &|worked| {
+        report(BATCH_KEYS as u64);
+        may_continue(worked)
+    })
 }
 
 /// Deletes a range of keys in batches. After each batch, `may_continue` receives the duration of the batch. If it
@@ -62,8 +91,10 @@ pub(crate) fn erase_range(
         let batch = delete_keys(engine, space, &range, BATCH_KEYS)?;
         let Some((last, _)) = batch.last() else { return Ok(true) };
         range.start = last.clone();
+        let permit = begin_write_blocking(engine);
         engine.write(space, batch)?;
         engine.sync_rows()?;
+        drop(permit);
         if !may_continue(started.elapsed()) {
             return Ok(false);
         }

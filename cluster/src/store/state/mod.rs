@@ -1,6 +1,7 @@
 //! State rows of one group.
 //!
 //! - [`rows`]: reads and writes rows of any size;
+//! - [`stored`]: the stored form of rows, and the batches that change them;
 //! - [`read_cache`]: recent answers of the database;
 //! - [`checksum`]: finds damaged rows at the start of a replica;
 //! - [`overlay`]: the rows that a command reads: stored rows, merged with the changes of earlier commands;
@@ -15,3 +16,4 @@ pub(crate) mod overlay;
 mod read_cache;
 pub(crate) mod rows;
 pub(crate) mod snapshot;
+pub(crate) mod stored;

@@ -10,9 +10,6 @@
 //! The engine writes batches atomically to disk, but a concurrent reader could see a part of a batch. Readers of this
 //! module still see consistent rows, because the changes stay in the buffer until the batch is written.
 //!
-//! A value that is longer than [`INLINE_LIMIT`] is stored in chunks. The chunks have their own key range, so that scans
-//! over rows stay ordered. Old chunks are deleted in the same batch that replaces or deletes their row.
-//!
 //! Each batch also contains the new checksum of all stored keys. At the start of a replica, [`StateRows::verify`] reads
 //! all rows and compares them with this checksum.
 
@@ -24,28 +21,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock, RwLockUpgradableReadGuard};
-use prost::Message;
 
-use super::checksum::Checksum;
 use super::dump::{Dump, Dumps};
 use super::erase::erase_rows;
 use super::overlay::scan_under;
 use super::read_cache::ReadCache;
+use super::stored::{CHUNKED, INLINE, INLINE_LIMIT, StoredRows, unpack};
 use crate::machine::{Changes, NO_ROWS, Rows};
-use crate::store::{
-    FaultHook, KeySpace, KeyValueEngine, VALUE_LIMIT, WriteBatch, closed, corrupt, damaged, keys,
-    push_chunks, read_chunks, run_with_timeout,
-};
-
-const INLINE: u8 = 0;
-const CHUNKED: u8 = 1;
-const COMPRESSED: u8 = 2;
-
-/// Shorter values are not worth a compression.
-const MIN_COMPRESSED_BYTES: usize = 192;
-
-/// Maximum length in bytes of a value that is stored without chunks.
-pub(crate) const INLINE_LIMIT: usize = VALUE_LIMIT - 1;
+use crate::store::space::{begin_write, begin_write_blocking};
+use crate::store::{FaultHook, KeySpace, KeyValueEngine, closed, keys, run_with_timeout};
 
 /// The buffered changes are written to the engine when they affect this number of rows.
 const BUFFER_ROWS: usize = 2048;
@@ -58,16 +42,16 @@ const BUFFER_WRITES: usize = 1024;
 /// The state rows of one group.
 pub(crate) struct StateRows {
     engine: Arc<dyn KeyValueEngine>,
+    group: u32,
     space: KeySpace,
     /// `None` if the replica was removed from this node. Then reads return no rows, and writes are ignored.
     buffer: RwLock<Option<WriteBuffer>>,
     /// True while [`StateRows::replace`] runs, which can take minutes, and after it has failed.
     is_replacing: AtomicBool,
     /// The running dumps of the rows. The lock is held while the stored rows change or a dump reads them. Code that
-    /// needs both locks must lock `buffer` first.
+    /// needs several locks must take them in the order `buffer`, `stored`, `dumps`.
     pub(super) dumps: Mutex<Dumps>,
-    /// Checksum of the stored rows and their chunks. Unlike the checksum on disk, it excludes the applied record.
-    checksum: Mutex<Checksum>,
+    stored: Mutex<StoredRows>,
     fault: FaultHook,
 }
 
@@ -100,11 +84,12 @@ impl StateRows {
         let (buffer, space) = (RwLock::new(Some(WriteBuffer::default())), KeySpace::State(group));
         Self {
             engine,
+            group,
             space,
             buffer,
             is_replacing: AtomicBool::new(false),
             dumps: Mutex::default(),
-            checksum: Mutex::default(),
+            stored: Mutex::new(StoredRows::empty(group)),
             fault,
         }
     }
@@ -118,37 +103,8 @@ impl StateRows {
     /// # Errors
     /// The rows are damaged, or cannot be read.
     pub(crate) fn verify(&self, has_checksum: bool) -> io::Result<()> {
-        let (mut found, mut stored, mut applied) = (Checksum::default(), None, None);
-        self.engine.scan(self.space, &[], keys::STATE_END, &mut |key, value| {
-            match key {
-                keys::APPLIED => applied = Some(value.to_vec()),
-                keys::CHECKSUM => {
-                    stored = Some(Checksum::decode(value).map_err(|_| corrupt("checksum"))?);
-                }
-                _ => found.add(key, value),
-            }
-            Ok(ControlFlow::Continue(()))
-        })?;
-        *self.checksum.lock() = found;
-        if let Some(applied) = &applied {
-            found.add(keys::APPLIED, applied);
-        }
-        if found == stored.unwrap_or_default() {
-            return Ok(());
-        }
-        if has_checksum {
-            return Err(damaged(match stored {
-                None => "the checksum of its records is missing".to_owned(),
-                Some(Checksum { keys, .. }) if keys == found.keys => {
-                    format!("some of its {keys} records have wrong values")
-                }
-                Some(Checksum { keys, .. }) => {
-                    format!("it has {} records instead of {keys}", found.keys)
-                }
-            }));
-        }
-        let row = (keys::CHECKSUM.to_vec(), Some(found.encode_to_vec()));
-        self.engine.write(self.space, vec![row])
+        *self.stored.lock() = StoredRows::verify(&*self.engine, self.group, has_checksum)?;
+        Ok(())
     }
 
     /// Calls `f` with a consistent view of the rows. Writers wait until `f` returns. `f` must not start another read,
@@ -175,6 +131,7 @@ impl StateRows {
     /// ignored.
     pub(crate) fn mark_deleted(&self) {
         *self.buffer.write() = None;
+        *self.stored.lock() = StoredRows::empty(self.group);
         self.dumps.lock().fail_all();
     }
 
@@ -207,8 +164,21 @@ impl StateRows {
         self.buffer.read().as_ref().is_some_and(WriteBuffer::is_full)
     }
 
-    /// Runs [`StateRows::flush_buffer`] on a thread that may block. Reports an error as a storage fault.
+    /// Whether the buffer contains changes. Returns false instead of waiting for a lock.
+    pub(crate) fn has_buffered_changes(&self) -> bool {
+        let buffer = self.buffer.try_read();
+        buffer.is_some_and(|it| it.as_ref().is_some_and(|buffer| !buffer.changes.is_empty()))
+    }
+
+    /// Whether further flushes would delete chunks of old rows. Returns false instead of waiting for a lock.
+    pub(crate) fn has_surplus_chunks(&self) -> bool {
+        self.stored.try_lock().is_some_and(|stored| stored.has_surplus())
+    }
+
+    /// Waits for disk space, and runs [`StateRows::flush_buffer`] on a thread that may block. Reports an error as a
+    /// storage fault.
     pub(crate) async fn flush_buffer_in_background(self: &Arc<Self>) -> io::Result<()> {
+        let _permit = begin_write(&*self.engine).await;
         let rows = Arc::clone(self);
         let result = run_with_timeout(move || rows.flush_buffer()).await?;
         result.inspect_err(|error| self.report_unless_closed("write", error))
@@ -226,72 +196,26 @@ impl StateRows {
     }
 
     fn store_changes(&self, buffer: &WriteBuffer) -> io::Result<()> {
-        let Some(applied) = buffer.applied.clone() else { return Ok(()) };
+        let (engine, mut stored) = (&*self.engine, self.stored.lock());
+        let applied = match &buffer.applied {
+            Some(applied) => Some(applied.clone()),
+            None if stored.has_surplus() => engine.get(self.space, keys::APPLIED)?.map(Vec::from),
+            None => return Ok(()),
+        };
         let mut dumps = self.dumps.lock();
         if !dumps.is_empty() {
             for key in buffer.changes.keys() {
                 dumps.save_old_value(key, || self.get_stored(key))?;
             }
         }
-        let mut batch = WriteBatch::with_capacity(buffer.changes.len() + 2);
-        let mut checksum = *self.checksum.lock();
         for (key, value) in &buffer.changes {
             let old = match buffer.may_be_stored(key) {
-                true => self.engine.get(self.space, &keys::row(key))?,
+                true => engine.get(self.space, &keys::row(key))?,
                 false => None,
             };
-            self.push_change(&mut batch, &mut checksum, key, old, value.as_ref())?;
+            stored.change(engine, key, old, value.as_ref())?;
         }
-        self.write_with_applied(batch, checksum, applied)
-    }
-
-    /// Adds the change of one row to the batch, and updates the checksum. Also adds the deletions of old chunks that the
-    /// new value does not replace.
-    fn push_change(
-        &self,
-        batch: &mut WriteBatch,
-        checksum: &mut Checksum,
-        key: &[u8],
-        old: Option<Bytes>,
-        value: Option<&Bytes>,
-    ) -> io::Result<()> {
-        if old.is_none() && value.is_none() {
-            // The row never reached the engine, so there is nothing to delete.
-            return Ok(());
-        }
-        let start = batch.len();
-        let chunks = push_row(batch, key, value);
-        checksum.add_written(&batch[start..]);
-        let Some(old) = old else { return Ok(()) };
-        checksum.remove(&keys::row(key), &old);
-        let old_chunks =
-            chunked_length(&old)?.map_or(0, |length| length.div_ceil(VALUE_LIMIT as u32));
-        for n in 0..old_chunks {
-            let chunk = keys::row_chunk(key, n);
-            let old = self.engine.get(self.space, &chunk)?.ok_or_else(|| corrupt("chunk"))?;
-            checksum.remove(&chunk, &old);
-            if n >= chunks {
-                batch.push((chunk, None));
-            }
-        }
-        Ok(())
-    }
-
-    /// Writes a batch together with the applied record and the new checksum. `checksum` covers the rows after this
-    /// write, without the applied record.
-    fn write_with_applied(
-        &self,
-        mut batch: WriteBatch,
-        checksum: Checksum,
-        applied: Vec<u8>,
-    ) -> io::Result<()> {
-        let mut with_applied = checksum;
-        with_applied.add(keys::APPLIED, &applied);
-        batch.push((keys::APPLIED.to_vec(), Some(applied)));
-        batch.push((keys::CHECKSUM.to_vec(), Some(with_applied.encode_to_vec())));
-        self.engine.write(self.space, batch)?;
-        *self.checksum.lock() = checksum;
-        Ok(())
+        stored.write(engine, applied)
     }
 
     /// Begins a dump of the current rows. Writes nothing, so the group waits only for a moment.
@@ -333,40 +257,28 @@ impl StateRows {
         let mut buffer = self.buffer.write();
         *buffer.as_mut().ok_or_else(closed)? = WriteBuffer::default();
         self.dumps.lock().fail_all();
-        erase_rows(self.engine.as_ref(), self.space)?;
-        let (mut batch, mut checksum) = (WriteBatch::new(), Checksum::default());
+        let (engine, mut stored) = (&*self.engine, self.stored.lock());
+        erase_rows(engine, self.group)?;
+        *stored = StoredRows::empty(self.group);
         let mut bytes = 0;
         while let Some((key, value)) = next()? {
             bytes += key.len() + value.len();
-            push_row(&mut batch, &key, Some(&value));
-            if bytes > LOAD_BYTES || batch.len() >= BUFFER_ROWS {
-                checksum.add_written(&batch);
-                self.engine.write(self.space, std::mem::take(&mut batch))?;
-                self.engine.sync_rows()?;
+            stored.change(engine, &key, None, Some(&value))?;
+            if bytes > LOAD_BYTES || stored.batch_keys() >= BUFFER_ROWS {
+                let _permit = begin_write_blocking(engine);
+                stored.write(engine, None)?;
                 bytes = 0;
             }
         }
-        checksum.add_written(&batch);
-        self.write_with_applied(batch, checksum, applied)
+        stored.write(engine, Some(applied))
     }
 
     fn get_stored(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
         let Some(stored) = self.engine.get(self.space, &keys::row(key))? else { return Ok(None) };
         match stored.first() {
             Some(&INLINE) => Ok(Some(stored.slice(1..))),
-            _ => self.unpack(key, &stored).map(Some),
+            _ => unpack(&*self.engine, self.space, key, &stored).map(Some),
         }
-    }
-
-    /// Reads a row that is compressed or stored in chunks. `stored` is the value under the key of the row.
-    fn unpack(&self, key: &[u8], stored: &[u8]) -> io::Result<Bytes> {
-        if let [COMPRESSED, low, high, block @ ..] = stored {
-            let value =
-                lz4_flex::block::decompress(block, u16::from_le_bytes([*low, *high]).into());
-            return value.map(Bytes::from).map_err(|_| corrupt("row"));
-        }
-        let length = chunked_length(stored)?.ok_or_else(|| corrupt("row"))?;
-        read_chunks(&*self.engine, self.space, length, |n| keys::row_chunk(key, n))
     }
 
     /// Scans the rows in the engine and ignores buffered changes. `from` and `to` are engine keys, with their prefix.
@@ -389,7 +301,7 @@ impl StateRows {
     ) -> io::Result<ControlFlow<()>> {
         Ok(match stored {
             [INLINE, value @ ..] => visit(key, value),
-            _ => visit(key, &self.unpack(key, stored)?),
+            _ => visit(key, &unpack(&*self.engine, self.space, key, stored)?),
         })
     }
 
@@ -404,46 +316,6 @@ impl StateRows {
     fn report_fault<T: Default>(&self, result: io::Result<T>) -> T {
         result.inspect_err(|error| self.report_unless_closed("read", error)).unwrap_or_default()
     }
-}
-
-/// Returns the length of a row that is stored in chunks. Returns `None` if the row is stored without chunks. `stored` is
-/// the value under the key of the row.
-fn chunked_length(stored: &[u8]) -> io::Result<Option<u32>> {
-    match stored {
-        [INLINE | COMPRESSED, ..] => Ok(None),
-        [CHUNKED, length @ ..] => {
-            let length = length.try_into().map_err(|_| corrupt("row"))?;
-            Ok(Some(u32::from_le_bytes(length)))
-        }
-        _ => Err(corrupt("row")),
-    }
-}
-
-/// Adds a row and its chunks to the batch. If `value` is `None`, adds the deletion of the row. Returns the number of
-/// chunks.
-fn push_row(batch: &mut WriteBatch, key: &[u8], value: Option<&Bytes>) -> u32 {
-    let (stored, chunks) = match value {
-        None => (None, 0),
-        Some(value) if value.len() <= INLINE_LIMIT => (Some(pack_inline(value)), 0),
-        Some(value) => {
-            push_chunks(batch, value, |n| keys::row_chunk(key, n));
-            let length = (value.len() as u32).to_le_bytes();
-            (Some([&[CHUNKED], &length[..]].concat()), value.len().div_ceil(VALUE_LIMIT) as u32)
-        }
-    };
-    batch.push((keys::row(key), stored));
-    chunks
-}
-
-/// Encodes a value that needs no chunks. The value is compressed if that saves an eighth of its size.
-fn pack_inline(value: &[u8]) -> Vec<u8> {
-    if value.len() >= MIN_COMPRESSED_BYTES {
-        let block = lz4_flex::block::compress(value);
-        if block.len() <= value.len() / 8 * 7 {
-            return [&[COMPRESSED][..], &(value.len() as u16).to_le_bytes(), &block].concat();
-        }
-    }
-    [&[INLINE], value].concat()
 }
 
 /// A view of the stored rows, merged with the buffered changes.

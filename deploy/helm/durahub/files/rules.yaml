@@ -157,7 +157,7 @@ groups:
           summary: "The scheduled backups of {{ $labels.job }} fail."
           runbook: "deploy/RUNBOOK.md#durahubbackupfails"
       - alert: DurahubMixedVersions
-        expr: count by (namespace, job) (count by (namespace, job, version) (durahub_build_info)) > 1
+        expr: count by (namespace, job) (count by (namespace, job, version, commit) (durahub_build_info)) > 1
         for: 1h
         labels: {severity: info}
         annotations:

@@ -9,6 +9,7 @@ use crate::http::dashboard::page::{Page, PageResult};
 use crate::http::dashboard::parts::attention::cluster_problems;
 use crate::http::dashboard::parts::text::{bytes, count, number};
 use crate::http::dashboard::parts::{badge, meter, symbol, table};
+use crate::telemetry::version_text;
 
 /// A replica of a busy partition is always a few log entries behind. Up to this number, it counts as up to date.
 const NORMAL_LAG: u64 = 100;
@@ -20,7 +21,16 @@ pub(crate) async fn show(page: Arc<Page>) -> PageResult {
         && page.caller.check_operator_connection().is_ok()
         && cluster.nodes.len() > 1;
     let headings = [
-        "Node", "State", "Address", "Zone", "Version", "#Leaders", "#Data", "Disk", "Memory",
+        "Node",
+        "State",
+        "Address",
+        "Zone",
+        "Version",
+        "#Leaders",
+        "#Live rows",
+        "#Files",
+        "Disk",
+        "Memory",
         "Actions",
     ];
     page.live("Cluster", html! {
@@ -42,6 +52,9 @@ pub(crate) async fn show(page: Arc<Page>) -> PageResult {
             (table("Nodes", &headings[..headings.len() - usize::from(!may_change)], html! {
                 @for node in &cluster.nodes { (node_row(&page, node, node.node == cluster.node, may_change)) }
             }))
+            @for node in cluster.nodes.iter().filter(|node| !node.compaction_obstacle.is_empty()) {
+                p { (symbol("warning")) "Node " (node.node) " cannot compact its database, because " (node.compaction_obstacle) "." }
+            }
         }
         section #replicas { h2 { "Replicas" } (grid(&page, &cluster, may_change)) }
     })
@@ -68,8 +81,9 @@ fn node_row(page: &Page, node: &Node, is_own: bool, may_change: bool) -> Markup 
             }
             td.id { (node.address) }
             td { (node.zone) }
-            td { (node.version) }
+            td { (version_text(&node.version, &node.commit)) }
             td.number { (node.leaders) }
+            td.number { @if node.row_bytes > 0 { (bytes(node.row_bytes)) } }
             td.number { @if node.is_reachable { (bytes(node.data_bytes)) } }
             td { (resource(node.disk)) }
             td { (resource(node.memory)) }

@@ -1,0 +1,27 @@
+//! Passes the commit of this build to the program, because many builds have the same version number.
+//!
+//! The variable `DURAHUB_COMMIT` names the commit if the sources are no git checkout, as in the build of the image.
+
+use std::path::Path;
+use std::process::Command;
+
+fn main() {
+    println!("cargo:rerun-if-env-changed=DURAHUB_COMMIT");
+    // A debug build keeps its commit until a source changes. Otherwise each commit would link all tests again.
+    let is_release = std::env::var("PROFILE").is_ok_and(|profile| profile == "release");
+    let moves = git(&["rev-parse", "--git-path", "logs/HEAD"]).filter(|_| is_release);
+    let watched = ["src", "cluster/src"].into_iter().chain(moves.as_deref());
+    for path in watched.filter(|path| Path::new(path).exists()) {
+        println!("cargo:rerun-if-changed={path}");
+    }
+    let named = std::env::var("DURAHUB_COMMIT").ok().filter(|commit| !commit.is_empty());
+    let commit = named.or_else(|| git(&["rev-parse", "HEAD"])).unwrap_or_default();
+    println!("cargo:rustc-env=BUILD_COMMIT={}", commit.get(..7).unwrap_or(&commit));
+}
+
+/// Returns the output of a git command. The repository of a folder above the sources does not count.
+fn git(arguments: &[&str]) -> Option<String> {
+    let output = Command::new("git").args(["--git-dir", ".git"]).args(arguments).output().ok()?;
+    let text = String::from_utf8(output.stdout).ok().filter(|_| output.status.success())?;
+    Some(text.trim().to_owned())
+}

@@ -1,0 +1,153 @@
+//! The file `reserve` occupies the disk space that a start and a compaction need, so that nothing else can take it.
+//!
+//! The space of the file does not count as free. So a node refuses new work early enough, whatever its watermarks are.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::path::{Path, PathBuf};
+
+use rustix::fs::FallocateFlags;
+
+const NAME: &str = "reserve";
+const MIB: u64 = 1 << 20;
+/// The start of a node with few rows needs less than this.
+const MIN_BYTES: u64 = 16 * MIB;
+
+/// Free and total bytes of the file system that contains the data folder.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Disk {
+    pub(crate) free: u64,
+    total: u64,
+}
+
+impl Disk {
+    /// Free bytes that are enough for one batch of rows, and for the log in the meantime.
+    pub(crate) fn margin(self) -> u64 {
+        (64 * MIB).min(self.total / 16)
+    }
+
+    /// Free bytes that are enough for a start.
+    pub(crate) fn start_bytes(self) -> u64 {
+        MIN_BYTES.min(self.margin())
+    }
+}
+
+/// The reserve of one data folder. Only one thread at a time may change it.
+pub(crate) struct Reserve {
+    folder: PathBuf,
+}
+
+impl Reserve {
+    pub(crate) fn new(folder: &Path) -> Self {
+        Self { folder: folder.to_owned() }
+    }
+
+    pub(crate) fn disk(&self) -> io::Result<Disk> {
+        let disk = rustix::fs::statvfs(&self.folder)?;
+        let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
+        Ok(Disk { free: bytes(disk.f_bavail), total: bytes(disk.f_blocks) })
+    }
+
+    /// Disk space of the file. A copy of the file may have its length without its space.
+    pub(crate) fn bytes(&self) -> u64 {
+        fs::metadata(self.path()).map_or(0, |file| file.len().min(file.blocks() * 512))
+    }
+
+    /// Frees the whole reserve if the disk may be too full for a start. Must be called before the start writes a file.
+    pub(crate) fn release_for_start(&self) -> io::Result<()> {
+        match self.bytes() > 0 && self.disk()?.free < self.bytes() {
+            true => fs::remove_file(self.path()),
+            false => Ok(()),
+        }
+    }
+
+    /// Frees `bytes` for a compaction, and more if the disk is almost full.
+    ///
+    /// # Errors
+    /// The disk is too full for the next step of a compaction.
+    pub(crate) fn lend(&self, bytes: u64) -> io::Result<()> {
+        let (disk, reserved) = (self.disk()?, self.bytes());
+        // Other writes wait below the whole margin, so they do not take this space.
+        let bytes = bytes.max((disk.margin() / 2).saturating_sub(disk.free)).min(reserved);
+        if bytes > 0 {
+            self.open()?.set_len(reserved - bytes)?;
+        }
+        match disk.free + bytes < disk.margin() / 4 {
+            true => Err(io::Error::other("the disk has too little space for a copy of the rows")),
+            false => Ok(()),
+        }
+    }
+
+    /// Brings the file close to `wanted` bytes. The file grows only as long as `kept_free(total bytes)` remain free.
+    ///
+    /// If the node `is_short` of space and the disk is full, up to half of the reserve keeps the node running.
+    pub(crate) fn resize(
+        &self,
+        wanted: u64,
+        kept_free: &dyn Fn(u64) -> u64,
+        is_short: bool,
+    ) -> io::Result<()> {
+        let (disk, reserved) = (self.disk()?, self.bytes());
+        let wanted = wanted.max(disk.start_bytes()).next_multiple_of(MIB);
+        let spare = disk.free.saturating_sub(kept_free(disk.total).max(disk.margin()));
+        let mut bytes = wanted.min(reserved + spare / MIB * MIB);
+        if is_short {
+            let lacking = (disk.margin() / 2).saturating_sub(disk.free);
+            bytes = bytes.saturating_sub(lacking).max(bytes.min(wanted / 2));
+        }
+        if bytes > reserved {
+            allocate(&self.open()?, reserved, bytes)
+        } else if bytes < reserved {
+            self.open()?.set_len(bytes)
+        } else {
+            Ok(())
+        }
+    }
+
+    fn open(&self) -> io::Result<File> {
+        File::options().create(true).write(true).truncate(false).open(self.path())
+    }
+
+    fn path(&self) -> PathBuf {
+        self.folder.join(NAME)
+    }
+}
+
+/// Enlarges a file from `from` to `to` bytes.
+fn allocate(file: &File, from: u64, to: u64) -> io::Result<()> {
+    file.set_len(from)?;
+    match rustix::fs::fallocate(file, FallocateFlags::empty(), from, to - from) {
+        // Some network file systems cannot reserve space without a write.
+        Err(rustix::io::Errno::OPNOTSUPP) => {
+            let zeros = vec![0; MIB as usize];
+            (from..to).step_by(zeros.len()).try_for_each(|at| file.write_all_at(&zeros, at))
+        }
+        allocated => Ok(allocated?),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_reserve_follows_the_wanted_size_and_leaves_the_kept_space_free() {
+        let dir = tempfile::tempdir().unwrap();
+        let reserve = Reserve::new(dir.path());
+        let resized = |wanted, kept_free: fn(u64) -> u64| {
+            reserve.resize(wanted * MIB, &kept_free, false).unwrap();
+            reserve.bytes() / MIB
+        };
+        assert_eq!(resized(40, |total| total), 0);
+        assert_eq!(resized(40, |_| 0), 40);
+        reserve.lend(5 * MIB).unwrap();
+        assert_eq!(resized(40, |total| total), 35);
+        assert_eq!(resized(0, |_| 0), 16);
+
+        // A sparse copy of the file occupies no space.
+        File::create(reserve.path()).unwrap().set_len(16 * MIB).unwrap();
+        assert_eq!(reserve.bytes(), 0);
+        assert_eq!(resized(0, |_| 0), 16);
+    }
+}

@@ -1,0 +1,228 @@
+//! One open sled database.
+//!
+//! sled's `flush` waits until its buffers are written, and the package `durahub-real-sync` makes each such write
+//! durable. [`Database::sync`] also syncs a second descriptor of the file. Linux reports a failed write once per
+//! descriptor, and one of sled's threads could take this report from another.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use parking_lot::Mutex;
+use sled::{Db, Tree};
+
+use super::folders::ROWS;
+use crate::store::files::sync_dir;
+use crate::store::{KeySpace, damaged, with_remedy};
+
+/// Interval of sled's own thread, which moves the remaining pages out of parts of the file that are mostly unused.
+const CLEANER_INTERVAL_MS: u64 = 200;
+
+/// Who frees the space of deleted rows.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Sharing {
+    /// The database has one shard, and a compaction replaces it.
+    OneShard,
+    /// The database has all shards, and the disk may be too small for a copy. So sled's own thread runs, and deletions
+    /// hardly enlarge the file. But this thread seldom returns space to the disk, and it syncs while the node is idle.
+    AllShards,
+}
+
+pub(super) struct Database {
+    db: Db,
+    trees: BTreeMap<KeySpace, Tree>,
+    folder: PathBuf,
+    file: File,
+    pub(super) sharing: Sharing,
+    /// Number of finished writes.
+    writes: AtomicU64,
+    /// Number of durable writes, or the first failure. After a failure, a sync could succeed without the data.
+    synced: Mutex<io::Result<u64>>,
+}
+
+impl Database {
+    /// Opens or creates the database in `folder`, and syncs it.
+    pub(super) fn open(
+        folder: &Path,
+        spaces: impl Iterator<Item = KeySpace>,
+        cache_bytes: u64,
+        sharing: Sharing,
+    ) -> io::Result<Self> {
+        let file = File::options().create(true).append(true).open(folder.join(ROWS))?;
+        // A killed process may have left unsynced writes. sled will overwrite the pages that they have replaced.
+        file.sync_data()?;
+        let db = match open_sled(folder, cache_bytes, sharing) {
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                remove_derived_files(folder)?;
+                tracing::warn!(
+                    path = %folder.display(),
+                    %error,
+                    "the database does not open, so the node builds its page table again"
+                );
+                open_sled(folder, cache_bytes, sharing)?
+            }
+            opened => opened?,
+        };
+        let open_tree = |space| Ok((space, db.open_tree(tree_name(space)).map_err(to_io)?));
+        let trees = spaces.map(open_tree).collect::<io::Result<_>>()?;
+        db.flush().map_err(to_io)?;
+        file.sync_all()?;
+        sync_dir(folder)?;
+        folder.parent().map_or(Ok(()), sync_dir)?;
+        let (writes, synced) = (AtomicU64::new(0), Mutex::new(Ok(0)));
+        Ok(Self { db, trees, folder: folder.to_owned(), file, sharing, writes, synced })
+    }
+
+    pub(super) fn tree(&self, space: KeySpace) -> io::Result<&Tree> {
+        let tree = self.trees.get(&space);
+        tree.ok_or_else(|| io::Error::other(format!("{space:?} does not exist in this database")))
+    }
+
+    /// Must be called after each write to a tree. Otherwise the next sync may do nothing.
+    pub(super) fn count_write(&self) {
+        self.writes.fetch_add(1, Ordering::Release);
+    }
+
+    /// Makes all earlier writes durable.
+    pub(super) fn sync(&self) -> io::Result<()> {
+        let writes = self.writes.load(Ordering::Acquire);
+        let mut synced = self.synced.lock();
+        if synced.as_ref().is_ok_and(|synced| *synced < writes) {
+            *synced = self.flush().map(|()| writes);
+        }
+        synced.as_ref().map(drop).map_err(|error| io::Error::new(error.kind(), error.to_string()))
+    }
+
+    fn flush(&self) -> io::Result<()> {
+        let flushed_bytes = self.db.flush().map_err(to_io)?;
+        if flushed_bytes > 0 && !durahub_real_sync::is_in_effect() {
+            return Err(io::Error::other(
+                "this build of the program does not sync the database, because the linker has ignored the package \
+                 durahub-real-sync",
+            ));
+        }
+        self.file.sync_data().map_err(with_remedy)
+    }
+
+    /// Size of the files in bytes.
+    pub(super) fn size(&self) -> u64 {
+        let files = fs::read_dir(&self.folder).into_iter().flatten();
+        let files = files.filter_map(|file| file.ok()?.metadata().ok());
+        files.filter(fs::Metadata::is_file).map(|file| file.len()).sum()
+    }
+
+    /// Closes the database. When this method returns, the folder can be opened again.
+    pub(super) fn close(self) {
+        let Self { db, trees, file, .. } = self;
+        drop((db, trees));
+        // Scans and background jobs of sled can keep the database and its file lock for a short time. Therefore this
+        // method waits for the file lock. Otherwise the next process that opens the folder would fail.
+        if let Err(error) = file.lock() {
+            tracing::warn!(%error, "cannot check whether sled has released the database file");
+        }
+    }
+}
+
+fn tree_name(space: KeySpace) -> String {
+    match space {
+        // Formats 1 and 2 store the Raft logs in this tree.
+        KeySpace::Log => "raft".to_owned(),
+        KeySpace::State(group) => format!("sm/{group}"),
+    }
+}
+
+fn open_sled(folder: &Path, cache_bytes: u64, sharing: Sharing) -> io::Result<Db> {
+    let interval = (sharing == Sharing::AllShards).then_some(CLEANER_INTERVAL_MS);
+    let config =
+        sled::Config::new().path(folder).cache_capacity(cache_bytes).flush_every_ms(interval);
+    // For some kinds of corrupt data, sled panics instead of returning an error.
+    match catch_unwind(AssertUnwindSafe(|| config.open())) {
+        // sled reports a damaged file `conf` in this way.
+        Ok(Err(sled::Error::Unsupported(text))) => Err(damaged(text)),
+        Ok(result) => result.map_err(to_io),
+        Err(_) => Err(damaged("sled panicked while it opened the database")),
+    }
+}
+
+/// Deletes sled's settings and the snapshots of its page table. sled writes both again from the file of the rows.
+fn remove_derived_files(folder: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(folder)? {
+        let entry = entry?;
+        if entry.file_name().to_str().is_some_and(|it| it == "conf" || it.starts_with("snap.")) {
+            fs::remove_file(entry.path())?;
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn to_io(error: sled::Error) -> io::Error {
+    match error {
+        sled::Error::Io(error) => with_remedy(error),
+        sled::Error::Corruption { .. } => damaged("a page of the database is corrupt"),
+        other => io::Error::other(other.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const STATE: KeySpace = KeySpace::State(0);
+
+    fn open(folder: &Path) -> Database {
+        Database::open(folder, [STATE].into_iter(), 16 << 20, Sharing::OneShard).unwrap()
+    }
+
+    fn put(database: &Database, key: u32) {
+        database.tree(STATE).unwrap().insert(key.to_be_bytes(), vec![7; 4096]).unwrap();
+        database.count_write();
+    }
+
+    /// The test uses many databases at once. They share the few background threads of sled, so sled keeps the files of
+    /// a closed database open for longer.
+    #[test]
+    fn closed_database_opens_again_at_once() {
+        std::thread::scope(|scope| {
+            for _ in 0..8 {
+                scope.spawn(|| {
+                    let dir = tempfile::tempdir().unwrap();
+                    for round in 0..50_u32 {
+                        let database = open(dir.path());
+                        (0..200).for_each(|key| put(&database, key));
+                        if round % 2 == 0 {
+                            database.sync().unwrap();
+                        }
+                        database.close();
+                    }
+                });
+            }
+        });
+    }
+
+    #[test]
+    fn failed_sync_is_never_repeated() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut database = open(dir.path());
+        put(&database, 1);
+        // A pipe cannot be synced.
+        let pipe = File::from(std::os::fd::OwnedFd::from(io::pipe().unwrap().0));
+        let file = std::mem::replace(&mut database.file, pipe);
+        database.sync().unwrap_err();
+        database.file = file;
+        database.sync().unwrap_err();
+    }
+
+    #[test]
+    fn unfinished_page_table_snapshot_does_not_block_opening() {
+        let dir = tempfile::tempdir().unwrap();
+        let database = open(dir.path());
+        put(&database, 1);
+        database.sync().unwrap();
+        database.close();
+        fs::write(dir.path().join("snap.0000000000000FFF.generating"), b"half").unwrap();
+        assert_eq!(open(dir.path()).tree(STATE).unwrap().len(), 1);
+    }
+}

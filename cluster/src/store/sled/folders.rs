@@ -1,0 +1,307 @@
+//! The folders of the databases of one node.
+//!
+//! ```text
+//! shard-3.7/   generation 7 of shard 3. Each compaction creates the next generation
+//! 2/           the shared database of format 3 and older. It has the rows of all shards without a folder
+//! current      the number of the shared database
+//! ```
+//!
+//! A new generation contains the file `unfinished` until it has all rows. So the newest generation without this file is
+//! always complete, even after a crash.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use crate::store::files::{has_content, replace_file, sync_dir};
+
+/// File that contains the rows of a database.
+pub(crate) const ROWS: &str = "db";
+/// File that records how far each Raft log was synced. See [`LogEnds`](crate::store::log::log_ends::LogEnds).
+pub(crate) const LOG_ENDS: &str = "log-ends";
+/// File that contains the start history of the node.
+pub(crate) const STARTS: &str = "starts";
+const CURRENT: &str = "current";
+const UNFINISHED: &str = "unfinished";
+/// Name of a new generation until it contains the file `unfinished`.
+const NEXT: &str = "next";
+
+/// Maximum number of shards for partitions. Each database needs memory and files. Stored data depends on this number.
+const PARTITION_SHARDS: u32 = 16;
+
+/// Returns the shard that stores the rows of a group. The metadata group has shard 0 for itself.
+pub(super) fn shard_of(group: u32) -> usize {
+    group.checked_sub(1).map_or(0, |partition| 1 + partition % PARTITION_SHARDS) as usize
+}
+
+/// Number of shards for the groups `0..groups`.
+pub(super) fn shard_count(groups: u32) -> usize {
+    groups.min(PARTITION_SHARDS + 1) as usize
+}
+
+/// Returns the first missing file of the databases in `path`. Changes nothing.
+///
+/// An engine creates missing databases. So this function must be called first if the node already has data.
+pub(crate) fn missing_file(path: &Path, groups: u32) -> io::Result<Option<PathBuf>> {
+    let folders = Folders::read(path)?;
+    if folders.shared.is_none() && folders.generations.is_empty() {
+        return Ok(Some(path.to_owned()));
+    }
+    for shard in 0..shard_count(groups) {
+        let Some(folder) = folders.own(shard).or_else(|| folders.shared()) else {
+            return Ok(Some(path.join(format!("shard-{shard}.*"))));
+        };
+        if !has_content(&folder.join(ROWS))? {
+            return Ok(Some(folder.join(ROWS)));
+        }
+    }
+    Ok(None)
+}
+
+/// The complete databases of a node.
+pub(super) struct Folders {
+    path: PathBuf,
+    shards: usize,
+    /// Number of the shared database.
+    shared: Option<u64>,
+    /// Generation of each shard that has its own database.
+    generations: BTreeMap<usize, u64>,
+}
+
+impl Folders {
+    /// Finds the databases in `path`. If there is no shared database, creates a folder for each shard without one.
+    pub(super) fn open(path: &Path, groups: u32) -> io::Result<Self> {
+        fs::create_dir_all(path)?;
+        let mut folders = Self { shards: shard_count(groups), ..Self::read(path)? };
+        match folders.shared {
+            // The previous version needs this file after a rollback.
+            Some(number) if read_current(path) != Some(number) => {
+                replace_file(path, CURRENT, format!("{number}\n").as_bytes())?;
+            }
+            Some(_) => {}
+            None => {
+                for shard in 0..folders.shards {
+                    let generation = *folders.generations.entry(shard).or_insert(1);
+                    fs::create_dir_all(folders.folder(shard, generation))?;
+                }
+            }
+        }
+        Ok(folders)
+    }
+
+    fn read(path: &Path) -> io::Result<Self> {
+        let (mut numbers, mut generations) = (Vec::new(), BTreeMap::new());
+        let entries = match fs::read_dir(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+            entries => entries?.collect::<io::Result<_>>()?,
+        };
+        for entry in entries {
+            let name = entry.file_name().into_string().unwrap_or_default();
+            numbers.extend(name.parse::<u64>());
+            if let Some((shard, generation)) = parse_shard(&name)
+                && !entry.path().join(UNFINISHED).exists()
+            {
+                let newest = generations.entry(shard).or_insert(generation);
+                *newest = generation.max(*newest);
+            }
+        }
+        let shared = choose_shared(path, &numbers)?;
+        Ok(Self { path: path.to_owned(), shards: 0, shared, generations })
+    }
+
+    /// Folder of the database that only this shard uses.
+    pub(super) fn own(&self, shard: usize) -> Option<PathBuf> {
+        self.generations.get(&shard).map(|generation| self.folder(shard, *generation))
+    }
+
+    /// Folder of the shared database, if a shard still uses it.
+    pub(super) fn shared(&self) -> Option<PathBuf> {
+        let is_used = self.shards == 0 || self.generations.len() < self.shards;
+        self.shared.filter(|_| is_used).map(|number| self.path.join(number.to_string()))
+    }
+
+    /// Creates the folder for the next generation of a shard. A start deletes it, until [`Folders::finish`] is called.
+    pub(super) fn begin(&self, shard: usize) -> io::Result<PathBuf> {
+        // The rows of a failed compaction must not appear in the new database.
+        self.remove_unused()?;
+        let (next, folder) = (self.path.join(NEXT), self.folder(shard, self.next(shard)));
+        fs::create_dir(&next)?;
+        File::create(next.join(UNFINISHED))?;
+        sync_dir(&next)?;
+        fs::rename(next, &folder)?;
+        Ok(folder)
+    }
+
+    /// Makes the next generation of a shard the current one. Its files and its name must be synced.
+    ///
+    /// # Errors
+    /// After an error, it is unknown which generation a start would use.
+    pub(super) fn finish(&mut self, shard: usize) -> io::Result<()> {
+        let folder = self.folder(shard, self.next(shard));
+        fs::remove_file(folder.join(UNFINISHED))?;
+        sync_dir(&folder)?;
+        self.generations.insert(shard, self.next(shard));
+        Ok(())
+    }
+
+    /// Deletes all databases that no shard uses. The databases in use must be synced.
+    pub(super) fn remove_unused(&self) -> io::Result<()> {
+        let mut used: Vec<_> = (0..self.shards).filter_map(|shard| self.own(shard)).collect();
+        used.extend(self.shared().into_iter().flat_map(|it| [it, self.path.join(CURRENT)]));
+        for entry in fs::read_dir(&self.path)? {
+            let path = entry?.path();
+            let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
+            let is_database =
+                name == NEXT || name.parse::<u64>().is_ok() || parse_shard(name).is_some();
+            if used.contains(&path) {
+                continue;
+            } else if is_database {
+                remove_database(&path)?;
+            } else if name == CURRENT {
+                fs::remove_file(&path)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn next(&self, shard: usize) -> u64 {
+        self.generations.get(&shard).map_or(1, |generation| generation + 1)
+    }
+
+    fn folder(&self, shard: usize, generation: u64) -> PathBuf {
+        self.path.join(format!("shard-{shard}.{generation}"))
+    }
+}
+
+/// Deletes the folder of a database. A part of an unfinished generation would look complete without its mark, so the
+/// folder first loses its name.
+fn remove_database(folder: &Path) -> io::Result<()> {
+    let next = folder.with_file_name(NEXT);
+    if folder != next && folder.join(UNFINISHED).exists() {
+        remove_database(&next)?;
+        fs::rename(folder, &next)?;
+        folder.parent().map_or(Ok(()), sync_dir)?;
+        return remove_database(&next);
+    }
+    match fs::remove_dir_all(folder) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
+}
+
+/// Returns the shard and the generation in the name of a folder.
+fn parse_shard(name: &str) -> Option<(usize, u64)> {
+    let (shard, generation) = name.strip_prefix("shard-")?.split_once('.')?;
+    Some((shard.parse().ok()?, generation.parse().ok()?))
+}
+
+/// Returns the number of the shared database. `numbers` has two entries if an older version ended during a compaction.
+fn choose_shared(path: &Path, numbers: &[u64]) -> io::Result<Option<u64>> {
+    match (read_current(path), numbers) {
+        (_, []) => Ok(None),
+        (Some(number), _) if numbers.contains(&number) => Ok(Some(number)),
+        (None, [only]) => Ok(Some(*only)),
+        _ => Err(io::Error::other(format!(
+            "the file {} must contain the number of one of the folders {numbers:?} beside it. If no folder is lost, \
+             write the lowest number into the file",
+            path.join(CURRENT).display()
+        ))),
+    }
+}
+
+fn read_current(path: &Path) -> Option<u64> {
+    fs::read_to_string(path.join(CURRENT)).ok()?.trim().parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn names(path: &Path) -> Vec<String> {
+        let names = fs::read_dir(path).unwrap().map(|entry| entry.unwrap().file_name());
+        let mut names: Vec<_> = names.map(|name| name.into_string().unwrap()).collect();
+        names.sort();
+        names
+    }
+
+    fn add_database(folder: &Path) {
+        fs::create_dir_all(folder).unwrap();
+        fs::write(folder.join(ROWS), "rows").unwrap();
+    }
+
+    #[test]
+    fn the_shard_of_a_group_never_changes() {
+        assert_eq!([0, 1, 8, 16, 17, 1024].map(shard_of), [0, 1, 8, 16, 1, 16]);
+        assert_eq!([2, 9, 17, 1025].map(shard_count), [2, 9, 17, 17]);
+    }
+
+    #[test]
+    fn a_start_uses_the_newest_finished_generation() {
+        let dir = tempfile::tempdir().unwrap();
+        let reopen = || {
+            let folders = Folders::open(dir.path(), 2).unwrap();
+            folders.remove_unused().unwrap();
+            folders
+        };
+        add_database(&reopen().begin(1).unwrap());
+        let mut folders = reopen();
+        assert_eq!(names(dir.path()), ["shard-0.1", "shard-1.1"]);
+
+        add_database(&folders.begin(1).unwrap());
+        assert_eq!(names(&folders.begin(1).unwrap()), [UNFINISHED], "a new attempt begins empty");
+        folders.finish(1).unwrap();
+        fs::write(dir.path().join(LOG_ENDS), "ends").unwrap();
+        assert_eq!(reopen().own(1), Some(dir.path().join("shard-1.2")));
+        assert_eq!(names(dir.path()), ["log-ends", "shard-0.1", "shard-1.2"]);
+    }
+
+    #[test]
+    fn the_shared_database_remains_until_each_shard_has_its_own() {
+        let dir = tempfile::tempdir().unwrap();
+        add_database(&dir.path().join("4"));
+        for (shard, expected) in
+            [(1, &["4", "current", "shard-1.1"][..]), (0, &["shard-0.1", "shard-1.1"])]
+        {
+            let mut folders = Folders::open(dir.path(), 2).unwrap();
+            assert_eq!((folders.own(shard), folders.shared()), (None, Some(dir.path().join("4"))));
+            folders.begin(shard).unwrap();
+            folders.finish(shard).unwrap();
+            folders.remove_unused().unwrap();
+            assert_eq!(names(dir.path()), expected);
+        }
+    }
+
+    #[test]
+    fn missing_file_names_the_first_missing_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let missing = || missing_file(dir.path(), 2).unwrap();
+        assert_eq!(missing(), Some(dir.path().to_owned()));
+        add_database(&dir.path().join("shard-0.3"));
+        assert_eq!(missing(), Some(dir.path().join("shard-1.*")));
+        add_database(&dir.path().join("1"));
+        assert_eq!(missing(), None);
+        // An older generation lacks rows, and must not replace the newest one.
+        fs::create_dir(dir.path().join("shard-0.4")).unwrap();
+        assert_eq!(missing(), Some(dir.path().join("shard-0.4/db")));
+        fs::write(dir.path().join("shard-0.4/db"), "").unwrap();
+        assert_eq!(missing(), Some(dir.path().join("shard-0.4/db")), "an empty file is missing");
+    }
+
+    #[test]
+    fn the_file_current_is_repaired_only_if_one_folder_is_possible() {
+        let dir = tempfile::tempdir().unwrap();
+        let current = dir.path().join(CURRENT);
+        let open_with = |text: &str| {
+            fs::write(&current, text).unwrap();
+            Folders::open(dir.path(), 2).map(|_| fs::read_to_string(&current).unwrap())
+        };
+        add_database(&dir.path().join("2"));
+        assert_eq!(open_with("two").unwrap(), "2\n");
+        let error = open_with("1\n").unwrap_err().to_string();
+        assert!(error.contains("current must contain the number of one of the folders [2]"));
+        add_database(&dir.path().join("3"));
+        open_with("").unwrap_err();
+        assert_eq!(open_with("3\n").unwrap(), "3\n");
+    }
+}

@@ -1,0 +1,258 @@
+//! Keeps the disk from filling up: chooses the shards to compact, sizes the reserve, and lets writes wait.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use super::SledEngine;
+use super::compaction::Limits;
+use super::database::Sharing;
+use super::folders::{Folders, shard_count, shard_of};
+use super::usage::{History, Usage, copy_bytes};
+use crate::store::reserve::Disk;
+use crate::store::space::{DiskSpace, RowTotals, StoreSizes, Urgency, WritePermit};
+
+/// A start writes the page table of a database, which needs up to this fraction of its file.
+const PAGE_TABLE_FRACTION: u64 = 16;
+/// After the shared database has grown on an almost full disk, writes wait this long for sled's own thread.
+const CLEANER_TIME: Duration = Duration::from_millis(500);
+/// Pause after a failed split of the shared database.
+const SPLIT_PAUSE: Duration = Duration::from_secs(60);
+
+pub(super) struct SpaceState {
+    /// The stored rows of each group, and the history of each shard.
+    rows: Mutex<(Vec<RowTotals>, Vec<History>)>,
+    /// Bytes that the reserve lacks for the largest copy, for example after a start on a full disk.
+    unreserved: AtomicU64,
+    /// Each running write holds a reference.
+    writes: Mutex<Arc<()>>,
+    /// Time and free bytes of the last write to the shared database on an almost full disk.
+    last_shared_write: Mutex<Option<(Instant, u64)>>,
+    /// True if the shared database may be split.
+    may_split: AtomicBool,
+    /// Time when a split has failed.
+    split_failure: Mutex<Option<Instant>>,
+}
+
+impl SpaceState {
+    pub(super) fn new(groups: u32) -> Self {
+        let totals = vec![RowTotals::default(); groups as usize];
+        Self {
+            rows: Mutex::new((totals, vec![History::default(); shard_count(groups)])),
+            unreserved: AtomicU64::new(0),
+            writes: Mutex::default(),
+            last_shared_write: Mutex::default(),
+            may_split: AtomicBool::new(false),
+            split_failure: Mutex::default(),
+        }
+    }
+}
+
+/// Sums the rows of the groups in one shard.
+fn rows_of(shard: usize, groups: &[RowTotals]) -> RowTotals {
+    (0..).zip(groups).filter(|(group, _)| shard_of(*group) == shard).map(|(_, rows)| *rows).sum()
+}
+
+impl SledEngine {
+    /// Returns the usage of each shard whose database has this sharing.
+    fn usages(&self, sharing: Sharing) -> Vec<(usize, Usage)> {
+        (0..self.shards.len()).filter_map(|it| Some((it, self.usage(it, sharing)?))).collect()
+    }
+
+    fn usage(&self, shard: usize, sharing: Sharing) -> Option<Usage> {
+        let size = self.shards[shard].with_database(|it| Ok((it.sharing, it.size())));
+        let (_, file_bytes) = size.ok().filter(|(found, _)| *found == sharing)?;
+        let (groups, histories) = &*self.space.rows.lock();
+        Some(Usage { file_bytes, rows: rows_of(shard, groups), history: histories[shard] })
+    }
+
+    fn shared_bytes(&self) -> Option<u64> {
+        (0..self.shards.len()).find_map(|it| Some(self.usage(it, Sharing::AllShards)?.file_bytes))
+    }
+
+    /// Bytes that a copy may use.
+    fn available_bytes(&self, disk: Disk) -> u64 {
+        (disk.free + self.reserve.bytes()).saturating_sub(disk.margin() / 2)
+    }
+
+    /// Bytes that writes may use, so that a copy stays possible.
+    fn writable_bytes(&self, disk: Disk) -> u64 {
+        disk.free.saturating_sub(self.space.unreserved.load(Ordering::Relaxed))
+    }
+
+    /// Returns the shard whose compaction frees the most space, among those that fit on the disk.
+    fn best_shard(&self, urgency: Urgency, disk: Disk) -> Option<usize> {
+        let mut usages = self.usages(Sharing::OneShard);
+        let available = self.available_bytes(disk);
+        usages.retain(|(_, it)| it.is_worthwhile(urgency) && it.needed_bytes() <= available);
+        usages.into_iter().max_by_key(|(_, usage)| usage.gain()).map(|(shard, _)| shard)
+    }
+
+    /// Compacts a shard with its own database.
+    fn compact_own(&self, folders: &mut Folders, shard: usize, is_slow: bool) -> io::Result<()> {
+        let Some(before) = self.usage(shard, Sharing::OneShard) else { return Ok(()) };
+        let max_bytes = before.needed_bytes().max(before.file_bytes);
+        let started = Instant::now();
+        let compacted = self.compact_shard(folders, shard, Limits { max_bytes, is_slow })?;
+        let Some(after) = self.usage(shard, Sharing::OneShard) else { return Ok(()) };
+        // The copy may contain the space of rows that were deleted meanwhile.
+        let rows = if after.rows.bytes > before.rows.bytes { after.rows } else { before.rows };
+        self.space.rows.lock().1[shard] = Usage { rows, ..after }.new_history();
+        match compacted {
+            Ok(()) => tracing::info!(
+                shard,
+                before_bytes = before.file_bytes,
+                after_bytes = after.file_bytes,
+                row_bytes = after.rows.bytes,
+                took = ?started.elapsed(),
+                "compacted the database"
+            ),
+            Err(reason) => tracing::info!(shard, %reason, "stopped the compaction of the database"),
+        }
+        Ok(())
+    }
+
+    /// Gives each shard of the shared database its own database. Returns false if that is not possible now.
+    fn split(&self, folders: &mut Folders, is_slow: bool) -> io::Result<bool> {
+        let Some(before_bytes) = self.shared_bytes() else { return Ok(false) };
+        if self.obstacle().is_some() {
+            return Ok(false);
+        }
+        let started = Instant::now();
+        for (shard, _) in self.usages(Sharing::AllShards) {
+            let limits = Limits { max_bytes: u64::MAX, is_slow };
+            if let Err(reason) = self.compact_shard(folders, shard, limits)? {
+                tracing::warn!(%reason, "stopped the split of the database; the node will try again");
+                *self.space.split_failure.lock() = Some(Instant::now());
+                return Ok(false);
+            }
+        }
+        tracing::info!(
+            before_bytes,
+            after_bytes = self.sizes().database_bytes,
+            took = ?started.elapsed(),
+            "split the database into shards"
+        );
+        Ok(true)
+    }
+
+    /// Whether a write must wait although no other write runs.
+    fn must_wait(&self, disk: Disk) -> bool {
+        if self.writable_bytes(disk) >= disk.margin() || self.is_stopping.load(Ordering::Acquire) {
+            return false;
+        }
+        if self.folders.is_locked() || self.best_shard(Urgency::Full, disk).is_some() {
+            return true;
+        }
+        if self.shared_bytes().is_some() {
+            let mut last = self.space.last_shared_write.lock();
+            if last.is_some_and(|(time, free)| disk.free < free && time.elapsed() < CLEANER_TIME) {
+                return true;
+            }
+            *last = Some((Instant::now(), disk.free));
+        }
+        false
+    }
+}
+
+impl DiskSpace for SledEngine {
+    fn set_rows(&self, group: u32, rows: RowTotals) {
+        let (groups, histories) = &mut *self.space.rows.lock();
+        groups[group as usize] = rows;
+        let shard = shard_of(group);
+        let peak_bytes = &mut histories[shard].peak_bytes;
+        *peak_bytes = rows_of(shard, groups).bytes.max(*peak_bytes);
+    }
+
+    fn sizes(&self) -> StoreSizes {
+        let own: u64 = self.usages(Sharing::OneShard).iter().map(|(_, it)| it.file_bytes).sum();
+        let row_bytes = self.space.rows.lock().0.iter().map(|rows| rows.bytes).sum();
+        let database_bytes = own + self.shared_bytes().unwrap_or(0);
+        StoreSizes { database_bytes, row_bytes, reserve_bytes: self.reserve.bytes() }
+    }
+
+    fn try_begin_write(&self) -> Option<WritePermit> {
+        let writes = self.space.writes.lock();
+        let running = Arc::strong_count(&writes) as u64 - 1;
+        // If the disk cannot be measured, the write finds out whether it works.
+        let must_wait = self.reserve.disk().is_ok_and(|disk| match running {
+            0 => self.must_wait(disk),
+            _ => self.writable_bytes(disk) < disk.margin() * (running + 1),
+        });
+        (!must_wait).then(|| Arc::clone(&writes))
+    }
+
+    fn resize_reserve(&self, kept_free: &dyn Fn(u64) -> u64, is_short: bool) -> io::Result<()> {
+        let (disk, own) = (self.reserve.disk()?, self.usages(Sharing::OneShard));
+        let copy = own.iter().map(|(_, it)| it.needed_bytes()).max().unwrap_or(0);
+        // If another program fills the disk, the reserve is also needed for a start and for the first deletions.
+        let files = own.iter().map(|(_, it)| it.file_bytes).sum();
+        let wanted = copy + (disk.start_bytes() + disk.margin()).min(files);
+        let page_table = self.shared_bytes().unwrap_or(0) / PAGE_TABLE_FRACTION;
+        let resized = self.reserve.resize(wanted.max(page_table), kept_free, is_short);
+        self.space.unreserved.store(copy.saturating_sub(self.reserve.bytes()), Ordering::Relaxed);
+        resized
+    }
+
+    fn compact(&self, urgency: Urgency) -> io::Result<bool> {
+        let Ok(disk) = self.reserve.disk() else { return Ok(false) };
+        let urgency =
+            if self.writable_bytes(disk) < disk.margin() { Urgency::Full } else { urgency };
+        let is_slow = matches!(urgency, Urgency::Busy | Urgency::Idle);
+        let has_failed =
+            self.space.split_failure.lock().is_some_and(|it| it.elapsed() < SPLIT_PAUSE);
+        match self.best_shard(urgency, disk) {
+            Some(shard) => {
+                self.compact_own(&mut self.folders.lock(), shard, is_slow).map(|()| true)
+            }
+            None if has_failed || self.shared_bytes().is_none() || self.obstacle().is_some() => {
+                Ok(false)
+            }
+            None => self.split(&mut self.folders.lock(), is_slow),
+        }
+    }
+
+    fn compact_all(&self) -> io::Result<()> {
+        let mut usages = self.usages(Sharing::OneShard);
+        // Each compaction makes room for the next one.
+        usages.sort_by_key(|(_, usage)| usage.needed_bytes());
+        let folders = &mut self.folders.lock();
+        usages.into_iter().try_for_each(|(shard, _)| self.compact_own(folders, shard, true))?;
+        self.split(folders, true).map(drop)
+    }
+
+    fn has_shared_database(&self) -> bool {
+        self.shared_bytes().is_some()
+    }
+
+    fn allow_split(&self) {
+        self.space.may_split.store(true, Ordering::Release);
+    }
+
+    fn obstacle(&self) -> Option<String> {
+        let shared = self.usages(Sharing::AllShards);
+        if !shared.is_empty() && !self.space.may_split.load(Ordering::Acquire) {
+            return Some("not all nodes are upgraded and reachable: finish the upgrade".to_owned());
+        }
+        let needed = match shared.is_empty() {
+            true => self.usages(Sharing::OneShard).iter().map(|it| it.1.needed_bytes()).max()?,
+            false => shared.iter().map(|(_, usage)| copy_bytes(usage.rows)).sum(),
+        };
+        let available = self.available_bytes(self.reserve.disk().ok()?);
+        (needed > available).then(|| {
+            format!(
+                "a copy of the rows needs {} MiB, and {} MiB are available: purge more instances, or make the disk \
+                 larger",
+                needed.div_ceil(1 << 20),
+                available >> 20
+            )
+        })
+    }
+
+    fn stop(&self) {
+        self.is_stopping.store(true, Ordering::Release);
+    }
+}

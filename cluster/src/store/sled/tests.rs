@@ -1,0 +1,152 @@
+//! Tests of the compaction, and of the split of a shared database.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+
+use super::compaction::Limits;
+use super::*;
+use crate::store::space::{RowTotals, Urgency};
+
+const STATE: KeySpace = KeySpace::State(1);
+const NO_LIMITS: Limits = Limits { max_bytes: u64::MAX, is_slow: false };
+
+type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
+
+fn open(path: &Path) -> SledEngine {
+    SledEngine::open(&path.join("sled"), 3, 8 << 20, Reserve::new(path)).unwrap()
+}
+
+fn rows(engine: &SledEngine, space: KeySpace) -> Rows {
+    let mut rows = Rows::new();
+    let visit = &mut |key: &[u8], value: &[u8]| {
+        rows.insert(key.to_vec(), value.to_vec());
+        Ok(ControlFlow::Continue(()))
+    };
+    engine.scan(space, &[], &[0xff; 9], visit).unwrap();
+    rows
+}
+
+/// Writes 40,000 rows, deletes all but 400 of them, and opens the engine again.
+fn engine_with_few_live_rows(path: &Path) -> SledEngine {
+    let engine = open(path);
+    let key = |number: u32| number.to_be_bytes().to_vec();
+    for from in (0..40_000).step_by(1000) {
+        let batch = (from..from + 1000).map(|row| (key(row), Some(vec![7; 1000]))).collect();
+        engine.write(STATE, batch).unwrap();
+    }
+    engine.write(KeySpace::State(2), vec![(b"other".to_vec(), Some(b"1".to_vec()))]).unwrap();
+    for from in (0..40_000).step_by(1000) {
+        let batch = (from..from + 1000).filter(|row| row % 100 > 0).map(|row| (key(row), None));
+        engine.write(STATE, batch.collect()).unwrap();
+    }
+    engine.sync().unwrap();
+    engine.close();
+    let engine = open(path);
+    engine.set_rows(1, RowTotals { keys: 400, bytes: 400 * 1004 });
+    engine
+}
+
+/// Runs `compact` while another thread changes rows. Then checks the rows, also after a restart.
+fn compact_while_rows_change(path: &Path, engine: &SledEngine, compact: impl FnOnce()) {
+    let mut expected = rows(engine, STATE);
+    assert_eq!(expected.len(), 400);
+    let done = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            let mut round = 0_u32;
+            while !done.load(Ordering::Acquire) || round < 100 {
+                // Each round changes an old row, and inserts and deletes a temporary row.
+                let key = (round % 500 * 100).to_be_bytes().to_vec();
+                let value = round.to_be_bytes().to_vec();
+                let temporary = [b"x".to_vec(), key.clone()].concat();
+                let batch =
+                    vec![(key.clone(), Some(value.clone())), (temporary.clone(), Some(vec![1]))];
+                engine.write(STATE, batch).unwrap();
+                assert_eq!(engine.get(STATE, &key).unwrap().as_deref(), Some(&value[..]));
+                engine.write(STATE, vec![(temporary, None)]).unwrap();
+                expected.insert(key, value);
+                round += 1;
+            }
+            engine.sync().unwrap();
+        });
+        let compacted = std::panic::catch_unwind(std::panic::AssertUnwindSafe(compact));
+        done.store(true, Ordering::Release);
+        compacted.unwrap();
+    });
+    assert_eq!(rows(engine, STATE), expected);
+    engine.close();
+    let engine = open(path);
+    assert_eq!(rows(&engine, STATE), expected);
+    assert_eq!(rows(&engine, KeySpace::State(2)).len(), 1);
+    assert_eq!(std::fs::read_dir(path.join("sled")).unwrap().count(), 3);
+}
+
+#[test]
+fn compaction_frees_space_while_rows_change() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = engine_with_few_live_rows(dir.path());
+    compact_while_rows_change(dir.path(), &engine, || {
+        let before = engine.sizes().database_bytes;
+        assert!(engine.compact(Urgency::Busy).unwrap());
+        let after = engine.sizes().database_bytes;
+        assert!(before > 8 * after, "{before} bytes before, {after} after");
+        assert!(!engine.compact(Urgency::Busy).unwrap(), "the file is small already");
+    });
+}
+
+#[test]
+fn shared_database_is_split_only_when_that_is_allowed() {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::create_dir_all(dir.path().join("sled/1")).unwrap();
+    let engine = engine_with_few_live_rows(dir.path());
+    assert!(!engine.compact(Urgency::Short).unwrap());
+    engine.compact_all().unwrap();
+    assert!(engine.obstacle().unwrap().contains("finish the upgrade"));
+    assert!(!dir.path().join("sled/shard-1.1").exists());
+
+    // The process ends after the first shard.
+    engine.compact_shard(&mut engine.folders.lock(), 2, NO_LIMITS).unwrap().unwrap();
+    engine.close();
+    let engine = open(dir.path());
+    assert!(engine.has_shared_database());
+    engine.allow_split();
+    compact_while_rows_change(dir.path(), &engine, || {
+        assert!(engine.compact(Urgency::Busy).unwrap());
+        assert_eq!((engine.has_shared_database(), engine.obstacle()), (false, None));
+    });
+}
+
+#[test]
+fn compaction_is_abandoned_when_the_node_stops() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = engine_with_few_live_rows(dir.path());
+    engine.stop();
+    engine.compact_shard(&mut engine.folders.lock(), 1, NO_LIMITS).unwrap().unwrap_err();
+    assert!(!dir.path().join("sled/shard-1.2").exists());
+    assert_eq!(rows(&engine, STATE).len(), 400);
+}
+
+#[test]
+fn failed_compaction_keeps_all_rows_and_is_not_repeated() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = engine_with_few_live_rows(dir.path());
+    std::fs::write(dir.path().join("sled/next"), b"a file, not a folder").unwrap();
+    let before = engine.sizes();
+    assert!(engine.compact(Urgency::Short).unwrap());
+    assert_eq!((rows(&engine, STATE).len(), engine.sizes()), (400, before));
+    assert!(!engine.compact(Urgency::Short).unwrap());
+}
+
+#[test]
+fn old_database_stays_current_until_the_copy_is_complete() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = engine_with_few_live_rows(dir.path());
+    // Simulates a process that was killed after the copy, before the new database became current.
+    engine.copy_shard(&engine.folders.lock(), 1, NO_LIMITS).unwrap().0.close();
+    engine.write(STATE, vec![(b"later".to_vec(), Some(vec![1]))]).unwrap();
+    engine.sync().unwrap();
+    engine.close();
+    assert!(dir.path().join("sled/shard-1.2").exists());
+    assert_eq!(rows(&open(dir.path()), STATE).len(), 401);
+    assert!(!dir.path().join("sled/shard-1.2").exists());
+}

@@ -1,0 +1,91 @@
+//! Decides when a shard is compacted. Pure: no I/O.
+
+use crate::store::space::{RowTotals, Urgency};
+
+/// A new database is never smaller than this, in bytes.
+const EMPTY_BYTES: u64 = 1 << 20;
+/// A busy node ignores this number of unused bytes per shard.
+const IGNORED_BYTES: u64 = 16 << 20;
+
+/// Upper estimate for the size of a new database with these rows. Measured sizes are between 70 and 100 % of it.
+pub(super) fn copy_bytes(rows: RowTotals) -> u64 {
+    EMPTY_BYTES + 2 * rows.bytes + 96 * rows.keys
+}
+
+/// The files and the rows of one shard with its own database.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Usage {
+    pub(super) file_bytes: u64,
+    pub(super) rows: RowTotals,
+    pub(super) history: History,
+}
+
+/// What has happened to a shard since the start or since its last compaction.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct History {
+    /// Largest size of the rows.
+    pub(super) peak_bytes: u64,
+    /// Bytes that looked unused after the last compaction. Another compaction would not free them.
+    pub(super) remaining_bytes: u64,
+}
+
+impl Usage {
+    /// Disk space that a compaction needs. It ends if the copy becomes larger than the original.
+    pub(super) fn needed_bytes(&self) -> u64 {
+        copy_bytes(self.rows).min(self.file_bytes + EMPTY_BYTES)
+    }
+
+    /// Lower estimate for the bytes that a compaction frees.
+    pub(super) fn gain(&self) -> u64 {
+        self.unused_bytes().max(self.history.peak_bytes.saturating_sub(self.rows.bytes))
+    }
+
+    /// Whether the gain justifies the work of a copy.
+    pub(super) fn is_worthwhile(&self, urgency: Urgency) -> bool {
+        match urgency {
+            // Deleted rows do not count, because sled puts new rows into their place.
+            Urgency::Busy => self.unused_bytes() > copy_bytes(self.rows) + IGNORED_BYTES,
+            Urgency::Idle => self.gain() > EMPTY_BYTES + self.rows.bytes / 4,
+            Urgency::Short => self.gain() > EMPTY_BYTES / 2 + self.rows.bytes / 16,
+            // On a large disk, the free space is gone long before a sixteenth of the rows is deleted.
+            Urgency::Full => self.gain() > EMPTY_BYTES / 2,
+        }
+    }
+
+    /// The history of a shard that was just compacted.
+    pub(super) fn new_history(&self) -> History {
+        let remaining_bytes = self.file_bytes.saturating_sub(copy_bytes(self.rows));
+        History { peak_bytes: self.rows.bytes, remaining_bytes }
+    }
+
+    fn unused_bytes(&self) -> u64 {
+        self.file_bytes.saturating_sub(copy_bytes(self.rows) + self.history.remaining_bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the urgencies at which a shard is compacted. All sizes are in MiB.
+    fn compacted_at(file: u64, rows: u64, peak: u64) -> Vec<Urgency> {
+        let history = History { peak_bytes: peak << 20, remaining_bytes: 0 };
+        let rows = RowTotals { keys: 0, bytes: rows << 20 };
+        let usage = Usage { file_bytes: file << 20, rows, history };
+        let all = [Urgency::Busy, Urgency::Idle, Urgency::Short];
+        let after = Usage { history: usage.new_history(), ..usage };
+        assert!(!all.iter().any(|it| after.is_worthwhile(*it)), "a compaction must not repeat");
+        all.into_iter().filter(|urgency| usage.is_worthwhile(*urgency)).collect()
+    }
+
+    #[test]
+    fn a_smaller_gain_is_enough_if_the_node_is_idle_or_short_of_space() {
+        use Urgency::{Busy, Idle, Short};
+        assert_eq!(compacted_at(180, 100, 100), []);
+        assert_eq!(compacted_at(180, 90, 100), [Short], "a tenth is deleted");
+        assert_eq!(compacted_at(180, 50, 100), [Idle, Short], "a half is deleted");
+        assert_eq!(compacted_at(180, 50, 50), [Idle, Short], "the node has restarted since");
+        assert_eq!(compacted_at(180, 20, 100), [Busy, Idle, Short]);
+        assert_eq!(compacted_at(1, 0, 0), []);
+    }
+}
