@@ -36,6 +36,9 @@ pub(crate) struct StoreTasks<M: StateMachine> {
     fault: FaultHook,
     /// Only the first of several failures in a row is logged.
     has_reserve_failed: AtomicBool,
+    /// Whether the rows are stored since an operator has requested a compaction. The task that compacts must not write
+    /// them itself, because a write can wait for a compaction.
+    may_compact_all: AtomicBool,
 }
 
 impl<M: StateMachine> StoreTasks<M> {
@@ -54,6 +57,7 @@ impl<M: StateMachine> StoreTasks<M> {
             kept_free: Arc::clone(&options.kept_free),
             fault: options.fault.clone(),
             has_reserve_failed: AtomicBool::new(false),
+            may_compact_all: AtomicBool::new(false),
         });
         tasks.with_space(|_| Ok(())).await;
         tasks
@@ -65,11 +69,13 @@ impl<M: StateMachine> StoreTasks<M> {
         loop {
             sleep(CHECK_PAUSE).await;
             let is_short = (self.disk_is_short)();
-            let is_due = is_short || stored.elapsed() >= IDLE_TIME;
+            let is_requested = self.reports.store.lock().is_compaction_requested;
+            let is_due = is_short || is_requested || stored.elapsed() >= IDLE_TIME;
             if is_due {
                 stored = Instant::now();
             }
             self.store_rows(is_due).await;
+            self.may_compact_all.store(is_requested, Ordering::Relaxed);
             if is_short && shortened.elapsed() >= SHORT_LOG_TIME {
                 self.shorten_logs().await;
                 shortened = Instant::now();
@@ -85,7 +91,7 @@ impl<M: StateMachine> StoreTasks<M> {
             if report.row_bytes != row_bytes {
                 (row_bytes, changed) = (report.row_bytes, Instant::now());
             }
-            if report.is_compaction_requested {
+            if report.is_compaction_requested && self.may_compact_all.load(Ordering::Relaxed) {
                 self.compact_all().await;
             }
             let urgency = match ((self.disk_is_short)(), changed.elapsed() >= IDLE_TIME) {
@@ -135,7 +141,6 @@ impl<M: StateMachine> StoreTasks<M> {
     async fn compact_all(self: &Arc<Self>) {
         // The second call purges the log up to the position of the first one.
         self.shorten_logs().await;
-        self.store_rows(true).await;
         self.with_space(|space| space.compact_all()).await;
         self.shorten_logs().await;
         self.with_space(|_| Ok(())).await;

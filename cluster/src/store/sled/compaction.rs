@@ -172,7 +172,8 @@ impl<'a> Compaction<'a, '_> {
         }
         let before = std::mem::replace(&mut self.bytes, self.new.size());
         if self.bytes > self.limits.max_bytes {
-            return Err(io::Error::other("the copy is larger than the original"));
+            let text = "the copy is larger than the original";
+            return Err(io::Error::new(io::ErrorKind::FileTooLarge, text));
         }
         self.engine.reserve.lend(self.bytes.saturating_sub(before))
     }

@@ -19,8 +19,8 @@ use crate::store::space::{DiskSpace, RowTotals, StoreSizes, Urgency, WritePermit
 const PAGE_TABLE_FRACTION: u64 = 16;
 /// After the shared database has grown on an almost full disk, writes wait this long for sled's own thread.
 const CLEANER_TIME: Duration = Duration::from_millis(500);
-/// Pause after a failed split of the shared database.
-const SPLIT_PAUSE: Duration = Duration::from_secs(60);
+/// Pause after a failed copy of a shard.
+const FAILURE_PAUSE: Duration = Duration::from_secs(30);
 
 pub(super) struct SpaceState {
     /// The stored rows of each group, and the history of each shard.
@@ -33,8 +33,8 @@ pub(super) struct SpaceState {
     last_shared_write: Mutex<Option<(Instant, u64)>>,
     /// True if the shared database may be split.
     may_split: AtomicBool,
-    /// Time when a split has failed.
-    split_failure: Mutex<Option<Instant>>,
+    /// For each shard: the time when a copy has failed.
+    failures: Mutex<Vec<Option<Instant>>>,
 }
 
 impl SpaceState {
@@ -46,8 +46,12 @@ impl SpaceState {
             writes: Mutex::default(),
             last_shared_write: Mutex::default(),
             may_split: AtomicBool::new(false),
-            split_failure: Mutex::default(),
+            failures: Mutex::new(vec![None; shard_count(groups)]),
         }
+    }
+
+    fn has_just_failed(&self, shard: usize) -> bool {
+        self.failures.lock()[shard].is_some_and(|it| it.elapsed() < FAILURE_PAUSE)
     }
 }
 
@@ -88,6 +92,7 @@ impl SledEngine {
         let mut usages = self.usages(Sharing::OneShard);
         let available = self.available_bytes(disk);
         usages.retain(|(_, it)| it.is_worthwhile(urgency) && it.needed_bytes() <= available);
+        usages.retain(|(shard, _)| !self.space.has_just_failed(*shard));
         usages.into_iter().max_by_key(|(_, usage)| usage.gain()).map(|(shard, _)| shard)
     }
 
@@ -100,7 +105,10 @@ impl SledEngine {
         let Some(after) = self.usage(shard, Sharing::OneShard) else { return Ok(()) };
         // The copy may contain the space of rows that were deleted meanwhile.
         let rows = if after.rows.bytes > before.rows.bytes { after.rows } else { before.rows };
-        self.space.rows.lock().1[shard] = Usage { rows, ..after }.new_history();
+        match compacted.as_ref().is_err_and(|it| it.kind() != io::ErrorKind::FileTooLarge) {
+            true => self.space.failures.lock()[shard] = Some(Instant::now()),
+            false => self.space.rows.lock().1[shard] = Usage { rows, ..after }.new_history(),
+        }
         match compacted {
             Ok(()) => tracing::info!(
                 shard,
@@ -126,7 +134,7 @@ impl SledEngine {
             let limits = Limits { max_bytes: u64::MAX, is_slow };
             if let Err(reason) = self.compact_shard(folders, shard, limits)? {
                 tracing::warn!(%reason, "stopped the split of the database; the node will try again");
-                *self.space.split_failure.lock() = Some(Instant::now());
+                self.space.failures.lock()[shard] = Some(Instant::now());
                 return Ok(false);
             }
         }
@@ -202,8 +210,7 @@ impl DiskSpace for SledEngine {
         let urgency =
             if self.writable_bytes(disk) < disk.margin() { Urgency::Full } else { urgency };
         let is_slow = matches!(urgency, Urgency::Busy | Urgency::Idle);
-        let has_failed =
-            self.space.split_failure.lock().is_some_and(|it| it.elapsed() < SPLIT_PAUSE);
+        let has_failed = (0..self.shards.len()).any(|shard| self.space.has_just_failed(shard));
         match self.best_shard(urgency, disk) {
             Some(shard) => {
                 self.compact_own(&mut self.folders.lock(), shard, is_slow).map(|()| true)
