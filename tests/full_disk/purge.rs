@@ -192,7 +192,7 @@ async fn retention_frees_a_full_disk() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn deletion_of_task_hubs_with_small_instances_frees_a_full_disk() {
-    fill_and_delete(1, 64, 100, Deletion::TaskHub).await;
+    fill_and_delete(1, 96, 100, Deletion::TaskHub).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -53,6 +53,16 @@ pub(crate) enum Urgency {
     Full,
 }
 
+/// When the chunks of deleted rows leave the database. sled moves the neighbours of a deleted key to new space.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ChunkDeletion {
+    AtOnce,
+    /// No compaction can return the new space. After the end of a purge, fewer chunks have live neighbours.
+    AfterPurge,
+    /// The deletion would fill the disk.
+    Never,
+}
+
 /// The right to write one batch. The writer drops it after the write.
 pub(crate) type WritePermit = Arc<()>;
 
@@ -65,6 +75,8 @@ pub(crate) trait DiskSpace: Send + Sync {
 
     /// Returns `None` if a write must wait.
     fn try_begin_write(&self) -> Option<WritePermit>;
+
+    fn chunk_deletion(&self) -> ChunkDeletion;
 
     /// Adapts the reserve to the rows. See [`Reserve::resize`](super::reserve::Reserve::resize).
     fn resize_reserve(&self, kept_free: &dyn Fn(u64) -> u64, is_short: bool) -> io::Result<()>;

@@ -116,6 +116,8 @@ fn flipped_bit_before_the_last_frame_is_refused() {
     let (dir, log) = three_segments();
     let last_frame = log.lock().unwrap().end;
     commit(&log, 50);
+    // The copy would replace a damaged manifest.
+    fs::remove_file(dir.path().join("manifest.copy")).unwrap();
     let segment = |number| segment_path(dir.path(), number);
     for (file, length) in
         [(dir.path().join("manifest"), None), (segment(2), None), (segment(3), Some(last_frame))]

@@ -13,7 +13,7 @@ use super::database::Sharing;
 use super::folders::{Folders, shard_count, shard_of};
 use super::usage::{History, Usage, copy_bytes};
 use crate::store::reserve::Disk;
-use crate::store::space::{DiskSpace, RowTotals, StoreSizes, Urgency, WritePermit};
+use crate::store::space::{ChunkDeletion, DiskSpace, RowTotals, StoreSizes, Urgency, WritePermit};
 
 /// A start writes the page table of a database, which needs up to this fraction of its file.
 const PAGE_TABLE_FRACTION: u64 = 16;
@@ -193,6 +193,14 @@ impl DiskSpace for SledEngine {
         (!must_wait).then(|| Arc::clone(&writes))
     }
 
+    fn chunk_deletion(&self) -> ChunkDeletion {
+        match self.has_shared_database().then(|| self.reserve.disk()) {
+            Some(Ok(disk)) if disk.free < disk.margin() / 2 => ChunkDeletion::Never,
+            Some(Ok(disk)) if disk.free < disk.margin() * 16 => ChunkDeletion::AfterPurge,
+            _ => ChunkDeletion::AtOnce,
+        }
+    }
+
     fn resize_reserve(&self, kept_free: &dyn Fn(u64) -> u64, is_short: bool) -> io::Result<()> {
         let (disk, own) = (self.reserve.disk()?, self.usages(Sharing::OneShard));
         let copy = own.iter().map(|(_, it)| it.needed_bytes()).max().unwrap_or(0);
@@ -232,7 +240,9 @@ impl DiskSpace for SledEngine {
     }
 
     fn has_shared_database(&self) -> bool {
-        self.shared_bytes().is_some()
+        // The split takes the shards in order.
+        let last = self.shards.last().map(|shard| shard.with_database(|it| Ok(it.sharing)));
+        matches!(last, Some(Ok(Sharing::AllShards)))
     }
 
     fn allow_split(&self) {

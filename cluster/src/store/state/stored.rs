@@ -9,12 +9,14 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::{ControlFlow, Range};
+use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message as _;
+use tokio::time::Instant;
 
 use super::checksum::Checksum;
-use crate::store::space::RowTotals;
+use crate::store::space::{ChunkDeletion, DiskSpace, RowTotals};
 use crate::store::{
     KeySpace, KeyValueEngine, VALUE_LIMIT, WriteBatch, corrupt, damaged, keys, push_chunks,
     read_chunks,
@@ -32,6 +34,9 @@ pub(crate) const INLINE_LIMIT: usize = VALUE_LIMIT - 1;
 
 /// Maximum number of surplus chunks that one batch deletes.
 const DELETED_CHUNKS: usize = 1024;
+/// A purge counts as ended after this time without a new surplus chunk, or with this many rows in memory.
+const PURGE_PAUSE: Duration = Duration::from_secs(3);
+const PURGE_ROWS: usize = 50_000;
 
 /// What a replica knows about its stored rows and their chunks.
 pub(super) struct StoredRows {
@@ -41,6 +46,8 @@ pub(super) struct StoredRows {
     bytes: u64,
     /// The numbers of the surplus chunks of each row. They follow the chunks of the row without a gap.
     surplus: BTreeMap<Vec<u8>, Range<u32>>,
+    /// When a row has last left surplus chunks.
+    last_surplus: Option<Instant>,
     /// The next batch.
     batch: WriteBatch,
 }
@@ -48,7 +55,7 @@ pub(super) struct StoredRows {
 impl StoredRows {
     pub(super) fn empty(group: u32) -> Self {
         let (checksum, surplus) = Default::default();
-        Self { group, checksum, bytes: 0, surplus, batch: WriteBatch::new() }
+        Self { group, checksum, bytes: 0, surplus, last_surplus: None, batch: WriteBatch::new() }
     }
 
     /// Reads all stored rows. See [`StateRows::verify`](super::rows::StateRows::verify).
@@ -105,8 +112,15 @@ impl StoredRows {
         })
     }
 
-    pub(super) fn has_surplus(&self) -> bool {
+    /// Whether the next batch deletes surplus chunks.
+    pub(super) fn has_surplus(&self, engine: &dyn KeyValueEngine) -> bool {
+        let is_purging = || self.last_surplus.is_some_and(|it| it.elapsed() < PURGE_PAUSE);
         !self.surplus.is_empty()
+            && match engine.disk_space().map_or(ChunkDeletion::AtOnce, DiskSpace::chunk_deletion) {
+                ChunkDeletion::AtOnce => true,
+                ChunkDeletion::AfterPurge => !is_purging() || self.surplus.len() > PURGE_ROWS,
+                ChunkDeletion::Never => false,
+            }
     }
 
     /// Adds the change of one row to the next batch. `old` is the value under the key of the row.
@@ -138,6 +152,7 @@ impl StoredRows {
         }
         if chunks < old_chunks {
             self.surplus.insert(key.to_vec(), chunks..old_chunks);
+            self.last_surplus = Some(Instant::now());
         }
         Ok(())
     }
@@ -153,7 +168,7 @@ impl StoredRows {
         engine: &dyn KeyValueEngine,
         applied: Option<Vec<u8>>,
     ) -> io::Result<()> {
-        for _ in 0..DELETED_CHUNKS {
+        for _ in 0..if self.has_surplus(engine) { DELETED_CHUNKS } else { 0 } {
             let Some(mut surplus) = self.surplus.first_entry() else { break };
             surplus.get_mut().end -= 1;
             let (key, n) = (surplus.key().clone(), surplus.get().end);
