@@ -1,12 +1,12 @@
 //! Passes the commit of this build to the program, because many builds have the same version number.
 //!
-//! The variable `DURAHUB_COMMIT` names the commit if the sources are no git checkout, as in the build of the image.
+//! The variable `BUILD_COMMIT` names the commit if the sources are no git checkout, as in the build of the image.
 
 use std::path::Path;
 use std::process::Command;
 
 fn main() {
-    println!("cargo:rerun-if-env-changed=DURAHUB_COMMIT");
+    println!("cargo:rerun-if-env-changed=BUILD_COMMIT");
     // A debug build keeps its commit until a source changes. Otherwise each commit would link all tests again.
     let is_release = std::env::var("PROFILE").is_ok_and(|profile| profile == "release");
     let moves = git(&["rev-parse", "--git-path", "logs/HEAD"]).filter(|_| is_release);
@@ -14,7 +14,7 @@ fn main() {
     for path in watched.filter(|path| Path::new(path).exists()) {
         println!("cargo:rerun-if-changed={path}");
     }
-    let named = std::env::var("DURAHUB_COMMIT").ok().filter(|commit| !commit.is_empty());
+    let named = std::env::var("BUILD_COMMIT").ok().filter(|commit| !commit.is_empty());
     let commit = named.or_else(|| git(&["rev-parse", "HEAD"])).unwrap_or_default();
     println!("cargo:rustc-env=BUILD_COMMIT={}", commit.get(..7).unwrap_or(&commit));
 }

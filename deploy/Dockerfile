@@ -1,6 +1,6 @@
 # syntax=docker/dockerfile:1
 # The image contains one static program and no operating system. Build it in the root folder of the project:
-#   docker build -f deploy/Dockerfile -t durahub --build-arg DURAHUB_COMMIT="$(git rev-parse HEAD)" .
+#   docker build -f deploy/Dockerfile -t durahub --build-arg BUILD_COMMIT="$(git rev-parse HEAD)" .
 # `deploy/check-image` builds and tests the same file system on a machine without a container engine.
 
 FROM rust:1.95.0-slim-bookworm AS build
@@ -9,7 +9,7 @@ RUN apt-get update && apt-get install -y --no-install-recommends make && rm -rf 
 WORKDIR /src
 COPY . .
 # `durahub --version` shows this commit.
-ARG DURAHUB_COMMIT
+ARG BUILD_COMMIT
 # The image has no libraries, so the program is linked statically (crt-static). Durahub was measured only with glibc, so
 # do not replace glibc with musl. Build scripts and macros cannot be linked statically. With `--target`, RUSTFLAGS do
 # not apply to them. Some ARM kernels use memory pages of 64 KiB (2^16 bytes). The allocator must be built for this page

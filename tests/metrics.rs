@@ -71,9 +71,13 @@ async fn each_metric_counts_its_event() {
 
     // Without a worker the item waits, and the age of the oldest item grows.
     client.start("m1", "Greet", "").await;
+    // The age counts from the moment when the leader queues the item, which can be after its answer to the client.
+    let ready = r#"durahub_ready_items{hub="orders",kind="turn"}"#;
+    until("the turn is ready", async || scrape(&server).await.values.get(ready) == Some(&1.0))
+        .await;
     tokio::time::sleep(Duration::from_millis(50)).await;
     let waiting = scrape(&server).await;
-    assert_eq!(waiting.get(r#"durahub_ready_items{hub="orders",kind="turn"}"#), 1.0);
+    assert_eq!(waiting.get(ready), 1.0);
     assert!(waiting.get(r#"durahub_oldest_ready_item_seconds{hub="orders",kind="turn"}"#) >= 0.05);
     assert_eq!(waiting.get(r#"durahub_worker_streams{hub="orders"}"#), 0.0);
     assert_eq!(waiting.get("durahub_partitions_led"), 8.0);

@@ -59,7 +59,8 @@ const EVENT_INTERVAL: u32 = 300;
 #[derive(Debug, Parser)]
 #[command(
     name = "durahub",
-    version = crate::telemetry::version_text(env!("CARGO_PKG_VERSION"), crate::telemetry::COMMIT),
+    version,
+    long_version = crate::telemetry::version_text(env!("CARGO_PKG_VERSION"), crate::telemetry::COMMIT),
     about = "A self-hosted, Raft-replicated scheduler for durable orchestrations",
     long_about = "A self-hosted, Raft-replicated scheduler for durable orchestrations: the server behind the \
         Durable Task SDKs.\n\nWithout a command, durahub runs a node. The default settings are for a single node \

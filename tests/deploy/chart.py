@@ -437,7 +437,7 @@ def names():
 
 def version():
     """Checks that the chart names the current version of the program."""
-    told = subprocess.run([binary, "--version"], capture_output=True, text=True, check=True).stdout.split()[-1]
+    told = subprocess.run([binary, "-V"], capture_output=True, text=True, check=True).stdout.split()[-1]
     assert chart.metadata["appVersion"] == told, (chart.metadata["appVersion"], told)
 
 

@@ -103,9 +103,13 @@ impl<M: StateMachine> NodeServices<M> {
             return Err(AdminError::Refused(text));
         }
         let reports = self.reports.collect(&metadata).await;
-        if reports.get(&node).is_some_and(|report| report.data_format == 0) {
-            let text = format!("node {node} does not know this request: upgrade the node");
-            return Err(AdminError::Refused(text));
+        let problem = match reports.get(&node).map(|report| report.data_format) {
+            None => Some("does not answer: start the node"),
+            Some(0) => Some("does not know this request: upgrade the node"),
+            Some(_) => None,
+        };
+        if let Some(problem) = problem {
+            return Err(AdminError::Refused(format!("node {node} {problem}")));
         }
         let call =
             Call { group: GroupId::METADATA, method: Method::Compact, payload: Bytes::new() };
