@@ -3,6 +3,8 @@
 
 #![allow(clippy::print_stdout, reason = "a test prints the duration of a long queue")]
 
+#[path = "entities/bad_batches.rs"]
+mod bad_batches;
 #[path = "entities/lists.rs"]
 mod lists;
 #[path = "entities/locks.rs"]
@@ -224,8 +226,8 @@ async fn batch_survives_a_lost_stream_and_a_restart() {
     other.complete_entity(&again, ok(&["1"], "1")).await;
     assert_eq!(
         get(&client, "@a@1").await.expect("exists").serialized_state,
-        Some("1".into()),
-        "R3.54"
+        Some("late".into()),
+        "the first result wins (R3.50)"
     );
 
     signal(&client, "@a@1", "second").await;

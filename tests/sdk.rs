@@ -15,6 +15,8 @@
 /// Number of nodes of the server.
 const NODES: usize = 1;
 
+#[path = "sdk/live_workers.rs"]
+mod live_workers;
 #[path = "support/ports.rs"]
 #[allow(dead_code, unreachable_pub)]
 mod ports;

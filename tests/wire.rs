@@ -1,6 +1,10 @@
 //! The gRPC protocol of clients and workers, tested with the real binary: invalid input, leases, repeated delivery
 //! and limits.
 
+#[path = "wire/bad_results.rs"]
+mod bad_results;
+#[path = "wire/live_workers.rs"]
+mod live_workers;
 mod support;
 
 use std::time::Duration;
@@ -225,8 +229,8 @@ async fn items_are_sent_again_after_disconnect_and_abandon() {
     worker.expect_nothing(Duration::from_millis(700)).await;
     let turn = worker.next_turn().await;
     assert_ne!(abandoned.token, turn.token);
-    worker.complete_turn(&abandoned, vec![complete(1, "used up")]).await;
     worker.complete_turn(&turn, vec![schedule_task(1, "Hello", "")]).await;
+    worker.complete_turn(&abandoned, vec![complete(1, "too late")]).await;
 
     let lost = worker.next_activity().await;
     worker.drop_stream();

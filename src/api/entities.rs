@@ -7,7 +7,7 @@ use prost::Message as _;
 use tonic::{Response, Status};
 
 use super::pages::{Slice, SliceQuery, page_size, wrong_token};
-use super::{Api, SEND_LIMIT, open_partition, status};
+use super::{Api, open_partition, status};
 use crate::admission::throttle::RequestPermit;
 use crate::engine::command::{PurgeEntities, SignalEntity};
 use crate::engine::read::{EntityListFilter, EntitySlice, GetEntity, ListEntities, ListedEntity};
@@ -57,11 +57,11 @@ impl Api {
         // The response counts only waiting operations, not those that a worker is executing (R5.9).
         let executing = i32::try_from(executing).unwrap_or(i32::MAX);
         entity.backlog_queue_size = entity.backlog_queue_size.saturating_sub(executing).max(0);
-        let bytes = entity.encoded_len();
-        if bytes > SEND_LIMIT {
+        let (bytes, limit) = (entity.encoded_len(), self.0.settings.send_bytes);
+        if bytes > limit {
             return Err(Status::resource_exhausted(format!(
-                "the state of this entity takes {bytes} bytes, the limit of a message is {SEND_LIMIT}; read \
-                 the entity without its state"
+                "the state of this entity takes {bytes} bytes, the limit of a message is {limit} \
+                 (limits.worker_message_bytes); read the entity without its state"
             )));
         }
         Ok(reserved.respond(wire::GetEntityResponse { exists: true, entity: Some(entity) }))

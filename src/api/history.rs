@@ -12,7 +12,7 @@ use durahub_proto::{Text, wire};
 use futures::stream::{self, Stream};
 use tonic::{Response, Status};
 
-use super::{Api, SEND_LIMIT, open_partition, read_partition, status};
+use super::{Api, open_partition, read_partition, status};
 use crate::admission::throttle::{RequestPermit, ResponsePermit};
 use crate::engine::InstanceKey;
 use crate::engine::read::{GetHead, GetHistoryPart, HistoryPart};
@@ -151,14 +151,15 @@ impl HistoryReader {
         let Some(HistoryPart { events, next }) = part else { return Ok(false) };
         reserved.shrink_to(size_of(&events));
         self.reserved = Some(reserved);
-        let mut bytes = 0;
+        let (mut bytes, limit) = (0, self.api.0.settings.send_bytes);
         for (number, event) in (self.next..).zip(events) {
             if self.hidden.contains(&number) {
                 continue;
             }
-            if event.len() > SEND_LIMIT {
+            if event.len() > limit {
                 return Err(Status::resource_exhausted(format!(
-                    "event {number} of this history takes {} bytes, the limit of a message is {SEND_LIMIT}",
+                    "event {number} of this history takes {} bytes, the limit of a message is {limit} \
+                     (limits.worker_message_bytes)",
                     event.len()
                 )));
             }

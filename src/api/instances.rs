@@ -7,7 +7,7 @@ use durahub_proto::wire;
 use prost::Message as _;
 use tonic::{Response, Status};
 
-use super::{Api, SEND_LIMIT, open_partition, status, stopping_status};
+use super::{Api, open_partition, status, stopping_status};
 use crate::admission::throttle::{RequestPermit, ResponsePermit};
 use crate::engine::command::{RaiseEvent, Resume, Start, Suspend, Terminate};
 use crate::engine::read::{self, GetHead, GetState, StateAnswer};
@@ -77,8 +77,9 @@ impl Api {
         let partition = self.0.partitions.of(hub, &at.instance);
         let reader = open_partition(partition).await?;
         let reserved = self.reserve_response(permit).await?;
-        let answer = reader.read_inline(GetState { at, payloads, limit: SEND_LIMIT as u64 }).await;
-        state_response(answer.map_err(status::from_cluster_error)?, reserved)
+        let limit = self.0.settings.send_bytes as u64;
+        let answer = reader.read_inline(GetState { at, payloads, limit }).await;
+        state_response(answer.map_err(status::from_cluster_error)?, reserved, limit)
     }
 
     /// Waits until an instance has started or ended. The wait for an existing instance ends at the client's deadline
@@ -125,7 +126,8 @@ impl Api {
                 let Ok(reserved) = self.reserve_response(permit).await else {
                     return Err(Error::Stopping);
                 };
-                let query = GetState { at: at.clone(), payloads, limit: SEND_LIMIT as u64 };
+                let query =
+                    GetState { at: at.clone(), payloads, limit: self.0.settings.send_bytes as u64 };
                 let state = reader.read_inline(query).await?;
                 // Check the status again: the orchestration may have restarted or continued as new while this call was
                 // waiting in `reserve_response`.
@@ -145,7 +147,9 @@ impl Api {
                 Ok((status, is_met.then_some((state, reserved))))
             };
             let is_leader_missing = match reading.await {
-                Ok((_, Some((state, reserved)))) => return state_response(state, reserved),
+                Ok((_, Some((state, reserved)))) => {
+                    return state_response(state, reserved, self.0.settings.send_bytes as u64);
+                }
                 // The instance existed at an earlier read and is now missing, so it was purged (R2.37).
                 Ok((None, None)) if was_known => return Ok(no_instance()),
                 Ok((status, None)) => {
@@ -257,14 +261,15 @@ fn no_instance() -> Response<wire::GetInstanceResponse> {
 fn state_response(
     state: StateAnswer,
     reserved: ResponsePermit,
+    limit: u64,
 ) -> Result<Response<wire::GetInstanceResponse>, Status> {
     let StateAnswer { state, too_large } = state;
     let answer = wire::GetInstanceResponse { exists: state.is_some(), orchestration_state: state };
     let bytes = too_large.unwrap_or_else(|| answer.encoded_len() as u64);
-    if bytes > SEND_LIMIT as u64 {
+    if bytes > limit {
         return Err(Status::resource_exhausted(format!(
-            "the state of this instance takes {bytes} bytes, the limit of a message is {SEND_LIMIT}; \
-             read the instance without inputs and outputs"
+            "the state of this instance takes {bytes} bytes, the limit of a message is {limit} \
+             (limits.worker_message_bytes); read the instance without inputs and outputs"
         )));
     }
     Ok(reserved.respond(answer))

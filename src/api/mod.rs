@@ -72,16 +72,21 @@ use crate::telemetry::spans::SpanRecorder;
 
 pub use crate::dispatch::{HubBacklog, NodeStopping, WorkKind, WorkerInfo, WorkerStream};
 pub use crate::partition::watch::WaitCondition;
+pub(crate) use crate::policy::message_limits::{TOO_LARGE, UNREADABLE};
 
-/// Maximum size of a message to a client or worker, in bytes. The SDKs accept 4 MiB (R1.23), of which 64 KiB are
-/// reserved for framing.
-pub const SEND_LIMIT: usize = 4 * 1024 * 1024 - 64 * 1024;
+/// Maximum size of a page, and default size limit of other messages to a client or worker, in bytes. The SDKs accept
+/// 4 MiB (R1.23).
+pub const SEND_LIMIT: usize = 4 * 1024 * 1024 - FRAMING_BYTES;
+/// Bytes of a message that are reserved for framing.
+pub(crate) const FRAMING_BYTES: usize = 64 * 1024;
 
 /// Settings of the [`Api`].
 #[derive(Clone, Debug)]
 pub struct ApiSettings {
     /// Maximum size of a request, in bytes (R1.24, R1.25).
     pub message_bytes: usize,
+    /// Maximum size of a message with one instance, entity or history event, in bytes.
+    pub send_bytes: usize,
     /// Whether a call creates the task hub that it names, if the task hub does not exist.
     pub dynamic_hubs: bool,
     /// Size limits and retention times of instances.

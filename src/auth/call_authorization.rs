@@ -15,7 +15,7 @@ use tonic::codegen::http::{Request, Response};
 use tonic::{Code, Status};
 
 use super::audit::AuditEntry;
-use super::stream_authorization::StreamAuthorization;
+use super::stream_authorization::{StreamAuthorization, token_headers};
 use super::{AuditLog, Authorizer, CallRule, Credentials, Denial, Identity, Requirement};
 use crate::tls::ConnectionInfo;
 
@@ -98,6 +98,7 @@ impl Authorizer {
     }
 
     /// Whether a short call is allowed and needs no audit line. Otherwise the call needs [`Authorizer::authorize_call`].
+    /// The token of an allowed call can renew a worker stream on the same connection.
     pub(crate) fn allows_without_audit(
         &self,
         rule: &CallRule,
@@ -105,7 +106,11 @@ impl Authorizer {
         connection: &ConnectionInfo,
     ) -> bool {
         let identity = self.identify(&credentials_in(headers, Some(connection)));
-        !rule.audited && self.decide(&identity, Some(rule), hub(headers)).is_ok()
+        let allowed = self.decide(&identity, Some(rule), hub(headers));
+        if allowed.as_ref().is_ok_and(|identity| identity.expires.is_some()) {
+            *connection.newest_token.lock() = token_headers(headers);
+        }
+        !rule.audited && allowed.is_ok()
     }
 
     /// Executes a call to the gRPC port if its caller is authorized. `rule` is the authorization rule for the call, and
@@ -149,7 +154,7 @@ impl Authorizer {
         if let Some(line) = &audit_line {
             head.extensions.insert(line.subject.clone());
         }
-        let stream_authorization = StreamAuthorization::of(self, rule, &head);
+        let stream_authorization = StreamAuthorization::of(self, rule, &mut head);
         let response = respond(Request::from_parts(head, body));
         let response = match stream_authorization {
             None => response.await,

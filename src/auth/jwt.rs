@@ -101,10 +101,28 @@ fn is_secret(key: &Jwk) -> bool {
 }
 
 /// Checks a token and returns its content.
+#[cfg(any(test, feature = "testing"))]
 pub(crate) fn check(
     token: &str,
     keys: &KeySet,
     settings: &JwtSettings,
+) -> Result<ValidToken, Unauthenticated> {
+    check_with(token, keys, settings, Expiry::Checked)
+}
+
+/// Whether an expired token is refused.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Expiry {
+    Checked,
+    /// The call is open already, and its token was valid at its beginning.
+    Ignored,
+}
+
+pub(super) fn check_with(
+    token: &str,
+    keys: &KeySet,
+    settings: &JwtSettings,
+    expiry: Expiry,
 ) -> Result<ValidToken, Unauthenticated> {
     let wrong = |text: &str| Unauthenticated::Invalid(text.to_owned());
     if token.len() > MAX_TOKEN_BYTES {
@@ -118,6 +136,7 @@ pub(crate) fn check(
     let mut validation = Validation::new(header.alg);
     validation.leeway = settings.clock_skew.as_secs();
     validation.validate_nbf = true;
+    validation.validate_exp = expiry == Expiry::Checked;
     validation.set_issuer(&[&settings.issuer]);
     validation.set_audience(&settings.audience);
     validation.set_required_spec_claims(&["exp", "iss", "aud"]);

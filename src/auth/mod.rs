@@ -48,6 +48,8 @@ pub use jwt::{JwtSettings, KeySource};
 pub use roles::{Grant, GrantRule, Role};
 pub use tokens::new_token;
 
+use self::jwt::Expiry;
+pub(crate) use self::stream_authorization::StreamAccess;
 use crate::clock::Clock;
 use jwt::{KeySet, ValidToken};
 use roles::GrantRules;
@@ -256,13 +258,21 @@ impl Authorizer {
         &self,
         credentials: &Credentials<'_>,
     ) -> Result<Arc<Identity>, Unauthenticated> {
+        self.identify_with(credentials, Expiry::Checked)
+    }
+
+    fn identify_with(
+        &self,
+        credentials: &Credentials<'_>,
+        expiry: Expiry,
+    ) -> Result<Arc<Identity>, Unauthenticated> {
         if self.is_open() {
             return Ok(self.0.anonymous.clone());
         }
         let (settings, state) = (&self.0.settings, self.0.state.read().clone());
         match (credentials.authorization, credentials.certificate) {
             (Some(header), _) if settings.tokens.is_some() || settings.jwt.is_some() => {
-                self.identify_by_token(&state, header)
+                self.identify_by_token(&state, header, expiry)
             }
             (_, Some(names)) if settings.certificates => {
                 let grants = names.iter().flat_map(|name| state.rules.grants_for_name(name));
@@ -281,6 +291,7 @@ impl Authorizer {
         &self,
         state: &LoadedRules,
         header: &[u8],
+        expiry: Expiry,
     ) -> Result<Arc<Identity>, Unauthenticated> {
         let wrong = |text: &str| Unauthenticated::Invalid(text.to_owned());
         let bearer = std::str::from_utf8(header).ok().and_then(|text| text.split_once(' '));
@@ -291,7 +302,7 @@ impl Authorizer {
         let (token, now) = (token.trim(), self.0.clock.now());
         let hash = tokens::hash(token.as_bytes());
         if let Some(token) = state.tokens.get(&hash) {
-            if token.expires.is_some_and(|expires| expires <= now) {
+            if expiry == Expiry::Checked && token.expires.is_some_and(|expires| expires <= now) {
                 return Err(wrong("the token has expired"));
             }
             let rule_grants = state.rules.grants_for_name(&token.name).iter();
@@ -308,7 +319,7 @@ impl Authorizer {
             return Ok(identity.clone());
         }
         let keys = state.keys.as_ref().ok_or(Unauthenticated::UnknownKey)?;
-        let ValidToken { name, claims, expires } = jwt::check(token, keys, settings)?;
+        let ValidToken { name, claims, expires } = jwt::check_with(token, keys, settings, expiry)?;
         let mut grants = state.rules.grants_for_claims(&claims);
         grants.extend_from_slice(state.rules.grants_for_name(&name));
         let (kind, expires) = (IdentityKind::Jwt, Some(expires));

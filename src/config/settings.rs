@@ -143,11 +143,17 @@ settings! {
     pub struct LimitsConfig {
         /// Maximum size of a gRPC message that the node accepts. Raise it for calls with several large payloads.
         max_message_bytes: ByteSize = mib(64), within(kib(64)..=gib(1));
+        /// Maximum size of a work item, and of a response with one instance or entity. Raise it for larger payloads or
+        /// histories, but first raise the gRPC option max_receive_message_length of all workers and clients.
+        worker_message_bytes: ByteSize = mib(4), within(mib(4)..=gib(1));
         /// Maximum length of an instance id, in characters. Keep 100 for compatibility with the managed service.
         max_instance_id_length: usize = 100, within(1..=1000), reload: true;
         /// Maximum size of a payload: an input, an output, a reason or the data of an event. Keep 1MiB for
         /// compatibility with the managed service.
         max_payload_bytes: ByteSize = mib(1), within(kib(1)..=gib(1)), reload: true;
+        /// Maximum size of the state of an entity. Set 1MiB for compatibility with the managed service. auto: as much
+        /// as a work item can carry, which is limits.worker_message_bytes minus 320KiB.
+        max_entity_state_bytes: Option<ByteSize> = None, or("auto", within(kib(1)..=gib(1))), reload: true;
         /// Maximum size of the custom status of an orchestration. Lower it when clients often read the status of many
         /// instances.
         max_custom_status_bytes: ByteSize = mib(1), within(kib(1)..=gib(1)), reload: true;
@@ -173,10 +179,11 @@ settings! {
         /// support this. Lower it for smaller work items.
         stream_history_above: ByteSize = mib(1), within(kib(1)..=mib(3));
         /// Time that a connected worker has for one orchestrator turn. After this time, the node sends the turn to a
-        /// worker again. Raise it when the replay of long histories takes longer.
+        /// worker again. With the default, it first does so after 15 s and doubles this time, because a result can be lost.
+        /// Set another value when the replay of long histories takes longer.
         orchestrator_lease: Duration = 5 * MINUTE, within(SECOND..=7 * DAY);
-        /// Time that a connected worker has for one batch of entity operations. After this time, the node sends the
-        /// batch to a worker again. Raise it for slow operations.
+        /// Time after which a batch of entity operations counts as slow. The next batches of the entity then have one
+        /// operation. After five times this time, the node sends the batch again. Raise it for slow operations.
         entity_lease: Duration = 5 * MINUTE, within(SECOND..=7 * DAY);
         /// Time that a connected worker has for one activity. After this time, the node sends the activity to a worker
         /// again. Set it when activities can hang. none: no limit while the worker is connected.
@@ -184,6 +191,15 @@ settings! {
         /// Time that the node waits after a worker has lost its connection. Then the node sends the work items of this
         /// worker again. Raise it when workers need longer to connect again and send their results.
         redelivery_grace: Duration = 3 * SECOND, within(Duration::ZERO..=HOUR);
+        /// Replaces limits.redelivery_grace for activities and entity batches, if it is longer. Behind a gRPC proxy, the
+        /// node cannot tell a stopping worker from a dead one. Set it there to the time that workers get to stop.
+        proxy_grace: Duration = Duration::ZERO, within(Duration::ZERO..=HOUR);
+        /// Time for which a worker keeps its activities and entity batches after its stream has ended, while its
+        /// connection is open or after it has connected again with the same workerid. Raise it for longer activities.
+        live_worker_grace: Duration = 10 * MINUTE, within(Duration::ZERO..=7 * DAY);
+        /// Time that a client has to answer an HTTP/2 ping; then the node closes the connection. Raise it for workers
+        /// that block their process for longer. The node finds a dead machine within about 30 s anyway.
+        ping_timeout: Duration = 5 * MINUTE, within(SECOND..=DAY);
         /// Maximum number of times that the node sends an activity to a worker without receiving a result; then the
         /// activity fails. Set it when activities can end their worker, for example because they use too much memory.
         /// Planned restarts of workers and nodes count too.

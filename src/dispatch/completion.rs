@@ -1,8 +1,9 @@
 //! Commits the completions of workers on the leader of a partition (contract sections 3.9 to 3.11).
 //!
 //! A completion is the result that a worker returns for a work item. The leader checks the lease of the item and then
-//! proposes a command to the partition. An outdated, unknown or repeated completion changes nothing. The worker still
-//! receives a success response, because some workers close their stream after an error (R3.54, R3.55).
+//! proposes a command to the partition. The first result of any delivery counts, as long as the engine can accept it.
+//! Other completions change nothing. The worker still receives a success response, because some workers close their
+//! stream after an error (R3.54, R3.55).
 //!
 //! Only the leader may handle a completion, because the leader must also end the lease. A node can believe that it is
 //! the leader after another node has taken over. Such a node cannot commit a completion. Before a node ignores a
@@ -23,9 +24,7 @@ use super::queue::{
 };
 use super::token::{CompletionToken, LeasedWork};
 use super::unknown_names::UnknownNames;
-use crate::engine::command::{
-    CompleteActivity, CompleteBatch, CompleteTurn, FailBatch, FailTurn, TurnId,
-};
+use crate::engine::command::{CompleteActivity, CompleteBatch, CompleteTurn, TurnId};
 use crate::engine::{Command, CommandResult, Rejection, Reply, decode_answer};
 use crate::partition::leads;
 use crate::partition::state_machine::Partition;
@@ -49,17 +48,16 @@ pub enum CompletionError {
 }
 
 /// The work item and the lease that a completion belongs to.
-struct CompletionTarget {
-    hub: u32,
-    work: LeasedWork,
-    key: WorkKey,
+pub(super) struct CompletionTarget {
+    pub(super) hub: u32,
+    pub(super) work: LeasedWork,
+    pub(super) key: WorkKey,
     lease: LeaseId,
     /// The run of the node that has created the lease.
     run: u64,
     /// Whether this leader created the lease in its current term or received it in a leader transfer.
     ///
-    /// If false, the lease predates a leader change or a restart. The completion still counts if the item is
-    /// unfinished, even if another worker has the item now (R3.48). The first completion wins (R3.50).
+    /// If false, the lease predates a leader change or a restart (R3.48).
     is_known: bool,
     /// Whether this leader had loaded all unfinished work and all transferred leases before it looked up the lease.
     was_queue_complete: bool,
@@ -77,26 +75,31 @@ impl CompletionTarget {
 }
 
 /// Guard of a lease whose completion is being committed. When the guard is dropped, the lease ends.
-struct LeaseGuard<'a> {
+pub(super) struct LeaseGuard<'a> {
     dispatcher: &'a Arc<Dispatcher>,
-    target: &'a CompletionTarget,
+    pub(super) target: &'a CompletionTarget,
+    /// False if the completion belongs to an earlier delivery. The present lease of the item then remains, because its
+    /// worker is still busy with the item.
+    is_current: bool,
     /// How the lease ends when the guard is dropped. `None` if the lease must remain: the outcome of the completion is
     /// unknown, or the next leader must handle the completion.
-    end: Option<LeaseEnd>,
+    pub(super) end: Option<LeaseEnd>,
 }
 
 impl Drop for LeaseGuard<'_> {
     fn drop(&mut self) {
-        let CompletionTarget { hub, work, key, lease, run, is_known, .. } = self.target;
+        let CompletionTarget { hub, key, lease, run, .. } = self.target;
         let now = self.dispatcher.clock.now();
-        self.dispatcher.queues.with_hub(*hub, |hub| match (*is_known, self.end) {
+        self.dispatcher.queues.with_hub(*hub, |hub| match (self.is_current, self.end) {
             (true, Some(end)) => hub.end_lease(key, *lease, end, now),
             (true, None) => hub.release_claim(key, *lease, now),
-            (false, Some(LeaseEnd::Done)) => hub.end_completed_lease(key, work, now),
-            // The lease may have arrived from the previous leader during the commit. No other completion will end it.
             (false, Some(end)) => {
+                // The lease may have arrived from the previous leader during the commit. No other completion ends it.
                 if let Some(imported) = hub.imported_lease(key, (*run, *lease)) {
                     hub.end_unclaimed_lease(key, imported, end, now);
+                }
+                if end == LeaseEnd::Done && key.kind() == WorkKind::Activity {
+                    hub.remove_waiting(key.clone(), now);
                 }
             }
             (false, None) => {}
@@ -113,8 +116,8 @@ pub(crate) struct CompletionHandler {
 }
 
 impl CompletionHandler {
-    /// Commits an orchestrator turn. Returns when the commit is durable (R3.56). Returns at once if the completion is
-    /// outdated, or if more parts of it follow (R3.66).
+    /// Commits an orchestrator turn. Returns when the commit is durable (R3.56), or at once if more parts of the
+    /// completion follow (R3.66).
     ///
     /// # Errors
     /// If the partition cannot be reached, or if there is no memory left for parts of completions.
@@ -126,23 +129,18 @@ impl CompletionHandler {
         let target = self.find_target(hub, &response.completion_token, &response.instance_id, None);
         let Some(target) = target.await? else { return Ok(()) };
         let LeasedWork::Turn(turn) = &target.work else { return Ok(()) };
-        let mut turn = turn.clone();
+        let turn = self.known_fields(hub, turn.clone());
         let partition = self.of(hub, &turn.instance);
-        // A worker can forge a token. Older replicas would ignore the field and diverge.
-        if !partition.all_nodes_know(TurnId::SPECULATION_COMMAND_SET) {
-            turn.expected_event = None;
-        }
-
         if is_partial(&response) {
-            return Box::pin(self.store_turn_part(&target, turn, *response)).await;
+            return Box::pin(self.store_turn_part(&target, *response)).await;
         }
         if response.requires_history && response.actions.is_empty() {
             // The worker has lost the history of the turn, so it has not executed the turn. The turn is sent again
             // (R3.32).
             return self.return_item(&target, "the worker has lost the history").await;
         }
-        let Some(guard) = self.claim_lease(&target).await? else { return Ok(()) };
-        let response = match index_of(&response).unwrap_or(0) {
+        let guard = self.claim_lease(&target).await?;
+        let mut response = match index_of(&response).unwrap_or(0) {
             0 => response,
             _ => {
                 let queues = &self.dispatcher.queues;
@@ -156,28 +154,37 @@ impl CompletionHandler {
             }
         };
         let rules = self.policy.get();
-        let command = match rules.limits.check_turn(&response) {
-            Ok(()) => Command::CompleteTurn(CompleteTurn {
-                turn,
-                actions: response.actions,
-                custom_status: response.custom_status,
-                span: response.orchestration_trace_context,
-                // A completion can arrive in several parts. Only the first part states the number of processed events.
-                // The other parts contain a 0. This 0 does not mean that the worker has processed no events (R3.58).
-                processed: response
-                    .num_events_processed
-                    .and_then(|n| u32::try_from(n).ok())
-                    .filter(|n| *n > 0),
-                id_length: rules.instance_id_length as u32,
-                merges_history: partition.all_nodes_know(CompleteTurn::MERGE_COMMAND_SET),
-                inherits_tags: partition.all_nodes_know(CompleteTurn::INHERIT_COMMAND_SET),
-            }),
-            Err(reason) => Command::FailTurn(FailTurn { turn, reason }),
-        };
+        rules.limits.shorten_failures(&mut response);
+        if let Err(reason) = rules.limits.check_turn(&response) {
+            return Box::pin(self.fail_item(guard, reason)).await;
+        }
+        let command = Command::CompleteTurn(CompleteTurn {
+            turn,
+            actions: response.actions,
+            custom_status: response.custom_status,
+            span: response.orchestration_trace_context,
+            // A completion can arrive in several parts. Only the first part states the number of processed events. The
+            // other parts contain a 0. This 0 does not mean that the worker has processed no events (R3.58).
+            processed: response
+                .num_events_processed
+                .and_then(|n| u32::try_from(n).ok())
+                .filter(|n| *n > 0),
+            id_length: rules.instance_id_length as u32,
+            merges_history: partition.all_nodes_know(CompleteTurn::MERGE_COMMAND_SET),
+            inherits_tags: partition.all_nodes_know(CompleteTurn::INHERIT_COMMAND_SET),
+        });
         self.commit(guard, command).await
     }
 
-    /// Commits the result of an activity. Returns when the commit is durable, or at once if the completion is outdated.
+    /// Removes the fields of a turn that older replicas would ignore. A worker can forge a token.
+    pub(super) fn known_fields(&self, hub: u32, mut turn: TurnId) -> TurnId {
+        if !self.of(hub, &turn.instance).all_nodes_know(TurnId::SPECULATION_COMMAND_SET) {
+            turn.expected_event = None;
+        }
+        turn
+    }
+
+    /// Commits the result of an activity. Returns when the commit is durable.
     ///
     /// # Errors
     /// If the partition cannot be reached.
@@ -190,10 +197,7 @@ impl CompletionHandler {
         let target = self.find_target(hub, &response.completion_token, &response.instance_id, task);
         let Some(target) = target.await? else { return Ok(()) };
         let LeasedWork::Activity(activity) = &target.work else { return Ok(()) };
-        let Some(guard) = self.claim_lease(&target).await? else {
-            self.dispatcher.free_lost_permit(hub, &target.key);
-            return Ok(());
-        };
+        let guard = self.claim_lease(&target).await?;
         let limits = self.policy.get().limits;
         let (result, failure) = limits.limit_result(response.result, response.failure_details);
         let (task, run_micros) = (activity.task.clone(), self.run_micros(&target));
@@ -221,8 +225,7 @@ impl CompletionHandler {
         u64::try_from((clock.now() - sent) / 1000).ok()
     }
 
-    /// Commits a batch of entity operations. Returns when the commit is durable, or at once if the completion is
-    /// outdated (contract section 3.12).
+    /// Commits a batch of entity operations. Returns when the commit is durable (contract section 3.12).
     ///
     /// # Errors
     /// If the partition cannot be reached.
@@ -241,7 +244,7 @@ impl CompletionHandler {
             // together with the state (R3.76).
             return self.return_item(&target, "the worker has lost the entity state").await;
         }
-        let Some(guard) = self.claim_lease(&target).await? else { return Ok(()) };
+        let guard = self.claim_lease(&target).await?;
         // Older nodes drop the tags of orchestrations that an entity starts. Remove the tags until all nodes are
         // upgraded, so that the replicas do not diverge.
         let partition = self.of(hub, target.key.instance());
@@ -249,27 +252,22 @@ impl CompletionHandler {
             remove_tags(&mut result.actions);
         }
         let rules = self.policy.get();
-        let command = match rules.limits.check_batch(&result, self.dispatcher.item_bytes) {
-            Ok(()) => Command::CompleteBatch(CompleteBatch {
-                batch,
-                results: result.results,
-                actions: result.actions,
-                state: result.entity_state,
-                failure: result.failure_details,
-                id_length: rules.instance_id_length as u32,
-            }),
-            Err(reason) => {
-                let entity = target.key.instance();
-                tracing::warn!(
-                    hub = %self.dispatcher.metrics.hub_name(hub),
-                    partition = %self.of(hub, entity).id(),
-                    %entity,
-                    reason,
-                    "the entity batch fails, because its result exceeds a limit"
-                );
-                Command::FailBatch(FailBatch { batch, reason })
-            }
-        };
+        let mut limits = rules.limits;
+        // An older leader would fail every batch of an entity with a larger state.
+        if !partition.all_nodes_know(CompleteBatch::LARGE_STATE_COMMAND_SET) {
+            limits.entity_state_bytes = limits.entity_state_bytes.min(limits.payload_bytes);
+        }
+        if let Err(reason) = limits.limit_batch(&mut result, self.dispatcher.item_bytes) {
+            return Box::pin(self.fail_item(guard, reason)).await;
+        }
+        let command = Command::CompleteBatch(CompleteBatch {
+            batch,
+            results: result.results,
+            actions: result.actions,
+            state: result.entity_state,
+            failure: result.failure_details,
+            id_length: rules.instance_id_length as u32,
+        });
         self.commit(guard, command).await
     }
 
@@ -303,8 +301,13 @@ impl CompletionHandler {
         }
         // If another call is committing a completion of the item, `claim_lease` waits for the outcome. The item is
         // abandoned only if that commit fails.
-        let Some(mut guard) = self.claim_lease(target).await? else { return Ok(()) };
+        let mut guard = self.claim_lease(target).await?;
         let CompletionTarget { hub, key, lease, .. } = target;
+        let meter = self.dispatcher.metrics.for_hub(*hub);
+        if !guard.is_current {
+            meter.kinds[key.kind() as usize].ignored.increment(1);
+            return Ok(());
+        }
         tracing::debug!(
             hub = %self.dispatcher.metrics.hub_name(*hub),
             partition = %self.of(*hub, key.instance()).id(),
@@ -312,7 +315,6 @@ impl CompletionHandler {
             why,
             "the work item came back without a result"
         );
-        let meter = self.dispatcher.metrics.for_hub(*hub);
         meter.kinds[key.kind() as usize].abandoned.increment(1);
         self.dispatcher.end_span(*hub, key, *lease, None, ItemOutcome::Abandoned);
         guard.end = Some(LeaseEnd::Abandoned);
@@ -335,7 +337,6 @@ impl CompletionHandler {
     async fn store_turn_part(
         &self,
         target: &CompletionTarget,
-        turn: TurnId,
         part: wire::OrchestratorResponse,
     ) -> Result<(), CompletionError> {
         // If this leader does not know the lease, it does not have the earlier parts of the completion either. Then the
@@ -355,7 +356,7 @@ impl CompletionHandler {
             StoreResult::MissingPart => None,
             StoreResult::TooLarge(bytes) => Some(bytes),
         };
-        let Some(guard) = self.claim_lease(target).await? else { return Ok(()) };
+        let guard = self.claim_lease(target).await?;
         let Some(bytes) = bytes else {
             self.redeliver_incomplete(guard);
             return Ok(());
@@ -364,7 +365,7 @@ impl CompletionHandler {
             "the completion of this turn takes more than {bytes} bytes, the limit is {limit} \
              (limits.max_message_bytes); do less in one turn"
         );
-        self.commit(guard, Command::FailTurn(FailTurn { turn, reason })).await
+        self.fail_item(guard, reason).await
     }
 
     /// Finds the work item of a completion by its token. A completion without a token is found by its instance id and
@@ -439,7 +440,7 @@ impl CompletionHandler {
         }
     }
 
-    /// Reserves a lease, so that the completion can be committed. Returns `None` if the completion is outdated.
+    /// Reserves the lease of a completion while the completion is being committed, if the lease still exists.
     ///
     /// If another completion of the lease is being committed, this function waits until that commit has ended. The
     /// worker must not receive a response earlier, because the response means that its work is durable (R3.56).
@@ -449,12 +450,13 @@ impl CompletionHandler {
     async fn claim_lease<'a>(
         &'a self,
         target: &'a CompletionTarget,
-    ) -> Result<Option<LeaseGuard<'a>>, Error> {
+    ) -> Result<LeaseGuard<'a>, Error> {
         let CompletionTarget { hub, key, lease, is_known, .. } = target;
         let partition = self.of(*hub, key.instance());
-        let guard = |end| LeaseGuard { dispatcher: &self.dispatcher, target, end };
+        let guard =
+            |is_current, end| LeaseGuard { dispatcher: &self.dispatcher, target, is_current, end };
         if !is_known {
-            return Ok(Some(guard(Some(LeaseEnd::Retry))));
+            return Ok(guard(false, Some(LeaseEnd::Retry)));
         }
         // The order of the two checks matters. When a transfer finishes, `is_transferring` and `leads` both become
         // false. Checking `leads` first could miss a transfer that finishes between the checks.
@@ -464,27 +466,16 @@ impl CompletionHandler {
             match self.dispatcher.queues.with_hub(*hub, |hub| hub.claim(key, *lease)) {
                 ClaimResult::InProgress => tokio::time::sleep(CLAIM_RETRY_DELAY).await,
                 ClaimResult::Current | ClaimResult::Unleased if may_have_moved() => {
-                    drop(guard(None));
+                    drop(guard(true, None));
                     return Err(Error::NotLeader { leader: None });
                 }
-                ClaimResult::Current => return Ok(Some(guard(Some(LeaseEnd::Retry)))),
-                ClaimResult::Unleased | ClaimResult::Stale => {
-                    tracing::debug!(
-                        hub = %self.dispatcher.metrics.hub_name(*hub),
-                        partition = %partition.id(),
-                        instance = %key.instance(),
-                        "ignored an outdated completion"
-                    );
-                    let meter = self.dispatcher.metrics.for_hub(*hub);
-                    meter.kinds[key.kind() as usize].ignored.increment(1);
-                    return Ok(None);
-                }
+                claim => return Ok(guard(claim == ClaimResult::Current, Some(LeaseEnd::Retry))),
             }
         }
     }
 
     /// The partition that stores an instance.
-    fn of(&self, hub: u32, instance: &str) -> &Partition {
+    pub(super) fn of(&self, hub: u32, instance: &str) -> &Partition {
         self.dispatcher.partitions.of(hub, instance)
     }
 
@@ -494,12 +485,12 @@ impl CompletionHandler {
         guard: LeaseGuard<'_>,
         mut command: Command,
     ) -> impl Future<Output = Result<(), CompletionError>> {
-        let CompletionTarget { hub, key, is_known, .. } = guard.target;
+        let CompletionTarget { hub, key, .. } = guard.target;
         self.unknown_names.check(&self.dispatcher, *hub, key, &command);
         let arrived = self.dispatcher.clock.now();
         let partition = self.of(*hub, key.instance());
         let next_turn = match &mut command {
-            Command::CompleteActivity(result) if *is_known => {
+            Command::CompleteActivity(result) if guard.is_current => {
                 self.dispatcher.lease_next_turn(partition, result)
             }
             _ => None,
@@ -510,29 +501,44 @@ impl CompletionHandler {
                 Some(turn) => self.dispatcher.propose_and_send(partition, command, turn).await,
                 None => partition.propose_as_leader(command).await,
             };
-            self.end_commit(guard, partition, arrived, reply)
+            let reason = match reply.map(answer_in) {
+                Ok(Err(Rejection::UnknownCommand)) => {
+                    "the server cannot store the result, because its messages are nested too deeply"
+                        .to_owned()
+                }
+                Err(error @ Error::TooLarge { .. }) => {
+                    format!(
+                        "the server cannot store the result: {error} (limits.max_message_bytes)"
+                    )
+                }
+                answer => return self.end_commit(guard, partition, arrived, answer),
+            };
+            Box::pin(self.fail_item(guard, reason)).await
         }
     }
 
     /// Ends the lease according to the reply of the partition. `arrived` is the time at which the completion arrived.
-    fn end_commit(
+    pub(super) fn end_commit(
         &self,
         mut guard: LeaseGuard<'_>,
         partition: &Partition,
         arrived: i64,
-        reply: Result<Bytes, Error>,
+        answer: Result<CommandResult, Error>,
     ) -> Result<(), CompletionError> {
         let CompletionTarget { hub, key, lease, .. } = guard.target;
-        let reply = reply.inspect_err(|error| {
+        let answer = answer.inspect_err(|error| {
             let may_be_committed =
                 matches!(error, Error::NotLeader { .. } | Error::Unavailable(_) | Error::Stopping);
             if may_be_committed && !partition.is_only_member() {
                 // The completion may have been committed, or the gateway will repeat it. In both cases the lease must
                 // remain. Otherwise another worker would receive the item.
                 guard.end = None;
+            } else if !matches!(error, Error::NotLeader { .. } | Error::Stopping) {
+                let (hub, instance) = (self.dispatcher.metrics.hub_name(*hub), key.instance());
+                tracing::warn!(%hub, %instance, %error, "could not store a result; the work item runs again after a pause");
+                guard.end = Some(LeaseEnd::Abandoned);
             }
         })?;
-        let answer: CommandResult = decode_answer(reply).unwrap_or(Err(Rejection::UnknownCommand));
         guard.end = Some(match &answer {
             Ok(Reply::BatchFailed) => LeaseEnd::Abandoned,
             Ok(_) => LeaseEnd::Done,
@@ -557,6 +563,10 @@ impl CompletionHandler {
         }
         Ok(())
     }
+}
+
+pub(super) fn answer_in(reply: Bytes) -> CommandResult {
+    decode_answer(reply).unwrap_or(Err(Rejection::UnknownCommand))
 }
 
 /// Removes the tags of the orchestrations that an entity batch starts.

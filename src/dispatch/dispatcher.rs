@@ -237,6 +237,7 @@ impl Dispatcher {
         let options = ItemOptions {
             now,
             limit: self.item_bytes,
+            is_single: to.is_single,
             stream_history_above: to.streams_history.then_some(self.stream_history_above),
             turn: match (expected, &to.turn) {
                 (Some(expected), _) => TurnEvents::Expected(expected),
@@ -355,6 +356,13 @@ impl Dispatcher {
                         .collect();
                     (expired, lost, std::mem::take(&mut hub.expired_spans))
                 });
+                for key in self.queues.with_hub(hub, |hub| std::mem::take(&mut hub.slow_batches)) {
+                    tracing::warn!(
+                        hub = %self.metrics.hub_name(hub),
+                        entity = %key.instance(),
+                        "an entity batch takes longer than limits.entity_lease; the next batches have one operation"
+                    );
+                }
                 for (key, lease) in lost {
                     tokio::spawn(self.clone().record_lost_delivery(
                         hub,

@@ -41,8 +41,8 @@ pub(crate) struct LeaderClient {
 }
 
 impl LeaderClient {
-    /// Commits an orchestrator turn. Returns when the commit is durable (R3.56). Returns at once if the completion is
-    /// outdated, or if more parts of it follow (R3.66). `permit` is released when the completion has been handled, even
+    /// Commits an orchestrator turn. Returns when the commit is durable (R3.56). Returns at once if more parts of
+    /// the completion follow (R3.66). `permit` is released when the completion has been handled, even
     /// if the caller disconnects earlier.
     ///
     /// # Errors
@@ -57,7 +57,7 @@ impl LeaderClient {
         self.complete(hub, LeaderRequest::Turn(Box::new(response)), permit)
     }
 
-    /// Commits the result of an activity. Returns when the commit is durable, or at once if the completion is outdated.
+    /// Commits the result of an activity. Returns when the commit is durable.
     /// `permit` is released when the completion has been handled, even if the caller disconnects earlier.
     ///
     /// # Errors
@@ -72,8 +72,8 @@ impl LeaderClient {
         self.complete(hub, LeaderRequest::Activity(Box::new(response)), permit)
     }
 
-    /// Commits a batch of entity operations. Returns when the commit is durable, or at once if the completion is
-    /// outdated (contract section 3.12). `permit` is released when the completion has been handled, even if the caller
+    /// Commits a batch of entity operations. Returns when the commit is durable
+    /// (contract section 3.12). `permit` is released when the completion has been handled, even if the caller
     /// disconnects earlier.
     ///
     /// # Errors

@@ -19,7 +19,7 @@
 //! 7. [`completion`] checks the token, the lease and the size limits, and proposes the result to the partition. When
 //!    the result is committed, the lease ends and its credit is free again.
 //!
-//! If the worker stream ends first, the item is sent again after a grace period.
+//! If the worker is lost first, the item is sent again after a grace period. The first result of any delivery counts.
 //!
 //! Queues, leases and credit are only in the memory of the leader. A new leader reads the open work from the rows of
 //! its partition and sends the items again. Workers may then repeat work, but the engine accepts only one result for
@@ -34,7 +34,7 @@
 //! - [`leader_terms`]: the term and the leader transfer of each partition;
 //! - [`speculation`]: turns that run while the result of an activity is being committed;
 //! - [`limits`]: the limits of task hubs for concurrent work and for rates;
-//! - [`delivery_limit`]: activities that repeatedly crash their worker;
+//! - [`delivery_limit`], [`bad_results`]: activities that repeatedly crash their worker; results that cannot be used;
 //! - [`leader_request`], [`leader_service`]: requests to the leader; requests and channels of other nodes;
 //! - [`worker_sdk`]: special treatment of the Java SDK and the Go SDK;
 //! - [`idle`]: whether a server for tests may skip time;
@@ -47,6 +47,7 @@
 //! only for short accesses to the tables, never while rows are read or while a future is awaited.
 
 pub(crate) mod backlog;
+mod bad_results;
 pub(crate) mod completion;
 mod delivery_limit;
 pub(crate) mod dispatcher;
@@ -77,7 +78,7 @@ use std::sync::atomic::AtomicBool;
 
 use durahub_cluster::{ApplicationHandler, PeerClient};
 use durahub_proto::peer::NodeCondition;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 
 use self::completion::CompletionHandler;
@@ -173,6 +174,8 @@ impl Dispatch {
             queues: queues.clone(),
             peers: peers.clone(),
             health_ping,
+            live_worker: leases.live_worker,
+            watched_streams: Arc::new(Semaphore::new(streams::stream_end::WATCHED_STREAMS)),
         });
         let lease_transfer =
             Arc::new(LeaseTransfer { dispatcher: dispatcher.clone(), peers: peers.clone() });

@@ -16,9 +16,13 @@ use crate::policy::message_limits::too_large;
 const TURN_OVERHEAD: usize = 4 * 1024;
 
 /// Maximum number of operations in an entity batch (R3.42).
-const BATCH_OPERATIONS: usize = 100;
+pub(super) const BATCH_OPERATIONS: usize = 100;
 /// Maximum size of the operations in an entity batch, in bytes. A batch with a single operation may be larger.
 const BATCH_BYTES: usize = 1 << 20;
+
+/// The remedy for every work item that is too large.
+const LARGER_MESSAGES: &str = "to allow larger messages, raise limits.worker_message_bytes and the gRPC option \
+                               max_receive_message_length of all workers";
 
 /// A work item and the request that its worker receives.
 type ReadItem = Result<(LeasedWork, Request), TooLargeItem>;
@@ -43,6 +47,8 @@ pub(crate) struct ItemOptions<'a> {
     /// the worker does not support this.
     pub(crate) stream_history_above: Option<usize>,
     pub(crate) turn: read::TurnEvents<'a>,
+    /// Whether an entity batch may contain only one operation.
+    pub(crate) is_single: bool,
 }
 
 /// Reads the rows of a work item and builds its message. `None` if the item no longer needs a worker.
@@ -58,7 +64,7 @@ pub(crate) fn read_work_item(
         WorkKey::Activity { generation, number, .. } => {
             read_activity(&view, ActionKey { at, generation, number }, options.limit)
         }
-        WorkKey::Entity { .. } => read_batch(&view, at, options.limit),
+        WorkKey::Entity { .. } => read_batch(&view, at, options),
     }
 }
 
@@ -73,7 +79,7 @@ fn read_turn(view: &EngineView<'_>, at: InstanceKey, options: ItemOptions<'_>) -
         Err(too_large) => {
             let reason = format!(
                 "the history of this orchestration takes {} bytes, more than the {limit} that a worker accepts; \
-                 split the work over several instances, or begin anew with continue-as-new",
+                 split the work over several instances, or begin anew with continue-as-new; {LARGER_MESSAGES}",
                 too_large.bytes
             );
             let command = FailTurn { turn: too_large.id, reason: reason.clone() };
@@ -118,7 +124,8 @@ fn read_activity(view: &EngineView<'_>, item: ActionKey, limit: usize) -> Option
     let bytes = request.encoded_len();
     if bytes + TURN_OVERHEAD > limit {
         let reason = format!(
-            "the input of activity {} makes a message of {bytes} bytes, more than the {limit} that a worker accepts",
+            "the input of activity {} makes a message of {bytes} bytes, more than the {limit} that a worker accepts; \
+             {LARGER_MESSAGES}",
             request.name
         );
         let failure = Some(too_large(reason.clone()));
@@ -131,9 +138,14 @@ fn read_activity(view: &EngineView<'_>, item: ActionKey, limit: usize) -> Option
     Some(Ok((work, Request::ActivityRequest(request))))
 }
 
-fn read_batch(view: &EngineView<'_>, at: InstanceKey, limit: usize) -> Option<ReadItem> {
+fn read_batch(
+    view: &EngineView<'_>,
+    at: InstanceKey,
+    options: ItemOptions<'_>,
+) -> Option<ReadItem> {
+    let limit = options.limit;
     let budget = read::BatchBudget {
-        operations: BATCH_OPERATIONS,
+        operations: if options.is_single { 1 } else { BATCH_OPERATIONS },
         operation_bytes: BATCH_BYTES,
         bytes: limit.saturating_sub(TURN_OVERHEAD),
     };
@@ -142,7 +154,7 @@ fn read_batch(view: &EngineView<'_>, at: InstanceKey, limit: usize) -> Option<Re
         Err(too_large) => {
             let reason = format!(
                 "the operation and the state of {} take {} bytes together, more than the {limit} that a worker \
-                 accepts; send less at once, or keep less in one entity",
+                 accepts; send less at once, or keep less in one entity; {LARGER_MESSAGES}",
                 at.instance, too_large.bytes
             );
             let command = FailBatch { batch: too_large.id, reason: reason.clone() };

@@ -19,6 +19,7 @@ use durahub_proto::wire::work_item::Request;
 use prost::Message as _;
 
 use super::token::CompletionToken;
+use super::worker_reports::WorkerInfo;
 
 /// Nodes that know this command set can extract the token from a Go worker's completion. An older node would mistake
 /// the token of a turn for the output of a terminated orchestration.
@@ -82,6 +83,18 @@ impl WorkerSdk {
             }
             _ => {}
         }
+    }
+}
+
+/// Identifies a worker that continues its items after it has opened a new stream. Empty for other workers.
+///
+/// A JavaScript worker drops its results when its stream breaks. A Java worker finishes its item before it connects
+/// again, so a remaining item has never reached it.
+pub(crate) fn worker_id(user_agent: &str, worker: &WorkerInfo) -> String {
+    let drops_items = ["grpc-node", "grpc-java"].iter().any(|it| user_agent.contains(it));
+    match drops_items || worker.name.is_empty() {
+        true => String::new(),
+        false => format!("{}\n{}", worker.identity, worker.name),
     }
 }
 

@@ -5,18 +5,19 @@
 //! for example if it is compressed or names an unknown task hub.
 
 use bytes::Bytes;
+use durahub_proto::wire;
 use futures::stream;
 use http_body::Frame;
 use http_body_util::StreamBody;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::{HeaderMap, Response};
-use prost::Message;
-use tonic::Status;
 use tonic::body::Body;
 use tonic::metadata::GRPC_CONTENT_TYPE;
+use tonic::{Code, Status};
 
-use crate::admission::throttle::RequestPermit;
-use crate::api::Api;
+use super::unreadable::{Completion, IdFields};
+use crate::admission::throttle::{CompletionMessage, RequestPermit};
+use crate::api::{Api, TOO_LARGE, UNREADABLE};
 use crate::auth::CallRule;
 
 /// A gRPC message without fields: the compression flag and the length are 0.
@@ -42,11 +43,19 @@ impl CompletionMethod {
         headers.get("grpc-encoding").is_none_or(|encoding| encoding == "identity").then_some(method)
     }
 
+    pub(super) fn id_fields(self) -> IdFields {
+        match self {
+            CompletionMethod::Turn => IdFields::of::<wire::OrchestratorResponse>(),
+            CompletionMethod::Activity => IdFields::of::<wire::ActivityResponse>(),
+            CompletionMethod::EntityBatch => IdFields::of::<wire::EntityBatchResult>(),
+        }
+    }
+
     pub(super) async fn commit(
         self,
         api: &Api,
         hub: u32,
-        message: Bytes,
+        message: (CompletionMessage, IdFields),
         permit: RequestPermit,
     ) -> Result<Response<Body>, Status> {
         match self {
@@ -62,9 +71,32 @@ impl CompletionMethod {
     }
 }
 
-fn decode<T: Message + Default>(message: Bytes) -> Result<T, Status> {
-    // gRPC prescribes the code `INTERNAL` for a message that cannot be parsed.
-    T::decode(message).map_err(|error| Status::internal(error.to_string()))
+/// Decodes a completion. If that is impossible, returns a completion that fails the work item.
+fn decode<T: Completion>((message, mut ids): (CompletionMessage, IdFields)) -> Result<T, Status> {
+    let (kind, code, reason) = match message {
+        CompletionMessage::Whole(message) => {
+            let error = match T::decode(message.clone()) {
+                Ok(completion) => return Ok(completion),
+                Err(error) => error,
+            };
+            ids.push(&message);
+            let reason = format!(
+                "the server cannot read the result: {error}; use a Durable Task SDK, because the SDKs of Dapr have \
+                 other field numbers"
+            );
+            // gRPC prescribes the code `INTERNAL` for a message that cannot be parsed.
+            (UNREADABLE, Code::Internal, reason)
+        }
+        CompletionMessage::TooLarge { bytes, limit } => {
+            let reason = format!(
+                "the result takes {bytes} bytes, the limit is {limit} (limits.max_message_bytes); do less at once, or \
+                 keep the data elsewhere and send a reference"
+            );
+            (TOO_LARGE, Code::ResourceExhausted, reason)
+        }
+    };
+    tracing::warn!(reason, "a work item fails, because its result cannot be used");
+    ids.into_failure(kind, &reason).ok_or_else(|| Status::new(code, reason))
 }
 
 fn empty_response() -> Response<Body> {

@@ -19,6 +19,7 @@ mod scaler;
 mod server;
 mod services;
 mod sidecar;
+mod unreadable;
 
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};

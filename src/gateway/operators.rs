@@ -78,6 +78,8 @@ mod tests {
                 certificate: None,
                 throttle_state: Arc::default(),
                 worker_refused: Arc::default(),
+                end: Default::default(),
+                newest_token: Arc::default(),
             });
             ChangePolicy::LoopbackOnly.admit(method, "", &MetadataMap::new(), &extensions).is_ok()
         };

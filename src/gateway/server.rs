@@ -4,6 +4,7 @@
 use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -14,6 +15,7 @@ use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
 use tonic::body::Body;
 use tonic::service::Routes;
 use tonic::transport::server::Connected as _;
@@ -28,12 +30,13 @@ use crate::telemetry::health::{Health, Phase};
 use crate::telemetry::rejections::RejectedClients;
 use crate::tls::{Connection, IncomingConnections};
 
-/// Interval between two HTTP/2 pings to a client, and the time limit for each answer. A dead connection is therefore
-/// closed within twice this time (R1.31).
+/// Interval between two HTTP/2 pings to an idle client.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
-/// A client can open a stream and reset it before the server has accepted it. If a connection has more than this number
-/// of such streams, the server closes the connection.
-const CLIENT_RESETS_LIMIT: usize = 20;
+/// A connection without any call is closed after this time, because it would keep its place for the whole time limit of
+/// a ping. A gRPC client connects again for its first call.
+const FIRST_CALL_TIME: Duration = Duration::from_secs(15);
+/// Time for a call that was on its way when the server began to close the connection.
+const LAST_CALL_TIME: Duration = Duration::from_secs(5);
 /// The server resets a stream if the client violates the protocol. After more than this number of such resets on a
 /// connection, the server closes the connection.
 const SERVER_RESETS_LIMIT: usize = 256;
@@ -47,6 +50,8 @@ pub(crate) struct CallGuards {
     pub(crate) rejected: RejectedClients,
     /// Maximum number of calls that one connection may have open.
     pub(crate) connection_streams: u32,
+    /// Time limit for the answer to an HTTP/2 ping.
+    pub(crate) ping_timeout: Duration,
 }
 
 /// Serves the gRPC port until the future `stopped` ends and all calls have ended.
@@ -81,11 +86,11 @@ pub(crate) async fn serve(
         .initial_connection_window_size(connection_window)
         .max_header_list_size(throttle::HEADER_BYTES)
         // These limits protect the server from two attacks: a client opens many streams and resets them at once, or it
-        // causes the server to reset them.
-        .max_pending_accept_reset_streams(CLIENT_RESETS_LIMIT)
+        // causes the server to reset them. During a short stall of the node, all calls of a client can time out.
+        .max_pending_accept_reset_streams(guards.connection_streams as usize)
         .max_local_error_reset_streams(SERVER_RESETS_LIMIT)
         .keep_alive_interval(KEEPALIVE_INTERVAL)
-        .keep_alive_timeout(KEEPALIVE_INTERVAL);
+        .keep_alive_timeout(guards.ping_timeout);
     let general =
         Routes::new(health_service).add_service(reflection_v1).add_service(reflection_v1alpha);
     let routes = Arc::new(GuardedRoutes::new(guards, services, general.prepare()));
@@ -123,7 +128,9 @@ async fn serve_connection(
     mut stopping: watch::Receiver<()>,
 ) {
     let client = Arc::new(GuardedConnection { routes, info: connection.connect_info() });
+    let has_call = AtomicBool::new(false);
     let service = service_fn(|request: Request<Incoming>| {
+        has_call.store(true, Ordering::Relaxed);
         client.clone().call(request.map(Body::new)).never_error()
     });
     let mut serving = pin!(http2.serve_connection(TokioIo::new(connection), service));
@@ -139,17 +146,31 @@ async fn serve_connection(
         was_waiting = true;
         serving.as_mut().poll(cx)
     });
+    let is_unused = sleep(FIRST_CALL_TIME).map(|()| !has_call.load(Ordering::Relaxed));
     let served = tokio::select! {
         biased;
         served = batched => served,
+        true = is_unused => {
+            serving.as_mut().graceful_shutdown();
+            match timeout(LAST_CALL_TIME, serving.as_mut()).await {
+                Err(_) if has_call.load(Ordering::Relaxed) => serving.await,
+                ended => ended.unwrap_or(Ok(())),
+            }
+        }
         _ = stopping.changed() => {
             serving.as_mut().graceful_shutdown();
             serving.await
         }
     };
-    if let Err(error) = served {
-        tracing::debug!(client = %client.info.remote, %error, "a gRPC connection has failed");
-    }
+    let reason = match served {
+        Ok(()) => "the connection was closed".to_owned(),
+        Err(error) if error.is_timeout() => "no answer to a ping (limits.ping_timeout)".to_owned(),
+        Err(error) => {
+            tracing::debug!(client = %client.info.remote, %error, "a gRPC connection has failed");
+            format!("{:#}", anyhow::Error::from(error))
+        }
+    };
+    client.info.end.send_replace(Some(reason));
 }
 
 /// Reports the readiness of the node in the gRPC health service.

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use durahub_proto::wire;
 use durahub_proto::wire::task_hub_sidecar_service_server::TaskHubSidecarService;
+use futures::future::OptionFuture;
 use futures::stream::MapErr;
 use futures::{Stream, TryStreamExt as _};
 use tonic::metadata::MetadataMap;
@@ -17,13 +18,15 @@ use super::{RpcResult, empty_response, hub_name, open_call, resolve_hub};
 use crate::api::{
     Api, NodeStopping, WaitCondition, WorkKind, WorkerInfo, WorkerStream, call_spans,
 };
-use crate::auth::{AuditSubject, Identity};
+use crate::auth::{AuditSubject, Identity, StreamAccess};
 use crate::tls::ConnectionInfo;
 
 /// Delay before the server refuses a worker stream, if it has already refused one on the same connection.
 const REFUSAL_DELAY: Duration = Duration::from_secs(1);
 /// The name, the SDK and the identity of a worker are each truncated to this number of characters.
 const WORKER_TEXT_MAX: usize = 200;
+/// A gRPC proxy usually adds one of these headers.
+const PROXY_HEADERS: [&str; 4] = ["forwarded", "via", "x-forwarded-for", "x-forwarded-proto"];
 
 /// Implements `TaskHubSidecarService`, the gRPC service of the SDKs.
 pub(super) struct SidecarService(pub(super) Api);
@@ -92,6 +95,26 @@ fn worker_info(request: &Request<wire::GetWorkItemsRequest>) -> WorkerInfo {
         sdk: text(header("x-user-agent").or_else(|| header("user-agent")).unwrap_or_default()),
         identity: identity.map_or_else(String::new, |it| text(&it.name)),
     }
+}
+
+/// Returns a future that ends with the reason when a worker counts as lost. `None` if the connection belongs to a proxy,
+/// because it then says nothing about the worker.
+fn worker_lost(
+    request: &Request<wire::GetWorkItemsRequest>,
+    access: Option<StreamAccess>,
+) -> Option<impl Future<Output = String> + Send + use<>> {
+    let is_proxy = PROXY_HEADERS.iter().any(|name| request.metadata().contains_key(*name));
+    let mut end =
+        request.extensions().get::<ConnectionInfo>().filter(|_| !is_proxy)?.end.subscribe();
+    Some(async move {
+        let closed = async { end.wait_for(Option::is_some).await.ok().and_then(|it| it.clone()) };
+        tokio::select! {
+            reason = closed => reason.unwrap_or_default(),
+            Some(true) = OptionFuture::from(access.map(StreamAccess::ends_by_revocation)) => {
+                "its token or role was revoked".to_owned()
+            }
+        }
+    })
 }
 
 #[tonic::async_trait]
@@ -183,7 +206,7 @@ impl TaskHubSidecarService for SidecarService {
         Ok(chunks.map(|chunks| Box::pin(chunks) as Self::StreamInstanceHistoryStream))
     }
 
-    type GetWorkItemsStream = MapErr<WorkerStream, fn(NodeStopping) -> Status>;
+    type GetWorkItemsStream = MapErr<WorkerStream, Box<dyn Fn(NodeStopping) -> Status + Send>>;
 
     async fn get_work_items(
         &self,
@@ -200,15 +223,22 @@ impl TaskHubSidecarService for SidecarService {
         let user_agent = request.metadata().get("user-agent");
         let user_agent =
             user_agent.and_then(|agent| agent.to_str().ok()).unwrap_or_default().to_owned();
-        let request = request.into_inner();
-        // Workers connect again after a delay if the stream ends with `UNAVAILABLE`. If it ended with OK, some of them
-        // would connect again without any delay (R1.40).
-        let closing: fn(NodeStopping) -> Status = |NodeStopping| {
-            Status::unavailable(
+        let access = request.extensions().get::<StreamAccess>().cloned();
+        let lost = worker_lost(&request, access.clone());
+        let mut stream = self.0.work_items(hub, request.into_inner(), worker, user_agent);
+        lost.into_iter().for_each(|lost| stream.follow_worker(lost));
+        access.iter().for_each(|access| stream.end_after_expiry(access.is_expired.clone()));
+        // Workers connect again after a delay if the stream ends with an error. If it ended with OK, some of them would
+        // connect again without any delay (R1.40).
+        let closing = move |NodeStopping| match &access {
+            Some(access) if *access.is_expired.borrow() => {
+                Status::unauthenticated("the token has expired; connect again with a new token")
+            }
+            _ => Status::unavailable(
                 "this server is shutting down, or the task hub was deleted; connect again",
-            )
+            ),
         };
-        Ok(Response::new(self.0.work_items(hub, request, worker, user_agent).map_err(closing)))
+        Ok(Response::new(stream.map_err(Box::new(closing) as Box<_>)))
     }
 
     async fn complete_orchestrator_task(

@@ -209,6 +209,7 @@ pub async fn run(
     let port = watch::Sender::new(PortState::Open);
     let rejected = RejectedClients::default();
     let guards = CallGuards {
+        ping_timeout: config.limits.ping_timeout,
         authorizer: security.authorizer.clone(),
         throttle: throttle.clone(),
         rejected: rejected.clone(),

@@ -1,14 +1,15 @@
 //! Maps the configuration to the settings of each module.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use durahub_cluster::{NodeConfig, StampSource, Storage};
 
 use crate::admission::pressure::{self, Pressure, ResourceKind, Watermarks};
 use crate::admission::throttle::{CallLimits, ThrottleLimits};
-use crate::api::{ApiSettings, SEND_LIMIT};
+use crate::api::{ApiSettings, FRAMING_BYTES};
 use crate::auth::oidc::OidcSettings;
-use crate::config::Config;
+use crate::config::{Config, LimitsConfig};
 use crate::dispatch::{DispatchSettings, LeaseTimes};
 use crate::engine;
 use crate::http::HttpSettings;
@@ -24,6 +25,9 @@ const CONNECTION_MAX: usize = 128 << 20;
 /// A replicated command contains the message of a client and additional data. The additional data may have this size,
 /// in bytes.
 const COMMAND_OVERHEAD: usize = 1 << 20;
+
+/// With the default of `limits.orchestrator_lease`, a turn without a result is first sent again after this time.
+const FIRST_TURN_LEASE: Duration = Duration::from_secs(15);
 
 /// Returns the cluster settings of a node. `peer` is the address of its open peer port. Other nodes connect to this
 /// address if the configuration contains no other address.
@@ -61,15 +65,19 @@ pub(crate) fn dispatch_settings(
     spans: SpanRecorder,
 ) -> DispatchSettings {
     let limits = &config.limits;
+    let is_default = limits.orchestrator_lease == LimitsConfig::default().orchestrator_lease;
     DispatchSettings {
         leases: LeaseTimes {
             turn: limits.orchestrator_lease,
+            first_turn: is_default.then_some(FIRST_TURN_LEASE),
             entity: limits.entity_lease,
             activity: limits.activity_lease,
             grace: limits.redelivery_grace,
+            proxy_grace: limits.proxy_grace,
+            live_worker: limits.live_worker_grace,
         },
         health_ping: limits.health_ping,
-        item_bytes: SEND_LIMIT,
+        item_bytes: limits.worker_message_bytes.0 - FRAMING_BYTES,
         stream_history_above: limits.stream_history_above.0,
         rules,
         spans,
@@ -89,6 +97,7 @@ pub(crate) fn instance_policy(config: &Config, message_bytes: usize) -> Instance
                 pending: limits.max_pending_per_instance,
             },
             payload_bytes: limits.max_payload_bytes.0,
+            entity_state_bytes: limits.max_entity_state_bytes.map_or(usize::MAX, |size| size.0),
             custom_status_bytes: limits.max_custom_status_bytes.0,
             name_length: limits.max_name_length,
             tags_bytes: limits.max_tags_bytes.0,
@@ -111,6 +120,7 @@ pub(crate) fn api_settings(
 ) -> ApiSettings {
     ApiSettings {
         message_bytes: config.limits.max_message_bytes.0,
+        send_bytes: config.limits.worker_message_bytes.0 - FRAMING_BYTES,
         dynamic_hubs: config.dynamic_task_hubs,
         rules,
         hub_calls: config.task_hub_calls,

@@ -8,11 +8,20 @@
 use std::collections::BTreeMap;
 
 use durahub_proto::wire::operation_action::OperationActionType;
+use durahub_proto::wire::operation_result::ResultType;
 use durahub_proto::wire::orchestrator_action::OrchestratorActionType as Action;
 use durahub_proto::{Text, wire};
 use prost::Message as _;
 
+use super::failures;
 use crate::engine;
+
+/// The type of a failure because of a size limit.
+pub(crate) const TOO_LARGE: &str = "DurahubTooLarge";
+/// The type of a failure because the server cannot decode a result.
+pub(crate) const UNREADABLE: &str = "DurahubUnreadable";
+/// A message that contains a payload may be this many bytes larger than the payload.
+const AROUND_PAYLOAD: usize = 4 << 10;
 
 /// Size limits of one instance and its messages.
 #[derive(Clone, Copy, Debug)]
@@ -21,6 +30,8 @@ pub struct MessageLimits {
     pub engine: engine::InstanceLimits,
     /// Maximum size of a payload, in bytes (R1.26).
     pub payload_bytes: usize,
+    /// Maximum size of the state of an entity, in bytes. The size of a work item limits it too.
+    pub entity_state_bytes: usize,
     /// Maximum size of a custom status, in bytes.
     pub custom_status_bytes: usize,
     /// Maximum length of a name or version, in characters.
@@ -100,6 +111,15 @@ impl MessageLimits {
         }
     }
 
+    /// Shortens the failure with which a turn ends its orchestration.
+    pub(crate) fn shorten_failures(&self, response: &mut wire::OrchestratorResponse) {
+        for action in &mut response.actions {
+            if let Some(Action::CompleteOrchestration(end)) = &mut action.orchestrator_action_type {
+                self.shorten(&mut end.failure_details);
+            }
+        }
+    }
+
     /// Checks the custom status and the actions in the result of a turn.
     pub(crate) fn check_turn(&self, response: &wire::OrchestratorResponse) -> Result<(), String> {
         let status = response.custom_status.as_ref().map_or(0, Text::len);
@@ -126,7 +146,6 @@ impl MessageLimits {
             Some(Action::CompleteOrchestration(it)) => {
                 self.check_name("newVersion", text(&it.new_version))?;
                 self.check_payload("result", it.result.as_ref())?;
-                self.check_failure("failureDetails", it.failure_details.as_ref())?;
                 self.check_tags("tags", &it.tags)
             }
             Some(Action::TerminateOrchestration(it)) => {
@@ -142,30 +161,52 @@ impl MessageLimits {
     pub(crate) fn limit_result(
         &self,
         result: Option<Text>,
-        failure: Option<wire::TaskFailureDetails>,
+        mut failure: Option<wire::TaskFailureDetails>,
     ) -> (Option<Text>, Option<wire::TaskFailureDetails>) {
-        let checked = self
-            .check_payload("result", result.as_ref())
-            .and_then(|()| self.check_failure("failureDetails", failure.as_ref()));
-        match checked {
+        self.shorten(&mut failure);
+        match self.check_payload("result", result.as_ref()) {
             Ok(()) => (result, failure),
             Err(problem) => (None, Some(too_large(problem))),
         }
     }
 
-    /// Checks the result of an entity batch. The new entity state must fit into a work item of `item_bytes` bytes, with
-    /// room for operations. Otherwise the entity could never be sent to a worker again.
-    pub(crate) fn check_batch(
+    /// Brings the result of an entity batch into the form that may be stored. An operation whose result is too large
+    /// fails. The new state must fit into a work item of `item_bytes` bytes, with room for operations.
+    ///
+    /// # Errors
+    /// The batch must not be committed, because of its state or an action, or because the gateway could not read it.
+    pub(crate) fn limit_batch(
         &self,
-        result: &wire::EntityBatchResult,
+        result: &mut wire::EntityBatchResult,
         item_bytes: usize,
     ) -> Result<(), String> {
         const FOR_OPERATIONS: usize = 256 << 10;
+        if let Some(failure) = result.failure_details.as_ref().filter(|_| result.results.is_empty())
+            && [TOO_LARGE, UNREADABLE].contains(&failure.error_type.as_str())
+        {
+            return Err(failure.error_message.chars().take(AROUND_PAYLOAD).collect());
+        }
         let state = result.entity_state.as_ref().map_or(0, Text::len);
-        let limit = self.payload_bytes.min(item_bytes.saturating_sub(FOR_OPERATIONS));
-        check_bytes("entityState", state, limit, "limits.max_payload_bytes")?;
-        for (index, result) in result.results.iter().enumerate() {
-            self.check_message(&format!("result {index}"), result.encoded_len())?;
+        check_bytes(
+            "entityState",
+            state,
+            self.entity_state_bytes,
+            "limits.max_entity_state_bytes",
+        )?;
+        let carried = item_bytes.saturating_sub(FOR_OPERATIONS);
+        check_bytes("entityState", state, carried, "limits.worker_message_bytes")?;
+        for outcome in result.results.iter_mut().filter_map(|it| it.result_type.as_mut()) {
+            match outcome {
+                ResultType::Failure(failed) => self.shorten(&mut failed.failure_details),
+                ResultType::Success(success) => {
+                    if let Err(problem) = self.check_message("result", success.encoded_len()) {
+                        let failure_details = Some(too_large(problem));
+                        let failed =
+                            wire::OperationResultFailure { failure_details, ..Default::default() };
+                        *outcome = ResultType::Failure(failed);
+                    }
+                }
+            }
         }
         for (index, action) in result.actions.iter().enumerate() {
             self.check_message(&format!("action {index}"), action.encoded_len())?;
@@ -175,28 +216,26 @@ impl MessageLimits {
                 self.check_tags(&format!("action {index}, tags"), &start.tags)?;
             }
         }
-        self.check_failure("failureDetails", result.failure_details.as_ref())
+        self.shorten(&mut result.failure_details);
+        Ok(())
     }
 
-    fn check_failure(
-        &self,
-        field: &str,
-        failure: Option<&wire::TaskFailureDetails>,
-    ) -> Result<(), String> {
-        self.check_message(field, failure.map_or(0, prost::Message::encoded_len))
+    fn shorten(&self, failure: &mut Option<wire::TaskFailureDetails>) {
+        if let Some(failure) = failure {
+            failures::shorten(failure, self.payload_bytes + AROUND_PAYLOAD);
+        }
     }
 
     /// Checks a message that contains a payload. The message may be slightly larger than the payload limit.
     fn check_message(&self, field: &str, bytes: usize) -> Result<(), String> {
-        const AROUND: usize = 4 << 10;
-        self.check_payload_bytes(field, bytes.saturating_sub(AROUND))
+        self.check_payload_bytes(field, bytes.saturating_sub(AROUND_PAYLOAD))
     }
 }
 
 /// Creates the failure of an activity whose input or result is too large.
 pub(crate) fn too_large(error_message: String) -> wire::TaskFailureDetails {
     wire::TaskFailureDetails {
-        error_type: "DurahubTooLarge".to_owned(),
+        error_type: TOO_LARGE.to_owned(),
         error_message,
         is_non_retriable: true,
         ..Default::default()
@@ -239,6 +278,7 @@ mod tests {
         MessageLimits {
             engine: engine::InstanceLimits::DEFAULT,
             payload_bytes: 8,
+            entity_state_bytes: 8,
             custom_status_bytes: 4,
             name_length: 5,
             tags_bytes: 6,

@@ -12,7 +12,11 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use durahub_cluster::net::{self, ConnectionLimiter};
+use hyper::header::HeaderValue;
+use parking_lot::Mutex;
+use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 
 use super::HTTP2;
@@ -21,6 +25,10 @@ use super::server::ServerTls;
 
 /// Time limit for the TLS handshake, from the moment when the connection was accepted.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The kernel probes an idle connection after this time, and then at this interval.
+const PROBE_INTERVAL: Duration = Duration::from_secs(10);
+/// The kernel closes a connection after this many unanswered probes, or if data stays unacknowledged for as long.
+const PROBES: u32 = 2;
 /// First byte of every TLS connection: the type of a handshake record.
 const HANDSHAKE_RECORD: u8 = 0x16;
 
@@ -63,6 +71,10 @@ pub struct ConnectionInfo {
     pub throttle_state: Arc<OnceLock<Arc<dyn Any + Send + Sync>>>,
     /// Whether a worker stream on this connection was refused because its task hub does not exist.
     pub worker_refused: Arc<AtomicBool>,
+    /// The reason why the connection has ended. Only the gRPC port sets it.
+    pub end: watch::Sender<Option<String>>,
+    /// The headers `authorization` and `workerid` of the newest completion with a token that expires.
+    pub newest_token: Arc<Mutex<[Option<HeaderValue>; 2]>>,
 }
 
 /// Accepts the connections of `listener`. Without `tls`, the port uses no TLS. With `tls`, the [`PlaintextPolicy`]
@@ -76,6 +88,9 @@ pub fn accept(
     net::accept(listener, limiter, HANDSHAKE_TIMEOUT, move |tcp, remote| {
         let tls = tls.clone();
         async move {
+            if let Err(error) = find_dead_machine(&tcp) {
+                tracing::debug!(%remote, %error, "could not turn on TCP keep-alive");
+            }
             let connection = complete_handshake(tcp, remote, tls).await?;
             // An HTTP/2 client must send its first bytes in time. HTTP/1 needs no timeout here, because the HTTP/1
             // server has its own timeout for request headers.
@@ -83,6 +98,16 @@ pub fn accept(
             Ok(if is_http2 { connection.expect_http2(HANDSHAKE_TIMEOUT) } else { connection })
         }
     })
+}
+
+/// Lets the kernel close the connection of a dead machine within about 30 s (R1.31). The kernel of a live machine
+/// answers even while the process is busy.
+fn find_dead_machine(tcp: &TcpStream) -> io::Result<()> {
+    let socket = SockRef::from(tcp);
+    #[cfg(target_os = "linux")]
+    socket.set_tcp_user_timeout(Some(PROBE_INTERVAL * PROBES))?;
+    let probes = TcpKeepalive::new().with_time(PROBE_INTERVAL).with_interval(PROBE_INTERVAL);
+    socket.set_tcp_keepalive(&probes.with_retries(PROBES))
 }
 
 async fn complete_handshake(
@@ -95,6 +120,8 @@ async fn complete_handshake(
         certificate,
         throttle_state: Arc::default(),
         worker_refused: Arc::default(),
+        end: Default::default(),
+        newest_token: Arc::default(),
     };
     let Some((tls, plaintext)) = tls else { return Ok(Connection::with_info(tcp, info(None))) };
     let mut first = [0];

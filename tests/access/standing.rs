@@ -1,12 +1,14 @@
-//! Worker streams and waiting calls end when the token or the role that allowed them ends. Streams of other callers
-//! stay open.
+//! Worker streams and waiting calls end when their token or role is withdrawn. Streams of other callers stay open. The
+//! expiry of a token ends no running work.
+
+use std::time::Duration;
 
 use durahub_proto::wire;
 use serde_json::json;
 use tonic::{Code, Status};
 
 use super::SecuredServer;
-use super::support::actions::complete;
+use super::support::actions::{complete, schedule_task};
 use super::support::security::now;
 use super::support::wait::{LIMIT, until, within};
 use super::support::{Client, Worker, WorkerOptions};
@@ -27,36 +29,84 @@ fn one_turn() -> WorkerOptions {
     WorkerOptions { orchestrations: 1, ..Default::default() }
 }
 
-#[tokio::test]
-async fn expired_token_ends_its_stream_and_waiting_calls() {
-    let secured = SecuredServer::start(&["--auth-jwt-clock-skew=1s"]).await;
+/// Returns two clients on one connection. The token of the first one expires after some seconds.
+fn short_and_long(secured: &SecuredServer) -> [Client; 2] {
     let over = Client::over(secured.channel(None)).in_hub("a");
-    let by = |seconds: u64| {
+    [4, 3600].map(|seconds| {
         let claims = json!({ "role": "contributor", "exp": now() + seconds });
         over.with_token(&secured.signer.token(&claims))
-    };
-    let (long, short) = (by(3600), by(5));
-    long.start("a", "A", "").await;
-    let mut worker = Worker::connect(&short, one_turn()).await;
-    let held = worker.next_turn().await;
-    let mut lasting = Worker::connect(&long, one_turn()).await;
-    let waiting = tokio::spawn(wait(short.clone(), "a"));
+    })
+}
 
+/// Gives the worker a running activity of the instance "a".
+async fn begin_activity(client: &Client, worker: &mut Worker) -> wire::ActivityResponse {
+    client.start("a", "A", "").await;
+    let turn = worker.next_turn().await;
+    worker.complete_turn(&turn, vec![schedule_task(1, "Charge", "")]).await;
+    let completion_token = worker.next_activity().await.token;
+    wire::ActivityResponse { completion_token, ..Default::default() }
+}
+
+/// Waits until the token of a client has expired, and until its open calls have noticed that.
+async fn until_expired(client: &Client, worker: &mut Worker) {
+    until("the token expires", async || client.rpc().hello(()).await.is_err()).await;
+    worker.expect_nothing(Duration::from_secs(1)).await;
+}
+
+#[tokio::test]
+async fn stream_with_an_expired_token_gets_no_work_and_ends_after_its_activity() {
+    let secured = SecuredServer::start(&["--auth-jwt-clock-skew=1s"]).await;
+    let ([short, _], [_, other]) = (short_and_long(&secured), short_and_long(&secured));
+    let mut worker = Worker::connect(&short, one_turn()).await;
+    let result = begin_activity(&other, &mut worker).await;
+    let waiting = tokio::spawn({
+        let short = short.clone();
+        async move { short.output("a").await }
+    });
+    until_expired(&short, &mut worker).await;
+
+    // A token on another connection does not renew the stream, so the next turn does not arrive.
+    other.rpc().complete_activity_task(result).await.unwrap();
     let ended = end_of(&mut worker).await;
-    assert_eq!(ended.code(), Code::Unauthenticated, "{ended}");
-    assert!(ended.message().contains("expired"), "{ended}");
-    let ended = waiting.await.unwrap();
     assert_eq!(ended.code(), Code::Unauthenticated, "{ended}");
     assert!(ended.message().contains("expired"), "{ended}");
     let refused = worker.reconnect().await.expect_err("the token is over");
     assert_eq!(refused.code(), Code::Unauthenticated, "{refused}");
 
-    // The turn of the first worker is sent to another worker, whose stream stayed open.
-    let turn = lasting.next_turn().await;
-    assert_eq!(turn.request.instance_id, held.request.instance_id);
-    assert_ne!(turn.token, held.token);
-    lasting.complete_turn(&turn, vec![complete(1, "done")]).await;
-    assert_eq!(long.output("a").await, "done");
+    let mut worker = Worker::connect(&other, one_turn()).await;
+    let turn = worker.next_turn().await;
+    worker.complete_turn(&turn, vec![complete(2, "done")]).await;
+    assert_eq!(waiting.await.unwrap(), "done");
+}
+
+#[tokio::test]
+async fn completion_with_a_fresh_token_renews_the_stream() {
+    let secured = SecuredServer::start(&["--auth-jwt-clock-skew=1s"]).await;
+    let [short, long] = short_and_long(&secured);
+    let mut worker = Worker::connect(&short, one_turn()).await;
+    begin_activity(&long, &mut worker).await;
+    until_expired(&short, &mut worker).await;
+    long.start("b", "A", "").await;
+    worker.expect_nothing(Duration::from_millis(300)).await;
+
+    long.rpc().complete_activity_task(wire::ActivityResponse::default()).await.unwrap();
+    worker.next_turn_of("b").await;
+}
+
+#[tokio::test]
+async fn worker_with_an_id_keeps_its_activity_when_it_connects_with_a_new_token() {
+    let args = ["--auth-jwt-clock-skew=1s", "--live-worker-grace=0s", "--redelivery-grace=1s"];
+    let secured = SecuredServer::start(&args).await;
+    let [short, long] = short_and_long(&secured);
+    let options = WorkerOptions { worker_id: Some("w".into()), ..one_turn() };
+    let mut worker = Worker::connect(&short, options.clone()).await;
+    let result = begin_activity(&long, &mut worker).await;
+    assert_eq!(end_of(&mut worker).await.code(), Code::Unauthenticated);
+
+    let mut worker = Worker::connect(&long, options).await;
+    worker.expect_nothing(Duration::from_secs(2)).await;
+    long.rpc().complete_activity_task(result).await.unwrap();
+    worker.next_turn_of("a").await;
 }
 
 #[tokio::test]

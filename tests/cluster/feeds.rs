@@ -302,6 +302,36 @@ async fn draining_gateway_waits_for_work_that_others_lead() {
     assert_eq!(cluster.client(1).output(&id).await, "late");
 }
 
+/// R3.49: the leaders on all nodes follow a worker whose stream ends, also if it comes back at another gateway.
+#[tokio::test(flavor = "multi_thread")]
+async fn live_worker_keeps_the_items_of_all_leaders() {
+    let cluster = Cluster::start().await;
+    let activities = |id: &str| {
+        let options = WorkerOptions::default().serving(&[], &["Slow"]);
+        WorkerOptions { worker_id: Some(id.into()), is_direct: true, ..options }
+    };
+    let turns = Program::new().orchestrator("Slow", |_| vec![schedule_task(1, "Slow", "")]);
+    let _turns = turns.run(&cluster.client(1), WorkerOptions::default().serving(&["Slow"], &[]));
+    let ids = spread("live-", 1);
+    let mut first = Worker::connect(&cluster.client(3), activities("w")).await;
+    for id in &ids {
+        cluster.client(2).start(id, "Slow", "").await;
+        first.next_activity().await;
+    }
+    let mut other = Worker::connect(&cluster.client(1), activities("other")).await;
+    let longer_than_grace = Duration::from_secs(4);
+    first.drop_stream();
+    other.expect_nothing(longer_than_grace).await;
+
+    let second = Worker::connect(&cluster.client(2), activities("w")).await;
+    drop(first);
+    other.expect_nothing(longer_than_grace).await;
+    drop(second);
+    for _ in &ids {
+        other.next_activity().await;
+    }
+}
+
 /// Every node reports the number of work items of all leaders to KEDA. After a node was killed, the number is
 /// complete again when its partitions have new leaders.
 #[tokio::test(flavor = "multi_thread")]

@@ -81,7 +81,7 @@ async fn long_queue_is_processed_in_order() {
     worker.expect_nothing(Duration::from_millis(200)).await;
 }
 
-/// R3.51: if a worker keeps a batch for longer than `limits.entity_lease`, the server sends the batch again. Until
+/// R3.51: if a worker keeps a batch for five times `limits.entity_lease`, the server sends the batch again. Until
 /// then no other worker gets the entity (R3.16).
 #[tokio::test]
 async fn batch_is_sent_again_when_its_lease_ends() {
@@ -101,7 +101,7 @@ async fn batch_is_sent_again_when_its_lease_ends() {
     slow.complete_entity(&batch, ok(&["late"], "late")).await;
     slow.complete_entity(&again, ok(&["1"], "1")).await;
     let state = get(&client, "@a@1").await.expect("exists").serialized_state;
-    assert_eq!(state, Some("1".into()), "the lease that is current counts (R3.54)");
+    assert_eq!(state, Some("late".into()), "the first result wins (R3.50)");
 }
 
 /// R3.73: after ten failures of the whole batch, the server fails its operations, and the caller gets the reason. The

@@ -31,6 +31,9 @@ pub struct WorkerOptions {
     pub capabilities: Vec<wire::WorkerCapability>,
     /// The names that the worker accepts. If unset, it accepts all (R3.7).
     pub filters: Option<wire::WorkItemFilters>,
+    /// If false, the stream has the header of a proxy. Its end then counts as the loss of the worker, although the test
+    /// keeps the connection open.
+    pub is_direct: bool,
 }
 
 impl WorkerOptions {
@@ -148,7 +151,11 @@ impl Worker {
     /// The server refuses the call.
     pub async fn reconnect(&mut self) -> Result<(), Status> {
         self.drop_stream();
-        let stream = self.rpc.get_work_items(self.options.request()).await?.into_inner();
+        let mut request = tonic::Request::new(self.options.request());
+        if !self.options.is_direct {
+            request.metadata_mut().insert("via", "2 test".parse().expect("a header value"));
+        }
+        let stream = self.rpc.get_work_items(request).await?.into_inner();
         self.stream = Some(stream);
         Ok(())
     }

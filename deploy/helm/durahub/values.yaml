@@ -53,7 +53,8 @@ scalePolicy:
   enabled: true
 
 # More settings of the nodes. deploy/durahub.toml explains all settings. Settings that the chart sets itself, such as
-# data_dir, are not allowed here.
+# data_dir, are not allowed here. In this chart, the default of limits.proxy_grace is 30s, the time that Kubernetes gives
+# a stopping worker. Set it to 0s if no gRPC proxy is between the workers and the nodes.
 config:
   task_hubs: [default]
   log_format: json

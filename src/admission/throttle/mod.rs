@@ -169,6 +169,12 @@ impl ConnectionState {
 /// are dropped.
 type Admitted = (Request<Body>, RequestPermit, [Option<CallGuard>; 2]);
 
+/// The message with which a worker completes a work item.
+pub(crate) enum CompletionMessage {
+    Whole(Bytes),
+    TooLarge { bytes: usize, limit: usize },
+}
+
 impl Throttle {
     /// Creates a throttle with these limits.
     #[must_use]
@@ -266,22 +272,30 @@ impl Throttle {
         Ok((Request::from_parts(head, body.into_body()), permit, calls))
     }
 
-    /// Receives the message of an authorized completion. The limits are the same as in [`Throttle::limit`].
+    /// Receives the message of an authorized completion. The limits are the same as in [`Throttle::limit`]. The pieces
+    /// of a message that is too large go to `skim`.
     pub(crate) async fn read_completion(
         &self,
         connection: &ConnectionInfo,
         header_bytes: usize,
         body: Body,
-    ) -> Result<(Bytes, RequestPermit), Status> {
+        skim: impl FnMut(&[u8]),
+    ) -> Result<(CompletionMessage, RequestPermit), Status> {
         let (connection, mut body) =
             (self.connection(Some(connection)), self.request_body(DrainOnDrop(body)));
-        let permits = self
+        let reserved = self
             .reserve_memory(Some(Requirement::Work), &connection, header_bytes, &mut body)
-            .await?;
-        Ok((
-            body.read_message().await?,
-            RequestPermit::new(Some(permits), Arc::clone(&connection.unread)),
-        ))
+            .await;
+        let (message, permits) = match reserved {
+            Ok(permits) => (CompletionMessage::Whole(body.read_message().await?), Some(permits)),
+            Err(refusal) => {
+                let limit = self.0.node.read().limits.message_bytes;
+                let bytes = body.announced_length().filter(|it| *it > limit).ok_or(refusal)?;
+                Box::pin(body.skim(skim)).await?;
+                (CompletionMessage::TooLarge { bytes, limit }, None)
+            }
+        };
+        Ok((message, RequestPermit::new(permits, Arc::clone(&connection.unread))))
     }
 
     fn request_body(&self, body: DrainOnDrop) -> RequestBody {

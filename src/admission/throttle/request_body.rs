@@ -104,6 +104,21 @@ impl RequestBody {
         }
     }
 
+    /// Length of the message, if its first bytes have arrived and nobody has read them.
+    pub(super) fn announced_length(&self) -> Option<usize> {
+        Some(self.first.get(1..PREFIX)?.get_u32() as usize)
+    }
+
+    /// Passes the message to `visit` piece by piece, and keeps none of it. So it needs no permits.
+    pub(super) async fn skim(&mut self, mut visit: impl FnMut(&[u8])) -> Result<(), Status> {
+        self.set_permits(self.announced_length().unwrap_or(0), Arc::default());
+        self.unread -= self.first.split_to(PREFIX).len();
+        while let Some(data) = self.next().await? {
+            visit(&data);
+        }
+        Ok(())
+    }
+
     /// Returns the next part of the message.
     async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         let data = match self.first.is_empty() {

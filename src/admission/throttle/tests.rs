@@ -41,6 +41,8 @@ impl TestClient {
             certificate: None,
             throttle_state: Arc::default(),
             worker_refused: Arc::default(),
+            end: Default::default(),
+            newest_token: Arc::default(),
         };
         let throttle = Throttle::new(limits, Clock::manual(0));
         let (may_respond, permits) = Default::default();

@@ -1,6 +1,7 @@
-//! Leases ready items to worker streams, and ends the leases of closed streams.
+//! Leases ready items to worker streams.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::item::ItemState;
 use super::lease::Lease;
@@ -10,33 +11,10 @@ use super::{
 };
 use crate::engine::WorkClass;
 
+/// A slow entity batch is sent again after this many times [`LeaseTimes::entity`](super::LeaseTimes::entity).
+const ENTITY_LEASES: u32 = 5;
+
 impl HubQueue {
-    /// Removes a worker stream that has ended. Its leases end after a grace period, because the worker may still send
-    /// results (R1.42).
-    pub(crate) fn close_stream(&mut self, id: StreamId, now: i64) {
-        let expires = now.saturating_add(nanos(self.times.grace));
-        for key in self.streams.close(id) {
-            if let Some(ItemState::Leased(lease)) = self.items.get_mut(&key)
-                && lease.stream == id
-            {
-                lease.stream = NO_STREAM;
-                self.limit_lease(&key, expires);
-            }
-        }
-    }
-
-    /// Makes the lease of an item expire at the time `until`, unless it expires earlier anyway.
-    pub(crate) fn limit_lease(&mut self, key: &WorkKey, until: i64) {
-        if let Some(ItemState::Leased(lease)) = self.items.get_mut(key)
-            && lease.expires.is_none_or(|expires| expires > until)
-        {
-            if let Some(expires) = lease.expires.replace(until) {
-                self.deadlines.remove(&(expires, key.clone()));
-            }
-            self.deadlines.insert((until, key.clone()));
-        }
-    }
-
     /// Leases a ready item to a worker stream. The kinds of work take turns. The function prefers the stream with the
     /// fewest unfinished items, and selects the first item that this stream accepts.
     pub(crate) fn assign(&mut self, now: i64, lease: LeaseId) -> Option<Assignment> {
@@ -84,7 +62,8 @@ impl HubQueue {
         let since = item.age.0;
         self.streams.add_lease(stream, &key);
         self.add_lease(key.clone(), item, stream, id, now);
-        Some(Assignment { key, stream, lease: id, streams_history, turn, since })
+        let is_single = kind == WorkKind::Entity && self.single_operations.contains(key.instance());
+        Some(Assignment { key, stream, lease: id, streams_history, turn, since, is_single })
     }
 
     /// Leases a turn that is not ready yet. Returns `None` if the queue already has this turn, if no worker stream has
@@ -112,7 +91,15 @@ impl HubQueue {
         let item = QueuedItem { ready_key, age: self.new_age(now), retry_history: None };
         self.streams.add_lease(stream, &key);
         self.add_lease(key.clone(), item, stream, lease, now);
-        Some(Assignment { key, stream, lease, streams_history, turn: None, since: now })
+        Some(Assignment {
+            key,
+            stream,
+            lease,
+            streams_history,
+            turn: None,
+            since: now,
+            is_single: false,
+        })
     }
 
     pub(crate) fn add_lease(
@@ -125,9 +112,10 @@ impl HubQueue {
     ) {
         let time = match key.kind() {
             WorkKind::Activity => self.times.activity,
-            WorkKind::Turn => Some(self.times.turn),
-            WorkKind::Entity => Some(self.times.entity),
+            WorkKind::Turn => Some(self.turn_lease(&item)),
+            WorkKind::Entity => Some(self.times.entity.saturating_mul(ENTITY_LEASES)),
         };
+        self.deadlines.extend(self.slow_time(&key, now).filter(|_| stream != NO_STREAM));
         let expires =
             time.filter(|_| stream != NO_STREAM).map(|time| now.saturating_add(nanos(time)));
         if let Some(expires) = expires {
@@ -146,11 +134,29 @@ impl HubQueue {
             requeue: false,
             completing: false,
             expires,
+            latest_end: expires,
             parts: None,
             span: None,
         };
         self.leased[key.kind() as usize] += 1;
         self.items.insert(key, ItemState::Leased(Box::new(lease)));
+    }
+
+    /// A turn has no side effects, so it is sent again early: its result may be lost. That is safe only if the workers
+    /// return tokens. Otherwise the second result could count for the next turn.
+    fn turn_lease(&self, item: &QueuedItem) -> Duration {
+        let is_safe = self.has_workers_with_tokens && !self.has_tokenless_workers;
+        let expired = item.retry_history.as_ref().map_or(0, |past| past.expired);
+        let early = self.times.first_turn.filter(|_| is_safe);
+        early
+            .map_or(Duration::MAX, |it| it.saturating_mul(1 << expired.min(16)))
+            .min(self.times.turn)
+    }
+
+    /// The deadline after which an entity batch that has begun at the time `begun` counts as slow.
+    pub(super) fn slow_time(&self, key: &WorkKey, begun: i64) -> Option<(i64, WorkKey)> {
+        let time = begun.saturating_add(nanos(self.times.entity));
+        (key.kind() == WorkKind::Entity).then(|| (time, key.clone()))
     }
 
     /// Records that an item is being sent, and gives it a delivery number. The caller must send items in the order of

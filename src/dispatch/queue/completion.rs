@@ -22,6 +22,8 @@ impl HubQueue {
     pub(crate) fn claim(&mut self, key: &WorkKey, id: LeaseId) -> ClaimResult {
         match self.items.get_mut(key) {
             Some(ItemState::Leased(lease)) if lease.id == id => {
+                // A completion without a token sets `has_tokenless_workers` before its claim.
+                self.has_workers_with_tokens = true;
                 // The event of a speculative turn arrives during the lease, but is no new work. If other events have
                 // arrived too, the commit of the turn reports them again.
                 if !lease.completing

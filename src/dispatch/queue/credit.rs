@@ -6,9 +6,9 @@
 //!
 //! [`HubQueue::credit_notices`] tells the gateways when this leader needs more credit and when it returns some.
 
+use super::HubQueue;
 use super::item::WorkKind;
 use super::stream::{CreditAmounts, StreamId};
-use super::{HubQueue, LeaseEnd, LeasedWork, WorkKey, lease_mut};
 
 /// A message to the gateway of a worker stream about the credit of this leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,16 +63,5 @@ impl HubQueue {
         }
         notices.extend(report(self.streams.take_returned_credit(), CreditChange::Returned));
         notices
-    }
-
-    /// Ends the lease of an item that was sent again after a leader change, because the result of the earlier delivery
-    /// has now been committed.
-    pub(crate) fn end_completed_lease(&mut self, key: &WorkKey, work: &LeasedWork, now: i64) {
-        if let Some((id, leased_work)) = self.leased_work(key)
-            && leased_work == *work
-            && lease_mut(&mut self.items, key, id).is_some_and(|lease| !lease.completing)
-        {
-            self.end_lease(key, id, LeaseEnd::Done, now);
-        }
     }
 }

@@ -79,8 +79,10 @@ pub(crate) struct RetryHistory {
     /// End of the retry delay of an abandoned item, in nanoseconds since the Unix epoch. Until then, the item goes only
     /// to streams that opened after it was abandoned ([`ReadyKey::refused_up_to`]). `None` if there is no delay.
     pub(crate) retry_at: Option<i64>,
-    /// Id of the last lease, if that lease has expired. A completion under this lease is accepted until another worker
-    /// gets the item (R3.50).
+    /// How many leases of the item have expired.
+    pub(crate) expired: u32,
+    /// Id of the last lease, if that lease has expired. No worker gets the item while a completion under this lease is
+    /// being committed (R3.50).
     pub(crate) expired_lease: Option<LeaseId>,
     /// The turn that must be sent again without changes. This is necessary for workers without completion tokens,
     /// because their completions do not show whether they belong to the old turn or to a new one.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::completion_parts::CompletionParts;
-use super::item::{QueuedItem, WorkKey};
+use super::item::{QueuedItem, WorkKey, WorkKind};
 use super::stream::StreamId;
 use crate::collections::HashMap;
 use crate::dispatch::token::LeasedWork;
@@ -18,12 +18,27 @@ pub(crate) type LeaseId = u64;
 pub struct LeaseTimes {
     /// Maximum duration of the lease for an orchestrator turn while the worker stream is open (R3.51).
     pub turn: Duration,
-    /// Maximum duration of the lease for a batch of entity operations while the worker stream is open (R3.51).
+    /// Duration of the first lease of a turn. It doubles with each expiry, up to `turn`. `None` means `turn`.
+    pub first_turn: Option<Duration>,
+    /// A batch of entity operations counts as slow after this time. Its lease lasts five times as long (R3.51).
     pub entity: Duration,
     /// Maximum duration of the lease for an activity while the worker stream is open. `None` means no limit.
     pub activity: Option<Duration>,
     /// Grace period: how long a lease remains after its worker stream has ended (R3.50).
     pub grace: Duration,
+    /// Grace period for activities and entity batches, if it is longer than `grace`.
+    pub proxy_grace: Duration,
+    /// How long a worker that is alive keeps its activities and entity batches after its stream has ended.
+    pub live_worker: Duration,
+}
+
+impl LeaseTimes {
+    pub(super) fn grace_of(&self, kind: WorkKind) -> Duration {
+        match kind {
+            WorkKind::Turn => self.grace,
+            WorkKind::Activity | WorkKind::Entity => self.grace.max(self.proxy_grace),
+        }
+    }
 }
 
 /// Result of [`HubQueue::claim`](super::HubQueue::claim).
@@ -78,6 +93,8 @@ pub(crate) struct Lease {
     /// Whether a completion of the item is being committed. The lease cannot expire during the commit.
     pub(crate) completing: bool,
     pub(crate) expires: Option<i64>,
+    /// The value of `expires` without the grace period of an ended stream.
+    pub(crate) latest_end: Option<i64>,
     /// Parts of an unfinished completion (R3.66). They are dropped with the lease (R3.68).
     pub(crate) parts: Option<Box<CompletionParts>>,
     /// Tracing span of the work item.

@@ -23,7 +23,7 @@ pub(crate) struct TransferredLease {
     pub(crate) work: LeasedWork,
     /// The `run` and `lease` fields of the worker's completion token. They stay the same across transfers.
     pub(crate) original: (u64, LeaseId),
-    /// The worker stream that has the item. `None` if the stream has ended.
+    /// The worker stream that has the item. `None` if its worker counts as lost.
     pub(crate) stream: Option<StreamId>,
     /// Remaining time of the lease in nanoseconds. `None` if the lease lasts as long as the worker stream.
     pub(crate) remaining: Option<i64>,
@@ -118,7 +118,10 @@ impl HubQueue {
     ) {
         let (age, ready_key) = (self.new_age(since), Arc::new(ReadyKey::new(class)));
         let item = QueuedItem { ready_key, age, retry_history: None };
-        let stream = transferred.stream.filter(|stream| self.streams.import_lease(*stream, &key));
+        let stream = transferred.stream.filter(|stream| match self.ended_streams.get_mut(stream) {
+            Some(ended) => ended.import_lease(&key),
+            None => self.streams.import_lease(*stream, &key),
+        });
         self.add_lease(key.clone(), item, stream.unwrap_or(NO_STREAM), id, now);
         if let LeasedWork::Activity(activity) = &transferred.work {
             self.outstanding_activities.add(&key, activity.task_id);
@@ -128,7 +131,7 @@ impl HubQueue {
             // committed, the engine reports the item as ready again.
             (lease.work, lease.original) = (Some(transferred.work), Some(transferred.original));
         }
-        let grace = stream.is_none().then(|| nanos(self.times.grace));
+        let grace = stream.is_none().then(|| nanos(self.times.grace_of(key.kind())));
         if let Some(remaining) = transferred.remaining.into_iter().chain(grace).min() {
             self.limit_lease(&key, now.saturating_add(remaining));
         }

@@ -12,9 +12,9 @@
 //! 4. [`HubQueue::claim`] reserves the lease while the result of the worker is being committed.
 //! 5. [`HubQueue::end_lease`] ends the lease and frees the credit.
 //!
-//! An item is ready, leased or delayed. So at most one worker has it at a time (R3.16). A lease ends when the worker
-//! completes or abandons the item, when the lease expires, or a few seconds after the worker stream has ended (R3.49 to
-//! R3.51). If new work arrives for a leased item, the item becomes ready again after the lease.
+//! An item is ready, leased or delayed. So it has at most one lease at a time (R3.16). A lease ends when the worker
+//! completes or abandons the item, when the lease expires, or a few seconds after the worker is lost (R3.49 to R3.51).
+//! If new work arrives for a leased item, the item becomes ready again after the lease.
 //!
 //! Priority, fairness key and age decide the order of the items ([`ready`]). The kinds of work alternate, so many items
 //! of one kind do not delay the others (R3.21). The stream with the fewest unfinished items of all kinds comes first.
@@ -35,6 +35,7 @@
 //! - [`ready`]: the order of the ready items; [`filter`]: which items a worker stream accepts;
 //! - [`completion`]: completions of workers; [`completion_parts`]: completions that arrive in several parts;
 //! - [`credit`]: credit that this leader requests from gateways and returns to them;
+//! - [`ended_streams`]: leases that outlive their worker stream; [`single_operations`]: entities with small batches;
 //! - [`lease_transfer`]: leases that move to the next leader;
 //! - [`limited`]: items that wait for a limit of the task hub;
 //! - [`inspect`]: descriptions of work items for operators.
@@ -43,6 +44,7 @@ mod assign;
 pub(crate) mod completion;
 pub(crate) mod completion_parts;
 pub(crate) mod credit;
+mod ended_streams;
 pub(crate) mod filter;
 mod inspect;
 mod item;
@@ -50,6 +52,7 @@ mod lease;
 pub(crate) mod lease_transfer;
 mod limited;
 pub(crate) mod ready;
+mod single_operations;
 mod stream;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -58,6 +61,7 @@ use std::time::Duration;
 
 pub(crate) use self::completion_parts::{CompletionParts, StoreResult, index_of, is_partial};
 pub(crate) use self::credit::{CreditChange, CreditNotice};
+pub(crate) use self::ended_streams::StreamEnd;
 pub(crate) use self::item::WorkKey;
 pub use self::item::WorkKind;
 pub use self::lease::LeaseTimes;
@@ -66,11 +70,14 @@ pub(crate) use self::lease_transfer::TransferredLease;
 pub(crate) use self::limited::LimitQueueKey;
 pub(crate) use self::stream::{StreamId, StreamOffer};
 
+use self::ended_streams::EndedStream;
 use self::item::{Delayed, ItemState, QueuedItem};
 use self::lease::{Lease, OutstandingActivities};
 use self::lease_transfer::RETAIN_CREDIT_TIME;
+use self::single_operations::SingleOperations;
 use self::stream::StreamTable;
 use super::token::LeasedWork;
+use super::work_item::BATCH_OPERATIONS;
 use crate::collections::HashMap;
 use crate::engine::WorkClass;
 use crate::engine::command::TurnId;
@@ -89,6 +96,8 @@ pub(crate) struct Assignment {
     pub(crate) turn: Option<TurnId>,
     /// Time at which the item became ready, in nanoseconds since the Unix epoch.
     pub(crate) since: i64,
+    /// Whether an entity batch may contain only one operation.
+    pub(crate) is_single: bool,
 }
 
 const ABANDON_DELAY_FIRST: Duration = Duration::from_secs(1);
@@ -107,17 +116,23 @@ pub(crate) struct HubQueue {
     items: HashMap<WorkKey, ItemState>,
     /// The worker streams that accept items, with their credit.
     pub(crate) streams: StreamTable,
+    ended_streams: BTreeMap<StreamId, EndedStream>,
     outstanding_activities: OutstandingActivities,
+    pub(crate) single_operations: SingleOperations,
     /// How many items of each kind are leased, and how many are delayed.
     leased: [usize; WorkKind::COUNT],
     delayed: [usize; WorkKind::COUNT],
-    /// End times of all leases and retry delays, in nanoseconds since the Unix epoch.
+    /// End times of all leases and retry delays, and times at which entity batches count as slow. In nanoseconds since
+    /// the Unix epoch.
     deadlines: BTreeSet<(i64, WorkKey)>,
     /// Credit that is held back for leases that have moved to the next leader, so that gateways have time to learn of
     /// the move. Maps (release time, item) to the worker stream that has the item.
     retained_credit: BTreeMap<(i64, WorkKey), StreamId>,
     /// Whether a worker has sent a completion without a token.
     has_tokenless_workers: bool,
+    has_workers_with_tokens: bool,
+    /// Entity batches that have become slow. The dispatcher takes them out and logs them.
+    pub(crate) slow_batches: Vec<WorkKey>,
     parts_bytes: usize,
     /// Tracing spans of items whose leases have expired. The dispatcher takes them out and ends them.
     pub(crate) expired_spans: Vec<OpenItemSpan>,
@@ -137,12 +152,16 @@ impl HubQueue {
             limit_queues: BTreeMap::new(),
             items: HashMap::default(),
             streams: StreamTable::default(),
+            ended_streams: BTreeMap::new(),
             outstanding_activities: OutstandingActivities::default(),
+            single_operations: SingleOperations::default(),
             leased: Default::default(),
             delayed: Default::default(),
             deadlines: BTreeSet::new(),
             retained_credit: BTreeMap::new(),
             has_tokenless_workers: false,
+            has_workers_with_tokens: false,
+            slow_batches: Vec::new(),
             parts_bytes: 0,
             expired_spans: Vec::new(),
             ended_permit_leases: Vec::new(),
@@ -213,8 +232,9 @@ impl HubQueue {
     /// worker stream.
     fn detach_lease(&mut self, key: &WorkKey, lease: &Lease) {
         self.leased[key.kind() as usize] -= 1;
-        if let Some(expires) = lease.expires {
-            self.deadlines.remove(&(expires, key.clone()));
+        let expiry = lease.expires.map(|expires| (expires, key.clone()));
+        for deadline in expiry.into_iter().chain(self.slow_time(key, lease.begun)) {
+            self.deadlines.remove(&deadline);
         }
         if let Some(LeasedWork::Activity(activity)) = &lease.work {
             self.outstanding_activities.remove(key, activity.task_id);
@@ -233,6 +253,12 @@ impl HubQueue {
         if lease.has_permit {
             self.ended_permit_leases.push((key.clone(), end));
         }
+        // At this speed, a full batch would end in time.
+        let is_quick = || now - lease.begun < nanos(self.times.entity / BATCH_OPERATIONS as u32);
+        if key.kind() == WorkKind::Entity && end == LeaseEnd::Done && lease.completing && is_quick()
+        {
+            self.single_operations.count_quick_batch(key.instance());
+        }
         let mut item = lease.item;
         match end {
             LeaseEnd::Done if !lease.requeue => {}
@@ -245,7 +271,7 @@ impl HubQueue {
             LeaseEnd::Retry => self.enqueue(key.clone(), item),
             LeaseEnd::Expired => {
                 let past = item.retry_history_mut();
-                past.expired_lease = Some(id);
+                (past.expired, past.expired_lease) = (past.expired.saturating_add(1), Some(id));
                 if let (true, Some(LeasedWork::Turn(turn))) =
                     (self.has_tokenless_workers, lease.work)
                 {
@@ -277,9 +303,13 @@ impl HubQueue {
         self.resume_at = None;
         let mut expired = Vec::new();
         while self.deadlines.first().is_some_and(|(time, _)| *time <= now)
-            && let Some((_, key)) = self.deadlines.pop_first()
+            && let Some((time, key)) = self.deadlines.pop_first()
         {
             match self.items.get_mut(&key) {
+                Some(ItemState::Leased(lease)) if lease.expires != Some(time) => {
+                    self.single_operations.begin(key.instance(), BATCH_OPERATIONS);
+                    self.slow_batches.push(key);
+                }
                 Some(ItemState::Leased(lease)) if lease.completing => lease.expires = None,
                 Some(ItemState::Leased(lease)) => {
                     let id = lease.id;

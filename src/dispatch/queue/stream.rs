@@ -32,10 +32,13 @@ pub(crate) struct StreamOffer {
     pub(crate) is_remote: bool,
     /// Whether the worker can request a history separately (R3.30).
     pub(crate) streams_history: bool,
+    /// Identifies a worker that continues its items after it has opened a new stream. Empty for other workers.
+    pub(crate) worker: String,
 }
 
 pub(crate) struct StreamState {
     id: StreamId,
+    pub(super) worker: String,
     /// Work items that the worker accepts. Worker streams with equal filters share one copy of the filter.
     pub(crate) filter: Arc<WorkItemFilter>,
     pub(crate) streams_history: bool,
@@ -48,7 +51,7 @@ pub(crate) struct StreamState {
     /// How many items were sent to the connection of the worker, and how many of them the connection has accepted. The
     /// connection accepts items in the order in which they were sent.
     sent: u64,
-    accepted: u64,
+    pub(super) accepted: u64,
     /// Total size of the items that were sent and not yet accepted, in bytes.
     in_flight_bytes: usize,
     /// For each kind of work: the rank of this stream in [`StreamLists::free`]. `None` if that list does not contain
@@ -147,6 +150,7 @@ impl StreamTable {
         let filter = equal.map_or_else(|| Arc::new(offer.filter), |stream| stream.filter.clone());
         let stream = StreamState {
             id,
+            worker: offer.worker,
             filter,
             streams_history: offer.streams_history,
             is_remote: offer.is_remote,
@@ -183,6 +187,16 @@ impl StreamTable {
 
     pub(crate) fn all(&self) -> impl Iterator<Item = &StreamState> {
         self.all.values()
+    }
+
+    /// An open stream of this worker that is newer than the stream `id`.
+    pub(super) fn newer_of(&self, worker: &str, id: StreamId) -> Option<StreamId> {
+        let mut newer = self.all.range(id..).rev().take_while(|_| !worker.is_empty());
+        newer.find(|(_, stream)| stream.worker == worker).map(|(id, _)| *id)
+    }
+
+    pub(super) fn forget_worker(&mut self, id: StreamId) {
+        self.change(id, |stream| stream.worker.clear());
     }
 
     /// Id of the newest open worker stream. 0 if there is none.
@@ -238,6 +252,16 @@ impl StreamTable {
             stream.last_assignment = number;
             stream.leases[key.kind() as usize].insert(key.clone());
         });
+    }
+
+    /// Records that a worker has an item from its earlier stream. The lease uses free credit, if there is any.
+    pub(super) fn take_over_lease(&mut self, id: StreamId, key: &WorkKey) {
+        let kind = key.kind() as usize;
+        if self.all.get(&id).is_some_and(|it| it.credit[kind].granted > it.leases[kind].len()) {
+            self.add_lease(id, key);
+        } else {
+            self.import_lease(id, key);
+        }
     }
 
     /// Records that a worker has an item from the previous leader. The lease of the item uses credit that the gateway

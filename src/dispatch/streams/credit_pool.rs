@@ -134,7 +134,7 @@ impl<L: Copy + Ord> CreditPool<L> {
 
     /// Stores how much more credit a leader requests. Ignores a late request of a leader that was removed.
     fn request(&mut self, leader: L, count: usize) -> CreditOrders<L> {
-        if self.is_closing || !self.by_leader.contains_key(&leader) {
+        if !self.by_leader.contains_key(&leader) {
             return Vec::new();
         }
         match self.requests.iter_mut().find(|(requesting, _)| *requesting == leader) {
@@ -183,10 +183,14 @@ impl<L: Copy + Ord> CreditPool<L> {
         self.free += count - excess;
     }
 
-    /// Revokes all credit. No credit is granted after this call.
+    /// Revokes all credit. No credit is granted until [`CreditPool::resume`].
     pub(crate) fn revoke_all(&mut self) -> CreditOrders<L> {
         self.is_closing = true;
-        self.requests.clear();
+        self.orders()
+    }
+
+    pub(crate) fn resume(&mut self) -> CreditOrders<L> {
+        self.is_closing = false;
         self.orders()
     }
 
@@ -201,7 +205,7 @@ impl<L: Copy + Ord> CreditPool<L> {
     fn grant_free(&mut self) -> CreditOrders<L> {
         let mut granted: BTreeMap<L, usize> = BTreeMap::new();
         let share = self.fair_share();
-        while self.free > 0 {
+        while self.free > 0 && !self.is_closing {
             let is_below_share = |(leader, _): &(L, usize)| self.granted(*leader) < share;
             let at = self.requests.iter().position(is_below_share).unwrap_or(0);
             let Some((leader, wanted)) = self.requests.remove(at) else { break };

@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 use super::credit_pool::LeaderNode;
 use crate::collections::HashMap;
 use crate::dispatch::dispatcher::Dispatcher;
-use crate::dispatch::queue::{LeaseEnd, StreamId, StreamOffer, WorkKind};
+use crate::dispatch::queue::{LeaseEnd, StreamEnd, StreamId, StreamOffer, WorkKind};
 use crate::dispatch::streams::worker_stream::stream_offer;
 use crate::dispatch::token::CompletionToken;
 
@@ -85,8 +85,13 @@ impl GatewaySession {
             let credit = std::array::from_fn(|kind| {
                 open.room.get(kind).map_or(0, |credit| *credit as usize)
             });
-            let offer = StreamOffer { credit, is_remote: true, ..stream_offer(request) };
-            self.close(number, Vec::new());
+            let offer = StreamOffer {
+                credit,
+                is_remote: true,
+                worker: open.worker_id,
+                ..stream_offer(request)
+            };
+            self.close(number, None, Vec::new());
             self.streams.insert(number, (open.hub, id));
             let sender = self.sender.clone();
             dispatcher.queues.with_hub(open.hub, |hub| {
@@ -96,12 +101,13 @@ impl GatewaySession {
                     (open.run, number),
                     open.worker,
                 );
-                hub.streams.open(id, offer);
+                hub.open_stream(id, offer);
             });
             return dispatcher.dispatch_ready(open.hub);
         }
         if let Item::Close(close) = item {
-            return self.close(number, close.unsent);
+            let end = StreamEnd { is_connected: close.connected, is_complete: close.complete };
+            return self.close(number, Some(end), close.unsent);
         }
         let Some((hub, id)) = self.streams.get(&number).copied() else { return };
         let needs_dispatch = dispatcher.queues.with_hub(hub, |hub| {
@@ -128,15 +134,22 @@ impl GatewaySession {
     }
 
     /// Removes a worker stream that has ended. `unsent` contains the completion tokens of items that did not reach the
-    /// worker. These items are ready again at once, even if the stream was already removed by an earlier call.
-    fn close(&mut self, number: StreamId, unsent: Vec<String>) {
+    /// worker. These items are ready again at once, even if the stream was already removed by an earlier call. `end` is
+    /// `None` if the channel to the gateway is lost.
+    fn close(&mut self, number: StreamId, end: Option<StreamEnd>, unsent: Vec<String>) {
         let dispatcher = &self.dispatcher;
         let now = dispatcher.clock.now();
         let mut hubs = BTreeSet::new();
-        if let Some((hub, id)) = self.streams.remove(&number) {
+        if let Some((hub, id)) = self.streams.get(&number).copied() {
             dispatcher.queues.with_hub(hub, |hub| {
-                dispatcher.queues.stream_registry.lock().remove(id);
-                hub.close_stream(id, now);
+                if !end.is_some_and(|end| end.is_connected) {
+                    self.streams.remove(&number);
+                    dispatcher.queues.stream_registry.lock().remove(id);
+                }
+                match end {
+                    Some(end) => hub.end_stream(id, end, now),
+                    None => hub.close_stream(id, now),
+                }
             });
             hubs.insert(hub);
         }
@@ -155,6 +168,6 @@ impl GatewaySession {
 impl Drop for GatewaySession {
     fn drop(&mut self) {
         let numbers: Vec<_> = self.streams.keys().copied().collect();
-        numbers.into_iter().for_each(|number| self.close(number, Vec::new()));
+        numbers.into_iter().for_each(|number| self.close(number, None, Vec::new()));
     }
 }

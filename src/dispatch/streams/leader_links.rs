@@ -112,19 +112,22 @@ impl WorkerStreams {
         let token = item.completion_token.clone();
         let origin = ItemSource::Remote { node: link.node, link: Arc::downgrade(link) };
         let dispatched = DispatchedItem { origin, item: Box::new(item), bytes };
-        let is_sent = match self.queues.stream_registry.lock().target(stream) {
+        let target = self.queues.stream_registry.lock().target(stream);
+        // The registry contains an ended stream while its worker is connected.
+        let connected = target.is_some();
+        let is_sent = match target {
             Some(StreamTarget::Local(sender)) => sender.send(dispatched).is_ok(),
             _ => false,
         };
         if !is_sent {
             // The worker disconnected while the item was in transit. The leader can send it to another worker at once.
-            let close = CloseStream { unsent: vec![token] };
+            let close = CloseStream { unsent: vec![token], connected, complete: false };
             link.send(stream, gateway_item::Item::Close(close));
         }
     }
 
     /// Changes the credit of a worker that is connected to this node.
-    fn update_credit(
+    pub(super) fn update_credit(
         &self,
         stream: StreamId,
         hub: u32,

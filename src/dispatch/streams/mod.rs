@@ -11,6 +11,7 @@
 //!    the gateway. The gateway forwards the item to the worker ([`worker_stream`]).
 //! 4. The worker returns its result with the completion token. Results do not use the channels.
 //!    [`crate::dispatch::leader_client`] sends them to the leader, because only the leader knows the leases.
+//! 5. The gateway reports the end of a stream, and later the end of the worker's connection ([`stream_end`]).
 //!
 //! If a channel breaks, the leader closes the worker streams that were announced on it. Their items are sent again
 //! after a grace period. The gateway takes back the credit, opens a new channel, and announces its streams again. A
@@ -23,6 +24,7 @@ pub(crate) mod credit_pool;
 pub(crate) mod gateway_sessions;
 pub(crate) mod leader_links;
 pub(crate) mod registry;
+pub(crate) mod stream_end;
 pub(crate) mod worker_stream;
 
 pub(crate) use self::gateway_sessions::GatewaySessions;
@@ -33,6 +35,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use durahub_cluster::PeerClient;
+use tokio::sync::Semaphore;
 
 use super::dispatcher::Dispatcher;
 use super::work_queues::WorkQueues;
@@ -44,6 +47,10 @@ pub(crate) struct WorkerStreams {
     pub(super) peers: PeerClient,
     /// Interval between health pings on an idle worker stream (R1.28).
     pub(super) health_ping: Duration,
+    /// See [`LeaseTimes::live_worker`](super::LeaseTimes::live_worker).
+    pub(super) live_worker: Duration,
+    /// Limits the number of ended streams whose connections the gateway watches.
+    pub(super) watched_streams: Arc<Semaphore>,
 }
 
 /// Node id that a [`credit_pool::CreditPool`] uses for the leaders on this node. The ids of other nodes begin at 1.

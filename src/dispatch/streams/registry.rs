@@ -15,7 +15,7 @@ use tokio::sync::mpsc::UnboundedSender;
 use super::credit_pool::{CreditHolder, CreditOrder, CreditOrders, CreditPool, LeaderNode};
 use super::{LeaderLink, SELF};
 use crate::collections::HashMap;
-use crate::dispatch::queue::{CreditChange, CreditNotice, HubQueue, StreamId, WorkKind};
+use crate::dispatch::queue::{CreditChange, CreditNotice, HubQueue, StreamEnd, StreamId, WorkKind};
 use crate::dispatch::streams::worker_stream::DispatchedItem;
 use crate::dispatch::worker_reports::{LocalStream, WorkerInfo};
 
@@ -33,7 +33,7 @@ struct RegisteredStream {
     label: String,
     target: StreamTarget,
     global_id: GlobalStreamId,
-    /// `None` if the worker is connected to another node.
+    /// `None` if the worker is connected to another node, or if the stream has ended.
     worker: Option<Box<LocalWorker>>,
 }
 
@@ -53,6 +53,8 @@ pub(crate) enum WorkerCapacity {
 struct LocalWorker {
     hub: u32,
     info: WorkerInfo,
+    /// See [`StreamOffer::worker`](crate::dispatch::queue::StreamOffer::worker).
+    id: String,
     /// Time of the connection, in nanoseconds since the Unix epoch.
     connected: i64,
     /// The encoded request of the worker. Other nodes receive it when the stream is announced to them.
@@ -78,13 +80,13 @@ impl StreamRegistry {
     }
 
     /// Registers the stream of a local worker and announces it to all other nodes. Returns the initial credit of this
-    /// node's leaders for each kind of work. `worker` includes the time at which the worker connected, in nanoseconds
-    /// since the Unix epoch.
+    /// node's leaders for each kind of work. `worker` includes the id of the worker, and the time at which it
+    /// connected, in nanoseconds since the Unix epoch.
     pub(crate) fn open(
         &mut self,
         id: StreamId,
         hub: u32,
-        worker: (WorkerInfo, i64),
+        worker: (WorkerInfo, String, i64),
         request: Bytes,
         capacity: WorkerCapacity,
         items: UnboundedSender<DispatchedItem>,
@@ -101,8 +103,8 @@ impl StreamRegistry {
             }
             WorkerCapacity::Total(capacity, kinds) => vec![pool(capacity, &kinds)],
         };
-        let (info, connected) = worker;
-        let worker = LocalWorker { hub, info, connected, request, credit_pools };
+        let (info, worker_id, connected) = worker;
+        let worker = LocalWorker { hub, info, id: worker_id, connected, request, credit_pools };
         for (leader, link) in &self.links {
             link.send(id, worker.announcement(self.run, *leader));
         }
@@ -140,13 +142,22 @@ impl StreamRegistry {
         self.all.remove(&id);
     }
 
-    /// Removes the stream of a worker that was connected to this node, and notifies all other nodes. `unsent` contains
-    /// the completion tokens of items that did not reach the worker. The key is the node that has sent the items.
-    pub(crate) fn close(&mut self, id: StreamId, mut unsent: BTreeMap<LeaderNode, Vec<String>>) {
-        self.all.remove(&id);
+    /// Ends a stream of this node, and notifies all other nodes. The stream keeps its ids while its worker is connected.
+    /// `unsent` contains the completion tokens of items that did not reach the worker, by the node that has sent them.
+    pub(crate) fn close(
+        &mut self,
+        id: StreamId,
+        end: StreamEnd,
+        mut unsent: BTreeMap<LeaderNode, Vec<String>>,
+    ) {
+        if let Some(stream) = self.all.remove(&id).filter(|_| end.is_connected) {
+            self.all.insert(id, RegisteredStream { worker: None, ..stream });
+        }
         for (leader, link) in &self.links {
             let unsent = unsent.remove(leader).unwrap_or_default();
-            link.send(id, gateway_item::Item::Close(CloseStream { unsent }));
+            let close =
+                CloseStream { unsent, connected: end.is_connected, complete: end.is_complete };
+            link.send(id, gateway_item::Item::Close(close));
         }
     }
 
@@ -219,9 +230,17 @@ impl StreamRegistry {
     /// [`StreamRegistry::stop_granting`]. As long as the result is true, workers may have unfinished items or receive
     /// new ones.
     pub(crate) fn is_busy(&self) -> bool {
-        let mut workers = self.all.values().filter_map(|stream| stream.worker.as_ref());
+        self.is_closing && self.all.keys().any(|id| self.has_grants(*id))
+    }
+
+    /// Whether leaders have credit for a worker of this node.
+    pub(super) fn has_grants(&self, id: StreamId) -> bool {
+        let worker = self.all.get(&id).and_then(|stream| stream.worker.as_ref());
+        worker.is_some_and(|worker| worker.credit_pools.iter().any(CreditPool::has_grants))
+    }
+
+    pub(super) fn is_closing(&self) -> bool {
         self.is_closing
-            && workers.any(|worker| worker.credit_pools.iter().any(CreditPool::has_grants))
     }
 
     /// Grants no more credit, not even to workers that connect later.
@@ -311,7 +330,8 @@ impl LocalWorker {
     fn announcement(&self, run: u64, leader: LeaderNode) -> gateway_item::Item {
         let (hub, request) = (self.hub, self.request.clone());
         let room = self.credit_of(leader).map(number).to_vec();
-        gateway_item::Item::Open(OpenStream { run, hub, request, room, worker: self.info.label() })
+        let (worker, worker_id) = (self.info.label(), self.id.clone());
+        gateway_item::Item::Open(OpenStream { run, hub, request, room, worker, worker_id })
     }
 }
 

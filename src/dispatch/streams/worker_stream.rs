@@ -3,31 +3,30 @@
 //! A [`WorkerStream`] returns leased work items, and health pings while there are no items. The items come from the
 //! leaders on this node and, through [`crate::dispatch::streams`], from the leaders on other nodes.
 //!
-//! When the worker disconnects, the stream is dropped. Items that were not sent yet are then ready again at once. The
-//! leases of all other items end after a grace period.
+//! When the worker disconnects, the stream is dropped. Items that were not sent yet are then ready again at once.
+//! [`super::stream_end`] reports the end to the leaders.
 
-use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
-use std::time::Duration;
 
 use bytes::Bytes;
 use durahub_proto::peer::{Taken, gateway_item};
 use durahub_proto::wire;
-use futures::Stream;
+use futures::future::BoxFuture;
+use futures::{FutureExt as _, Stream};
 use prost::Message as _;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, Sleep};
 
 use super::credit_pool::LeaderNode;
 use super::registry::WorkerCapacity;
+use super::stream_end::{LocalStreamHandle, UnsentItems};
 use super::{LeaderLink, WorkerStreams};
-use crate::dispatch::dispatcher::Dispatcher;
 use crate::dispatch::queue::filter::WorkItemFilter;
-use crate::dispatch::queue::{LeaseEnd, LeaseId, StreamId, StreamOffer, WorkKey, WorkKind};
+use crate::dispatch::queue::{LeaseId, StreamOffer, WorkKey, WorkKind};
 use crate::dispatch::worker_reports::WorkerInfo;
-use crate::dispatch::worker_sdk::{RESTORES_TOKENS, WorkerSdk};
+use crate::dispatch::worker_sdk::{RESTORES_TOKENS, WorkerSdk, worker_id};
 
 /// Maximum number of work items of each kind for a worker that states no limit (R3.2). Such a worker runs all items at
 /// the same time, unless it uses the Java SDK.
@@ -46,7 +45,7 @@ pub struct StreamRequest {
     pub worker: WorkerInfo,
 }
 
-/// Error that ends a worker stream, because the node stops or the task hub was deleted.
+/// Error that ends a worker stream, because the node stops, the task hub was deleted, or the token has expired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NodeStopping;
 
@@ -67,27 +66,42 @@ pub(crate) enum ItemSource {
 
 /// The stream of work items for one worker.
 pub struct WorkerStream {
-    dispatcher: Arc<Dispatcher>,
-    health_ping: Duration,
-    hub: u32,
-    id: StreamId,
+    handle: LocalStreamHandle,
     sdk: WorkerSdk,
     items: mpsc::UnboundedReceiver<DispatchedItem>,
     ping: Pin<Box<Sleep>>,
     closing: Pin<Box<dyn Future<Output = ()> + Send>>,
+    /// Ends when the stream can end after the expiry of its token.
+    drained: BoxFuture<'static, ()>,
+    is_drained: bool,
+    lost: Option<BoxFuture<'static, String>>,
+}
+
+impl WorkerStream {
+    /// Lets the worker keep its activities and entity batches after the end of the stream, until `lost` ends with the
+    /// reason why the worker counts as lost.
+    pub(crate) fn follow_worker(&mut self, lost: impl Future<Output = String> + Send + 'static) {
+        self.lost = Some(lost.boxed());
+    }
+
+    /// Ends the stream after its token has expired, as soon as the worker loses no running work by that.
+    pub(crate) fn end_after_expiry(&mut self, is_expired: watch::Receiver<bool>) {
+        self.drained = self.handle.clone().drain_while_expired(is_expired).boxed();
+    }
 }
 
 impl WorkerStreams {
     /// Opens the stream of a worker. When `closing` completes, the stream ends with the error [`NodeStopping`]. It
     /// never ends without an error (R1.40).
     pub(crate) fn open(
-        &self,
+        self: &Arc<Self>,
         options: StreamRequest,
         closing: impl Future<Output = ()> + Send + 'static,
     ) -> WorkerStream {
         let StreamRequest { hub, request, user_agent, worker } = options;
         let sdk = WorkerSdk::detect(&user_agent, &request);
-        let worker = (worker, self.dispatcher.clock.now());
+        let worker_id = worker_id(&user_agent, &worker);
+        let worker = (worker, worker_id.clone(), self.dispatcher.clock.now());
         let capacity = |stated: i32| match usize::try_from(stated) {
             Ok(stated @ 1..) => stated,
             _ => DEFAULT_CAPACITY,
@@ -111,24 +125,26 @@ impl WorkerStreams {
         let id = queues.next_id();
         let (sender, items) = mpsc::unbounded_channel();
         let encoded = Bytes::from(request.encode_to_vec());
-        let mut offer = stream_offer(request);
+        let handle =
+            LocalStreamHandle { gateway: self.clone(), hub, id, can_resume: !worker_id.is_empty() };
+        let mut offer = StreamOffer { worker: worker_id, ..stream_offer(request) };
         queues.with_hub(hub, |tables| {
             offer.credit =
                 queues.stream_registry.lock().open(id, hub, worker, encoded, capacity, sender);
-            tables.streams.open(id, offer);
+            tables.open_stream(id, offer);
         });
         self.dispatcher.dispatch_ready(hub);
         WorkerStream {
-            dispatcher: self.dispatcher.clone(),
-            health_ping: self.health_ping,
-            hub,
-            id,
+            handle,
             sdk,
             items,
             // The first ping is sent at once, because a worker closes a stream that has been silent for too long, and
             // the time counts from the start of the stream (R1.28).
             ping: Box::pin(tokio::time::sleep_until(Instant::now())),
             closing: Box::pin(closing),
+            drained: std::future::pending().boxed(),
+            is_drained: false,
+            lost: None,
         }
     }
 }
@@ -149,16 +165,21 @@ impl Stream for WorkerStream {
     type Item = Result<wire::WorkItem, NodeStopping>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let next_ping = Instant::now() + self.health_ping;
+        let next_ping = Instant::now() + self.handle.gateway.health_ping;
+        // This check comes first, because a stream with a backlog may always have an item.
+        self.is_drained = self.is_drained || self.drained.as_mut().poll(cx).is_ready();
+        if self.is_drained {
+            return Poll::Ready(Some(Err(NodeStopping)));
+        }
         while let Poll::Ready(Some(mut dispatched)) = self.items.poll_recv(cx) {
-            let (hub, id) = (self.hub, self.id);
+            let (hub, id) = (self.handle.hub, self.handle.id);
             match &dispatched.origin {
                 ItemSource::Local { .. } => {
-                    let queues = &self.dispatcher.queues;
+                    let queues = &self.handle.gateway.queues;
                     if queues
                         .with_hub(hub, |hub| hub.streams.items_received(id, 1, dispatched.bytes))
                     {
-                        self.dispatcher.dispatch_ready(hub);
+                        self.handle.gateway.dispatcher.dispatch_ready(hub);
                     }
                 }
                 ItemSource::Remote { link, .. } => {
@@ -171,7 +192,9 @@ impl Stream for WorkerStream {
             }
             self.ping.as_mut().reset(next_ping);
             // The worker can send its completion to any node.
-            if self.sdk == WorkerSdk::Go && self.dispatcher.all_nodes_know(RESTORES_TOKENS) {
+            if self.sdk == WorkerSdk::Go
+                && self.handle.gateway.dispatcher.all_nodes_know(RESTORES_TOKENS)
+            {
                 self.sdk.add_token(&mut dispatched.item);
             }
             return Poll::Ready(Some(Ok(*dispatched.item)));
@@ -193,27 +216,18 @@ impl Stream for WorkerStream {
 impl Drop for WorkerStream {
     fn drop(&mut self) {
         self.items.close();
-        let now = self.dispatcher.clock.now();
-        let (hub, id) = (self.hub, self.id);
-        let mut local = Vec::new();
-        let mut remote: BTreeMap<LeaderNode, Vec<String>> = BTreeMap::new();
+        let mut unsent = UnsentItems::default();
         while let Ok(dispatched) = self.items.try_recv() {
             match dispatched.origin {
-                ItemSource::Local { key, lease } => local.push((key, lease)),
+                ItemSource::Local { key, lease } => unsent.local.push((key, lease)),
                 // Group the tokens of unsent items by node, not by channel. The channel on which an item arrived may
                 // have been replaced since.
                 ItemSource::Remote { node, .. } => {
-                    let tokens = remote.entry(node).or_default();
+                    let tokens = unsent.remote.entry(node).or_default();
                     tokens.push(dispatched.item.completion_token);
                 }
             }
         }
-        self.dispatcher.queues.with_hub(hub, |hub| {
-            self.dispatcher.queues.stream_registry.lock().close(id, remote);
-            // The stream is closed before the items are returned to the queue. Otherwise it could receive them again.
-            hub.close_stream(id, now);
-            local.iter().for_each(|(key, id)| hub.end_lease(key, *id, LeaseEnd::Retry, now));
-        });
-        self.dispatcher.dispatch_ready(hub);
+        self.handle.end(unsent, self.is_drained, self.lost.take());
     }
 }

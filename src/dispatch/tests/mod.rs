@@ -11,6 +11,7 @@
 //! - [`trees`]: instances with very many children.
 
 mod background;
+mod ended_streams;
 mod inspect;
 mod lease_transfer;
 mod remote_leader;
@@ -32,12 +33,19 @@ use crate::engine::WorkClass;
 const SECOND: i64 = 1_000_000_000;
 
 fn hub() -> HubQueue {
-    HubQueue::new(LeaseTimes {
+    HubQueue::new(times())
+}
+
+fn times() -> LeaseTimes {
+    LeaseTimes {
         turn: Duration::from_secs(300),
+        first_turn: None,
         entity: Duration::from_secs(60),
         activity: None,
         grace: Duration::from_secs(5),
-    })
+        proxy_grace: Duration::ZERO,
+        live_worker: Duration::from_secs(600),
+    }
 }
 
 fn turn(instance: &str) -> WorkKey {
@@ -285,20 +293,22 @@ fn entity(name: &str) -> WorkKey {
 
 /// R3.16, R3.51, R5.42: the lease of an entity batch expires. Operations that arrive during the lease are not lost.
 #[test]
-fn an_entity_batch_is_sent_again_when_its_lease_expires() {
+fn an_entity_batch_is_slow_after_one_lease_and_sent_again_after_five() {
     let mut hub = hub();
     stream(&mut hub, 1, 10);
     hub.mark_ready(entity("@a@1"), class(), 0);
     assert_eq!(assign(&mut hub, 0, 7), Some((entity("@a@1"), 1)));
     hub.mark_ready(entity("@a@1"), class(), 1);
     assert_eq!(assign(&mut hub, 1, 8), None, "only one batch of an entity is leased at a time");
-    assert_eq!(hub.process_deadlines(59 * SECOND), []);
-    assert_eq!(hub.process_deadlines(60 * SECOND), [entity("@a@1")]);
-    assert_eq!(assign(&mut hub, 60 * SECOND, 9), Some((entity("@a@1"), 1)));
+    assert_eq!((hub.process_deadlines(59 * SECOND), hub.slow_batches.len()), (vec![], 0));
+    assert_eq!((hub.process_deadlines(60 * SECOND), hub.slow_batches.len()), (vec![], 1));
+    assert_eq!(hub.process_deadlines(299 * SECOND), []);
+    assert_eq!(hub.process_deadlines(300 * SECOND), [entity("@a@1")]);
+    assert!(hub.assign(300 * SECOND, 9).is_some_and(|again| again.is_single));
     assert_eq!(hub.claim(&entity("@a@1"), 7), ClaimResult::Stale);
     assert_eq!(hub.claim(&entity("@a@1"), 9), ClaimResult::Current);
-    hub.end_lease(&entity("@a@1"), 9, LeaseEnd::Done, 60 * SECOND);
-    assert_eq!(assign(&mut hub, 60 * SECOND, 10), None);
+    hub.end_lease(&entity("@a@1"), 9, LeaseEnd::Done, 300 * SECOND);
+    assert_eq!(assign(&mut hub, 300 * SECOND, 10), None);
 }
 
 /// R3.62, R3.73: after each failed batch, the entity waits longer for the next attempt, from one second up to one

@@ -41,7 +41,15 @@ pub(crate) async fn start_dispatch_with(
         Node::start(config, Arc::new(EngineStateMachine::new(listener))).await.expect("starts");
     let minute = Duration::from_secs(60);
     let settings = DispatchSettings {
-        leases: LeaseTimes { turn: minute, entity: minute, activity: None, grace: minute },
+        leases: LeaseTimes {
+            turn: minute,
+            first_turn: None,
+            entity: minute,
+            activity: None,
+            grace: minute,
+            proxy_grace: Duration::ZERO,
+            live_worker: minute,
+        },
         health_ping: minute,
         item_bytes: 1 << 20,
         stream_history_above: 1 << 20,
@@ -60,6 +68,7 @@ pub(crate) fn policy() -> InstancePolicy {
         limits: MessageLimits {
             engine: engine::InstanceLimits::DEFAULT,
             payload_bytes: 1 << 10,
+            entity_state_bytes: 1 << 10,
             custom_status_bytes: 1 << 10,
             name_length: 100,
             tags_bytes: 1 << 10,

@@ -26,7 +26,7 @@ const VERSION: u32 = 1;
 ///
 /// A leader must not use a new command or field before all nodes support it (`Partition::all_nodes_know`). Otherwise
 /// the replicas on older nodes would diverge.
-pub const COMMAND_SET: u32 = CompleteTurn::INHERIT_COMMAND_SET;
+pub const COMMAND_SET: u32 = CompleteBatch::LARGE_STATE_COMMAND_SET;
 
 /// Time, random seed and sequence number that the leader adds to a command. The engine uses no other clock and no other
 /// source of randomness.
@@ -579,6 +579,8 @@ pub struct CompleteBatch {
 impl CompleteBatch {
     /// The first [`COMMAND_SET`] that lets an entity start an orchestration with tags.
     pub const TAGS_COMMAND_SET: u32 = 1;
+    /// The first [`COMMAND_SET`] whose leaders accept a state that is larger than a payload.
+    pub const LARGE_STATE_COMMAND_SET: u32 = 6;
 }
 
 /// Deletes the states of entities (R2.90).

@@ -78,9 +78,11 @@ impl GuardedConnection {
         Box::pin(async move {
             let GuardedRoutes { guards, metrics, .. } = &*self.routes;
             let commit = async {
+                let mut ids = method.id_fields();
+                let skim = |piece: &[u8]| ids.push(piece);
                 let (message, permit) =
-                    guards.throttle.read_completion(&self.info, header_bytes, body).await?;
-                method.commit(&api, hub, message, permit).await
+                    guards.throttle.read_completion(&self.info, header_bytes, body, skim).await?;
+                method.commit(&api, hub, (message, ids), permit).await
             };
             let response =
                 deadline::end_after(time, pin!(commit.unwrap_or_else(Status::into_http))).await;

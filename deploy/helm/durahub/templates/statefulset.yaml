@@ -106,6 +106,10 @@ spec:
             # older versions, the zone is empty.
             - name: DURAHUB_ZONE
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
+            # A variable, because a pod of an older version would refuse this setting in the shared file.
+            {{- if not (hasKey (.Values.config.limits | default dict) "proxy_grace") }}
+            - {name: DURAHUB_PROXY_GRACE, value: 30s}
+            {{- end }}
             # With the following variables, `kubectl exec POD -- durahub …` needs no flags.
             - {name: DURAHUB_TASK_HUB, value: {{ first (.Values.config.task_hubs | default (list "default")) | quote }}}
             {{- if include "durahub.tlsSecret" . }}

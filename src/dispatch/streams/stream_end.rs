@@ -1,0 +1,99 @@
+//! Ends a worker stream at its gateway, without taking running work from a worker that is alive.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::WorkerStreams;
+use super::credit_pool::LeaderNode;
+use crate::dispatch::queue::{LeaseEnd, LeaseId, StreamEnd, StreamId, WorkKey, WorkKind};
+
+/// Maximum number of ended streams whose connections a gateway watches.
+pub(crate) const WATCHED_STREAMS: usize = 10_000;
+/// A worker has read an item after this time. gRPC libraries may drop unread items when the stream ends with an error.
+const READ_TIME: Duration = Duration::from_secs(2);
+/// Interval at which a stream with an expired token checks whether it can end.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A worker stream of this gateway.
+#[derive(Clone)]
+pub(super) struct LocalStreamHandle {
+    pub(super) gateway: Arc<WorkerStreams>,
+    pub(super) hub: u32,
+    pub(super) id: StreamId,
+    /// Whether the worker keeps its running items when it opens a new stream.
+    pub(super) can_resume: bool,
+}
+
+/// Items that have not reached the worker.
+#[derive(Default)]
+pub(super) struct UnsentItems {
+    pub(super) local: Vec<(WorkKey, LeaseId)>,
+    /// Completion tokens, by the node of the leader.
+    pub(super) remote: BTreeMap<LeaderNode, Vec<String>>,
+}
+
+impl LocalStreamHandle {
+    /// Reports the end of the stream to all leaders. `lost` ends with the reason when the worker counts as lost.
+    pub(super) fn end(
+        &self,
+        unsent: UnsentItems,
+        is_complete: bool,
+        lost: Option<BoxFuture<'static, String>>,
+    ) {
+        let permit = self.gateway.watched_streams.clone().try_acquire_owned().ok();
+        let watched = lost.zip(permit).zip(Handle::try_current().ok());
+        let worker = self.gateway.queues.stream_registry.lock().label(self.id);
+        self.report(StreamEnd { is_connected: watched.is_some(), is_complete }, unsent);
+        let Some(((lost, permit), runtime)) = watched else { return };
+        let stream = self.clone();
+        runtime.spawn(async move {
+            let _permit = permit;
+            if let Ok(reason) = timeout(stream.gateway.live_worker, lost).await {
+                let hub = stream.gateway.dispatcher.metrics.hub_name(stream.hub);
+                tracing::info!(%hub, worker, reason, "the worker has left; other workers get its unfinished items");
+            }
+            stream.report(StreamEnd::default(), UnsentItems::default());
+        });
+    }
+
+    fn report(&self, end: StreamEnd, unsent: UnsentItems) {
+        let (dispatcher, UnsentItems { local, remote }) = (&self.gateway.dispatcher, unsent);
+        let now = dispatcher.clock.now();
+        dispatcher.queues.with_hub(self.hub, |hub| {
+            dispatcher.queues.stream_registry.lock().close(self.id, end, remote);
+            // The stream is closed before the items are returned to the queue. Otherwise it could receive them again.
+            hub.end_stream(self.id, end, now);
+            local.iter().for_each(|(key, id)| hub.end_lease(key, *id, LeaseEnd::Retry, now));
+        });
+        dispatcher.dispatch_ready(self.hub);
+    }
+
+    /// Gives the stream no new items while its token is expired. Returns when the stream can end without a loss of
+    /// running work, or after a time limit.
+    pub(super) async fn drain_while_expired(self, mut is_expired: watch::Receiver<bool>) {
+        let Self { gateway, hub, id, can_resume } = self;
+        let time_limit = if can_resume { READ_TIME } else { gateway.live_worker };
+        let registry = &gateway.queues.stream_registry;
+        while is_expired.wait_for(|it| *it).await.is_ok() {
+            let expired = Instant::now();
+            gateway.update_credit(id, hub, &WorkKind::ALL, |pool, _| pool.revoke_all());
+            while *is_expired.borrow() {
+                // Each unfinished item uses credit.
+                if !registry.lock().has_grants(id) || expired.elapsed() >= time_limit {
+                    return;
+                }
+                sleep(CHECK_INTERVAL).await;
+            }
+            if !registry.lock().is_closing() {
+                gateway.update_credit(id, hub, &WorkKind::ALL, |pool, _| pool.resume());
+            }
+        }
+        std::future::pending().await
+    }
+}

@@ -1,0 +1,85 @@
+//! Leases that outlive their worker stream, and leases that end early.
+
+use super::super::queue::StreamEnd;
+use super::*;
+
+const CONNECTED: StreamEnd = StreamEnd { is_connected: true, is_complete: false };
+
+fn open(hub: &mut HubQueue, id: u64, worker: &str) {
+    let credit = [10; WorkKind::COUNT];
+    hub.open_stream(id, StreamOffer { credit, worker: worker.into(), ..Default::default() });
+}
+
+/// A queue whose stream 1 of the worker "w" has received an activity.
+fn busy_hub() -> HubQueue {
+    let mut hub = hub();
+    open(&mut hub, 1, "w");
+    hub.mark_ready(activity(1), class(), 0);
+    lease_next_item(&mut hub, 0, 7, 1);
+    hub.streams.items_received(1, 1, 0);
+    hub
+}
+
+#[test]
+fn an_item_is_kept_while_the_connection_is_open() {
+    let mut hub = busy_hub();
+    hub.end_stream(1, CONNECTED, 0);
+    assert_eq!(hub.next_deadline(), Some(600 * SECOND));
+    hub.end_stream(1, StreamEnd::default(), 20 * SECOND);
+    // The gateway reports an unsent item late.
+    hub.end_stream(1, CONNECTED, 21 * SECOND);
+    assert_eq!(hub.next_deadline(), Some(25 * SECOND));
+}
+
+#[test]
+fn a_newer_stream_of_the_worker_takes_an_item_over_in_either_order() {
+    for (opens_first, is_complete) in [(false, false), (true, false), (false, true)] {
+        let mut hub = busy_hub();
+        open(&mut hub, 2, if opens_first { "w" } else { "other" });
+        hub.end_stream(1, StreamEnd { is_connected: false, is_complete }, 0);
+        if !opens_first {
+            assert_eq!(hub.next_deadline(), Some(5 * SECOND));
+            open(&mut hub, 3, "w");
+        }
+        assert_eq!(hub.next_deadline(), (!is_complete).then_some(600 * SECOND));
+        hub.end_stream(if opens_first { 2 } else { 3 }, StreamEnd::default(), 30 * SECOND);
+        assert_eq!(hub.next_deadline(), Some(35 * SECOND));
+    }
+}
+
+#[test]
+fn items_of_a_lost_gateway_are_not_taken_over() {
+    let mut hub = busy_hub();
+    open(&mut hub, 2, "w");
+    hub.close_stream(1, 0);
+    open(&mut hub, 3, "w");
+    assert_eq!(hub.next_deadline(), Some(5 * SECOND));
+}
+
+#[test]
+fn a_turn_without_a_result_is_sent_again_after_a_doubling_time() {
+    let mut hub =
+        HubQueue::new(LeaseTimes { first_turn: Some(Duration::from_secs(15)), ..times() });
+    open(&mut hub, 1, "");
+    hub.mark_ready(turn("a"), class(), 0);
+    assign(&mut hub, 0, 1);
+    assert_eq!(hub.next_deadline(), Some(300 * SECOND), "the worker may return no tokens");
+    assert_eq!(hub.claim(&turn("a"), 1), ClaimResult::Current);
+    hub.end_lease(&turn("a"), 1, LeaseEnd::Retry, 0);
+    let mut now = 0;
+    for (lease, seconds) in (2..).zip([15, 30, 60, 120, 240, 300, 300]) {
+        assign(&mut hub, now, lease);
+        now += seconds * SECOND;
+        assert_eq!(hub.next_deadline(), Some(now));
+        assert_eq!(hub.process_deadlines(now), [turn("a")]);
+    }
+}
+
+#[test]
+fn an_item_that_is_taken_over_uses_the_capacity_of_the_new_stream() {
+    let mut hub = busy_hub();
+    hub.end_stream(1, CONNECTED, 0);
+    open(&mut hub, 2, "w");
+    (2..20).for_each(|number| hub.mark_ready(activity(number), class(), 0));
+    assert_eq!((10..30).filter_map(|lease| assign(&mut hub, 0, lease)).count(), 9);
+}

@@ -1,0 +1,95 @@
+"""Work of a healthy worker runs once, and one bad item fails alone. `tests/sdk/live_workers.rs` runs this program.
+
+The server has a grace period of 0.3 s, an entity lease of 1 s, and accepts messages of 8 MiB.
+"""
+
+import sys
+import threading
+import time
+
+from durabletask import task
+from durabletask.client import OrchestrationStatus
+from durabletask.entities import EntityInstanceId
+from support import Hub, equal, finish, until
+
+hub = Hub(sys.argv[2], "default")
+client = hub.client()
+
+
+def rolling_update():
+    runs = []
+
+    def charge(_, number):
+        runs.append(number)
+        time.sleep(2)
+
+    def order(ctx, _):
+        yield task.when_all([ctx.call_activity(charge, input=number) for number in range(5)])
+
+    with hub.worker([order], [charge]) as old:
+        instance = client.schedule_new_orchestration(order)
+        until("all activities run", lambda: len(runs) == 5)
+        with hub.worker([order], [charge]):
+            old.stop()
+            finish(client, instance)
+    equal(sorted(runs), list(range(5)), "runs")
+
+
+def slow_entity():
+    runs, agent_id = [], EntityInstanceId("agent", "a")
+
+    def agent(ctx, _):
+        runs.append(ctx.operation)
+        time.sleep(0.6)
+        ctx.set_state(ctx.get_state(int, 0) + 1)
+
+    for operation in "abc":
+        client.signal_entity(agent_id, operation)
+    with hub.worker(entities=[agent]):
+        until("all operations count", lambda: (it := client.get_entity(agent_id)) and it.get_typed_state(int) == 3)
+    equal(runs, list("abc"), "runs")
+
+
+def large_entity_result():
+    account_id = EntityInstanceId("account", "a")
+
+    def account(ctx, _):
+        if ctx.operation == "deposit":
+            ctx.set_state(ctx.get_state(int, 0) + 1)
+        return "x" * 5_000_000 if ctx.operation == "statement" else ctx.get_state(int, 0)
+
+    def ask(ctx, operation):
+        for _ in range(20):
+            ctx.signal_entity(account_id, "deposit")
+        return (yield ctx.call_entity(account_id, operation))
+
+    with hub.worker([ask], entities=[account]):
+        failed = finish(client, client.schedule_new_orchestration(ask, input="statement"), OrchestrationStatus.FAILED)
+        assert "limits.max_payload_bytes" in failed.failure_details.message, failed.failure_details
+        equal(finish(client, client.schedule_new_orchestration(ask, input="balance")).serialized_output, "40", "sum")
+
+
+def oversized_turn():
+    runs, may_end = [], threading.Event()
+
+    def slow(_, __):
+        runs.append(1)
+        may_end.wait(60)
+
+    def bystander(ctx, _):
+        yield ctx.call_activity(slow)
+
+    def split(ctx, _):
+        yield task.when_all([ctx.call_activity("part", input="x" * 900_000) for _ in range(12)])
+
+    with hub.worker([bystander, split], [slow]):
+        other = client.schedule_new_orchestration(bystander)
+        until("the activity runs", lambda: runs)
+        failed = finish(client, client.schedule_new_orchestration(split), OrchestrationStatus.FAILED)
+        assert "limits.max_message_bytes" in failed.failure_details.message, failed.failure_details
+        may_end.set()
+        finish(client, other)
+    equal(runs, [1], "runs")
+
+
+globals()[sys.argv[1]]()
