@@ -82,7 +82,7 @@ async fn each_metric_counts_its_event() {
     assert_eq!(waiting.get(r#"durahub_worker_streams{hub="orders"}"#), 0.0);
     assert_eq!(waiting.get("durahub_partitions_led"), 8.0);
 
-    // The worker gets a lease. When the lease ends, the item is sent again, and the late completion is ignored.
+    // The worker gets a lease. When the lease ends, the item is sent again. The second completion is ignored.
     let mut worker = Worker::connect(&client, WorkerOptions::default()).await;
     let late = worker.next_turn().await;
     let leased = scrape(&server).await;
@@ -91,11 +91,11 @@ async fn each_metric_counts_its_event() {
     assert_eq!(leased.get(r#"durahub_leases{hub="orders",kind="turn"}"#), 1.0);
     assert_eq!(leased.get(r#"durahub_worker_streams{hub="orders"}"#), 1.0);
     let turn = worker.next_turn().await;
-    worker.complete_turn(&late, vec![complete(1, "too late")]).await;
 
     // A turn schedules an activity and a timer. The worker abandons the activity once.
     let actions = vec![schedule_task(1, "Hello", ""), create_timer(2, Duration::from_millis(10))];
     worker.complete_turn(&turn, actions).await;
+    worker.complete_turn(&late, vec![complete(1, "too late")]).await;
     let turn = worker.next_turn().await;
     assert!(turn.history.compact().contains("TimerFired"));
     worker.complete_turn(&turn, Vec::new()).await;

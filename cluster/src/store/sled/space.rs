@@ -240,9 +240,8 @@ impl DiskSpace for SledEngine {
     }
 
     fn has_shared_database(&self) -> bool {
-        // The split takes the shards in order.
-        let last = self.shards.last().map(|shard| shard.with_database(|it| Ok(it.sharing)));
-        matches!(last, Some(Ok(Sharing::AllShards)))
+        let mut sharings = self.shards.iter().map(|shard| shard.with_database(|it| Ok(it.sharing)));
+        sharings.any(|sharing| matches!(sharing, Ok(Sharing::AllShards)))
     }
 
     fn allow_split(&self) {
