@@ -247,7 +247,9 @@ async fn node_without_authentication_logs_a_warning() {
         .stderr(file)
         .spawn()
         .unwrap();
-    let log_text = wait_for_text(&log, "\"listening\"").await;
+    wait_for_text(&log, "\"listening\"").await;
+    // Another thread prints the banner, so that a blocked terminal cannot stop the node.
+    let log_text = wait_for_text(&log, "  WARNING  ").await;
     open.kill().await.unwrap();
     // The warning is once in the log and once in the banner.
     let warning = "reachable from other machines without authentication (gRPC 0.0.0.0:";
