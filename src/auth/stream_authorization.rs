@@ -31,7 +31,7 @@ const MIN_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Longest time between two checks.
 const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// Tells the handler of a long-lived call what has become of the credentials of its caller.
+/// The state of the credentials of a long-lived call: valid, expired or revoked. The handler of the call reads it.
 #[derive(Clone)]
 pub(crate) struct StreamAccess {
     pub(crate) is_expired: watch::Receiver<bool>,
@@ -39,7 +39,7 @@ pub(crate) struct StreamAccess {
 }
 
 impl StreamAccess {
-    /// Waits for the end of the call. Returns true if it has ended because it was no longer allowed.
+    /// Waits for the end of the call. Returns true if a revoked token, key or role has ended it.
     pub(crate) async fn ends_by_revocation(mut self) -> bool {
         self.is_revoked.wait_for(|it| *it).await.is_ok()
     }

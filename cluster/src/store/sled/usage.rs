@@ -20,7 +20,7 @@ pub(super) struct Usage {
     pub(super) history: History,
 }
 
-/// What has happened to a shard since the start or since its last compaction.
+/// The sizes that a shard has had since the start of the node or since its last compaction.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct History {
     /// Largest size of the rows.
