@@ -5,6 +5,8 @@
 mod bad_results;
 #[path = "wire/live_workers.rs"]
 mod live_workers;
+#[path = "wire/overdue.rs"]
+mod overdue;
 mod support;
 
 use std::time::Duration;

@@ -120,6 +120,13 @@ groups:
         annotations:
           summary: "Workers do not finish {{ $value | humanizePercentage }} of the {{ $labels.kind }} items of the task hub {{ $labels.hub }}."
           runbook: "deploy/RUNBOOK.md#durahubworkcomesback"
+      - alert: DurahubActivityOverdue
+        expr: sum by (namespace, job, hub) (durahub_overdue_activities) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} activities of the task hub {{ $labels.hub }} run far longer than others of their name."
+          runbook: "deploy/RUNBOOK.md#durahubactivityoverdue"
       - alert: DurahubInstancesFail
         expr: |
           sum by (namespace, job, hub) (rate(durahub_instances_finished_total{status="failed"}[15m]))

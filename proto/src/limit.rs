@@ -16,7 +16,17 @@ impl Limit {
 
     /// Whether the limit has a number. A limit without a number is removed.
     pub fn is_set(&self) -> bool {
+        self.needs_permits() || self.lease_milliseconds.is_some()
+    }
+
+    /// Whether the limit can delay the start of work.
+    pub fn needs_permits(&self) -> bool {
         self.concurrent.is_some() || self.per_second.is_some()
+    }
+
+    /// Time after which an activity without a result is sent again.
+    pub fn lease(&self) -> Option<Duration> {
+        self.lease_milliseconds.map(Duration::from_millis)
     }
 
     /// Time for which lost work counts as running.

@@ -54,6 +54,7 @@ impl Api {
         let Some(mut entity) = answer.entity else {
             return Ok(Response::new(Default::default()));
         };
+        self.hide_ended_owners(hub, std::slice::from_mut(&mut entity)).await;
         // The response counts only waiting operations, not those that a worker is executing (R5.9).
         let executing = i32::try_from(executing).unwrap_or(i32::MAX);
         entity.backlog_queue_size = entity.backlog_queue_size.saturating_sub(executing).max(0);
@@ -94,7 +95,8 @@ impl Api {
         let after = after.transpose()?;
         let reserved = self.reserve_response(permit).await?;
         let query = ListEntities { list, ..Default::default() };
-        let page = self.read_page(query, after, count).await?;
+        let mut page = self.read_page(query, after, count).await?;
+        self.hide_ended_owners(hub, &mut page.entries).await;
         Ok(reserved.respond(wire::QueryEntitiesResponse {
             entities: page.entries,
             continuation_token: page.next.map(|next| write_token(&next, by_time).into()),

@@ -28,7 +28,13 @@ impl Api {
         let reserved = self.reserve_response(permit).await?;
         let query = ListLocks { hub, prefix, ..Default::default() };
         let after = (!after.is_empty()).then(|| cursor(&after));
-        let page = self.read_page(query, after, count).await?;
+        let mut page = self.read_page(query, after, count).await?;
+        let owners = page.entries.iter().flat_map(|it| &it.holder).map(|it| it.instance_id.clone());
+        let ended = self.ended_owners(hub, owners.collect()).await;
+        page.entries.retain_mut(|lock| {
+            lock.holder.take_if(|owner| ended.contains(&owner.instance_id));
+            lock.holder.is_some() || lock.waiting > 0
+        });
         Ok(reserved.respond(own::ListEntityLocksResponse {
             locks: page.entries,
             next_after: page.next.map_or_else(String::new, |cursor| cursor.instance),

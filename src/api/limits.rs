@@ -14,6 +14,8 @@ use crate::partition::state_machine::EngineView;
 const RATES: RangeInclusive<f64> = 0.000_01..=1_000_000.0;
 /// One day, in milliseconds.
 const GRACE_MAX: u64 = 86_400_000;
+/// One second to one week, in milliseconds.
+const LEASES: RangeInclusive<u64> = 1000..=7 * GRACE_MAX;
 /// Number of counters that one read adds up. The metadata group applies no commands during a read.
 const COUNTERS_AT_ONCE: usize = 1000;
 
@@ -26,10 +28,13 @@ impl Api {
     ) -> Result<own::ListLimitsResponse, Status> {
         self.check_limit(&limit).map_err(Status::invalid_argument)?;
         self.check_upgraded(SetLimit::COMMAND_SET, "limits")?;
+        if limit.lease().is_some() {
+            self.check_upgraded(SetLimit::LEASE_COMMAND_SET, "leases of activity names")?;
+        }
         self.view(hub_name, false).await?;
         let command = SetLimit { hub_name: hub_name.to_owned(), limit: limit.clone() };
         propose(&self.0.metadata, Command::SetLimit(command)).await?;
-        tracing::info!(hub = hub_name, kind = limit.kind_name(), %limit, "a limit of the task hub changed");
+        tracing::info!(hub = hub_name, kind = limit.kind_name(), %limit, lease_ms = limit.lease_milliseconds, "a limit of the task hub changed");
         let limits = self.list_limits(hub_name).await;
         // This node obeys the limit before it answers. The other nodes follow when they apply the command.
         self.0.dispatch.dispatcher.read_limits(&self.0.metadata);
@@ -73,6 +78,12 @@ impl Api {
             "perSecond: is out of range; use 0.00001 to 1000000, or set concurrent to 0 to stop the work"
         } else if limit.grace_milliseconds > Some(GRACE_MAX) {
             "grace: is out of range; use at most one day"
+        } else if limit.lease().is_some() && limit.kind() != own::WorkKind::Activity {
+            "lease: only activities have one; use limits.orchestrator_lease or limits.entity_lease for other work"
+        } else if limit.lease().is_some() && !limit.per_tag.is_empty() {
+            "lease: is the same for all values of a tag; set it without perTag"
+        } else if limit.lease_milliseconds.is_some_and(|lease| !LEASES.contains(&lease)) {
+            "lease: is out of range; use one second to seven days"
         } else {
             return Ok(());
         };

@@ -42,6 +42,7 @@ pub(crate) mod instances;
 mod job_runner;
 mod limits;
 pub(crate) mod list;
+mod lock_owners;
 pub(crate) mod model;
 mod pages;
 mod purge;

@@ -16,13 +16,14 @@ const EXAMPLES: &str = "Examples:
   durahub hub limit default --activity charge-card --concurrent 5 --per-second 10
   durahub hub limit default --orchestration 'import-*' --per-tag tenant --concurrent 1
   durahub hub limit default --activity charge-card --concurrent 0
+  durahub hub limit default --activity send-mail --lease 2m
   durahub hub limit default --activity charge-card --lift";
 
 /// Arguments of `durahub hub limit`.
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
 #[command(group(ArgGroup::new("target").args(["activity", "orchestration", "entity"]).requires("change")))]
-#[command(group(ArgGroup::new("change").args(["concurrent", "per_second", "grace", "lift"]).multiple(true).requires("target")))]
+#[command(group(ArgGroup::new("change").args(["concurrent", "per_second", "grace", "lease", "lift"]).multiple(true).requires("target")))]
 pub(super) struct LimitArgs {
     /// Name of the task hub.
     hub: String,
@@ -50,8 +51,12 @@ pub(super) struct LimitArgs {
     /// sends it again only after this time. Use more than its longest run time. Default: 30s.
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     grace: Option<Duration>,
+    /// Send an activity again if it has no result after this time, for example because a proxy has lost the result. Also
+    /// applies to running activities. Use more than the longest run time. off: the setting limits.activity_lease applies.
+    #[arg(long, value_name = "DURATION", value_parser = parse_lease)]
+    lease: Option<OrOff<Duration>>,
     /// Remove the limit.
-    #[arg(long, conflicts_with_all = ["concurrent", "per_second", "grace"])]
+    #[arg(long, conflicts_with_all = ["concurrent", "per_second", "grace", "lease"])]
     lift: bool,
 }
 
@@ -70,6 +75,15 @@ impl<T: FromStr> FromStr for OrOff<T> {
     }
 }
 
+fn parse_lease(text: &str) -> Result<OrOff<Duration>, String> {
+    let lease = (text != "off").then(|| humantime::parse_duration(text)).transpose();
+    lease.map(OrOff).map_err(|_| "write a duration such as 2m, or off".to_owned())
+}
+
+fn milliseconds(duration: Duration) -> u64 {
+    duration.as_millis().try_into().unwrap_or(u64::MAX)
+}
+
 impl LimitArgs {
     /// Returns the changed limit. `None` if the arguments only ask for the list.
     fn change(self, stored: &[own::LimitStatus]) -> Result<Option<own::Limit>, Failure> {
@@ -85,9 +99,9 @@ impl LimitArgs {
         let mut limit = old.filter(|_| !self.lift).unwrap_or(&target).clone();
         limit.concurrent = self.concurrent.map_or(limit.concurrent, |count| count.0);
         limit.per_second = self.per_second.map_or(limit.per_second, |rate| rate.0);
-        if let Some(grace) = self.grace {
-            limit.grace_milliseconds = Some(grace.as_millis().try_into().unwrap_or(u64::MAX));
-        }
+        limit.grace_milliseconds = self.grace.map(milliseconds).or(limit.grace_milliseconds);
+        limit.lease_milliseconds =
+            self.lease.map_or(limit.lease_milliseconds, |it| it.0.map(milliseconds));
         if old.is_none() && !limit.is_set() {
             let text = format!(
                 "task hub {0} has no such limit, so nothing has changed; `durahub hub limit {0}` lists its limits",
@@ -104,7 +118,14 @@ pub(super) async fn run(server: &ServerArgs, args: LimitArgs) -> anyhow::Result<
     let mut rpc = TaskHubServiceClient::new(server.connect(Some(&args.hub)).await?);
     let mut answer = rpc.list_limits(own::ListLimitsRequest {}).await.map_err(Failure::from)?;
     if let Some(limit) = args.change(&answer.get_ref().limits)? {
-        answer = rpc.set_limit(limit).await.map_err(Failure::from)?;
+        answer = rpc.set_limit(limit.clone()).await.map_err(Failure::from)?;
+        let mut stored = answer.get_ref().limits.iter().flat_map(|it| &it.limit);
+        if limit.lease().is_some()
+            && !stored.any(|it| it.has_same_target(&limit) && it.lease().is_some())
+        {
+            let text = "this server is too old for --lease and has ignored it; upgrade the server";
+            return Err(Failure::new(Reason::Refused, text).into());
+        }
     }
     let limits = answer.into_inner().limits.into_iter();
     let limits: Vec<_> = limits.map(|it| (it.limit.unwrap_or_default(), it.running)).collect();
@@ -117,12 +138,13 @@ pub(super) async fn run(server: &ServerArgs, args: LimitArgs) -> anyhow::Result<
                 "concurrent": limit.concurrent,
                 "perSecond": limit.per_second,
                 "grace": humantime::format_duration(limit.grace()).to_string(),
+                "lease": limit.lease().map(|it| humantime::format_duration(it).to_string()),
                 "running": limit.concurrent.map(|_| running),
             })
         });
         return output::print_json(&json!({ "limits": limits.collect::<Vec<_>>() }));
     }
-    let head = ["KIND", "NAME", "PER TAG", "CONCURRENT", "PER SECOND", "GRACE", "RUNNING"];
+    let head = ["KIND", "NAME", "PER TAG", "CONCURRENT", "PER SECOND", "GRACE", "RUNNING", "LEASE"];
     output::print(&output::list(head, &limits, |(limit, running)| {
         let has_grace = limit.concurrent.is_some() && limit.kind() != WorkKind::Orchestrator;
         [
@@ -133,6 +155,7 @@ pub(super) async fn run(server: &ServerArgs, args: LimitArgs) -> anyhow::Result<
             limit.per_second.map(|rate| rate.to_string()),
             has_grace.then(|| humantime::format_duration(limit.grace()).to_string()),
             limit.concurrent.map(|_| running.to_string()),
+            limit.lease().map(|it| humantime::format_duration(it).to_string()),
         ]
         .map(|cell| cell.unwrap_or_else(|| "-".to_owned()))
     }))

@@ -4,7 +4,7 @@ use super::completion::{CompletionError, CompletionHandler, LeaseGuard};
 use super::queue::LeaseEnd;
 use super::token::LeasedWork;
 use crate::engine::Command;
-use crate::engine::command::{CompleteActivity, FailBatch, FailTurn};
+use crate::engine::command::{CompleteActivity, CompleteBatch, FailBatch, FailTurn};
 use crate::policy::message_limits::too_large;
 
 impl CompletionHandler {
@@ -35,7 +35,9 @@ impl CompletionHandler {
             }
             LeasedWork::Entity(batch) => {
                 warn("an entity operation fails, because its result cannot be used");
-                Command::FailBatch(FailBatch { batch, reason })
+                let records_failed_signals =
+                    partition.all_nodes_know(CompleteBatch::FAILED_SIGNALS_COMMAND_SET);
+                Command::FailBatch(FailBatch { batch, reason, records_failed_signals })
             }
             LeasedWork::Turn(turn) => {
                 warn("an orchestration fails, because the result of its turn cannot be used");

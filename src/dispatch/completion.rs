@@ -200,6 +200,9 @@ impl CompletionHandler {
         let guard = self.claim_lease(&target).await?;
         let limits = self.policy.get().limits;
         let (result, failure) = limits.limit_result(response.result, response.failure_details);
+        if failure.is_some() {
+            self.dispatcher.queues.with_hub(hub, |hub| hub.ignore_run_time(&target.key));
+        }
         let (task, run_micros) = (activity.task.clone(), self.run_micros(&target));
         let command = Command::CompleteActivity(CompleteActivity {
             task,
@@ -267,6 +270,8 @@ impl CompletionHandler {
             state: result.entity_state,
             failure: result.failure_details,
             id_length: rules.instance_id_length as u32,
+            records_failed_signals: partition
+                .all_nodes_know(CompleteBatch::FAILED_SIGNALS_COMMAND_SET),
         });
         self.commit(guard, command).await
     }

@@ -2,12 +2,15 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use durahub_proto::peer::{LeaderItem, leader_item};
 use durahub_proto::wire;
+use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::hub_metrics::{HubMetrics, seconds};
 use super::leader_terms::LeaderTerms;
@@ -20,9 +23,10 @@ use super::token::CompletionToken;
 use super::work_item::{ItemOptions, TooLargeItem, read_work_item};
 use super::work_queues::WorkQueues;
 use crate::clock::Clock;
+use crate::engine::command::CompleteBatch;
 use crate::engine::read::{ExpectedEvent, TurnEvents};
 use crate::engine::state::{entity_name, is_terminal};
-use crate::engine::{ActionKey, Effect, InstanceKey, WorkClass, read};
+use crate::engine::{ActionKey, Command, Effect, InstanceKey, WorkClass, read};
 use crate::partition::Partitions;
 use crate::partition::state_machine::EngineView;
 use crate::partition::watch::InstanceWatchers;
@@ -33,6 +37,10 @@ use crate::telemetry::spans::{ItemOutcome, SpanRecorder};
 /// can apply to a million waiting items, and other tasks need the thread too.
 const HOLD_BACK_BATCH: usize = 128;
 const HOLD_BACK_PAUSE: i64 = 1_000_000;
+
+const OVERDUE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Nodes with this command set announce their stop. The stop of an older node would look like its loss.
+const ANNOUNCES_STOP: u32 = 7;
 
 /// The reason why an item was not sent: it has no permit.
 pub(super) struct WaitsForLimit;
@@ -60,6 +68,8 @@ pub(crate) struct Dispatcher {
     pub(super) paused: AtomicBool,
     /// Whether the node is short of disk space or memory. It then sends no work items and fires no timers.
     pub(super) halted: watch::Sender<bool>,
+    /// The last time at which another node was lost without a drain.
+    pub(super) node_lost_at: Mutex<Option<Instant>>,
 }
 
 impl Dispatcher {
@@ -90,14 +100,17 @@ impl Dispatcher {
 
     /// Sets the gauges that show how many work items and worker streams there are.
     pub(crate) fn update_gauges(&self) {
-        self.metrics.update_gauges(&self.queues.loads(), self.clock.now());
+        let now = self.clock.now();
+        self.metrics.update_gauges(&self.queues.loads(now), now);
     }
 
     /// Records the numbers of waiting and leased work items at a fixed interval, for the dashboard.
     pub(crate) async fn run_load_sampling(self: Arc<Self>) {
         loop {
             tokio::time::sleep(LOAD_INTERVAL).await;
-            for (hub, load) in self.queues.loads().iter().filter(|(_, load)| load.has_any()) {
+            for (hub, load) in
+                self.queues.loads(self.clock.now()).iter().filter(|(_, load)| load.has_any())
+            {
                 self.metrics.for_hub(*hub).recent.lock().record_load(self.clock.now(), load);
             }
         }
@@ -131,6 +144,11 @@ impl Dispatcher {
                 self.queues.with_hub(hub, |hub| hub.mark_ready(key, class, since));
                 return Some(hub);
             }
+            Effect::ActivityGone { item: ActionKey { at, generation, number } } => {
+                let key = WorkKey::Activity { instance: at.instance.into(), generation, number };
+                self.queues.with_hub(at.hub, |hub| hub.remove_obsolete(key, since));
+            }
+            Effect::SignalFailed { hub } => self.metrics.for_hub(hub).failed_signals.increment(1),
             Effect::InstanceChanged { at, status } => {
                 if status == wire::OrchestrationStatus::Terminated {
                     self.remove_ended_turn(&at);
@@ -299,7 +317,11 @@ impl Dispatcher {
             None => self.end_lease(hub, &to, LeaseEnd::Done),
             Some(Err(TooLargeItem { fits_without_history: true, .. }))
                 if self.queues.with_hub(hub, |hub| hub.require_history_streaming(&to, now)) => {}
-            Some(Err(TooLargeItem { command, reason, .. })) => {
+            Some(Err(TooLargeItem { mut command, reason, .. })) => {
+                if let Command::FailBatch(failure) = &mut *command {
+                    failure.records_failed_signals =
+                        partition.all_nodes_know(CompleteBatch::FAILED_SIGNALS_COMMAND_SET);
+                }
                 tracing::warn!(
                     hub = %self.metrics.hub_name(hub),
                     partition = %partition.id(),
@@ -334,6 +356,25 @@ impl Dispatcher {
     fn end_lease(&self, hub: u32, to: &Assignment, end: LeaseEnd) {
         let now = self.clock.now();
         self.queues.with_hub(hub, |hub| hub.end_lease(&to.key, to.lease, end, now));
+    }
+
+    pub(super) fn record_lost_node(&self) {
+        if self.all_nodes_know(ANNOUNCES_STOP) {
+            *self.node_lost_at.lock() = Some(Instant::now());
+        }
+    }
+
+    /// Ends overdue leases whose results may have been lost with a node.
+    pub(crate) async fn run_overdue_checks(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(OVERDUE_CHECK_INTERVAL).await;
+            // A load balancer needs some time to notice the loss. So later results can be lost too.
+            let period = self.queues.lease_times.overdue + OVERDUE_CHECK_INTERVAL;
+            let is_node_lost = self.node_lost_at.lock().is_some_and(|it| it.elapsed() <= period);
+            for hub in self.queues.hub_ids_where(HubQueue::is_busy) {
+                self.queues.with_hub(hub, |it| it.expire_overdue(is_node_lost, self.clock.now()));
+            }
+        }
     }
 
     /// Makes work items ready again when their lease has expired or their retry delay is over.

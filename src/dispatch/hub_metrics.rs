@@ -34,10 +34,12 @@ pub(crate) struct HubMeter {
     pub(crate) started: Counter,
     /// Instances that were purged at the end of their retention time.
     pub(crate) removed: Counter,
+    pub(crate) failed_signals: Counter,
     completed: FinishedMeter,
     failed: FinishedMeter,
     terminated: FinishedMeter,
     streams: Gauge,
+    overdue: Gauge,
     /// Metric handles for each kind of work.
     pub(crate) kinds: [KindMeter; WorkKind::COUNT],
     /// Recent measurements, for the dashboard.
@@ -96,6 +98,8 @@ impl HubMeter {
             name: hub.clone(),
             started: counter!(names::INSTANCES_STARTED, "hub" => hub.clone()),
             removed: counter!(names::INSTANCES_REMOVED, "hub" => hub.clone()),
+            failed_signals: counter!(names::SIGNALS_FAILED, "hub" => hub.clone()),
+            overdue: gauge!(names::OVERDUE_ACTIVITIES, "hub" => hub.clone()),
             completed: ended("completed"),
             failed: ended("failed"),
             terminated: ended("terminated"),
@@ -120,6 +124,7 @@ impl HubMeter {
     /// Sets the gauges. `now` is the current time in nanoseconds since the Unix epoch.
     fn set(&self, load: &HubLoad, now: i64) {
         self.streams.set(load.streams as f64);
+        self.overdue.set(load.overdue as f64);
         for (kind, meter) in self.kinds.iter().enumerate() {
             let (ready, leased) = load.items[kind];
             meter.ready.set(ready as f64);

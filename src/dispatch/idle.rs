@@ -15,7 +15,12 @@ pub(crate) struct IdleState {
 impl Dispatcher {
     /// Returns `None` if work is running or waits for a worker, or if this node does not lead all partitions.
     pub(crate) fn idle_state(&self) -> Option<IdleState> {
-        if self.queues.loads().iter().any(|(_, load)| load.items.iter().any(|it| *it != (0, 0))) {
+        if self
+            .queues
+            .loads(self.clock.now())
+            .iter()
+            .any(|(_, load)| load.items.iter().any(|it| *it != (0, 0)))
+        {
             return None;
         }
         let mut applied = Vec::new();

@@ -49,7 +49,11 @@ impl LeaderRequest {
             About::Abandon(request) => LeaderRequest::Abandon(request),
             About::HandedOut(request) => LeaderRequest::LeasedWork(request),
             About::WaitFor(request) => LeaderRequest::Wait(request),
-            About::WorkOf(_) | About::TakeOver(_) | About::ItemsOf(_) | About::WorkersOf(_) => {
+            About::WorkOf(_)
+            | About::TakeOver(_)
+            | About::StoppingNode(_)
+            | About::ItemsOf(_)
+            | About::WorkersOf(_) => {
                 return None;
             }
         })

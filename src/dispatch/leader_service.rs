@@ -51,6 +51,7 @@ impl LeaderService {
     async fn handle_remote(&self, hub: u32, about: About) -> Result<Outcome, CompletionError> {
         match about {
             About::TakeOver(message) => self.lease_transfer.receive_leases(message),
+            About::StoppingNode(node) => self.sessions.expect_stop(node),
             About::WorkOf(WorkOf { partitions }) => {
                 return Ok(Outcome::Work(self.local_backlog(hub, &partitions)?.into()));
             }

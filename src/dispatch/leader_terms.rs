@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use durahub_cluster::Leadership;
+use durahub_cluster::partition::leader_search::REQUEST_SEARCH_TIMEOUT;
 use durahub_proto::peer::Lease;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -16,6 +17,13 @@ use crate::partition::state_machine::Partition;
 /// Time limit for a leader transfer. If the old leader still leads after this time, the transfer has failed. Leases
 /// that the next leader has received are valid only if its term begins within this time.
 pub(super) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A copy of leases is valid for this time. Gateways repeat a completion for longer, so a failover within this time loses
+/// no result. After a longer outage, the next leader sends all items again at once.
+const COPY_LIFETIME: Duration = REQUEST_SEARCH_TIMEOUT.saturating_sub(Duration::from_secs(2));
+
+/// Leases of another term: this term, the time of their arrival, and the leases.
+type ReceivedLeases = Mutex<Option<(u64, Instant, Vec<Lease>)>>;
 
 /// Leadership of this node in all partitions.
 pub(crate) struct LeaderTerms(Vec<TermState>);
@@ -31,8 +39,9 @@ struct TermState {
     first_lease: AtomicU64,
     /// The term in which the current leader transfer has begun. 0 if there is no transfer.
     transfer_term: AtomicU64,
-    /// The leases that a previous leader has sent, together with the term of that leader and the time of arrival.
-    received_leases: Mutex<Option<(u64, Instant, Vec<Lease>)>>,
+    /// The leases of a leader transfer.
+    received_leases: ReceivedLeases,
+    copied_leases: ReceivedLeases,
     /// Notified when the time limit for a leader transfer is over.
     transfer_due: Notify,
 }
@@ -61,13 +70,16 @@ impl LeaderTerms {
         state.first_lease.store(first_lease, Ordering::Release);
         state.leading_term.store(term.unwrap_or(0), Ordering::Release);
         let Some(term) = term else { return Vec::new() };
+        let copy = state.copied_leases.lock().clone();
+        let copy = copy
+            .filter(|(sent_in, arrived, _)| *sent_in < term && arrived.elapsed() < COPY_LIFETIME);
         match state.received_leases.lock().take() {
             Some((sent_in, arrived, leases))
                 if sent_in + 1 == term && arrived.elapsed() < TRANSFER_TIMEOUT =>
             {
                 leases
             }
-            _ => Vec::new(),
+            _ => copy.map(|(.., leases)| leases).unwrap_or_default(),
         }
     }
 
@@ -125,6 +137,14 @@ impl LeaderTerms {
     /// the partition at that time, the transfer has failed.
     pub(crate) fn transfer_due(&self, partition: &Partition) -> &Notify {
         &self.state(partition).transfer_due
+    }
+
+    /// Stores a copy of the leases of `term`, unless a later leader has sent one.
+    pub(crate) fn store_copied_leases(&self, partition: &Partition, term: u64, leases: Vec<Lease>) {
+        let mut copy = self.state(partition).copied_leases.lock();
+        if copy.as_ref().is_none_or(|(sent_in, ..)| *sent_in <= term) {
+            *copy = Some((term, Instant::now(), leases));
+        }
     }
 
     /// Stores the leases that the leader of `term` has sent. [`LeaderTerms::begin_term`] returns them.

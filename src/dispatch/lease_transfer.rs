@@ -12,7 +12,8 @@
 //!    with the lease. So it can find the lease when the worker returns the token.
 //!
 //! The transferred leases are not stored on disk, and the correctness of the results does not depend on them. If the
-//! leases do not arrive or another node becomes the leader, the items are sent again as after a crash. A wrong lease
+//! leases do not arrive or another node becomes the leader, that node uses a copy of the leases ([`super::lease_copies`]).
+//! A wrong lease
 //! cannot block an item, because each lease ends when it expires or when its worker stream ends.
 //!
 //! For a short time after a transfer, a worker may receive more items than it requested. The reason is that its gateway
@@ -219,11 +220,21 @@ fn is_current(view: &EngineView<'_>, work: &LeasedWork) -> bool {
     }
 }
 
-fn encode_lease(transferred: TransferredLease, stream: Option<GlobalStreamId>) -> Lease {
-    let TransferredLease { work, original: (run, lease), remaining: left, .. } = transferred;
-    let token = CompletionToken { run, lease, work: Some(work) }.to_text();
+pub(super) fn encode_lease(transferred: TransferredLease, stream: Option<GlobalStreamId>) -> Lease {
+    let (run, lease) = transferred.original;
+    let token = CompletionToken { run, lease, work: Some(transferred.work) }.to_text();
     let (run, stream) = stream.unwrap_or_default();
-    Lease { token, run, stream, left_ms: left.map(|left| (left / NANOS_PER_MS).unsigned_abs()) }
+    let millis = |nanos: i64| (nanos / NANOS_PER_MS).unsigned_abs();
+    Lease {
+        token,
+        run,
+        stream,
+        left_ms: transferred.remaining.map(millis),
+        age_ms: Some(millis(transferred.age)),
+        resumed_left_ms: transferred.remaining_if_resumed.map(millis),
+        worker_id: transferred.worker,
+        in_doubt: transferred.is_in_doubt,
+    }
 }
 
 fn decode_lease(
@@ -231,12 +242,16 @@ fn decode_lease(
     streams: &crate::collections::HashMap<GlobalStreamId, StreamId>,
 ) -> Option<TransferredLease> {
     let CompletionToken { run, lease: given, work } = CompletionToken::from_text(&lease.token)?;
+    let nanos = |ms: u64| i64::try_from(ms).unwrap_or(i64::MAX).saturating_mul(NANOS_PER_MS);
+    let resumed = if lease.age_ms.is_some() { lease.resumed_left_ms } else { lease.left_ms };
     Some(TransferredLease {
         work: work?,
         original: (run, given),
         stream: streams.get(&(lease.run, lease.stream)).copied(),
-        remaining: lease
-            .left_ms
-            .map(|ms| i64::try_from(ms).unwrap_or(i64::MAX).saturating_mul(NANOS_PER_MS)),
+        remaining: lease.left_ms.map(nanos),
+        remaining_if_resumed: resumed.map(nanos),
+        age: lease.age_ms.map_or(0, nanos),
+        worker: lease.worker_id,
+        is_in_doubt: lease.in_doubt,
     })
 }

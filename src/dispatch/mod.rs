@@ -21,10 +21,9 @@
 //!
 //! If the worker is lost first, the item is sent again after a grace period. The first result of any delivery counts.
 //!
-//! Queues, leases and credit are only in the memory of the leader. A new leader reads the open work from the rows of
-//! its partition and sends the items again. Workers may then repeat work, but the engine accepts only one result for
-//! each item. After a planned leader transfer this does not happen, because the leases move to the new leader
-//! ([`lease_transfer`]).
+//! Queues, leases and credit are only in memory. A new leader reads the open work from the rows of its partition. It
+//! receives the leases from the previous leader ([`lease_transfer`]), or uses a recent copy of them ([`lease_copies`]).
+//! It sends all other items again. Workers may then repeat work, but the engine accepts only one result for each item.
 //!
 //! [`Dispatch`] creates all components and connects them. Each component holds only the state that its methods use.
 //!
@@ -58,6 +57,7 @@ pub(crate) mod leader_client;
 mod leader_request;
 pub(crate) mod leader_service;
 pub(crate) mod leader_terms;
+mod lease_copies;
 pub(crate) mod lease_transfer;
 pub(crate) mod limits;
 pub(crate) mod queue;
@@ -168,6 +168,7 @@ impl Dispatch {
             paused: AtomicBool::new(false),
             sent_items: Default::default(),
             halted: watch::Sender::default(),
+            node_lost_at: Default::default(),
         });
         let streams = Arc::new(WorkerStreams {
             dispatcher: dispatcher.clone(),
@@ -215,6 +216,7 @@ impl Dispatch {
     /// [`Dispatch::application_handler`].
     pub fn connect(&self, tasks: &mut JoinSet<()>) {
         tasks.spawn(self.streams.clone().connect_members());
+        tasks.spawn(self.lease_transfer.clone().run_copies());
     }
 
     /// Sets the function that describes this node in its reports for operators.

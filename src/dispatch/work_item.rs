@@ -157,7 +157,8 @@ fn read_batch(
                  accepts; send less at once, or keep less in one entity; {LARGER_MESSAGES}",
                 at.instance, too_large.bytes
             );
-            let command = FailBatch { batch: too_large.id, reason: reason.clone() };
+            let command =
+                FailBatch { batch: too_large.id, reason: reason.clone(), ..Default::default() };
             let command = Box::new(Command::FailBatch(command));
             return Some(Err(TooLargeItem { command, reason, fits_without_history: false }));
         }

@@ -13,7 +13,7 @@ use crate::collections::HashMap;
 
 /// The work queues of all task hubs, and all worker streams to which this node can send work items.
 pub(crate) struct WorkQueues {
-    lease_times: LeaseTimes,
+    pub(super) lease_times: LeaseTimes,
     /// Random id that the node chooses at each start. It is part of every completion token, because lease ids are
     /// unique only within one run.
     run: u64,
@@ -78,6 +78,11 @@ impl WorkQueues {
         self.hubs.lock().keys().copied().collect()
     }
 
+    /// Numbers of the task hubs whose queues meet a condition.
+    pub(crate) fn hub_ids_where(&self, condition: impl Fn(&HubQueue) -> bool) -> Vec<u32> {
+        self.hubs.lock().iter().filter(|(_, it)| condition(it)).map(|(hub, _)| *hub).collect()
+    }
+
     /// Removes the queue of a deleted task hub, so that no item of it is sent. Its worker streams end.
     pub(crate) fn delete_hub(&self, hub: u32) {
         self.deleted_hubs.send_modify(|deleted| {
@@ -101,12 +106,13 @@ impl WorkQueues {
     }
 
     /// Counts the work items and worker streams of each task hub.
-    pub(crate) fn loads(&self) -> Vec<(u32, HubLoad)> {
+    pub(crate) fn loads(&self, now: i64) -> Vec<(u32, HubLoad)> {
         let load = |queue: &HubQueue| HubLoad {
             items: WorkKind::ALL.map(|kind| queue.counts(kind)),
             limited: WorkKind::ALL.map(|kind| queue.count_limited(kind)),
             oldest: WorkKind::ALL.map(|kind| queue.oldest(kind)),
             streams: queue.streams.local(),
+            overdue: queue.overdue_activities(now).iter().map(|it| it.count).sum(),
         };
         self.hubs.lock().iter().map(|(hub, queue)| (*hub, load(queue))).collect()
     }
@@ -144,6 +150,8 @@ pub(crate) struct HubLoad {
     pub(crate) oldest: [Option<i64>; WorkKind::COUNT],
     /// How many worker streams are open at the gateway of this node.
     pub(crate) streams: usize,
+    /// How many activities run far longer than others of their name.
+    pub(crate) overdue: u64,
 }
 
 impl HubLoad {
@@ -157,6 +165,7 @@ impl HubLoad {
     /// Adds the work items and worker streams of another task hub.
     pub(crate) fn add(&mut self, other: &HubLoad) {
         self.streams += other.streams;
+        self.overdue += other.overdue;
         for kind in 0..WorkKind::COUNT {
             let (waiting, leased) = other.items[kind];
             self.items[kind].0 += waiting;

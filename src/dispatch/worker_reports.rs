@@ -25,6 +25,8 @@ use crate::engine::read::excerpt;
 
 /// Timeout of a request to another node.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+/// A node that is down delays the stop of this node by this time at most.
+const ANNOUNCE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Maximum number of workers in the report of one node.
 const WORKERS_MAX: usize = 5_000;
 /// Maximum number of names that a report lists from one worker's filter, for each kind of work.
@@ -33,6 +35,8 @@ pub(crate) const NAMES_MAX: usize = 100;
 const NAMES_BYTES: usize = 1 << 20;
 /// Maximum number of entries in one node's list of work that no worker accepts.
 const UNCLAIMED_MAX: usize = 200;
+/// Maximum number of names in one node's list of overdue activities.
+const OVERDUE_MAX: usize = 20;
 
 /// Maximum number of rows that a report reads to find the original spelling of names.
 const WRITTEN_NAMES_MAX: usize = 20;
@@ -98,6 +102,14 @@ impl LeaderClient {
         let mut reports = join_all(requests).await;
         reports.push((self.peers.node(), Some(self.service.worker_report(hub, request))));
         reports
+    }
+
+    /// Tells the other nodes that the stop of this node loses no result. Call it after the last call of a client.
+    pub(crate) async fn announce_stop(&self) {
+        let members = self.peers.members().borrow().clone();
+        let about = || About::StoppingNode(self.peers.node());
+        let requests = join_all(members.into_iter().map(|node| self.ask(node, 0, about())));
+        let _ = tokio::time::timeout(ANNOUNCE_TIMEOUT, requests).await;
     }
 
     async fn ask(&self, node: u64, hub: u32, about: About) -> Option<Outcome> {
@@ -188,7 +200,12 @@ impl LeaderService {
             waiting: group.waiting as u64,
             since: group.since,
         });
+        let mut overdue =
+            queues.with_hub(hub, |it| it.overdue_activities(self.dispatcher.clock.now()));
+        overdue.sort_by_key(|it| it.since);
+        overdue.truncate(OVERDUE_MAX);
         WorkerReport {
+            overdue,
             workers,
             loads,
             unclaimed: unclaimed.collect(),

@@ -3,7 +3,8 @@
 use bytes::Bytes;
 
 use super::decide::{Plan, decide, deliver};
-use super::reply::{self, Rejection};
+use super::reply::{self, CommandResult, Rejection};
+use super::state::tables::TASKS;
 use super::view::{Changes, View};
 use super::{Command, Effect, Event, Stamp, evolve};
 
@@ -14,7 +15,7 @@ pub struct Applied {
     pub events: Vec<Event>,
     /// Rows to write. The caller must write all of them in one atomic batch.
     pub changes: Changes,
-    /// The encoded [`CommandResult`](super::CommandResult).
+    /// The encoded [`CommandResult`].
     pub reply: Bytes,
     /// Hints for the leader about work that can be done now.
     pub effects: Vec<Effect>,
@@ -24,17 +25,32 @@ pub struct Applied {
 ///
 /// Invalid input must result in a rejection and never in a panic, because every replica would panic.
 pub fn apply(view: &dyn View, stamp: Stamp, command: &Bytes) -> Applied {
-    let mut plan = Plan::new(view, stamp);
-    let answer = match Command::from_bytes(command) {
-        Some((Command::Deliver(command), _)) => return deliver(view, stamp, command),
-        Some((command, limits)) => {
-            plan.limits = limits;
-            decide(&mut plan, command)
-        }
-        None => Err(Rejection::UnknownCommand),
+    let Some((command, limits)) = Command::from_bytes(command) else {
+        return finish(Plan::new(view, stamp), &Err(Rejection::UnknownCommand));
     };
+    let is_result = matches!(command, Command::CompleteActivity(_));
+    let mut applied = match command {
+        Command::Deliver(command) => deliver(view, stamp, command),
+        command => {
+            let mut plan = Plan::new(view, stamp);
+            plan.limits = limits;
+            let answer = decide(&mut plan, command);
+            finish(plan, &answer)
+        }
+    };
+    // Many events delete activities. The changed rows show all of them. An activity with a result ends with its lease.
+    if !is_result {
+        let deleted = applied.changes.iter().filter(|(_, row)| row.is_none());
+        let items = deleted.filter_map(|(key, _)| TASKS.parse(key));
+        applied.effects.extend(items.map(|item| Effect::ActivityGone { item }));
+    }
+    applied
+}
+
+fn finish(plan: Plan<'_>, answer: &CommandResult) -> Applied {
+    let view = plan.view;
     let (events, effects) = if answer.is_ok() { plan.finish() } else { Default::default() };
     let mut changes = Changes::new();
     events.iter().for_each(|event| evolve::evolve(view, event, &mut changes));
-    Applied { events, changes, reply: reply::encode(&answer), effects }
+    Applied { events, changes, reply: reply::encode(answer), effects }
 }

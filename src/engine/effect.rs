@@ -27,6 +27,11 @@ pub enum Effect {
         /// Decides which workers accept the activity, and its position in the queue.
         class: WorkClass,
     },
+    /// An activity no longer needs a result, because its generation has ended or its instance was deleted.
+    ActivityGone {
+        /// The activity.
+        item: ActionKey,
+    },
     /// An entity has operations that a worker can execute.
     EntityReady {
         /// The entity.
@@ -64,6 +69,11 @@ pub enum Effect {
         status: OrchestrationStatus,
         /// Time from the creation to the end of the orchestration, in nanoseconds.
         nanos: i64,
+    },
+    /// A signal to an entity has failed. Only metrics use this effect.
+    SignalFailed {
+        /// Number of the task hub.
+        hub: u32,
     },
     /// An instance was deleted.
     InstanceGone {

@@ -103,6 +103,7 @@ impl EffectRouter {
             tasks.spawn(PartitionLeader::new(dispatch, partition).run(effects));
         }
         tasks.spawn(dispatch.dispatcher.clone().run_deadlines());
+        tasks.spawn(dispatch.dispatcher.clone().run_overdue_checks());
         tasks.spawn(dispatch.dispatcher.clone().run_load_sampling());
         tasks
     }

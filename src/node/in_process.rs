@@ -75,6 +75,7 @@ impl InProcessNode {
         self.scheduler.dispatch.begin_drain();
         drain(&self.config, &self.cluster, &self.scheduler.dispatch).await;
         self.port.send_replace(PortState::Closed);
+        self.scheduler.dispatch.leader_client.announce_stop().await;
         self.cluster.stop().await;
     }
 }

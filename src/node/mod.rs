@@ -348,6 +348,7 @@ pub async fn run(
     let others_continue = !was_removed && leaders.any(|it| it.is_some_and(|id| id != node_id));
     let grace = if others_continue { WAIT_GRACE } else { Duration::ZERO };
     close_port(&port, serving, grace.min(config.limits.drain_timeout)).await?;
+    dispatch.leader_client.announce_stop().await;
     if was_removed {
         // The HTTP port and the peer port still tell operators that the node was removed.
         shutdown.await;

@@ -75,6 +75,7 @@ pub(crate) fn dispatch_settings(
             grace: limits.redelivery_grace,
             proxy_grace: limits.proxy_grace,
             live_worker: limits.live_worker_grace,
+            overdue: limits.overdue_after,
         },
         health_ping: limits.health_ping,
         item_bytes: limits.worker_message_bytes.0 - FRAMING_BYTES,

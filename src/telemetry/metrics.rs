@@ -77,6 +77,10 @@ table! {
         "Waiting time of the oldest work item that waits for a worker, or 0 if none waits.";
     LEASES = "durahub_leases", Gauge, ["hub", "kind"],
         "Work items that workers are processing for partitions that this node leads.";
+    OVERDUE_ACTIVITIES = "durahub_overdue_activities", Gauge, ["hub"],
+        "Activities without a result after three times the longest recent run of their name, and limits.overdue_after.";
+    SIGNALS_FAILED = "durahub_signals_failed_total", Counter, ["hub"],
+        "Signals whose entity operation has failed in partitions that this node leads. No caller receives their error.";
     WORKER_STREAMS = "durahub_worker_streams", Gauge, ["hub"],
         "Worker streams that are open at the gateway of this node.";
     WORK_ITEMS_SENT = "durahub_work_items_sent_total", Counter, ["hub", "kind"],

@@ -7,6 +7,7 @@
 //! - [`changes`]: rolling restarts, nodes that join, leave and are replaced;
 //! - [`feeds`]: work of all leaders at any gateway;
 //! - [`moves`]: planned changes of leaders while workers hold work items;
+//! - [`lost_nodes`]: running activities after the loss of a node, and with nodes of two versions;
 //! - [`parts`]: five nodes, three of which hold each partition;
 //! - [`quorum`]: the health reports of a node without a quorum;
 //! - [`refusals`]: nodes that may not join;
@@ -39,6 +40,7 @@ mod idle;
 mod kills;
 mod links;
 mod load;
+mod lost_nodes;
 mod moves;
 mod nodes;
 mod parts;

@@ -36,7 +36,7 @@ fn manual_worker() -> WorkerOptions {
 }
 
 /// Moves the leader of every partition to another node.
-fn move_all(cluster: &Cluster) {
+pub(crate) fn move_all(cluster: &Cluster) {
     for partition in 1..=PARTITIONS as usize {
         let leader = cluster.leader(1, partition).expect("a leader");
         transfer_leader(cluster, partition, leader % 3 + 1);

@@ -95,21 +95,20 @@ impl Cluster {
 
     pub(crate) async fn start_with_options(options: ClusterOptions) -> Cluster {
         let mut cluster = Cluster::prepare(options).await;
-        for id in 1..=options.members {
-            cluster.launch(id);
-        }
-        for id in 1..=options.members {
-            cluster.wait_until_ready(id).await;
+        cluster.launch_members().await;
+        cluster
+    }
+
+    /// Starts all members, and waits until they share the leaders evenly.
+    pub(crate) async fn launch_members(&mut self) {
+        let ClusterOptions { members, partitions, .. } = self.options;
+        (1..=members).for_each(|id| self.launch(id));
+        for id in 1..=members {
+            self.wait_until_ready(id).await;
         }
         // Leaders move one after the other, with a pause in between.
-        let count = options.members as usize;
-        cluster
-            .wait_until_balanced_within(
-                count,
-                CLUSTER_LIMIT + Duration::from_secs(2) * options.partitions,
-            )
-            .await;
-        cluster
+        let patience = CLUSTER_LIMIT + Duration::from_secs(2) * partitions;
+        self.wait_until_balanced_within(members as usize, patience).await;
     }
 
     /// Creates addresses for all members, and starts no process.

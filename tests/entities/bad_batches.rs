@@ -2,6 +2,11 @@
 
 use std::time::Duration;
 
+use durahub_proto::wire;
+use durahub_proto::wire::operation_result::ResultType;
+
+use super::support::actions::failure;
+use super::support::wait::until;
 use super::support::{Client, TestServer, Worker, WorkerOptions};
 use super::{get, names, ok, signal};
 
@@ -67,4 +72,29 @@ async fn slow_batch_commits_and_the_next_batches_are_small() {
     assert_eq!(names(&worker.next_entity().await), ["c"]);
     // This result is lost.
     assert_eq!(names(&worker.next_entity().await), ["c"]);
+}
+
+#[tokio::test]
+async fn failed_signals_are_counted_and_shown() {
+    let server = TestServer::start().await;
+    let client = server.client();
+    let mut worker = worker_after_signals(&client, &["throws", "good"]).await;
+    let failure_details = Some(failure("Oops", "no"));
+    let failed = wire::OperationResultFailure { failure_details, ..Default::default() };
+    let mut result = ok(&["", ""], "1");
+    result.results[0].result_type = Some(ResultType::Failure(failed));
+    let batch = worker.next_entity().await;
+    worker.complete_entity(&batch, result).await;
+    let (_, page) = server.http_get("/hubs/default/entities/@a@1").await.unwrap();
+    assert!(page.contains("1 signal has failed. The last one was throws"), "{page}");
+
+    signal(&client, "@a@1", "grows").await;
+    let batch = worker.next_entity().await;
+    worker.complete_entity(&batch, ok(&[""], &"x".repeat(5 << 20))).await;
+    let (_, body) = server.http_get("/api/v1/hubs/default/entities/@a@1").await.unwrap();
+    let failed = &serde_json::from_str::<serde_json::Value>(&body).unwrap()["failedSignals"];
+    assert_eq!((&failed["count"], &failed["operation"]), (&2.into(), &"grows".into()));
+    assert!(failed["errorMessage"].as_str().unwrap().contains("limits."), "{failed}");
+    let series = r#"durahub_signals_failed_total{hub="default"}"#;
+    until("the metric counts both", async || server.metric(series).await == 2.0).await;
 }

@@ -175,3 +175,20 @@ async fn every_waiting_lock_request_is_notified() {
     let log = server.logs();
     assert!(!log.contains("no longer leading") && !log.contains("messages wait"), "{log}");
 }
+
+#[tokio::test]
+async fn no_entity_shows_an_owner_whose_end_a_client_has_seen() {
+    let server = TestServer::start().await;
+    let client = server.client();
+    let mut worker = Worker::connect(&client, WorkerOptions::default()).await;
+    for round in 0..30 {
+        let id = format!("transfer-{round}");
+        let turn = lock_accounts(&client, &mut worker, &id).await;
+        let read = async {
+            client.wait(&id).await;
+            lock_owners(&client).await
+        };
+        let (owners, ()) = tokio::join!(read, worker.complete_turn(&turn, vec![complete(2, "")]));
+        assert_eq!(owners, [None, None]);
+    }
+}

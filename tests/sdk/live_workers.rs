@@ -43,3 +43,8 @@ fn large_entity_result_fails_only_its_call() {
 fn oversized_turn_fails_only_its_orchestration() {
     run("oversized_turn");
 }
+
+#[test]
+fn slow_durable_agent_answers_once_and_keeps_a_large_conversation() {
+    run("durable_agent");
+}

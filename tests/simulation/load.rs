@@ -49,6 +49,11 @@ impl Load {
         self.restart_worker(id);
     }
 
+    /// A new connection to a random node.
+    pub(crate) fn any_channel(&self) -> Channel {
+        Channel::new(&self.clients, random().choice(machines()).unwrap().id)
+    }
+
     /// Kills the worker of a node with all its work items, and starts a new one.
     pub(crate) fn restart_worker(&self, id: u64) {
         let run = worker::run(

@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 
 use crate::checks::groups;
 use crate::disk::Disk;
+use crate::live_worker;
 use crate::peers::SimulatedTransport;
 use crate::process::{End, Process, RunningProcess};
 use crate::world::{Millis, between, machines, now, one_in, violation, world};
@@ -55,6 +56,11 @@ impl Machine {
         config.limits.orchestrator_lease = layout.lease;
         config.limits.entity_lease = layout.lease;
         config.limits.drain_timeout = Duration::from_secs(3);
+        config.limits.overdue_after = Duration::from_secs(6);
+        config.limits.live_worker_grace = Duration::from_secs(10);
+        config.limits.max_payload_bytes.0 = live_worker::PAYLOAD_BYTES;
+        config.limits.max_entity_state_bytes = Some(config.limits.max_payload_bytes);
+        config.task_hubs.push(live_worker::HUB.into());
         if id > layout.nodes {
             config.join = machines().iter().map(|machine| address(machine.id)).collect();
         } else if layout.nodes > 1 {

@@ -10,6 +10,7 @@
 //! ARCHITECTURE.md, "Simulation", says which code runs and which code is replaced.
 //!
 //! - [`scenario`]: the course of a run; [`faults`], [`load`] and [`checks`] are its parts;
+//! - [`limited_work`], [`live_worker`]: further parts of some runs;
 //! - [`world`], [`process`], [`machine`]: simulated time, processes and their supervisors;
 //! - [`disk`], [`network`], [`peers`], [`clients`]: the simulated disk and connections;
 //! - [`logs`]: finds panics and logged errors.
@@ -25,6 +26,8 @@ mod disk;
 mod faults;
 #[path = "../support/history_checker/mod.rs"]
 mod history_checker;
+mod limited_work;
+mod live_worker;
 mod load;
 mod logs;
 mod machine;

@@ -15,7 +15,8 @@ use crate::history_checker::recorded_history::REGISTER;
 use crate::history_checker::register::Registers;
 use crate::load::Load;
 use crate::process::Process;
-use crate::world::{Millis, between, machines, now, random, violation, world};
+use crate::world::{Millis, between, machines, now, one_in, random, violation, world};
+use crate::{limited_work, live_worker};
 
 /// The number of the first task hub of a cluster.
 const DEFAULT_HUB: u32 = 1;
@@ -72,12 +73,21 @@ pub(crate) async fn run(process: Arc<Process>) {
         client_load::run(Arc::clone(gateways), Arc::clone(history), CLIENTS, random().fork());
     let clients = tokio::spawn(clients);
 
-    while now() < layout.faults_end && history.violations().is_empty() {
-        sleep(Duration::from_millis(between(1..layout.longest_pause_between_faults))).await;
-        let fault = *random().choice(&layout.faults).unwrap();
-        fault.begin(&load);
-    }
-    faults::end_all();
+    let has_limits = one_in(3);
+    let faults = async {
+        while now() < layout.faults_end && history.violations().is_empty() {
+            sleep(Duration::from_millis(between(1..layout.longest_pause_between_faults))).await;
+            let fault = *random().choice(&layout.faults).unwrap();
+            fault.begin(&load);
+        }
+        faults::end_all();
+    };
+    let limits = async {
+        if has_limits && timeout(2 * LIMIT, limited_work::begin(&load)).await.is_err() {
+            violation("the nodes accept no limit or no schedule (L1)".into());
+        }
+    };
+    tokio::join!(biased; faults, limits);
 
     let check = async {
         report(history.violations())?;
@@ -108,6 +118,11 @@ pub(crate) async fn run(process: Arc<Process>) {
             .unwrap();
         checks::wait_until_stable().await?;
         report(checker::find_violations(gateways, history, LIMIT).await)?;
+        if has_limits {
+            limited_work::check(&load).await?;
+        } else if one_in(3) {
+            live_worker::check(&load).await?;
+        }
         checks::lost_leader_is_replaced(&load).await?;
         checks::purge_leaves_equal_and_small_replicas(&load).await
     };

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use durahub_proto::peer::OverdueActivities;
+
 use super::{
     Backlog, HubReport, HubView, Lock, MINUTE, RefusedName, SECOND, Time, UnclaimedName,
     similar_name,
@@ -40,6 +42,7 @@ pub(crate) enum HubProblem {
     Unclaimed(UnclaimedName),
     Refused(RefusedName),
     SlotsFull(Backlog),
+    Overdue(OverdueActivities),
     /// Many instances have failed in the last five minutes.
     ManyFailures {
         failed: u64,
@@ -123,6 +126,7 @@ fn work_problems(report: &HubReport, now: Time) -> Vec<HubProblem> {
             .cloned()
             .map(HubProblem::Refused),
     );
+    problems.extend(report.overdue.iter().cloned().map(HubProblem::Overdue));
     let is_full = |it: &&Backlog| {
         it.slots_total > 0
             && it.slots_used >= it.slots_total
@@ -153,6 +157,7 @@ mod tests {
             workers,
             unclaimed,
             refused,
+            overdue: Vec::new(),
             rejected,
             missing_nodes,
         }

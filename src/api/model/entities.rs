@@ -43,6 +43,20 @@ pub(crate) struct EntityDetails {
     /// The first 50 operations in the order of their execution. Delayed signals come last.
     pub(crate) operations: Vec<QueuedOperation>,
     pub(crate) lock: Option<Lock>,
+    /// Null if no signal has failed.
+    pub(crate) failed_signals: Option<FailedSignals>,
+}
+
+/// The number of failed signals of an entity, and the last one. A signal has no caller that could receive its error.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct FailedSignals {
+    pub(crate) count: u64,
+    pub(crate) last_at: Time,
+    pub(crate) operation: String,
+    pub(crate) error_type: String,
+    /// Beginning of the message. Null if the caller may not see payloads.
+    pub(crate) error_message: Option<String>,
 }
 
 /// An operation that waits for an entity.
@@ -180,8 +194,9 @@ impl HubView {
             return Err(missing());
         }
         // An entity with only delayed signals has no record yet.
-        let entity =
+        let mut entity =
             wire::EntityMetadata { instance_id: id.clone(), ..details.entity.unwrap_or_default() };
+        self.api.hide_ended_owners(self.id, std::slice::from_mut(&mut entity)).await;
         let operations =
             details.waiting.into_iter().take(OPERATIONS_MAX).filter_map(|it| self.operation(it));
         Ok(EntityDetails {
@@ -189,6 +204,13 @@ impl HubView {
             lock: self.locks(&id, "", 1).await?.items.pop().filter(|lock| lock.entity_id == id),
             entity: Entity::from(&entity),
             state: self.visible(entity.serialized_state),
+            failed_signals: details.failed_signals.map(|it| FailedSignals {
+                count: it.count,
+                last_at: Time(it.time),
+                operation: it.operation,
+                error_type: it.error_type,
+                error_message: self.visible(Some(it.error_message)),
+            }),
         })
     }
 

@@ -131,6 +131,8 @@ pub(crate) struct HubReport {
     pub(crate) unclaimed: Vec<UnclaimedName>,
     /// The newest refusal comes first.
     pub(crate) refused: Vec<RefusedName>,
+    /// One entry for each name. The oldest activity comes first.
+    pub(crate) overdue: Vec<peer::OverdueActivities>,
     /// Rejected clients of all task hubs, newest first.
     pub(crate) rejected: Vec<peer::RejectedClient>,
     /// Nodes that have not answered. The report lacks their workers and their work.
@@ -177,6 +179,7 @@ impl HubView {
             backlog: ItemKind::ALL.map(|kind| backlog(kind, &reports, &workers)),
             unclaimed: unclaimed(list.unclaimed, &reports, &workers),
             refused: refused(&reports),
+            overdue: overdue(&reports),
             last_five_minutes: Point::sum(request.from, reports.iter().flat_map(|it| &it.samples)),
             missing_nodes: list.missing_nodes,
             rejected,
@@ -242,6 +245,19 @@ fn unclaimed(
         }
     };
     merged.into_iter().enumerate().map(describe).collect()
+}
+
+fn overdue(reports: &[peer::WorkerReport]) -> Vec<peer::OverdueActivities> {
+    let mut parts: Vec<_> = reports.iter().flat_map(|report| &report.overdue).collect();
+    parts.sort_by_key(|part| part.since);
+    let mut merged: Vec<peer::OverdueActivities> = Vec::new();
+    for part in parts {
+        match merged.iter_mut().find(|it| it.name == part.name) {
+            Some(older) => older.count += part.count,
+            None => merged.push(part.clone()),
+        }
+    }
+    merged
 }
 
 fn refused(reports: &[peer::WorkerReport]) -> Vec<RefusedName> {

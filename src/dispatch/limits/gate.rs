@@ -28,7 +28,10 @@ impl LimitedWork {
         limits: &WorkLimits,
     ) -> Option<LimitedWork> {
         let kind = item.kind().into();
-        limits.limits.iter().find(|limit| limit.settings.kind() == kind)?;
+        limits
+            .limits
+            .iter()
+            .find(|it| it.settings.kind() == kind && it.settings.needs_permits())?;
         let key = current_permit_key(view, hub, item)?;
         let at = InstanceKey::new(hub, &**item.instance());
         let (name, tags, is_rewound) = match *item {

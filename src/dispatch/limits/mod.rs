@@ -197,6 +197,11 @@ impl Dispatcher {
             limiter.is_used.store(true, Ordering::Release);
             limiter.wake_keepers();
         });
+        let mut hubs = self.queues.hub_ids_where(|queue| queue.limits.is_some());
+        hubs.extend(limiter.limits.read().keys());
+        for hub in hubs {
+            self.queues.with_hub(hub, |queue| queue.limits = limiter.limits_of(hub));
+        }
     }
 
     /// Frees the permit of an item whose lease has ended. After an expired lease, the permit counts as lost.

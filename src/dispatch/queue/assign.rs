@@ -111,7 +111,10 @@ impl HubQueue {
         now: i64,
     ) {
         let time = match key.kind() {
-            WorkKind::Activity => self.times.activity,
+            WorkKind::Activity => self
+                .times
+                .activity
+                .filter(|_| self.lease_of_name(&item.ready_key.class.name).is_none()),
             WorkKind::Turn => Some(self.turn_lease(&item)),
             WorkKind::Entity => Some(self.times.entity.saturating_mul(ENTITY_LEASES)),
         };
@@ -129,6 +132,9 @@ impl HubQueue {
             delivery_number: 0,
             original: None,
             exported: false,
+            is_in_doubt: false,
+            is_obsolete: false,
+            has_failed: false,
             has_permit: false,
             work: None,
             requeue: false,

@@ -20,21 +20,18 @@ pub(crate) struct StreamEnd {
 /// A worker stream that has ended, and whose worker may still run items.
 pub(super) struct EndedStream {
     /// See [`StreamOffer::worker`].
-    worker: String,
+    pub(super) worker: String,
+    /// Only a stream with a higher id takes over the leases.
+    id: StreamId,
     end: StreamEnd,
     /// Time limit for a worker that is alive, in nanoseconds since the Unix epoch.
     kept_until: i64,
     /// May contain items whose leases have ended.
-    leases: Vec<WorkKey>,
+    pub(super) leases: Vec<WorkKey>,
 }
 
-impl EndedStream {
-    /// Adds a lease of the previous leader. Returns false if the worker counts as lost.
-    pub(super) fn import_lease(&mut self, key: &WorkKey) -> bool {
-        self.leases.extend(self.end.is_connected.then(|| key.clone()));
-        self.end.is_connected
-    }
-}
+/// The end of a stream whose gateway is lost. Its leases need no time limit, because they are in doubt.
+const LOST_GATEWAY: StreamEnd = StreamEnd { is_connected: false, is_complete: true };
 
 impl HubQueue {
     /// Adds a worker stream. It takes over the leases of earlier streams of its worker.
@@ -43,11 +40,54 @@ impl HubQueue {
         self.take_over_leases();
     }
 
-    /// Removes a worker stream whose gateway is lost. Results may be lost too, so no other stream takes over its leases.
+    /// Removes a worker stream whose gateway is lost. Results may be lost too, so its leases are in doubt.
     pub(crate) fn close_stream(&mut self, id: StreamId, now: i64) {
-        self.streams.forget_worker(id);
-        self.end_stream(id, StreamEnd::default(), now);
-        self.ended_streams.remove(&id);
+        let open = self.streams.get(id).into_iter().flat_map(|it| it.work_with_side_effects());
+        let ended = self.ended_streams.get(&id).into_iter().flat_map(|it| &it.leases);
+        for key in open.chain(ended).cloned().collect::<Vec<_>>() {
+            if let Some(lease) = self.lease_of_stream(&key, id) {
+                lease.is_in_doubt = true;
+            }
+        }
+        self.end_stream(id, LOST_GATEWAY, now);
+    }
+
+    /// Finds the stream for a lease of the previous leader: its own stream, another stream of its worker, or an ended
+    /// stream that waits for the worker. `unused_id` becomes the id of the latter if necessary. Returns the stream, and
+    /// whether the worker is connected.
+    pub(super) fn import_to_stream(
+        &mut self,
+        key: &WorkKey,
+        (stream, worker): (Option<StreamId>, &str),
+        unused_id: StreamId,
+    ) -> (StreamId, bool) {
+        let stream = stream.unwrap_or(NO_STREAM);
+        if let Some(ended) = self.ended_streams.get_mut(&stream).filter(|it| it.end.is_connected) {
+            ended.leases.push(key.clone());
+            return (stream, true);
+        }
+        let worker = if key.kind() == WorkKind::Turn { "" } else { worker };
+        let streams = [Some(stream), self.streams.newer_of(worker, NO_STREAM)];
+        if let Some(open) =
+            streams.into_iter().flatten().find(|id| self.streams.import_lease(*id, key))
+        {
+            return (open, true);
+        }
+        if worker.is_empty() {
+            return (NO_STREAM, false);
+        }
+        let waiting =
+            self.ended_streams.iter().find(|(_, it)| it.id == NO_STREAM && it.worker == worker);
+        let id = waiting.map_or(unused_id, |(id, _)| *id);
+        let ended = self.ended_streams.entry(id).or_insert_with(|| EndedStream {
+            worker: worker.to_owned(),
+            id: NO_STREAM,
+            end: LOST_GATEWAY,
+            kept_until: i64::MAX,
+            leases: Vec::new(),
+        });
+        ended.leases.push(key.clone());
+        (id, false)
     }
 
     /// Removes a worker stream that has ended. Its leases remain for at least a grace period, because the worker may
@@ -58,6 +98,7 @@ impl HubQueue {
             (Some(ended), _) => ended,
             (None, Some(stream)) => EndedStream {
                 worker: stream.worker.clone(),
+                id,
                 end,
                 kept_until: now.saturating_add(nanos(self.times.live_worker.max(grace))),
                 leases: self.remove_stream(id, now),
@@ -100,7 +141,7 @@ impl HubQueue {
         for (id, mut ended) in std::mem::take(&mut self.ended_streams) {
             ended.leases.retain(|key| self.lease_of_stream(key, id).is_some());
             let newer =
-                (!ended.leases.is_empty()).then(|| self.streams.newer_of(&ended.worker, id));
+                (!ended.leases.is_empty()).then(|| self.streams.newer_of(&ended.worker, ended.id));
             if let Some(newer) = newer.flatten() {
                 for key in std::mem::take(&mut ended.leases) {
                     if let Some(lease) = self.lease_of_stream(&key, id) {
@@ -137,7 +178,7 @@ impl HubQueue {
     }
 
     /// Like [`HubQueue::limit_lease`], but the next call replaces the time.
-    fn set_grace(&mut self, key: &WorkKey, until: Option<i64>) {
+    pub(super) fn set_grace(&mut self, key: &WorkKey, until: Option<i64>) {
         if let Some(ItemState::Leased(lease)) = self.items.get(key) {
             self.set_expiry(key, lease.latest_end.into_iter().chain(until).min());
         }

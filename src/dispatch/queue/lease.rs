@@ -30,6 +30,8 @@ pub struct LeaseTimes {
     pub proxy_grace: Duration,
     /// How long a worker that is alive keeps its activities and entity batches after its stream has ended.
     pub live_worker: Duration,
+    /// Minimum time after which an activity or entity batch counts as overdue.
+    pub overdue: Duration,
 }
 
 impl LeaseTimes {
@@ -73,7 +75,7 @@ pub(crate) enum LeaseEnd {
 pub(crate) struct Lease {
     pub(crate) id: LeaseId,
     pub(crate) stream: StreamId,
-    /// Time at which this leader created the lease, in nanoseconds since the Unix epoch.
+    /// Time at which the lease began, in nanoseconds since the Unix epoch.
     pub(crate) begun: i64,
     pub(crate) item: QueuedItem,
     /// Delivery number: 1 for the first item that is sent to the worker stream, 2 for the second one, and so on. 0
@@ -84,6 +86,12 @@ pub(crate) struct Lease {
     pub(crate) original: Option<(u64, LeaseId)>,
     /// Whether the next leader has received this lease.
     pub(crate) exported: bool,
+    /// Whether the result may have been lost with a node ([`super::overdue`]).
+    pub(crate) is_in_doubt: bool,
+    /// Whether the item needs no result any more. It then leaves the queue with the lease.
+    pub(crate) is_obsolete: bool,
+    /// Whether the worker has reported a failure of the activity.
+    pub(crate) has_failed: bool,
     /// Whether the end of this lease frees a permit.
     pub(crate) has_permit: bool,
     /// The work that the worker has received. `None` until the message is built.

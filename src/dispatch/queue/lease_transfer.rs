@@ -6,7 +6,10 @@
 //! Each lease uses credit: the right to send one item to the worker. For a short time, the old leader keeps the credit
 //! of exported leases and sends no other items with it. Otherwise a worker could receive more items than it requested.
 
+use std::collections::BTreeSet;
+
 use super::item::{ItemState, QueuedItem};
+use super::lease::Lease;
 use super::{
     Arc, Duration, HubQueue, LeaseId, LeasedWork, NO_STREAM, ReadyKey, StreamId, WorkKey, WorkKind,
     lease_mut, nanos,
@@ -27,6 +30,13 @@ pub(crate) struct TransferredLease {
     pub(crate) stream: Option<StreamId>,
     /// Remaining time of the lease in nanoseconds. `None` if the lease lasts as long as the worker stream.
     pub(crate) remaining: Option<i64>,
+    /// The value of `remaining` if the worker opens a new stream.
+    pub(crate) remaining_if_resumed: Option<i64>,
+    /// Time since the item was sent, in nanoseconds.
+    pub(crate) age: i64,
+    /// See [`StreamOffer::worker`](super::StreamOffer::worker).
+    pub(crate) worker: String,
+    pub(crate) is_in_doubt: bool,
 }
 
 impl HubQueue {
@@ -83,19 +93,54 @@ impl HubQueue {
             let Some(ItemState::Leased(lease)) = self.items.get_mut(key) else { continue };
             let has_arrived = self.streams.has_arrived(lease.stream, lease.delivery_number);
             let may_fail = lease.completing && key.kind() == WorkKind::Entity;
-            let (Some(work), true, None) = (&lease.work, has_arrived && !may_fail, &lease.parts)
-            else {
-                continue;
-            };
-            lease.exported = true;
-            exported.push(TransferredLease {
-                work: work.clone(),
-                original: lease.original.unwrap_or((run, lease.id)),
-                stream: (lease.stream != NO_STREAM).then_some(lease.stream),
-                remaining: lease.expires.map(|expires| expires.saturating_sub(now).max(0)),
-            });
+            if has_arrived && !may_fail && lease.work.is_some() && lease.parts.is_none() {
+                lease.exported = true;
+                if let Some(ItemState::Leased(lease)) = self.items.get(key) {
+                    exported.extend(self.transferred(key, lease, run, now));
+                }
+            }
         }
         exported
+    }
+
+    /// Returns the leases of the running activities and entity batches, for a leader that follows without a transfer.
+    pub(crate) fn copy_leases(&mut self, run: u64, now: i64) -> Vec<TransferredLease> {
+        let (mut copies, mut names) = (Vec::new(), BTreeSet::new());
+        for (key, lease) in self.running() {
+            if self.streams.has_arrived(lease.stream, lease.delivery_number) && !lease.is_obsolete {
+                let copy = self.transferred(key, lease, run, now);
+                copies.extend(copy.map(|it| TransferredLease { is_in_doubt: true, ..it }));
+                names.insert((key.kind(), lease.name()));
+            }
+        }
+        let names: Vec<_> = names.into_iter().map(|(kind, name)| (kind, name.to_owned())).collect();
+        // A node that has just started knows no run times.
+        names.iter().for_each(|(kind, name)| self.run_times.share(*kind, name));
+        copies
+    }
+
+    fn transferred(
+        &self,
+        key: &WorkKey,
+        lease: &Lease,
+        run: u64,
+        now: i64,
+    ) -> Option<TransferredLease> {
+        let open = self.streams.get(lease.stream).map(|it| &it.worker);
+        let worker = open.or_else(|| self.ended_streams.get(&lease.stream).map(|it| &it.worker));
+        let remaining = |end: i64| end.saturating_sub(now).max(0);
+        // An older leader knows no doubt, and would keep the lease for ever.
+        let doubt = lease.is_in_doubt.then(|| self.end_of_doubt(key, lease));
+        Some(TransferredLease {
+            work: lease.work.clone()?,
+            original: lease.original.unwrap_or((run, lease.id)),
+            stream: (lease.stream != NO_STREAM).then_some(lease.stream),
+            remaining: lease.expires.or(doubt).map(remaining),
+            remaining_if_resumed: lease.latest_end.map(remaining),
+            age: now.saturating_sub(lease.begun).max(0),
+            worker: worker.cloned().unwrap_or_default(),
+            is_in_doubt: lease.is_in_doubt,
+        })
     }
 
     /// Frees credit that this leader has held back for exported leases. `is_over(until, instance_id)` selects the
@@ -107,7 +152,7 @@ impl HubQueue {
         }
     }
 
-    /// Adds a lease that this node has received from the previous leader. If this node does not know the worker stream,
+    /// Adds a lease that this node has received from the previous leader. If its worker has no stream and opens none,
     /// the lease ends after the grace period. The queue must not contain the item yet.
     pub(crate) fn import_lease(
         &mut self,
@@ -118,11 +163,10 @@ impl HubQueue {
     ) {
         let (age, ready_key) = (self.new_age(since), Arc::new(ReadyKey::new(class)));
         let item = QueuedItem { ready_key, age, retry_history: None };
-        let stream = transferred.stream.filter(|stream| match self.ended_streams.get_mut(stream) {
-            Some(ended) => ended.import_lease(&key),
-            None => self.streams.import_lease(*stream, &key),
-        });
-        self.add_lease(key.clone(), item, stream.unwrap_or(NO_STREAM), id, now);
+        let (stream, is_connected) =
+            self.import_to_stream(&key, (transferred.stream, &transferred.worker), id);
+        let is_same_stream = transferred.stream == Some(stream);
+        self.add_lease(key.clone(), item, stream, id, now.saturating_sub(transferred.age));
         if let LeasedWork::Activity(activity) = &transferred.work {
             self.outstanding_activities.add(&key, activity.task_id);
         }
@@ -130,10 +174,16 @@ impl HubQueue {
             // `requeue` can stay false even if new events have arrived for the item. When the worker's result is
             // committed, the engine reports the item as ready again.
             (lease.work, lease.original) = (Some(transferred.work), Some(transferred.original));
+            // The worker may have lost the item with its earlier stream.
+            lease.is_in_doubt = transferred.is_in_doubt || !is_same_stream;
         }
-        let grace = stream.is_none().then(|| nanos(self.times.grace_of(key.kind())));
-        if let Some(remaining) = transferred.remaining.into_iter().chain(grace).min() {
+        if let Some(remaining) = transferred.remaining_if_resumed {
             self.limit_lease(&key, now.saturating_add(remaining));
+        }
+        if self.streams.get(stream).is_none() {
+            let grace = (!is_connected).then(|| nanos(self.times.grace_of(key.kind())));
+            let remaining = transferred.remaining.into_iter().chain(grace).min();
+            self.set_grace(&key, remaining.map(|remaining| now.saturating_add(remaining)));
         }
     }
 

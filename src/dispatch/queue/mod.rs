@@ -37,6 +37,7 @@
 //! - [`credit`]: credit that this leader requests from gateways and returns to them;
 //! - [`ended_streams`]: leases that outlive their worker stream; [`single_operations`]: entities with small batches;
 //! - [`lease_transfer`]: leases that move to the next leader;
+//! - [`overdue`], [`run_times`]: items that run far longer than others of their name;
 //! - [`limited`]: items that wait for a limit of the task hub;
 //! - [`inspect`]: descriptions of work items for operators.
 
@@ -51,7 +52,9 @@ mod item;
 mod lease;
 pub(crate) mod lease_transfer;
 mod limited;
+mod overdue;
 pub(crate) mod ready;
+mod run_times;
 mod single_operations;
 mod stream;
 
@@ -74,6 +77,7 @@ use self::ended_streams::EndedStream;
 use self::item::{Delayed, ItemState, QueuedItem};
 use self::lease::{Lease, OutstandingActivities};
 use self::lease_transfer::RETAIN_CREDIT_TIME;
+use self::run_times::RunTimes;
 use self::single_operations::SingleOperations;
 use self::stream::StreamTable;
 use super::token::LeasedWork;
@@ -81,6 +85,7 @@ use super::work_item::BATCH_OPERATIONS;
 use crate::collections::HashMap;
 use crate::engine::WorkClass;
 use crate::engine::command::TurnId;
+use crate::engine::state::WorkLimits;
 use crate::telemetry::spans::OpenItemSpan;
 use ready::{Age, ReadyKey, ReadyQueue};
 
@@ -110,6 +115,9 @@ const NO_STREAM: StreamId = 0;
 /// All work items of a task hub in the partitions that this node leads, and all worker streams that accept them.
 pub(crate) struct HubQueue {
     times: LeaseTimes,
+    /// Contains the leases of activity names.
+    pub(crate) limits: Option<Arc<WorkLimits>>,
+    pub(crate) run_times: RunTimes,
     queues: [ReadyQueue<WorkKey>; WorkKind::COUNT],
     /// Ready items that wait for a limit. No queue in this map is empty.
     limit_queues: BTreeMap<Arc<LimitQueueKey>, ReadyQueue<WorkKey>>,
@@ -148,6 +156,8 @@ impl HubQueue {
     pub(crate) fn new(times: LeaseTimes) -> HubQueue {
         HubQueue {
             times,
+            limits: None,
+            run_times: RunTimes::default(),
             queues: Default::default(),
             limit_queues: BTreeMap::new(),
             items: HashMap::default(),
@@ -259,8 +269,13 @@ impl HubQueue {
         {
             self.single_operations.count_quick_batch(key.instance());
         }
+        let has_result = end == LeaseEnd::Done && lease.completing && lease.work.is_some();
+        if has_result && !lease.has_failed && key.kind() != WorkKind::Turn {
+            self.run_times.record(key.kind(), lease.name(), lease.begun, now);
+        }
         let mut item = lease.item;
         match end {
+            _ if lease.is_obsolete => {}
             LeaseEnd::Done if !lease.requeue => {}
             LeaseEnd::Done => {
                 // The item has new work, so its waiting time begins again. Otherwise it would overtake items that have
@@ -373,6 +388,14 @@ impl HubQueue {
     pub(crate) fn remove_waiting(&mut self, key: WorkKey, now: i64) {
         if !matches!(self.items.get(&key), Some(ItemState::Leased(_))) {
             self.remove_item(key, now);
+        }
+    }
+
+    /// Removes an activity that no longer needs a result. A worker that has the activity keeps its lease.
+    pub(crate) fn remove_obsolete(&mut self, key: WorkKey, now: i64) {
+        match self.items.get_mut(&key) {
+            Some(ItemState::Leased(lease)) => lease.is_obsolete = true,
+            _ => self.remove_item(key, now),
         }
     }
 

@@ -72,6 +72,11 @@ impl StreamState {
             && self.filter.accepts(kind, &ready_key.class)
     }
 
+    pub(super) fn work_with_side_effects(&self) -> impl Iterator<Item = &WorkKey> {
+        let [_, activities, batches] = &self.leases;
+        activities.iter().chain(batches)
+    }
+
     /// Position of this stream among the streams that can take an item.
     fn rank(&self) -> StreamRank {
         (self.leases.iter().map(HashSet::len).sum(), self.last_assignment, self.id)
@@ -195,8 +200,9 @@ impl StreamTable {
         newer.find(|(_, stream)| stream.worker == worker).map(|(id, _)| *id)
     }
 
-    pub(super) fn forget_worker(&mut self, id: StreamId) {
-        self.change(id, |stream| stream.worker.clear());
+    /// The leased activities and entity batches of all streams.
+    pub(super) fn work_with_side_effects(&self) -> impl Iterator<Item = (StreamId, &WorkKey)> {
+        self.all.iter().flat_map(|(id, it)| it.work_with_side_effects().map(|key| (*id, key)))
     }
 
     /// Id of the newest open worker stream. 0 if there is none.

@@ -3,10 +3,11 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use durahub_cluster::MessageChannel;
-use durahub_proto::peer::{GatewayItem, Recall, Room, Taken, gateway_item};
+use durahub_proto::peer::{GatewayItem, Recall, Room, RunTime, RunTimes, Taken, gateway_item};
 use durahub_proto::wire;
 use parking_lot::Mutex;
 use prost::Message as _;
@@ -24,8 +25,8 @@ use crate::dispatch::token::CompletionToken;
 /// streams. A new session with a node replaces the old one.
 pub(crate) struct GatewaySessions {
     dispatcher: Arc<Dispatcher>,
-    /// The task of each session, by the id of the gateway's node. Dropping a task ends its session.
-    by_node: Mutex<HashMap<LeaderNode, JoinSet<()>>>,
+    /// The task of each session and its `is_stopping`, by the id of the gateway's node. Dropping a task ends its session.
+    by_node: Mutex<HashMap<LeaderNode, (JoinSet<()>, Arc<AtomicBool>)>>,
 }
 
 /// The worker streams that a gateway has announced on one channel. They are closed when this value is dropped.
@@ -35,6 +36,8 @@ struct GatewaySession {
     /// The worker streams, by their ids at the gateway. Each value contains the task hub, and the id of the stream on
     /// this node.
     streams: HashMap<StreamId, (u32, StreamId)>,
+    /// Whether the gateway has announced its stop.
+    is_stopping: Arc<AtomicBool>,
 }
 
 impl GatewaySessions {
@@ -46,7 +49,13 @@ impl GatewaySessions {
     pub(crate) fn serve_gateway(&self, from: LeaderNode, channel: MessageChannel) {
         let MessageChannel { sender, mut receiver } = channel;
         let dispatcher = self.dispatcher.clone();
-        let mut session = GatewaySession { dispatcher, sender, streams: HashMap::default() };
+        let is_stopping = Arc::<AtomicBool>::default();
+        let mut session = GatewaySession {
+            dispatcher,
+            sender,
+            streams: HashMap::default(),
+            is_stopping: is_stopping.clone(),
+        };
         let mut task = JoinSet::new();
         task.spawn(async move {
             tracing::debug!(gateway = from, "channel of a gateway opened");
@@ -71,7 +80,13 @@ impl GatewaySessions {
         });
         // If there is an old session of this gateway, the new one replaces it. The gateway has lost the old channel,
         // but this node may not have noticed the loss yet.
-        self.by_node.lock().insert(from, task);
+        self.by_node.lock().insert(from, (task, is_stopping));
+    }
+
+    pub(crate) fn expect_stop(&self, node: LeaderNode) {
+        if let Some((_, is_stopping)) = self.by_node.lock().get(&node) {
+            is_stopping.store(true, Ordering::Release);
+        }
     }
 }
 
@@ -79,6 +94,16 @@ impl GatewaySession {
     fn handle_gateway_message(&mut self, number: StreamId, item: gateway_item::Item) {
         use gateway_item::Item;
         let dispatcher = self.dispatcher.clone();
+        let item = match item {
+            Item::LeaseCopy(copy) => return dispatcher.receive_copy(copy),
+            Item::RunTimes(RunTimes { times }) => {
+                let merge = |it: &RunTime| {
+                    dispatcher.queues.with_hub(it.hub, |hub| hub.run_times.merge(it))
+                };
+                return times.iter().for_each(merge);
+            }
+            item => item,
+        };
         if let Item::Open(open) = item {
             let Ok(request) = wire::GetWorkItemsRequest::decode(open.request) else { return };
             let id = dispatcher.queues.next_id();
@@ -112,7 +137,6 @@ impl GatewaySession {
         let Some((hub, id)) = self.streams.get(&number).copied() else { return };
         let needs_dispatch = dispatcher.queues.with_hub(hub, |hub| {
             match item {
-                Item::Open(_) | Item::Close(_) => return false,
                 Item::Lend(Room { kind, count }) => {
                     let Some(kind) = WorkKind::from_number(kind) else { return false };
                     hub.streams.grant_credit(id, kind, count as usize);
@@ -125,6 +149,7 @@ impl GatewaySession {
                     let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
                     return hub.streams.items_received(id, items.into(), bytes);
                 }
+                _ => return false,
             }
             true
         });
@@ -167,6 +192,9 @@ impl GatewaySession {
 
 impl Drop for GatewaySession {
     fn drop(&mut self) {
+        if !self.is_stopping.load(Ordering::Acquire) {
+            self.dispatcher.record_lost_node();
+        }
         let numbers: Vec<_> = self.streams.keys().copied().collect();
         numbers.into_iter().for_each(|number| self.close(number, None, Vec::new()));
     }

@@ -221,6 +221,11 @@ impl StreamRegistry {
         self.links.insert(link.node, link);
     }
 
+    /// The channels to all other nodes.
+    pub(crate) fn links(&self) -> Vec<Arc<LeaderLink>> {
+        self.links.values().cloned().collect()
+    }
+
     /// Removes the channel to a node.
     pub(crate) fn disconnect_leader(&mut self, node: LeaderNode) {
         self.links.remove(&node);
@@ -336,7 +341,7 @@ impl LocalWorker {
 }
 
 impl LeaderLink {
-    /// Sends a message about a worker stream of this node to the leaders.
+    /// Sends a message to the leaders. `stream` is a worker stream of this node, or 0.
     pub(crate) fn send(&self, stream: StreamId, item: gateway_item::Item) {
         let item = GatewayItem { stream, item: Some(item) };
         // The send fails only if the channel is closed. The task that reads from the channel then opens a new one.

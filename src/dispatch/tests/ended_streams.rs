@@ -1,6 +1,6 @@
 //! Leases that outlive their worker stream, and leases that end early.
 
-use super::super::queue::StreamEnd;
+use super::super::queue::{StreamEnd, TransferredLease};
 use super::*;
 
 const CONNECTED: StreamEnd = StreamEnd { is_connected: true, is_complete: false };
@@ -47,13 +47,41 @@ fn a_newer_stream_of_the_worker_takes_an_item_over_in_either_order() {
     }
 }
 
+/// Whether the activity of [`busy_hub`] is sent again at this second.
+fn is_overdue(hub: &mut HubQueue, second: i64) -> bool {
+    hub.expire_overdue(false, second * SECOND);
+    !hub.process_deadlines(second * SECOND).is_empty()
+}
+
 #[test]
-fn items_of_a_lost_gateway_are_not_taken_over() {
-    let mut hub = busy_hub();
-    open(&mut hub, 2, "w");
-    hub.close_stream(1, 0);
-    open(&mut hub, 3, "w");
-    assert_eq!(hub.next_deadline(), Some(5 * SECOND));
+fn an_item_of_a_lost_gateway_stays_with_its_worker_until_it_is_overdue() {
+    for (longest_run, overdue) in [(None, 600), (Some(1), 60), (Some(300), 900)] {
+        let mut hub = busy_hub();
+        if let Some(run) = longest_run {
+            hub.mark_ready(activity(2), class(), 0);
+            lease_next_item(&mut hub, 0, 8, 2);
+            hub.claim(&activity(2), 8);
+            hub.end_lease(&activity(2), 8, LeaseEnd::Done, run * SECOND);
+        }
+        assert!(!is_overdue(&mut hub, 5000), "no result is lost so far");
+        hub.close_stream(1, 0);
+        open(&mut hub, 2, "w");
+        assert!(!is_overdue(&mut hub, overdue - 1));
+        assert!(is_overdue(&mut hub, overdue));
+    }
+}
+
+#[test]
+fn a_copied_lease_waits_for_its_worker_and_keeps_its_age() {
+    for (worker, end) in [("w", 600), ("other", 25)] {
+        let copy = busy_hub().copy_leases(42, 20 * SECOND).remove(0);
+        let mut next = hub();
+        let copy = TransferredLease { stream: None, ..copy };
+        next.import_lease(100, (activity(1), class(), 0), copy, 20 * SECOND);
+        open(&mut next, 101, worker);
+        assert!(!is_overdue(&mut next, end - 1));
+        assert!(is_overdue(&mut next, end));
+    }
 }
 
 #[test]
@@ -82,4 +110,21 @@ fn an_item_that_is_taken_over_uses_the_capacity_of_the_new_stream() {
     open(&mut hub, 2, "w");
     (2..20).for_each(|number| hub.mark_ready(activity(number), class(), 0));
     assert_eq!((10..30).filter_map(|lease| assign(&mut hub, 0, lease)).count(), 9);
+}
+
+#[test]
+fn a_failure_is_no_run_time_and_each_attempt_in_doubt_gets_twice_the_time() {
+    let mut hub = busy_hub();
+    hub.mark_ready(activity(2), class(), 0);
+    lease_next_item(&mut hub, 0, 8, 2);
+    hub.claim(&activity(2), 8);
+    hub.ignore_run_time(&activity(2));
+    hub.end_lease(&activity(2), 8, LeaseEnd::Done, SECOND);
+    hub.expire_overdue(true, 0);
+    let exported = hub.export_leases(&[activity(1)], 42, 0).remove(0);
+    assert_eq!(exported.remaining, Some(600 * SECOND), "the limit for an older leader");
+    assert!(!is_overdue(&mut hub, 599) && is_overdue(&mut hub, 600));
+    lease_next_item(&mut hub, 600 * SECOND, 9, 1);
+    hub.expire_overdue(true, 600 * SECOND);
+    assert!(!is_overdue(&mut hub, 1799) && is_overdue(&mut hub, 1800));
 }

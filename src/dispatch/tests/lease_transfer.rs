@@ -209,6 +209,10 @@ fn an_imported_lease_lasts_no_longer_than_the_old_one() {
         original: (42, 7),
         stream: Some(9),
         remaining: Some(left * SECOND),
+        remaining_if_resumed: Some(left * SECOND),
+        age: 0,
+        worker: String::new(),
+        is_in_doubt: false,
     };
     for (left, ends) in [(30, 30), (900, 300)] {
         let mut next = hub();
@@ -268,7 +272,7 @@ async fn raise_event(dispatch: &Dispatch) {
 }
 
 fn turns(dispatch: &Dispatch) -> (usize, usize) {
-    dispatch.queues.loads()[0].1.items[WorkKind::Turn as usize]
+    dispatch.queues.loads(0)[0].1.items[WorkKind::Turn as usize]
 }
 
 #[tokio::test]

@@ -44,6 +44,7 @@ fn times() -> LeaseTimes {
         activity: None,
         grace: Duration::from_secs(5),
         proxy_grace: Duration::ZERO,
+        overdue: Duration::from_secs(60),
         live_worker: Duration::from_secs(600),
     }
 }

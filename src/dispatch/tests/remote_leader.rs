@@ -112,7 +112,7 @@ fn response(token: &str) -> wire::OrchestratorResponse {
 }
 
 fn turns(dispatch: &Dispatch) -> (usize, usize) {
-    dispatch.queues.loads()[0].1.items[WorkKind::Turn as usize]
+    dispatch.queues.loads(0)[0].1.items[WorkKind::Turn as usize]
 }
 
 fn is_not_leader(done: Result<(), CompletionError>) -> bool {

@@ -48,6 +48,7 @@ pub(crate) async fn start_dispatch_with(
             activity: None,
             grace: minute,
             proxy_grace: Duration::ZERO,
+            overdue: Duration::from_secs(60),
             live_worker: minute,
         },
         health_ping: minute,

@@ -26,7 +26,7 @@ const VERSION: u32 = 1;
 ///
 /// A leader must not use a new command or field before all nodes support it (`Partition::all_nodes_know`). Otherwise
 /// the replicas on older nodes would diverge.
-pub const COMMAND_SET: u32 = CompleteBatch::LARGE_STATE_COMMAND_SET;
+pub const COMMAND_SET: u32 = SetLimit::LEASE_COMMAND_SET;
 
 /// Time, random seed and sequence number that the leader adds to a command. The engine uses no other clock and no other
 /// source of randomness.
@@ -574,6 +574,9 @@ pub struct CompleteBatch {
     /// Maximum length, in characters, of the instance ids in the actions. 0 means no limit.
     #[prost(uint32, tag = "6")]
     pub id_length: u32,
+    /// Whether the entity records its failed signals.
+    #[prost(bool, tag = "7")]
+    pub records_failed_signals: bool,
 }
 
 impl CompleteBatch {
@@ -581,6 +584,8 @@ impl CompleteBatch {
     pub const TAGS_COMMAND_SET: u32 = 1;
     /// The first [`COMMAND_SET`] whose leaders accept a state that is larger than a payload.
     pub const LARGE_STATE_COMMAND_SET: u32 = 6;
+    /// The first [`COMMAND_SET`] with `records_failed_signals`, here and in [`FailBatch`].
+    pub const FAILED_SIGNALS_COMMAND_SET: u32 = 7;
 }
 
 /// Deletes the states of entities (R2.90).
@@ -603,6 +608,9 @@ pub struct FailBatch {
     /// Reason for the failure, as a text for the user.
     #[prost(string, tag = "2")]
     pub reason: String,
+    /// Whether the entity records its failed signals.
+    #[prost(bool, tag = "3")]
+    pub records_failed_signals: bool,
 }
 
 /// Adds a task hub to the list in the metadata group.

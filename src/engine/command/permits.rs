@@ -18,6 +18,8 @@ pub struct SetLimit {
 impl SetLimit {
     /// The first [`COMMAND_SET`](super::COMMAND_SET) that contains the commands for limits.
     pub const COMMAND_SET: u32 = 5;
+    /// The first [`COMMAND_SET`](super::COMMAND_SET) whose limits can have a lease.
+    pub const LEASE_COMMAND_SET: u32 = 7;
 }
 
 /// Releases and acquires permits for the work of one partition.

@@ -6,6 +6,7 @@
 //! (R3.75). Operations without a result stay in the queue.
 
 use durahub_proto::wire;
+use durahub_proto::wire::history_event::EventType;
 use durahub_proto::wire::operation_action::OperationActionType as Action;
 use durahub_proto::wire::operation_result::ResultType;
 use durahub_proto::{Text, wire::TaskFailureDetails};
@@ -15,29 +16,35 @@ use super::entity_queue::EntityUpdate;
 use super::signal_entity::{new_request_id, signal_operation};
 use super::start::new_execution_id;
 use crate::engine::command::{BatchId, CompleteBatch, FailBatch};
-use crate::engine::event::failure;
+use crate::engine::event::{event_type, failure};
 use crate::engine::reply::{CommandResult, Rejection, Reply};
 use crate::engine::state::message::{
     MessageBody, OperationMessage, OperationResultMessage, StartMessage,
 };
-use crate::engine::state::{Operation, QueuePosition, entity_id, is_entity};
+use crate::engine::state::{FailedSignals, Operation, QueuePosition, entity_id, is_entity};
 use crate::engine::time::nanos;
-use crate::engine::{Event, read};
+use crate::engine::{Effect, Event, read};
 
 /// The operations of a batch fail after this many consecutive attempts without any result (R3.73).
 const ATTEMPTS: u32 = 10;
+/// Number of characters that an entity keeps of each text of a failed signal. Each batch writes them again.
+const FAILURE_TEXT_LENGTH: usize = 300;
 
 /// Commits an entity batch.
 pub(crate) fn complete_batch(plan: &mut Plan<'_>, command: CompleteBatch) -> CommandResult {
     let (mut entity, operations) = load_batch(plan, &command.batch)?;
     let CompleteBatch { results, actions, state, failure: problem, id_length, .. } = command;
+    let records_signals = command.records_failed_signals;
     let done = results.len().min(operations.len());
     if done == 0 {
-        return Ok(keep_for_retry(plan, entity, operations, problem));
+        return Ok(keep_for_retry(plan, entity, operations, problem, records_signals));
     }
     for ((queue_position, operation), result) in operations.into_iter().zip(results) {
         entity.remove_operation(plan, queue_position);
         let (output, failure) = operation_result(result);
+        if let Some(failure) = &failure {
+            count_failed_signal(plan, &mut entity, &operation, failure, records_signals);
+        }
         plan.send_result_to_caller(entity.at.hub, operation, output, failure);
     }
     entity.record.version = plan.stamp.sequence;
@@ -57,7 +64,8 @@ pub(crate) fn complete_batch(plan: &mut Plan<'_>, command: CompleteBatch) -> Com
 /// Fails all operations of an entity batch.
 pub(crate) fn fail_batch(plan: &mut Plan<'_>, command: FailBatch) -> CommandResult {
     let (entity, operations) = load_batch(plan, &command.batch)?;
-    fail_operations(plan, entity, operations, &failure("DurahubEntityFailure", command.reason));
+    let details = failure("DurahubEntityFailure", command.reason);
+    fail_operations(plan, entity, operations, &details, command.records_failed_signals);
     Ok(Reply::Done)
 }
 
@@ -78,6 +86,7 @@ fn keep_for_retry(
     mut entity: EntityUpdate,
     operations: Vec<(QueuePosition, Operation)>,
     problem: Option<TaskFailureDetails>,
+    records_signals: bool,
 ) -> Reply {
     entity.record.failures = entity.record.failures.saturating_add(1);
     if entity.record.failures < ATTEMPTS {
@@ -89,7 +98,7 @@ fn keep_for_retry(
             format!("the worker gave no results for this operation, {ATTEMPTS} times in a row");
         failure("DurahubEntityFailure", text)
     });
-    fail_operations(plan, entity, operations, &details);
+    fail_operations(plan, entity, operations, &details, records_signals);
     Reply::Done
 }
 
@@ -98,9 +107,11 @@ fn fail_operations(
     mut entity: EntityUpdate,
     operations: Vec<(QueuePosition, Operation)>,
     details: &TaskFailureDetails,
+    records_signals: bool,
 ) {
     for (queue_position, operation) in operations {
         entity.remove_operation(plan, queue_position);
+        count_failed_signal(plan, &mut entity, &operation, details, records_signals);
         plan.send_result_to_caller(entity.at.hub, operation, None, Some(details.clone()));
     }
     entity.record.failures = 0;
@@ -108,6 +119,34 @@ fn fail_operations(
     // now has a new version.
     entity.record.version = plan.stamp.sequence;
     entity.finish(plan);
+}
+
+/// Does nothing if the failed operation is a call.
+fn count_failed_signal(
+    plan: &mut Plan<'_>,
+    entity: &mut EntityUpdate,
+    operation: &Operation,
+    details: &TaskFailureDetails,
+    is_recorded: bool,
+) {
+    let Some(EventType::EntityOperationSignaled(signal)) = event_type(&operation.event) else {
+        return;
+    };
+    plan.emit(Effect::SignalFailed { hub: entity.at.hub });
+    if is_recorded {
+        let signals = &mut entity.record.failed_signals;
+        *signals = Some(Box::new(FailedSignals {
+            count: signals.as_ref().map_or(0, |it| it.count) + 1,
+            time: plan.stamp.now,
+            operation: stored_part(&signal.operation),
+            error_type: stored_part(&details.error_type),
+            error_message: stored_part(&details.error_message),
+        }));
+    }
+}
+
+fn stored_part(text: &str) -> String {
+    text.chars().take(FAILURE_TEXT_LENGTH).collect()
 }
 
 fn operation_result(result: wire::OperationResult) -> (Option<Text>, Option<TaskFailureDetails>) {

@@ -6,7 +6,7 @@ use durahub_proto::wire;
 use super::{entity, head, metadata};
 use crate::engine::state::keys::Raw;
 use crate::engine::state::tables::{ENTITY_QUEUES, INBOX, TIMERS};
-use crate::engine::state::{InstanceKey, InstanceRecord, QueueLane, QueuedRequest};
+use crate::engine::state::{FailedSignals, InstanceKey, InstanceRecord, QueueLane, QueuedRequest};
 use crate::engine::view::{View, continue_if};
 
 /// Maximum number of inbox events in a response.
@@ -38,6 +38,9 @@ pub struct DetailsAnswer {
     /// Encoded history events: the inbox of an orchestration, or the queued and delayed operations of an entity.
     #[prost(bytes = "bytes", repeated, tag = "3")]
     pub waiting: Vec<Bytes>,
+    /// The failed signals of the entity.
+    #[prost(message, optional, boxed, tag = "4")]
+    pub failed_signals: Option<Box<FailedSignals>>,
 }
 
 impl DetailsAnswer {
@@ -60,7 +63,7 @@ impl GetDetails {
         if !at.is_entity() {
             let mut rows_left = EVENTS_MAX;
             INBOX.with(at).visit(view, |_, Raw(event)| add(Some(event), &mut rows_left));
-            return DetailsAnswer { record: head(view, at), entity: None, waiting };
+            return DetailsAnswer { record: head(view, at), waiting, ..Default::default() };
         }
         for lane in [QueueLane::Priority, QueueLane::Main] {
             let mut rows_left = OPERATIONS_MAX;
@@ -75,7 +78,9 @@ impl GetDetails {
         TIMERS
             .with(at)
             .visit(view, |_, timer| add(timer.operation.map(|it| it.event), &mut rows_left));
-        let entity = entity(view, at).map(|record| metadata(view, at, &record, true));
-        DetailsAnswer { record: None, entity, waiting }
+        let record = entity(view, at);
+        let entity = record.as_ref().map(|record| metadata(view, at, record, true));
+        let failed_signals = record.and_then(|record| record.failed_signals);
+        DetailsAnswer { record: None, entity, waiting, failed_signals }
     }
 }

@@ -47,6 +47,29 @@ pub struct EntityRecord {
     /// Whether the index `CONTENDED_ENTITIES` lists this entity. Only `evolve` writes this field.
     #[prost(bool, tag = "11")]
     pub indexed_as_contended: bool,
+    /// Unset if no signal has failed.
+    #[prost(message, optional, boxed, tag = "12")]
+    pub failed_signals: Option<Box<FailedSignals>>,
+}
+
+/// The failed signals of an entity. A signal has no caller that could receive its error.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct FailedSignals {
+    /// Number of failed signals.
+    #[prost(uint64, tag = "1")]
+    pub count: u64,
+    /// Time of the last failure, in nanoseconds since the Unix epoch.
+    #[prost(int64, tag = "2")]
+    pub time: i64,
+    /// Beginning of the name of the last failed operation.
+    #[prost(string, tag = "3")]
+    pub operation: String,
+    /// Beginning of the type of its error.
+    #[prost(string, tag = "4")]
+    pub error_type: String,
+    /// Beginning of the message of its error.
+    #[prost(string, tag = "5")]
+    pub error_message: String,
 }
 
 impl EntityRecord {

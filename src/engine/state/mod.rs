@@ -25,8 +25,8 @@ pub(crate) mod tombstone;
 pub use child::ChildRecord;
 pub use counts::{CountCursor, CountsRecord};
 pub use entity::{
-    CriticalSection, EntityRecord, GenerationRef, Lock, LockOwner, LockRequest, Operation,
-    QueueLane, QueuePosition, QueueRecord, QueuedRequest, entity_id, entity_name,
+    CriticalSection, EntityRecord, FailedSignals, GenerationRef, Lock, LockOwner, LockRequest,
+    Operation, QueueLane, QueuePosition, QueueRecord, QueuedRequest, entity_id, entity_name,
 };
 pub(crate) use history_chunk::{ChunkEvents, encode_chunk};
 pub use hub::{DeletedHubRecord, HubRecord, RetentionRecord};

@@ -3,6 +3,8 @@
 //! A limit has one counter for each value of its tag. A permit lets one piece of work run, and is counted in one counter
 //! of each limit that applies to this work.
 
+use std::time::Duration;
+
 use durahub_proto::own::{self, WorkKind};
 
 use super::keys::WriteKey;
@@ -22,14 +24,23 @@ pub struct WorkLimits {
 }
 
 impl WorkLimits {
-    /// Returns the limits that apply to a name in lower case.
+    /// Returns the limits whose permits a name in lower case needs.
     pub fn matching<'a>(
         &'a self,
         kind: WorkKind,
         name: &'a str,
     ) -> impl Iterator<Item = &'a WorkLimit> {
         let of_kind = self.limits.iter().filter(move |it| it.settings.kind() == kind);
-        of_kind.filter(move |it| matches_pattern(&it.settings.name, name))
+        of_kind.filter(move |it| {
+            it.settings.needs_permits() && matches_pattern(&it.settings.name, name)
+        })
+    }
+
+    /// Returns the lease of the most specific limit for an activity name in lower case.
+    pub fn lease_of(&self, name: &str) -> Option<Duration> {
+        let all = self.limits.iter().map(|it| &it.settings).filter(|it| it.lease().is_some());
+        let matching = all.filter(|it| matches_pattern(&it.name, name));
+        matching.max_by_key(|it| (!it.name.contains('*'), it.name.len()))?.lease()
     }
 
     /// Returns the limit of a counter. `None` if the limit was removed.

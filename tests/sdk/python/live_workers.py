@@ -92,4 +92,35 @@ def oversized_turn():
     equal(runs, [1], "runs")
 
 
+def durable_agent():
+    """Each answer takes longer than the entity lease, and the conversation grows beyond the size of a payload."""
+    from agent_framework import Agent, BaseChatClient, ChatResponse, ChatResponseUpdate, Content, ResponseStream
+    from agent_framework_durabletask import DurableAIAgentClient, DurableAIAgentWorker
+
+    questions = []
+
+    class ScriptedChat(BaseChatClient):
+        def _inner_get_response(self, *, messages, stream, **_):
+            assert stream, "the durable agent asks for a stream"
+            return ResponseStream(self.answer(messages), finalizer=ChatResponse.from_updates)
+
+        async def answer(self, messages):
+            questions.append(messages[-1].text)
+            time.sleep(1.2)
+            text = f"{len(messages)} messages " + "x" * 300_000
+            yield ChatResponseUpdate(role="assistant", contents=[Content.from_text(text)])
+
+    def add_agent(worker):
+        # By default, the framework itself refuses a state above 1 MiB.
+        agents = DurableAIAgentWorker(worker, deployment_mode="isolated_v2", max_state_bytes=4_000_000)
+        agents.add_agent(Agent(ScriptedChat(), name="helper"))
+
+    with hub.worker(configure=add_agent):
+        agent = DurableAIAgentClient(client).get_agent("helper")
+        session = agent.create_session()
+        answers = [agent.run(question, session=session).text.rstrip("x") for question in "abcd"]
+    equal(answers, [f"{count} messages " for count in (1, 3, 5, 7)], "answers")
+    equal(questions, list("abcd"), "calls of the model")
+
+
 globals()[sys.argv[1]]()

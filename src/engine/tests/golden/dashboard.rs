@@ -110,6 +110,7 @@ pub(crate) fn records() -> Vec<Entry> {
         record: Some(Default::default()),
         entity: Some(Default::default()),
         waiting: vec!["w".into()],
+        failed_signals: Some(Box::new(super::entities::failed_signals())),
     };
     vec![
         record(counts, &["0801 1002 1803 2004 2805 3006"]),
@@ -135,7 +136,13 @@ pub(crate) fn records() -> Vec<Entry> {
             &["0a0c080110021803200428053006 12110a016e120c080110021803200428053006 1801"],
         ),
         record(GetDetails { at: key("a") }, &["0a050801120161"]),
-        record(details, &["0a00 1200 1a0177"]),
+        record(
+            details,
+            &[
+                "0a00 1200 1a0177",
+                "0a00 1200 1a0177 2215080210959a97ece39fe7cb171a016f2201742a016d",
+            ],
+        ),
         record(GetJobs { hub: 1, number: Some(2) }, &["0801 1002"]),
         record(
             JobsAnswer { jobs: vec![job()], progress: [(2, JobProgress::default())].into() },

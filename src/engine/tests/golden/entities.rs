@@ -8,8 +8,8 @@ use crate::engine::Command;
 use crate::engine::command::{BatchId, CompleteBatch, FailBatch, PurgeEntities, SignalEntity};
 use crate::engine::state::message::{OperationMessage, OperationResultMessage, ReleaseMessage};
 use crate::engine::state::{
-    CriticalSection, EntityRecord, GenerationRef, Lock, LockOwner, LockRequest, Operation,
-    QueueRecord, QueuedRequest, TimerKind, TimerRecord,
+    CriticalSection, EntityRecord, FailedSignals, GenerationRef, Lock, LockOwner, LockRequest,
+    Operation, QueueRecord, QueuedRequest, TimerKind, TimerRecord,
 };
 
 fn entity() -> String {
@@ -114,11 +114,17 @@ pub(crate) fn commands() -> Vec<Entry> {
             state: Some("state".into()),
             failure: Some(failure()),
             id_length: 100,
+            records_failed_signals: true,
             ..Default::default()
-        }, &["0801ca0239 0a1a0807120440614031188080808080202003288080808080403002 1200 1a020804 22070a057374617465 2a0a0a044f6f707312026e6f 3064"]),
-        command(Command::FailBatch, FailBatch { batch: batch(), reason: "why".into(), ..Default::default() }, &["0801d20221 0a1a0807120440614031188080808080202003288080808080403002 1203776879"]),
+        }, &["0801ca0239 0a1a0807120440614031188080808080202003288080808080403002 1200 1a020804 22070a057374617465 2a0a0a044f6f707312026e6f 3064", "0801ca023b 0a1a0807120440614031188080808080202003288080808080403002 1200 1a020804 22070a057374617465 2a0a0a044f6f707312026e6f 3064 3801"]),
+        command(Command::FailBatch, FailBatch { batch: batch(), reason: "why".into(), records_failed_signals: true, ..Default::default() }, &["0801d20221 0a1a0807120440614031188080808080202003288080808080403002 1203776879", "0801d20223 0a1a0807120440614031188080808080202003288080808080403002 1203776879 1801"]),
         command(Command::PurgeEntities, PurgeEntities { hub: HUB, instances: vec![entity()], ..Default::default() }, &["0801da0208 0807 120440614031"]),
     ]
+}
+
+pub(super) fn failed_signals() -> FailedSignals {
+    let (operation, error_type, error_message) = ("o".into(), "t".into(), "m".into());
+    FailedSignals { count: 2, time: TIME, operation, error_type, error_message }
 }
 
 /// Returns the table entries for the stored records of entities and for the messages inside these records.
@@ -137,6 +143,7 @@ pub(crate) fn records() -> Vec<Entry> {
         record(release(), &["0a110a0b0a026f311080808080802012027331 120440614031 120440624031 1801", "0a130a0b0a026f3110808080808020120273311809 120440614031 120440624031 1801"]),
         record(waiting(QueuedRequest::Operation(operation())), &["0801 121a0a056576656e74120272311a0b0a026f31108080808080202001"]),
         record(waiting(QueuedRequest::Lock(lock_request())), &["0801 1a210a110a0b0a026f3110808080808020120273311204406140311204406240311801", "0801 1a2d0a130a0b0a026f3110808080808020120273311809120440614031120440624031180120959a97ece39fe7cb17"]),
+        record(failed_signals(), &["0802 10959a97ece39fe7cb17 1a016f 220174 2a016d"]),
         record(EntityRecord {
             format: 1,
             version: 1 << 40,
@@ -149,8 +156,9 @@ pub(crate) fn records() -> Vec<Entry> {
             failures: 5,
             indexed_second: Some(-6),
             indexed_as_contended: true,
+            failed_signals: Some(Box::new(failed_signals())),
             ..Default::default()
-        }, &["0801 10808080808020 1801 20959a97ece39fe7cb17 2a1d0a110a0b0a026f31108080808080201202733110959a97ece39fe7cb17 3002 38ac02 4004 4805", "0801 10808080808020 1801 20959a97ece39fe7cb17 2a1f0a130a0b0a026f311080808080802012027331180910959a97ece39fe7cb17 3002 38ac02 4004 4805 50faffffffffffffffff01 5801"]),
+        }, &["0801 10808080808020 1801 20959a97ece39fe7cb17 2a1d0a110a0b0a026f31108080808080201202733110959a97ece39fe7cb17 3002 38ac02 4004 4805", "0801 10808080808020 1801 20959a97ece39fe7cb17 2a1f0a130a0b0a026f311080808080802012027331180910959a97ece39fe7cb17 3002 38ac02 4004 4805 50faffffffffffffffff01 5801", "0801 10808080808020 1801 20959a97ece39fe7cb17 2a1f0a130a0b0a026f311080808080802012027331180910959a97ece39fe7cb17 3002 38ac02 4004 4805 50faffffffffffffffff01 5801 6215080210959a97ece39fe7cb171a016f2201742a016d"]),
         record(TimerRecord {
             format: 1,
             kind: TimerKind::Signal.into(),

@@ -18,6 +18,7 @@ fn settings() -> own::Limit {
         concurrent: Some(2),
         per_second: Some(0.5),
         grace_milliseconds: Some(3),
+        lease_milliseconds: Some(9),
     }
 }
 
@@ -51,7 +52,10 @@ pub(crate) fn commands() -> Vec<Entry> {
         command(
             Command::SetLimit,
             SetLimit { hub_name: "h".into(), limit: settings() },
-            &["0801d2051a 0a0168 1215080112016e1a0174200229000000000000e03f3003"],
+            &[
+                "0801d2051a 0a0168 1215080112016e1a0174200229000000000000e03f3003",
+                "0801d2051c 0a0168 1217080112016e1a0174200229000000000000e03f30033809",
+            ],
         ),
         command(
             Command::UpdatePermits,
@@ -67,10 +71,19 @@ pub(crate) fn records() -> Vec<Entry> {
     let waiter = PermitWaiter { partition: 1, deadline: Some(TIME) };
     vec![
         record(request(), &["0801 1002 1a050804120176 220b0801120169180220032804 2801"]),
-        record(limit.clone(), &["0801 1215080112016e1a0174200229000000000000e03f3003"]),
+        record(
+            limit.clone(),
+            &[
+                "0801 1215080112016e1a0174200229000000000000e03f3003",
+                "0801 1217080112016e1a0174200229000000000000e03f30033809",
+            ],
+        ),
         record(
             WorkLimits { revision: 2, limits: vec![limit] },
-            &["0802 121908011215080112016e1a0174200229000000000000e03f3003"],
+            &[
+                "0802 121908011215080112016e1a0174200229000000000000e03f3003",
+                "0802 121b08011217080112016e1a0174200229000000000000e03f30033809",
+            ],
         ),
         record(counter(), &["0804 120176"]),
         record(waiter, &["0801 10959a97ece39fe7cb17"]),

@@ -47,7 +47,11 @@ impl ScriptPartition {
             "fail-batch" => {
                 let batch = self.batches.get(&entity).ok_or("no batch was taken")?.clone();
                 let reason = args.value("reason").unwrap_or_default();
-                Ok(self.propose(Command::FailBatch(FailBatch { batch, reason })))
+                Ok(self.propose(Command::FailBatch(FailBatch {
+                    batch,
+                    reason,
+                    records_failed_signals: true,
+                })))
             }
             "entity" => Ok(show_entity(&self.partition.rows, &key(&entity))),
             other => Err(format!("unknown command {other}").into()),

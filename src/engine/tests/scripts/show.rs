@@ -216,7 +216,10 @@ pub(crate) fn show_event(event: &Event) -> Option<String> {
 }
 
 pub(crate) fn is_for_counting(effect: &Effect) -> bool {
-    matches!(effect, Effect::InstanceStarted { .. } | Effect::InstanceEnded { .. })
+    matches!(
+        effect,
+        Effect::InstanceStarted { .. } | Effect::InstanceEnded { .. } | Effect::SignalFailed { .. }
+    )
 }
 
 fn show_message(message: &MessageRecord) -> String {
@@ -275,6 +278,10 @@ pub(crate) fn show_effect(effect: &Effect) -> String {
         Effect::EntityReady { at, class } => {
             format!("entity ready: {} {}", at.instance, class.name)
         }
+        Effect::ActivityGone { item } => {
+            format!("activity gone: {} #{}", item.at.instance, item.number)
+        }
+        Effect::SignalFailed { .. } => "signal failed".into(),
         Effect::MessageSent => "message sent".into(),
         Effect::InstanceGone { at } => format!("removed: {}", at.instance),
         Effect::SweepDue => "sweep due".into(),

@@ -90,7 +90,8 @@ fn lock_table(links: &Links, locks: &[Lock]) -> Markup {
 }
 
 pub(crate) async fn show(page: Arc<Page>, hub: HubView) -> PageResult {
-    let EntityDetails { entity, state, operations, lock } = hub.entity(page.path.get("id")).await?;
+    let EntityDetails { entity, state, operations, lock, failed_signals } =
+        hub.entity(page.path.get("id")).await?;
     let (links, id) = (&page.links, &entity.entity_id);
     let owner = lock.as_ref().and_then(|lock| lock.owner.as_ref());
     page.live(id, html! {
@@ -105,7 +106,7 @@ pub(crate) async fn show(page: Arc<Page>, hub: HubView) -> PageResult {
             }
         }
         section #headline {
-            div.headline.warning[owner.is_some()] {
+            div.headline.warning[owner.is_some() || failed_signals.is_some()] {
                 @if let Some(owner) = owner {
                     p {
                         (instance_link(links, &owner.instance_id)) " has held the lock"
@@ -116,6 +117,13 @@ pub(crate) async fn show(page: Arc<Page>, hub: HubView) -> PageResult {
                 p {
                     @if owner.is_none() { "This entity is not locked. " }
                     (count(entity.waiting_operations, "operation is", "operations are")) " waiting."
+                }
+                @if let Some(failed) = &failed_signals {
+                    p {
+                        (count(failed.count, "signal has", "signals have")) " failed. The last one was "
+                        (name(&failed.operation)) ", " (relative_time(failed.last_at)) ": " (name(&failed.error_type))
+                        @if let Some(message) = &failed.error_message { ": " (message) }
+                    }
                 }
             }
         }

@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 
 use super::text::{bytes, count, name, number, rough_duration};
-use crate::api::model::{Cluster, HubProblem, ItemKind, RefusedName};
+use crate::api::model::{Cluster, HubProblem, ItemKind, RefusedName, Time};
 use crate::http::caller::VIEW;
 use crate::http::dashboard::links::{Link, Section};
 use crate::http::dashboard::page::Page;
@@ -147,6 +147,17 @@ fn describe(page: &Page, problem: &HubProblem) -> Line {
             backlog.kind.name(),
             rough_duration(backlog.since.map_or(0, |since| since.age()))
         ),
+        HubProblem::Overdue(it) => {
+            link = Some(("Oldest instance".to_owned(), links.instance(&it.instance)));
+            let [one, many] = ["activity has", "activities have"]
+                .map(|words| format!("{} {words}", name(&it.name)));
+            format!(
+                "{} run for up to {}. The longest recent run took {}.",
+                count(it.count, &one, &many),
+                rough_duration(Time(it.since).age()),
+                rough_duration(it.longest)
+            )
+        }
         HubProblem::ManyFailures { failed, ended } => {
             link = Some(("Failed instances".to_owned(), links.list("status:failed ended:-5m")));
             format!("{} of {} instances failed in the last 5 min.", number(failed), number(ended))

@@ -1,0 +1,40 @@
+// A worker that stops when its standard input closes: `worker.mjs ENDPOINT [TOKEN_FILE]`.
+
+import { readFileSync, writeSync } from "node:fs";
+import { createRequire } from "node:module";
+import { join } from "node:path";
+import { text } from "node:stream/consumers";
+import { setTimeout as sleep } from "node:timers/promises";
+
+const require = createRequire(join(process.cwd(), "package.json"));
+const { Metadata } = require("@grpc/grpc-js");
+const { TaskHubGrpcWorker } = require("@microsoft/durabletask-js");
+const [hostAddress, tokenFile] = process.argv.slice(2);
+
+async function metadataGenerator() {
+  const metadata = new Metadata();
+  if (tokenFile) metadata.set("authorization", `Bearer ${readFileSync(tokenFile, "utf8")}`);
+  return metadata;
+}
+
+async function charge(_, { name, seconds, blocks }) {
+  writeSync(1, `run ${name}\n`);
+  if (blocks) Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, seconds * 1000);
+  else await sleep(seconds * 1000);
+}
+
+async function* order(ctx, plan) {
+  for (let step = 0; step < plan.steps; step++) {
+    yield ctx.callActivity(charge, { ...plan, name: `${ctx.instanceId}/${step}` });
+  }
+  return "paid";
+}
+
+const worker = new TaskHubGrpcWorker({ hostAddress, metadataGenerator });
+worker.addOrchestrator(order);
+worker.addActivity(charge);
+await worker.start();
+writeSync(1, "started\n");
+await text(process.stdin);
+await worker.stop();
+process.exit(0);

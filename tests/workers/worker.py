@@ -1,0 +1,41 @@
+"""A worker that stops when its standard input closes: `worker.py ENDPOINT [TOKEN_FILE]`."""
+
+import os
+import sys
+import time
+from pathlib import Path
+
+from azure.core.credentials import AccessToken
+from durabletask.azuremanaged.worker import DurableTaskSchedulerWorker
+from durabletask.worker import ConcurrencyOptions
+
+
+class Credential:
+    def get_token(self, *_, **__):
+        return AccessToken(Path(sys.argv[2]).read_text(), int(time.time()) + 7)
+
+
+def charge(_, step):
+    os.write(1, f"run {step['name']}\n".encode())
+    time.sleep(step["seconds"])
+
+
+def order(ctx, plan):
+    for step in range(plan["steps"]):
+        yield ctx.call_activity(charge, input={**plan, "name": f"{ctx.instance_id}/{step}"})
+    return "paid"
+
+
+worker = DurableTaskSchedulerWorker(
+    host_address=sys.argv[1],
+    taskhub="default",
+    token_credential=Credential() if sys.argv[2:] else None,
+    secure_channel=False,
+    concurrency_options=ConcurrencyOptions(maximum_concurrent_activity_work_items=100, maximum_thread_pool_workers=110),
+)
+worker.add_orchestrator(order)
+worker.add_activity(charge)
+worker.start()
+os.write(1, b"started\n")
+sys.stdin.read()
+worker.stop()
