@@ -10,7 +10,7 @@ fn main() {
     // A debug build keeps its commit until a source changes. Otherwise each commit would link all tests again.
     let is_release = std::env::var("PROFILE").is_ok_and(|profile| profile == "release");
     let moves = git(&["rev-parse", "--git-path", "logs/HEAD"]).filter(|_| is_release);
-    let watched = ["src", "cluster/src"].into_iter().chain(moves.as_deref());
+    let watched = ["src", "cluster/src", "engine/src"].into_iter().chain(moves.as_deref());
     for path in watched.filter(|path| Path::new(path).exists()) {
         println!("cargo:rerun-if-changed={path}");
     }

@@ -1,6 +1,6 @@
 // Measures what open dashboards cost the server during `durahub bench sequence`. Needs Linux.
 //
-//   cargo test --test dashboard live   # installs the driver of the browser
+//   tests/run-with-tools dashboard::live   # installs the driver of the browser
 //   TEST_DURAHUB=target/release/durahub TEST_TOOLS=$PWD/target/sdk node benches/dashboard.mjs [PAIRS] [TABS] [search]
 //
 // Each pair has one run with paused tabs and one run with live tabs, in alternating order. The runs are short and use
@@ -11,7 +11,7 @@ import { execFile } from "node:child_process";
 import fs from "node:fs";
 import { promisify } from "node:util";
 
-import { DURAHUB, Server, cleanUp, launchBrowser, temporaryFolder } from "../tests/dashboard/support.mjs";
+import { DURAHUB, Server, cleanUp, launchBrowser, temporaryFolder } from "../tests/tools/dashboard/support.mjs";
 
 const [pairs = 10, tabs = 10, search] = process.argv.slice(2);
 const INSTANCES = 6000;

@@ -17,8 +17,8 @@ ARG BUILD_COMMIT
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/src/target \
     target="$(rustc -vV | sed -n 's/^host: //p')" \
     && if [ "$(uname -m)" = aarch64 ]; then export JEMALLOC_SYS_WITH_LG_PAGE=16; fi \
-    && RUSTFLAGS="-C target-feature=+crt-static" cargo build --release --locked --bin durahub --target "$target" \
-    && deploy/image-root "target/$target/release/durahub" /image
+    && RUSTFLAGS="-C target-feature=+crt-static" cargo build --profile dist --locked --bin durahub --target "$target" \
+    && deploy/image-root "target/$target/dist/durahub" /image
 
 # The image does not contain the debug information of the program. This build stage provides it as a separate file. With
 # this file, a backtrace shows source lines (RUNBOOK.md, "A panic"). This command writes the file to a folder:

@@ -1,6 +1,6 @@
 //! Durahub: a self-hosted scheduler for durable orchestrations, replicated with Raft.
 //!
-//! All code is in this library; the binary only calls [`cli::main`]. The modules in reading order:
+//! The binary only calls [`cli::main`]. The modules in reading order:
 //!
 //! - [`engine`]: the deterministic state machine of one partition
 //! - [`partition`]: the interface of a Raft partition for the other modules
@@ -9,7 +9,7 @@
 //! - [`leader`]: other duties of a partition's leader, such as timers and messages between instances
 //! - [`api`]: the operations for clients and workers
 //! - [`gateway`]: the gRPC port, which offers these operations
-//! - [`http`]: the HTTP port with the status page, health probes and metrics
+//! - [`http`]: the HTTP port with the dashboard, the REST API, health probes and metrics
 //! - [`backup`]: stores and restores backups
 //! - [`admission`]: refuses requests when disk space or memory is low, or when a client exceeds its limits
 //! - [`auth`]: authentication, authorization and the audit log
@@ -22,7 +22,7 @@
 //! - [`cli`]: the command line
 //!
 //! The package `durahub_cluster` contains replication, storage and the connections between nodes.
-//! `tests/architecture.rs` checks which module may use which others.
+//! `tests/server/architecture/mod.rs` checks which module may use which others.
 
 // The futures of gRPC calls are deeply nested. The default limit of the compiler is 128 levels, which is not enough.
 #![recursion_limit = "256"]
@@ -36,7 +36,6 @@ pub mod clock;
 mod collections;
 pub mod config;
 pub mod dispatch;
-pub mod engine;
 #[cfg(feature = "testing")]
 pub mod fuzz;
 pub(crate) mod gateway;
@@ -48,6 +47,8 @@ pub(crate) mod policy;
 pub mod telemetry;
 pub mod tls;
 
-#[path = "../tests/support/wait.rs"]
+pub use durahub_engine as engine;
+
+#[path = "../tests/harness/wait.rs"]
 #[cfg(test)]
 mod wait;

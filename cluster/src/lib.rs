@@ -51,7 +51,7 @@ pub mod net;
 pub mod peer;
 mod raft;
 mod store;
-#[path = "../../tests/support/wait.rs"]
+#[path = "../../tests/harness/wait.rs"]
 #[cfg(test)]
 mod wait;
 

@@ -112,3 +112,51 @@ pub trait StateMachine: Send + Sync + 'static {
     /// The group waits until the function returns. So the function must pass the effects on quickly and never block.
     fn committed(&self, group: GroupId, effects: Vec<Self::Effect>);
 }
+
+/// A [`StateMachine`] without its type. With it, the code of this package and of openraft is not generic, and is compiled
+/// only once.
+pub(crate) trait AnyMachine: Send + Sync {
+    fn command_set(&self) -> u32;
+
+    /// See [`StateMachine::read`].
+    fn answer(&self, rows: &dyn Rows, query: &Bytes) -> Option<Bytes>;
+
+    fn begin_commands(&self) -> Box<dyn AppliedCommands + '_>;
+}
+
+/// Applies commands, and keeps their effects until the changed rows are readable.
+pub(crate) trait AppliedCommands {
+    /// Returns the changed rows and the reply.
+    fn apply(&mut self, rows: &dyn Rows, stamp: Stamp, command: &Bytes) -> (Changes, Bytes);
+
+    fn committed(self: Box<Self>, group: GroupId);
+}
+
+impl<M: StateMachine> AnyMachine for M {
+    fn command_set(&self) -> u32 {
+        M::COMMAND_SET
+    }
+
+    fn answer(&self, rows: &dyn Rows, query: &Bytes) -> Option<Bytes> {
+        self.read(rows, query)
+    }
+
+    fn begin_commands(&self) -> Box<dyn AppliedCommands + '_> {
+        Box::new((self, Vec::new()))
+    }
+}
+
+impl<M: StateMachine> AppliedCommands for (&M, Vec<M::Effect>) {
+    fn apply(&mut self, rows: &dyn Rows, stamp: Stamp, command: &Bytes) -> (Changes, Bytes) {
+        let ApplyOutcome { changes, reply, effects } = self.0.apply(rows, stamp, command);
+        self.1.extend(effects);
+        (changes, reply)
+    }
+
+    fn committed(self: Box<Self>, group: GroupId) {
+        let (machine, effects) = *self;
+        if !effects.is_empty() {
+            machine.committed(group, effects);
+        }
+    }
+}

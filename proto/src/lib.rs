@@ -13,6 +13,8 @@
 mod codec;
 mod instance;
 mod limit;
+#[cfg(feature = "testing")]
+pub mod mistakes;
 mod schedule;
 mod text;
 

@@ -8,7 +8,7 @@ use super::Api;
 use super::pages::{PAGE, Slice, SliceQuery, own_page_size};
 use crate::admission::throttle::RequestPermit;
 use crate::engine::ListCursor;
-use crate::engine::read::query::LocksAnswer;
+use crate::engine::read::LocksAnswer;
 use crate::engine::read::{EntityLock, ListLocks, LockParty};
 use crate::engine::state::entity_id;
 

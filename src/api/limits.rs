@@ -6,7 +6,7 @@ use durahub_proto::own;
 use tonic::Status;
 
 use super::{Api, propose, status};
-use crate::engine::command::SetLimit;
+use crate::engine::command::{Feature, SetLimit};
 use crate::engine::{Command, read};
 use crate::partition::state_machine::EngineView;
 
@@ -27,9 +27,9 @@ impl Api {
         limit: own::Limit,
     ) -> Result<own::ListLimitsResponse, Status> {
         self.check_limit(&limit).map_err(Status::invalid_argument)?;
-        self.check_upgraded(SetLimit::COMMAND_SET, "limits")?;
+        self.check_upgraded(Feature::Limits, "limits")?;
         if limit.lease().is_some() {
-            self.check_upgraded(SetLimit::LEASE_COMMAND_SET, "leases of activity names")?;
+            self.check_upgraded(Feature::LeasesOfNames, "leases of activity names")?;
         }
         self.view(hub_name, false).await?;
         let command = SetLimit { hub_name: hub_name.to_owned(), limit: limit.clone() };

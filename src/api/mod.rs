@@ -64,10 +64,12 @@ use tonic::Status;
 
 use crate::admission::throttle::{RequestPermit, ResponsePermit};
 use crate::dispatch::Dispatch;
+use crate::engine::command::Feature;
 use crate::engine::{Command, Rejection, Reply, decode_answer, read};
 use crate::partition::Partitions;
 use crate::partition::reader::{self, PartitionReader};
 use crate::partition::state_machine::Partition;
+use crate::partition::state_machine::VersionGate as _;
 use crate::policy::{MessageLimits, PolicyHandle};
 use crate::telemetry::spans::SpanRecorder;
 
@@ -177,11 +179,11 @@ impl Api {
     }
 
     /// Fails if a node of the cluster does not know the commands of a feature yet.
-    fn check_upgraded(&self, command_set: u32, feature: &str) -> Result<(), Status> {
-        match self.0.metadata.all_nodes_know(command_set) {
+    fn check_upgraded(&self, feature: Feature, name: &str) -> Result<(), Status> {
+        match self.0.metadata.supports(feature) {
             true => Ok(()),
             false => Err(Status::failed_precondition(format!(
-                "{feature} need a newer version on all nodes; finish the upgrade, or start each node that is down and has \
+                "{name} need a newer version on all nodes; finish the upgrade, or start each node that is down and has \
                  not reported its version"
             ))),
         }

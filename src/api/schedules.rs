@@ -9,11 +9,13 @@ use tonic::Status;
 use super::model::SECOND;
 use super::pages::{PAGE_MAX, own_page_size};
 use super::{Api, SEND_LIMIT, read_partition, status};
+use crate::engine::calendar::Calendar;
+use crate::engine::command::Feature;
 use crate::engine::command::{AddRuns, DeleteSchedule, PauseSchedule, PutSchedule};
 use crate::engine::read::{GetSchedules, excerpt};
 use crate::engine::state::{PlannedRun, WAITING_RUNS_MAX};
 use crate::engine::{Command, InstanceKey, Rejection, Reply};
-use crate::policy::calendar::Calendar;
+use crate::partition::state_machine::VersionGate as _;
 
 /// With this length of a name, the id of each run has at most 100 characters.
 const NAME_LENGTH: usize = 64;
@@ -93,7 +95,7 @@ impl Api {
         command: Command,
         log_message: &'static str,
     ) -> Result<Reply, Status> {
-        self.check_upgraded(PutSchedule::COMMAND_SET, "schedules")?;
+        self.check_upgraded(Feature::Schedules, "schedules")?;
         check_name_length(name)?;
         let reply = self.propose(hub, name, command).await?;
         tracing::info!(
@@ -141,7 +143,7 @@ impl Api {
         let parts = self.0.partitions.all().iter().map(|it| read_partition(it, query.clone()));
         let parts = match try_join_all(parts).await {
             // An older node does not know the query, and a cluster with such a node has no schedules.
-            Err(_) if !self.0.metadata.all_nodes_know(PutSchedule::COMMAND_SET) => Vec::new(),
+            Err(_) if !self.0.metadata.supports(Feature::Schedules) => Vec::new(),
             parts => parts?,
         };
         let mut all: Vec<_> = parts.into_iter().flat_map(|it| it.schedules).collect();

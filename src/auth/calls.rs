@@ -1,6 +1,6 @@
 //! The rules for all calls: which role a caller needs. A call without a rule is never allowed.
 //!
-//! The path identifies a call: `/SERVICE/METHOD` for gRPC, or the path of an HTTP page. `tests/access.rs` compares the
+//! The path identifies a call: `/SERVICE/METHOD` for gRPC, or the path of an HTTP page. `tests/server/access/mod.rs` compares the
 //! rules with the descriptors of all services, so the test fails if a new call has no rule.
 
 use super::roles::{Grant, Role};

@@ -4,7 +4,9 @@ use super::completion::{CompletionError, CompletionHandler, LeaseGuard};
 use super::queue::LeaseEnd;
 use super::token::LeasedWork;
 use crate::engine::Command;
-use crate::engine::command::{CompleteActivity, CompleteBatch, FailBatch, FailTurn};
+use crate::engine::command::Feature;
+use crate::engine::command::{CompleteActivity, FailBatch, FailTurn};
+use crate::partition::state_machine::VersionGate as _;
 use crate::policy::message_limits::too_large;
 
 impl CompletionHandler {
@@ -35,8 +37,7 @@ impl CompletionHandler {
             }
             LeasedWork::Entity(batch) => {
                 warn("an entity operation fails, because its result cannot be used");
-                let records_failed_signals =
-                    partition.all_nodes_know(CompleteBatch::FAILED_SIGNALS_COMMAND_SET);
+                let records_failed_signals = partition.supports(Feature::FailedSignals);
                 Command::FailBatch(FailBatch { batch, reason, records_failed_signals })
             }
             LeasedWork::Turn(turn) => {

@@ -24,10 +24,12 @@ use super::queue::{
 };
 use super::token::{CompletionToken, LeasedWork};
 use super::unknown_names::UnknownNames;
+use crate::engine::command::Feature;
 use crate::engine::command::{CompleteActivity, CompleteBatch, CompleteTurn, TurnId};
 use crate::engine::{Command, CommandResult, Rejection, Reply, decode_answer};
 use crate::partition::leads;
 use crate::partition::state_machine::Partition;
+use crate::partition::state_machine::VersionGate as _;
 use crate::policy::PolicyHandle;
 use crate::telemetry::spans::ItemOutcome;
 
@@ -170,15 +172,15 @@ impl CompletionHandler {
                 .and_then(|n| u32::try_from(n).ok())
                 .filter(|n| *n > 0),
             id_length: rules.instance_id_length as u32,
-            merges_history: partition.all_nodes_know(CompleteTurn::MERGE_COMMAND_SET),
-            inherits_tags: partition.all_nodes_know(CompleteTurn::INHERIT_COMMAND_SET),
+            merges_history: partition.supports(Feature::MergedHistory),
+            inherits_tags: partition.supports(Feature::InheritedTags),
         });
         self.commit(guard, command).await
     }
 
     /// Removes the fields of a turn that older replicas would ignore. A worker can forge a token.
     pub(super) fn known_fields(&self, hub: u32, mut turn: TurnId) -> TurnId {
-        if !self.of(hub, &turn.instance).all_nodes_know(TurnId::SPECULATION_COMMAND_SET) {
+        if !self.of(hub, &turn.instance).supports(Feature::Speculation) {
             turn.expected_event = None;
         }
         turn
@@ -221,7 +223,7 @@ impl CompletionHandler {
     fn run_micros(&self, target: &CompletionTarget) -> Option<u64> {
         let Dispatcher { queues, clock, .. } = &*self.dispatcher;
         let partition = self.of(target.hub, target.key.instance());
-        if !target.is_known || !partition.all_nodes_know(CompleteActivity::RUN_TIME_COMMAND_SET) {
+        if !target.is_known || !partition.supports(Feature::RunTimes) {
             return None;
         }
         let sent = queues.with_hub(target.hub, |hub| hub.sent_at(&target.key, target.lease))?;
@@ -251,13 +253,13 @@ impl CompletionHandler {
         // Older nodes drop the tags of orchestrations that an entity starts. Remove the tags until all nodes are
         // upgraded, so that the replicas do not diverge.
         let partition = self.of(hub, target.key.instance());
-        if !partition.all_nodes_know(CompleteBatch::TAGS_COMMAND_SET) {
+        if !partition.supports(Feature::EntityStartTags) {
             remove_tags(&mut result.actions);
         }
         let rules = self.policy.get();
         let mut limits = rules.limits;
         // An older leader would fail every batch of an entity with a larger state.
-        if !partition.all_nodes_know(CompleteBatch::LARGE_STATE_COMMAND_SET) {
+        if !partition.supports(Feature::LargeEntityStates) {
             limits.entity_state_bytes = limits.entity_state_bytes.min(limits.payload_bytes);
         }
         if let Err(reason) = limits.limit_batch(&mut result, self.dispatcher.item_bytes) {
@@ -270,8 +272,7 @@ impl CompletionHandler {
             state: result.entity_state,
             failure: result.failure_details,
             id_length: rules.instance_id_length as u32,
-            records_failed_signals: partition
-                .all_nodes_know(CompleteBatch::FAILED_SIGNALS_COMMAND_SET),
+            records_failed_signals: partition.supports(Feature::FailedSignals),
         });
         self.commit(guard, command).await
     }
@@ -589,7 +590,7 @@ fn remove_tags(actions: &mut [wire::OperationAction]) {
 mod tests {
     use super::*;
 
-    /// `remove_tags` must produce the same action that a node older than `TAGS_COMMAND_SET` would decode.
+    /// `remove_tags` must produce the same action that a node without `Feature::EntityStartTags` would decode.
     #[test]
     fn an_action_without_tags_keeps_its_other_fields() {
         let start = |tags: &[(&str, &str)]| {

@@ -13,6 +13,7 @@ use durahub_proto::wire;
 
 use super::dispatcher::Dispatcher;
 use super::queue::{LeaseEnd, LeaseId, WorkKey};
+use crate::engine::command::Feature;
 use crate::engine::command::{CompleteActivity, RecordLostDelivery, TaskId};
 use crate::engine::{ActionKey, Command, InstanceKey, View, decode_answer, read};
 use crate::partition::state_machine::EngineView;
@@ -22,7 +23,7 @@ impl Dispatcher {
     /// has a node of an older version, because such a node does not know the command `RecordLostDelivery`.
     pub(super) fn delivery_limit(&self) -> u32 {
         match self.policy.get().max_deliveries {
-            limit @ 1.. if self.all_nodes_know(RecordLostDelivery::COMMAND_SET) => limit,
+            limit @ 1.. if self.supports(Feature::LostDeliveries) => limit,
             _ => 0,
         }
     }

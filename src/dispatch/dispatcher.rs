@@ -23,12 +23,13 @@ use super::token::CompletionToken;
 use super::work_item::{ItemOptions, TooLargeItem, read_work_item};
 use super::work_queues::WorkQueues;
 use crate::clock::Clock;
-use crate::engine::command::CompleteBatch;
+use crate::engine::command::Feature;
 use crate::engine::read::{ExpectedEvent, TurnEvents};
 use crate::engine::state::{entity_name, is_terminal};
 use crate::engine::{ActionKey, Command, Effect, InstanceKey, WorkClass, read};
 use crate::partition::Partitions;
 use crate::partition::state_machine::EngineView;
+use crate::partition::state_machine::VersionGate as _;
 use crate::partition::watch::InstanceWatchers;
 use crate::policy::PolicyHandle;
 use crate::telemetry::spans::{ItemOutcome, SpanRecorder};
@@ -39,8 +40,6 @@ const HOLD_BACK_BATCH: usize = 128;
 const HOLD_BACK_PAUSE: i64 = 1_000_000;
 
 const OVERDUE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Nodes with this command set announce their stop. The stop of an older node would look like its loss.
-const ANNOUNCES_STOP: u32 = 7;
 
 /// The reason why an item was not sent: it has no permit.
 pub(super) struct WaitsForLimit;
@@ -198,9 +197,9 @@ impl Dispatcher {
         }
     }
 
-    /// Whether all nodes of the cluster know the commands of this command set.
-    pub(super) fn all_nodes_know(&self, command_set: u32) -> bool {
-        self.partitions.all().iter().all(|partition| partition.all_nodes_know(command_set))
+    /// Whether all nodes of the cluster know a feature.
+    pub(super) fn supports(&self, feature: Feature) -> bool {
+        self.partitions.all().iter().all(|partition| partition.supports(feature))
     }
 
     /// Sends ready items of a task hub until no worker can accept another one. Then the function reports to the
@@ -319,8 +318,7 @@ impl Dispatcher {
                 if self.queues.with_hub(hub, |hub| hub.require_history_streaming(&to, now)) => {}
             Some(Err(TooLargeItem { mut command, reason, .. })) => {
                 if let Command::FailBatch(failure) = &mut *command {
-                    failure.records_failed_signals =
-                        partition.all_nodes_know(CompleteBatch::FAILED_SIGNALS_COMMAND_SET);
+                    failure.records_failed_signals = partition.supports(Feature::FailedSignals);
                 }
                 tracing::warn!(
                     hub = %self.metrics.hub_name(hub),
@@ -359,7 +357,7 @@ impl Dispatcher {
     }
 
     pub(super) fn record_lost_node(&self) {
-        if self.all_nodes_know(ANNOUNCES_STOP) {
+        if self.supports(Feature::AnnouncedStop) {
             *self.node_lost_at.lock() = Some(Instant::now());
         }
     }

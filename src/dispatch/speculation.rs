@@ -12,8 +12,10 @@ use durahub_cluster::Error;
 
 use super::dispatcher::Dispatcher;
 use super::queue::{Assignment, WorkKey};
-use crate::engine::command::{CompleteActivity, TurnId};
+use crate::engine::command::CompleteActivity;
+use crate::engine::command::Feature;
 use crate::engine::read::ExpectedEvent;
+use crate::partition::state_machine::VersionGate as _;
 use crate::partition::state_machine::{EngineView, Partition};
 
 /// Maximum time for which the result of an activity waits for the completion of the speculative turn.
@@ -35,7 +37,7 @@ impl Dispatcher {
         partition: &Partition,
         result: &mut CompleteActivity,
     ) -> Option<Box<SpeculativeTurn>> {
-        if self.is_paused() || !partition.all_nodes_know(TurnId::SPECULATION_COMMAND_SET) {
+        if self.is_paused() || !partition.supports(Feature::Speculation) {
             return None;
         }
         let (hub, now, lease) = (result.task.hub, self.clock.now(), self.queues.next_id());

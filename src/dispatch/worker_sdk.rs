@@ -21,10 +21,6 @@ use prost::Message as _;
 use super::token::CompletionToken;
 use super::worker_reports::WorkerInfo;
 
-/// Nodes that know this command set can extract the token from a Go worker's completion. An older node would mistake
-/// the token of a turn for the output of a terminated orchestration.
-pub(crate) const RESTORES_TOKENS: u32 = 1;
-
 /// The SDK of a worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WorkerSdk {

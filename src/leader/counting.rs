@@ -5,7 +5,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::engine::command::CountInstances;
+use crate::engine::command::Feature;
 use crate::engine::{Command, read};
+use crate::partition::state_machine::VersionGate as _;
 use crate::partition::state_machine::{EngineView, Partition};
 
 /// Pause after a failed command, and while a node of an older version is in the cluster.
@@ -16,8 +18,8 @@ pub(super) async fn run(partition: Partition) {
     while !partition.read_stale(|rows| read::counts_are_complete(&EngineView(rows))) {
         let (began, command) =
             (Instant::now(), Command::CountInstances(CountInstances {}).into_bytes());
-        let is_applied = partition.all_nodes_know(CountInstances::COMMAND_SET)
-            && partition.propose(command).await.is_ok();
+        let is_applied =
+            partition.supports(Feature::Counts) && partition.propose(command).await.is_ok();
         // The pause after a command leaves most of the time to other commands.
         tokio::time::sleep(if is_applied { began.elapsed() * 3 } else { RETRY_PAUSE }).await;
     }

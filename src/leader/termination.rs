@@ -12,8 +12,9 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use crate::clock::Clock;
-use crate::engine::command::ForceTerminate;
+use crate::engine::command::Feature;
 use crate::engine::{Command, Effect, InstanceKey, decode_answer, read};
+use crate::partition::state_machine::VersionGate as _;
 use crate::partition::state_machine::{EngineView, Partition};
 
 /// Time in which a worker can end an orchestration after its termination was requested.
@@ -56,7 +57,7 @@ async fn end_instance(partition: &Partition, clock: &Clock, at: &InstanceKey) {
     // The engine rejects the command if a worker has completed a turn in the meantime. Then the loop reads again.
     while let Some(mut end) = termination() {
         if let Command::ForceTerminate(force) = &mut end
-            && !partition.all_nodes_know(ForceTerminate::GENERATION_COMMAND_SET)
+            && !partition.supports(Feature::TerminateGeneration)
         {
             force.generation = None;
         }

@@ -9,12 +9,25 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use durahub_cluster::{ApplyOutcome, GroupId, Rows, Stamp, StateMachine};
 
+use crate::engine::command::Feature;
 use crate::engine::{self, Effect, View};
 
 /// Access of this node to one partition.
 pub type Partition = durahub_cluster::Partition<EngineStateMachine>;
 /// This node of the cluster, with access to all partitions.
 pub type Node = durahub_cluster::Node<EngineStateMachine>;
+
+/// Asks whether a leader may use a feature.
+pub(crate) trait VersionGate {
+    /// Whether all nodes of the cluster know the feature.
+    fn supports(&self, feature: Feature) -> bool;
+}
+
+impl VersionGate for Partition {
+    fn supports(&self, feature: Feature) -> bool {
+        self.all_nodes_know(feature.command_set())
+    }
+}
 
 /// Receives the effects of a partition in the order of the log. The function must return quickly.
 pub type EffectListener = Box<dyn Fn(GroupId, Vec<Effect>) + Send + Sync>;

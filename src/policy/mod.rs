@@ -1,6 +1,5 @@
 //! Limits and retention times of instances. They can change while the node runs.
 
-pub(crate) mod calendar;
 mod failures;
 pub(crate) mod message_limits;
 pub(crate) mod retention;

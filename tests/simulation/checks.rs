@@ -12,13 +12,13 @@ use durahub_proto::wire::{
 };
 use tokio::time::{Instant, sleep};
 
-use crate::history_checker::calls::{Client, within};
-use crate::history_checker::recorded_history::REGISTER;
 use crate::load::Load;
 use crate::machine::Machine;
 use crate::process::End;
 use crate::scenario::id_in_partition;
 use crate::world::{add_to_fingerprint, machines, now, one_in, world};
+use harness::history_checker::calls::{Client, within};
+use harness::history_checker::recorded_history::REGISTER;
 
 /// After the faults have ended, each step must finish within this simulated time.
 pub(crate) const LIMIT: Duration = Duration::from_secs(40);

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _, stream};
+use harness::history_checker::calls;
 use http_body_util::{BodyExt as _, StreamBody};
 use hyper::{Request, Response};
 use parking_lot::Mutex;
@@ -21,17 +22,17 @@ use crate::process::Process;
 
 /// Connects to one machine, and again after the connection has broken. Clones share the connection.
 #[derive(Clone)]
-pub(crate) struct Channel {
+struct Channel {
     client: Arc<Process>,
     machine: u64,
     connection: Arc<Mutex<Option<Arc<Connection>>>>,
 }
 
-impl Channel {
-    pub(crate) fn new(client: &Arc<Process>, machine: u64) -> Channel {
-        Channel { client: Arc::clone(client), machine, connection: Arc::default() }
-    }
+pub(crate) fn connect(client: &Arc<Process>, machine: u64) -> calls::Channel {
+    calls::Channel::new(Channel { client: Arc::clone(client), machine, connection: Arc::default() })
+}
 
+impl Channel {
     fn connect(&self) -> Option<Arc<Connection>> {
         let mut connection = self.connection.lock();
         if !connection.as_ref().is_some_and(|it| it.is_open()) {

@@ -8,9 +8,9 @@ use durahub_proto::{own, wire};
 use tokio::time::{sleep, timeout};
 
 use crate::checks::LIMIT;
-use crate::history_checker::calls::{Client, within};
 use crate::live_worker::in_own_hub;
 use crate::load::Load;
+use harness::history_checker::calls::{Client, within};
 
 const SCHEDULE: &str = "tick";
 

@@ -21,9 +21,9 @@ use wire::work_item::Request as Item;
 
 use crate::checks::{LIMIT, wait_until_stable};
 use crate::faults::Fault;
-use crate::history_checker::calls::{Client, within};
 use crate::load::Load;
 use crate::world::{Millis, between, now, one_in, random, violation};
+use harness::history_checker::calls::{Client, within};
 
 /// The task hub of this worker, and of the schedule.
 pub(crate) const HUB: &str = "own";

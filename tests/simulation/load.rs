@@ -9,13 +9,13 @@ use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 use tokio::time::sleep;
 
-use crate::Channel;
-use crate::history_checker::calls::Gateways;
-use crate::history_checker::recorded_history::RecordedHistory;
-use crate::history_checker::worker;
+use crate::clients;
 use crate::machine::Machine;
 use crate::process::{End, Process};
 use crate::world::{machines, one_in, random, world};
+use harness::history_checker::calls::{Channel, Gateways};
+use harness::history_checker::recorded_history::RecordedHistory;
+use harness::history_checker::worker;
 
 /// The cluster grows to at most this number of nodes.
 const MAX_NODES: usize = 5;
@@ -45,19 +45,19 @@ impl Load {
     pub(crate) fn add_machine(&self) {
         let id = self.last_id.fetch_add(1, Ordering::Relaxed) + 1;
         Machine::add(id);
-        self.gateways.add(id, Channel::new(&self.clients, id));
+        self.gateways.add(id, clients::connect(&self.clients, id));
         self.restart_worker(id);
     }
 
     /// A new connection to a random node.
     pub(crate) fn any_channel(&self) -> Channel {
-        Channel::new(&self.clients, random().choice(machines()).unwrap().id)
+        clients::connect(&self.clients, random().choice(machines()).unwrap().id)
     }
 
     /// Kills the worker of a node with all its work items, and starts a new one.
     pub(crate) fn restart_worker(&self, id: u64) {
         let run = worker::run(
-            Channel::new(&self.clients, id),
+            clients::connect(&self.clients, id),
             Arc::clone(&self.history),
             random().fork(),
         );

@@ -24,8 +24,6 @@ mod checks;
 mod clients;
 mod disk;
 mod faults;
-#[path = "../support/history_checker/mod.rs"]
-mod history_checker;
 mod limited_work;
 mod live_worker;
 mod load;
@@ -42,7 +40,6 @@ use std::ops::Range;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use clients::Channel;
 use durahub_cluster::testing::Mistake;
 use parking_lot::Mutex;
 

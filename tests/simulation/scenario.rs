@@ -9,14 +9,14 @@ use tokio::time::{sleep, timeout};
 
 use crate::checks::{self, LIMIT};
 use crate::faults::{self, Fault};
-use crate::history_checker::checker;
-use crate::history_checker::client_load::{self, LoadOptions};
-use crate::history_checker::recorded_history::REGISTER;
-use crate::history_checker::register::Registers;
 use crate::load::Load;
 use crate::process::Process;
 use crate::world::{Millis, between, machines, now, one_in, random, violation, world};
 use crate::{limited_work, live_worker};
+use harness::history_checker::checker;
+use harness::history_checker::client_load::{self, LoadOptions};
+use harness::history_checker::recorded_history::REGISTER;
+use harness::history_checker::register::Registers;
 
 /// The number of the first task hub of a cluster.
 const DEFAULT_HUB: u32 = 1;

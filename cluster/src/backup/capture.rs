@@ -20,7 +20,6 @@ use super::export::{self, LEASE};
 use crate::admin::AdminError;
 use crate::controller::reports::leader_report;
 use crate::error::Error;
-use crate::machine::StateMachine;
 use crate::partition::Partition;
 use crate::peer::Method;
 
@@ -39,22 +38,22 @@ const MEMORY_LIMIT: u64 = 512 << 20;
 const LOST_INDEXES: u64 = 1 << 36;
 
 /// The exports of one backup. They end when this value is dropped.
-pub(crate) struct Capture<M: StateMachine> {
-    groups: Arc<[Partition<M>]>,
+pub(crate) struct Capture {
+    groups: Arc<[Partition]>,
     id: u64,
     /// Group and node of each export that may have begun.
     begun: Mutex<Vec<(u32, u64)>>,
 }
 
-impl<M: StateMachine> Capture<M> {
-    fn new(groups: &Arc<[Partition<M>]>) -> Self {
+impl Capture {
+    fn new(groups: &Arc<[Partition]>) -> Self {
         let (_, id) = (groups[0].inner.context.stamp)();
         Self { groups: Arc::clone(groups), id, begun: Mutex::default() }
     }
 
     /// Begins a backup that contains the state of all groups at one moment.
     pub(crate) async fn at_one_moment(
-        groups: &Arc<[Partition<M>]>,
+        groups: &Arc<[Partition]>,
     ) -> Result<BackupStream, AdminError> {
         let deadline = Instant::now() + RETRY_TIME;
         loop {
@@ -98,7 +97,7 @@ impl<M: StateMachine> Capture<M> {
 
     /// Begins a backup of a cluster that has lost a quorum. `reports` contains the nodes that still answer.
     pub(crate) async fn from_remaining_replicas(
-        groups: &Arc<[Partition<M>]>,
+        groups: &Arc<[Partition]>,
         reports: &BTreeMap<u64, NodeReport>,
     ) -> Result<BackupStream, AdminError> {
         let leader = |group| leader_report(group, reports).filter(|(_, it)| !it.without_quorum);
@@ -165,7 +164,7 @@ impl<M: StateMachine> Capture<M> {
         let (now, _) = (self.groups[0].inner.context.stamp)();
         let header = BackupHeader {
             partitions: self.groups.len() as u32 - 1,
-            command_set: M::COMMAND_SET,
+            command_set: self.groups[0].inner.context.machine.command_set(),
             time: positions.clone().map(|it| it.time).fold(now, i64::max),
             log_index: positions.map(|it| it.index).max().unwrap_or(0) + skipped_indexes,
             sources: sources.clone(),
@@ -215,7 +214,7 @@ impl<M: StateMachine> Capture<M> {
     }
 }
 
-impl<M: StateMachine> Drop for Capture<M> {
+impl Drop for Capture {
     fn drop(&mut self) {
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         let request = self.request(ExportStep::End);
@@ -226,8 +225,8 @@ impl<M: StateMachine> Drop for Capture<M> {
     }
 }
 
-async fn send<M: StateMachine>(
-    partition: &Partition<M>,
+async fn send(
+    partition: &Partition,
     node: u64,
     request: ExportRequest,
 ) -> Result<ExportResponse, Error> {
@@ -237,7 +236,7 @@ async fn send<M: StateMachine>(
     }
 }
 
-async fn find_leader<M: StateMachine>(partition: &Partition<M>) -> Result<u64, AdminError> {
+async fn find_leader(partition: &Partition) -> Result<u64, AdminError> {
     let (leader, _) = partition.committed_index().await.map_err(|error| {
         let remedy = "start the missing nodes, or see `durahub cluster recover --help`";
         failure(partition.id().0, format!("{error}; {remedy}"))

@@ -15,7 +15,6 @@ use tokio::time::timeout;
 
 use crate::error::Error;
 use crate::host::spawn_blocking;
-use crate::machine::StateMachine;
 use crate::partition::Partition;
 use crate::store::state::snapshot::SnapshotStream;
 
@@ -36,8 +35,8 @@ struct Export {
 pub(crate) struct Exports(Mutex<BTreeMap<u64, Arc<Export>>>);
 
 /// Executes one step of an export of the replica on this node.
-pub(crate) async fn answer<M: StateMachine>(
-    partition: &Partition<M>,
+pub(crate) async fn answer(
+    partition: &Partition,
     request: ExportRequest,
 ) -> Result<ExportResponse, Error> {
     let (id, exports) = (request.export, &partition.inner.exports.0);
@@ -71,10 +70,7 @@ pub(crate) async fn answer<M: StateMachine>(
 
 /// Begins an export. A leader pauses its group until the next request. A replica without a leader adds the log entries
 /// that it has not applied, because a lost leader may have acknowledged them.
-async fn begin<M: StateMachine>(
-    partition: &Partition<M>,
-    request: ExportRequest,
-) -> Result<ExportResponse, Error> {
+async fn begin(partition: &Partition, request: ExportRequest) -> Result<ExportResponse, Error> {
     let (id, is_leader) = (request.export, request.step() == ExportStep::BeginPaused);
     let replica = partition.active_replica()?;
     let mut pause = None;

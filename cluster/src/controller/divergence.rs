@@ -22,7 +22,6 @@ use prost::Message;
 
 use crate::controller::metadata_client::MetadataClient;
 use crate::error::Error;
-use crate::machine::StateMachine;
 use crate::metadata::command::{CommandRecord, HashPoint, MetadataCommand};
 use crate::partition::Partition;
 use crate::peer::{Call, Method};
@@ -66,9 +65,9 @@ fn compare_hashes(hashes: &BTreeMap<u64, u64>, replicas: usize) -> Comparison {
 }
 
 /// Compares the replicas of every Raft group that this node leads, once per `interval`.
-pub(crate) async fn compare_replicas<M: StateMachine>(
-    groups: Arc<[Partition<M>]>,
-    metadata: Arc<MetadataClient<M>>,
+pub(crate) async fn compare_replicas(
+    groups: Arc<[Partition]>,
+    metadata: Arc<MetadataClient>,
     interval: Duration,
 ) {
     loop {
@@ -89,10 +88,10 @@ pub(crate) async fn compare_replicas<M: StateMachine>(
 /// Compares the state hashes that the replicas of a group have stored. Then proposes the next hash point, a log entry
 /// at which every replica stores the hash of its state. The replicas have time to apply this entry until the next
 /// comparison.
-async fn compare<M: StateMachine>(
-    partition: &Partition<M>,
+async fn compare(
+    partition: &Partition,
     members: &[u64],
-    metadata: &MetadataClient<M>,
+    metadata: &MetadataClient,
 ) -> Result<(), Error> {
     let others = members.iter().copied().filter(|node| *node != metadata.node_id);
     let requests = others.map(|node| async move {
@@ -133,9 +132,9 @@ async fn compare<M: StateMachine>(
     partition.propose_system(CommandRecord::encode(hash_point)).await.map(drop)
 }
 
-async fn request_quarantine<M: StateMachine>(
-    partition: &Partition<M>,
-    metadata: &MetadataClient<M>,
+async fn request_quarantine(
+    partition: &Partition,
+    metadata: &MetadataClient,
     node: u64,
     request: Quarantine,
 ) {
@@ -153,7 +152,7 @@ async fn request_quarantine<M: StateMachine>(
 }
 
 /// Returns the state hashes that the replica of this node has stored, each with its log index.
-pub(crate) fn state_hashes<M: StateMachine>(partition: &Partition<M>) -> StateHashes {
+pub(crate) fn state_hashes(partition: &Partition) -> StateHashes {
     let Ok(group) = partition.group() else { return StateHashes::default() };
     let points = group.shared_state().state_hashes.lock();
     let hashes = points.iter().map(|(index, hash)| StateHash { index: *index, hash: *hash });
@@ -165,10 +164,7 @@ pub(crate) fn state_hashes<M: StateMachine>(partition: &Partition<M>) -> StateHa
 ///
 /// `payload` is an encoded [`Quarantine`] request. It contains a log index, and the hash that most replicas have at
 /// this index.
-pub(crate) async fn quarantine<M: StateMachine>(
-    partition: &Partition<M>,
-    payload: Bytes,
-) -> Result<Bytes, Error> {
+pub(crate) async fn quarantine(partition: &Partition, payload: Bytes) -> Result<Bytes, Error> {
     let Quarantine { index, expected } =
         Quarantine::decode(payload).map_err(|error| Error::Unavailable(error.to_string()))?;
     let own = state_hashes(partition).hashes.into_iter().find(|hash| hash.index == index);

@@ -13,7 +13,6 @@ use prost::Message;
 use tokio::sync::watch;
 
 use crate::error::Error;
-use crate::machine::StateMachine;
 use crate::metadata::command::{CommandRecord, MetadataCommand, MetadataReply};
 use crate::metadata::{MemberState, Metadata, NodeRecord};
 use crate::partition::Partition;
@@ -24,10 +23,10 @@ use crate::raft::leadership::Leadership;
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Reads and changes the metadata of the cluster for this node.
-pub(crate) struct MetadataClient<M: StateMachine> {
+pub(crate) struct MetadataClient {
     pub(crate) node_id: u64,
     /// Handle of the metadata group.
-    group: Partition<M>,
+    group: Partition,
     transport: Arc<dyn Transport>,
     /// Configured first members of the cluster, with their peer addresses. Empty if this node started alone or joined a
     /// running cluster.
@@ -38,11 +37,11 @@ pub(crate) struct MetadataClient<M: StateMachine> {
     other_members: watch::Sender<BTreeSet<u64>>,
 }
 
-impl<M: StateMachine> MetadataClient<M> {
+impl MetadataClient {
     /// Creates a client for the metadata group `group`. The client stores the newest metadata in `cached`.
     pub(crate) fn new(
         node_id: u64,
-        group: Partition<M>,
+        group: Partition,
         transport: Arc<dyn Transport>,
         initial_members: BTreeMap<u64, String>,
         cached: Arc<RwLock<Arc<Metadata>>>,

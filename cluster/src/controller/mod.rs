@@ -34,7 +34,7 @@ use tokio::time::Instant;
 
 use crate::config::Options;
 use crate::error::Error;
-use crate::machine::{GroupId, StateMachine};
+use crate::machine::GroupId;
 use crate::metadata::command::{Bootstrap, MetadataCommand, SetState};
 use crate::metadata::{MemberState, Metadata, NodeRecord, SettingsRecord};
 use crate::peer::Method;
@@ -57,12 +57,12 @@ const RETRY_STEP_AFTER: Duration = Duration::from_secs(5);
 
 /// Plans where replicas and leaders run, and starts the changes. The controller is only active on the node that leads
 /// the metadata group.
-pub(crate) struct Controller<M: StateMachine> {
+pub(crate) struct Controller {
     /// Command that writes the first settings and nodes of a new cluster.
     bootstrap: Bootstrap,
-    metadata: Arc<MetadataClient<M>>,
-    reports: Arc<ReportCollector<M>>,
-    replica_changes: Arc<ReplicaChanges<M>>,
+    metadata: Arc<MetadataClient>,
+    reports: Arc<ReportCollector>,
+    replica_changes: Arc<ReplicaChanges>,
 }
 
 struct ControllerState {
@@ -72,15 +72,15 @@ struct ControllerState {
     tried: Vec<(Step, Instant)>,
 }
 
-impl<M: StateMachine> Controller<M> {
+impl Controller {
     /// Creates the controller. If the cluster is new, the controller writes the first settings and nodes to the
     /// metadata. `options` contains these settings and nodes.
     pub(crate) fn new(
         partitions: u32,
         options: &Options,
-        metadata: Arc<MetadataClient<M>>,
-        reports: Arc<ReportCollector<M>>,
-        replica_changes: Arc<ReplicaChanges<M>>,
+        metadata: Arc<MetadataClient>,
+        reports: Arc<ReportCollector>,
+        replica_changes: Arc<ReplicaChanges>,
     ) -> Self {
         let bootstrap = bootstrap_command(metadata.node_id, partitions, options);
         Self { bootstrap, metadata, reports, replica_changes }

@@ -20,7 +20,7 @@ use prost::Message;
 
 use crate::controller::metadata_client::MetadataClient;
 use crate::error::Error;
-use crate::machine::{GroupId, StateMachine};
+use crate::machine::GroupId;
 use crate::partition::replica_lifecycle::build_drop_request;
 use crate::partition::{Partition, run_detached};
 use crate::peer::application::ApplicationHandler;
@@ -33,16 +33,16 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(20);
 const REPLICA_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Sends and executes requests to change the leader, the members or the replicas of a group.
-pub(crate) struct ReplicaChanges<M: StateMachine> {
+pub(crate) struct ReplicaChanges {
     /// One handle per Raft group: index 0 is the metadata group, and the other indexes are the partitions.
-    groups: Arc<[Partition<M>]>,
-    metadata: Arc<MetadataClient<M>>,
+    groups: Arc<[Partition]>,
+    metadata: Arc<MetadataClient>,
     /// Handler of the application on this node. The node informs the handler before each leader transfer.
     application: RwLock<Option<Arc<dyn ApplicationHandler>>>,
 }
 
-impl<M: StateMachine> ReplicaChanges<M> {
-    pub(crate) fn new(groups: Arc<[Partition<M>]>, metadata: Arc<MetadataClient<M>>) -> Self {
+impl ReplicaChanges {
+    pub(crate) fn new(groups: Arc<[Partition]>, metadata: Arc<MetadataClient>) -> Self {
         Self { groups, metadata, application: RwLock::default() }
     }
 
@@ -114,7 +114,7 @@ impl<M: StateMachine> ReplicaChanges<M> {
 
     async fn apply_request(
         &self,
-        partition: &Partition<M>,
+        partition: &Partition,
         method: Method,
         payload: Bytes,
     ) -> Result<(), Error> {
@@ -162,7 +162,7 @@ impl<M: StateMachine> ReplicaChanges<M> {
     }
 
     /// Makes `node` create a replica of a Raft group that this node leads.
-    async fn create_replica_at(&self, partition: &Partition<M>, node: u64) -> Result<(), Error> {
+    async fn create_replica_at(&self, partition: &Partition, node: u64) -> Result<(), Error> {
         let group = partition.active_replica()?.group.clone();
         // The new replica must apply the log up to the committed index before it may vote. Entries after this index may
         // never be committed, so the replica must not wait for them.
@@ -175,7 +175,7 @@ impl<M: StateMachine> ReplicaChanges<M> {
     /// a member of the group.
     async fn remove_replica_at(
         &self,
-        partition: &Partition<M>,
+        partition: &Partition,
         replica: Replica,
     ) -> Result<(), Error> {
         if replica.node == self.metadata.node_id {
@@ -191,7 +191,7 @@ impl<M: StateMachine> ReplicaChanges<M> {
     /// The transfer may complete after this function returns.
     pub(crate) async fn transfer_leader(
         &self,
-        partition: &Partition<M>,
+        partition: &Partition,
         to: u64,
     ) -> Result<(), Error> {
         partition.active_replica()?.group.check_transfer_target(to)?;

@@ -20,7 +20,7 @@ use crate::config::Options;
 use crate::controller::clock_skew::{ClockSkew, clock_lead};
 use crate::controller::command_sets::CommandSets;
 use crate::controller::metadata_client::MetadataClient;
-use crate::machine::{GroupId, StateMachine};
+use crate::machine::GroupId;
 use crate::metadata::Metadata;
 use crate::partition::Partition;
 use crate::peer::{Call, Method, Peer, Transport};
@@ -38,11 +38,11 @@ pub(crate) struct StoreReport {
 }
 
 /// Creates the report of this node about its replicas, and requests the reports of the other nodes.
-pub(crate) struct ReportCollector<M: StateMachine> {
+pub(crate) struct ReportCollector {
     /// One handle per Raft group: index 0 is the metadata group, and the other indexes are the partitions.
-    groups: Arc<[Partition<M>]>,
+    groups: Arc<[Partition]>,
     transport: Arc<dyn Transport>,
-    metadata: Arc<MetadataClient<M>>,
+    metadata: Arc<MetadataClient>,
     admit: AdmissionCheck,
     /// Commit of this build, and the newest format of the data folder that it knows.
     commit: String,
@@ -55,10 +55,10 @@ pub(crate) struct ReportCollector<M: StateMachine> {
     pub(crate) clock_skew: ClockSkew,
 }
 
-impl<M: StateMachine> ReportCollector<M> {
+impl ReportCollector {
     pub(crate) fn new(
-        groups: Arc<[Partition<M>]>,
-        metadata: Arc<MetadataClient<M>>,
+        groups: Arc<[Partition]>,
+        metadata: Arc<MetadataClient>,
         options: &Options,
         data_format: u32,
         command_sets: CommandSets,
@@ -100,7 +100,7 @@ impl<M: StateMachine> ReportCollector<M> {
             short: (self.admit)(AdmissionClass::Growth).is_err(),
             parts: true,
             clock: self.now(),
-            command_set: M::COMMAND_SET,
+            command_set: self.groups[0].inner.context.machine.command_set(),
             records_starts: true,
         }
     }
@@ -177,9 +177,15 @@ impl<M: StateMachine> ReportCollector<M> {
         let others = metadata.nodes.values().filter(|node| self.metadata.is_other_member(node));
         let others: Vec<u64> = others.map(|node| node.node).collect();
         let common = match metadata.nodes.contains_key(&self.metadata.node_id) {
-            true => self.command_sets.update_common(M::COMMAND_SET, &others, metadata),
+            true => self.command_sets.update_common(
+                self.groups[0].inner.context.machine.command_set(),
+                &others,
+                metadata,
+            ),
             // A single node serves workers before it has written its metadata.
-            false if self.groups[0].is_only_member() => M::COMMAND_SET,
+            false if self.groups[0].is_only_member() => {
+                self.groups[0].inner.context.machine.command_set()
+            }
             // The local metadata does not list this node yet, so other members may be missing from it too.
             false => 0,
         };
@@ -199,7 +205,7 @@ impl<M: StateMachine> ReportCollector<M> {
 }
 
 /// Creates the report about the replica of this node. Returns `None` if this node has no replica of the group.
-fn group_report<M: StateMachine>(partition: &Partition<M>) -> Option<GroupReport> {
+fn group_report(partition: &Partition) -> Option<GroupReport> {
     let Ok(group) = partition.group() else {
         // A damaged replica is also reported as `quarantined`, because older controllers do not know `damaged`.
         let group = partition.id().0;

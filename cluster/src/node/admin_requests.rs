@@ -16,7 +16,7 @@ use crate::backup::BackupStream;
 use crate::backup::capture::Capture;
 use crate::controller::reports::leader_report;
 use crate::error::Error;
-use crate::machine::{GroupId, StateMachine};
+use crate::machine::GroupId;
 use crate::metadata::command::{MetadataCommand, MetadataReply, SetState};
 use crate::metadata::{MemberState, Metadata, NodeRecord};
 use crate::node::NodeServices;
@@ -32,7 +32,7 @@ const QUORUM_RETRIES: usize = 2;
 /// Pause before a status request collects the reports again. A leader sends a heartbeat every 250 ms.
 const QUORUM_RETRY_PAUSE: Duration = Duration::from_millis(300);
 
-impl<M: StateMachine> NodeServices<M> {
+impl NodeServices {
     async fn propose(&self, command: MetadataCommand) -> Result<u64, AdminError> {
         into_result(self.metadata.propose(command).await.map_err(unavailable)?)
     }
@@ -163,7 +163,7 @@ impl<M: StateMachine> NodeServices<M> {
     }
 }
 
-impl<M: StateMachine> AdminService for NodeServices<M> {
+impl AdminService for NodeServices {
     fn status(&self) -> BoxFuture<'_, Result<StatusResponse, AdminError>> {
         Box::pin(self.current_status())
     }

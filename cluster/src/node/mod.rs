@@ -49,7 +49,7 @@ use crate::controller::reports::ReportCollector;
 use crate::error::StartError;
 use crate::hash::mix;
 use crate::host::spawn_blocking;
-use crate::machine::{GroupId, StateMachine};
+use crate::machine::{AnyMachine, GroupId, StateMachine};
 use crate::metadata::incarnations::IncarnationRegistry;
 use crate::metadata::starts::StartHistory;
 use crate::metadata::{MemberState, NodeRecord};
@@ -74,8 +74,9 @@ use store_tasks::{StoreTasks, store_command_set};
 const LEAD_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A running node. If this value is dropped without a call of [`Node::stop`], the tasks of the node continue.
-pub struct Node<M: StateMachine> {
-    services: Arc<NodeServices<M>>,
+pub struct Node<M = ()> {
+    services: Arc<NodeServices>,
+    groups: Vec<Partition<M>>,
     engine: Arc<dyn KeyValueEngine>,
     flusher: Arc<Flusher>,
     /// The locked data folder. `None` if the node stores its data in memory, or if the node has stopped.
@@ -85,17 +86,17 @@ pub struct Node<M: StateMachine> {
 }
 
 /// Answers the calls of other nodes ([`peer_requests`]) and the requests of operators ([`admin_requests`]).
-pub(crate) struct NodeServices<M: StateMachine> {
+pub(crate) struct NodeServices {
     identity: NodeIdentity,
     /// Start history of this node, including the current start.
     history: StartHistory,
     incarnations: Arc<IncarnationRegistry>,
     /// One handle per Raft group: index 0 is the metadata group, and the other indexes are the partitions.
-    groups: Arc<[Partition<M>]>,
+    groups: Arc<[Partition]>,
     transport: Arc<dyn Transport>,
-    metadata: Arc<MetadataClient<M>>,
-    reports: Arc<ReportCollector<M>>,
-    replica_changes: Arc<ReplicaChanges<M>>,
+    metadata: Arc<MetadataClient>,
+    reports: Arc<ReportCollector>,
+    replica_changes: Arc<ReplicaChanges>,
     removal: Arc<Removal>,
 }
 
@@ -106,6 +107,27 @@ impl<M: StateMachine> Node<M> {
     /// commands. In a larger cluster, the function returns as soon as the replicas run. [`Partition::leadership`] then
     /// shows whether a group has a leader.
     pub async fn start(config: NodeConfig, machine: Arc<M>) -> Result<Self, StartError> {
+        let Node { services, groups, engine, flusher, data_dir, tasks, is_stopped } =
+            Node::start_boxed(config, machine).await?;
+        let groups = groups.iter().map(Partition::typed).collect();
+        Ok(Node { services, groups, engine, flusher, data_dir, tasks, is_stopped })
+    }
+}
+
+impl Node {
+    /// The package that awaits an `async fn` compiles its code. With the box, this package does.
+    #[inline(never)]
+    fn start_boxed(
+        config: NodeConfig,
+        machine: Arc<dyn AnyMachine>,
+    ) -> BoxFuture<'static, Result<Node, StartError>> {
+        Box::pin(Node::start_any(config, machine))
+    }
+
+    async fn start_any(
+        config: NodeConfig,
+        machine: Arc<dyn AnyMachine>,
+    ) -> Result<Node, StartError> {
         validate(&config)?;
         let (identity, mut data_dir) = startup::open_data_dir(&config).await?;
         let partitions = identity.partitions;
@@ -210,6 +232,7 @@ impl<M: StateMachine> Node<M> {
         };
         let node = Self {
             services: Arc::new(services),
+            groups: groups.to_vec(),
             engine,
             flusher,
             data_dir,
@@ -263,10 +286,12 @@ impl<M: StateMachine> Node<M> {
         }
         Ok(node)
     }
+}
 
+impl<M: 'static> Node<M> {
     /// Returns the handle of the Raft group with this number. Panics if there is no such group.
     pub fn group(&self, id: GroupId) -> &Partition<M> {
-        &self.services.groups[id.0 as usize]
+        &self.groups[id.0 as usize]
     }
 
     /// Number of partitions, without the metadata group.
@@ -421,7 +446,7 @@ impl<M: StateMachine> Node<M> {
     /// Waits until this node leads every Raft group in which it is the only voter. In all other groups, another node
     /// may be the leader, so the node does not wait for them.
     async fn wait_until_leading(&self) -> Result<(), StartError> {
-        let is_only_voter = |group: &&Partition<M>| {
+        let is_only_voter = |group: &&Partition| {
             let voters = group.progress().voters;
             group.has_replica() && (voters.is_empty() || voters == [self.services.identity.node])
         };

@@ -15,7 +15,7 @@ use prost::Message;
 use crate::backup::export;
 use crate::controller::divergence;
 use crate::error::Error;
-use crate::machine::{GroupId, StateMachine};
+use crate::machine::GroupId;
 use crate::metadata::command::MetadataCommand;
 use crate::metadata::incarnations::is_removal;
 use crate::metadata::{MemberState, NodeRecord};
@@ -25,15 +25,15 @@ use crate::peer::application::MessageChannel;
 use crate::peer::{Call, GreetingError, Method, PeerError, PeerService, SnapshotCall};
 use crate::raft::group::Group;
 
-impl<M: StateMachine> NodeServices<M> {
-    fn find(&self, group: GroupId) -> Result<&Partition<M>, PeerError> {
+impl NodeServices {
+    fn find(&self, group: GroupId) -> Result<&Partition, PeerError> {
         let partition = self.groups.get(group.0 as usize);
         partition.ok_or_else(|| self.failed(format!("there is no partition {group}")))
     }
 
     /// Returns the replica to which a call is addressed. Fails if this node has no replica of the group, because only
     /// the call [`Method::BeginReplica`] may create one.
-    fn local_group(&self, partition: &Partition<M>) -> Result<Arc<Group<M>>, PeerError> {
+    fn local_group(&self, partition: &Partition) -> Result<Arc<Group>, PeerError> {
         partition.group().map_err(|_| {
             let (node, partition) = (self.identity.node, partition.id());
             self.failed(format!("node {node} has no replica of partition {partition}"))
@@ -53,7 +53,7 @@ impl<M: StateMachine> NodeServices<M> {
     }
 }
 
-impl<M: StateMachine> PeerService for NodeServices<M> {
+impl PeerService for NodeServices {
     fn greet(&self, hello: &Hello) -> Result<Hello, GreetingError> {
         let (own, id) = (self.identity.greeting(hello.node, &self.history), self.identity.node);
         let mismatch = |text: String| Err(GreetingError::Mismatch(text));

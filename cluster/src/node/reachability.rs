@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use durahub_proto::peer::NodeReport;
 
-use crate::machine::{GroupId, StateMachine};
+use crate::machine::GroupId;
 use crate::node::NodeServices;
 
 /// Time limit for the report of another node.
@@ -24,7 +24,7 @@ pub struct Reachability {
     pub silent: BTreeSet<u64>,
 }
 
-impl<M: StateMachine> NodeServices<M> {
+impl NodeServices {
     /// Requests a report from all other nodes and evaluates the answers.
     pub(super) async fn check_reachability(&self) -> Reachability {
         let known = self.metadata.read_stale_or_initial();

@@ -8,7 +8,6 @@ use parking_lot::Mutex;
 use crate::controller::metadata_client::MetadataClient;
 use crate::controller::reports::ReportCollector;
 use crate::host::spawn_blocking;
-use crate::machine::StateMachine;
 use crate::metadata::NodeRecord;
 use crate::metadata::command::{MetadataCommand, RecordStart};
 use crate::metadata::starts::StartHistory;
@@ -24,19 +23,19 @@ const CHECK_PAUSE: Duration = Duration::from_secs(1);
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// The registration of this node after its start.
-pub(crate) struct Registration<M: StateMachine> {
+pub(crate) struct Registration {
     pub(crate) record: NodeRecord,
     /// Start history of this node, including the current start. Empty if the node stores its data in memory.
     pub(crate) history: StartHistory,
-    pub(crate) groups: Arc<[Partition<M>]>,
+    pub(crate) groups: Arc<[Partition]>,
     pub(crate) data_dir: Arc<Mutex<Option<DataDir>>>,
-    pub(crate) metadata: Arc<MetadataClient<M>>,
-    pub(crate) reports: Arc<ReportCollector<M>>,
+    pub(crate) metadata: Arc<MetadataClient>,
+    pub(crate) reports: Arc<ReportCollector>,
     /// Called with the reason if the cluster refuses this node.
     pub(crate) refused: ExpelledHook,
 }
 
-impl<M: StateMachine> Registration<M> {
+impl Registration {
     /// Registers this node. Returns whether the cluster accepts the node.
     pub(crate) async fn register(&self) -> bool {
         self.propose(MetadataCommand::RegisterNode(self.record.clone())).await

@@ -13,7 +13,6 @@ use futures::future::join_all;
 use tokio::sync::watch;
 
 use crate::controller::metadata_client::MetadataClient;
-use crate::machine::StateMachine;
 use crate::metadata::incarnations::is_removal;
 use crate::metadata::{MemberState, NodeRecord};
 use crate::node::data_dir::NodeIdentity;
@@ -58,10 +57,10 @@ impl Removal {
     }
 
     /// Asks the other nodes whether this node was removed, for as long as it is leaving the cluster.
-    pub(crate) async fn watch<M: StateMachine>(
+    pub(crate) async fn watch(
         &self,
         identity: &NodeIdentity,
-        metadata: &MetadataClient<M>,
+        metadata: &MetadataClient,
         transport: &dyn Transport,
     ) {
         while !self.is_removed() {

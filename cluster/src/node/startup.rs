@@ -8,7 +8,7 @@ use futures::future::join_all;
 use crate::config::{NodeConfig, Storage};
 use crate::error::StartError;
 use crate::host::spawn_blocking;
-use crate::machine::{GroupId, StateMachine};
+use crate::machine::GroupId;
 use crate::metadata::Metadata;
 use crate::metadata::starts::StartHistory;
 use crate::node::data_dir::{DataDir, NodeIdentity};
@@ -97,11 +97,11 @@ pub(crate) fn read_starts(
 
 /// Opens the handles of the metadata group and of all partitions, and starts the replicas of this node. Each replica
 /// first checks its stored data. `data_dir` is the data folder, if there is one.
-pub(crate) async fn open_groups<M: StateMachine>(
-    context: ReplicaContext<M>,
+pub(crate) async fn open_groups(
+    context: ReplicaContext,
     partitions: u32,
     data_dir: Option<&DataDir>,
-) -> Result<Arc<[Partition<M>]>, StartError> {
+) -> Result<Arc<[Partition]>, StartError> {
     let context = Arc::new(context);
     let starts = (0..=partitions).map(|id| {
         // Each Raft group opens in its own task. So the recovery of many groups uses all processor cores.

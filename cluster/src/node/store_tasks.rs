@@ -12,7 +12,6 @@ use tokio::time::{Instant, sleep};
 use crate::config::Options;
 use crate::controller::reports::{ReportCollector, StoreReport};
 use crate::host::spawn_blocking;
-use crate::machine::StateMachine;
 use crate::metrics;
 use crate::node::data_dir::{DataDir, FORMAT};
 use crate::partition::Partition;
@@ -27,10 +26,10 @@ const IDLE_TIME: Duration = Duration::from_secs(10);
 const SHORT_LOG_TIME: Duration = Duration::from_secs(3);
 
 /// Returns the space of deleted rows and of old log entries to the disk.
-pub(crate) struct StoreTasks<M: StateMachine> {
+pub(crate) struct StoreTasks {
     engine: Arc<dyn KeyValueEngine>,
-    groups: Arc<[Partition<M>]>,
-    reports: Arc<ReportCollector<M>>,
+    groups: Arc<[Partition]>,
+    reports: Arc<ReportCollector>,
     disk_is_short: Arc<dyn Fn() -> bool + Send + Sync>,
     kept_free: Arc<dyn Fn(u64) -> u64 + Send + Sync>,
     fault: FaultHook,
@@ -41,12 +40,12 @@ pub(crate) struct StoreTasks<M: StateMachine> {
     may_compact_all: AtomicBool,
 }
 
-impl<M: StateMachine> StoreTasks<M> {
+impl StoreTasks {
     /// Creates the reserve, and measures the store once.
     pub(crate) async fn new(
         engine: Arc<dyn KeyValueEngine>,
-        groups: Arc<[Partition<M>]>,
-        reports: Arc<ReportCollector<M>>,
+        groups: Arc<[Partition]>,
+        reports: Arc<ReportCollector>,
         options: &Options,
     ) -> Arc<Self> {
         let tasks = Arc::new(Self {

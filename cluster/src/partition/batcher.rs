@@ -15,7 +15,6 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::config::{BatchLimits, StampSource};
 use crate::error::Error;
-use crate::machine::StateMachine;
 use crate::metrics;
 use crate::raft::batch::{self, Batch, ProposalId};
 use crate::raft::group::Group;
@@ -34,16 +33,16 @@ pub(crate) struct PendingCommand {
 }
 
 /// Combines waiting commands into log entries and proposes them.
-pub(crate) struct Batcher<M: StateMachine> {
-    group: Arc<Group<M>>,
+pub(crate) struct Batcher {
+    group: Arc<Group>,
     limits: BatchLimits,
     stamp: StampSource,
     waiting: VecDeque<PendingCommand>,
     permits: Arc<Semaphore>,
 }
 
-impl<M: StateMachine> Batcher<M> {
-    pub(crate) fn new(group: Arc<Group<M>>, limits: BatchLimits, stamp: StampSource) -> Self {
+impl Batcher {
+    pub(crate) fn new(group: Arc<Group>, limits: BatchLimits, stamp: StampSource) -> Self {
         let permits = Arc::new(Semaphore::new(limits.in_flight));
         Self { group, limits, stamp, waiting: VecDeque::new(), permits }
     }

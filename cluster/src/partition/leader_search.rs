@@ -11,7 +11,6 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::error::Error;
-use crate::machine::StateMachine;
 use crate::partition::Partition;
 use crate::raft::leadership::Leadership;
 
@@ -41,7 +40,7 @@ pub enum Repetition {
     Forbidden,
 }
 
-impl<M: StateMachine> Partition<M> {
+impl<M: 'static> Partition<M> {
     /// Sends a request to the leader of the group. The function calls `attempt` with the id of the node that probably
     /// leads, until an attempt succeeds. This can also be the id of this node.
     ///

@@ -18,6 +18,7 @@ pub(crate) mod routing;
 
 use std::collections::BTreeSet;
 use std::io;
+use std::marker::PhantomData;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -30,7 +31,7 @@ use tokio::time::Instant;
 use crate::admission::AdmissionClass;
 use crate::backup::export::Exports;
 use crate::error::Error;
-use crate::machine::{GroupId, NO_ROWS, Rows, StateMachine};
+use crate::machine::{GroupId, NO_ROWS, Rows};
 use crate::raft::batch::ProposalId;
 use crate::raft::group::{Group, Progress, ReplicaContext};
 use crate::raft::leadership::Leadership;
@@ -46,21 +47,28 @@ const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause before a proposal is repeated on a new leader that no quorum has confirmed yet.
 const CONFIRMATION_PAUSE: Duration = Duration::from_millis(2);
 
-/// Handle of one Raft group on this node. All clones refer to the same group.
-pub struct Partition<M: StateMachine> {
-    pub(crate) inner: Arc<PartitionState<M>>,
+/// Handle of one Raft group on this node. All clones refer to the same group. `M` is the [`StateMachine`](crate::StateMachine).
+pub struct Partition<M = ()> {
+    pub(crate) inner: Arc<PartitionState>,
+    machine: PhantomData<fn() -> M>,
 }
 
-impl<M: StateMachine> Clone for Partition<M> {
-    fn clone(&self) -> Self {
-        Self { inner: Arc::clone(&self.inner) }
+impl<M> Partition<M> {
+    pub(crate) fn typed<T>(&self) -> Partition<T> {
+        Partition { inner: Arc::clone(&self.inner), machine: PhantomData }
     }
 }
 
-pub(crate) struct PartitionState<M: StateMachine> {
+impl<M> Clone for Partition<M> {
+    fn clone(&self) -> Self {
+        self.typed()
+    }
+}
+
+pub(crate) struct PartitionState {
     id: GroupId,
-    pub(crate) context: Arc<ReplicaContext<M>>,
-    pub(crate) replica: RwLock<Option<Arc<Replica<M>>>>,
+    pub(crate) context: Arc<ReplicaContext>,
+    pub(crate) replica: RwLock<Option<Arc<Replica>>>,
     /// Stored record of this node's replica. It tells whether the replica exists, and whether it may vote. The lock is
     /// held while the replica is created or removed.
     pub(crate) record: tokio::sync::Mutex<ReplicaRecord>,
@@ -99,9 +107,9 @@ pub(crate) enum ProposalKind {
     System,
 }
 
-impl<M: StateMachine> Partition<M> {
+impl Partition {
     /// Creates the handle of a Raft group. If this node has a replica of the group, the replica starts.
-    pub(crate) async fn open(id: GroupId, context: Arc<ReplicaContext<M>>) -> io::Result<Self> {
+    pub(crate) async fn open(id: GroupId, context: Arc<ReplicaContext>) -> io::Result<Self> {
         let record = ReplicaRecord::load(context.engine.as_ref(), id.0, !context.joined)?;
         let inner = PartitionState {
             id,
@@ -117,11 +125,13 @@ impl<M: StateMachine> Partition<M> {
             is_lagging: AtomicBool::new(false),
             exports: Exports::default(),
         };
-        let partition = Self { inner: Arc::new(inner) };
+        let partition = Self { inner: Arc::new(inner), machine: PhantomData };
         partition.resume(record).await?;
         Ok(partition)
     }
+}
 
+impl<M: 'static> Partition<M> {
     fn own_id(&self) -> u64 {
         self.inner.context.node
     }
@@ -258,14 +268,14 @@ impl<M: StateMachine> Partition<M> {
         })
     }
 
-    /// Whether all nodes of the cluster know the commands of this [`StateMachine::COMMAND_SET`]. During an upgrade,
+    /// Whether all nodes of the cluster know the commands of this [`COMMAND_SET`](crate::StateMachine::COMMAND_SET). During an upgrade,
     /// some nodes may not know a new command yet. They would reject the command, and their rows would then differ from
     /// those of the other replicas.
     pub fn all_nodes_know(&self, command_set: u32) -> bool {
         let context = &self.inner.context;
         let common_command_set = match context.transport.has_peers() {
             true => context.common_command_set.load(Ordering::Relaxed),
-            false => M::COMMAND_SET,
+            false => context.machine.command_set(),
         };
         common_command_set >= command_set
     }
@@ -362,19 +372,19 @@ impl<M: StateMachine> Partition<M> {
     }
 
     /// Returns the replica of this node, even if the replica is in quarantine (stopped because of a wrong state).
-    pub(crate) fn local_replica(&self) -> Result<Arc<Replica<M>>, Error> {
+    pub(crate) fn local_replica(&self) -> Result<Arc<Replica>, Error> {
         self.inner.replica.read().clone().ok_or_else(|| self.not_leader_error())
     }
 
     /// Returns the Raft group of this node's replica, even if the replica is in quarantine (stopped because of a wrong
     /// state).
-    pub(crate) fn group(&self) -> Result<Arc<Group<M>>, Error> {
+    pub(crate) fn group(&self) -> Result<Arc<Group>, Error> {
         Ok(Arc::clone(&self.local_replica()?.group))
     }
 
     /// Returns the replica of this node if the replica takes part in the Raft group. Fails if there is no replica, or
     /// if the replica is in quarantine (stopped because of a wrong state).
-    pub(crate) fn active_replica(&self) -> Result<Arc<Replica<M>>, Error> {
+    pub(crate) fn active_replica(&self) -> Result<Arc<Replica>, Error> {
         self.check()?;
         let replica = self.local_replica()?;
         if replica.group.is_quarantined() { Err(self.not_leader_error()) } else { Ok(replica) }
@@ -382,7 +392,7 @@ impl<M: StateMachine> Partition<M> {
 
     /// Returns the replica of this node if its rows may be read. While a replica is still catching up, rows are
     /// missing, so it must not be read.
-    pub(crate) fn readable_replica(&self) -> Option<Arc<Replica<M>>> {
+    pub(crate) fn readable_replica(&self) -> Option<Arc<Replica>> {
         let replica = self.inner.replica.read().clone()?;
         (!replica.group.is_quarantined() && replica.group.has_caught_up()).then_some(replica)
     }

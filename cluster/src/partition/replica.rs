@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tokio::sync::{RwLock, mpsc, watch};
 use tokio::task::JoinHandle;
 
-use crate::machine::{GroupId, StateMachine};
+use crate::machine::GroupId;
 use crate::partition::batcher::{Batcher, PendingCommand};
 use crate::raft::group::{Group, ReplicaContext};
 use crate::raft::leadership::Leadership;
@@ -14,8 +14,8 @@ use crate::store::replica_record::ReplicaRecord;
 use crate::store::state::rows::StateRows;
 
 /// A running replica: the Raft group, its rows and the task that combines commands into log entries.
-pub(crate) struct Replica<M: StateMachine> {
-    pub(crate) group: Arc<Group<M>>,
+pub(crate) struct Replica {
+    pub(crate) group: Arc<Group>,
     pub(crate) rows: Arc<StateRows>,
     pub(crate) proposals: mpsc::Sender<PendingCommand>,
     /// Each log entry in flight holds a read lock. A backup takes the write lock to pause the group.
@@ -23,11 +23,11 @@ pub(crate) struct Replica<M: StateMachine> {
     batcher: JoinHandle<()>,
 }
 
-impl<M: StateMachine> Replica<M> {
+impl Replica {
     /// Starts the replica of the Raft group `id`. `record` is the stored state of the replica. The replica publishes
     /// its role and the known leader in `leadership`.
     pub(crate) async fn start(
-        context: &ReplicaContext<M>,
+        context: &ReplicaContext,
         id: GroupId,
         record: ReplicaRecord,
         leadership: watch::Sender<Leadership>,

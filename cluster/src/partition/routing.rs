@@ -32,7 +32,7 @@ use prost::Message;
 use crate::admission::{AdmissionClass, Refusal};
 use crate::error::Error;
 use crate::host::spawn_blocking;
-use crate::machine::{GroupId, StateMachine};
+use crate::machine::GroupId;
 use crate::partition::leader_search::{RESPONSE_TIMEOUT, Repetition, SEARCH_TIMEOUT};
 use crate::partition::{Partition, ProposalKind};
 use crate::peer::{Call, Method, Peer};
@@ -76,7 +76,7 @@ impl Drop for PendingProposal<'_> {
     }
 }
 
-impl<M: StateMachine> Partition<M> {
+impl<M: 'static> Partition<M> {
     /// Proposes a command to the leader. Repeats the proposal until its outcome is known or the time limit has passed.
     pub(crate) async fn propose_to_leader(
         &self,
@@ -288,7 +288,7 @@ impl<M: StateMachine> Partition<M> {
         self.confirm_leadership().await?;
         let partition = self.clone();
         let answer = spawn_blocking(move || {
-            partition.try_read_stale(|rows| partition.inner.context.machine.read(rows, &query))
+            partition.try_read_stale(|rows| partition.inner.context.machine.answer(rows, &query))
         });
         let answer = answer.await.map_err(Error::unavailable)?;
         let answer = answer.ok_or_else(|| self.stopped_error())?;

@@ -12,7 +12,6 @@ use super::group::{Group, ReplicaContext};
 use super::log_storage::position;
 use super::state_machine::ReplicatedState;
 use super::types::{CommittedLeaderId, LogId, Membership, StoredMembership, Vote};
-use crate::machine::StateMachine;
 use crate::store::state::dump::Dump;
 use crate::store::state::rows::StateRows;
 use crate::store::{WriteBatch, keys};
@@ -20,14 +19,14 @@ use crate::store::{WriteBatch, keys};
 /// The term in which the log of a restored group begins.
 const FIRST_TERM: u64 = 1;
 
-impl<M: StateMachine> Group<M> {
+impl Group {
     /// Begins a dump of the rows, and returns their position. Blocks the calling thread.
     ///
     /// If `with_log` is true, the dump also contains the changes of all log entries that the replica has not applied.
     /// The replica itself does not change.
     pub(crate) fn dump(
         &self,
-        context: &ReplicaContext<M>,
+        context: &ReplicaContext,
         rows: &Arc<StateRows>,
         with_log: bool,
     ) -> io::Result<(Dump, ExportPosition)> {

@@ -38,9 +38,7 @@ struct Builder {
     on_disk: bool,
 }
 
-async fn build(
-    on_disk: bool,
-) -> io::Result<(tempfile::TempDir, LogStorage, ReplicatedState<NoOpMachine>)> {
+async fn build(on_disk: bool) -> io::Result<(tempfile::TempDir, LogStorage, ReplicatedState)> {
     let dir = tempfile::tempdir()?;
     let engine: Arc<dyn KeyValueEngine> = if on_disk {
         Arc::new(DiskEngine::for_test(dir.path()))
@@ -67,15 +65,10 @@ async fn build(
     Ok((dir, log, state))
 }
 
-impl StoreBuilder<TypeConfig, LogStorage, ReplicatedState<NoOpMachine>, tempfile::TempDir>
-    for Builder
-{
+impl StoreBuilder<TypeConfig, LogStorage, ReplicatedState, tempfile::TempDir> for Builder {
     async fn build(
         &self,
-    ) -> Result<
-        (tempfile::TempDir, LogStorage, ReplicatedState<NoOpMachine>),
-        StorageError<TypeConfig>,
-    > {
+    ) -> Result<(tempfile::TempDir, LogStorage, ReplicatedState), StorageError<TypeConfig>> {
         build(self.on_disk).await.map_err(|error| {
             StorageError::from_io_error(
                 openraft::ErrorSubject::Store,

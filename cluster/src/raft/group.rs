@@ -34,7 +34,7 @@ use super::voting::{LEASE, Obstacles, VotingRight};
 use crate::admission::AdmissionCheck;
 use crate::config::{BatchLimits, StampSource};
 use crate::error::Error;
-use crate::machine::{GroupId, StateMachine};
+use crate::machine::{AnyMachine, GroupId};
 use crate::metrics;
 use crate::peer::{Call, ExpelledHook, Method, SnapshotBody, Transport};
 use crate::store::log::flusher::Flusher;
@@ -54,7 +54,7 @@ const QUORUM_TIMEOUT: Duration = Duration::from_millis(750);
 const APPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Settings and services that all replicas of a node have in common.
-pub(crate) struct ReplicaContext<M: StateMachine> {
+pub(crate) struct ReplicaContext {
     /// Id of this node.
     pub(crate) node: u64,
     pub(crate) cluster: [u8; 16],
@@ -64,7 +64,7 @@ pub(crate) struct ReplicaContext<M: StateMachine> {
     pub(crate) initial_members: BTreeMap<u64, String>,
     /// True if the node has joined a running cluster. False if it is one of the nodes that bootstrapped the cluster.
     pub(crate) joined: bool,
-    pub(crate) machine: Arc<M>,
+    pub(crate) machine: Arc<dyn AnyMachine>,
     pub(crate) engine: Arc<dyn KeyValueEngine>,
     pub(crate) flusher: Arc<Flusher>,
     /// Folder for the snapshots of all groups. `None` keeps snapshots in memory.
@@ -85,7 +85,7 @@ pub(crate) struct ReplicaContext<M: StateMachine> {
     pub(crate) common_command_set: AtomicU32,
 }
 
-impl<M: StateMachine> ReplicaContext<M> {
+impl ReplicaContext {
     /// Folder for the snapshots of one group.
     pub(crate) fn snapshots_of(&self, group: GroupId) -> Option<PathBuf> {
         self.snapshots.as_ref().map(|folder| folder.join(group.to_string()))
@@ -94,10 +94,7 @@ impl<M: StateMachine> ReplicaContext<M> {
 
 /// Whether the other voters can form a quorum without this node. Uses the stored membership, or the node's
 /// configuration if that membership is unreadable.
-pub(crate) fn others_have_quorum<M: StateMachine>(
-    context: &ReplicaContext<M>,
-    id: GroupId,
-) -> bool {
+pub(crate) fn others_have_quorum(context: &ReplicaContext, id: GroupId) -> bool {
     let applied = context.engine.get(KeySpace::State(id.0), keys::APPLIED).ok().flatten();
     let applied = applied.and_then(|bytes| codec::decode("applied record", &bytes).ok());
     match applied {
@@ -110,9 +107,9 @@ pub(crate) fn others_have_quorum<M: StateMachine>(
 }
 
 /// One running Raft group on this node.
-pub(crate) struct Group<M: StateMachine> {
+pub(crate) struct Group {
     pub(super) id: GroupId,
-    pub(super) raft: Raft<TypeConfig, ReplicatedState<M>>,
+    pub(super) raft: Raft<TypeConfig, ReplicatedState>,
     tasks: [JoinHandle<()>; 3],
     pub(super) log: LogStorage,
     pub(super) snapshots: Arc<SnapshotStore>,
@@ -123,11 +120,11 @@ pub(crate) struct Group<M: StateMachine> {
     lost_entry_check: LostEntryCheck,
 }
 
-impl<M: StateMachine> Group<M> {
+impl Group {
     /// Starts the replica of a group, and publishes the leader of the group in `leadership`. If this node is the only
     /// voter, it becomes the leader without waiting for an election timeout.
     pub(crate) async fn start(
-        context: &ReplicaContext<M>,
+        context: &ReplicaContext,
         id: GroupId,
         record: ReplicaRecord,
         rows: Arc<StateRows>,
@@ -216,7 +213,7 @@ impl<M: StateMachine> Group<M> {
 
     /// Writes the first membership of the group at the first start. At later starts, a node that is the only voter
     /// starts an election at once, instead of waiting for the election timeout.
-    async fn bootstrap(&self, context: &ReplicaContext<M>) -> io::Result<()> {
+    async fn bootstrap(&self, context: &ReplicaContext) -> io::Result<()> {
         if self.raft.is_initialized().await.map_err(io::Error::other)? {
             if self.raft.voter_ids().eq([context.node]) && !self.voting.obstacles().has_old_promise
             {
@@ -490,9 +487,9 @@ pub(super) fn map_fatal_error(error: Fatal<TypeConfig>) -> Error {
     }
 }
 
-async fn watch_leadership<M: StateMachine>(
+async fn watch_leadership(
     id: GroupId,
-    raft: Raft<TypeConfig, ReplicatedState<M>>,
+    raft: Raft<TypeConfig, ReplicatedState>,
     sender: watch::Sender<Leadership>,
 ) {
     let mut server = raft.server_metrics();

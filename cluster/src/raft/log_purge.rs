@@ -11,7 +11,6 @@ use openraft::{Raft, RaftMetrics};
 
 use super::state_machine::{ReplicatedState, SharedGroupState};
 use super::types::TypeConfig;
-use crate::machine::StateMachine;
 
 /// A group creates a compaction point whenever it has applied this many bytes of log entries.
 pub(super) const PURGE_STEP_BYTES: usize = 2 << 20;
@@ -26,8 +25,8 @@ const RETRY_PAUSE: Duration = Duration::from_secs(5);
 const FOLLOWER_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Purges the log while it grows. Returns when the group has stopped.
-pub(super) async fn purge_by_size<M: StateMachine>(
-    raft: Raft<TypeConfig, ReplicatedState<M>>,
+pub(super) async fn purge_by_size(
+    raft: Raft<TypeConfig, ReplicatedState>,
     shared: Arc<SharedGroupState>,
 ) {
     // The last log entry of each step that the log keeps.

@@ -19,7 +19,7 @@ use tokio::sync::watch;
 
 use super::state_machine::ReplicatedState;
 use super::types::{LogId, TypeConfig};
-use crate::machine::{GroupId, StateMachine};
+use crate::machine::GroupId;
 use crate::peer::ExpelledHook;
 
 /// Maximum time that a follower delays an append response to wait for a heartbeat. Heartbeats are sent every 250 ms.
@@ -47,9 +47,9 @@ impl LostEntryCheck {
 
     /// Checks a request of the leader before openraft handles it. Calls the expelled hook if the replica has lost
     /// entries.
-    pub(super) async fn run<M: StateMachine>(
+    pub(super) async fn run(
         &self,
-        raft: &Raft<TypeConfig, ReplicatedState<M>>,
+        raft: &Raft<TypeConfig, ReplicatedState>,
         request: &AppendEntriesRequest<TypeConfig>,
     ) -> io::Result<()> {
         if self.is_done() {

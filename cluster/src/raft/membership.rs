@@ -20,7 +20,6 @@ use tokio::time::Instant;
 use super::group::{Group, map_fatal_error, map_write_error};
 use super::types::{LogId, TypeConfig};
 use crate::error::Error;
-use crate::machine::StateMachine;
 
 /// Time limit of a leader transfer. During this time, the old leader repeats its request that the other voter takes
 /// over the leadership. If the other voter does not lead by then, a normal election follows.
@@ -28,7 +27,7 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_millis(500);
 /// Pause between two requests to take over the leadership.
 const TRANSFER_RETRY_PAUSE: Duration = Duration::from_millis(20);
 
-impl<M: StateMachine> Group<M> {
+impl Group {
     /// Executes one change of the members and returns when the change is committed.
     pub(crate) async fn change_replicas(&self, request: ChangeReplicas) -> Result<(), Error> {
         let changes = match request.change {

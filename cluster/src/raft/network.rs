@@ -25,7 +25,7 @@ use super::snapshots::SnapshotStore;
 use super::state_machine::ReplicatedState;
 use super::types::{Snapshot, SnapshotMeta, TypeConfig, Vote};
 use super::{codec, commit_coalescing};
-use crate::machine::{GroupId, StateMachine};
+use crate::machine::GroupId;
 use crate::peer::{Call, Method, Peer, PeerError, SnapshotCall, Transport};
 use crate::store::state::snapshot::SnapshotBody;
 
@@ -173,8 +173,8 @@ impl RaftNetworkV2<TypeConfig> for Connection {
 }
 
 /// Executes a Raft call of another node and returns the encoded response.
-pub(super) async fn handle_call<M: StateMachine>(
-    raft: &Raft<TypeConfig, ReplicatedState<M>>,
+pub(super) async fn handle_call(
+    raft: &Raft<TypeConfig, ReplicatedState>,
     lost_entry_check: &LostEntryCheck,
     call: &Call,
 ) -> io::Result<Bytes> {
@@ -219,8 +219,8 @@ async fn answer<Q: DeserializeOwned, A: Serialize, E: Into<BoxError>>(
 ///
 /// The log position of the snapshot comes from the snapshot itself, not from `payload`. The leader continues to apply
 /// entries until the transfer starts, so the snapshot may be newer than `payload` says.
-pub(crate) async fn install_snapshot<M: StateMachine>(
-    raft: &Raft<TypeConfig, ReplicatedState<M>>,
+pub(crate) async fn install_snapshot(
+    raft: &Raft<TypeConfig, ReplicatedState>,
     snapshots: &SnapshotStore,
     payload: &Bytes,
     body: SnapshotBody,

@@ -25,7 +25,7 @@ use super::log_purge::PURGE_STEP_BYTES;
 use super::snapshots::{CompactionPointBuilder, SnapshotStore};
 use super::state_hash::StateHashChain;
 use super::types::{Entry, LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
-use crate::machine::{Changes, GroupId, StateMachine};
+use crate::machine::{AnyMachine, AppliedCommands, Changes, GroupId};
 use crate::metadata;
 use crate::raft::batch::Batch;
 use crate::store::FaultHook;
@@ -37,9 +37,9 @@ use crate::store::state::snapshot::SnapshotBody;
 const CHUNK_BYTES: usize = 4 << 20;
 
 /// The replicated state of one Raft group.
-pub(crate) struct ReplicatedState<M: StateMachine> {
+pub(crate) struct ReplicatedState {
     group: GroupId,
-    machine: Arc<M>,
+    machine: Arc<dyn AnyMachine>,
     rows: Arc<StateRows>,
     snapshots: Arc<SnapshotStore>,
     fault: FaultHook,
@@ -76,12 +76,12 @@ pub(crate) struct SharedGroupState {
 
 type CommittedEntry = (Entry, Option<ApplyResponder<TypeConfig>>);
 
-impl<M: StateMachine> ReplicatedState<M> {
+impl ReplicatedState {
     /// Opens the stored state, and checks that it is not damaged. If the process ended during the installation of a
     /// snapshot, the installation is repeated first.
     pub(crate) async fn open(
         group: GroupId,
-        machine: Arc<M>,
+        machine: Arc<dyn AnyMachine>,
         rows: Arc<StateRows>,
         snapshots: Arc<SnapshotStore>,
         fault: FaultHook,
@@ -94,7 +94,7 @@ impl<M: StateMachine> ReplicatedState<M> {
 
     pub(super) fn load(
         group: GroupId,
-        machine: Arc<M>,
+        machine: Arc<dyn AnyMachine>,
         rows: Arc<StateRows>,
         snapshots: Arc<SnapshotStore>,
         fault: FaultHook,
@@ -127,8 +127,9 @@ impl<M: StateMachine> ReplicatedState<M> {
     pub(super) fn preview(mut self, entries: Vec<Entry>) -> io::Result<(Changes, AppliedState)> {
         Arc::clone(&self.rows).read(|base| {
             let mut overlay = Overlay::new(base);
+            let machine = Arc::clone(&self.machine);
             for entry in entries {
-                self.apply_entry(entry, &mut overlay, &mut Vec::new())?;
+                self.apply_entry(entry, &mut overlay, &mut *machine.begin_commands())?;
             }
             Ok((overlay.into_changes(), self.applied))
         })
@@ -141,12 +142,13 @@ impl<M: StateMachine> ReplicatedState<M> {
 
     fn apply_chunk(&mut self, chunk: Vec<CommittedEntry>) -> io::Result<()> {
         let mut answers = Vec::with_capacity(chunk.len());
-        let mut effects = Vec::new();
+        let machine = Arc::clone(&self.machine);
+        let mut commands = machine.begin_commands();
         let rows = Arc::clone(&self.rows);
         let changes = rows.read(|base| {
             let mut overlay = Overlay::new(base);
             for (entry, responder) in chunk {
-                let replies = self.apply_entry(entry, &mut overlay, &mut effects)?;
+                let replies = self.apply_entry(entry, &mut overlay, &mut *commands)?;
                 answers.extend(responder.map(|responder| (responder, replies)));
             }
             let mut changes = overlay.into_changes();
@@ -165,9 +167,7 @@ impl<M: StateMachine> ReplicatedState<M> {
             self.log_bytes = 0;
             self.shared.log_has_grown.notify_one();
         }
-        if !effects.is_empty() {
-            self.machine.committed(self.group, effects);
-        }
+        commands.committed(self.group);
         Ok(())
     }
 
@@ -175,7 +175,7 @@ impl<M: StateMachine> ReplicatedState<M> {
         &mut self,
         entry: Entry,
         overlay: &mut Overlay<'_>,
-        effects: &mut Vec<M::Effect>,
+        commands: &mut dyn AppliedCommands,
     ) -> io::Result<Vec<Bytes>> {
         let mut replies = Vec::new();
         match entry.payload {
@@ -192,7 +192,7 @@ impl<M: StateMachine> ReplicatedState<M> {
                     let stamp = batch.stamp(entry.log_id.index(), position, self.applied.time);
                     self.applied.time = stamp.now;
                     #[cfg(feature = "testing")]
-                    let stamp = crate::testing::Mistake::distort_time(stamp);
+                    let stamp = crate::testing::distort_time(stamp);
                     let proposal_id = batch.proposal_id(position);
                     #[cfg(feature = "testing")]
                     let proposal_id = proposal_id
@@ -212,11 +212,10 @@ impl<M: StateMachine> ReplicatedState<M> {
                         self.cluster_command_applied = true;
                         reply
                     } else {
-                        let applied = self.machine.apply(&*overlay, stamp, command);
-                        self.chain.add(&applied.changes);
-                        overlay.extend(applied.changes);
-                        effects.extend(applied.effects);
-                        applied.reply
+                        let (changes, reply) = commands.apply(&*overlay, stamp, command);
+                        self.chain.add(&changes);
+                        overlay.extend(changes);
+                        reply
                     };
                     if let Some(proposal_id) = proposal_id {
                         self.sessions.store_reply(&proposal_id, reply.clone());
@@ -254,7 +253,7 @@ impl<M: StateMachine> ReplicatedState<M> {
     }
 }
 
-impl<M: StateMachine> RaftStateMachine<TypeConfig> for ReplicatedState<M> {
+impl RaftStateMachine<TypeConfig> for ReplicatedState {
     type SnapshotData = SnapshotBody;
     type SnapshotBuilder = CompactionPointBuilder;
 

@@ -11,7 +11,6 @@ use parking_lot::Mutex;
 
 use super::state_machine::ReplicatedState;
 use super::types::TypeConfig;
-use crate::machine::StateMachine;
 
 /// Time after a quorum's answer during which a leader needs no further answer. It is openraft's longest election timeout.
 pub(super) const LEASE: Duration = Duration::from_millis(700);
@@ -47,9 +46,9 @@ impl VotingRight {
     }
 
     /// Removes an obstacle. After the last one, the replica may become a candidate.
-    pub(super) fn remove<M: StateMachine>(
+    pub(super) fn remove(
         &self,
-        raft: &Raft<TypeConfig, ReplicatedState<M>>,
+        raft: &Raft<TypeConfig, ReplicatedState>,
         remove: impl FnOnce(&mut Obstacles),
     ) {
         let mut obstacles = self.0.lock();

@@ -6,7 +6,6 @@
 //! - [`fuzz`]: passes arbitrary bytes to the parsers of this package.
 
 pub mod fuzz;
-mod mistakes;
 
 use std::cell::RefCell;
 use std::fs::File;
@@ -16,7 +15,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 
-pub use mistakes::Mistake;
+pub use durahub_proto::mistakes::Mistake;
 
 /// The machine of a simulated node. Such a node starts no threads, and stores its rows in a journal instead of sled.
 pub trait SimulatedHost: Send + Sync {
@@ -41,4 +40,12 @@ pub fn set_simulated_host(host: Option<Arc<dyn SimulatedHost>>) {
 
 pub(crate) fn simulated_host() -> Option<Arc<dyn SimulatedHost>> {
     HOST.with_borrow(Clone::clone)
+}
+
+/// Makes the mistake [`Mistake::UseOwnClock`] if it is on.
+pub(crate) fn distort_time(stamp: crate::Stamp) -> crate::Stamp {
+    let Some(host) = simulated_host().filter(|_| Mistake::UseOwnClock.is_on()) else {
+        return stamp;
+    };
+    crate::Stamp { now: stamp.now + host.uptime().as_millis() as i64, ..stamp }
 }

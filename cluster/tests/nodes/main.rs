@@ -18,5 +18,5 @@ mod routing;
 mod single;
 mod support;
 mod three;
-#[path = "../../../tests/support/wait.rs"]
+#[path = "../../../tests/harness/wait.rs"]
 mod wait;

@@ -11,10 +11,12 @@ use crate::api::job_runner::UNDO_TIME;
 use crate::api::list::StateDetail;
 use crate::api::pages::PAGE_MAX;
 use crate::api::{filter, propose, read_partition};
+use crate::engine::command::Feature;
 use crate::engine::command::{CreateJob, SetJobState};
 use crate::engine::read::{GetJobs, ListFilter};
 use crate::engine::state::{JobAction, JobProgress, JobRecord, JobSpec, SKIPPED_KEPT, SkipReason};
 use crate::engine::{Command, Reply};
+use crate::partition::state_machine::VersionGate as _;
 
 pub(crate) use crate::engine::state::JobState;
 
@@ -255,7 +257,7 @@ impl HubView {
     ) -> Result<u32, Status> {
         self.check_job(&request)?;
         let metadata = &self.api.0.metadata;
-        if !metadata.all_nodes_know(CreateJob::COMMAND_SET) {
+        if !metadata.supports(Feature::Jobs) {
             return Err(Status::failed_precondition(
                 "a node has an older version without jobs, or has not answered since this node started; \
                  update or start that node",

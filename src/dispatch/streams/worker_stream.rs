@@ -26,7 +26,8 @@ use super::{LeaderLink, WorkerStreams};
 use crate::dispatch::queue::filter::WorkItemFilter;
 use crate::dispatch::queue::{LeaseId, StreamOffer, WorkKey, WorkKind};
 use crate::dispatch::worker_reports::WorkerInfo;
-use crate::dispatch::worker_sdk::{RESTORES_TOKENS, WorkerSdk, worker_id};
+use crate::dispatch::worker_sdk::{WorkerSdk, worker_id};
+use crate::engine::command::Feature;
 
 /// Maximum number of work items of each kind for a worker that states no limit (R3.2). Such a worker runs all items at
 /// the same time, unless it uses the Java SDK.
@@ -193,7 +194,7 @@ impl Stream for WorkerStream {
             self.ping.as_mut().reset(next_ping);
             // The worker can send its completion to any node.
             if self.sdk == WorkerSdk::Go
-                && self.handle.gateway.dispatcher.all_nodes_know(RESTORES_TOKENS)
+                && self.handle.gateway.dispatcher.supports(Feature::GoTokens)
             {
                 self.sdk.add_token(&mut dispatched.item);
             }

@@ -110,7 +110,7 @@ fn describe(name: &str, is_in_path: bool) -> (Value, &'static str) {
         "range" => (one_of(&["1h", "24h"]), "Default: `1h`."),
         "recursive" => (json!({ "type": "boolean" }), "Includes all descendants."),
         "Idempotency-Key" => (text, "A repeated request with the same key has no further effect."),
-        // `tests/dashboard` fails on a parameter without a description.
+        // `tests/tools/dashboard` fails on a parameter without a description.
         _ => (text, ""),
     }
 }

@@ -19,7 +19,6 @@ use prost::Message;
 
 use crate::error::Error;
 use crate::host::spawn_blocking;
-use crate::machine::StateMachine;
 use crate::metrics;
 use crate::partition::replica::Replica;
 use crate::partition::{Partition, PartitionState};
@@ -36,8 +35,8 @@ const CATCH_UP_PAUSE: Duration = Duration::from_millis(100);
 
 /// Creates the request with which the leader of a group makes another node remove its replica. Fails if the other node
 /// may still be a member of the group.
-pub(crate) async fn build_drop_request<M: StateMachine>(
-    group: &Group<M>,
+pub(crate) async fn build_drop_request(
+    group: &Group,
     replica: ReplicaRef,
 ) -> Result<DropReplica, Error> {
     let ReplicaRef { node, begun } = replica;
@@ -51,7 +50,7 @@ pub(crate) async fn build_drop_request<M: StateMachine>(
     Ok(DropReplica { begun, membership_index, leader_term })
 }
 
-impl<M: StateMachine> Partition<M> {
+impl Partition {
     /// Continues the work on this node's replica after a restart of the node. Depending on the stored record, either
     /// starts the replica or continues to delete its data.
     pub(crate) async fn resume(&self, record: ReplicaRecord) -> io::Result<()> {
@@ -160,7 +159,7 @@ impl<M: StateMachine> Partition<M> {
 
     /// Waits until a new replica has applied everything that was committed when it was created. Then allows the replica
     /// to vote.
-    async fn run_catch_up(self, replica: Arc<Replica<M>>) {
+    async fn run_catch_up(self, replica: Arc<Replica>) {
         loop {
             let until = self.inner.record.lock().await.catch_up_index;
             let has_caught_up = replica.group.wait_applied(until, CATCH_UP_CHECK_TIMEOUT).await;

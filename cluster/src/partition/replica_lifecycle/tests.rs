@@ -12,7 +12,7 @@ use durahub_proto::peer::{ChangeReplicas, Member};
 use super::*;
 use crate::admission::admit_all;
 use crate::config::BatchLimits;
-use crate::machine::{ApplyOutcome, Changes, GroupId, Rows, Stamp};
+use crate::machine::{ApplyOutcome, Changes, GroupId, Rows, Stamp, StateMachine};
 use crate::peer::{Call, Method, NoPeers};
 use crate::raft::group::ReplicaContext;
 use crate::raft::leadership::Leadership;
@@ -48,7 +48,7 @@ impl StateMachine for Echo {
     fn committed(&self, _: GroupId, _: Vec<()>) {}
 }
 
-fn new_context(engine: Arc<dyn KeyValueEngine>) -> Arc<ReplicaContext<Echo>> {
+fn new_context(engine: Arc<dyn KeyValueEngine>) -> Arc<ReplicaContext> {
     let fault = FaultHook::new(|message| panic!("{message}"));
     let flusher = Arc::new(Flusher::start(Arc::clone(&engine), fault.clone()).unwrap());
     Arc::new(ReplicaContext {
@@ -82,12 +82,12 @@ fn new_context(engine: Arc<dyn KeyValueEngine>) -> Arc<ReplicaContext<Echo>> {
     })
 }
 
-async fn open(context: &Arc<ReplicaContext<Echo>>) -> Partition<Echo> {
+async fn open(context: &Arc<ReplicaContext>) -> Partition {
     Partition::open(P1, Arc::clone(context)).await.unwrap()
 }
 
 /// Creates a partition with 100 rows. This node is the only member of the partition.
-async fn create_with_rows(context: &Arc<ReplicaContext<Echo>>) -> Partition<Echo> {
+async fn create_with_rows(context: &Arc<ReplicaContext>) -> Partition {
     let partition = open(context).await;
     let mut leadership = partition.leadership();
     let leads = leadership.wait_for(|now| matches!(now, Leadership::Leader { .. }));
@@ -112,12 +112,12 @@ fn stored_kinds(engine: &dyn KeyValueEngine) -> Vec<u8> {
     kinds
 }
 
-async fn wait_for_state(partition: &Partition<Echo>, state: ReplicaState) {
+async fn wait_for_state(partition: &Partition, state: ReplicaState) {
     let has_state = async || partition.inner.record.lock().await.stage() == state;
     until(format!("the replica reaches the state {state:?}"), has_state).await;
 }
 
-async fn call(partition: &Partition<Echo>, method: Method) -> String {
+async fn call(partition: &Partition, method: Method) -> String {
     let call = Call { group: P1, method, payload: Bytes::new() };
     partition.group().unwrap().handle_call(&call).await.unwrap_err().to_string()
 }
@@ -296,7 +296,7 @@ async fn an_interrupted_removal_continues_after_a_restart() {
 }
 
 /// Deletes the first row in the engine, like a damaged database file that sled opens without an error.
-fn damage_rows(context: &ReplicaContext<Echo>, dir: &tempfile::TempDir) {
+fn damage_rows(context: &ReplicaContext, dir: &tempfile::TempDir) {
     context.flusher.log_ends().create(&dir.path().join("log-ends")).unwrap();
     let (space, rows) = (KeySpace::State(1), vec![keys::ROW]..vec![keys::ROW_CHUNK]);
     let deletion = delete_keys(context.engine.as_ref(), space, &rows, 1).unwrap();

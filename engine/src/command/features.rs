@@ -1,0 +1,70 @@
+//! The version gates: which command set has introduced which behaviour.
+//!
+//! A leader must not use a feature before all nodes support it. Otherwise the replicas on older nodes would diverge.
+
+use super::{
+    CompleteActivity, CompleteBatch, CompleteTurn, CountInstances, CreateJob, ForceTerminate,
+    PutSchedule, RecordLostDelivery, SetLimit, TurnId,
+};
+
+/// Defines [`Feature`]. A line can also name a constant that a release has offered for the same number.
+macro_rules! features {
+    ($($(#[$text:meta])* $feature:ident = $set:literal $(, $owner:ident::$constant:ident)?;)*) => {
+        /// A command, a field or a behaviour that older nodes do not know.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        #[non_exhaustive]
+        pub enum Feature { $($(#[$text])* $feature,)* }
+
+        impl Feature {
+            /// The first command set that contains this feature.
+            pub const fn command_set(self) -> u32 {
+                match self { $(Feature::$feature => $set,)* }
+            }
+        }
+
+        /// Version of the command set of this build: that of the last feature.
+        pub const COMMAND_SET: u32 = *[$($set),*].last().expect("the table has features");
+
+        $($(impl $owner {
+            #[doc = concat!("The command set of [`Feature::", stringify!($feature), "`].")]
+            pub const $constant: u32 = $set;
+        })?)*
+    };
+}
+
+// Add a line for each new command, and for each new field that changes the result of a command. Its number must be higher
+// than that of the last release.
+features! {
+    /// The command [`RecordLostDelivery`].
+    LostDeliveries = 1, RecordLostDelivery::COMMAND_SET;
+    /// An entity can start an orchestration with tags.
+    EntityStartTags = 1, CompleteBatch::TAGS_COMMAND_SET;
+    /// The field [`ForceTerminate::generation`].
+    TerminateGeneration = 1, ForceTerminate::GENERATION_COMMAND_SET;
+    /// Each gateway restores the completion tokens that the Go SDK carries in other fields.
+    GoTokens = 1;
+    /// The commands for jobs.
+    Jobs = 2, CreateJob::COMMAND_SET;
+    /// The command [`CountInstances`].
+    Counts = 2, CountInstances::COMMAND_SET;
+    /// The field [`CompleteActivity::run_micros`].
+    RunTimes = 2, CompleteActivity::RUN_TIME_COMMAND_SET;
+    /// The fields [`TurnId::expected_event`] and [`CompleteActivity::time`].
+    Speculation = 3, TurnId::SPECULATION_COMMAND_SET;
+    /// The field [`CompleteTurn::merges_history`].
+    MergedHistory = 4, CompleteTurn::MERGE_COMMAND_SET;
+    /// The field [`CompleteTurn::inherits_tags`].
+    InheritedTags = 5, CompleteTurn::INHERIT_COMMAND_SET;
+    /// The commands for limits.
+    Limits = 5, SetLimit::COMMAND_SET;
+    /// The commands and messages for schedules.
+    Schedules = 5, PutSchedule::COMMAND_SET;
+    /// Leaders accept an entity state that is larger than a payload.
+    LargeEntityStates = 6;
+    /// A limit can have a lease.
+    LeasesOfNames = 7;
+    /// The field [`CompleteBatch::records_failed_signals`], also in [`FailBatch`](super::FailBatch).
+    FailedSignals = 7;
+    /// A node announces its stop, so the others can tell it from a loss.
+    AnnouncedStop = 7;
+}

@@ -1,0 +1,706 @@
+//! The commands of the engine.
+//!
+//! Commands are stored in the replicated log, so every later version must be able to read them. Fields and variants are
+//! only added. If the meaning of a command changes, the `version` that is stored with each command must change too.
+
+mod features;
+mod jobs;
+mod permits;
+mod schedules;
+
+use bytes::Bytes;
+use durahub_proto::{Text, wire};
+use prost::Message as _;
+
+use super::limits::InstanceLimits;
+use super::state::{InstanceKey, Position};
+
+pub use features::{COMMAND_SET, Feature};
+pub use jobs::{AdvanceJob, CreateJob, SetJobState};
+pub use permits::{PermitRequest, SetLimit, UpdatePermits};
+pub use schedules::{AddRuns, AdvanceSchedule, DeleteSchedule, PauseSchedule, PutSchedule};
+
+/// Format version that this build stores with each command.
+const VERSION: u32 = 1;
+
+/// Time, random seed and sequence number that the leader adds to a command. The engine uses no other clock and no other
+/// source of randomness.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Stamp {
+    /// Time in nanoseconds since the Unix epoch. It never decreases within a partition.
+    pub now: i64,
+    /// Random seed. Each command has a different one.
+    pub seed: u64,
+    /// Sequence number of the command. It increases with each command of a partition.
+    pub sequence: u64,
+}
+
+/// A command as it is stored in the log.
+#[derive(Clone, PartialEq, prost::Message)]
+struct Envelope {
+    #[prost(uint32, tag = "1")]
+    version: u32,
+    #[prost(
+        oneof = "Command",
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 40, 41, 42, 43, 70, 80, 81, 82, 83, 90, 91, 100, 101, 102, 103, 104"
+    )]
+    command: Option<Command>,
+    /// Instance limits for this command. Unset means [`InstanceLimits::DEFAULT`].
+    #[prost(message, optional, tag = "30")]
+    limits: Option<InstanceLimits>,
+}
+
+/// A command for one partition. Commands that create, change or delete a task hub go to the metadata group, which
+/// stores the list of all task hubs.
+#[derive(Clone, PartialEq, prost::Oneof)]
+pub enum Command {
+    /// Starts an orchestration.
+    #[prost(message, tag = "2")]
+    Start(Start),
+    /// Commits an orchestrator turn, with the actions that a worker has returned.
+    #[prost(message, tag = "3")]
+    CompleteTurn(CompleteTurn),
+    /// Fails an instance whose turn cannot be sent to a worker.
+    #[prost(message, tag = "4")]
+    FailTurn(FailTurn),
+    /// Stores the result of an activity.
+    #[prost(message, tag = "5")]
+    CompleteActivity(CompleteActivity),
+    /// Stores how many deliveries of an activity have ended without a result.
+    #[prost(message, tag = "70")]
+    RecordLostDelivery(RecordLostDelivery),
+    /// Fires the timers that are due.
+    #[prost(message, tag = "6")]
+    FireTimers(FireTimers),
+    /// Raises an external event for an orchestration.
+    #[prost(message, tag = "7")]
+    RaiseEvent(RaiseEvent),
+    /// Requests the termination of an orchestration.
+    #[prost(message, tag = "8")]
+    Terminate(Terminate),
+    /// Suspends an orchestration.
+    #[prost(message, tag = "9")]
+    Suspend(Suspend),
+    /// Resumes a suspended orchestration.
+    #[prost(message, tag = "10")]
+    Resume(Resume),
+    /// Creates a task hub unless it exists.
+    #[prost(message, tag = "11")]
+    CreateHub(CreateHub),
+    /// Applies messages from the outbox of another partition, or from the outbox of this partition.
+    #[prost(message, tag = "12")]
+    Deliver(Deliver),
+    /// Deletes delivered messages from the outbox.
+    #[prost(message, tag = "13")]
+    TruncateOutbox(TruncateOutbox),
+    /// Rewinds a failed orchestration, so that it repeats only its failed steps.
+    #[prost(message, tag = "14")]
+    Rewind(Rewind),
+    /// Restarts an orchestration after its end. The instance id stays the same.
+    #[prost(message, tag = "15")]
+    Restart(Restart),
+    /// Sends an operation to an entity. No caller waits for the result.
+    #[prost(message, tag = "40")]
+    SignalEntity(SignalEntity),
+    /// Commits an entity batch.
+    #[prost(message, tag = "41")]
+    CompleteBatch(CompleteBatch),
+    /// Fails the operations of an entity batch, because the batch cannot be sent to a worker or its result cannot be
+    /// stored.
+    #[prost(message, tag = "42")]
+    FailBatch(FailBatch),
+    /// Deletes the states of entities.
+    #[prost(message, tag = "43")]
+    PurgeEntities(PurgeEntities),
+    /// Purges orchestrations that have ended.
+    #[prost(message, tag = "20")]
+    Purge(Purge),
+    /// Deletes a limited number of tombstoned rows.
+    #[prost(message, tag = "21")]
+    Sweep(Sweep),
+    /// Terminates orchestrations immediately, without a worker.
+    #[prost(message, tag = "22")]
+    ForceTerminate(ForceTerminate),
+    /// Deletes a task hub. A new task hub can use the same name at once. Later commands delete the instances of the
+    /// deleted task hub.
+    #[prost(message, tag = "23")]
+    DeleteHub(DeleteHub),
+    /// Deletes some of the rows that a partition stores for a deleted task hub.
+    #[prost(message, tag = "24")]
+    ClearHub(ClearHub),
+    /// Deletes the record of a deleted task hub after all partitions have deleted its rows.
+    #[prost(message, tag = "25")]
+    ForgetHub(ForgetHub),
+    /// Sets the retention time for the ended orchestrations of a task hub.
+    #[prost(message, tag = "26")]
+    SetRetention(SetRetention),
+    /// Adds a limited number of existing orchestrations to the stored counts.
+    #[prost(message, tag = "80")]
+    CountInstances(CountInstances),
+    /// Stores a new job in the metadata group.
+    #[prost(message, tag = "81")]
+    CreateJob(CreateJob),
+    /// Pauses, resumes or ends a job.
+    #[prost(message, tag = "82")]
+    SetJobState(SetJobState),
+    /// Applies the action of a job to some orchestrations.
+    #[prost(message, tag = "83")]
+    AdvanceJob(AdvanceJob),
+    /// Adds, replaces or removes a limit of a task hub in the metadata group.
+    #[prost(message, tag = "90")]
+    SetLimit(SetLimit),
+    /// Releases and acquires permits of one partition in the metadata group.
+    #[prost(message, tag = "91")]
+    UpdatePermits(UpdatePermits),
+    /// Creates a schedule, or replaces its settings.
+    #[prost(message, tag = "100")]
+    PutSchedule(PutSchedule),
+    /// Pauses or resumes a schedule.
+    #[prost(message, tag = "101")]
+    PauseSchedule(PauseSchedule),
+    /// Deletes a schedule.
+    #[prost(message, tag = "102")]
+    DeleteSchedule(DeleteSchedule),
+    /// Handles the planned time of a due schedule.
+    #[prost(message, tag = "103")]
+    AdvanceSchedule(AdvanceSchedule),
+    /// Adds the runs of a trigger or a backfill to a schedule.
+    #[prost(message, tag = "104")]
+    AddRuns(AddRuns),
+}
+
+impl Command {
+    /// Encodes the command for the log, with the default limits.
+    pub fn into_bytes(self) -> Bytes {
+        self.into_bytes_with_limits(&InstanceLimits::DEFAULT)
+    }
+
+    /// Encodes the command for the log, together with the instance limits that apply to it.
+    pub fn into_bytes_with_limits(self, limits: &InstanceLimits) -> Bytes {
+        let limits = Some(*limits).filter(|limits| *limits != InstanceLimits::DEFAULT);
+        Envelope { version: VERSION, command: Some(self), limits }.encode_to_vec().into()
+    }
+
+    /// Decodes a command from the log. Returns `None` if this version does not know the command.
+    pub(crate) fn from_bytes(bytes: &Bytes) -> Option<(Command, InstanceLimits)> {
+        let envelope = Envelope::decode(bytes.clone()).ok()?;
+        let command = envelope.command.filter(|_| envelope.version == VERSION)?;
+        Some((command, envelope.limits.unwrap_or(InstanceLimits::DEFAULT)))
+    }
+}
+
+/// Starts an orchestration (contract section 2.1).
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Start {
+    /// Number of the task hub.
+    #[prost(uint32, tag = "1")]
+    pub hub: u32,
+    /// The client's request. Its field `instance_id` must be set.
+    #[prost(message, required, tag = "2")]
+    pub request: wire::CreateInstanceRequest,
+}
+
+/// Commits an orchestrator turn, unless the history or the inbox has changed since the worker received the turn.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct CompleteTurn {
+    /// The turn that the worker has executed.
+    #[prost(message, required, tag = "1")]
+    pub turn: TurnId,
+    /// The actions that the worker returned.
+    #[prost(message, repeated, tag = "2")]
+    pub actions: Vec<wire::OrchestratorAction>,
+    /// The custom status that the worker returned.
+    #[prost(message, optional, tag = "3")]
+    pub custom_status: Option<Text>,
+    /// The tracing span of the orchestration, if the worker created one.
+    #[prost(message, optional, tag = "4")]
+    pub span: Option<wire::OrchestrationTraceContext>,
+    /// Number of inbox events that the worker has processed. Unset means all events of the turn (R3.58).
+    #[prost(uint32, optional, tag = "5")]
+    pub processed: Option<u32>,
+    /// Maximum length of a child's instance id in characters (R2.3, R2.4). 0 means no limit.
+    #[prost(uint32, tag = "12")]
+    pub id_length: u32,
+    /// If the turn completes the orchestration, a short history becomes one row. Older replicas do not merge rows.
+    #[prost(bool, tag = "13")]
+    pub merges_history: bool,
+    /// Children and the next generation inherit the priority and the fairness key. Older replicas copy no tags.
+    #[prost(bool, tag = "14")]
+    pub inherits_tags: bool,
+}
+
+/// Fails an instance because its turn cannot be sent to a worker (R1.27).
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct FailTurn {
+    /// The turn that cannot be sent.
+    #[prost(message, required, tag = "1")]
+    pub turn: TurnId,
+    /// Reason why the turn cannot be sent, as a text for the user.
+    #[prost(string, tag = "2")]
+    pub reason: String,
+}
+
+/// Identifies a turn. A turn consists of the history and some inbox events. From these events, a worker computes the
+/// next actions.
+#[derive(Clone, Eq, PartialEq, prost::Message)]
+pub struct TurnId {
+    /// Number of the task hub.
+    #[prost(uint32, tag = "1")]
+    pub hub: u32,
+    /// Id of the instance.
+    #[prost(string, tag = "2")]
+    pub instance: String,
+    /// Generation of the instance. Each restart and each continue-as-new begins a new generation.
+    #[prost(uint64, tag = "3")]
+    pub generation: u64,
+    /// Number of events in the history when the turn was created.
+    #[prost(uint32, tag = "4")]
+    pub history_events: u32,
+    /// `Position::sequence` of the last inbox event in the turn.
+    #[prost(uint64, tag = "5")]
+    pub through_sequence: u64,
+    /// `Position::sub` of the last inbox event in the turn.
+    #[prost(uint32, tag = "6")]
+    pub through_sub: u32,
+    /// Time of the turn's `orchestratorStarted` event, in nanoseconds since the Unix epoch.
+    #[prost(int64, tag = "7")]
+    pub clock: i64,
+    /// Number of inbox events in the turn.
+    #[prost(uint32, tag = "8")]
+    pub inbox_events: u32,
+    /// Set in a speculative turn: the hash of its only inbox event. That event had no position yet, because it was not
+    /// committed.
+    #[prost(fixed64, optional, tag = "9")]
+    pub expected_event: Option<u64>,
+}
+
+impl TurnId {
+    /// The instance that the turn belongs to.
+    pub fn at(&self) -> InstanceKey {
+        InstanceKey::new(self.hub, self.instance.clone())
+    }
+
+    /// Inbox position of the last event of the turn.
+    pub fn through(&self) -> Position {
+        Position { sequence: self.through_sequence, sub: self.through_sub }
+    }
+}
+
+/// Stores the result of an activity, unless the activity already has a result.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct CompleteActivity {
+    /// The activity.
+    #[prost(message, required, tag = "1")]
+    pub task: TaskId,
+    /// Result of the activity. An unset result differs from an empty one (R3.59).
+    #[prost(message, optional, tag = "2")]
+    pub result: Option<Text>,
+    /// Failure details. They are set only if the activity failed.
+    #[prost(message, optional, tag = "3")]
+    pub failure: Option<wire::TaskFailureDetails>,
+    /// Time for which the worker had the activity, in microseconds. Unset if another leader sent the activity.
+    #[prost(uint64, optional, tag = "4")]
+    pub run_micros: Option<u64>,
+    /// Time of the result's event, in nanoseconds since the Unix epoch, if a speculative turn already contains the event.
+    /// Otherwise the event gets the time of the command.
+    #[prost(int64, optional, tag = "5")]
+    pub time: Option<i64>,
+}
+
+/// Records how often an activity was sent to a worker that returned no result. Changes nothing once the activity has a
+/// result. A leader proposes this command only if `limits.max_deliveries` is set.
+#[derive(Clone, Eq, PartialEq, prost::Message)]
+pub struct RecordLostDelivery {
+    /// The activity.
+    #[prost(message, required, tag = "1")]
+    pub task: TaskId,
+    /// Total number of lost deliveries. It is a total, not an increment, so that the command is idempotent.
+    #[prost(uint32, tag = "2")]
+    pub lost_deliveries: u32,
+}
+
+/// Identifies a scheduled activity.
+#[derive(Clone, Eq, PartialEq, prost::Message)]
+pub struct TaskId {
+    /// Number of the task hub.
+    #[prost(uint32, tag = "1")]
+    pub hub: u32,
+    /// Id of the instance that scheduled the activity.
+    #[prost(string, tag = "2")]
+    pub instance: String,
+    /// Generation of the instance that scheduled the activity.
+    #[prost(uint64, tag = "3")]
+    pub generation: u64,
+    /// Number of the activity within its generation.
+    #[prost(uint64, tag = "4")]
+    pub number: u64,
+}
+
+/// Fires the timers of the partition that are due.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct FireTimers {
+    /// Fires only timers that are due at this time or earlier, in nanoseconds since the Unix epoch. Even if this time
+    /// is in the future, no timer fires before it is due (R4.46).
+    #[prost(int64, tag = "1")]
+    pub up_to: i64,
+}
+
+/// Raises an external event for an orchestration (contract section 2.4).
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct RaiseEvent {
+    /// Number of the task hub.
+    #[prost(uint32, tag = "1")]
+    pub hub: u32,
+    /// The client's request.
+    #[prost(message, required, tag = "2")]
+    pub request: wire::RaiseEventRequest,
+}
+
+/// Requests the termination of an orchestration (contract section 2.5).
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Terminate {
+    /// Number of the task hub.
+    #[prost(uint32, tag = "1")]
+    pub hub: u32,
+    /// The client's request.
+    #[prost(message, required, tag = "2")]
+    pub request: wire::TerminateRequest,
+}
+
+/// Suspends an orchestration (contract section 2.6).
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Suspend {
+    /// Number of the task hub.
+    #[prost(uint32, tag = "1")]
+    pub hub: u32,
+    /// The client's request.
+    #[prost(message, required, tag = "2")]
+    pub request: wire::SuspendRequest,
+}
+
+/// Resumes a suspended orchestration (contract section 2.6).
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Resume {
+    /// Number of the task hub.
+    #[prost(uint32, tag = "1")]
+    pub hub: u32,
+    /// The client's request.
+    #[prost(message, required, tag = "2")]
+    pub request: wire::ResumeRequest,
+}
+
+/// Applies messages from the outbox of a partition. Each message is applied exactly once, in the order of sending
+/// (invariant S7).
+///
+/// To recognize repeated messages, the receiver stores the position of the last message from each sending partition.
+/// One position is enough: messages between two partitions have ascending positions, and the sender waits for the
+/// response before it sends later messages.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Deliver {
+    /// Number of the sending partition.
+    #[prost(uint32, tag = "1")]
+    pub from: u32,
+    /// The messages, in the order of their positions.
+    #[prost(message, repeated, tag = "2")]
+    pub messages: Vec<Delivery>,
+}
+
+/// One message of a `Deliver` command.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Delivery {
+    /// `Position::sequence` of the message in the sender's outbox.
+    #[prost(uint64, tag = "1")]
+    pub sequence: u64,
+    /// `Position::sub` of the message in the sender's outbox.
+    #[prost(uint32, tag = "2")]
+    pub sub: u32,
+    /// The encoded `MessageRecord`.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub message: Bytes,
+}
+
+impl Delivery {
+    /// Creates the delivery of a message. `position` is its position in the sender's outbox.
+    pub fn new(position: Position, message: Bytes) -> Delivery {
+        Delivery { sequence: position.sequence, sub: position.sub, message }
+    }
+
+    /// Position of the message in the sender's outbox.
+    pub fn position(&self) -> Position {
+        Position { sequence: self.sequence, sub: self.sub }
+    }
+}
+
+/// Deletes delivered messages from the outbox. The command contains the position of each message. It does not contain a
+/// range, because a range could include undelivered messages to other partitions.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct TruncateOutbox {
+    /// `Position::sequence` of each message to delete.
+    #[prost(uint64, repeated, tag = "1")]
+    pub sequences: Vec<u64>,
+    /// `Position::sub` of each message to delete, in the same order as `sequences`.
+    #[prost(uint32, repeated, tag = "2")]
+    pub subs: Vec<u32>,
+}
+
+impl TruncateOutbox {
+    /// Creates a command that deletes the messages at `positions`.
+    pub fn new(positions: impl IntoIterator<Item = Position>) -> TruncateOutbox {
+        let (sequences, subs) =
+            positions.into_iter().map(|position| (position.sequence, position.sub)).unzip();
+        TruncateOutbox { sequences, subs }
+    }
+
+    /// Outbox positions of the messages to delete.
+    pub fn positions(&self) -> impl Iterator<Item = Position> {
+        let pairs = self.sequences.iter().zip(&self.subs);
+        pairs.map(|(sequence, sub)| Position { sequence: *sequence, sub: *sub })
+    }
+}
+
+/// Rewinds a failed orchestration, so that it repeats only its failed steps (contract section 2.7).
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Rewind {
+    /// Number of the task hub.
+    #[prost(uint32, tag = "1")]
+    pub hub: u32,
+    /// The client's request.
+    #[prost(message, required, tag = "2")]
+    pub request: wire::RewindInstanceRequest,
+}
+
+/// Restarts an orchestration after its end. The instance id stays the same (contract section 2.8).
+#[derive(Clone, Eq, PartialEq, prost::Message)]
+pub struct Restart {
+    /// Number of the task hub.
+    #[prost(uint32, tag = "1")]
+    pub hub: u32,
+    /// Id of the instance.
+    #[prost(string, tag = "2")]
+    pub instance: String,
+}
+
+/// Sends an operation to an entity (R2.99).
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct SignalEntity {
+    /// Number of the task hub.
+    #[prost(uint32, tag = "1")]
+    pub hub: u32,
+    /// The client's request. Its `instance_id` must have the form that [`entity_id`](super::state::entity_id) returns.
+    #[prost(message, required, tag = "2")]
+    pub request: wire::SignalEntityRequest,
+}
+
+/// Identifies an entity batch. A batch consists of the state of an entity and the first operations in its queue.
+#[derive(Clone, Eq, PartialEq, prost::Message)]
+pub struct BatchId {
+    /// Number of the task hub.
+    #[prost(uint32, tag = "1")]
+    pub hub: u32,
+    /// Id of the entity.
+    #[prost(string, tag = "2")]
+    pub instance: String,
+    /// Version of the entity's state.
+    #[prost(uint64, tag = "3")]
+    pub version: u64,
+    /// Number of operations in the batch.
+    #[prost(uint32, tag = "4")]
+    pub count: u32,
+    /// `Position::sequence` of the batch's last operation in the entity queue.
+    #[prost(uint64, tag = "5")]
+    pub through_sequence: u64,
+    /// `Position::sub` of the batch's last operation in the entity queue.
+    #[prost(uint32, tag = "6")]
+    pub through_sub: u32,
+}
+
+impl BatchId {
+    /// The entity that the batch belongs to.
+    pub fn at(&self) -> InstanceKey {
+        InstanceKey::new(self.hub, self.instance.clone())
+    }
+
+    /// Queue position of the last operation.
+    pub fn through(&self) -> Position {
+        Position { sequence: self.through_sequence, sub: self.through_sub }
+    }
+}
+
+/// Commits an entity batch (contract section 3.12), unless the state or the queue of the entity has changed since the
+/// worker received the batch.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct CompleteBatch {
+    /// The batch that the worker has executed.
+    #[prost(message, required, tag = "1")]
+    pub batch: BatchId,
+    /// Results of the operations, in order. If there are fewer results than operations, the remaining operations are
+    /// executed again (R3.71).
+    #[prost(message, repeated, tag = "2")]
+    pub results: Vec<wire::OperationResult>,
+    /// Signals and orchestration starts that the operations requested, in order (R3.74).
+    #[prost(message, repeated, tag = "3")]
+    pub actions: Vec<wire::OperationAction>,
+    /// The new state of the entity. If this field is unset, the command deletes the stored state (R3.70).
+    #[prost(message, optional, tag = "4")]
+    pub state: Option<Text>,
+    /// Reason why some operations have no result (R3.73). Set only if the batch failed.
+    #[prost(message, optional, tag = "5")]
+    pub failure: Option<wire::TaskFailureDetails>,
+    /// Maximum length, in characters, of the instance ids in the actions. 0 means no limit.
+    #[prost(uint32, tag = "6")]
+    pub id_length: u32,
+    /// Whether the entity records its failed signals.
+    #[prost(bool, tag = "7")]
+    pub records_failed_signals: bool,
+}
+
+/// Deletes the states of entities (R2.90).
+#[derive(Clone, Eq, PartialEq, prost::Message)]
+pub struct PurgeEntities {
+    /// Number of the task hub.
+    #[prost(uint32, tag = "1")]
+    pub hub: u32,
+    /// Ids of the entities.
+    #[prost(string, repeated, tag = "2")]
+    pub instances: Vec<String>,
+}
+
+/// Fails all operations of an entity batch. The state of the entity does not change.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct FailBatch {
+    /// The batch whose operations fail.
+    #[prost(message, required, tag = "1")]
+    pub batch: BatchId,
+    /// Reason for the failure, as a text for the user.
+    #[prost(string, tag = "2")]
+    pub reason: String,
+    /// Whether the entity records its failed signals.
+    #[prost(bool, tag = "3")]
+    pub records_failed_signals: bool,
+}
+
+/// Adds a task hub to the list in the metadata group.
+#[derive(Clone, Eq, PartialEq, prost::Message)]
+pub struct CreateHub {
+    /// Name of the task hub.
+    #[prost(string, tag = "1")]
+    pub name: String,
+    /// Whether the command first deletes an existing task hub of the same name, with all its instances (R2.97).
+    #[prost(bool, tag = "20")]
+    pub recreate: bool,
+}
+
+/// Purges orchestrations that have ended (contract section 2.11). The command skips instances that do not exist or do
+/// not meet all conditions.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Purge {
+    /// Number of the task hub.
+    #[prost(uint32, tag = "1")]
+    pub hub: u32,
+    /// The instances to purge. All of them belong to this partition. The caller must limit their number, because a
+    /// command for many instances takes a long time.
+    #[prost(message, repeated, tag = "2")]
+    pub targets: Vec<PurgeTarget>,
+    /// Purges only instances with one of these statuses. An empty list means all terminal statuses.
+    #[prost(enumeration = "wire::OrchestrationStatus", repeated, tag = "3")]
+    pub statuses: Vec<i32>,
+    /// Purges only instances that were created at this time or later, in nanoseconds since the Unix epoch.
+    #[prost(int64, optional, tag = "4")]
+    pub created_from: Option<i64>,
+    /// Purges only instances that were created before this time, in nanoseconds since the Unix epoch.
+    #[prost(int64, optional, tag = "5")]
+    pub created_before: Option<i64>,
+    /// Purges only instances that ended before this time, in nanoseconds since the Unix epoch. The leader uses this
+    /// condition to purge instances whose retention time has passed.
+    #[prost(int64, optional, tag = "6")]
+    pub ended_before: Option<i64>,
+}
+
+/// An instance to purge.
+#[derive(Clone, Eq, PartialEq, prost::Message)]
+pub struct PurgeTarget {
+    /// Id of the instance.
+    #[prost(string, tag = "1")]
+    pub instance: String,
+    /// Purges the instance only if this is its current generation. 0 means any generation.
+    #[prost(uint64, tag = "2")]
+    pub generation: u64,
+}
+
+/// Deletes a limited number of tombstoned rows in this partition.
+#[derive(Clone, Copy, Eq, PartialEq, prost::Message)]
+pub struct Sweep {}
+
+/// Terminates orchestrations immediately, without a worker (R2.98).
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct ForceTerminate {
+    /// Number of the task hub.
+    #[prost(uint32, tag = "1")]
+    pub hub: u32,
+    /// Ids of the instances. All of them belong to this partition.
+    #[prost(string, repeated, tag = "2")]
+    pub instances: Vec<String>,
+    /// Output of the terminated instances.
+    #[prost(message, optional, tag = "3")]
+    pub reason: Option<Text>,
+    /// If set, the command terminates only this generation, and no later orchestration with the same id.
+    #[prost(uint64, optional, tag = "4")]
+    pub generation: Option<u64>,
+}
+
+/// Deletes a task hub from the list in the metadata group. Later commands delete the instances of the task hub.
+#[derive(Clone, Eq, PartialEq, prost::Message)]
+pub struct DeleteHub {
+    /// Name of the task hub.
+    #[prost(string, tag = "1")]
+    pub name: String,
+}
+
+/// Deletes some of the rows that this partition stores for a deleted task hub. After the first of these commands, the
+/// partition rejects new instances of the task hub.
+#[derive(Clone, Copy, Eq, PartialEq, prost::Message)]
+pub struct ClearHub {
+    /// Number of the task hub.
+    #[prost(uint32, tag = "1")]
+    pub hub: u32,
+}
+
+/// Deletes the record of a deleted task hub from the metadata group.
+#[derive(Clone, Copy, Eq, PartialEq, prost::Message)]
+pub struct ForgetHub {
+    /// Number of the task hub.
+    #[prost(uint32, tag = "1")]
+    pub id: u32,
+}
+
+/// Sets the retention time for the ended orchestrations of a task hub. The metadata group stores the retention time.
+/// Unset fields do not change the stored values.
+#[derive(Clone, Eq, PartialEq, prost::Message)]
+pub struct SetRetention {
+    /// Name of the task hub.
+    #[prost(string, tag = "1")]
+    pub name: String,
+    /// Retention time of completed orchestrations.
+    #[prost(message, optional, tag = "2")]
+    pub completed: Option<RetentionTime>,
+    /// Retention time of failed orchestrations.
+    #[prost(message, optional, tag = "3")]
+    pub failed: Option<RetentionTime>,
+    /// Retention time of terminated orchestrations.
+    #[prost(message, optional, tag = "4")]
+    pub terminated: Option<RetentionTime>,
+}
+
+/// Time between the end of an orchestration and its deletion.
+#[derive(Clone, Copy, Eq, PartialEq, prost::Message)]
+pub struct RetentionTime {
+    /// Time in milliseconds. 0 keeps orchestrations forever. Unset means the time in the server's configuration.
+    #[prost(uint64, optional, tag = "1")]
+    pub milliseconds: Option<u64>,
+}
+
+/// Adds a limited number of existing orchestrations to the stored counts. The reply says whether all are counted.
+#[derive(Clone, Copy, Eq, PartialEq, prost::Message)]
+pub struct CountInstances {}
+
+impl CountInstances {}

@@ -1,0 +1,107 @@
+//! Handles the results of child orchestrations (invariant S9), and terminates all children of an orchestration (R2.51).
+
+use durahub_proto::wire::history_event::EventType;
+use durahub_proto::wire::{self, OrchestrationStatus};
+use durahub_proto::{Text, wire::TaskFailureDetails};
+
+use super::Plan;
+use crate::event::failure;
+use crate::state::message::{ChildResultMessage, MessageBody, Parent, ParentRef, TerminateMessage};
+use crate::state::tables::CHILDREN;
+use crate::state::{ActionKey, ChildRecord, InstanceKey, InstanceRecord, TerminationCascade};
+use crate::{Event, read};
+
+/// Puts the result of a child into the inbox of its parent. The result is dropped if the parent's generation has
+/// ended or already has a result of this child (R4.40).
+pub(crate) fn receive_child_result(
+    plan: &mut Plan<'_>,
+    at: &InstanceKey,
+    ended: ChildResultMessage,
+) {
+    let Some(mut record) = read::active(plan.view, at, ended.link.generation) else { return };
+    let item = ended.link.item(at.clone());
+    let child = CHILDREN.get(plan.view, &item).filter(|child| !child.has_result);
+    let Some(mut child) = child else { return };
+
+    plan.add_event(at, &mut record, answer(child.task_id, ended.result, ended.failure));
+    child.has_result = true;
+    plan.push(Event::ChildWritten { item, child });
+}
+
+/// Creates the history event that contains the result of a child (R4.39).
+pub(crate) fn answer(
+    task_id: i32,
+    result: Option<Text>,
+    failure: Option<TaskFailureDetails>,
+) -> EventType {
+    match failure {
+        Some(failure) => {
+            EventType::SubOrchestrationInstanceFailed(wire::SubOrchestrationInstanceFailedEvent {
+                task_scheduled_id: task_id,
+                failure_details: Some(failure),
+            })
+        }
+        None => EventType::SubOrchestrationInstanceCompleted(
+            wire::SubOrchestrationInstanceCompletedEvent { task_scheduled_id: task_id, result },
+        ),
+    }
+}
+
+impl Plan<'_> {
+    /// Sends the result of an orchestration to its parent, if it has one.
+    pub(crate) fn send_result_to_parent(
+        &mut self,
+        at: &InstanceKey,
+        record: &InstanceRecord,
+        end: wire::ExecutionCompletedEvent,
+    ) {
+        let Some(parent) = record.parent() else { return };
+        let status = end.orchestration_status();
+        let wire::ExecutionCompletedEvent { result, failure_details, .. } = end;
+        if status == OrchestrationStatus::Completed {
+            return self.answer(at.hub, &parent, result, None);
+        }
+        // Two SDKs expect failure details for each child that did not complete (R4.39).
+        let details = failure_details.unwrap_or_else(|| {
+            let (kind, what) = match status {
+                OrchestrationStatus::Terminated => ("SubOrchestrationTerminated", "was terminated"),
+                _ => ("SubOrchestrationFailed", "failed and gave no details"),
+            };
+            let text = result.as_ref().map(Text::as_str).filter(|text| !text.is_empty());
+            let made_up = || format!("sub-orchestration {} {what}", at.instance);
+            failure(kind, text.map_or_else(made_up, str::to_owned))
+        });
+        self.answer(at.hub, &parent, None, Some(details));
+    }
+
+    /// Sends the result of a child to its parent.
+    pub(crate) fn answer(
+        &mut self,
+        hub: u32,
+        parent: &Parent,
+        result: Option<Text>,
+        failure: Option<TaskFailureDetails>,
+    ) {
+        let ended = ChildResultMessage { link: parent.link, result, failure };
+        self.send(hub, parent.instance(), MessageBody::ChildEnded(ended));
+    }
+
+    /// Terminates children and all their descendants (R2.51). An unrelated orchestration may have reused the instance
+    /// id of a child. Each message therefore names the parent, and only a child of that parent obeys it.
+    pub(crate) fn terminate_children<'a>(
+        &mut self,
+        at: &InstanceKey,
+        children: impl IntoIterator<Item = &'a (ActionKey, ChildRecord)>,
+        cascade: &TerminationCascade,
+    ) {
+        for (item, child) in children {
+            let from = ParentRef { instance: at.instance.clone(), link: child.link(item) };
+            let message = TerminateMessage {
+                output: cascade.output.clone(),
+                recurse: true,
+                from: Some(from),
+            };
+            self.send(at.hub, child.instance.clone(), MessageBody::Terminate(message));
+        }
+    }
+}

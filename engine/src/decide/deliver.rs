@@ -1,0 +1,105 @@
+//! `Deliver` applies messages from an outbox. `TruncateOutbox` deletes delivered messages from the outbox.
+//!
+//! Each message is applied exactly once (invariant S7), as if it were a separate command. No caller waits for a
+//! response to a message, so a message is never rejected. The receiver applies the message, answers with another
+//! message, or drops the message.
+
+use prost::Message as _;
+
+use super::{
+    Plan, children, entity_calls, entity_queue, raise_event, rewind, schedules, start, terminate,
+};
+use crate::apply::Applied;
+use crate::command::{Deliver, TruncateOutbox};
+use crate::reply::{self, CommandResult, Reply};
+use crate::state::MessageRecord;
+use crate::state::message::MessageBody;
+use crate::view::{Changes, Overlay, View};
+use crate::{Event, Stamp, evolve, read};
+
+/// Applies the messages that this partition has not applied yet, one after the other. Each message sees the row changes
+/// of the previous messages.
+pub(crate) fn deliver(view: &dyn View, stamp: Stamp, command: Deliver) -> Applied {
+    let before = read::delivered(view, command.from);
+    #[cfg(feature = "testing")]
+    let before = before.filter(|_| !durahub_proto::mistakes::Mistake::DeliverMessageTwice.is_on());
+    let fresh = command.messages.into_iter().filter(|message| Some(message.position()) > before);
+    let reply = reply::encode(&Ok(Reply::Done));
+    let mut done =
+        Applied { events: Vec::new(), changes: Changes::new(), reply, effects: Vec::new() };
+    let (mut through, mut positions) = (None, 0);
+    for (index, delivery) in (0_u64..).zip(fresh) {
+        through = through.max(Some(delivery.position()));
+        let rows = Overlay::new(view, &done.changes);
+        // The engine derives ids from the seed, so each message needs a different seed.
+        let seed = stamp.seed.wrapping_add(index.wrapping_mul(0xd1b5_4a32_d192_ed03));
+        let mut plan = Plan::new(&rows, Stamp { seed, ..stamp });
+        plan.positions = positions;
+        // An invalid message is dropped, so that it does not block later messages.
+        if let Ok(message) = MessageRecord::decode(delivery.message) {
+            apply_message(&mut plan, message);
+        }
+        positions = plan.positions;
+        let (events, effects) = plan.finish();
+        let mut changes = Changes::new();
+        events.iter().for_each(|event| evolve::evolve(&rows, event, &mut changes));
+        done.changes.extend(changes);
+        done.events.extend(events);
+        done.effects.extend(effects);
+    }
+    if let Some(through) = through {
+        let taken = Event::MessagesTaken { from: command.from, through };
+        evolve::evolve(view, &taken, &mut done.changes);
+        done.events.push(taken);
+    }
+    done
+}
+
+fn apply_message(plan: &mut Plan<'_>, message: MessageRecord) {
+    let at = message.to();
+    // A deleted task hub must not get new instances. Therefore messages that can create an orchestration or an entity
+    // are dropped after the deletion of their task hub.
+    let starts = matches!(
+        message.body,
+        Some(
+            MessageBody::Start(_)
+                | MessageBody::Rewind(_)
+                | MessageBody::StartRun(_)
+                | MessageBody::Operation(_)
+                | MessageBody::Lock(_)
+        )
+    );
+    if starts && read::hub_closed(plan.view, at.hub) {
+        return;
+    }
+    match message.body {
+        Some(MessageBody::Start(message)) => start::start_by_message(plan, &at, message),
+        Some(MessageBody::ChildEnded(ended)) => children::receive_child_result(plan, &at, ended),
+        Some(MessageBody::Raise(raised)) => raise_event::raise_by_message(plan, &at, raised),
+        Some(MessageBody::Terminate(message)) => {
+            terminate::terminate_by_message(plan, &at, message)
+        }
+        Some(MessageBody::Rewind(message)) => rewind::rewind_by_parent(plan, &at, message),
+        Some(MessageBody::Operation(message)) => {
+            entity_queue::receive_operation(plan, &at, message)
+        }
+        Some(MessageBody::OperationEnded(ended)) => {
+            entity_calls::receive_operation_result(plan, &at, ended)
+        }
+        Some(MessageBody::Lock(request)) => entity_queue::receive_lock_request(plan, &at, request),
+        Some(MessageBody::LockGranted(owner)) => entity_calls::receive_lock_grant(plan, &at, owner),
+        Some(MessageBody::Release(release)) => entity_queue::receive_release(plan, &at, release),
+        Some(MessageBody::StartRun(message)) => start::start_run(plan, &at, message),
+        Some(MessageBody::RunEnded(message)) => schedules::receive_run_end(plan, at, &message),
+        None => {}
+    }
+}
+
+/// Deletes delivered messages from the outbox. Messages that are already deleted are ignored, because the leader can
+/// repeat the command.
+pub(crate) fn truncate_outbox(plan: &mut Plan<'_>, command: &TruncateOutbox) -> CommandResult {
+    for position in command.positions() {
+        plan.push(Event::MessageDelivered { position });
+    }
+    Ok(Reply::Done)
+}

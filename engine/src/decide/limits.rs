@@ -1,0 +1,93 @@
+//! Checks the size limits of an instance when a worker commits a turn (R4.11). If the turn would exceed a limit, the
+//! orchestration fails, and the error text names the limit.
+//!
+//! The check reads no additional rows, because the instance record contains all counters that it needs.
+
+use bytes::Bytes;
+use durahub_proto::wire::orchestrator_action::OrchestratorActionType as Action;
+use prost::Message as _;
+
+use super::actions::SortedActions;
+use crate::event::EventCategory;
+use crate::limits::InstanceLimits;
+use crate::state::InstanceRecord;
+
+/// Updates the counters for an inbox event that a turn processes.
+pub(crate) fn count_processed_event(record: &mut InstanceRecord, event: &Bytes) {
+    match EventCategory::of(event) {
+        EventCategory::Answer => record.pending = record.pending.saturating_sub(1),
+        EventCategory::Raised => record.raised_events = record.raised_events.saturating_sub(1),
+        EventCategory::Other => {}
+    }
+}
+
+/// Checks the limits and updates the counters for the actions of a turn. `appended` contains the events that the turn
+/// has added to the history so far. A turn that ends the generation cannot exceed a limit.
+///
+/// # Errors
+///
+/// Returns an error if the instance would exceed a limit. The error text is for the user.
+pub(crate) fn check(
+    limits: &InstanceLimits,
+    record: &mut InstanceRecord,
+    appended: &[Bytes],
+    sorted: SortedActions,
+) -> Result<SortedActions, String> {
+    if sorted.outcome.is_some() {
+        return Ok(sorted);
+    }
+    let started = sorted.actions.iter().filter(|(_, action)| returns_result(action)).count();
+    record.pending = record.pending.saturating_add(u32::try_from(started).unwrap_or(u32::MAX));
+    let (pending, limit) = (record.pending, limits.pending);
+    if InstanceLimits::exceeds(limit, pending.into()) {
+        return Err(format!(
+            "this orchestration waits for {pending} activities, timers and child orchestrations at once, \
+             the limit is {limit} (limits.max_pending_per_instance); start fewer at once, or spread \
+             them over child orchestrations"
+        ));
+    }
+    let events = u64::from(record.history_events) + (appended.len() + sorted.actions.len()) as u64;
+    let limit = limits.history_events;
+    if InstanceLimits::exceeds(limit, events) {
+        return Err(format!(
+            "the history of this orchestration would have {events} events, the limit is {limit} \
+             (limits.max_history_events); {ADVICE}"
+        ));
+    }
+    let appended_bytes: usize = appended.iter().map(Bytes::len).sum();
+    let action_bytes: usize = sorted.actions.iter().map(|(_, action)| event_size(action)).sum();
+    let bytes = record.history_bytes + (appended_bytes + action_bytes) as u64;
+    let limit = limits.history_bytes;
+    if InstanceLimits::exceeds(limit, bytes) {
+        return Err(format!(
+            "the history of this orchestration would take {bytes} bytes, the limit is {limit} \
+             (limits.max_history_bytes); {ADVICE}"
+        ));
+    }
+    Ok(sorted)
+}
+
+const ADVICE: &str =
+    "begin anew with continue-as-new, or spread the work over child orchestrations";
+
+/// Whether the action starts something that later returns a result.
+fn returns_result(action: &Action) -> bool {
+    matches!(
+        action,
+        Action::ScheduleTask(_) | Action::CreateTimer(_) | Action::CreateSubOrchestration(_)
+    )
+}
+
+/// Approximate size in bytes of the history event for an action.
+fn event_size(action: &Action) -> usize {
+    match action {
+        Action::ScheduleTask(it) => it.encoded_len(),
+        Action::CreateSubOrchestration(it) => it.encoded_len(),
+        Action::CreateTimer(it) => it.encoded_len(),
+        Action::SendEvent(it) => it.encoded_len(),
+        Action::SendEntityMessage(it) => it.encoded_len(),
+        Action::CompleteOrchestration(_)
+        | Action::TerminateOrchestration(_)
+        | Action::RewindOrchestration(_) => 0,
+    }
+}

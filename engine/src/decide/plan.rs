@@ -1,0 +1,175 @@
+//! Collects the events and effects of a command while the engine decides about the command.
+
+use bytes::Bytes;
+use durahub_proto::wire::history_event::EventType;
+
+use super::purge::DeletionBudget;
+use crate::event::{EventCategory, NO_ID, history, orchestrator_started};
+use crate::limits::InstanceLimits;
+use crate::reply::Rejection;
+use crate::state::message::MessageBody;
+use crate::state::{
+    ActionKey, FORMAT, InstanceKey, InstanceRecord, MessageRecord, Position, TimerRecord,
+};
+use crate::view::View;
+use crate::{Effect, Event, Stamp, read};
+
+/// Working state of one command. It holds the rows before the command, the command's time and random seed, and the
+/// `Event`s and `Effect`s produced so far.
+pub(crate) struct Plan<'a> {
+    pub(crate) view: &'a dyn View,
+    pub(crate) stamp: Stamp,
+    pub(crate) limits: InstanceLimits,
+    pub(super) events: Vec<Event>,
+    effects: Vec<Effect>,
+    /// Number of inbox, queue and outbox positions that this command has assigned.
+    pub(super) positions: u32,
+    /// Number and size of the rows that this command may still delete.
+    pub(super) budget: DeletionBudget,
+}
+
+impl<'a> Plan<'a> {
+    pub(crate) fn new(view: &'a dyn View, stamp: Stamp) -> Plan<'a> {
+        Plan {
+            view,
+            stamp,
+            limits: InstanceLimits::DEFAULT,
+            events: Vec::with_capacity(8),
+            effects: Vec::new(),
+            positions: 0,
+            budget: DeletionBudget::default(),
+        }
+    }
+
+    pub(crate) fn finish(mut self) -> (Vec<Event>, Vec<Effect>) {
+        if self.events.iter().any(|event| matches!(event, Event::MessageSent { .. })) {
+            self.effects.push(Effect::MessageSent);
+        }
+        (self.events, self.effects)
+    }
+
+    /// Returns the record of an orchestration, or a rejection if the orchestration does not exist.
+    pub(crate) fn existing(&self, at: &InstanceKey) -> Result<InstanceRecord, Rejection> {
+        let not_found = || Rejection::NotFound { instance: at.instance.clone() };
+        read::head(self.view, at).ok_or_else(not_found)
+    }
+
+    pub(crate) fn push(&mut self, event: Event) {
+        self.events.push(event);
+    }
+
+    pub(crate) fn emit(&mut self, effect: impl Into<Option<Effect>>) {
+        self.effects.extend(effect.into());
+    }
+
+    /// Returns a new position. It is higher than all existing positions in the inboxes, the entity queues and the
+    /// outbox.
+    pub(crate) fn next_position(&mut self) -> Position {
+        let position = Position { sequence: self.stamp.sequence, sub: self.positions };
+        self.positions += 1;
+        position
+    }
+
+    /// Puts a message to an instance of the same task hub into the outbox.
+    pub(crate) fn send(&mut self, hub: u32, instance: impl Into<String>, body: MessageBody) {
+        let position = self.next_position();
+        let message =
+            MessageRecord { format: FORMAT, hub, instance: instance.into(), body: Some(body) };
+        self.push(Event::MessageSent { position, message: Box::new(message) });
+    }
+
+    /// Puts a new event at the end of an inbox.
+    pub(crate) fn add_event(
+        &mut self,
+        at: &InstanceKey,
+        record: &mut InstanceRecord,
+        event: EventType,
+    ) {
+        self.add_to_inbox(at, record, history(NO_ID, self.stamp.now, event));
+    }
+
+    /// Puts an encoded event at the end of an inbox.
+    pub(crate) fn add_to_inbox(
+        &mut self,
+        at: &InstanceKey,
+        record: &mut InstanceRecord,
+        event: Bytes,
+    ) {
+        let position = self.next_position();
+        self.insert_into_inbox(at, record, position, event);
+    }
+
+    /// Puts an encoded event at a given position of an inbox. If the event is external, this function also increases a
+    /// counter in `record`, and the caller must store `record`.
+    pub(crate) fn insert_into_inbox(
+        &mut self,
+        at: &InstanceKey,
+        record: &mut InstanceRecord,
+        position: Position,
+        event: Bytes,
+    ) {
+        if EventCategory::of(&event) == EventCategory::Raised {
+            record.raised_events = record.raised_events.saturating_add(1);
+        }
+        self.push(Event::EventReceived { at: at.clone(), position, event });
+        self.emit(Effect::turn_ready(at, record));
+    }
+
+    /// Writes the record of an orchestration and notifies calls that wait for a change.
+    pub(crate) fn write(&mut self, at: &InstanceKey, record: InstanceRecord) {
+        self.emit(Effect::InstanceChanged { at: at.clone(), status: record.status() });
+        self.push(Event::InstanceWritten { at: at.clone(), record: Box::new(record) });
+    }
+
+    /// Appends events to the history of an orchestration, as one row.
+    pub(crate) fn append(
+        &mut self,
+        at: &InstanceKey,
+        record: &mut InstanceRecord,
+        events: Vec<Bytes>,
+    ) {
+        let first = record.history_events;
+        record.last_chunk = first;
+        record.history_events += events.len() as u32;
+        record.history_bytes += events.iter().map(|event| event.len() as u64).sum::<u64>();
+        self.push(Event::HistoryAppended {
+            at: at.clone(),
+            generation: record.generation,
+            first,
+            events,
+        });
+    }
+
+    /// Appends a pending `executionSuspended` event to the history, without a worker (R4.65, R4.66). Does nothing
+    /// before the first turn, or while older events still wait in the inbox.
+    pub(crate) fn record_suspension(
+        &mut self,
+        at: &InstanceKey,
+        record: &mut InstanceRecord,
+        first_position: Option<Position>,
+    ) {
+        let Some(suspension) = &mut record.suspension else { return };
+        let earlier_waits = first_position.is_some_and(|position| position < suspension.position());
+        if suspension.recorded || earlier_waits || record.history_events == 0 {
+            return;
+        }
+        suspension.recorded = true;
+        let suspended = suspension.event.clone();
+        record.clock = self.stamp.now.max(record.clock.saturating_add(1));
+        let started = orchestrator_started(record.clock);
+        self.append(at, record, vec![started, suspended]);
+    }
+
+    /// Stores a timer.
+    pub(crate) fn store_timer(&mut self, item: ActionKey, timer: TimerRecord) {
+        self.emit(Effect::TimerSet { due: timer.due });
+        self.push(Event::TimerArmed { item, timer });
+    }
+
+    /// Deletes all events of an inbox.
+    pub(crate) fn clear_inbox(&mut self, at: &InstanceKey) {
+        for position in read::inbox_positions(self.view, at, usize::MAX) {
+            self.push(Event::EventTaken { at: at.clone(), position });
+        }
+    }
+}

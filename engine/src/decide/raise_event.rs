@@ -1,0 +1,43 @@
+//! `RaiseEvent` puts an external event into the inbox of an orchestration (contract section 2.4).
+
+use durahub_proto::wire::{self, history_event::EventType};
+
+use super::Plan;
+use crate::command::RaiseEvent;
+use crate::limits::InstanceLimits;
+use crate::reply::{CommandResult, Rejection, Reply};
+use crate::state::InstanceKey;
+use crate::{Event, read};
+
+pub(crate) fn raise_event(plan: &mut Plan<'_>, command: RaiseEvent) -> CommandResult {
+    let wire::RaiseEventRequest { instance_id, name, input } = command.request;
+    let at = InstanceKey::new(command.hub, instance_id);
+    let mut record = plan.existing(&at)?;
+    if !record.is_terminal() {
+        let limit = plan.limits.waiting_events;
+        if InstanceLimits::exceeds(limit, u64::from(record.raised_events) + 1) {
+            return Err(Rejection::InboxFull { instance: at.instance, limit });
+        }
+        let event = EventType::EventRaised(wire::EventRaisedEvent { name, input });
+        plan.add_event(&at, &mut record, event);
+        // An external event changes only a counter in the instance record. The time of the last update stays the same,
+        // and calls that wait for a change of the instance are not notified.
+        plan.push(Event::InstanceWritten { at, record: Box::new(record) });
+    }
+    Ok(Reply::Done)
+}
+
+/// Puts an external event from another orchestration into an inbox. The event is dropped if the receiver does not exist
+/// or has ended (R4.24).
+pub(crate) fn raise_by_message(
+    plan: &mut Plan<'_>,
+    at: &InstanceKey,
+    raised: wire::EventRaisedEvent,
+) {
+    if let Some(mut record) = read::head(plan.view, at).filter(|record| !record.is_terminal()) {
+        // The limit for waiting external events applies only to events from clients. A client can repeat a rejected
+        // event later, but an orchestration cannot.
+        plan.add_event(at, &mut record, EventType::EventRaised(raised));
+        plan.push(Event::InstanceWritten { at: at.clone(), record: Box::new(record) });
+    }
+}

@@ -1,0 +1,202 @@
+//! `Rewind` lets a failed orchestration repeat its failed steps. The steps run in a new generation with a rewritten
+//! history (contract section 4.10).
+//!
+//! The server rewrites the history itself, so a rewind works with all SDKs (R4.75). If the orchestration needs a new
+//! result from a child, it sends a message to this child. The status of the child determines how the child handles the
+//! message (R4.77). Clients can read the event `executionRewound`, but workers do not receive it, because two SDKs fail
+//! on it (R4.82).
+
+use bytes::Bytes;
+use durahub_proto::Text;
+use durahub_proto::wire::{self, OrchestrationStatus, history_event::EventType};
+
+use super::Plan;
+use super::entity_calls;
+use super::outgoing::start_child;
+use super::rewrite::{ExecutionIds, Rewritten, rewrite};
+use super::start::{create, new_execution_id, start_by_message};
+use crate::command::Rewind;
+use crate::event::{NO_ID, history};
+use crate::reply::{CommandResult, Rejection, Reply};
+use crate::state::message::{ChildRef, MessageBody, Parent, RewindMessage};
+use crate::state::{
+    ActionKey, ChildRecord, FORMAT, InstanceKey, InstanceRecord, TimerKind, TimerRecord,
+};
+use crate::time::nanos;
+use crate::{Event, read};
+
+/// Approximate size of each row of a rewritten history, in bytes.
+const ROW_BYTES: usize = 256 * 1024;
+
+pub(crate) fn rewind(plan: &mut Plan<'_>, command: Rewind) -> CommandResult {
+    let wire::RewindInstanceRequest { instance_id, reason } = command.request;
+    let at = InstanceKey::new(command.hub, instance_id);
+    let record = plan.existing(&at)?;
+    if record.status() != OrchestrationStatus::Failed {
+        return Err(Rejection::NotFailed { instance: at.instance });
+    }
+    if failed_in_critical_section(plan, &at, &record) {
+        return Err(Rejection::LocksLost { instance: at.instance });
+    }
+    begin_rewound_generation(plan, &at, record, reason, None);
+    Ok(Reply::Done)
+}
+
+/// Whether an orchestration failed inside a critical section. Its locks were released at that time (R2.65).
+fn failed_in_critical_section(plan: &Plan<'_>, at: &InstanceKey, record: &InstanceRecord) -> bool {
+    let events = read::events(plan.view, at, record.generation, record.history_events);
+    entity_calls::ends_in_critical_section(events)
+}
+
+/// Handles the message that a rewound parent sends to its child. The child must send a new result.
+pub(crate) fn rewind_by_parent(plan: &mut Plan<'_>, at: &InstanceKey, message: RewindMessage) {
+    let RewindMessage { start, previous_link, reason } = message;
+    let Some(parent) = &start.parent else { return };
+    let own = read::head(plan.view, at)
+        .filter(|record| record.is_child(parent.instance(), previous_link));
+    let Some(mut record) = own else {
+        // If the child was purged, or if another orchestration uses its id, the message is handled like the first start
+        // of the child (R2.64).
+        return start_by_message(plan, at, start);
+    };
+    match record.status() {
+        // If a child failed inside a critical section, its history says that it still owns the locks. But the engine
+        // has released them. Therefore the child starts from the beginning.
+        OrchestrationStatus::Failed if failed_in_critical_section(plan, at, &record) => {
+            create(plan, at, Some(&record), start.request, start.parent);
+        }
+        OrchestrationStatus::Failed => {
+            let parent = parent.clone();
+            begin_rewound_generation(plan, at, record, reason, Some(parent));
+        }
+        // The history of a terminated child contains the termination, which would end the child again. Therefore the
+        // child starts from the beginning.
+        OrchestrationStatus::Terminated | OrchestrationStatus::Canceled => {
+            create(plan, at, Some(&record), start.request, start.parent);
+        }
+        status => {
+            let Parent { info, link } = parent.clone();
+            (record.parent, record.link) = (Some(info), Some(link));
+            if status == OrchestrationStatus::Completed
+                && let Some(end) = read::completion(plan.view, at, &record)
+            {
+                plan.send_result_to_parent(at, &record, end);
+            }
+            plan.write(at, record);
+        }
+    }
+}
+
+/// Starts a new generation from the history of the failed one. `parent` is set if the parent was rewound too.
+fn begin_rewound_generation(
+    plan: &mut Plan<'_>,
+    at: &InstanceKey,
+    old: InstanceRecord,
+    reason: Option<Text>,
+    parent: Option<Parent>,
+) {
+    let execution = new_execution_id(plan.stamp.seed);
+    let events = read::events(plan.view, at, old.generation, old.history_events);
+    let children = read::children(plan.view, at, old.generation);
+    let parent_execution = parent.as_ref().and_then(|parent| {
+        let instance = parent.info.orchestration_instance.as_ref()?;
+        instance.execution_id.clone()
+    });
+    let names =
+        ExecutionIds { execution: &execution, parent: parent_execution.as_ref().map(Text::as_str) };
+    let Rewritten { events, hidden, children, timers, is_due } = rewrite(&events, children, &names);
+
+    plan.discard(at, &old);
+    let (info, link) = match parent {
+        Some(Parent { info, link }) => (Some(info), Some(link)),
+        None => (old.parent.clone(), old.link),
+    };
+    let mut record = InstanceRecord {
+        status: OrchestrationStatus::Running.into(),
+        updated: plan.stamp.now,
+        completed: None,
+        execution_id: execution.clone(),
+        generation: plan.stamp.sequence,
+        parent: info,
+        link,
+        history_events: 0,
+        history_bytes: 0,
+        last_chunk: 0,
+        // The new generation gets its own tracing span (R6.8).
+        span: None,
+        hidden,
+        rewinding: is_due,
+        raised_events: 0,
+        pending: (children.len() + timers.len()) as u32,
+        ..old
+    };
+    append_all(plan, at, &mut record, events);
+    for (item, child, start_event) in children {
+        move_child(plan, at, &record, (item, child), start_event, reason.as_ref());
+    }
+    for (timer_id, fire_at) in timers {
+        let due = fire_at.as_ref().map_or(plan.stamp.now, nanos);
+        let kind = TimerKind::Timer.into();
+        let timer = TimerRecord { format: FORMAT, kind, due, timer_id, fire_at, operation: None };
+        plan.store_timer(record.next_key(at), timer);
+    }
+    let rewound = wire::ExecutionRewoundEvent {
+        reason,
+        parent_execution_id: parent_execution,
+        instance_id: Some(at.instance.as_str().into()),
+        ..Default::default()
+    };
+    let rewound = history(NO_ID, plan.stamp.now, EventType::ExecutionRewound(rewound));
+    if is_due {
+        plan.add_to_inbox(at, &mut record, rewound);
+    } else {
+        // If the orchestration only waits for its children, it needs no turn (R4.80). Therefore `executionRewound` goes
+        // directly into the history and not into the inbox.
+        record.hidden.push(record.history_events);
+        plan.append(at, &mut record, vec![rewound]);
+    }
+    plan.write(at, record);
+}
+
+/// Appends a whole history in rows of about [`ROW_BYTES`].
+fn append_all(
+    plan: &mut Plan<'_>,
+    at: &InstanceKey,
+    record: &mut InstanceRecord,
+    events: Vec<Bytes>,
+) {
+    let (mut row, mut bytes) = (Vec::new(), 0);
+    for event in events {
+        bytes += event.len();
+        row.push(event);
+        if bytes >= ROW_BYTES {
+            plan.append(at, record, std::mem::take(&mut row));
+            bytes = 0;
+        }
+    }
+    if !row.is_empty() {
+        plan.append(at, record, row);
+    }
+}
+
+/// Moves the record of a child to the new generation of its parent. If the parent needs a new result, this function
+/// also sends a message to the child.
+fn move_child(
+    plan: &mut Plan<'_>,
+    at: &InstanceKey,
+    record: &InstanceRecord,
+    (old, child): (ActionKey, ChildRecord),
+    start_event: Option<wire::SubOrchestrationInstanceCreatedEvent>,
+    reason: Option<&Text>,
+) {
+    let old_link = child.link(&old);
+    let item = ActionKey { generation: record.generation, ..old };
+    let previous_link = if start_event.is_some() { None } else { Some(old_link) };
+    let moved = ChildRecord { has_result: start_event.is_none(), previous_link, ..child };
+    if let Some(created) = start_event {
+        let start = start_child(at, record, moved.task_id, ChildRef::of(&item), created);
+        let message = RewindMessage { start, previous_link: old_link, reason: reason.cloned() };
+        plan.send(at.hub, moved.instance.clone(), MessageBody::Rewind(message));
+    }
+    plan.push(Event::ChildWritten { item, child: moved });
+}

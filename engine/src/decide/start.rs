@@ -1,0 +1,236 @@
+//! `Start` creates an orchestration. It can replace an existing one with the same id (contract section 2.1). `Restart`
+//! starts an ended orchestration again, with the same id and input (contract section 2.8).
+
+use durahub_proto::Text;
+use durahub_proto::wire::history_event::EventType;
+use durahub_proto::wire::{self, OrchestrationStatus};
+
+use super::Plan;
+use crate::command::{Restart, Start};
+use crate::event::{START_ID, failure, history};
+use crate::reply::{CommandResult, Rejection, Reply};
+use crate::state::message::{Parent, StartMessage, StartRunMessage};
+use crate::state::{ActionKey, FORMAT, InstanceKey, InstanceRecord, TimerKind, TimerRecord};
+use crate::time::nanos;
+use crate::{Effect, read};
+
+pub(crate) fn start(plan: &mut Plan<'_>, command: Start) -> CommandResult {
+    let request = command.request;
+    let at = InstanceKey::new(command.hub, request.instance_id.clone());
+    if read::hub_closed(plan.view, at.hub) {
+        return Err(Rejection::HubDeleted);
+    }
+    let existing = read::head(plan.view, &at);
+    match decide_reuse(request.orchestration_id_reuse_policy.as_ref(), existing.as_ref())? {
+        ReuseDecision::Keep => return Ok(Reply::Started { instance: at.instance }),
+        ReuseDecision::Reject => return Err(Rejection::AlreadyExists { instance: at.instance }),
+        ReuseDecision::Create => {}
+    }
+    create(plan, &at, existing.as_ref(), request, None);
+    Ok(Reply::Started { instance: at.instance })
+}
+
+pub(crate) fn restart(plan: &mut Plan<'_>, command: Restart) -> CommandResult {
+    let at = InstanceKey::new(command.hub, command.instance);
+    let record = plan.existing(&at)?;
+    if !record.is_terminal() {
+        return Err(Rejection::NotEnded { instance: at.instance });
+    }
+    let request = restart_request(plan, &at, &record);
+    create(plan, &at, Some(&record), request, None);
+    Ok(Reply::Started { instance: at.instance })
+}
+
+/// Returns the request that starts an orchestration again. Only clients and their jobs restart orchestrations, so the
+/// new generation has no parent and no trace context (R4.44, R6.8).
+pub(super) fn restart_request(
+    plan: &Plan<'_>,
+    at: &InstanceKey,
+    record: &InstanceRecord,
+) -> wire::CreateInstanceRequest {
+    wire::CreateInstanceRequest {
+        name: record.name.clone(),
+        version: record.version.clone(),
+        input: read::input(plan.view, at, record),
+        tags: record.tags.clone(),
+        ..Default::default()
+    }
+}
+
+/// Handles a message that starts an orchestration. The sender is an orchestration (the parent) or an entity. If an
+/// active orchestration has the same id, the parent receives a failure (R4.38). An ended orchestration is replaced
+/// (R4.37).
+pub(crate) fn start_by_message(plan: &mut Plan<'_>, at: &InstanceKey, message: StartMessage) {
+    let StartMessage { request, parent } = message;
+    let existing = read::head(plan.view, at);
+    if existing.as_ref().is_some_and(|existing| !existing.is_terminal()) {
+        if let Some(parent) = parent {
+            let text = format!(
+                "orchestration instance already exists: {}; it has not ended, so no child can have its id",
+                at.instance
+            );
+            let mut details = failure("SubOrchestrationAlreadyExists", text);
+            // A retry can succeed once the orchestration that occupies the child's id has ended.
+            details.is_non_retriable = false;
+            plan.answer(at.hub, &parent, None, Some(details));
+        }
+        return;
+    }
+    create(plan, at, existing.as_ref(), request, parent);
+}
+
+/// Starts the orchestration of a schedule's run. The run replaces no instance, so that a planned time runs only once.
+pub(super) fn start_run(plan: &mut Plan<'_>, at: &InstanceKey, message: StartRunMessage) {
+    if read::head(plan.view, at).is_some() {
+        return plan.report_run_end(at.hub, Some(&message.run), None);
+    }
+    let record = new_record(plan, at, message.request, None);
+    plan.write(at, InstanceRecord { run: Some(Box::new(message.run)), ..record });
+}
+
+/// Creates an orchestration. It replaces the orchestration `existing`, if there is one.
+pub(crate) fn create(
+    plan: &mut Plan<'_>,
+    at: &InstanceKey,
+    existing: Option<&InstanceRecord>,
+    request: wire::CreateInstanceRequest,
+    parent: Option<Parent>,
+) {
+    if let Some(old) = existing {
+        plan.clear_inbox(at);
+        plan.release_locks(at, &mut old.clone());
+        plan.discard(at, old);
+        let run = old.run.as_deref().filter(|_| !old.is_terminal());
+        plan.report_run_end(at.hub, run, Some(OrchestrationStatus::Terminated));
+    }
+    let record = new_record(plan, at, request, parent);
+    plan.write(at, record);
+}
+
+/// Fills the inbox of a new orchestration, and returns its record. The caller must write the record.
+fn new_record(
+    plan: &mut Plan<'_>,
+    at: &InstanceKey,
+    request: wire::CreateInstanceRequest,
+    parent: Option<Parent>,
+) -> InstanceRecord {
+    let (parent, link) = parent.map(|Parent { info, link }| (info, link)).unzip();
+    let now = plan.stamp.now;
+    let execution_id = match request.execution_id {
+        Some(id) if !id.is_empty() => id.into(),
+        _ => new_execution_id(plan.stamp.seed),
+    };
+    // One SDK sends the Unix epoch as start time if the client has not requested a start time (R2.5).
+    let requested = request.scheduled_start_timestamp.filter(|start| nanos(start) != 0);
+    let due = requested.as_ref().map(nanos).filter(|due| *due > now);
+
+    let mut record = InstanceRecord {
+        format: FORMAT,
+        name: request.name,
+        version: request.version,
+        status: OrchestrationStatus::Pending.into(),
+        created: now,
+        updated: now,
+        execution_id,
+        generation: plan.stamp.sequence,
+        scheduled_start: requested,
+        start_timer: due.map(|_| 0),
+        next_number: u64::from(due.is_some()),
+        tags: request.tags,
+        parent_trace: request.parent_trace_context,
+        parent,
+        link,
+        ..Default::default()
+    };
+    if let Some(due) = due {
+        let item = ActionKey { at: at.clone(), generation: record.generation, number: 0 };
+        let kind = TimerKind::Start.into();
+        plan.store_timer(item, TimerRecord { format: FORMAT, kind, due, ..Default::default() });
+    }
+    add_execution_started(plan, at, &mut record, now, request.input);
+    plan.emit(Effect::InstanceStarted { hub: at.hub });
+    record
+}
+
+/// Puts `executionStarted` into the inbox of an orchestration. Each generation begins with this event.
+pub(super) fn add_execution_started(
+    plan: &mut Plan<'_>,
+    at: &InstanceKey,
+    record: &mut InstanceRecord,
+    now: i64,
+    input: Option<Text>,
+) {
+    let started = wire::ExecutionStartedEvent {
+        name: record.name.clone(),
+        version: record.version.clone(),
+        input,
+        orchestration_instance: Some(orchestration_instance(at, record)),
+        parent_instance: record.parent.clone(),
+        scheduled_start_timestamp: record.scheduled_start,
+        parent_trace_context: record.parent_trace.clone(),
+        tags: record.tags.clone(),
+        ..Default::default()
+    };
+    plan.add_to_inbox(at, record, history(START_ID, now, EventType::ExecutionStarted(started)));
+}
+
+pub(super) fn orchestration_instance(
+    at: &InstanceKey,
+    record: &InstanceRecord,
+) -> wire::OrchestrationInstance {
+    wire::OrchestrationInstance {
+        instance_id: at.instance.clone(),
+        execution_id: Some(record.execution_id.as_str().into()),
+    }
+}
+
+enum ReuseDecision {
+    Create,
+    Keep,
+    Reject,
+}
+
+/// Decides whether a start request creates an orchestration, keeps the existing one or is rejected (R2.14 to R2.21).
+fn decide_reuse(
+    policy: Option<&wire::OrchestrationIdReusePolicy>,
+    existing: Option<&InstanceRecord>,
+) -> Result<ReuseDecision, Rejection> {
+    use OrchestrationStatus::{Pending, Running, Suspended, Terminated};
+    const IGNORE: i32 = 1;
+
+    if let Some(policy) = policy {
+        let allows = |status| policy.replaceable_status().any(|allowed| allowed == status);
+        let allows_live = [Pending, Running, Suspended].into_iter().any(allows);
+        // A reuse policy that lists an active status must also list `Terminated` (R2.19). Policies of older SDKs, which
+        // set `legacy_action`, are exempt.
+        if policy.legacy_action == 0 && allows_live && !allows(Terminated) {
+            return Err(Rejection::InvalidReusePolicy);
+        }
+    }
+    let Some(existing) = existing else { return Ok(ReuseDecision::Create) };
+    Ok(match policy {
+        None if existing.is_terminal() => ReuseDecision::Create,
+        None => ReuseDecision::Reject,
+        Some(policy) => {
+            let listed = policy.replaceable_status().any(|status| status == existing.status());
+            match (listed, policy.legacy_action) {
+                (true, IGNORE) => ReuseDecision::Keep,
+                (true, _) => ReuseDecision::Create,
+                (false, _) => ReuseDecision::Reject,
+            }
+        }
+    })
+}
+
+/// Creates an execution id of 32 hex digits (R2.11, R2.12).
+pub(crate) fn new_execution_id(seed: u64) -> String {
+    format!("{:016x}{:016x}", hash_seed(seed), hash_seed(seed ^ 0x9e37_79b9_7f4a_7c15))
+}
+
+/// Hashes a seed, so that similar seeds result in different ids.
+pub(crate) fn hash_seed(seed: u64) -> u64 {
+    let mut bits = seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
+    bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    bits ^ (bits >> 31)
+}

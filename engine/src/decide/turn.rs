@@ -1,0 +1,457 @@
+//! `CompleteTurn` commits a turn of a worker. `FailTurn` fails an orchestration whose turn cannot be sent (contract
+//! sections 4.1 to 4.8).
+//!
+//! The engine rejects a turn if the history or the inbox events of the turn have changed since the worker received
+//! them. Otherwise one command appends these events to the history: `orchestratorStarted`, the processed inbox events,
+//! the events of the actions, and `executionCompleted` if the orchestration ends.
+
+use bytes::Bytes;
+use durahub_proto::wire::history_event::EventType;
+use durahub_proto::wire::orchestrator_action::OrchestratorActionType as Action;
+use durahub_proto::wire::{self, OrchestrationStatus};
+
+use super::Plan;
+use super::actions::{self, GenerationEnd};
+use super::entity_calls;
+use super::limits;
+use super::start::{add_execution_started, new_execution_id};
+use crate::command::{CompleteTurn, FailTurn, TurnId};
+use crate::event::{NO_ID, event_type, failure, history, orchestrator_started};
+use crate::reply::{CommandResult, Rejection, Reply};
+use crate::state::tables::{TASKS, TIMERS};
+use crate::state::{
+    ActionKey, ChildRecord, FORMAT, InstanceKey, InstanceRecord, Position, Suspension, TaskRecord,
+    TerminationCascade, TimerKind, TimerRecord,
+};
+use crate::time::nanos;
+use crate::work_class::inherit_tags;
+use crate::{Effect, Event, WorkClass, read};
+
+/// A completed history up to this size in bytes becomes one row. One row needs fewer writes than one row per turn, and
+/// compresses better. The store compresses only rows up to 4 KiB.
+const MERGED_HISTORY_BYTES: u64 = 3800;
+
+/// Commits a turn.
+pub(crate) fn complete_turn(plan: &mut Plan<'_>, command: CompleteTurn) -> CommandResult {
+    let mut turn = TurnCommit::begin(plan, &command.turn, command.processed)?;
+    turn.id_length = command.id_length;
+    turn.merges_history = command.merges_history;
+    turn.inherits_tags = command.inherits_tags;
+    turn.record.custom_status = command.custom_status.filter(|text| !text.is_empty());
+    // If the worker returns no tracing span, the instance record keeps the previous one (R6.6).
+    if let Some(span) =
+        command.span.filter(|span| span.span_id.as_ref().is_some_and(|id| !id.is_empty()))
+    {
+        turn.record.span = Some(span);
+    }
+    let sorted = actions::sort(command.actions)
+        .and_then(|sorted| entity_calls::check(&turn.record, sorted, turn.id_length))
+        .and_then(|sorted| limits::check(&plan.limits, &mut turn.record, &turn.appended, sorted));
+    match sorted {
+        Ok(sorted) => {
+            let ends = sorted.outcome.is_some();
+            for (id, action) in sorted.actions {
+                turn.apply_action(plan, id, action, ends);
+            }
+            turn.commit(plan, sorted.outcome);
+        }
+        Err(problem) => turn.fail(plan, problem),
+    }
+    Ok(Reply::Done)
+}
+
+/// Fails an orchestration whose turn cannot be sent to a worker.
+pub(crate) fn fail_turn(plan: &mut Plan<'_>, command: FailTurn) -> CommandResult {
+    let turn = TurnCommit::begin(plan, &command.turn, None)?;
+    turn.fail(plan, command.reason);
+    Ok(Reply::Done)
+}
+
+/// Collects the changes of a turn before the engine commits them.
+#[derive(Default)]
+pub(super) struct TurnCommit {
+    pub(super) at: InstanceKey,
+    pub(super) record: InstanceRecord,
+    /// Position of the last inbox event that the turn processes.
+    processed: Option<Position>,
+    /// Events to append to the history.
+    pub(super) appended: Vec<Bytes>,
+    /// Timers that the turn has created. They are stored only if the generation continues.
+    timers: Vec<(ActionKey, TimerRecord)>,
+    /// Children that the turn has started. Their records are stored unless the orchestration continues as new.
+    pub(super) children: Vec<(ActionKey, ChildRecord)>,
+    /// Failures of children that could not be started. They are stored only if the generation continues.
+    pub(super) refused: Vec<Bytes>,
+    /// Messages that the turn sends to its own instance.
+    pub(super) to_self: Vec<Bytes>,
+    /// Whether `to_self` contains a termination.
+    pub(super) terminates_self: bool,
+    /// Maximum length of a child's instance id in characters. 0 means no limit.
+    pub(super) id_length: u32,
+    merges_history: bool,
+    pub(super) inherits_tags: bool,
+    pub(super) now: i64,
+}
+
+impl TurnCommit {
+    /// Checks that the turn is current, and removes its inbox events.
+    fn begin(
+        plan: &mut Plan<'_>,
+        id: &TurnId,
+        processed: Option<u32>,
+    ) -> Result<TurnCommit, Rejection> {
+        let at = id.at();
+        let (mut record, mut waiting) =
+            read::current_turn(plan.view, id).ok_or(Rejection::StaleTurn)?;
+        if let Some(processed) = processed {
+            // `processed` counts only events that the worker received, so it does not include a hidden
+            // `executionRewound` event.
+            waiting.truncate(processed as usize + usize::from(record.rewinding));
+        }
+        let mut appended = Vec::with_capacity(waiting.len() + 4);
+        appended.push(orchestrator_started(id.clock));
+        let processed = waiting.last().map(|(position, _)| *position);
+        for (position, event) in waiting {
+            plan.push(Event::EventTaken { at: at.clone(), position });
+            limits::count_processed_event(&mut record, &event);
+            if record.rewinding && read::is_rewound(&event) {
+                record.rewinding = false;
+                record.hidden.push(record.history_events + appended.len() as u32);
+            }
+            appended.push(event);
+        }
+        if record.terminating {
+            // If the termination also applies to the children, they are terminated when this orchestration ends
+            // (R2.51).
+            let cascade = appended.iter().find_map(|event| match event_type(event) {
+                Some(EventType::ExecutionTerminated(event)) if event.recurse => {
+                    Some(TerminationCascade { output: event.input })
+                }
+                _ => None,
+            });
+            record.termination_cascade = cascade.or(record.termination_cascade);
+        }
+        let now = plan.stamp.now.max(id.clock);
+        record.clock = id.clock;
+        record.updated = now;
+        record.has_run = true;
+        Ok(TurnCommit { at, record, processed, appended, now, ..Default::default() })
+    }
+
+    /// Terminates an orchestration immediately, in a turn without a worker.
+    pub(super) fn terminate_without_worker(
+        plan: &mut Plan<'_>,
+        at: InstanceKey,
+        mut record: InstanceRecord,
+        event: wire::ExecutionTerminatedEvent,
+    ) {
+        let clock = plan.stamp.now.max(record.clock.saturating_add(1));
+        let mut appended = vec![orchestrator_started(clock)];
+        if record.history_events == 0 {
+            // Each history contains `executionStarted` (R3.25).
+            appended.extend(read::first_event(plan.view, &at));
+        }
+        let end = wire::ExecutionCompletedEvent {
+            orchestration_status: OrchestrationStatus::Terminated.into(),
+            result: event.input.clone(),
+            failure_details: None,
+        };
+        appended.push(history(NO_ID, clock, EventType::ExecutionTerminated(event)));
+        record.clock = clock;
+        record.updated = clock;
+        record.has_run = true;
+        record.start_timer = None;
+        record.rewinding = false;
+        let turn = TurnCommit { at, record, appended, now: clock, ..Default::default() };
+        turn.end(plan, NO_ID, end);
+    }
+
+    /// Executes an action that does not end the generation.
+    fn apply_action(&mut self, plan: &mut Plan<'_>, id: i32, action: Action, ends: bool) {
+        match action {
+            Action::ScheduleTask(action) => self.schedule_activity(plan, id, action),
+            Action::CreateTimer(action) => self.create_timer(id, action, ends),
+            Action::CreateSubOrchestration(action) => self.create_child(plan, id, action),
+            Action::SendEvent(action) => self.send_event(plan, id, action),
+            Action::TerminateOrchestration(action) => self.terminate_other(plan, action),
+            Action::SendEntityMessage(action) => self.send_entity_message(plan, id, action),
+            // `actions::sort` rejects all other actions.
+            _ => {}
+        }
+    }
+
+    fn schedule_activity(
+        &mut self,
+        plan: &mut Plan<'_>,
+        id: i32,
+        action: wire::ScheduleTaskAction,
+    ) {
+        let trace = action.parent_trace_context.or_else(|| self.record.parent_trace.clone());
+        let item = self.record.next_key(&self.at);
+        let filter_version = match &action.version {
+            Some(version) => version.as_str(),
+            None => self.record.filter_version(),
+        }
+        .to_owned();
+        let scheduled = wire::TaskScheduledEvent {
+            name: action.name.clone(),
+            version: action.version.clone(),
+            input: action.input.clone(),
+            parent_trace_context: trace.clone(),
+            tags: action.tags.clone(),
+        };
+        self.appended.push(history(id, self.now, EventType::TaskScheduled(scheduled)));
+        let task = TaskRecord {
+            format: FORMAT,
+            task_id: id,
+            name: action.name,
+            version: action.version,
+            input: action.input,
+            trace,
+            tags: action.tags,
+            execution_id: self.record.execution_id.clone(),
+            filter_version,
+            scheduled: self.now,
+            lost_deliveries: 0,
+        };
+        let class = WorkClass::of_activity(&task, &self.record.tags);
+        plan.push(Event::TaskOpened { item: item.clone(), task: Box::new(task) });
+        plan.emit(Effect::ActivityReady { item, class });
+    }
+
+    fn create_timer(&mut self, id: i32, action: wire::CreateTimerAction, ends: bool) {
+        let fire_at = action.fire_at;
+        let created = EventType::TimerCreated(wire::TimerCreatedEvent { fire_at });
+        self.appended.push(history(id, self.now, created));
+        if ends {
+            return;
+        }
+        let timer = TimerRecord {
+            format: FORMAT,
+            kind: TimerKind::Timer.into(),
+            due: fire_at.as_ref().map_or(self.now, nanos),
+            timer_id: id,
+            fire_at,
+            operation: None,
+        };
+        let item = self.record.next_key(&self.at);
+        self.timers.push((item, timer));
+    }
+
+    fn commit(self, plan: &mut Plan<'_>, outcome: Option<GenerationEnd>) {
+        match outcome {
+            None => self.continue_generation(plan),
+            Some(GenerationEnd::End { id, action }) => {
+                let end = wire::ExecutionCompletedEvent {
+                    orchestration_status: action.orchestration_status,
+                    result: action.result,
+                    failure_details: action.failure_details,
+                };
+                self.end(plan, id, end);
+            }
+            Some(GenerationEnd::ContinueAsNew { action, carried }) => {
+                self.continue_as_new(plan, action, carried)
+            }
+        }
+    }
+
+    /// Ends the orchestration as failed. The actions of the worker are not executed.
+    fn fail(self, plan: &mut Plan<'_>, problem: String) {
+        let end = wire::ExecutionCompletedEvent {
+            orchestration_status: OrchestrationStatus::Failed.into(),
+            result: None,
+            failure_details: Some(failure("DurahubOrchestrationFailure", problem)),
+        };
+        self.end(plan, NO_ID, end);
+    }
+
+    /// Commits a turn after which the generation continues.
+    fn continue_generation(mut self, plan: &mut Plan<'_>) {
+        let appended = std::mem::take(&mut self.appended);
+        plan.append(&self.at, &mut self.record, appended);
+        for (item, timer) in std::mem::take(&mut self.timers) {
+            plan.store_timer(item, timer);
+        }
+        for (item, child) in std::mem::take(&mut self.children) {
+            plan.push(Event::ChildWritten { item, child });
+        }
+        let remaining = read::first_position(plan.view, &self.at, self.processed);
+        if self.record.suspension.is_none() {
+            self.record.status = OrchestrationStatus::Running.into();
+        }
+        plan.record_suspension(&self.at, &mut self.record, remaining);
+        if remaining.is_some() {
+            plan.emit(Effect::turn_ready(&self.at, &self.record));
+        }
+        self.record.terminating |= self.terminates_self;
+        for event in self.refused.into_iter().chain(self.to_self) {
+            plan.add_to_inbox(&self.at, &mut self.record, event);
+        }
+        plan.write(&self.at, self.record);
+    }
+
+    /// Ends the orchestration. Its inbox, timers and unfinished activities are deleted (R4.52). Activities that this
+    /// turn has scheduled are still executed (R4.26).
+    fn end(mut self, plan: &mut Plan<'_>, id: i32, end: wire::ExecutionCompletedEvent) {
+        let status = end.orchestration_status();
+        self.appended.push(history(id, self.now, EventType::ExecutionCompleted(end.clone())));
+        let appended = std::mem::take(&mut self.appended);
+        plan.append(&self.at, &mut self.record, appended);
+        // Other statuses keep their rows, because reads look for the cause of the end in the last turn.
+        if self.merges_history
+            && status == OrchestrationStatus::Completed
+            && self.record.last_chunk > 0
+            && self.record.history_bytes <= MERGED_HISTORY_BYTES
+        {
+            self.record.last_chunk = 0;
+            plan.push(Event::HistoryMerged {
+                at: self.at.clone(),
+                generation: self.record.generation,
+            });
+        }
+        plan.clear_inbox(&self.at);
+        plan.close_items(&self.at, self.record.generation);
+        self.record.status = status.into();
+        self.record.completed = Some(self.now);
+        self.record.suspension = None;
+        self.record.terminating = false;
+        self.record.raised_events = 0;
+        if let Some(cascade) = self.record.termination_cascade.take() {
+            let before = read::children(plan.view, &self.at, self.record.generation);
+            plan.terminate_children(&self.at, before.iter().chain(&self.children), &cascade);
+        }
+        for (item, child) in std::mem::take(&mut self.children) {
+            plan.push(Event::ChildWritten { item, child });
+        }
+        plan.release_locks(&self.at, &mut self.record);
+        plan.send_result_to_parent(&self.at, &self.record, end);
+        plan.report_run_end(self.at.hub, self.record.run.as_deref(), Some(status));
+        let nanos = self.now.saturating_sub(self.record.created);
+        plan.emit(Effect::InstanceEnded { hub: self.at.hub, status, nanos });
+        plan.write(&self.at, self.record);
+    }
+
+    /// Starts a new generation with an empty history (contract section 4.8). Its inbox contains `executionStarted`,
+    /// the carried-over events, and the events that arrived during the turn. Results that belong to the old
+    /// generation are dropped.
+    fn continue_as_new(
+        self,
+        plan: &mut Plan<'_>,
+        mut action: wire::CompleteOrchestrationAction,
+        carried: Vec<Bytes>,
+    ) {
+        if self.inherits_tags && !action.tags.is_empty() {
+            inherit_tags(&mut action.tags, &self.record.tags);
+        }
+        let TurnCommit { at, record: mut old, processed, to_self, terminates_self, now, .. } = self;
+        plan.release_locks(&at, &mut old);
+        let remaining = read::inbox(plan.view, &at, processed);
+        plan.clear_inbox(&at);
+        plan.discard(&at, &old);
+
+        let version = action.new_version.or(old.version);
+        let tags = if action.tags.is_empty() { old.tags } else { action.tags };
+        let mut record = InstanceRecord {
+            format: FORMAT,
+            name: old.name,
+            version,
+            status: OrchestrationStatus::Running.into(),
+            created: old.created,
+            updated: now,
+            execution_id: new_execution_id(plan.stamp.seed),
+            generation: plan.stamp.sequence,
+            scheduled_start: old.scheduled_start,
+            tags,
+            parent: old.parent,
+            link: old.link,
+            run: old.run,
+            custom_status: old.custom_status,
+            span: old.span,
+            parent_trace: old.parent_trace,
+            suspension: old.suspension,
+            clock: old.clock,
+            has_run: true,
+            ..Default::default()
+        };
+        if record.suspension.is_some() {
+            record.status = OrchestrationStatus::Suspended.into();
+        }
+        add_execution_started(plan, &at, &mut record, now, action.result);
+        for event in carried {
+            plan.add_to_inbox(&at, &mut record, event);
+        }
+        record.terminating |= terminates_self;
+        for event in to_self {
+            plan.add_to_inbox(&at, &mut record, event);
+        }
+        carry_over(plan, &at, &mut record, remaining);
+        plan.write(&at, record);
+    }
+}
+
+/// Moves events that arrived during the turn into the inbox of the new generation, in the same order. If the
+/// orchestration is suspended, the suspension keeps its position among these events. The history of the new generation
+/// will contain `executionSuspended` too.
+fn carry_over(
+    plan: &mut Plan<'_>,
+    at: &InstanceKey,
+    record: &mut InstanceRecord,
+    remaining: Vec<(Position, Bytes)>,
+) {
+    let mut suspension_position = record.suspension.as_ref().map(Suspension::position);
+    for (position, event) in remaining {
+        if let Some(old) = suspension_position.filter(|suspended| *suspended <= position) {
+            suspension_position = None;
+            let new = reserve_suspension(plan, record, old == position);
+            if old == position {
+                plan.insert_into_inbox(at, record, new, event);
+                continue;
+            }
+        }
+        match event_type(&event) {
+            None
+            | Some(
+                EventType::TaskCompleted(_)
+                | EventType::TaskFailed(_)
+                | EventType::TimerFired(_)
+                | EventType::SubOrchestrationInstanceCompleted(_)
+                | EventType::SubOrchestrationInstanceFailed(_)
+                | EventType::EntityOperationCompleted(_)
+                | EventType::EntityOperationFailed(_)
+                | EventType::EntityLockGranted(_),
+            ) => continue,
+            Some(EventType::ExecutionTerminated(_)) => record.terminating = true,
+            Some(_) => {}
+        }
+        plan.add_to_inbox(at, record, event);
+    }
+    if suspension_position.is_some() {
+        reserve_suspension(plan, record, false);
+    }
+}
+
+/// Reserves two inbox positions in the new generation: one for `executionSuspended` and one for `executionResumed`.
+fn reserve_suspension(
+    plan: &mut Plan<'_>,
+    record: &mut InstanceRecord,
+    recorded: bool,
+) -> Position {
+    let (position, _for_the_resumption) = (plan.next_position(), plan.next_position());
+    if let Some(suspension) = &mut record.suspension {
+        (suspension.sequence, suspension.sub) = (position.sequence, position.sub);
+        suspension.recorded = recorded;
+    }
+    position
+}
+
+impl Plan<'_> {
+    /// Deletes the unfinished activities and timers of a generation, except those that this command has created.
+    fn close_items(&mut self, at: &InstanceKey, generation: u64) {
+        for item in TASKS.with((at, generation)).keys(self.view) {
+            self.push(Event::TaskClosed { item });
+        }
+        for (item, timer) in TIMERS.with((at, generation)).rows(self.view) {
+            self.push(Event::TimerCleared { item, due: timer.due });
+        }
+    }
+}

@@ -1,0 +1,27 @@
+//! Reads the activities, timers and children of orchestrations.
+
+use crate::state::tables::{CHILDREN, DUE_TIMERS, TASKS};
+use crate::state::{ActionKey, ChildRecord, InstanceKey, TaskRecord};
+use crate::view::View;
+
+/// Returns the record of an activity. `None` if the activity has a result or is no longer needed.
+pub fn task(view: &dyn View, item: &ActionKey) -> Option<TaskRecord> {
+    TASKS.get(view, item)
+}
+
+/// Returns the due time of the next timer in the partition, in nanoseconds since the Unix epoch.
+pub fn next_due(view: &dyn View) -> Option<i64> {
+    DUE_TIMERS.with(()).first_key(view).map(|(time, _)| time)
+}
+
+/// Returns all children that a generation has started, in the order of their start. Ended children are included.
+///
+/// The instance id of a child may now belong to another orchestration. A caller must check this with
+/// `InstanceRecord::is_child` before it changes the instance.
+pub fn children(
+    view: &dyn View,
+    at: &InstanceKey,
+    generation: u64,
+) -> Vec<(ActionKey, ChildRecord)> {
+    CHILDREN.with((at, generation)).rows(view)
+}

@@ -1,0 +1,60 @@
+//! Reads the history of an orchestration.
+
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+
+use super::query::{GetHistoryPart, HistoryPartAnswer};
+use crate::state::keys::Raw;
+use crate::state::tables::HISTORY;
+use crate::state::{ChunkEvents, InstanceKey};
+use crate::view::{View, continue_if};
+
+/// Returns the encoded history events of a generation. `count` is their number.
+pub(crate) fn events(view: &dyn View, at: &InstanceKey, generation: u64, count: u32) -> Vec<Bytes> {
+    let mut events = Vec::with_capacity(count as usize);
+    HISTORY.with((at, generation)).scan(view, &mut |_, value| {
+        events.extend(ChunkEvents::of(Bytes::copy_from_slice(value)));
+        ControlFlow::Continue(())
+    });
+    events
+}
+
+/// A part of a history.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct HistoryPart {
+    /// The encoded history events.
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    pub events: Vec<Bytes>,
+    /// Index of the first event after this part of the history.
+    #[prost(uint32, tag = "2")]
+    pub next: u32,
+}
+
+impl GetHistoryPart {
+    pub(super) fn answer(&self, view: &dyn View) -> HistoryPartAnswer {
+        // The rows may have been merged since the caller has read the previous part.
+        let part = self.read_rows(view, self.from).or_else(|| self.read_rows(view, 0));
+        HistoryPartAnswer { part }
+    }
+
+    /// Reads the requested events from the rows that begin with the event `next`.
+    fn read_rows(&self, view: &dyn View, mut next: u32) -> Option<HistoryPart> {
+        let GetHistoryPart { at, generation, from, end, bytes } = self;
+        let (mut events, mut size) = (Vec::new(), 0);
+        let rows = HISTORY.with((at, generation)).from((at, generation, next));
+        rows.before((at, generation, end)).visit(view, |(_, _, first), Raw(row)| {
+            // If the indices of the events have a gap, the sweeper has already deleted the missing events.
+            if first != next {
+                return ControlFlow::Break(());
+            }
+            size += row.len();
+            for event in ChunkEvents::of(row).take((end - first) as usize) {
+                events.extend((next >= *from).then_some(event));
+                next += 1;
+            }
+            continue_if(size < *bytes as usize)
+        });
+        (next > *from).then_some(HistoryPart { events, next })
+    }
+}

@@ -1,0 +1,51 @@
+//! Reads the inbox of an orchestration.
+
+use bytes::Bytes;
+
+use crate::state::keys::{Raw, Rows};
+use crate::state::tables::INBOX;
+use crate::state::{InstanceKey, Position};
+use crate::view::View;
+
+/// Events of an inbox, in order.
+pub(crate) type InboxEvents = Vec<(Position, Bytes)>;
+
+/// Returns the events of an inbox after the position `after`.
+pub(crate) fn inbox(view: &dyn View, at: &InstanceKey, after: Option<Position>) -> InboxEvents {
+    events(view, &rows_after(at, after))
+}
+
+/// Returns the events of an inbox up to the position `through`, including it.
+pub(crate) fn inbox_through(view: &dyn View, at: &InstanceKey, through: Position) -> InboxEvents {
+    events(view, &INBOX.with(at).through((at, through)))
+}
+
+/// Returns the positions of the first `limit` events of an inbox.
+pub(crate) fn inbox_positions(view: &dyn View, at: &InstanceKey, limit: usize) -> Vec<Position> {
+    let keys = INBOX.with(at).limit(limit).keys(view).into_iter();
+    keys.map(|(_, position)| position).collect()
+}
+
+/// Returns the first event of an inbox.
+pub(crate) fn first_event(view: &dyn View, at: &InstanceKey) -> Option<Bytes> {
+    INBOX.with(at).first(view).map(|(_, Raw(event))| event)
+}
+
+/// Returns the position of the first inbox event after the position `after`.
+pub(crate) fn first_position(
+    view: &dyn View,
+    at: &InstanceKey,
+    after: Option<Position>,
+) -> Option<Position> {
+    rows_after(at, after).first_key(view).map(|(_, position)| position)
+}
+
+type InboxRows = Rows<(InstanceKey, Position), Raw>;
+
+fn rows_after(at: &InstanceKey, after: Option<Position>) -> InboxRows {
+    INBOX.with(at).after(after.map(|position| (at, position)))
+}
+
+fn events(view: &dyn View, rows: &InboxRows) -> InboxEvents {
+    rows.rows(view).into_iter().map(|((_, position), Raw(event))| (position, event)).collect()
+}

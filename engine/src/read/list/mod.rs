@@ -1,0 +1,501 @@
+//! Lists of orchestrations (contract sections 2.9 and 2.10).
+//!
+//! The engine returns a list in slices, so that a query does not block a busy partition. Usually a slice reads about as
+//! many index rows as it returns orchestrations. An orchestration keeps its position as long as it is in the list.
+//! Therefore a client that reads all pages receives each orchestration once.
+//!
+//! A list by time can also begin with the newest orchestrations ([`EarlierRows`]).
+
+use std::collections::{BTreeMap, VecDeque};
+
+use durahub_proto::wire::{self, OrchestrationStatus};
+
+use super::instance::{excerpt, failure_excerpt, head, short_error_type, state_of};
+use crate::state::keys::{Rows, TextPrefix};
+use crate::state::tables::{INSTANCES, INSTANCES_BY_CREATION, INSTANCES_BY_END, ListIndex};
+use crate::state::{InstanceKey, InstanceRecord, ListCursor, is_terminal};
+use crate::view::{MeteredView, View, continue_if};
+
+/// Number of index rows that a query reads at once for each status.
+const SCAN_ROWS: usize = 8;
+/// Maximum number of instance records that a slice reads. A list by time reads these records only if its filter tests
+/// a field that the index does not contain.
+const RECORDS_MAX: usize = 128;
+
+/// Order of a list of orchestrations. The numbers of the variants never change, because page tokens and queries of
+/// other nodes contain them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
+#[repr(i32)]
+pub enum ListOrder {
+    /// By time of creation, then by id.
+    Created = 1,
+    /// Only ended orchestrations, by time of completion, then by id.
+    Ended = 2,
+    /// By id. Only a list in this order can be filtered by an id prefix.
+    Id = 3,
+}
+
+/// Conditions for a list of orchestrations. An orchestration must meet all of them (R2.73, R2.81).
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct ListFilter {
+    /// Number of the task hub.
+    #[prost(uint32, tag = "1")]
+    pub hub: u32,
+    /// Order of the list. It also determines the meaning of `from` and `before`: the time of completion for
+    /// [`ListOrder::Ended`], otherwise the time of creation.
+    #[prost(enumeration = "ListOrder", required, tag = "2")]
+    pub order: i32,
+    /// Lists only orchestrations with one of these statuses. An empty list means all statuses.
+    #[prost(enumeration = "OrchestrationStatus", repeated, tag = "3")]
+    pub statuses: Vec<i32>,
+    /// Lists only orchestrations that were created or ended at this time or later, in nanoseconds since the Unix epoch.
+    /// `order` determines which of the two times counts.
+    #[prost(int64, optional, tag = "4")]
+    pub from: Option<i64>,
+    /// Lists only orchestrations that were created or ended before this time, in nanoseconds since the Unix epoch.
+    /// `order` determines which of the two times counts.
+    #[prost(int64, optional, tag = "5")]
+    pub before: Option<i64>,
+    /// Prefix of the instance ids. Only a list that is ordered by id supports it.
+    #[prost(string, tag = "6")]
+    pub prefix: String,
+    /// Lists only orchestrations whose orchestrator has this name. Empty means all names.
+    #[prost(string, tag = "7")]
+    pub name: String,
+    /// Lists only orchestrations that have all of these tags with these values. Empty means no condition.
+    #[prost(btree_map = "string, string", tag = "8")]
+    pub tags: BTreeMap<String, String>,
+    /// Lists only child orchestrations of the instance with this id. Empty means no condition.
+    #[prost(string, tag = "9")]
+    pub parent: String,
+    /// Lists only orchestrations whose last update was before this time, in nanoseconds since the Unix epoch.
+    #[prost(int64, optional, tag = "10")]
+    pub updated_before: Option<i64>,
+    /// Lists only orchestrations with one of these ids, which must be sorted. Only a list by id supports them.
+    #[prost(string, repeated, tag = "11")]
+    pub ids: Vec<String>,
+    /// Lists only orchestrations with this version. The empty text also matches an unset version.
+    #[prost(string, optional, tag = "12")]
+    pub version: Option<String>,
+    /// Lists only orchestrations that have failed with this error type. The type may omit its module.
+    #[prost(string, optional, tag = "13")]
+    pub error_type: Option<String>,
+    /// True lists only orchestrations without a parent. False lists only child orchestrations.
+    #[prost(bool, optional, tag = "14")]
+    pub is_root: Option<bool>,
+    /// Range for the time to which `from` and `before` do not apply: the time of creation for [`ListOrder::Ended`],
+    /// otherwise the time of completion.
+    #[prost(message, optional, tag = "15")]
+    pub other_time: Option<TimeRange>,
+    /// Omits orchestrations that were created, or have ended, at this time or later. In nanoseconds since the Unix
+    /// epoch.
+    #[prost(int64, optional, tag = "16")]
+    pub as_of: Option<i64>,
+}
+
+/// A range of times in nanoseconds since the Unix epoch. An unset field is no limit.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct TimeRange {
+    /// The first time in the range.
+    #[prost(int64, optional, tag = "1")]
+    pub from: Option<i64>,
+    /// The first time after the range.
+    #[prost(int64, optional, tag = "2")]
+    pub before: Option<i64>,
+}
+
+impl TimeRange {
+    fn contains(self, time: Option<i64>) -> bool {
+        time.is_some_and(|time| {
+            self.from.is_none_or(|from| time >= from)
+                && self.before.is_none_or(|before| time < before)
+        })
+    }
+}
+
+/// A part of a list of orchestrations.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct ListSlice {
+    /// The orchestrations of this slice, in order. Each cursor contains an instance id and its position in the list.
+    #[prost(message, repeated, tag = "1")]
+    pub cursors: Vec<ListCursor>,
+    /// The next slice begins after this cursor. `None` if the list has no further orchestrations.
+    #[prost(message, optional, tag = "2")]
+    pub reached: Option<ListCursor>,
+    /// Number of rows that the query has read.
+    #[prost(uint64, tag = "3")]
+    pub rows: u64,
+    /// Whether the newest orchestrations come first. Older versions never set this field, because they ignore the
+    /// request for this order.
+    #[prost(bool, tag = "4")]
+    pub newest_first: bool,
+    /// Whether the query has applied an extended filter ([`ListFilter::is_extended`]).
+    #[prost(bool, tag = "5")]
+    pub extended_filter: bool,
+}
+
+impl ListFilter {
+    /// Whether this version knows all values in the filter. A filter from a newer version can contain other values.
+    pub(super) fn is_known(&self) -> bool {
+        ListOrder::is_valid(self.order)
+            && self.statuses.iter().all(|status| OrchestrationStatus::is_valid(*status))
+    }
+
+    fn includes_status(&self, status: OrchestrationStatus) -> bool {
+        (self.statuses.is_empty() || self.statuses.contains(&status.into()))
+            && (self.order() != ListOrder::Ended || is_terminal(status))
+    }
+
+    /// Whether the filter has conditions that older versions ignore, and that the sender cannot check itself.
+    pub fn is_extended(&self) -> bool {
+        !self.ids.is_empty()
+            || self.version.is_some()
+            || self.error_type.is_some()
+            || self.is_root.is_some()
+            || self.other_time.is_some()
+            || self.as_of.is_some()
+    }
+
+    /// Whether an orchestration currently meets the conditions. Jobs replicate the result, so the meaning of a
+    /// condition must never change.
+    pub fn matches(&self, view: &dyn View, at: &InstanceKey, record: &InstanceRecord) -> bool {
+        let (time, other_time) = match self.order() {
+            ListOrder::Ended => (record.completed, Some(record.created)),
+            ListOrder::Created | ListOrder::Id => (Some(record.created), record.completed),
+        };
+        let has_error = |wanted: &String| {
+            failure_excerpt(view, at, record).is_some_and(|it| {
+                it.error_type == excerpt(wanted) || short_error_type(&it.error_type) == wanted
+            })
+        };
+        TimeRange { from: self.from, before: self.before }.contains(time)
+            && self.other_time.is_none_or(|range| range.contains(other_time))
+            && self.as_of.is_none_or(|as_of| record.completed.unwrap_or(record.created) < as_of)
+            && (self.ids.is_empty() || self.ids.contains(&at.instance))
+            && !at.is_entity()
+            && at.instance.starts_with(&self.prefix)
+            && self.includes_status(record.status())
+            && self.includes_name_and_tags(&record.name, &record.tags)
+            && self.includes_parent(record.parent_instance())
+            && self.includes_update(record.updated)
+            && self.version.as_ref().is_none_or(|version| version == record.filter_version())
+            && self.is_root.is_none_or(|is_root| is_root == record.parent.is_none())
+            && self.error_type.as_ref().is_none_or(has_error)
+    }
+
+    /// Whether `name` and `tags` match the filter.
+    pub fn includes_name_and_tags(&self, name: &str, tags: &BTreeMap<String, String>) -> bool {
+        (self.name.is_empty() || self.name == name)
+            && self.tags.iter().all(|(key, value)| tags.get(key) == Some(value))
+    }
+
+    /// Whether `parent` matches the filter.
+    pub fn includes_parent(&self, parent: Option<&str>) -> bool {
+        self.parent.is_empty() || parent == Some(self.parent.as_str())
+    }
+
+    /// Whether `updated`, the time of an orchestration's last update, matches the filter.
+    pub fn includes_update(&self, updated: i64) -> bool {
+        self.updated_before.is_none_or(|before| updated < before)
+    }
+
+    /// Whether the filter tests a field that only the instance record has.
+    fn needs_record(&self) -> bool {
+        !self.name.is_empty()
+            || !self.tags.is_empty()
+            || !self.parent.is_empty()
+            || self.updated_before.is_some()
+            || self.is_extended()
+    }
+
+    /// Position of an orchestration in this list.
+    fn cursor(&self, at: &InstanceKey, record: &InstanceRecord) -> ListCursor {
+        let time = match self.order() {
+            ListOrder::Created => record.created,
+            ListOrder::Ended => record.completed.unwrap_or_default(),
+            ListOrder::Id => 0,
+        };
+        ListCursor { time, instance: at.instance.clone() }
+    }
+}
+
+/// Returns the next part of a list after the cursor `after`, with at most `limit` orchestrations.
+pub fn list(
+    view: &dyn View,
+    list: &ListFilter,
+    after: Option<&ListCursor>,
+    limit: usize,
+) -> ListSlice {
+    match list.order() {
+        ListOrder::Created => by_time(view, list, &INSTANCES_BY_CREATION, after, limit, false),
+        ListOrder::Ended => by_time(view, list, &INSTANCES_BY_END, after, limit, false),
+        ListOrder::Id => by_id(view, list, after, limit),
+    }
+}
+
+/// Like [`list`], but the newest orchestrations come first. Orchestrations with equal times are still ordered by id. A
+/// list that is ordered by id stays the same.
+pub fn newest_first(
+    view: &dyn View,
+    list: &ListFilter,
+    after: Option<&ListCursor>,
+    limit: usize,
+) -> ListSlice {
+    match list.order() {
+        ListOrder::Created => by_time(view, list, &INSTANCES_BY_CREATION, after, limit, true),
+        ListOrder::Ended => by_time(view, list, &INSTANCES_BY_END, after, limit, true),
+        ListOrder::Id => by_id(view, list, after, limit),
+    }
+}
+
+/// Returns the state of the orchestration at `cursor`. Returns `None` if the orchestration has moved or left the list
+/// since the cursor was read.
+pub fn listed_state(
+    view: &dyn View,
+    list: &ListFilter,
+    cursor: &ListCursor,
+    payloads: bool,
+) -> Option<wire::OrchestrationState> {
+    let (at, record) = listed_record(view, list, cursor)?;
+    Some(state_of(view, &at, record, payloads))
+}
+
+/// Like [`listed_state`], but the only payloads are the beginnings of the custom status and of the error.
+pub(super) fn listed_excerpt(
+    view: &dyn View,
+    list: &ListFilter,
+    cursor: &ListCursor,
+) -> Option<wire::OrchestrationState> {
+    let (at, record) = listed_record(view, list, cursor)?;
+    Some(wire::OrchestrationState {
+        custom_status: record.custom_status.as_ref().map(|status| excerpt(status.as_str()).into()),
+        failure_details: failure_excerpt(view, &at, &record),
+        ..state_of(view, &at, record, false)
+    })
+}
+
+/// Returns the record of an orchestration if it meets the conditions of the list and has this position in the list.
+pub(crate) fn listed_record(
+    view: &dyn View,
+    list: &ListFilter,
+    cursor: &ListCursor,
+) -> Option<(InstanceKey, InstanceRecord)> {
+    let at = InstanceKey::new(list.hub, cursor.instance.clone());
+    let record = head(view, &at)?;
+    let is_listed = list.matches(view, &at, &record) && list.cursor(&at, &record) == *cursor;
+    is_listed.then_some((at, record))
+}
+
+type IndexRows = Rows<(u32, u32, ListCursor), ()>;
+
+/// Reads the index rows of one status, a few at a time.
+struct StatusScan<'a> {
+    buffer: VecDeque<ListCursor>,
+    /// The index rows that follow those in `buffer`. `None` if there are no further rows.
+    rest: Option<IndexRows>,
+    /// Older rows, to be read after `rest`. Set only for newest-first lists.
+    earlier: Option<EarlierRows<'a>>,
+}
+
+impl StatusScan<'_> {
+    /// Returns the next orchestration of this status without removing it.
+    fn peek(&mut self, view: &dyn View, rows: &mut u64) -> Option<&ListCursor> {
+        if self.buffer.is_empty()
+            && let Some(rest) = self.rest.take()
+        {
+            let found = rest.keys(view);
+            *rows += found.len() as u64;
+            if found.len() == SCAN_ROWS {
+                self.rest = Some(rest.after(found.last()));
+            }
+            self.buffer = found.into_iter().map(|(_, _, cursor)| cursor).collect();
+        }
+        if self.buffer.is_empty()
+            && let Some(earlier) = &mut self.earlier
+        {
+            (self.buffer, self.rest) = earlier.next_block(view, rows);
+        }
+        self.buffer.front()
+    }
+}
+
+/// Reads the index rows of one status in the time range `from..end`, in blocks, newest first.
+///
+/// A `View` cannot scan backward, because sled 0.34 can loop forever in a backward scan. Instead, this type scans a
+/// short time window just before `end`. If the window has too many rows, a binary search over time narrows it.
+struct EarlierRows<'a> {
+    index: &'a ListIndex,
+    /// Task hub and status.
+    prefix: (u32, u32),
+    from: i64,
+    end: i64,
+    /// Length of the time range that is read next, in nanoseconds.
+    span: u64,
+}
+
+impl EarlierRows<'_> {
+    /// Returns the newest block of unread rows, and moves `end` back past it. An empty block means that no rows remain.
+    ///
+    /// If more than [`SCAN_ROWS`] rows share one timestamp, the block may not hold all of them. The function then also
+    /// returns the range of the remaining rows with that timestamp.
+    fn next_block(
+        &mut self,
+        view: &dyn View,
+        rows: &mut u64,
+    ) -> (VecDeque<ListCursor>, Option<IndexRows>) {
+        while self.from < self.end {
+            let start = self.end.saturating_sub_unsigned(self.span).max(self.from);
+            let length = self.end.abs_diff(start);
+            let range = self.rows_from(start, SCAN_ROWS + 1);
+            let found = range.keys(view);
+            *rows += found.len() as u64;
+            let is_full = found.len() > SCAN_ROWS;
+            if let ([(_, _, first), .., (_, _, last)], true) = (&found[..], is_full && length > 1) {
+                // Too many rows. Shrink the window to the time that these rows cover, which should hold about one
+                // block.
+                self.span = first.time.abs_diff(last.time).clamp(1, length / 2);
+                self.skip_empty_end(view, last.time, rows);
+                continue;
+            }
+            self.end = start;
+            if found.len() <= SCAN_ROWS / 2 {
+                self.span = self.span.saturating_mul(2);
+            }
+            if !found.is_empty() {
+                let rest = is_full.then(|| range.limit(SCAN_ROWS).after(found.last()));
+                let mut block: Vec<_> = found.into_iter().map(|(_, _, cursor)| cursor).collect();
+                block.sort_by(|a, b| sort_key(a, true).cmp(&sort_key(b, true)));
+                return (block.into(), rest);
+            }
+        }
+        Default::default()
+    }
+
+    /// Lowers `end` by binary search until it is at most `span` after the newest unread row. The search starts at
+    /// `known`, the time of any unread row.
+    fn skip_empty_end(&mut self, view: &dyn View, mut known: i64, rows: &mut u64) {
+        while self.end.abs_diff(known) > self.span {
+            let middle = known.saturating_add_unsigned(self.end.abs_diff(known).div_ceil(2));
+            match self.rows_from(middle, 1).first_key(view) {
+                Some((_, _, cursor)) => {
+                    known = cursor.time;
+                    *rows += 1;
+                }
+                None => self.end = middle,
+            }
+        }
+    }
+
+    fn rows_from(&self, start: i64, limit: usize) -> IndexRows {
+        let rows = self.index.with(self.prefix).from((self.prefix, start));
+        rows.before((self.prefix, self.end)).limit(limit)
+    }
+}
+
+/// Sort key of an orchestration in a list by time.
+fn sort_key(cursor: &ListCursor, newest_first: bool) -> (i64, &str) {
+    // The bitwise complement reverses the order of the times, and it cannot overflow.
+    (if newest_first { !cursor.time } else { cursor.time }, &cursor.instance)
+}
+
+fn by_time(
+    view: &dyn View,
+    list: &ListFilter,
+    index: &ListIndex,
+    after: Option<&ListCursor>,
+    limit: usize,
+    newest_first: bool,
+) -> ListSlice {
+    use OrchestrationStatus::{Completed, Failed, Pending, Running, Suspended, Terminated};
+    let statuses = [Pending, Running, Suspended, Completed, Failed, Terminated];
+    let statuses = statuses.into_iter().filter(|status| list.includes_status(*status));
+    let mut scans: Vec<StatusScan<'_>> = statuses
+        .map(|status| {
+            let prefix = (list.hub, status as u32);
+            let mut rows = index.with(prefix).after(after.map(|after| (prefix, after)));
+            if let Some(from) = list.from {
+                rows = rows.from((prefix, from));
+            }
+            if let Some(before) = list.before {
+                rows = rows.before((prefix, before));
+            }
+            let (rows, buffer) = (rows.limit(SCAN_ROWS), VecDeque::new());
+            if !newest_first {
+                return StatusScan { buffer, rest: Some(rows), earlier: None };
+            }
+            // The orchestrations with the same time as `after` come first, then those with an earlier time.
+            let rest = after.map(|after| rows.before((prefix, after.time.saturating_add(1))));
+            let end = list.before.unwrap_or(i64::MAX);
+            let end = after.map_or(end, |after| end.min(after.time));
+            let from = list.from.unwrap_or(i64::MIN);
+            let earlier = Some(EarlierRows { index, prefix, from, end, span: u64::MAX });
+            StatusScan { buffer, rest, earlier }
+        })
+        .collect();
+    let mut slice = ListSlice { newest_first, ..Default::default() };
+    let (mut reached, mut records) = (None, 0);
+    let view = &MeteredView::new(view);
+    while slice.cursors.len() < limit && records < RECORDS_MAX && !view.is_exhausted() {
+        let mut first: Option<(usize, ListCursor)> = None;
+        for (index, scan) in scans.iter_mut().enumerate() {
+            if let Some(cursor) = scan.peek(view, &mut slice.rows)
+                && first.as_ref().is_none_or(|(_, first)| {
+                    sort_key(cursor, newest_first) < sort_key(first, newest_first)
+                })
+            {
+                first = Some((index, cursor.clone()));
+            }
+        }
+        let Some((index, cursor)) = first else { return slice };
+        scans[index].buffer.pop_front();
+        reached = Some(cursor.clone());
+        if list.needs_record() {
+            records += 1;
+            slice.rows += 1;
+            if listed_record(view, list, &cursor).is_none() {
+                continue;
+            }
+        }
+        slice.cursors.push(cursor);
+    }
+    slice.reached = reached;
+    slice
+}
+
+/// Lists orchestrations by id. The instance records serve as the index, so a query also reads records that do not match
+/// the conditions. The slice ends early when the query has read four records for each requested orchestration.
+fn by_id(
+    view: &dyn View,
+    list: &ListFilter,
+    after: Option<&ListCursor>,
+    limit: usize,
+) -> ListSlice {
+    let mut slice = ListSlice::default();
+    if !list.ids.is_empty() {
+        let cursors = list.ids.iter().map(|id| ListCursor { time: 0, instance: id.clone() });
+        let unread = cursors.filter(|cursor| Some(cursor) > after).inspect(|_| slice.rows += 1);
+        slice.cursors = unread
+            .filter(|cursor| listed_record(view, list, cursor).is_some())
+            .take(limit)
+            .collect();
+        slice.reached = slice.cursors.last().filter(|_| slice.cursors.len() == limit).cloned();
+        return slice;
+    }
+    let view = &MeteredView::new(view);
+    let rows = INSTANCES.with((list.hub, TextPrefix(&list.prefix)));
+    rows.after(after.map(|after| (list.hub, &after.instance))).visit(view, |at, record| {
+        slice.rows += 1;
+        let cursor = list.cursor(&at, &record);
+        if list.matches(view, &at, &record) {
+            slice.cursors.push(cursor.clone());
+        }
+        let is_full =
+            slice.cursors.len() >= limit || slice.rows >= limit as u64 * 4 || view.is_exhausted();
+        slice.reached = is_full.then_some(cursor);
+        continue_if(!is_full)
+    });
+    slice
+}
+
+#[cfg(test)]
+mod tests;

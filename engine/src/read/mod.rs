@@ -1,0 +1,65 @@
+//! Queries: functions that read the rows of a partition through a [`View`](super::View). They change nothing.
+
+mod actions;
+mod counts;
+mod details;
+mod entities;
+mod entity;
+mod entity_locks;
+mod history;
+mod hubs;
+mod inbox;
+mod instance;
+mod jobs;
+mod list;
+mod open_steps;
+mod open_work;
+mod outbox;
+mod permits;
+pub(crate) mod query;
+mod schedules;
+mod speculation;
+pub(crate) mod tombstones;
+mod tree;
+mod turn;
+
+pub use actions::{children, next_due, task};
+pub use counts::{COUNTED_NAMES_MAX, CountsAnswer, GetCounts, counts_are_complete};
+pub use details::{DetailsAnswer, GetDetails};
+pub use entities::{EntityListFilter, EntitySlice, ListedEntity, metadata};
+#[cfg(test)]
+pub(crate) use entity::queue;
+pub use entity::{
+    Batch, BatchBudget, BatchTooLarge, batch, batch_is_current, entity, entity_state,
+};
+pub(crate) use entity::{first_in_main, lock_request_of, operations_of};
+pub use entity_locks::{EntityLock, LockParty};
+pub use history::HistoryPart;
+pub(crate) use history::events;
+pub(crate) use hubs::hub_closed;
+pub use hubs::{deleted_hubs, has_instances, hub, hubs};
+pub(crate) use inbox::{first_event, first_position, inbox, inbox_positions};
+pub(crate) use instance::{active, completion, input};
+pub use instance::{excerpt, head, short_error_type, state, wraps_step_error};
+pub use jobs::{GetJobs, JobsAnswer, running_jobs};
+pub(crate) use list::listed_record;
+pub use list::{ListFilter, ListOrder, ListSlice, TimeRange, list, listed_state, newest_first};
+pub use open_steps::{OpenActivity, OpenCall, OpenSteps, RepeatedFailure};
+pub use open_work::{OpenItem, OpenWorkScan, open_work};
+pub use outbox::delivered;
+pub use outbox::{message, outbox_after};
+pub use permits::{permits, running_counts, work_limits};
+pub use query::{
+    GetEntity, GetHead, GetHistoryPart, GetHubUsage, GetListedStates, GetState, GetTreeNodes,
+    ListEntities, ListInstances, ListLocks, LocksAnswer, Query, StateAnswer, TreeNodesAnswer,
+    answer,
+};
+pub use schedules::{GetSchedules, due_schedules, next_schedule_due};
+pub use speculation::ExpectedEvent;
+pub use tombstones::sweep_due;
+pub(crate) use tombstones::{
+    deletable_rows, entity_ranges, generation_ranges, tombstone_rows, tombstones,
+};
+pub use tree::{TreeNode, TreeNodeRef, tree_node};
+pub use turn::{Turn, TurnBudget, TurnEvents, TurnTooLarge, termination, turn, turn_is_current};
+pub(crate) use turn::{current_turn, is_rewound};

@@ -1,0 +1,416 @@
+//! Queries for the rows of a partition. A node that does not store the partition sends them to another node.
+//!
+//! Each [`Query`] and its response are protobuf messages. The same method `run` answers local queries and queries from
+//! other nodes, so the results are equal. A local query is not encoded.
+//!
+//! Nodes with different versions send queries to each other, so fields and variants are only added. The size of a
+//! response is limited to a few MiB. If a result is larger, the response contains a part of it and says where the next
+//! part begins.
+
+use bytes::Bytes;
+use durahub_proto::{own, wire};
+use prost::Message as _;
+
+use super::{
+    CountsAnswer, DetailsAnswer, EntityListFilter, EntityLock, EntitySlice, GetCounts, GetDetails,
+    GetJobs, GetSchedules, HistoryPart, JobsAnswer, ListFilter, ListSlice, OpenSteps, TreeNode,
+    TreeNodeRef,
+};
+use crate::state::{InstanceKey, InstanceRecord, ListCursor};
+use crate::view::{MeteredView, View};
+
+/// Format version that this build sends with each query.
+const VERSION: u32 = 1;
+
+/// When a response has reached this size in bytes, the engine adds no further states to it.
+const STATES_BYTES: usize = 4 << 20;
+/// When a response has reached this size in bytes, the engine adds no further children to it.
+const TREE_BYTES: usize = 256 << 10;
+
+/// A query for the rows of one partition.
+pub trait Query: Clone + Send + Sync + 'static {
+    /// Type of the response.
+    type Answer: prost::Message + Default + 'static;
+
+    /// Answers the query from the rows of the partition.
+    fn run(&self, view: &dyn View) -> Self::Answer;
+
+    /// Encodes the query for another node.
+    fn into_bytes(self) -> Bytes;
+}
+
+/// A query as it is sent to another node.
+#[derive(Clone, PartialEq, prost::Message)]
+struct Envelope {
+    #[prost(uint32, tag = "1")]
+    version: u32,
+    #[prost(oneof = "AnyQuery", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15")]
+    query: Option<AnyQuery>,
+}
+
+/// Declares all queries, and the function that answers a query from another node.
+macro_rules! queries {
+    ($($variant:ident($name:ident) => $answer:ty, $tag:tt;)*) => {
+        #[derive(Clone, PartialEq, prost::Oneof)]
+        enum AnyQuery {
+            $(#[prost(message, tag = $tag)] $variant($name),)*
+        }
+
+        $(impl Query for $name {
+            type Answer = $answer;
+
+            fn run(&self, view: &dyn View) -> $answer {
+                self.answer(view)
+            }
+
+            fn into_bytes(self) -> Bytes {
+                let query = Some(AnyQuery::$variant(self));
+                Envelope { version: VERSION, query }.encode_to_vec().into()
+            }
+        })*
+
+        /// Answers a query from another node. Returns `None` if this version does not know the query.
+        pub fn answer(view: &dyn View, query: &Bytes) -> Option<Bytes> {
+            let envelope = Envelope::decode(query.clone()).ok()?;
+            let query = envelope.query.filter(|_| envelope.version == VERSION)?;
+            let answer = match query.is_known().then_some(query)? {
+                $(AnyQuery::$variant(query) => query.run(view).encode_to_vec(),)*
+            };
+            Some(answer.into())
+        }
+    };
+}
+
+queries! {
+    Head(GetHead) => HeadAnswer, "2";
+    State(GetState) => StateAnswer, "3";
+    List(ListInstances) => ListSlice, "4";
+    Listed(GetListedStates) => ListedStates, "5";
+    History(GetHistoryPart) => HistoryPartAnswer, "6";
+    Entity(GetEntity) => EntityAnswer, "7";
+    Entities(ListEntities) => EntitySlice, "8";
+    Locks(ListLocks) => LocksAnswer, "9";
+    Tree(GetTreeNodes) => TreeNodesAnswer, "10";
+    Hub(GetHubUsage) => HubUsage, "11";
+    Counts(GetCounts) => CountsAnswer, "12";
+    Details(GetDetails) => DetailsAnswer, "13";
+    Jobs(GetJobs) => JobsAnswer, "14";
+    Schedules(GetSchedules) => own::ListSchedulesResponse, "15";
+}
+
+impl AnyQuery {
+    /// Whether this version knows all values in the query. If not, it must not answer, because it could misunderstand
+    /// the query.
+    fn is_known(&self) -> bool {
+        match self {
+            AnyQuery::List(ListInstances { list, .. })
+            | AnyQuery::Listed(GetListedStates { list, .. }) => list.is_known(),
+            _ => true,
+        }
+    }
+}
+
+/// Requests the record of an orchestration.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct GetHead {
+    /// The orchestration.
+    #[prost(message, required, tag = "1")]
+    pub at: InstanceKey,
+    /// Whether the response includes the unfinished steps of the orchestration.
+    #[prost(bool, tag = "2")]
+    pub steps: bool,
+}
+
+/// Response to [`GetHead`].
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct HeadAnswer {
+    /// The record. Unset if the orchestration does not exist.
+    #[prost(message, optional, tag = "1")]
+    pub record: Option<InstanceRecord>,
+    /// The unfinished steps, if the query requests them. Older versions never set this field.
+    #[prost(message, optional, tag = "2")]
+    pub steps: Option<OpenSteps>,
+}
+
+impl GetHead {
+    fn answer(&self, view: &dyn View) -> HeadAnswer {
+        let record = super::head(view, &self.at);
+        let steps = record.as_ref().filter(|_| self.steps);
+        let steps = steps.map(|record| super::open_steps::open_steps(view, &self.at, record));
+        HeadAnswer { record, steps }
+    }
+}
+
+/// Requests the state of an orchestration.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct GetState {
+    /// The orchestration.
+    #[prost(message, required, tag = "1")]
+    pub at: InstanceKey,
+    /// Whether the response includes the input, output, custom status and failure details.
+    #[prost(bool, tag = "2")]
+    pub payloads: bool,
+    /// Maximum size of the state in bytes. Older versions send 0, which means no limit.
+    #[prost(uint64, tag = "3")]
+    pub limit: u64,
+}
+
+/// Response to [`GetState`].
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct StateAnswer {
+    /// The state. Unset if the orchestration does not exist or its state is too large.
+    #[prost(message, optional, tag = "1")]
+    pub state: Option<wire::OrchestrationState>,
+    /// Size of the state in bytes. Set only if the state exceeds the limit of the query.
+    #[prost(uint64, optional, tag = "2")]
+    pub too_large: Option<u64>,
+}
+
+impl GetState {
+    fn answer(&self, view: &dyn View) -> StateAnswer {
+        let state = super::state(view, &self.at, self.payloads);
+        let bytes = state.as_ref().map_or(0, prost::Message::encoded_len) as u64;
+        if self.limit > 0 && bytes > self.limit {
+            return StateAnswer { state: None, too_large: Some(bytes) };
+        }
+        StateAnswer { state, too_large: None }
+    }
+}
+
+/// Requests the next part of a list of orchestrations.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct ListInstances {
+    /// Filters and sort order of the query.
+    #[prost(message, required, tag = "1")]
+    pub list: ListFilter,
+    /// The requested part begins after this cursor of the list.
+    #[prost(message, optional, tag = "2")]
+    pub after: Option<ListCursor>,
+    /// Maximum number of orchestrations.
+    #[prost(uint32, tag = "3")]
+    pub limit: u32,
+    /// Whether the newest orchestrations come first. A list that is ordered by id ignores this field. Older versions
+    /// ignore it too, so the sender must check [`ListSlice::newest_first`].
+    #[prost(bool, tag = "4")]
+    pub newest_first: bool,
+}
+
+impl ListInstances {
+    fn answer(&self, view: &dyn View) -> ListSlice {
+        let read = if self.newest_first { super::newest_first } else { super::list };
+        let slice = read(view, &self.list, self.after.as_ref(), self.limit as usize);
+        ListSlice { extended_filter: self.list.is_extended(), ..slice }
+    }
+}
+
+/// Requests the states of orchestrations that an earlier list query has returned.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct GetListedStates {
+    /// Conditions and order of the list.
+    #[prost(message, required, tag = "1")]
+    pub list: ListFilter,
+    /// Positions of the orchestrations in the list.
+    #[prost(message, repeated, tag = "2")]
+    pub cursors: Vec<ListCursor>,
+    /// Whether the response includes the inputs, outputs, custom statuses and failure details.
+    #[prost(bool, tag = "3")]
+    pub payloads: bool,
+    /// Whether the response includes the beginnings of the custom statuses and errors, instead of all payloads.
+    #[prost(bool, tag = "4")]
+    pub excerpts: bool,
+}
+
+/// Response to [`GetListedStates`]. The states are in the requested order. The response contains at least one state
+/// and ends when it has reached its maximum size.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct ListedStates {
+    /// The states, in the requested order. A state is unset if the orchestration is no longer at this position of the
+    /// list.
+    #[prost(message, repeated, tag = "1")]
+    pub states: Vec<StateAnswer>,
+}
+
+impl GetListedStates {
+    fn answer(&self, view: &dyn View) -> ListedStates {
+        let (mut states, mut bytes) = (Vec::new(), 0);
+        let metered = MeteredView::new(view);
+        for cursor in &self.cursors {
+            if bytes >= STATES_BYTES || metered.is_exhausted() {
+                break;
+            }
+            let state = match self.excerpts {
+                true => super::list::listed_excerpt(&metered, &self.list, cursor),
+                false => super::listed_state(view, &self.list, cursor, self.payloads),
+            };
+            bytes += state.as_ref().map_or(0, prost::Message::encoded_len);
+            states.push(StateAnswer { state, too_large: None });
+        }
+        ListedStates { states }
+    }
+}
+
+/// Requests a part of the history of a generation: the events from the index `from` to `end`. A history row contains
+/// several events, and `from` must be the index of the first event in a row.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct GetHistoryPart {
+    /// The orchestration.
+    #[prost(message, required, tag = "1")]
+    pub at: InstanceKey,
+    /// Generation of the orchestration. Each restart and each continue-as-new begins a new generation.
+    #[prost(uint64, tag = "2")]
+    pub generation: u64,
+    /// Index of the first event.
+    #[prost(uint32, tag = "3")]
+    pub from: u32,
+    /// Index after the last requested event.
+    #[prost(uint32, tag = "4")]
+    pub end: u32,
+    /// The response contains no further history rows after it has reached this size in bytes.
+    #[prost(uint32, tag = "5")]
+    pub bytes: u32,
+}
+
+/// Response to [`GetHistoryPart`].
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct HistoryPartAnswer {
+    /// The requested part of the history. Unset if the events were deleted.
+    #[prost(message, optional, tag = "1")]
+    pub part: Option<HistoryPart>,
+}
+
+/// Requests an entity that has a state.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct GetEntity {
+    /// The entity.
+    #[prost(message, required, tag = "1")]
+    pub at: InstanceKey,
+    /// Whether the response includes the state of the entity.
+    #[prost(bool, tag = "2")]
+    pub state: bool,
+}
+
+/// Response to [`GetEntity`].
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct EntityAnswer {
+    /// The entity. Unset if it does not exist or has no state.
+    #[prost(message, optional, tag = "1")]
+    pub entity: Option<wire::EntityMetadata>,
+}
+
+impl GetEntity {
+    fn answer(&self, view: &dyn View) -> EntityAnswer {
+        let record = super::entity(view, &self.at).filter(|record| record.has_state);
+        let entity = record.map(|record| super::metadata(view, &self.at, &record, self.state));
+        EntityAnswer { entity }
+    }
+}
+
+/// Requests the next part of a list of entities.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct ListEntities {
+    /// Conditions of the list.
+    #[prost(message, required, tag = "1")]
+    pub list: EntityListFilter,
+    /// The requested part begins after this cursor of the list.
+    #[prost(message, optional, tag = "2")]
+    pub after: Option<ListCursor>,
+    /// Maximum number of entities.
+    #[prost(uint32, tag = "3")]
+    pub limit: u32,
+}
+
+/// Requests the entities that are locked or that have waiting lock requests.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct ListLocks {
+    /// Number of the task hub.
+    #[prost(uint32, tag = "1")]
+    pub hub: u32,
+    /// Prefix of the entity ids.
+    #[prost(string, tag = "2")]
+    pub prefix: String,
+    /// The response begins after this entity id.
+    #[prost(string, tag = "3")]
+    pub after: String,
+    /// Maximum number of entities.
+    #[prost(uint32, tag = "4")]
+    pub limit: u32,
+}
+
+/// Response to [`ListLocks`].
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct LocksAnswer {
+    /// The entities, ordered by id.
+    #[prost(message, repeated, tag = "1")]
+    pub locks: Vec<EntityLock>,
+}
+
+/// Requests orchestrations and their direct children. See [`tree_node`](super::tree_node).
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct GetTreeNodes {
+    /// Number of the task hub.
+    #[prost(uint32, tag = "1")]
+    pub hub: u32,
+    /// The orchestrations.
+    #[prost(message, repeated, tag = "2")]
+    pub known: Vec<TreeNodeRef>,
+    /// For each orchestration, the response contains only children with this number or a higher one.
+    #[prost(uint64, tag = "3")]
+    pub from: u64,
+    /// Whether the sender can request the rest of a partial response. Older versions cannot, so they receive the
+    /// complete result.
+    #[prost(bool, tag = "4")]
+    pub in_parts: bool,
+}
+
+/// Response to [`GetTreeNodes`]. It contains the orchestrations that still exist.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct TreeNodesAnswer {
+    /// The orchestrations.
+    #[prost(message, repeated, tag = "1")]
+    pub seen: Vec<TreeNode>,
+    /// Set if the response is partial: the number of requested orchestrations that it covers.
+    #[prost(uint32, optional, tag = "2")]
+    pub covered: Option<u32>,
+}
+
+impl GetTreeNodes {
+    fn answer(&self, view: &dyn View) -> TreeNodesAnswer {
+        let (most, mut tree, mut bytes) =
+            (self.in_parts.then_some(TREE_BYTES), TreeNodesAnswer::default(), 0);
+        for (covered, known) in self.known.iter().enumerate() {
+            if most.is_some_and(|most| bytes >= most) {
+                tree.covered = Some(covered as u32);
+                break;
+            }
+            let seen = super::tree_node(view, self.hub, known, self.from, most);
+            bytes += seen.as_ref().map_or(0, prost::Message::encoded_len);
+            tree.seen.extend(seen);
+        }
+        tree
+    }
+}
+
+/// Asks whether a task hub has orchestrations in the partition.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct GetHubUsage {
+    /// Number of the task hub.
+    #[prost(uint32, tag = "1")]
+    pub hub: u32,
+}
+
+/// Response to [`GetHubUsage`].
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct HubUsage {
+    /// Whether the task hub has orchestrations in the partition.
+    #[prost(bool, tag = "1")]
+    pub has_instances: bool,
+}
+
+impl GetHubUsage {
+    fn answer(&self, view: &dyn View) -> HubUsage {
+        HubUsage { has_instances: super::has_instances(view, self.hub) }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,64 @@
+//! Predicts the inbox event of an activity result, so that a worker can run the next turn before the result is committed.
+//!
+//! Such a *speculative turn* contains the hash of the expected event. The engine accepts the turn only if an event with
+//! this hash is the first one in the inbox. So a wrong prediction costs a turn, but never changes a history (S15).
+
+use bytes::Bytes;
+
+use super::{active, task};
+use crate::command::CompleteActivity;
+use crate::decide::start::hash_seed;
+use crate::{InstanceRecord, View, WorkClass};
+
+/// An event that a proposed command will put into the inbox of an orchestration.
+#[derive(Debug)]
+pub struct ExpectedEvent {
+    /// The value for [`CompleteActivity::time`].
+    pub time: i64,
+    /// The class of the turn.
+    pub class: WorkClass,
+    pub(super) event: Bytes,
+    generation: u64,
+    history_events: u32,
+}
+
+impl ExpectedEvent {
+    /// Predicts the event of an activity result. Returns `None` if the orchestration waits for other results too,
+    /// because one of them could reach the inbox first.
+    pub fn of(view: &dyn View, command: &CompleteActivity, now: i64) -> Option<ExpectedEvent> {
+        let item = command.task.key();
+        let record = active(view, &item.at, item.generation)?;
+        if record.pending != 1 || record.suspension.is_some() {
+            return None;
+        }
+        let time = now.max(record.updated);
+        Some(ExpectedEvent {
+            time,
+            event: command.event(task(view, &item)?.task_id, time),
+            generation: record.generation,
+            history_events: record.history_events,
+            class: WorkClass::of_turn(&record),
+        })
+    }
+
+    /// Whether the history is the same as at the time of the prediction.
+    pub(super) fn follows(&self, record: &InstanceRecord) -> bool {
+        (self.generation, self.history_events) == (record.generation, record.history_events)
+    }
+}
+
+/// Commands contain this hash, so the function must never change.
+pub(super) fn hash_event(event: &[u8]) -> u64 {
+    let (words, rest) = event.as_chunks();
+    let words =
+        words.iter().copied().map(u64::from_le_bytes).chain(rest.iter().copied().map(u64::from));
+    words.fold(hash_seed(event.len() as u64), |hash, word| hash_seed(hash ^ word))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn hash_never_changes() {
+        assert_eq!(super::hash_event(b"123456789"), 0x7cf4_6f00_f45f_a22a);
+    }
+}

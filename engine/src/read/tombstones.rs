@@ -1,0 +1,105 @@
+//! Finds rows to delete: tombstoned rows, and rows of deleted generations and task hubs.
+
+use bytes::Bytes;
+
+use crate::state::keys::{KeyRange, Raw, Table, Value};
+use crate::state::tables::{
+    CHILDREN, CONTENDED_ENTITIES, DUE_TIMERS, ENTITIES, ENTITIES_BY_CHANGE, ENTITY_QUEUES,
+    ENTITY_STATES, HISTORY, REQUEST_IDS, TASKS, TIMERS, TOMBSTONES,
+};
+use crate::state::{InstanceKey, TimerRecord, Tombstone};
+use crate::view::{View, continue_if};
+
+/// Returns the first `limit` tombstones. A tombstone marks rows for deletion.
+pub(crate) fn tombstones(view: &dyn View, limit: usize) -> Vec<Tombstone> {
+    let rows = TOMBSTONES.with(()).limit(limit).rows(view).into_iter();
+    rows.map(|((at, generation), Raw(whole))| Tombstone { at, generation, whole: whole[..] == [1] })
+        .collect()
+}
+
+/// Whether the sweeper has rows to delete.
+pub fn sweep_due(view: &dyn View) -> bool {
+    !TOMBSTONES.with(()).is_empty(view)
+}
+
+/// Rows to delete.
+pub(crate) struct DeletableRows {
+    pub(crate) keys: Vec<Vec<u8>>,
+    /// Total size of the values of these rows, in bytes.
+    pub(crate) bytes: usize,
+    /// Whether the key ranges contain no further rows.
+    pub(crate) done: bool,
+}
+
+/// Returns the keys of the rows in several key ranges, so that the caller can delete them. The result ends when it has
+/// about `rows` keys, or when the values of these rows have about `bytes` bytes.
+///
+/// Each timer has two rows: its record, and a row in the index by due time. The key ranges contain only the record, but
+/// the result contains both keys.
+pub(crate) fn deletable_rows(
+    view: &dyn View,
+    ranges: &[KeyRange],
+    rows: usize,
+    bytes: usize,
+) -> DeletableRows {
+    let mut found = DeletableRows { keys: Vec::new(), bytes: 0, done: true };
+    for KeyRange { start, end } in ranges {
+        if !found.done {
+            break;
+        }
+        view.scan(start, end, &mut |key, value| {
+            found.done = found.keys.len() < rows && found.bytes < bytes;
+            if found.done {
+                found.bytes += value.len();
+                if let Some(item) = TIMERS.parse(key) {
+                    let timer = TimerRecord::from_row(Bytes::copy_from_slice(value));
+                    found.keys.push(DUE_TIMERS.key((timer.due, item)));
+                }
+                found.keys.push(key.to_vec());
+            }
+            continue_if(found.done)
+        });
+    }
+    found
+}
+
+/// Returns the key ranges of the history, activities, timers and children of the generations `first` to `last`, in this
+/// order.
+pub(crate) fn generation_ranges(at: &InstanceKey, first: u64, last: u64) -> [KeyRange; 4] {
+    [
+        range(&HISTORY, at, first, last),
+        range(&TASKS, at, first, last),
+        range(&TIMERS, at, first, last),
+        range(&CHILDREN, at, first, last),
+    ]
+}
+
+fn range<K, V>(table: &Table<K, V>, at: &InstanceKey, first: u64, last: u64) -> KeyRange {
+    table.with(at).from((at, first)).through((at, last)).range
+}
+
+/// Returns rows that a tombstone marks. `rows` and `bytes` limit them as in [`deletable_rows`].
+pub(crate) fn tombstone_rows(
+    view: &dyn View,
+    tombstone: &Tombstone,
+    rows: usize,
+    bytes: usize,
+) -> DeletableRows {
+    let ranges = generation_ranges(&tombstone.at, 0, tombstone.generation);
+    let marked = if tombstone.whole { &ranges[..] } else { &ranges[..1] };
+    deletable_rows(view, marked, rows, bytes)
+}
+
+/// Returns the key ranges of all entity rows and all timers of a task hub. The caller must delete the orchestrations
+/// first. Then the remaining timers belong to entities or to the task hub itself.
+pub(crate) fn entity_ranges(hub: u32) -> [KeyRange; 7] {
+    [
+        ENTITIES.with(hub).range,
+        ENTITY_STATES.with(hub).range,
+        ENTITIES_BY_CHANGE.with(hub).range,
+        REQUEST_IDS.with(hub).range,
+        CONTENDED_ENTITIES.with(hub).range,
+        ENTITY_QUEUES.with(hub).range,
+        TIMERS.with(hub).range,
+    ]
+}

@@ -1,0 +1,112 @@
+//! Reads an orchestration and its direct children, so that a caller can walk through a tree of orchestrations.
+
+use std::ops::ControlFlow;
+
+use durahub_proto::wire::OrchestrationStatus;
+use durahub_proto::wire::history_event::EventType;
+use prost::Message as _;
+
+use super::head;
+use crate::command::PurgeTarget;
+use crate::event::event_type;
+use crate::state::keys::Raw;
+use crate::state::message::ChildRef;
+use crate::state::tables::{CHILDREN, HISTORY};
+use crate::state::{ChunkEvents, InstanceKey, InstanceRecord};
+use crate::view::View;
+
+/// Identifies an orchestration in a tree.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct TreeNodeRef {
+    /// Instance id of the orchestration.
+    #[prost(string, tag = "1")]
+    pub instance: String,
+    /// Instance id of the parent. Unset for the root of the tree.
+    #[prost(string, optional, tag = "2")]
+    pub parent: Option<String>,
+    /// Identifies the orchestration among the children of its parent. The record of the orchestration contains the same
+    /// value, unless another orchestration now uses the instance id.
+    #[prost(message, required, tag = "3")]
+    pub link: ChildRef,
+}
+
+impl TreeNodeRef {
+    /// Creates a reference to the root of a tree.
+    pub fn root(instance: String) -> TreeNodeRef {
+        TreeNodeRef { instance, parent: None, link: ChildRef::default() }
+    }
+}
+
+/// An orchestration in a tree.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct TreeNode {
+    /// Id and current generation of the orchestration.
+    #[prost(message, required, tag = "1")]
+    pub target: PurgeTarget,
+    /// Whether the orchestration has ended.
+    #[prost(bool, tag = "2")]
+    pub ended: bool,
+    /// Children that the current generation has started. Some of them may no longer exist.
+    #[prost(message, repeated, tag = "3")]
+    pub children: Vec<TreeNodeRef>,
+    /// Set if the list of children is truncated: the number of the first omitted child.
+    #[prost(uint64, optional, tag = "4")]
+    pub more: Option<u64>,
+    /// True in two cases: the orchestration is active and its termination was requested, or a recursive termination has
+    /// ended it. In the second case its descendants may still be running. Older versions always send false.
+    #[prost(bool, tag = "5")]
+    pub terminating: bool,
+}
+
+/// Returns an orchestration and its children, beginning with the child number `from`. The list of children ends when it
+/// has reached `bytes` bytes. Returns `None` if the orchestration no longer exists or if another orchestration now uses
+/// its id.
+pub fn tree_node(
+    view: &dyn View,
+    hub: u32,
+    known: &TreeNodeRef,
+    from: u64,
+    bytes: Option<usize>,
+) -> Option<TreeNode> {
+    let at = InstanceKey::new(hub, known.instance.clone());
+    let record = head(view, &at)?;
+    if let Some(parent) = &known.parent
+        && !record.is_child(parent, known.link)
+    {
+        return None;
+    }
+    let generation = record.generation;
+    let target = PurgeTarget { instance: at.instance.clone(), generation };
+    let ended = record.is_terminal();
+    let terminating =
+        if ended { was_terminated_recursively(view, &at, &record) } else { record.terminating };
+    let mut seen = TreeNode { target, ended, children: Vec::new(), more: None, terminating };
+    let mut size = 0;
+    let children = CHILDREN.with((&at, generation)).from((&at, generation, from));
+    children.visit(view, |item, child| {
+        if bytes.is_some_and(|bytes| size >= bytes) {
+            seen.more = Some(item.number);
+            return ControlFlow::Break(());
+        }
+        let link = child.link(&item);
+        let child = TreeNodeRef { instance: child.instance, parent: Some(item.at.instance), link };
+        size += child.encoded_len();
+        seen.children.push(child);
+        ControlFlow::Continue(())
+    });
+    Some(seen)
+}
+
+/// Whether an ended orchestration was terminated together with its descendants. The events of the last turn tell this.
+fn was_terminated_recursively(view: &dyn View, at: &InstanceKey, record: &InstanceRecord) -> bool {
+    if record.status() != OrchestrationStatus::Terminated {
+        return false;
+    }
+    let last_turn = HISTORY.get(view, (at, record.generation, record.last_chunk));
+    last_turn.is_some_and(|Raw(row)| {
+        ChunkEvents::of(row).any(|event| match event_type(&event) {
+            Some(EventType::ExecutionTerminated(terminated)) => terminated.recurse,
+            _ => false,
+        })
+    })
+}

@@ -1,0 +1,257 @@
+//! Creates the next turn of an orchestration for a worker (contract section 3.4).
+
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+use durahub_proto::wire::history_event::EventType;
+use durahub_proto::wire::orchestrator_action::OrchestratorActionType;
+use durahub_proto::{Text, wire};
+
+use super::history::events;
+use super::inbox::{InboxEvents, inbox_through};
+use super::instance::{active, head};
+use super::speculation::{ExpectedEvent, hash_event};
+use crate::command::{Command, CompleteTurn, ForceTerminate, TurnId};
+use crate::event::{EventCategory, NO_ID, event_type, orchestrator_started, time_of};
+use crate::state::keys::Raw;
+use crate::state::tables::{HISTORY, INBOX};
+use crate::state::{ChunkEvents, InstanceKey, InstanceRecord, Position};
+use crate::view::{View, continue_if};
+
+/// A turn: the work item with which a worker continues an orchestration.
+#[derive(Debug)]
+pub struct Turn {
+    /// Identifies the turn. The worker's completion must contain it.
+    pub id: TurnId,
+    /// Name of the orchestration.
+    pub name: String,
+    /// Execution id of the generation.
+    pub execution_id: String,
+    /// History events that the worker receives. Empty if the worker requests the history separately.
+    pub history: Vec<Bytes>,
+    /// Whether the history is too large for the turn, so that the worker must request it separately (R3.30).
+    pub history_omitted: bool,
+    /// The new history events: `orchestratorStarted` and events from the inbox.
+    pub new_events: Vec<Bytes>,
+    /// Tracing span of the orchestration (R6.5).
+    pub span: Option<wire::OrchestrationTraceContext>,
+}
+
+/// The history and the first inbox event are too large for one message.
+#[derive(Debug)]
+pub struct TurnTooLarge {
+    /// The turn that cannot be sent.
+    pub id: TurnId,
+    /// Size of the events in bytes.
+    pub bytes: u64,
+    /// Whether the turn would fit into a message without the history.
+    pub fits_without_history: bool,
+}
+
+/// Maximum size of a turn.
+#[derive(Clone, Copy, Debug)]
+pub struct TurnBudget {
+    /// Maximum size of the events in bytes.
+    pub bytes: u64,
+    /// Maximum size of the history in bytes. The worker must request a larger history separately (R3.30). `None`
+    /// means that the turn always contains the history.
+    pub history_bytes: Option<u64>,
+}
+
+/// Selects the new events of a turn. If the history has changed since `Again` or `Expected` was created, the turn gets the
+/// events of the inbox.
+#[derive(Clone, Copy, Debug)]
+pub enum TurnEvents<'a> {
+    /// The events of the inbox.
+    Inbox,
+    /// The events of an earlier turn.
+    Again(&'a TurnId),
+    /// An event that is not committed yet. The turn contains this event only if the inbox is empty.
+    Expected(&'a ExpectedEvent),
+}
+
+/// Maximum protobuf overhead for each event in a work item, in bytes.
+const EVENT_OVERHEAD: u64 = 6;
+
+/// Maximum size in bytes of the inbox events in a turn that `termination` creates. A normal turn has a similar limit.
+const TERMINATION_BYTES: u64 = 4 << 20;
+
+/// Creates the next turn of an orchestration. The turn contains as many inbox events as fit into `budget`. `now` is the
+/// current time in nanoseconds since the Unix epoch. Returns `None` if the orchestration has no turn to run.
+///
+/// # Errors
+///
+/// Returns an error if the history and the first inbox event do not fit into the budget.
+pub fn turn(
+    view: &dyn View,
+    at: &InstanceKey,
+    now: i64,
+    budget: TurnBudget,
+    events: TurnEvents<'_>,
+) -> Option<Result<Turn, Box<TurnTooLarge>>> {
+    let record = head(view, at).filter(|record| record.is_dispatchable())?;
+    let again = if let TurnEvents::Again(again) = events { Some(again) } else { None };
+    let again = again.filter(|again| {
+        again.generation == record.generation && again.history_events == record.history_events
+    });
+
+    // The time of a turn must be later than the time of the previous turn (R3.27), and not earlier than any result in
+    // the turn. So no timer seems to fire early, even if the clock of this leader is behind (R4.46).
+    let mut clock = now.max(record.clock.saturating_add(1));
+    let mut through = Position::default();
+    let mut new = vec![Bytes::new()];
+    let history_bytes = record.history_bytes + u64::from(record.history_events) * EVENT_OVERHEAD;
+    let history_omitted = budget.history_bytes.is_some_and(|limit| history_bytes > limit);
+    let mut bytes = if history_omitted { 0 } else { history_bytes };
+    let (mut fits, mut taken) = (true, 0);
+    let mut take = |position: Position, event: Bytes| {
+        let hidden = record.rewinding && is_rewound(&event);
+        bytes += if hidden { 0 } else { event.len() as u64 + EVENT_OVERHEAD };
+        fits = bytes <= budget.bytes;
+        if taken > 0 && (!fits || again.is_some_and(|again| position > again.through())) {
+            fits = true;
+            return ControlFlow::Break(());
+        }
+        (through, taken) = (position, taken + 1);
+        if EventCategory::of(&event) == EventCategory::Answer {
+            clock = clock.max(time_of(&event));
+        }
+        if !hidden {
+            new.push(event);
+        }
+        continue_if(fits)
+    };
+    let mut expected =
+        if let TurnEvents::Expected(expected) = events { Some(expected) } else { None };
+    INBOX.with(at).visit(view, |(_, position), Raw(event)| {
+        expected = None;
+        take(position, event)
+    });
+    let expected = expected.filter(|expected| expected.follows(&record));
+    if let Some(expected) = expected {
+        let _ = take(Position::default(), expected.event.clone());
+    }
+    if taken == 0 {
+        return None;
+    }
+    if let Some(again) = again {
+        clock = again.clock;
+    }
+    new[0] = orchestrator_started(clock);
+    let id = TurnId {
+        hub: at.hub,
+        instance: at.instance.clone(),
+        generation: record.generation,
+        history_events: record.history_events,
+        through_sequence: through.sequence,
+        through_sub: through.sub,
+        clock,
+        inbox_events: taken,
+        expected_event: expected
+            .map(|expected| hash_event(&expected.event))
+            .or_else(|| again?.expected_event),
+    };
+    if !fits {
+        let fits_without_history = !history_omitted && bytes - history_bytes <= budget.bytes;
+        return Some(Err(Box::new(TurnTooLarge { id, bytes, fits_without_history })));
+    }
+    let history = match history_omitted {
+        true => Vec::new(),
+        false => visible_history(view, at, &record),
+    };
+    Some(Ok(Turn {
+        id,
+        name: record.name,
+        execution_id: record.execution_id,
+        history,
+        history_omitted,
+        new_events: new,
+        span: record.span,
+    }))
+}
+
+/// Returns a command that completes a requested termination without a worker. Inbox events ahead of the termination go
+/// into the history unprocessed. `now` is the current time in nanoseconds since the Unix epoch.
+///
+/// Returns `None` if no termination was requested, or if too many events are ahead of it. A worker must process those
+/// events first.
+pub fn termination(view: &dyn View, at: &InstanceKey, now: i64) -> Option<Command> {
+    let record = head(view, at).filter(|record| record.terminating)?;
+    // No worker will replay this turn, so do not load the history.
+    let budget = TurnBudget { bytes: TERMINATION_BYTES, history_bytes: Some(0) };
+    if let Some(Ok(Turn { id, new_events, .. })) = turn(view, at, now, budget, TurnEvents::Inbox)
+        && let Some(result) = termination_output(new_events)
+    {
+        let end = wire::CompleteOrchestrationAction {
+            orchestration_status: wire::OrchestrationStatus::Terminated.into(),
+            result,
+            ..Default::default()
+        };
+        let end = Some(OrchestratorActionType::CompleteOrchestration(end));
+        let action = wire::OrchestratorAction { id: NO_ID, orchestrator_action_type: end };
+        let custom_status = record.custom_status;
+        let end =
+            CompleteTurn { turn: id, actions: vec![action], custom_status, ..Default::default() };
+        return Some(Command::CompleteTurn(end));
+    }
+    // The termination may already be in the history. While an orchestration is suspended, a Go worker consumes the
+    // termination event but does not end the orchestration (R4.65).
+    if record.suspension.is_none() || record.critical_section.is_some() {
+        return None;
+    }
+    let Raw(last_turn) = HISTORY.get(view, (at, record.generation, record.last_chunk))?;
+    let reason = termination_output(ChunkEvents::of(last_turn))?;
+    let instances = vec![at.instance.clone()];
+    let generation = Some(record.generation);
+    Some(Command::ForceTerminate(ForceTerminate { hub: at.hub, instances, reason, generation }))
+}
+
+/// Returns the output of the first `executionTerminated` in `events`. `None` if there is no such event.
+fn termination_output(events: impl IntoIterator<Item = Bytes>) -> Option<Option<Text>> {
+    events.into_iter().find_map(|event| match event_type(&event)? {
+        EventType::ExecutionTerminated(terminated) => Some(terminated.input),
+        _ => None,
+    })
+}
+
+/// Whether the engine would accept the completion of this turn.
+pub fn turn_is_current(view: &dyn View, id: &TurnId) -> bool {
+    current_turn(view, id).is_some()
+}
+
+/// Returns the orchestration of a turn and the inbox events of the turn. Returns `None` if the history or these events
+/// have changed since the turn was created.
+pub(crate) fn current_turn(view: &dyn View, id: &TurnId) -> Option<(InstanceRecord, InboxEvents)> {
+    let record = active(view, &id.at(), id.generation)?;
+    #[cfg(feature = "testing")]
+    if durahub_proto::mistakes::Mistake::AcceptStaleTurn.is_on()
+        && record.history_events != id.history_events
+    {
+        return Some((record, inbox_through(view, &id.at(), id.through())));
+    }
+    if record.history_events != id.history_events || id.inbox_events == 0 {
+        return None;
+    }
+    if let Some(expected) = id.expected_event {
+        let ((_, position), Raw(event)) = INBOX.with(id.at()).first(view)?;
+        return (hash_event(&event) == expected).then(|| (record, vec![(position, event)]));
+    }
+    let events = inbox_through(view, &id.at(), id.through());
+    (events.len() == id.inbox_events as usize).then_some((record, events))
+}
+
+/// Returns the history events that workers may receive (R4.82).
+fn visible_history(view: &dyn View, at: &InstanceKey, record: &InstanceRecord) -> Vec<Bytes> {
+    let mut history = events(view, at, record.generation, record.history_events);
+    if !record.hidden.is_empty() {
+        let mut index = 0..;
+        history.retain(|_| index.next().is_none_or(|index| !record.hidden.contains(&index)));
+    }
+    history
+}
+
+/// Whether a history event is `executionRewound`. Workers do not receive this event. Therefore the turn after a rewind
+/// can have `orchestratorStarted` as its only new event (R4.83).
+pub(crate) fn is_rewound(event: &Bytes) -> bool {
+    matches!(event_type(event), Some(EventType::ExecutionRewound(_)))
+}

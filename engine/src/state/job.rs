@@ -1,0 +1,185 @@
+//! Stored records of jobs. A job applies one action to all orchestrations that match a filter.
+//!
+//! The metadata group stores the job. Each partition stores its own progress, and changes it in the same command as the
+//! orchestrations. So a job acts on each orchestration once, even after a crash (invariant S14).
+
+use durahub_proto::Text;
+use durahub_proto::wire::OrchestrationStatus;
+
+use super::ListCursor;
+use crate::read::ListFilter;
+
+/// Number of jobs that a task hub keeps. A new job replaces the oldest one.
+pub const JOBS_KEPT: u32 = 100;
+
+/// Maximum number of skipped orchestrations that a partition lists for one job.
+pub const SKIPPED_KEPT: usize = 100;
+
+/// Record of a job.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct JobRecord {
+    /// Number of the job in its task hub, from 1.
+    #[prost(uint32, tag = "1")]
+    pub number: u32,
+    /// The action and its targets.
+    #[prost(message, required, tag = "2")]
+    pub spec: JobSpec,
+    /// Whether the job may run.
+    #[prost(enumeration = "JobState", tag = "3")]
+    pub state: i32,
+    /// The filter as text, for users.
+    #[prost(string, tag = "4")]
+    pub query: String,
+    /// Name of the caller that has created the job.
+    #[prost(string, tag = "5")]
+    pub creator: String,
+    /// Maximum number of orchestrations per second.
+    #[prost(uint32, tag = "6")]
+    pub rate: u32,
+    /// Time of creation, in nanoseconds since the Unix epoch.
+    #[prost(int64, tag = "7")]
+    pub created: i64,
+    /// Time of the last change of `state`, in nanoseconds since the Unix epoch.
+    #[prost(int64, tag = "8")]
+    pub updated: i64,
+    /// Number of orchestrations that matched at the creation of the job.
+    #[prost(uint64, tag = "9")]
+    pub matches: u64,
+    /// Whether `matches` is exact. Otherwise `matches` is a lower bound.
+    #[prost(bool, tag = "10")]
+    pub is_exact: bool,
+}
+
+/// The action of a job and its targets.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct JobSpec {
+    /// Selects the orchestrations. [`ListFilter::as_of`] is always set, so the job never sees its own results.
+    #[prost(message, required, tag = "1")]
+    pub filter: ListFilter,
+    /// The action.
+    #[prost(enumeration = "JobAction", tag = "2")]
+    pub action: i32,
+    /// Whether a termination or a purge includes the descendants.
+    #[prost(bool, tag = "3")]
+    pub recursive: bool,
+    /// Name of the event to raise.
+    #[prost(string, tag = "4")]
+    pub event: String,
+    /// Data of the event, output of a termination, or reason of another action.
+    #[prost(message, optional, tag = "5")]
+    pub payload: Option<Text>,
+}
+
+/// Action of a job.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
+#[repr(i32)]
+pub enum JobAction {
+    /// Suspends active orchestrations.
+    Suspend = 0,
+    /// Resumes suspended orchestrations.
+    Resume = 1,
+    /// Terminates active orchestrations.
+    Terminate = 2,
+    /// Raises an event for active orchestrations.
+    RaiseEvent = 3,
+    /// Rewinds failed orchestrations.
+    Rewind = 4,
+    /// Restarts ended orchestrations with the same ids.
+    Restart = 5,
+    /// Starts a copy of each ended orchestration, with a new id.
+    RestartWithNewId = 6,
+    /// Purges ended orchestrations.
+    Purge = 7,
+}
+
+impl JobAction {
+    /// Whether a job skips child orchestrations. A restarted or rewound parent runs its children again, so they would
+    /// run twice. The exception is a filter that asks for children.
+    pub fn skips_children(self, filter: &ListFilter) -> bool {
+        matches!(self, JobAction::Rewind | JobAction::Restart | JobAction::RestartWithNewId)
+            && filter.is_root.is_none()
+            && filter.parent.is_empty()
+    }
+
+    /// Whether the action changes an orchestration with this status.
+    pub fn applies_to(self, status: OrchestrationStatus) -> bool {
+        use OrchestrationStatus::{Failed, Pending, Running, Suspended};
+        match self {
+            JobAction::Suspend => matches!(status, Pending | Running),
+            JobAction::Resume => status == Suspended,
+            JobAction::Terminate | JobAction::RaiseEvent => !super::is_terminal(status),
+            JobAction::Rewind => status == Failed,
+            JobAction::Restart | JobAction::RestartWithNewId | JobAction::Purge => {
+                super::is_terminal(status)
+            }
+        }
+    }
+}
+
+/// State of a job.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
+#[repr(i32)]
+pub enum JobState {
+    /// The leader of the metadata group runs the job.
+    Running = 0,
+    /// A user has paused the job.
+    Paused = 1,
+    /// A user has ended the job.
+    Stopped = 2,
+    /// The job has visited all matching orchestrations.
+    Finished = 3,
+}
+
+impl JobState {
+    /// Whether the state is final.
+    pub fn has_ended(self) -> bool {
+        matches!(self, JobState::Stopped | JobState::Finished)
+    }
+}
+
+/// Progress of a job in one partition.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct JobProgress {
+    /// The job continues after this cursor. Unset at the beginning and after the end.
+    #[prost(message, optional, tag = "1")]
+    pub cursor: Option<ListCursor>,
+    /// Whether the job has visited all matching orchestrations of the partition.
+    #[prost(bool, tag = "2")]
+    pub finished: bool,
+    /// Number of orchestrations that the job has changed.
+    #[prost(uint64, tag = "3")]
+    pub changed: u64,
+    /// Number of matching orchestrations that the job could not change.
+    #[prost(uint64, tag = "4")]
+    pub skipped: u64,
+    /// The first skipped orchestrations.
+    #[prost(message, repeated, tag = "5")]
+    pub first_skipped: Vec<SkippedInstance>,
+}
+
+/// An orchestration that a job could not change.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct SkippedInstance {
+    /// Id of the orchestration.
+    #[prost(string, tag = "1")]
+    pub instance: String,
+    /// The reason is a number and not a text, because stored texts can never change.
+    #[prost(enumeration = "SkipReason", tag = "2")]
+    pub reason: i32,
+}
+
+/// Reason why a job could not change an orchestration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
+#[repr(i32)]
+pub enum SkipReason {
+    /// The action does not apply to the status of the orchestration.
+    WrongStatus = 0,
+    /// The inbox has reached its limit for external events.
+    InboxFull = 1,
+    /// The orchestration failed inside a critical section, so it cannot be rewound.
+    LocksLost = 2,
+    /// A recursive purge has found a descendant that has not ended.
+    ActiveDescendant = 3,
+    /// The parent runs this child again ([`JobAction::skips_children`]).
+    Child = 4,
+}

@@ -1,0 +1,174 @@
+//! Tests that a job acts on each orchestration once, in whatever order its steps arrive (invariant S14).
+
+use super::*;
+use crate::command::{AdvanceJob, ClearHub, CreateHub, CreateJob, DeleteHub, SetJobState};
+use crate::read::{GetJobs, ListFilter, ListOrder, Query as _};
+use crate::state::{JOBS_KEPT, JobAction, JobProgress, JobRecord, JobSpec, JobState, SkipReason};
+use crate::{Rejection, Reply};
+
+const AS_OF: i64 = 5 * SECOND;
+
+fn spec(action: JobAction) -> JobSpec {
+    let filter = ListFilter {
+        hub: HUB,
+        order: ListOrder::Created.into(),
+        as_of: Some(AS_OF),
+        ..Default::default()
+    };
+    JobSpec { filter, action: action.into(), event: "e".into(), ..Default::default() }
+}
+
+fn ids() -> impl Iterator<Item = String> {
+    (0..10).map(|number| format!("i{number}"))
+}
+
+/// Fails each of the ten instances that can run. Returns their number.
+fn fail_all(partition: &mut TestPartition) -> usize {
+    let turns: Vec<_> = ids().filter_map(|id| partition.next_turn(&id)).collect();
+    for turn in &turns {
+        partition.complete_turn(&turn.id, vec![action(1, complete(OrchestrationStatus::Failed))]);
+    }
+    turns.len()
+}
+
+fn ten_instances(have_failed: bool) -> TestPartition {
+    let mut partition = TestPartition::default();
+    ids().for_each(|id| drop(partition.start(start_request(&id))));
+    if have_failed {
+        fail_all(&mut partition);
+    }
+    partition.now = AS_OF;
+    partition
+}
+
+fn progress(partition: &TestPartition) -> JobProgress {
+    GetJobs { hub: HUB, number: Some(1) }
+        .run(&partition.rows)
+        .progress
+        .remove(&1)
+        .unwrap_or_default()
+}
+
+fn next_step(partition: &TestPartition, action: JobAction) -> Command {
+    let (spec, after) = (spec(action), progress(partition).cursor);
+    let read::ListSlice { cursors: targets, reached, .. } =
+        read::list(&partition.rows, &spec.filter, after.as_ref(), 3);
+    Command::AdvanceJob(AdvanceJob {
+        number: 1,
+        spec,
+        after,
+        targets,
+        reached,
+        id_length: 100,
+        ..Default::default()
+    })
+}
+
+/// Runs a job. After each step, calls `between` and then repeats all earlier steps.
+fn run(
+    partition: &mut TestPartition,
+    action: JobAction,
+    mut between: impl FnMut(&mut TestPartition),
+) {
+    let mut steps = Vec::new();
+    while !progress(partition).finished {
+        steps.push(next_step(partition, action));
+        assert!(steps.len() <= 4, "the job ends");
+        partition.propose(steps[steps.len() - 1].clone());
+        between(partition);
+        assert!(!steps.iter().any(|step| partition.propose(step.clone()).has_changes()));
+    }
+    partition.check_replay();
+}
+
+#[test]
+fn a_repeated_step_raises_no_second_event() {
+    let mut partition = ten_instances(false);
+    run(&mut partition, JobAction::RaiseEvent, |_| ());
+    assert!(ids().all(|id| read::head(&partition.rows, &key(&id)).unwrap().raised_events == 1));
+}
+
+#[test]
+fn an_instance_that_fails_again_does_not_run_a_third_time() {
+    for action in [JobAction::Restart, JobAction::Rewind] {
+        let (mut partition, mut runs) = (ten_instances(true), 0);
+        run(&mut partition, action, |partition| runs += fail_all(partition));
+        assert_eq!((runs, progress(&partition).changed), (10, 10));
+        let executions: std::collections::BTreeSet<_> =
+            ids().map(|id| read::head(&partition.rows, &key(&id)).unwrap().execution_id).collect();
+        assert_eq!(executions.len(), 10);
+    }
+}
+
+#[test]
+fn each_copy_is_started_once() {
+    let mut partition = ten_instances(true);
+    run(&mut partition, JobAction::RestartWithNewId, |_| ());
+    let copies = read::outbox_after(&partition.rows, None, usize::MAX)
+        .into_iter()
+        .map(|(_, to)| to.instance);
+    assert!(copies.eq(ids().map(|id| format!("{id}-job1"))));
+}
+
+#[test]
+fn a_step_waits_for_a_leader_whose_clock_is_behind() {
+    let mut partition = ten_instances(true);
+    partition.now = AS_OF - 1;
+    assert!(!partition.propose(next_step(&partition, JobAction::Restart)).has_changes());
+}
+
+#[test]
+fn a_step_omits_an_instance_that_has_changed_since_it_was_listed() {
+    let mut partition = ten_instances(true);
+    let step = next_step(&partition, JobAction::Purge);
+    partition.propose(rewind("i1", None));
+    fail_all(&mut partition);
+    partition.propose(step);
+    assert_eq!(
+        ["i0", "i1", "i2"].map(|id| read::head(&partition.rows, &key(id)).is_some()),
+        [false, true, false]
+    );
+}
+
+#[test]
+fn a_rejection_skips_only_its_instance() {
+    let mut partition = ten_instances(false);
+    partition.limits.waiting_events = 1;
+    partition.raise_event("i4", "earlier");
+    run(&mut partition, JobAction::RaiseEvent, |_| ());
+    let JobProgress { changed, skipped, first_skipped, .. } = progress(&partition);
+    assert_eq!(
+        (changed, skipped, &*first_skipped[0].instance, first_skipped[0].reason()),
+        (9, 1, "i4", SkipReason::InboxFull)
+    );
+}
+
+#[test]
+fn a_task_hub_keeps_a_hundred_jobs_until_its_deletion() {
+    let mut partition = TestPartition::default();
+    partition.propose(Command::CreateHub(CreateHub { name: "h".into(), recreate: false }));
+    let job = JobRecord { spec: spec(JobAction::Purge), ..Default::default() };
+    let create = Command::CreateJob(CreateJob { hub_name: "h".into(), job });
+    for number in 1..=JOBS_KEPT {
+        assert_eq!(partition.propose(create.clone()).result, Ok(Reply::Job { number }));
+    }
+    assert_eq!(partition.propose(create.clone()).result, Err(Rejection::TooManyJobs { oldest: 1 }));
+    // A stopped job cannot run again.
+    for state in [JobState::Stopped, JobState::Running] {
+        partition.propose(Command::SetJobState(SetJobState {
+            hub: HUB,
+            number: 1,
+            state: state.into(),
+        }));
+    }
+    assert!(partition.propose(create.clone()).is_ok());
+    let all = GetJobs { hub: HUB, number: None };
+    assert!(all.run(&partition.rows).jobs.iter().map(|job| job.number).eq(2..=101));
+
+    partition.now = AS_OF;
+    run(&mut partition, JobAction::Purge, |_| ());
+    partition.propose(Command::DeleteHub(DeleteHub { name: "h".into() }));
+    partition.propose(Command::ClearHub(ClearHub { hub: HUB }));
+    assert_eq!((all.run(&partition.rows), read::running_jobs(&partition.rows)), Default::default());
+    assert_eq!(partition.propose(create).result, Err(Rejection::HubDeleted));
+}

@@ -1,0 +1,371 @@
+//! Runs the test scripts in `testscripts/`. A script contains commands for one partition and the expected output.
+//!
+//! A script is a list of blocks. Each block consists of commands, a line `---`, and the recorded output. The output
+//! shows each command after `>`. The lines below the command have these meanings:
+//!
+//! ```text
+//! o1 ← EventRaised#-1 go     the event waits in the inbox of instance o1
+//! o1 + TaskScheduled#1 A     the event is new in the history of o1; #1 is its id
+//! o1 is RUNNING              the engine has written the record of o1
+//! ✉ to o2: event go          a message waits in the outbox of the partition
+//! ⇒ turn ready: o1 Hello     an effect: a hint for the leader about work that can be done now
+//! [A, B] | C, D              a turn for a worker: past events | new events
+//! rejected: ...              the command changed nothing
+//! ```
+//!
+//! `UPDATE_GOLDENFILES=1 cargo test -p durahub --lib scripts` records new output. Read the difference before you commit
+//! it. After each script, the test replays the commands and checks that they produce the same rows.
+
+mod arguments;
+mod entities;
+mod schedules;
+mod show;
+
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::fmt::Write as _;
+
+use bytes::Bytes;
+use durahub_proto::wire;
+use goldenscript::Context;
+
+use self::arguments::{Arguments, parse_response, parse_statuses, parse_tags};
+use self::show::{is_for_counting, show_brief, show_effect, show_event, show_state};
+use super::builders::{key, raise_event, resume, rewind, start, suspend, terminate};
+use super::index_checks::check_index;
+use super::partition::{Rows, TestPartition, encoded_history, outbox};
+use super::{HUB, SECOND};
+use crate::command::{self, BatchId, TurnId};
+use crate::state::{ActionKey, ChildRecord, InstanceKey};
+use crate::{Command, Effect, View, read, time};
+
+type ScriptResult<T> = Result<T, Box<dyn Error>>;
+
+/// The partition of a test script, and the turns and batches that workers have received from it.
+struct ScriptPartition {
+    partition: TestPartition,
+    turns: BTreeMap<String, TurnId>,
+    batches: BTreeMap<String, BatchId>,
+    /// Effects that only change metrics. The command `counts` shows them.
+    counted: Vec<Effect>,
+    last_delivery: command::Deliver,
+}
+
+#[test]
+fn scripts_produce_the_recorded_output() {
+    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/src/tests/testscripts");
+    let mut paths: Vec<_> =
+        std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
+    paths.sort();
+    assert!(paths.len() >= 10, "only {} scripts in {folder}", paths.len());
+    for path in paths {
+        let mut script = ScriptPartition {
+            partition: TestPartition { now: 0, ..TestPartition::default() },
+            turns: BTreeMap::new(),
+            batches: BTreeMap::new(),
+            counted: Vec::new(),
+            last_delivery: command::Deliver::default(),
+        };
+        goldenscript::run(&mut script, &path).unwrap_or_else(|e| panic!("{path:?}: {e}"));
+    }
+}
+
+impl goldenscript::Runner for ScriptPartition {
+    type Command = goldenscript::Command;
+
+    /// Repeats the command above its output, so that a reader sees which lines belong to the command.
+    fn start_command(&mut self, command: &Self::Command, _: &Context) -> ScriptResult<String> {
+        Ok(format!("> {command}"))
+    }
+
+    fn run(&mut self, command: &Self::Command, _: &Context) -> ScriptResult<String> {
+        let mut args = Arguments::new(command);
+        match command.name.as_str() {
+            // Commands of clients.
+            "start" => {
+                let request = wire::CreateInstanceRequest {
+                    instance_id: args.next()?,
+                    name: args.value("name").unwrap_or_else(|| "Hello".into()),
+                    version: args.text("version"),
+                    input: args.text("input"),
+                    execution_id: args.text("execution"),
+                    scheduled_start_timestamp: args.time("at")?,
+                    orchestration_id_reuse_policy: args
+                        .value("reuse")
+                        .map(|it| parse_statuses(&it)),
+                    tags: args.value("tag").as_deref().map(parse_tags).unwrap_or_default(),
+                    ..Default::default()
+                };
+                Ok(self.propose(start(request)))
+            }
+            "raise" => {
+                Ok(self.propose(raise_event(&args.next()?, &args.next()?, args.text("input"))))
+            }
+            "terminate" => {
+                let is_recursive = args.value("recursive").is_some();
+                Ok(self.propose(terminate(&args.next()?, args.text("output"), is_recursive)))
+            }
+            "force-terminate" => {
+                Ok(self.propose(Command::ForceTerminate(command::ForceTerminate {
+                    hub: HUB,
+                    instances: args.rest(),
+                    reason: args.text("reason"),
+                    generation: None,
+                })))
+            }
+            "suspend" => Ok(self.propose(suspend(&args.next()?, args.text("reason")))),
+            "resume" => Ok(self.propose(resume(&args.next()?, args.text("reason")))),
+            "rewind" => Ok(self.propose(rewind(&args.next()?, args.text("reason")))),
+            "restart" => {
+                let restart = command::Restart { hub: HUB, instance: args.next()? };
+                Ok(self.propose(Command::Restart(restart)))
+            }
+            "purge" => self.purge(&mut args),
+
+            // Commands of workers.
+            "take" => self.take(&args.next()?),
+            "commit" => self.commit(&args.next()?, &args),
+            "turn" => {
+                let instance = args.next()?;
+                Ok(self.take(&instance)? + &self.commit(&instance, &args)?)
+            }
+            "fail-turn" => {
+                let turn = self.turns.get(&args.next()?).ok_or("no turn was taken")?.clone();
+                let reason = args.value("reason").unwrap_or_default();
+                Ok(self.propose(Command::FailTurn(command::FailTurn { turn, reason })))
+            }
+            "result" | "fail" => {
+                let instance = args.next()?;
+                let head = read::head(&self.partition.rows, &key(&instance));
+                let current = head.ok_or("no such instance")?.generation;
+                let generation = args.number("generation")?.unwrap_or(current);
+                let number = args.next()?.parse()?;
+                let failure = (command.name == "fail").then(|| {
+                    crate::event::failure("Oops", args.value("message").unwrap_or_default())
+                });
+                let task = command::TaskId { hub: HUB, instance, generation, number };
+                let result = args.text("result");
+                let complete = command::CompleteActivity {
+                    task,
+                    result,
+                    failure,
+                    run_micros: None,
+                    time: None,
+                };
+                Ok(self.propose(Command::CompleteActivity(complete)))
+            }
+            "lose" => {
+                let instance = args.next()?;
+                let head = read::head(&self.partition.rows, &key(&instance));
+                let generation = head.ok_or("no such instance")?.generation;
+                let number = args.next()?.parse()?;
+                let task = command::TaskId { hub: HUB, instance, generation, number };
+                let lost_deliveries = args.next()?.parse()?;
+                let record = command::RecordLostDelivery { task, lost_deliveries };
+                Ok(self.propose(Command::RecordLostDelivery(record)))
+            }
+
+            // Commands of the partition's leader.
+            "wait" => {
+                self.partition.now += (args.next()?.parse::<f64>()? * SECOND as f64) as i64;
+                Ok(self.propose(Command::FireTimers(command::FireTimers { up_to: i64::MAX })))
+            }
+            "deliver" => Ok(self.deliver()),
+            "deliver-again" => Ok(self.propose(Command::Deliver(self.last_delivery.clone()))),
+            "truncate" => Ok(self.truncate()),
+            "deliver-all" => {
+                let mut out = String::new();
+                while !read::outbox_after(&self.partition.rows, None, 1).is_empty() {
+                    out += &self.deliver();
+                    out += &self.truncate();
+                }
+                Ok(out)
+            }
+            "sweep" => Ok(self.propose(Command::Sweep(command::Sweep {}))),
+            "unknown-command" => Ok(self.apply(Bytes::from_static(b"\x08\x63garbage"))),
+
+            // Commands for task hubs.
+            "hub" => {
+                let recreate = args.value("recreate").is_some();
+                let create = command::CreateHub { name: args.next()?, recreate };
+                Ok(self.propose(Command::CreateHub(create)))
+            }
+            "retention" => Ok(self.propose(Command::SetRetention(command::SetRetention {
+                name: args.next()?,
+                completed: args.retention("completed")?,
+                failed: args.retention("failed")?,
+                terminated: args.retention("terminated")?,
+            }))),
+            "delete-hub" => {
+                let delete = command::DeleteHub { name: args.next()? };
+                Ok(self.propose(Command::DeleteHub(delete)))
+            }
+            "clear-hub" => Ok(self.propose(Command::ClearHub(command::ClearHub { hub: HUB }))),
+            "forget-hub" => {
+                let forget = command::ForgetHub { id: args.next()?.parse()? };
+                Ok(self.propose(Command::ForgetHub(forget)))
+            }
+            "deleted-hubs" => {
+                let hubs = read::deleted_hubs(&self.partition.rows);
+                Ok(lines(hubs.iter().map(|hub| format!("{} {}", hub.id, hub.name))))
+            }
+
+            "schedule" => self.run_schedule_command(&mut args),
+
+            // Queries that read the rows of the partition.
+            "history" => {
+                let history = encoded_history(&self.partition.rows, &key(&args.next()?));
+                Ok(lines(history.iter().map(show_brief)))
+            }
+            "state" => {
+                let state = read::state(&self.partition.rows, &key(&args.next()?), true);
+                Ok(state.map_or_else(|| "none".into(), |state| show_state(&state)))
+            }
+            "children" => Ok(self.children(&key(&args.next()?))),
+            "open" => {
+                let open = read::open_work(&self.partition.rows);
+                Ok(lines(open.iter().map(|open| show_effect(&open.effect))))
+            }
+            "rows" => Ok(self.count_rows()),
+            "counts" => Ok(lines(self.counted.drain(..).map(|effect| show_effect(&effect)))),
+            _ => self.run_entity_command(&command.name, &mut args),
+        }
+    }
+
+    fn end_script(&mut self) -> ScriptResult<()> {
+        self.partition.check_replay();
+        Ok(())
+    }
+}
+
+impl ScriptPartition {
+    fn propose(&mut self, command: Command) -> String {
+        self.apply(command.into_bytes())
+    }
+
+    /// Applies a command one millisecond after the previous command. Returns its events, effects and result as text.
+    fn apply(&mut self, command: Bytes) -> String {
+        self.partition.now += SECOND / 1000;
+        let outcome = self.partition.apply(command, None);
+        check_index(&self.partition.rows);
+
+        let (counted, effects): (Vec<_>, Vec<_>) =
+            outcome.effects.into_iter().partition(is_for_counting);
+        self.counted.extend(counted);
+        let events = outcome.events.iter().filter_map(show_event);
+        let effects = effects.iter().map(|effect| format!("⇒ {}", show_effect(effect)));
+        let out = lines(events.chain(effects));
+        match outcome.result {
+            Ok(reply) if out.is_empty() => format!("{reply:?}\n"),
+            Ok(_) => out,
+            Err(rejection) => format!("{out}rejected: {rejection}\n"),
+        }
+    }
+
+    /// Delivers all messages in the outbox in one command. The partition is both sender and receiver.
+    fn deliver(&mut self) -> String {
+        let messages = outbox(&self.partition.rows, |_, _| true).collect();
+        self.last_delivery = command::Deliver { from: 1, messages };
+        self.propose(Command::Deliver(self.last_delivery.clone()))
+    }
+
+    /// Deletes the messages of the last delivery from the outbox.
+    fn truncate(&mut self) -> String {
+        let positions = self.last_delivery.messages.iter().map(command::Delivery::position);
+        let truncate = command::TruncateOutbox::new(positions);
+        self.propose(Command::TruncateOutbox(truncate))
+    }
+
+    /// Purges the instances in the arguments. `id` purges any generation, `id@generation` only the given one.
+    fn purge(&mut self, args: &mut Arguments) -> ScriptResult<String> {
+        let mut targets = Vec::new();
+        for target in args.rest() {
+            let (instance, generation) = target.split_once('@').unwrap_or((&target, "0"));
+            let (instance, generation) = (instance.to_owned(), generation.parse()?);
+            targets.push(command::PurgeTarget { instance, generation });
+        }
+        let statuses = args.value("status").map(|list| parse_statuses(&list).replaceable_status);
+        Ok(self.propose(Command::Purge(command::Purge {
+            hub: HUB,
+            targets,
+            statuses: statuses.unwrap_or_default(),
+            created_from: args.time("from")?.as_ref().map(time::nanos),
+            created_before: args.time("before")?.as_ref().map(time::nanos),
+            ended_before: args.time("ended-before")?.as_ref().map(time::nanos),
+        })))
+    }
+
+    fn commit(&mut self, instance: &str, args: &Arguments) -> ScriptResult<String> {
+        let turn = self.turns.get(instance).ok_or("no turn was taken")?.clone();
+        let response = parse_response(&args.values)?;
+        let complete = command::CompleteTurn { turn, id_length: 100, ..response };
+        Ok(self.propose(Command::CompleteTurn(complete)))
+    }
+
+    /// Gives the next turn of an instance to a worker. Returns the turn as text.
+    fn take(&mut self, instance: &str) -> ScriptResult<String> {
+        let Some(turn) = self.partition.next_turn(instance) else { return Ok("no turn\n".into()) };
+        let list = |events: &[Bytes]| events.iter().map(show_brief).collect::<Vec<_>>().join(", ");
+        let shown = format!("[{}] | {}\n", list(&turn.history), list(&turn.new_events));
+        self.turns.insert(instance.to_owned(), turn.id);
+        Ok(shown)
+    }
+
+    fn children(&self, at: &InstanceKey) -> String {
+        let rows = &self.partition.rows;
+        let generation = read::head(rows, at).map_or(0, |record| record.generation);
+        let show = |(item, child): &(ActionKey, ChildRecord)| {
+            let result = if child.has_result { ", has a result" } else { "" };
+            format!("{}: {} of action {}{result}", item.number, child.instance, child.task_id)
+        };
+        lines(read::children(rows, at, generation).iter().map(show))
+    }
+
+    /// Returns the number of rows of each kind. Some kinds are omitted if the partition has no such rows.
+    fn count_rows(&self) -> String {
+        let kinds = [
+            (0x10, "instance", true),
+            (0x11, "inbox", true),
+            (0x12, "history", true),
+            (0x13, "task", true),
+            (0x14, "timer", true),
+            (0x15, "due", true),
+            (0x16, "outbox", false),
+            (0x1a, "deleted hub", false),
+            (0x1b, "tombstone", false),
+            (0x1c, "child", false),
+            (0x1d, "entity", false),
+            (0x1e, "entity state, index and requests", false),
+            (0x1f, "entity queue", false),
+            (0x24, "schedule", false),
+            (0x25, "due schedule", false),
+        ];
+        let mut shown = Vec::new();
+        for (kind, name, is_always_shown) in kinds {
+            let count = self.partition.rows.keys().filter(|key| key[0] == kind).count();
+            if is_always_shown || count > 0 {
+                shown.push(format!("{name} {count}"));
+            }
+        }
+        shown.join(", ")
+    }
+}
+
+fn lines(lines: impl Iterator<Item = String>) -> String {
+    lines.fold(String::new(), |mut out, line| {
+        writeln!(out, "{line}").expect("a string accepts text");
+        out
+    })
+}
+
+#[test]
+fn a_scan_of_rows_in_memory_excludes_its_end() {
+    let rows: Rows =
+        [(vec![1], Bytes::from_static(b"a")), (vec![2], Bytes::from_static(b"b"))].into();
+    let mut seen = Vec::new();
+    View::scan(&rows, &[1], &[2], &mut |key, _| {
+        seen.push(key.to_vec());
+        std::ops::ControlFlow::Continue(())
+    });
+    assert_eq!(seen, [vec![1]]);
+}

@@ -1,0 +1,83 @@
+//! A generator of random numbers from a seed, and a function that runs one test case per seed.
+
+use std::collections::BTreeMap;
+use std::panic::{catch_unwind, resume_unwind};
+
+use crate::decide::start::hash_seed;
+
+/// A random number generator whose numbers depend only on the seed (SplitMix64).
+pub(crate) struct Random(pub(crate) u64);
+
+impl Random {
+    pub(crate) fn next(&mut self) -> u64 {
+        let number = hash_seed(self.0);
+        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        number
+    }
+
+    pub(crate) fn below(&mut self, limit: u64) -> u64 {
+        self.next() % limit
+    }
+
+    /// Returns a random index in a list of `length` elements.
+    pub(crate) fn index(&mut self, length: usize) -> usize {
+        self.below(length as u64) as usize
+    }
+
+    pub(crate) fn pick<'a, T>(&mut self, list: &'a [T]) -> &'a T {
+        &list[self.index(list.len())]
+    }
+
+    pub(crate) fn one_in(&mut self, odds: u64) -> bool {
+        self.below(odds) == 0
+    }
+}
+
+/// Number of occurrences of each kind of event in the test cases.
+#[derive(Debug, Default)]
+pub(crate) struct Counts(BTreeMap<&'static str, u64>);
+
+impl Counts {
+    pub(crate) fn add(&mut self, kind: &'static str, number: u64) {
+        *self.0.entry(kind).or_default() += number;
+    }
+}
+
+/// Runs `case` once for each seed in `0..cases`. If the environment variable `variable` contains a seed, runs only that
+/// seed.
+///
+/// `required` checks coverage. For each `(kind, n)`, all cases together must count `kind` more than `n` times.
+pub(crate) fn run_cases(
+    variable: &str,
+    cases: u64,
+    required: &[(&str, u64)],
+    case: fn(u64) -> Counts,
+) {
+    if let Some(seed) = setting(variable) {
+        case(seed);
+        return;
+    }
+    let mut total = Counts::default();
+    for seed in 0..cases {
+        match catch_unwind(|| case(seed)) {
+            Ok(counts) => counts.0.into_iter().for_each(|(kind, number)| total.add(kind, number)),
+            Err(panic) => {
+                eprintln!("to run this case alone, set {variable}={seed}");
+                resume_unwind(panic);
+            }
+        }
+    }
+    for (kind, number) in required {
+        let count = total.0.get(kind).copied().unwrap_or_default();
+        assert!(count > *number, "{kind}: {count} in {cases} cases, of {total:?}");
+    }
+}
+
+/// Reads a number from an environment variable.
+#[allow(
+    clippy::disallowed_methods,
+    reason = "the variable selects test cases; no replica reads it"
+)]
+pub(crate) fn setting(variable: &str) -> Option<u64> {
+    std::env::var(variable).ok().map(|value| value.parse().expect("the variable holds a number"))
+}

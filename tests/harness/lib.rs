@@ -1,0 +1,53 @@
+//! Helpers for integration tests: a real server process, clients and workers.
+//!
+//! - [`server::TestServer`] runs the real binary with its own data folder, and can kill and restart it;
+//! - [`nodes::Cluster`] does the same for several nodes, and [`links`] cuts their connections;
+//! - [`history_checker`] creates a load, and checks the invariants afterwards;
+//! - [`client::Client`] makes the calls of an application, one line for each call;
+//! - [`ports`] finds addresses that no other server uses;
+//! - [`worker::Worker`] is a worker whose work items the test completes one by one;
+//! - [`program::Program`] is a worker that runs orchestrators and activities given as closures;
+//! - [`habits`] runs a program with the behaviour of each public SDK;
+//! - [`security`] creates certificates and tokens;
+//! - [`scaler`] asks for the number of work items, as KEDA does;
+//! - [`wait`] waits for a future or a condition, with a time limit;
+//! - [`actions`] creates the actions of a turn, and [`history::History`] reads the history that a turn gets.
+//!
+//! All helpers panic with the reason when something fails.
+//!
+//! `tests/server/harness_checks/mod.rs` tests this folder.
+#![allow(missing_docs, clippy::unwrap_used, clippy::print_stderr)]
+
+pub mod actions;
+pub mod client;
+pub mod habits;
+pub mod history;
+pub mod history_checker;
+pub mod links;
+pub mod nodes;
+pub mod ports;
+pub mod program;
+pub mod scaler;
+pub mod security;
+pub mod server;
+pub mod wait;
+pub mod worker;
+
+pub use client::Client;
+pub use history::History;
+pub use program::Program;
+pub use server::TestServer;
+pub use worker::{Activity, Worker, WorkerOptions};
+
+/// The program under test. `DURAHUB_TEST_BINARY` names another one, such as a release build.
+pub fn binary() -> std::ffi::OsString {
+    std::env::var_os("DURAHUB_TEST_BINARY").unwrap_or_else(|| {
+        // Cargo puts the test programs into the folder `deps` beside the program.
+        std::env::current_exe().unwrap().ancestors().nth(2).unwrap().join("durahub").into()
+    })
+}
+
+/// A file or folder of the project.
+pub fn project(path: &str) -> std::path::PathBuf {
+    std::path::Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).unwrap().join(path)
+}

@@ -1,0 +1,323 @@
+//! A process of the real binary, with its own data folder and ports.
+//!
+//! Each start writes its log to a new file. If a test fails, the end of the last log is printed. The process is
+//! killed when the [`TestServer`] is dropped. `DURAHUB_TEST_BINARY` names another binary to test, such as a release
+//! build.
+
+use std::fs::File;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitStatus, Stdio};
+
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use super::client::Client;
+use super::ports;
+use super::wait::{output_time, until, within};
+
+const BUILD_LIMIT: std::time::Duration = std::time::Duration::from_secs(30 * 60);
+/// Number of log lines that a failed test prints.
+const SHOWN_LINES: usize = 60;
+
+/// Options of a server.
+#[derive(Clone, Debug, Default)]
+pub struct ServerOptions {
+    /// More command line arguments.
+    pub args: Vec<String>,
+    /// Environment variables.
+    pub env: Vec<(String, String)>,
+    /// Task hubs. If the list is empty, the server uses its default.
+    pub task_hubs: Vec<String>,
+    /// A command that runs the server, such as `nsenter` or `sh -c 'exec "$@"'`, with its arguments. The command line
+    /// of the server follows them.
+    pub within: Vec<String>,
+    /// Another program than the one under test.
+    pub program: Option<PathBuf>,
+    /// A fixed address of the peer port, for a member of a cluster.
+    pub peer: Option<SocketAddr>,
+}
+
+/// The addresses of a server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Addresses {
+    /// SDK clients and workers.
+    pub grpc: SocketAddr,
+    /// Dashboard, REST, health, metrics.
+    pub http: SocketAddr,
+    /// Other nodes.
+    pub peer: SocketAddr,
+}
+
+impl Addresses {
+    /// Three free addresses. No other server has used them.
+    fn free() -> Addresses {
+        Addresses { grpc: ports::free(), http: ports::free(), peer: ports::free() }
+    }
+}
+
+/// A server process.
+pub struct TestServer {
+    options: ServerOptions,
+    folder: tempfile::TempDir,
+    process: Option<Child>,
+    /// The current addresses. A restart may change them.
+    pub addresses: Addresses,
+    starts: u32,
+}
+
+impl TestServer {
+    /// Starts a server with default options and waits until it is ready.
+    pub async fn start() -> TestServer {
+        TestServer::start_with(ServerOptions::default()).await
+    }
+
+    /// Starts a server with more arguments and waits until it is ready.
+    pub async fn start_with_args(args: &[&str]) -> TestServer {
+        let args = args.iter().map(|arg| (*arg).to_owned()).collect();
+        TestServer::start_with(ServerOptions { args, ..Default::default() }).await
+    }
+
+    /// Starts a server and waits until it is ready.
+    pub async fn start_with(options: ServerOptions) -> TestServer {
+        let mut server = TestServer {
+            options,
+            folder: tempfile::tempdir().expect("a temporary folder"),
+            process: None,
+            addresses: Addresses::free(),
+            starts: 0,
+        };
+        server.launch(server.addresses).await;
+        server
+    }
+
+    /// A client without a task hub header. It does not work after a restart on other ports.
+    pub fn client(&self) -> Client {
+        Client::new(self.addresses.grpc)
+    }
+
+    /// A client of this task hub.
+    pub fn client_in(&self, task_hub: &str) -> Client {
+        self.client().in_hub(task_hub)
+    }
+
+    /// The data folder.
+    pub fn data_dir(&self) -> PathBuf {
+        self.folder.path().join("data")
+    }
+
+    /// The log of the current process.
+    pub fn log(&self) -> String {
+        std::fs::read_to_string(self.log_path()).unwrap_or_default()
+    }
+
+    /// Waits until the log of the current process contains a text. The server writes its log on a separate thread, so
+    /// a line may follow a moment after its event.
+    pub async fn wait_for_log(&self, text: &str) {
+        until(format!("the log contains {text:?}"), async || self.log().contains(text)).await;
+    }
+
+    /// The logs of all processes so far.
+    pub fn logs(&self) -> String {
+        let path = |start| self.folder.path().join(format!("server-{start}.log"));
+        (0..=self.starts).filter_map(|start| std::fs::read_to_string(path(start)).ok()).collect()
+    }
+
+    /// The process id.
+    pub fn pid(&self) -> u32 {
+        self.process.as_ref().expect("the server runs").id()
+    }
+
+    /// Kills the process at once, as `kill -9` does.
+    pub fn kill9(&mut self) {
+        if let Some(mut process) = self.process.take() {
+            process.kill().expect("kill the server");
+            process.wait().expect("reap the server");
+        }
+    }
+
+    /// Waits until the process ends without being asked.
+    pub async fn ended(&mut self) -> ExitStatus {
+        self.end("by itself").await
+    }
+
+    /// Sends SIGTERM, and waits until the process has ended.
+    pub async fn terminate(&mut self) -> ExitStatus {
+        // The standard library can only send SIGKILL, so a shell sends the signal.
+        let signal = format!("kill -TERM {}", self.pid());
+        let sent = Command::new("sh").args(["-c", &signal]).status().expect("run a shell");
+        assert!(sent.success(), "could not signal the server");
+        self.end("after SIGTERM").await
+    }
+
+    async fn end(&mut self, why: &str) -> ExitStatus {
+        let ended = || std::future::ready(self.exit_status());
+        let status = until(format!("the server ends {why}"), ended).await;
+        self.process = None;
+        status
+    }
+
+    /// How the process ended. `None` while it runs.
+    fn exit_status(&mut self) -> Option<ExitStatus> {
+        let process = self.process.as_mut().expect("the server runs");
+        process.try_wait().expect("ask for the server's status")
+    }
+
+    /// Restarts the server with the same data folder and other ports. Kills the process if it still runs.
+    pub async fn restart(&mut self) {
+        self.kill9();
+        self.launch(Addresses::free()).await;
+    }
+
+    /// Restarts the server with the same data folder and ports, so that existing clients can reconnect.
+    pub async fn restart_same_ports(&mut self) {
+        self.kill9();
+        self.launch(self.addresses).await;
+    }
+
+    /// The options of the next start.
+    pub fn options(&self) -> &ServerOptions {
+        &self.options
+    }
+
+    /// The value of a series on the metrics page. A metric that was never set is not on the page, and counts as 0.
+    pub async fn metric(&self, series: &str) -> f64 {
+        let (_, text) = self.http_get("/metrics").await.expect("the server answers");
+        let value = text.lines().find_map(|line| line.strip_prefix(series));
+        value.map_or(0.0, |value| value.trim().parse().expect("a number"))
+    }
+
+    /// Sets the options for later starts.
+    pub fn set_options(&mut self, options: ServerOptions) {
+        self.options = options;
+    }
+
+    /// Sends a `GET` request to the HTTP port. Returns status and body.
+    ///
+    /// # Errors
+    /// The server does not answer.
+    pub async fn http_get(&self, path: &str) -> std::io::Result<(u16, String)> {
+        http_get(self.addresses.http, path).await
+    }
+
+    /// The command line of the next start, for a test in which the start fails.
+    pub fn command(&self) -> Command {
+        self.command_on(self.addresses)
+    }
+
+    fn command_on(&self, at: Addresses) -> Command {
+        let program = self.options.program.clone().map_or_else(crate::binary, Into::into);
+        let mut words = self.options.within.iter().map(Into::into).chain([program]);
+        let mut command = Command::new(words.next().expect("a program"));
+        command
+            .args(words)
+            .arg("serve")
+            .arg("--data-dir")
+            .arg(self.data_dir())
+            .args(["--grpc-addr", &at.grpc.to_string()])
+            .args(["--http-addr", &at.http.to_string()])
+            .args(["--peer-addr", &self.options.peer.unwrap_or(at.peer).to_string()])
+            .args(["--log-format", "json"])
+            .current_dir(self.folder.path());
+        if !self.options.task_hubs.is_empty() {
+            command.args(["--task-hubs", &self.options.task_hubs.join(",")]);
+        }
+        command.args(&self.options.args).envs(self.options.env.iter().cloned());
+        command
+    }
+
+    async fn launch(&mut self, at: Addresses) {
+        self.starts += 1;
+        let log = File::create(self.log_path()).expect("create the log file");
+        let errors = log.try_clone().expect("share the log file");
+        let process = self.command_on(at).stdin(Stdio::null()).stdout(log).stderr(errors).spawn();
+        self.process = Some(process.expect("start the server"));
+        let listens = || {
+            self.assert_runs("listens");
+            std::future::ready(self.log().lines().find_map(listening))
+        };
+        self.addresses = until("the server listens", listens).await;
+        let is_ready = || {
+            self.assert_runs("is ready");
+            let http = self.addresses.http;
+            async move { matches!(http_get(http, "/readyz").await, Ok((200, _))) }
+        };
+        until("the server is ready", is_ready).await;
+    }
+
+    /// Keeps the data folder and the logs after the test. Returns their folder.
+    pub fn keep_folder(&mut self) -> &Path {
+        self.folder.disable_cleanup(true);
+        self.folder.path()
+    }
+
+    /// Fails if the process has ended.
+    pub fn assert_runs(&mut self, before: &str) {
+        if let Some(status) = self.exit_status() {
+            panic!("the server ended with {status} before it {before}");
+        }
+    }
+
+    fn log_path(&self) -> PathBuf {
+        self.folder.path().join(format!("server-{}.log", self.starts))
+    }
+}
+
+impl Drop for TestServer {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            show_end(&self.log_path());
+        }
+        if let Some(mut process) = self.process.take() {
+            // The process may have ended already. The data folder is deleted in any case.
+            let _ = process.kill();
+            let _ = process.wait();
+        }
+    }
+}
+
+/// The program of the last release. The script `tests/build-previous` builds it once per machine.
+pub fn previous_binary() -> PathBuf {
+    let script = crate::project("tests/build-previous");
+    let output = output_time(BUILD_LIMIT, &mut Command::new(script)).expect("run the script");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8_lossy(&output.stdout).trim().into()
+}
+
+fn show_end(log: &Path) {
+    let text = std::fs::read_to_string(log).unwrap_or_default();
+    let lines: Vec<_> = text.lines().collect();
+    eprintln!("--- end of {} ---", log.display());
+    for line in &lines[lines.len().saturating_sub(SHOWN_LINES)..] {
+        eprintln!("{line}");
+    }
+    eprintln!("--- {} lines in all ---", lines.len());
+}
+
+/// Reads the addresses from the log line `listening`. Returns `None` for any other line.
+pub fn listening(line: &str) -> Option<Addresses> {
+    let line: serde_json::Value = serde_json::from_str(line).ok()?;
+    // The fields are in the object `fields` or, in the flat format, next to the message.
+    let fields = line.get("fields").unwrap_or(&line);
+    if fields.get("message")?.as_str()? != "listening" {
+        return None;
+    }
+    let address = |name: &str| fields.get(name)?.as_str()?.parse().ok();
+    Some(Addresses { grpc: address("grpc")?, http: address("http")?, peer: address("peer")? })
+}
+
+/// Sends an HTTP/1.1 `GET` request. Returns status and body.
+///
+/// # Errors
+/// The server does not answer, or its answer is not HTTP.
+pub async fn http_get(address: SocketAddr, path: &str) -> std::io::Result<(u16, String)> {
+    let mut socket = tokio::net::TcpStream::connect(address).await?;
+    let request = format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
+    socket.write_all(request.as_bytes()).await?;
+    let mut answer = Vec::new();
+    within(format!("GET {path} is answered"), socket.read_to_end(&mut answer)).await?;
+    let answer = String::from_utf8_lossy(&answer);
+    let status = answer.split(' ').nth(1).and_then(|status| status.parse().ok());
+    let status = status.ok_or_else(|| std::io::Error::other("not an HTTP answer"))?;
+    let body = answer.split_once("\r\n\r\n").map_or("", |(_, body)| body);
+    Ok((status, body.to_owned()))
+}

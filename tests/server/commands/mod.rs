@@ -1,0 +1,132 @@
+//! The commands `durahub hub`, `durahub instance`, `durahub entity`, `durahub worker`, `durahub bench`,
+//! `durahub backup`, `durahub restore` and `durahub completions`, run against a real server.
+
+mod backups;
+mod benchmark;
+mod compact;
+mod endpoints;
+mod entities;
+mod health;
+mod hubs;
+mod instances;
+mod workers;
+
+use std::process::Stdio;
+
+use harness::TestServer;
+use harness::actions::{complete, fail, failure, schedule_task};
+use harness::wait::{output, within};
+use harness::{Program, WorkerOptions, program::Running};
+use serde_json::Value;
+
+/// Exit code and output of a command.
+#[derive(Debug)]
+pub(crate) struct CommandOutput {
+    code: i32,
+    out: String,
+    err: String,
+}
+
+impl CommandOutput {
+    /// Checks the exit code.
+    #[track_caller]
+    fn code(self, code: i32) -> CommandOutput {
+        assert_eq!(self.code, code, "{self:?}");
+        // A failed command prints one message, a successful one none.
+        let messages = self.err.lines().filter(|line| line.starts_with("error: ")).count();
+        assert_eq!(messages, usize::from(code != 0), "{self:?}");
+        self
+    }
+
+    /// The JSON on standard output.
+    #[track_caller]
+    fn json(&self) -> Value {
+        serde_json::from_str(&self.out).unwrap_or_else(|error| panic!("{error}: {self:?}"))
+    }
+}
+
+/// A `durahub` command for this server, not yet started.
+pub(crate) fn command(server: &TestServer, line: &[&str]) -> tokio::process::Command {
+    let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_durahub"));
+    command.args(line).env_remove("DURAHUB_TASK_HUB").env_remove("RUST_BACKTRACE");
+    command.env("DURAHUB_ENDPOINT", format!("http://{}", server.addresses.grpc));
+    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    command.kill_on_drop(true);
+    command
+}
+
+/// Runs a `durahub` command for this server.
+pub(crate) async fn run(server: &TestServer, line: &[&str]) -> CommandOutput {
+    let output = within(format!("{line:?} ends"), command(server, line).output()).await.unwrap();
+    let text = |bytes| String::from_utf8(bytes).unwrap();
+    CommandOutput {
+        code: output.status.code().unwrap(),
+        out: text(output.stdout),
+        err: text(output.stderr),
+    }
+}
+
+/// A worker for three orchestrations: `Greet` runs an activity, `Break` fails, and `Await` waits for the event `Go`.
+pub(crate) fn greeter(server: &TestServer) -> Running {
+    Program::new()
+        .orchestrator("Greet", |history| match history.result(1) {
+            None => vec![schedule_task(1, "Hello", history.input())],
+            Some(result) => vec![complete(2, &result.expect("Hello never fails"))],
+        })
+        .orchestrator("Break", |_| vec![fail(1, failure("Oops", "broken\u{1b}[2J"))])
+        .orchestrator("Await", |history| match history.raised("Go").first() {
+            None => Vec::new(),
+            Some(data) => vec![complete(1, data)],
+        })
+        .activity("Hello", |name| Ok(format!("\"Hello {}\"", name.trim_matches('"'))))
+        .run(&server.client(), WorkerOptions::default())
+}
+
+#[tokio::test]
+async fn completion_scripts_contain_all_commands() {
+    let server = TestServer::start().await;
+    for shell in ["bash", "zsh", "fish"] {
+        let script = run(&server, &["completions", shell]).await.code(0).out;
+        for word in ["instance", "terminate", "task-hub", "durahub"] {
+            assert!(script.contains(word), "{word:?} is missing for {shell}");
+        }
+    }
+    // bash can load the script and complete a command with it.
+    let script = r#"source <("$0" completions bash) && COMP_WORDS=(durahub instance ter) COMP_CWORD=2 &&
+        _durahub durahub ter instance && echo "${COMPREPLY[@]}""#;
+    let mut bash = std::process::Command::new("bash");
+    let bash = output(bash.args(["-c", script, env!("CARGO_BIN_EXE_durahub")]));
+    assert_eq!(String::from_utf8(bash.stdout).unwrap(), "terminate\n", "{:?}", bash.stderr);
+}
+
+#[tokio::test]
+async fn exit_code_identifies_the_kind_of_failure() {
+    let server = TestServer::start().await;
+    run(&server, &["instance", "get", "nobody"]).await.code(3);
+    run(&server, &["instance", "history", "nobody"]).await.code(3);
+    run(&server, &["instance", "wait", "nobody"]).await.code(3);
+    for change in ["terminate", "suspend", "resume", "rewind", "restart"] {
+        run(&server, &["instance", change, "nobody"]).await.code(3);
+    }
+    run(&server, &["instance", "raise", "nobody", "Go"]).await.code(3);
+    let hub = run(&server, &["instance", "list", "--task-hub", "nowhere"]).await.code(3);
+    assert!(hub.err.contains("Task hub not found: nowhere. `durahub hub list`"), "{hub:?}");
+    run(&server, &["instance", "purge"]).await.code(2);
+    run(&server, &["instance", "list", "--created-from", "yesterday"]).await.code(2);
+    let away = ["instance", "list", "--endpoint", "http://127.0.0.1:1"];
+    let away = run(&server, &away).await.code(5);
+    assert!(away.err.contains("http://127.0.0.1:1") && away.err.contains("refused"), "{away:?}");
+    run(&server, &["instance", "start", "Greet", "--id", "a"]).await.code(0);
+    run(&server, &["instance", "start", "Greet", "--id", "a"]).await.code(4);
+    run(&server, &["instance", "rewind", "a"]).await.code(4);
+    let long = "x".repeat(200);
+    run(&server, &["instance", "start", "Greet", "--id", &long]).await.code(4);
+}
+
+#[test]
+fn config_check_can_print_only_the_changed_settings() {
+    let mut check = std::process::Command::new(env!("CARGO_BIN_EXE_durahub"));
+    check.env_clear().args(["config", "check", "--changed", "--partitions=4", "--health-ping=5s"]);
+    let printed = String::from_utf8(output(&mut check).stdout).unwrap();
+    assert_eq!(printed, "partitions = 4\nlimits.health_ping = \"5s\"\n");
+}

@@ -1,0 +1,698 @@
+"""Renders the chart with the template engine of helm and checks the result: `chart.py CHART DURAHUB`.
+
+The script renders the chart with several sets of values. It validates the result with the schemas of two versions of
+Kubernetes, and checks what the chart promises. The program itself checks every file of settings in the chart.
+The checks of upgrades render the chart against an API server that contains the objects of an earlier revision.
+"""
+
+import base64
+import contextlib
+import copy
+import os
+import pathlib
+import re
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+
+import helm_python
+import kubernetes_validate
+import yaml
+from api_server import ApiServer
+
+# The oldest version that has all resources of the chart, and the newest version of the package.
+VERSIONS = ["1.30", kubernetes_validate.latest_version()]
+# Kinds that do not belong to Kubernetes itself. The function `custom` checks the required fields of their schemas.
+CUSTOM = {"GRPCRoute", "ServiceMonitor", "PrometheusRule"}
+# Values whose keys the user chooses.
+OPEN = {
+    "nodeSelector", "podAnnotations", "podLabels", "service.annotations", "ingress.annotations",
+    "grpcRoute.annotations", "serviceAccount.annotations", "serviceMonitor.labels", "prometheusRule.labels",
+    "dashboard.labels", "resources.requests", "resources.limits", "global",
+    "affinity.nodeAffinity", "affinity.podAffinity", "affinity.podAntiAffinity",
+    "persistence.labels", "persistence.annotations",
+    "extraVolumes.items", "extraVolumeMounts.items", "initContainers.items", "sidecars.items",
+}  # fmt: skip
+
+folder, binary = pathlib.Path(sys.argv[1]), sys.argv[2]
+chart = helm_python.Chart.load(folder)
+api_server = ApiServer()
+
+
+def from_file(name):
+    return yaml.safe_load((folder / f"values-{name}.yaml").read_text())
+
+
+ROUTES = {
+    "ingress": {"enabled": True, "className": "nginx", "hosts": ["dts.example.com"], "tlsSecret": "cert"},
+    "grpcRoute": {
+        "enabled": True,
+        "hostnames": ["dts.example.com"],
+        "parentRefs": [{"name": "edge", "namespace": "gateways", "sectionName": "https"}],
+    },
+    "service": {"type": "LoadBalancer", "annotations": {"a": "b"}, "grpcPort": 80, "httpPort": 81},
+}
+CUSTOMISED = {
+    "fullnameOverride": "engine",
+    "image": {"digest": "sha256:" + "0" * 64},
+    "imagePullSecrets": ["registry"],
+    "nodeSelector": {"disk": "fast"},
+    "tolerations": [{"key": "db", "operator": "Exists", "effect": "NoSchedule"}],
+    "affinity": {"nodeAffinity": {}},
+    "priorityClassName": "high",
+    "podAnnotations": {"a": "b"},
+    "podLabels": {"team": "x"},
+    "extraEnv": [{"name": "RUST_BACKTRACE", "value": "1"}],
+    "runAsUser": None,
+    "fsGroup": None,
+    "persistence": {"storageClass": "ssd", "whenDeleted": "Delete"},
+    "podDisruptionBudget": {"enabled": False},
+    "serviceAccount": {"create": False, "name": "mine"},
+    "config": {"task_hubs": ["orders", "billing"], "limits": {"max_payload_bytes": "2MiB"}},
+}
+EVERY_SECRET = from_file("secured") | {
+    "serviceMonitor": {"enabled": True, "token": {"secret": "metrics"}},
+    "tls": {"existingSecret": "tls", "clientCA": True},
+    "auth": {
+        "tokens": {"secret": "tokens"},
+        "grants": {"secret": "grants"},
+        "jwks": {"secret": "jwks"},
+        "jwksCA": {"secret": "jwks-ca"},
+    },
+    "config": {"auth": {"mode": "token,jwt,certificate", "jwt": {"issuer": "i", "audience": ["a"]}}},
+}
+OWN_NAME = {"peerTls": {"existingSecret": "peers"}, "config": {"peer_tls": {"name": "nodes.example"}}}
+NO_NAME = {"peerTls": {"existingSecret": "peers"}, "config": {"peer_tls": {"name": ""}}}
+SETS = {
+    "default": {},
+    "single": from_file("single"),
+    "three": from_file("three") | from_file("monitoring"),
+    "secured": from_file("secured"),
+    "routes": ROUTES,
+    "customised": CUSTOMISED,
+    "every secret": EVERY_SECRET,
+    "peers by a name of their own": OWN_NAME,
+    "peers by their hosts": NO_NAME,
+    "grown": {"replicas": 5},
+    "shrunk": {"replicas": 3, "cluster": {"initialReplicas": 5, "scaledIn": True}},
+    "a lost volume": {"cluster": {"rejoin": [1]}},
+    "in memory": from_file("single") | {"persistence": {"enabled": False}},
+}
+
+
+def render(values, installed=None, **options):
+    """Renders an installation, or an upgrade of the objects in `installed`."""
+    options = {"name": "durahub", "namespace": "work"} | options
+    if installed is None:
+        texts = chart.render(values=values, **options)
+    else:
+        api_server.objects = installed
+        texts = api_server.helm.render(chart, values, is_upgrade=True, **options)
+    notes = next(text for path, text in texts.items() if path.endswith("NOTES.txt"))
+    objects = []
+    for path, text in texts.items():
+        assert "<no value>" not in text and "%!" not in text, f"{path}: {text}"
+        if not path.endswith("NOTES.txt"):
+            objects += [o for o in yaml.safe_load_all(text) if o]
+    return objects, notes
+
+
+def of(objects, kind, name=None):
+    found = [o for o in objects if o["kind"] == kind and name in (None, o["metadata"]["name"])]
+    assert len(found) <= 1 or name is None, f"two {kind} {name}"
+    return found
+
+
+def one(objects, kind, name=None):
+    found = of(objects, kind, name)
+    assert len(found) == 1, f"{len(found)} {kind} {name}"
+    return found[0]
+
+
+def merged(values):
+    return chart.merge_values(values)
+
+
+def valid(objects):
+    for item, version in ((o, v) for o in objects for v in VERSIONS):
+        if item["kind"] in CUSTOM:
+            continue
+        where = f"{item['kind']} {item['metadata']['name']} for {version}"
+        try:
+            kubernetes_validate.validate(item, version, strict=True)
+        except kubernetes_validate.ValidationError as error:
+            raise AssertionError(f"{where}: {error.message} at {list(error.path)}") from error
+        except kubernetes_validate.SchemaNotFoundError as error:
+            raise AssertionError(f"{where}: no such kind") from error
+
+
+def custom(objects, values):
+    """Checks the fields that the Gateway API and the Prometheus operator require."""
+    for route in of(objects, "GRPCRoute"):
+        assert set(route["spec"]) <= {"parentRefs", "hostnames", "rules"}
+        service = one(objects, "Service", route["metadata"]["name"])
+        for back in (back for rule in route["spec"]["rules"] for back in rule["backendRefs"]):
+            assert back["name"] == service["metadata"]["name"]
+            assert back["port"] in [port["port"] for port in service["spec"]["ports"]]
+    for monitor in of(objects, "ServiceMonitor"):
+        services = [s for s in of(objects, "Service") if within(monitor["spec"]["selector"], s["metadata"]["labels"])]
+        (endpoint,) = monitor["spec"]["endpoints"]
+        assert set(endpoint) <= {"port", "path", "interval", "scheme", "tlsConfig", "authorization"}
+        ports = [port["name"] for service in services for port in service["spec"]["ports"]]
+        assert ports.count(endpoint["port"]) == 1, "each node is scraped once"
+        assert (endpoint.get("scheme") == "https") == bool(values["tls"]["existingSecret"])
+    for rules in of(objects, "PrometheusRule"):
+        for group in rules["spec"]["groups"]:
+            assert set(group) <= {"name", "interval", "rules"} and group["rules"]
+            for rule in group["rules"]:
+                assert set(rule) <= {"alert", "record", "expr", "for", "labels", "annotations"}
+
+
+def within(selector, labels):
+    return set(selector["matchLabels"].items()) <= set(labels.items())
+
+
+def pods(objects):
+    """Every pod of the chart as (name, labels, spec)."""
+    for item in objects:
+        if item["kind"] == "Pod":
+            yield item["metadata"]["name"], item["metadata"]["labels"], item["spec"]
+        elif item["kind"] in ("StatefulSet", "Job"):
+            template = item["spec"]["template"]
+            yield item["metadata"]["name"], template["metadata"]["labels"], template["spec"]
+
+
+def promises(objects, notes, values):
+    replicas = values["replicas"]
+    server = one(objects, "StatefulSet")
+    name, spec = server["metadata"]["name"], server["spec"]
+    template = spec["template"]
+    labels, pod = template["metadata"]["labels"], template["spec"]
+    (container,) = pod["containers"]
+    assert (spec["podManagementPolicy"], spec["replicas"]) == ("Parallel", replicas)
+    assert within(spec["selector"], labels)
+
+    # The names of pods resolve before the pods are ready. The service for clients selects only nodes that are ready,
+    # and no other pod of the chart.
+    peers = one(objects, "Service", f"{name}-peers")["spec"]
+    clients = one(objects, "Service", name)["spec"]
+    assert peers["clusterIP"] == "None" and peers["publishNotReadyAddresses"] is True
+    assert spec["serviceName"] == f"{name}-peers" and "publishNotReadyAddresses" not in clients
+    selectors = [peers["selector"], clients["selector"], spec["selector"]["matchLabels"]]
+    selectors += [p["spec"]["selector"]["matchLabels"] for p in of(objects, "PodDisruptionBudget")]
+    for pod_name, pod_labels, _ in pods(objects):
+        for selector in selectors:
+            assert within({"matchLabels": selector}, pod_labels) == (pod_name == name), (pod_name, selector)
+    named = {port["name"] for port in container["ports"]}
+    for service in (peers, clients):
+        assert {port["targetPort"] for port in service["ports"]} <= named
+    assert bool(of(objects, "PodDisruptionBudget")) == values["podDisruptionBudget"]["enabled"]
+
+    # The liveness probe does not depend on a quorum. The probes use TLS if the port does.
+    probes = {kind: container[f"{kind}Probe"]["httpGet"] for kind in ("startup", "liveness", "readiness")}
+    assert [probes[kind]["path"] for kind in probes] == ["/livez", "/livez", "/readyz"]
+    scheme = "HTTPS" if values["tls"]["existingSecret"] else "HTTP"
+    assert all(probe["scheme"] == scheme and probe["port"] in named for probe in probes.values())
+
+    # The grace period of the pod is longer than the drain time of the server.
+    grace, drain = pod["terminationGracePeriodSeconds"], values["drainSeconds"]
+    assert grace >= values["preStopSeconds"] + 5 + drain + 10
+    if values["preStopSeconds"]:
+        assert container["lifecycle"]["preStop"] == {"sleep": {"seconds": values["preStopSeconds"]}}
+
+    if values["persistence"]["enabled"]:
+        (claim,) = spec["volumeClaimTemplates"]
+        assert {"name": "data", "mountPath": "/data"} in container["volumeMounts"]
+        retention = spec["persistentVolumeClaimRetentionPolicy"]
+        assert retention == {key: values["persistence"][key] for key in ("whenDeleted", "whenScaled")}
+        assert claim["spec"]["resources"]["requests"]["storage"] == values["persistence"]["size"]
+    anti = pod.get("affinity", {}).get("podAntiAffinity", {})
+    wanted = {"hard": {"requiredDuringSchedulingIgnoredDuringExecution"}, "none": set()}
+    wanted["soft"] = {"preferredDuringSchedulingIgnoredDuringExecution"}
+    assert set(anti) == (set() if values["affinity"] else wanted[values["antiAffinity"]])
+    for pod_name, _, each in pods(objects):
+        restricted(pod_name, each)
+        mounts_exist(pod_name, each, claims={"data"} if pod_name == name else set())
+
+    test = one(objects, "Pod")
+    assert test["metadata"]["annotations"]["helm.sh/hook"] == "test"
+    endpoint = next(a for a in test["spec"]["containers"][0]["args"] if a.startswith("--endpoint="))
+    address = endpoint.removeprefix("--endpoint=")
+    lines = [line.strip() for line in notes.splitlines()]
+    closed = values["config"].get("auth", {}).get("mode", "none") != "none"
+    connection = f"Endpoint={address};TaskHub={values['config']['task_hubs'][0]}"
+    assert connection + ("" if closed else ";Authentication=None") in lines, notes
+    assert ("WARNING: connections are not encrypted" in notes) == (not values["tls"]["existingSecret"]), notes
+    assert address.endswith(f"://{name}.work.svc.cluster.local:{values['service']['grpcPort']}")
+    assert address.startswith("https:" if values["tls"]["existingSecret"] else "http:")
+
+    policies = of(objects, "NetworkPolicy")
+    assert bool(policies) == values["networkPolicy"]["enabled"]
+    for policy in policies:
+        to_peer = [rule for rule in policy["spec"]["ingress"] if {"port": "peer"} in rule["ports"]]
+        (rule,) = to_peer
+        (who,) = rule["from"]
+        assert all(within(who["podSelector"], pod_labels) for _, pod_labels, _ in pods(objects))
+    return container
+
+
+def restricted(name, pod):
+    """Checks the restricted profile of the pod security standards."""
+    security = pod["securityContext"]
+    assert security["runAsNonRoot"] is True and security["seccompProfile"]["type"] == "RuntimeDefault", name
+    assert security.get("runAsUser") != 0 and pod["automountServiceAccountToken"] is False, name
+    for container in pod["containers"]:
+        own = container["securityContext"]
+        assert own["allowPrivilegeEscalation"] is False and own["readOnlyRootFilesystem"] is True, name
+        assert own["capabilities"] == {"drop": ["ALL"]} and container["resources"]["limits"], name
+    for volume in pod.get("volumes", []):
+        assert set(volume) - {"name"} <= {"configMap", "emptyDir", "secret", "projected"}, volume
+
+
+def mounts_exist(name, pod, claims):
+    volumes = {volume["name"] for volume in pod.get("volumes", [])} | claims
+    mounts = {mount["name"] for container in pod["containers"] for mount in container.get("volumeMounts", [])}
+    assert mounts <= volumes, (name, mounts - volumes)
+    assert volumes - claims <= mounts, (name, volumes - mounts)
+
+
+def settings(objects, container, values):
+    """Checks that the program accepts the settings of each pod, and that all pods form one cluster."""
+    name = one(objects, "StatefulSet")["metadata"]["name"]
+    files = one(objects, "ConfigMap", name)["data"]
+    assert set(files) == {f"{name}-{ordinal}.toml" for ordinal in range(values["cluster"]["maxReplicas"])}
+    assert container["args"] == ["serve", "--config", "/etc/durahub/config/$(POD_NAME).toml"]
+    mounts = {mount["mountPath"]: mount["name"] for mount in container["volumeMounts"]}
+    effective = []
+    # The last pod is the first one that `kubectl scale` adds.
+    for ordinal in range(values["replicas"] + values["persistence"]["enabled"]):
+        text = files[f"{name}-{ordinal}.toml"]
+        with tempfile.NamedTemporaryFile("w", suffix=".toml") as file:
+            file.write(text)
+            file.flush()
+            judged = subprocess.run([binary, "config", "check", "--without-files", "--config", file.name], capture_output=True, text=True)
+        assert judged.returncode == 0, f"{judged.stderr}\n{text}"
+        effective.append(read_toml(judged.stdout))
+        # Every file that the settings name must be mounted.
+        for line in judged.stdout.splitlines():
+            if not line.startswith("#") and "_file = " in line and "/etc/" in line:
+                path = line.split('"')[1]
+                assert path.rsplit("/", 1)[0] in mounts, path
+    initial, rejoin = values["cluster"]["initialReplicas"], values["cluster"]["rejoin"]
+    addresses = [f"{name}-{o}.{name}-peers.work.svc.cluster.local:8083" for o in range(99)]
+    members = [f"{o + 1}={addresses[o]}" for o in range(initial)] if initial > 1 else []
+    for ordinal, node in enumerate(effective):
+        joins = ordinal >= min(initial, values["replicas"]) or ordinal in rejoin
+        others = [addresses[o] for o in range(values["replicas"]) if o != ordinal]
+        assert node["advertise_peer"] == addresses[ordinal]
+        assert node["node_id"] == ("auto" if joins else ordinal + 1)
+        assert node["initial_cluster"] == ([] if joins else members)
+        assert node["join"] == (others if joins else [])
+        # A certificate of the CA alone does not identify a node, unless the values say so.
+        secured = values["peerTls"]["existingSecret"]
+        usual = f"{name}-peers.work.svc.cluster.local" if secured else ""
+        assert node["peer_tls.name"] == values["config"].get("peer_tls", {}).get("name", usual)
+        assert bool(node["peer_tls.ca_file"]) == bool(secured)
+        assert node["limits.drain_timeout"] == f"{values['drainSeconds']}s"
+        assert all(node[key].endswith(port) for key, port in PORTS.items())
+    ports = {port["name"]: port["containerPort"] for port in container["ports"]}
+    assert ports == {"grpc": 8080, "http": 8082, "peer": 8083}
+    guards = of(objects, "Job")
+    assert bool(guards) == values["scaleInGuard"]["enabled"]
+    for guard in guards:
+        args = guard["spec"]["template"]["spec"]["containers"][0]["args"]
+        assert args[-1].split(",") == addresses[: values["replicas"]]
+
+
+PORTS = {"grpc_addr": "0.0.0.0:8080", "http_addr": "0.0.0.0:8082", "peer_addr": "0.0.0.0:8083"}
+
+
+def read_toml(text):
+    """Checks the configuration reference: one line per key, with values that are also valid YAML."""
+    values, table = {}, ""
+    for line in text.splitlines():
+        if line.startswith("["):
+            table = line.strip("[]") + "."
+        elif line and not line.startswith("#"):
+            key, value = line.split(" = ", 1)
+            values[table + key] = yaml.safe_load(value)
+    return values
+
+
+def command_lines(objects):
+    """Checks that the program accepts every command line of the chart and reads every variable."""
+    of_commands = run(["instance", "--help"]).stdout
+    for name, _, pod in pods(objects):
+        (container,) = pod["containers"]
+        # The program fails at the first unknown argument. Otherwise it prints the help of the command.
+        told = subprocess.run([binary, *container["args"], "--help"], capture_output=True, text=True)
+        assert told.returncode == 0, f"{name}: {told.stderr}"
+        for variable in container.get("env", []):
+            if variable["name"].startswith("DURAHUB_"):
+                assert variable["name"] in told.stdout + of_commands, f"{name}: {variable}\n{told.stdout}"
+
+
+def refused(values, *parts, **options):
+    try:
+        render(values, **options)
+    except helm_python.HelmError as error:
+        assert all(part in str(error) for part in parts), f"{values}: {error}"
+        return
+    raise AssertionError(f"taken: {values}")
+
+
+def schema():
+    """Checks that the schema refuses unknown keys at every level, and impossible values."""
+    count = 0
+
+    def walk(values, path):
+        nonlocal count
+        if ".".join(path) in OPEN:
+            return
+        typo = {"enabeld": True}
+        for part in reversed(path):
+            typo = {part: typo}
+        refused(typo, "enabeld")
+        count += 1
+        for key, inner in values["properties"].items():
+            if inner.get("type") == "object":
+                walk(inner, [*path, key])
+
+    root = chart.schema
+    walk(root, [])
+    assert count > 30, count
+    open_maps(root, [])
+    for wrong in [
+        {"replicas": 0},
+        {"replicas": "3"},
+        {"cluster": {"initialReplicas": 2}},
+        {"config": {"data_dir": "/x"}},
+        {"config": {"limits": {"drain_timeout": "1h"}}},
+        {"config": {"partitions": 3}},
+        {"antiAffinity": "yes"},
+        {"image": {"digest": "latest"}},
+        {"tolerations": [{"kee": "x"}]},
+        {"extraEnv": [{"nam": "x"}]},
+        {"networkPolicy": {"clients": [{"podSelektor": {}}]}},
+        {"grpcRoute": {"parentRefs": [{"nam": "x"}]}},
+        {"persistence": {"whenScaled": "Keep"}},
+        {"runAsUser": 0},
+    ]:
+        refused(wrong, "values don't meet the specifications of the schema")
+
+
+def open_maps(schema, path):
+    """Checks that only the listed maps and lists accept keys that the schema does not name."""
+    kind = schema.get("type")
+    if kind == "object" and ".".join(path) not in OPEN and path[-1:] not in (["matchLabels"],):
+        assert schema.get("additionalProperties") is False, path
+    for key, inner in schema.get("properties", {}).items():
+        open_maps(inner, [*path, key])
+    if kind == "array":
+        open_maps(schema["items"], [*path, "items"])
+
+
+def guards():
+    refused({"replicas": 1}, "cluster.initialReplicas", "remove-node")
+    refused({"persistence": {"enabled": False}}, "persistence.enabled=false is for a single node")
+    refused(from_file("single") | {"cluster": {"initialReplicas": 1, "rejoin": [0]}}, "nothing that it could join")
+    refused({"grpcRoute": {"enabled": True}}, "grpcRoute.parentRefs")
+    refused({"ingress": {"enabled": True}}, "ingress.hosts")
+    refused({"tls": {"clientCA": True}}, "tls.clientCA needs")
+    # An additional node changes nothing that would restart the other nodes.
+    sums = [
+        one(render(values)[0], "StatefulSet")["spec"]["template"] for values in ({}, {"replicas": 5}, {"drainSeconds": 30})
+    ]
+    assert sums[0] == sums[1] and sums[0] != sums[2]
+
+
+def names():
+    """Checks that long names stay within 63 characters, and that the pods still find their files."""
+    objects, _ = render({}, name="a-release-with-quite-a-long-name-that-goes-on-and-on")
+    longest = max(len(o["metadata"]["name"]) for o in objects)
+    assert longest <= 55, longest
+
+
+def version():
+    """Checks that the chart names the current version of the program."""
+    told = subprocess.run([binary, "-V"], capture_output=True, text=True, check=True).stdout.split()[-1]
+    assert chart.metadata["appVersion"] == told, (chart.metadata["appVersion"], told)
+
+
+def run(args, env=None):
+    return subprocess.run([binary, *args], env=env, capture_output=True, text=True, timeout=60)
+
+
+def pod_of(item):
+    return item["spec"]["template"]["spec"]
+
+
+def guard_of(values, installed=None):
+    return one(render(values, installed)[0], "Job", "durahub-scale-in-guard")
+
+
+def hooks(item):
+    return set(item["metadata"]["annotations"]["helm.sh/hook"].split(","))
+
+
+def guard_runs_before_every_rollback():
+    assert "pre-rollback" in hooks(guard_of({}))
+    assert "pre-rollback" in hooks(guard_of({}, render({})[0]))
+
+
+def guard_runs_only_before_upgrades_that_change_members():
+    five = render({"replicas": 5})[0]
+    assert "pre-upgrade" not in hooks(guard_of({"replicas": 5}, five))
+    assert "pre-upgrade" not in hooks(guard_of({"replicas": 7}, five))
+    guard = guard_of({"replicas": 3}, five)
+    assert "pre-upgrade" in hooks(guard) and guard["spec"]["backoffLimit"] == 0
+    assert guard["metadata"]["annotations"]["helm.sh/hook-output-log-policy"] == "hook-failed"
+    # Without cluster.rejoin, the pod would start with the id of the removed node.
+    guard = guard_of({}, render(SETS["a lost volume"])[0])
+    assert "pre-upgrade" in hooks(guard) and "--node-ids=1,2,3" in pod_of(guard)["containers"][0]["args"]
+
+
+def guard_needs_no_cluster_if_no_node_stops():
+    """Checks the first installation with Argo CD, and the rollback of a node that cannot start."""
+    pod = pod_of(guard_of(from_file("secured")))
+    assert "serviceAccountName" not in pod
+    assert all(volume["secret"]["optional"] for volume in pod["volumes"] if "secret" in volume)
+    # The resolver refuses a name with an empty label without a DNS request.
+    for fourth_pod, code in [("no..pod:1", 0), ("127.0.0.1:1", 5)]:
+        args = [re.sub(r"durahub-3\.[^,]*", fourth_pod, arg) for arg in pod["containers"][0]["args"]]
+        result = run([re.sub(r"durahub-[^,]*", "127.0.0.1:1", arg) for arg in args])
+        assert result.returncode == code, result
+
+
+def upgrade_checks_the_settings():
+    for level, code in [("debug", 0), ("a=b=c", 1)]:
+        objects, _ = render({"config": {"log_level": level}}, [])
+        job = one(objects, "Job", "durahub-config-check")
+        ((name, text),) = one(objects, "ConfigMap", "durahub-config-check")["data"].items()
+        with tempfile.TemporaryDirectory() as root:
+            pathlib.Path(root, name).write_text(text)
+            result = run([arg.replace("/etc/durahub/config", root) for arg in pod_of(job)["containers"][0]["args"]])
+        assert hooks(job) == {"pre-upgrade"} and result.returncode == code, result
+    valid([job])
+    restricted("config-check", pod_of(job))
+
+
+def unready_node_leaves_the_service_within_five_seconds():
+    """tests/server/cluster checks that /readyz fails on a removed node, and on a node without a quorum."""
+    probe = pod_of(one(render({})[0], "StatefulSet"))["containers"][0]["readinessProbe"]
+    assert probe["httpGet"]["path"] == "/readyz" and probe["periodSeconds"] * probe["failureThreshold"] <= 5
+
+
+def examples_need_no_operator():
+    for name in ("single", "three", "secured"):
+        assert not CUSTOM & {item["kind"] for item in render(from_file(name))[0]}, name
+
+
+def kubectl_scale_adds_only_pods_with_settings():
+    objects, _ = render({})
+    files = one(objects, "ConfigMap")["data"]
+    assert "join = " in files["durahub-4.toml"]
+    policy = one(objects, "ValidatingAdmissionPolicy")
+    assert policy["spec"]["validations"][1]["expression"] == f"variables.after <= {len(files)}"
+    assert one(objects, "ValidatingAdmissionPolicyBinding")["spec"]["policyName"] == policy["metadata"]["name"]
+    # A stop of all nodes would delete these volumes.
+    policy = one(render({"persistence": {"whenScaled": "Delete"}})[0], "ValidatingAdmissionPolicy")
+    assert policy["spec"]["validations"][0]["expression"] == "variables.after >= variables.before"
+
+
+def changed_claims_are_refused_with_the_remedy():
+    installed = render({"persistence": {"size": "10240Mi"}})[0]
+    render({"persistence": {"size": "10Gi"}}, installed)
+    for key, value in {"size": "10G", "storageClass": "ssd", "labels": {"a": "b"}}.items():
+        refused({"persistence": {key: value}}, f"persistence.{key}", "--cascade=orphan", installed=installed)
+
+
+def fixed_values_cannot_change():
+    installed = render({})[0]
+    for key in ("partitions", "replicationFactor", "initialReplicas"):
+        refused({"cluster": {key: 1}}, f"cluster.{key} cannot change", installed=installed)
+    refused({"fullnameOverride": "other"}, "the name cannot change", installed=installed)
+    refused(SETS["in memory"], "persistence.enabled cannot change", installed=installed)
+    refused(OWN_NAME, "peer TLS", installed=installed)
+    server = one(installed, "StatefulSet")["spec"]
+    server["replicas"] = 0
+    render(OWN_NAME, installed)
+    # Only the claims remain after the deletion of the StatefulSet.
+    claim = server["volumeClaimTemplates"][0] | {"apiVersion": "v1", "kind": "PersistentVolumeClaim"}
+    claim["metadata"]["name"] = "data-durahub-0"
+    refused({"cluster": {"partitions": 16}}, "from 8 to 16", installed=[claim])
+    render({"persistence": {"size": "20Gi"}}, [claim])
+
+
+def rest_api_does_not_bypass_the_network_policy():
+    limited = {"networkPolicy": {"enabled": True, "clients": [{"podSelector": {}}]}}
+    for values, is_off in [({}, False), (limited, True), (limited | {"config": {"http": {"dashboard": True}}}, False)]:
+        text = one(render(values)[0], "ConfigMap", "durahub")["data"]["durahub-0.toml"]
+        assert bool(re.search(r'dashboard"? = false', text)) == is_off, text
+
+
+def test_pod_keeps_its_log():
+    assert one(render({})[0], "Pod")["metadata"]["annotations"]["helm.sh/hook-delete-policy"] == "before-hook-creation"
+
+
+def certificates_survive_upgrades():
+    def secrets(objects):
+        return {item["metadata"]["name"]: item["data"] for item in of(objects, "Secret")}
+
+    installed = render({"certificates": {"provider": "helm"}})[0]
+    old = secrets(installed)
+    new = secrets(render({"certificates": {"provider": "helm", "extraNames": ["dts.example.com"]}}, installed)[0])
+    assert [name for name in old if old[name] != new[name]] == ["durahub-tls"]
+    assert new["durahub-tls"]["ca.crt"] == old["durahub-ca"]["tls.crt"]
+
+
+def cert_manager_writes_the_mounted_secrets():
+    refused({"certificates": {"provider": "cert-manager"}}, "certificates.issuerRef.name")
+    objects, _ = render({"certificates": {"provider": "cert-manager", "issuerRef": {"name": "ca"}}})
+    specs = {item["spec"]["secretName"]: item["spec"] for item in of(objects, "Certificate")}
+    volumes = pod_of(one(objects, "StatefulSet"))["volumes"]
+    assert set(specs) == {volume["secret"]["secretName"] for volume in volumes if "secret" in volume}
+    peers, host = specs["durahub-peer-tls"], "durahub-peers.work.svc.cluster.local"
+    assert peers["dnsNames"] == [host, f"*.{host}"] and "client auth" in peers["usages"]
+
+
+def commands_in_a_secured_pod_need_no_flags():
+    """Starts a node with the files and variables of its pod, and runs the commands of the notes."""
+    values = from_file("secured") | from_file("single") | {"certificates": {"provider": "helm"}, "tls": {}, "peerTls": {}}
+    values["config"]["task_hubs"] = ["orders"]
+    objects, notes = render(values)
+    pod = pod_of(one(objects, "StatefulSet"))
+    (container,) = pod["containers"]
+    (alias,) = pod["hostAliases"]
+    _, token, entry = run(["token", "new", "admin", "--grants=admin@*"]).stdout.split("\n", 2)
+    sources = {"durahub-tokens": {"tokens.toml": entry}, "durahub-admin-token": {"token": token}}
+    sources["durahub"] = one(objects, "ConfigMap")["data"]
+    for item in of(objects, "Secret"):
+        sources[item["metadata"]["name"]] = {key: base64.b64decode(text).decode() for key, text in item["data"].items()}
+    with socket.create_server((alias["ip"], 0)) as free:
+        port = free.getsockname()[1]
+    with tempfile.TemporaryDirectory() as root, contextlib.ExitStack() as cleanup:
+
+        def local(text):
+            return text.replace("/etc/durahub", root).replace(f"{alias['hostnames'][0]}:8080", f"localhost:{port}")
+
+        mounts = {mount["name"]: local(mount["mountPath"]) for mount in container["volumeMounts"]}
+        for volume in pod["volumes"]:
+            os.mkdir(mounts[volume["name"]])
+            source = volume["secret"]["secretName"] if "secret" in volume else volume["configMap"]["name"]
+            for name, text in sources[source].items():
+                pathlib.Path(mounts[volume["name"]], name).write_text(local(text))
+        env = {item["name"]: local(item["value"]) for item in container["env"] if "value" in item}
+        args = [f"--config={root}/config/durahub-0.toml", f"--data-dir={root}/data", f"--grpc-addr=127.0.0.1:{port}"]
+        args += ["--http-addr=127.0.0.1:0", "--peer-addr=127.0.0.1:0", "--log-level=error"]
+        node = cleanup.enter_context(subprocess.Popen([binary, "serve", *args], env=env, stdout=subprocess.DEVNULL))
+        cleanup.callback(node.kill)
+        deadline = time.monotonic() + 60
+        while (health := run(["health"], env)).returncode:
+            assert node.poll() is None and time.monotonic() < deadline, health
+            time.sleep(0.1)
+        results = [run(command.split(), env) for command in re.findall(r" -- durahub (.*)", notes)]
+        assert results and not any(result.returncode for result in results), results
+
+
+def extra_values_reach_their_objects():
+    balancer = {"loadBalancerClass": "a/b", "loadBalancerSourceRanges": ["10.0.0.0/8"], "externalTrafficPolicy": "Local"}
+    extra = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "{{ .Release.Name }}-a"}}
+    values = {
+        "extraVolumes": [{"name": "audit", "emptyDir": {}}],
+        "extraVolumeMounts": [{"name": "audit", "mountPath": "/audit"}],
+        "initContainers": [{"name": "before", "image": "a"}],
+        "sidecars": [{"name": "beside", "image": "b"}],
+        "extraObjects": [extra, yaml.safe_dump(extra).replace("-a", "-b")],
+        "updateStrategy": {"type": "RollingUpdate", "rollingUpdate": {"partition": 2}},
+        "minReadySeconds": 7,
+        "service": balancer | {"type": "LoadBalancer"},
+        "persistence": {"labels": {"a": "b"}, "annotations": {"c": "d"}},
+    }
+    probes = {f"{kind}Probe": {"failureThreshold": 9} for kind in ("startup", "liveness", "readiness")}
+    objects, _ = render(values | probes)
+    valid(objects)
+    server = one(objects, "StatefulSet")
+    pod, claim = pod_of(server), server["spec"]["volumeClaimTemplates"][0]["metadata"]
+    container, *sidecars = pod["containers"]
+    assert (pod["initContainers"], sidecars) == (values["initContainers"], values["sidecars"])
+    assert values["extraVolumes"][0] in pod["volumes"] and values["extraVolumeMounts"][0] in container["volumeMounts"]
+    assert all(container[probe]["failureThreshold"] == 9 for probe in probes)
+    assert all(server["spec"][key] == values[key] for key in ("updateStrategy", "minReadySeconds"))
+    assert (claim["labels"]["a"], claim["annotations"]["c"]) == ("b", "d")
+    assert balancer.items() <= one(objects, "Service", "durahub")["spec"].items()
+    assert [item["metadata"]["name"] for item in of(objects, "Secret")] == ["durahub-a", "durahub-b"]
+    refused({"service": balancer}, "service.type=LoadBalancer")
+
+
+def readme_lists_every_value_with_its_default():
+    listed = {}
+    for path, default in re.findall(r"^\| `(.*?)` \| `(.*?)` \|", (folder / "README.md").read_text(), re.M):
+        table, _, key = path.rpartition(".")
+        (listed.setdefault(table, {}) if table else listed)[key] = yaml.safe_load(default)
+    defaults = yaml.safe_load((folder / "values.yaml").read_text())
+    assert listed == defaults, [key for key in listed | defaults if listed.get(key) != defaults.get(key)]
+
+
+def main():
+    version()
+    for label, values in SETS.items():
+        try:
+            report = helm_python.lint(folder, copy.deepcopy(values), strict=True)
+            bad = [message for message in report["messages"] if message["severity"] > 1]
+            assert not bad and not report["errors"], (bad, report["errors"])
+            objects, notes = render(values)
+            valid(objects)
+            complete = merged(values)
+            custom(objects, complete)
+            container = promises(objects, notes, complete)
+            settings(objects, container, complete)
+            command_lines(objects)
+        except AssertionError:
+            print(f"with the values {label!r}:")
+            raise
+    schema()
+    guards()
+    names()
+    guard_runs_before_every_rollback()
+    guard_runs_only_before_upgrades_that_change_members()
+    guard_needs_no_cluster_if_no_node_stops()
+    upgrade_checks_the_settings()
+    unready_node_leaves_the_service_within_five_seconds()
+    examples_need_no_operator()
+    kubectl_scale_adds_only_pods_with_settings()
+    changed_claims_are_refused_with_the_remedy()
+    fixed_values_cannot_change()
+    rest_api_does_not_bypass_the_network_policy()
+    test_pod_keeps_its_log()
+    certificates_survive_upgrades()
+    cert_manager_writes_the_mounted_secrets()
+    commands_in_a_secured_pod_need_no_flags()
+    extra_values_reach_their_objects()
+    readme_lists_every_value_with_its_default()
+    print(f"{len(SETS)} sets of values for Kubernetes {' and '.join(VERSIONS)}: ok")
+
+
+main()

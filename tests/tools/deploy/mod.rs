@@ -1,0 +1,62 @@
+//! The files in `deploy/`: they match the program, and the tools of operators accept them.
+//!
+//! The tests render the chart with the template engine of helm, and check the result with the schemas of Kubernetes.
+//! A parser checks the PromQL expressions. `deploy/tools.rs` installs the Python packages for this into
+//! `target/deploy`. The script `deploy/check-image` checks the image. Run it by hand, because it builds a release.
+
+#[cfg(target_os = "linux")]
+mod debug_file;
+mod tools;
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use harness::project;
+
+const BINARY: &str = env!("CARGO_BIN_EXE_durahub");
+
+/// The labels of each metric of the program.
+fn metrics() -> BTreeMap<String, Vec<String>> {
+    let texts = |labels: &[&str]| labels.iter().map(|label| (*label).to_owned()).collect();
+    let mut all: BTreeMap<String, Vec<String>> = durahub::telemetry::metrics::METRICS
+        .iter()
+        .map(|metric| (metric.name.to_owned(), texts(metric.labels)))
+        .collect();
+    // The metrics of the cluster package are in one table. Those in its last section have the label `partition`.
+    let source = std::fs::read_to_string(project("cluster/src/metrics.rs")).unwrap();
+    let (_, table) = source.split_once("\ntable! {").unwrap();
+    let (node, partition) = table.split_once("partition_gauges {").unwrap();
+    for (section, labels) in [(node, texts(&[])), (partition, texts(&["partition"]))] {
+        for (_, rest) in section.lines().filter_map(|line| line.split_once("= \"durahub_")) {
+            let (name, _) = rest.split_once('"').unwrap();
+            all.insert(format!("durahub_{name}"), labels.clone());
+        }
+    }
+    assert!(
+        all.contains_key("durahub_store_size_bytes"),
+        "cluster/src/metrics.rs has the expected form"
+    );
+    all
+}
+
+#[test]
+fn rendered_charts_are_valid_for_kubernetes() {
+    tools::run("chart.py", &[project("deploy/helm/durahub").to_str().unwrap(), BINARY]);
+}
+
+#[test]
+fn dashboard_and_rules_use_existing_metrics() {
+    let names = Path::new(env!("CARGO_TARGET_TMPDIR")).join("metrics.json");
+    std::fs::write(&names, serde_json::to_string(&metrics()).unwrap()).unwrap();
+    tools::run("promql.py", &[project("deploy").to_str().unwrap(), names.to_str().unwrap()]);
+}
+
+#[test]
+fn compose_file_has_valid_node_settings() {
+    tools::run("compose.py", &[project("deploy/compose.yaml").to_str().unwrap(), BINARY]);
+}
+
+#[test]
+fn backups_work_with_an_s3_bucket() {
+    tools::run("bucket.py", &[BINARY]);
+}

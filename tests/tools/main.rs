@@ -1,0 +1,12 @@
+//! Tests that need other tools than Rust: the SDKs, a browser, nginx, and the tools of operators.
+//!
+//! `tests/run-with-tools` installs the tools and runs these tests. `tests/run-with-tools python::one_node` runs a part.
+
+#![allow(clippy::unwrap_used, clippy::print_stdout, clippy::print_stderr)]
+
+mod dashboard;
+mod deploy;
+mod scheduling;
+mod sdk;
+mod sdks;
+mod workers;

@@ -1,0 +1,18 @@
+//! Programs with the public SDKs, run against the real server.
+//!
+//! The programs are in the folders `python`, `javascript`, `java` and `go` of `tests/tools/sdk`, and `tests/tools/sdk/suite.rs`
+//! lists them. The SDKs are installed into `target/sdk`, in the versions of `requirements.txt`, `package-lock.json`,
+//! `pom.xml` and `go.mod`. They are installed again only if these files or the compiled programs change.
+//!
+//! Without python3, node, a JDK, mvn or go these tests fail. `DURAHUB_SKIP_SDK=1` skips them.
+//!
+//! Some programs run a second time over TLS, with a token from a credential of the SDK.
+//!
+//! To run a single program: `tests/run-with-tools python::one_node::chain`.
+
+mod live_workers;
+mod readme;
+mod secured;
+mod server_killed;
+mod several_nodes;
+mod suite;
