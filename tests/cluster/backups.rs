@@ -1,4 +1,4 @@
-//! Backup, restore and the recovery from a lost majority. The commands come from `deploy/RUNBOOK.md`.
+//! Backup, restore and the recovery from a lost majority. The commands come from `docs/backups.md`.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

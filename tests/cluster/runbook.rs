@@ -1,4 +1,4 @@
-//! Runs the commands of `deploy/RUNBOOK.md`, so that the runbook cannot become outdated.
+//! Runs the commands of `docs/backups.md` and `docs/upgrades.md`, so that these pages cannot become outdated.
 
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
@@ -13,8 +13,9 @@ pub(crate) fn runbook(heading: &str, variables: &[(&str, &str)]) -> Output {
 
 /// Like [`runbook`], but the folder `programs` replaces `/usr/local/bin`.
 pub(crate) fn runbook_in(programs: &Path, heading: &str, variables: &[(&str, &str)]) -> Output {
-    let text = include_str!("../../deploy/RUNBOOK.md");
-    let (_, section) = text.split_once(&format!("\n### {heading}\n")).expect("the heading");
+    let text =
+        concat!(include_str!("../../docs/backups.md"), include_str!("../../docs/upgrades.md"));
+    let (_, section) = text.split_once(&format!("\n## {heading}\n")).expect("the heading");
     let (script, _) = section.split_once("```sh\n").unwrap().1.split_once("```").unwrap();
     let programs = programs.to_str().unwrap();
     let mut shell = Command::new("sh");

@@ -24,7 +24,7 @@ fn programs(cluster: &Cluster, id: u64) -> PathBuf {
     cluster.data(id).with_extension("bin")
 }
 
-/// Runs a section of the runbook on the machine of a node. Afterwards the node must run `expected`.
+/// Runs a section of `docs/upgrades.md` on the machine of a node. Afterwards the node must run `expected`.
 async fn run_steps(cluster: &mut Cluster, id: u64, heading: &'static str, expected: &Path) {
     // The operator checks the status first.
     cluster.wait_until_balanced(3).await;

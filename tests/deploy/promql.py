@@ -1,4 +1,4 @@
-"""Compares dashboard, alert rules, runbook and scaler with the metrics of the program: `promql.py DEPLOY METRICS`.
+"""Compares dashboard, alert rules, their page and scaler with the metrics of the program: `promql.py DEPLOY METRICS`.
 
 METRICS is a JSON object with the labels of each metric. Every expression must be valid. The metrics in it must exist,
 and must have the labels that the expression uses.
@@ -57,7 +57,7 @@ def check(text, where):
 
 def rules():
     text = (deploy / "prometheus/rules.yaml").read_text()
-    titles = re.findall(r"^### (\w+)$", (deploy / "RUNBOOK.md").read_text(), re.M)
+    titles = re.findall(r"^### (\w+)$", (deploy / "../docs/alerts.md").read_text(), re.M)
     names = []
     for rule in (rule for group in yaml.safe_load(text)["groups"] for rule in group["rules"]):
         name = rule["alert"]
@@ -68,7 +68,7 @@ def rules():
         assert rule["annotations"]["runbook"] == f"deploy/RUNBOOK.md#{name.lower()}", name
         for label in re.findall(r"\$labels\.(\w+)", rule["annotations"]["summary"]):
             assert label in known, f"{name}: no label {label} to tell"
-    assert names == titles, f"alerts and titles of the runbook differ: {set(names) ^ set(titles) or 'their order'}"
+    assert names == titles, f"alerts and titles of docs/alerts.md differ: {set(names) ^ set(titles) or 'their order'}"
     return len(names)
 
 

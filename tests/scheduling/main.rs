@@ -3,7 +3,7 @@
 //! - [`application`]: controls `application.py` and `application.mjs`, which have the same orchestrations;
 //! - [`schedules`], [`limits`], [`priorities`], [`time`]: each feature on one node;
 //! - [`faults`]: schedules and limits after killed leaders, restarts and a restore;
-//! - [`readme`]: the examples of the README.
+//! - [`readme`]: the examples of the manual.
 //!
 //! `DURAHUB_SKIP_SDK=1` skips these tests.
 

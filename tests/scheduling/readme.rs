@@ -1,4 +1,4 @@
-//! The README's examples of these features. They run as shown.
+//! The manual's examples of these features. They run as shown.
 
 use std::path::Path;
 use std::process::Command;
@@ -7,12 +7,15 @@ use crate::sdks::{PROGRAM_LIMIT, Sdk, skipped};
 use crate::support::TestServer;
 use crate::support::wait::output_time;
 
-const README: &str = include_str!("../../README.md");
+const PAGES: &str = concat!(
+    include_str!("../../docs/schedules.md"),
+    include_str!("../../docs/flow-control.md"),
+    include_str!("../../docs/testing.md"),
+);
 
 /// Returns the first code block in a language after a heading.
 fn code_block(heading: &str, language: &str) -> &'static str {
-    let (_, section) =
-        README.split_once(&format!("\n## {heading}\n")).expect("the README has the section");
+    let (_, section) = PAGES.split_once(&format!("# {heading}\n")).expect("a page has the section");
     let (_, rest) =
         section.split_once(&format!("```{language}\n")).expect("the section has a code block");
     rest.split_once("```").expect("the code block ends").0

@@ -1,4 +1,4 @@
-//! The programs of the README. They run as shown, except for the port.
+//! The programs of the README and of `docs/sdks.md`. They run as shown, except for the port.
 //!
 //! All of them use the task hub `default`, so each program has its own server.
 
@@ -7,7 +7,7 @@ use std::fs;
 use super::sdks::{Sdk, skipped};
 use super::suite::{Server, execute};
 
-const README: &str = include_str!("../../README.md");
+const PAGES: &str = concat!(include_str!("../../README.md"), include_str!("../../docs/sdks.md"));
 
 #[test]
 fn python() {
@@ -35,7 +35,7 @@ fn run(sdk: &Sdk, file: &str, expected: &str) {
         return;
     }
     sdk.install();
-    let (_, rest) = README.split_once(&format!("```{}\n", sdk.name)).expect("a code block");
+    let (_, rest) = PAGES.split_once(&format!("```{}\n", sdk.name)).expect("a code block");
     let (program, _) = rest.split_once("```").expect("the end of the code block");
     let server = Server::alone(&[]).unwrap_or_else(|why| panic!("{why}"));
     let (_, port) = server.grpc.rsplit_once(':').expect("an address with a port");
