@@ -21,7 +21,7 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,targe
     && deploy/image-root "target/$target/release/durahub" /image
 
 # The image does not contain the debug information of the program. This build stage provides it as a separate file. With
-# this file, a backtrace shows source lines (RUNBOOK.md, "A panic"). This command writes the file to a folder:
+# this file, a backtrace shows source lines (docs/recovery.md#a-panic). This command writes the file to a folder:
 #   docker build -f deploy/Dockerfile --target debug --output FOLDER .
 FROM scratch AS debug
 COPY --from=build /image/durahub.debug /

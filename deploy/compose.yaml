@@ -1,7 +1,7 @@
 # A cluster of three nodes on one machine, for tests. To start it, run: docker compose -f deploy/compose.yaml up --build
 # In the network of these containers, the name `durahub` has the addresses of all nodes, so SDKs connect to
 # http://durahub:8080 and continue when a node fails. On this machine, the nodes have the ports 8080, 8180 and 8280. The
-# README shows how an SDK uses all three ("Use several nodes").
+# manual shows how an SDK uses all three (docs/cluster.md#use-several-nodes).
 # Dashboard, health and metrics of the first node are at http://localhost:8082.
 x-node: &node
   image: durahub

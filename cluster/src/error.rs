@@ -207,8 +207,8 @@ pub enum StartError {
     /// The data folder was in use before, but files of its database are missing.
     #[error(
         "the data folder {} is incomplete: {} is missing or empty. Nothing was changed. Put the file back as it was \
-         when this node last stopped; an older copy lacks acknowledged work. If the file is lost, see \"An incomplete \
-         data folder\" in deploy/RUNBOOK.md",
+         when this node last stopped; an older copy lacks acknowledged work. If the file is lost, see \
+         docs/recovery.md#an-incomplete-data-folder",
         .path.display(), .missing.display()
     )]
     Incomplete {
@@ -270,7 +270,7 @@ pub enum StartError {
     /// The stored data of a partition is damaged, and the other nodes cannot replace it.
     #[error(
         "the data of partition {group} in {} is damaged: {reason}. The disk has changed or lost data that this node had \
-         written. A single node needs a backup of its whole folder. See \"Damaged data\" in deploy/RUNBOOK.md",
+         written. A single node needs a backup of its whole folder. See docs/recovery.md#damaged-data",
         .path.display()
     )]
     Damaged {

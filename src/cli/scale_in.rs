@@ -101,8 +101,8 @@ fn check(status: &StatusResponse, args: &ScaleInArgs) -> anyhow::Result<String> 
     let removed: Vec<_> = removed.map(|id| format!("node {id}")).collect();
     ensure!(
         removed.is_empty(),
-        "no longer in the cluster: {}. A node cannot start with a removed id. It must join under a new id (RUNBOOK.md, \
-         \"A lost volume\")",
+        "no longer in the cluster: {}. A node cannot start with a removed id. It must join under a new id \
+         (docs/recovery.md#a-lost-volume)",
         removed.join(", ")
     );
     Ok("the cluster contains no other nodes than those in --keep\n".to_owned())

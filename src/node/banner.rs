@@ -59,7 +59,7 @@ impl Banner<'_> {
             _ => format!(" --endpoint {}", url(self.grpc, self.security.grpc_tls)),
         };
         text += &format!("  Try         durahub bench sequence{endpoint}\n");
-        text += "  Learn       README.md has example programs for this server\n\n";
+        text += "  Learn       README.md has a first program for this server\n\n";
         let warnings = self.warning().into_iter();
         for warning in warnings.chain(self.security.certificate_warning().map(str::to_owned)) {
             text += &format!("  WARNING     {warning}\n\n");
@@ -159,7 +159,7 @@ mod tests {
             "  Dashboard   http://localhost:8082",
             "  Data        ./durahub-data",
             "  Try         durahub bench sequence",
-            "  Learn       README.md has example programs for this server",
+            "  Learn       README.md has a first program for this server",
             "",
             "",
         ];

@@ -65,7 +65,7 @@ def rules():
         known = check(rule["expr"], name)
         assert rule["labels"]["severity"] in ("critical", "warning", "info"), name
         assert set(rule["annotations"]) == {"summary", "runbook"}, name
-        assert rule["annotations"]["runbook"] == f"deploy/RUNBOOK.md#{name.lower()}", name
+        assert rule["annotations"]["runbook"] == f"docs/alerts.md#{name.lower()}", name
         for label in re.findall(r"\$labels\.(\w+)", rule["annotations"]["summary"]):
             assert label in known, f"{name}: no label {label} to tell"
     assert names == titles, f"alerts and titles of docs/alerts.md differ: {set(names) ^ set(titles) or 'their order'}"

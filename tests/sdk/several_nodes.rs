@@ -1,7 +1,7 @@
 //! Clients and workers that know several nodes, without a load balancer. They continue at another node when the node in
 //! use is killed.
 //!
-//! The README shows both ways: a DNS name with several addresses, and a list of addresses.
+//! `docs/cluster.md` shows both ways: a DNS name with several addresses, and a list of addresses.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};

@@ -1,5 +1,5 @@
 # Values for three nodes with TLS, authentication and a network policy. Create the secrets before you install the chart.
-# See RUNBOOK.md, "Secrets". If you use the Prometheus operator, add values-monitoring.yaml.
+# See docs/kubernetes.md#secrets. If you use the Prometheus operator, add values-monitoring.yaml.
 replicas: 3
 cluster:
   initialReplicas: 3

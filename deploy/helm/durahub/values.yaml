@@ -17,8 +17,8 @@ image:
 # Names of the secrets that Kubernetes needs to pull the image.
 imagePullSecrets: []
 
-# Number of nodes: 1, 3 or 5. To add nodes to a running cluster, raise this number. To remove nodes, see RUNBOOK.md,
-# "Fewer nodes".
+# Number of nodes: 1, 3 or 5. To add nodes to a running cluster, raise this number. To remove nodes, see
+# docs/kubernetes.md#fewer-nodes.
 replicas: 3
 
 cluster:
@@ -31,7 +31,7 @@ cluster:
   # Number of partitions, each with its own Raft group. It cannot change after the first start of the cluster.
   partitions: 8
   # Numbers of the pods that have lost their volume, for example [1] for the pod durahub-1. These pods join the cluster
-  # with a new node id. See RUNBOOK.md, "A lost volume".
+  # with a new node id. See docs/recovery.md#a-lost-volume.
   rejoin: []
   # Allows `replicas` to be less than initialReplicas. First run `durahub cluster remove-node` for each node that will
   # stop. Then set this value to true and lower `replicas`.
@@ -74,7 +74,7 @@ certificates:
   issuerRef: {name: "", kind: Issuer, group: cert-manager.io}
   # More DNS names in the certificate for clients. It always contains the names of the service, and localhost.
   extraNames: []
-  # Validity of the certificates. Only cert-manager renews them automatically. See RUNBOOK.md, "Secrets".
+  # Validity of the certificates. Only cert-manager renews them automatically. See docs/kubernetes.md#secrets.
   days: 365
 tls:
   # Secret with the certificate that the nodes present to clients (tls.crt, tls.key). Set it to turn on TLS at the gRPC
@@ -137,7 +137,7 @@ persistence:
   # Stores the data of each node in a volume. With false, the data is lost when the pod stops. Only a single node may
   # use false.
   enabled: true
-  # To change size, storageClass, labels or annotations later, see RUNBOOK.md, "Larger volumes".
+  # To change size, storageClass, labels or annotations later, see docs/kubernetes.md#larger-volumes.
   size: 10Gi
   # Storage class of the volumes. If it is empty, Kubernetes uses the default storage class of the cluster.
   storageClass: ""

@@ -1,4 +1,4 @@
-# Alert rules for Prometheus. RUNBOOK.md explains each alert under a heading of the same name.
+# Alert rules for Prometheus. docs/alerts.md explains each alert under a heading of the same name.
 # Add this file to rule_files in the configuration of Prometheus. If you use the Prometheus operator, set
 # prometheusRule.enabled in the Helm chart instead.
 groups:
@@ -10,54 +10,54 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Prometheus cannot read the metrics of {{ $labels.instance }}. The node may be down."
-          runbook: "deploy/RUNBOOK.md#durahubnodedown"
+          runbook: "docs/alerts.md#durahubnodedown"
       - alert: DurahubNodeNotReady
         expr: durahub_ready == 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "The node {{ $labels.instance }} is running, but it is not ready for work."
-          runbook: "deploy/RUNBOOK.md#durahubnodenotready"
+          runbook: "docs/alerts.md#durahubnodenotready"
       - alert: DurahubPartitionWithoutLeader
         expr: min by (namespace, job, partition) (durahub_partition_unreachable) == 1
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: "Partition {{ $labels.partition }} of {{ $labels.job }} has no leader. Its instances make no progress."
-          runbook: "deploy/RUNBOOK.md#durahubpartitionwithoutleader"
+          runbook: "docs/alerts.md#durahubpartitionwithoutleader"
       - alert: DurahubReplicaQuarantined
         expr: durahub_replica_quarantined > 0
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has stopped its replica of partition {{ $labels.partition }}, because its data differs from the other replicas."
-          runbook: "deploy/RUNBOOK.md#durahubreplicaquarantined"
+          runbook: "docs/alerts.md#durahubreplicaquarantined"
       - alert: DurahubReplicaBehind
         expr: durahub_apply_lag_entries > 10000
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has not applied the last {{ $value }} log entries of partition {{ $labels.partition }}."
-          runbook: "deploy/RUNBOOK.md#durahubreplicabehind"
+          runbook: "docs/alerts.md#durahubreplicabehind"
       - alert: DurahubSlowDisk
         expr: histogram_quantile(0.99, sum by (namespace, job, instance, le) (rate(durahub_log_flush_seconds_bucket[5m]))) > 0.1
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "The disk of {{ $labels.instance }} is slow: 1 % of the log syncs take at least {{ $value | humanizeDuration }}."
-          runbook: "deploy/RUNBOOK.md#durahubslowdisk"
+          runbook: "docs/alerts.md#durahubslowdisk"
       - alert: DurahubSpaceLow
         expr: max by (namespace, job, instance, source) (durahub_pressure) == 1
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is low on {{ $labels.source }}. It refuses new instances."
-          runbook: "deploy/RUNBOOK.md#durahubspacelow"
+          runbook: "docs/alerts.md#durahubspacelow"
       - alert: DurahubSpaceCritical
         expr: max by (namespace, job, instance, source) (durahub_pressure) == 2
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} is critically low on {{ $labels.source }}. It refuses new events and hands out no work."
-          runbook: "deploy/RUNBOOK.md#durahubspacecritical"
+          runbook: "docs/alerts.md#durahubspacecritical"
       - alert: DurahubCallsFail
         expr: |
           sum by (namespace, job) (rate(durahub_requests_total{code=~"INTERNAL|UNKNOWN|DATA_LOSS|UNAVAILABLE"}[5m]))
@@ -66,35 +66,35 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the calls to {{ $labels.job }} fail with a server error."
-          runbook: "deploy/RUNBOOK.md#durahubcallsfail"
+          runbook: "docs/alerts.md#durahubcallsfail"
       - alert: DurahubCallsRefused
         expr: sum by (namespace, job, rpc) (rate(durahub_requests_total{code="RESOURCE_EXHAUSTED"}[5m])) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }} refuses {{ $labels.rpc }} calls, because a limit is reached or space is low."
-          runbook: "deploy/RUNBOOK.md#durahubcallsrefused"
+          runbook: "docs/alerts.md#durahubcallsrefused"
       - alert: DurahubConnectionsRefused
         expr: sum by (namespace, job, port) (rate(durahub_connections_refused_total[5m])) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }} closes new connections to its {{ $labels.port }} port, because too many are open."
-          runbook: "deploy/RUNBOOK.md#durahubconnectionsrefused"
+          runbook: "docs/alerts.md#durahubconnectionsrefused"
       - alert: DurahubRequestsWait
         expr: max by (namespace, job, instance) (durahub_requests_waiting) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} requests wait for memory at {{ $labels.instance }}."
-          runbook: "deploy/RUNBOOK.md#durahubrequestswait"
+          runbook: "docs/alerts.md#durahubrequestswait"
       - alert: DurahubSpansDropped
         expr: sum by (namespace, job, reason) (rate(durahub_spans_dropped_total[15m])) > 0
         for: 15m
         labels: {severity: info}
         annotations:
           summary: "{{ $labels.job }} loses trace spans (reason: {{ $labels.reason }})."
-          runbook: "deploy/RUNBOOK.md#durahubspansdropped"
+          runbook: "docs/alerts.md#durahubspansdropped"
       - alert: DurahubNoWorkers
         expr: |
           sum by (namespace, job, hub) (durahub_ready_items) > 0
@@ -103,14 +103,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Work of the task hub {{ $labels.hub }} waits, but no worker is connected."
-          runbook: "deploy/RUNBOOK.md#durahubnoworkers"
+          runbook: "docs/alerts.md#durahubnoworkers"
       - alert: DurahubWorkWaits
         expr: max by (namespace, job, hub, kind) (durahub_oldest_ready_item_seconds) > 60
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "The oldest {{ $labels.kind }} item of the task hub {{ $labels.hub }} has waited for a worker for {{ $value | humanizeDuration }}."
-          runbook: "deploy/RUNBOOK.md#durahubworkwaits"
+          runbook: "docs/alerts.md#durahubworkwaits"
       - alert: DurahubWorkComesBack
         expr: |
           sum by (namespace, job, hub, kind) (rate(durahub_work_items_returned_total[10m]))
@@ -119,14 +119,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Workers do not finish {{ $value | humanizePercentage }} of the {{ $labels.kind }} items of the task hub {{ $labels.hub }}."
-          runbook: "deploy/RUNBOOK.md#durahubworkcomesback"
+          runbook: "docs/alerts.md#durahubworkcomesback"
       - alert: DurahubActivityOverdue
         expr: sum by (namespace, job, hub) (durahub_overdue_activities) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} activities of the task hub {{ $labels.hub }} run far longer than others of their name."
-          runbook: "deploy/RUNBOOK.md#durahubactivityoverdue"
+          runbook: "docs/alerts.md#durahubactivityoverdue"
       - alert: DurahubInstancesFail
         expr: |
           sum by (namespace, job, hub) (rate(durahub_instances_finished_total{status="failed"}[15m]))
@@ -135,38 +135,38 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the instances that end in the task hub {{ $labels.hub }} have failed."
-          runbook: "deploy/RUNBOOK.md#durahubinstancesfail"
+          runbook: "docs/alerts.md#durahubinstancesfail"
       - alert: DurahubTimersLate
         expr: histogram_quantile(0.99, sum by (namespace, job, le) (rate(durahub_timer_lag_seconds_bucket[5m]))) > 5
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "1 % of the timers of {{ $labels.job }} fire at least {{ $value | humanizeDuration }} late."
-          runbook: "deploy/RUNBOOK.md#durahubtimerslate"
+          runbook: "docs/alerts.md#durahubtimerslate"
       - alert: DurahubClockSkew
         expr: abs(durahub_clock_skew_seconds) > 1
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "The clock of {{ $labels.instance }} differs from most other nodes by {{ $value | humanizeDuration }}."
-          runbook: "deploy/RUNBOOK.md#durahubclockskew"
+          runbook: "docs/alerts.md#durahubclockskew"
       - alert: DurahubCertificateExpires
         expr: durahub_certificate_expiry_timestamp_seconds - time() < 30 * 86400
         labels: {severity: warning}
         annotations:
           summary: "A certificate of {{ $labels.instance }} ({{ $labels.file }}) expires in {{ $value | humanizeDuration }}."
-          runbook: "deploy/RUNBOOK.md#durahubcertificateexpires"
+          runbook: "docs/alerts.md#durahubcertificateexpires"
       - alert: DurahubBackupFails
         expr: sum by (namespace, job) (increase(durahub_backup_failures_total[10m])) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "The scheduled backups of {{ $labels.job }} fail."
-          runbook: "deploy/RUNBOOK.md#durahubbackupfails"
+          runbook: "docs/alerts.md#durahubbackupfails"
       - alert: DurahubMixedVersions
         expr: count by (namespace, job) (count by (namespace, job, version, commit) (durahub_build_info)) > 1
         for: 1h
         labels: {severity: info}
         annotations:
           summary: "The nodes of {{ $labels.job }} have had different versions for an hour."
-          runbook: "deploy/RUNBOOK.md#durahubmixedversions"
+          runbook: "docs/alerts.md#durahubmixedversions"

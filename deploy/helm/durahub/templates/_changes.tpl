@@ -57,14 +57,14 @@ durahub/cluster.{{ . }}: {{ get $.Values.cluster . | quote }}
 {{- $old := include "durahub.claimValues" . | fromJson -}}
 {{- range $key, $new := include "durahub.claimValues" (include "durahub.claim" $ | fromYaml) | fromJson -}}
 {{- if not (deepEqual (get $old $key) $new) -}}
-{{- fail (printf "persistence.%s cannot change while the StatefulSet exists: set the value that the StatefulSet has, or change the claims, run `kubectl delete statefulset %s --cascade=orphan`, and upgrade again. See RUNBOOK.md, \"Larger volumes\"" $key $name) -}}
+{{- fail (printf "persistence.%s cannot change while the StatefulSet exists: set the value that the StatefulSet has, or change the claims, run `kubectl delete statefulset %s --cascade=orphan`, and upgrade again. See docs/kubernetes.md#larger-volumes" $key $name) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}
 {{- $hadPeerTls := false -}}
 {{- range $installed.spec.template.spec.volumes }}{{- if eq .name "peer-tls" }}{{- $hadPeerTls = true }}{{- end }}{{- end -}}
 {{- if and (gt (int $installed.spec.replicas) 1) (eq $hadPeerTls (empty (include "durahub.peerTlsSecret" .))) -}}
-{{- fail "a rolling restart cannot turn peer TLS on or off, because nodes with and without TLS cannot connect: stop all nodes first. See RUNBOOK.md, \"Stop all nodes\"" -}}
+{{- fail "a rolling restart cannot turn peer TLS on or off, because nodes with and without TLS cannot connect: stop all nodes first. See docs/kubernetes.md#stop-all-nodes" -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}

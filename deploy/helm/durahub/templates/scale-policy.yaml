@@ -26,7 +26,7 @@ spec:
     - expression: variables.after >= variables.before{{ if eq .Values.persistence.whenScaled "Retain" }} || variables.after == 0{{ end }}
       message: >-
         Durahub can lose its quorum if members stop. Remove the nodes with `durahub cluster remove-node ID`, and then
-        lower `replicas` with `helm upgrade`. See RUNBOOK.md, "Fewer nodes".
+        lower `replicas` with `helm upgrade`. See docs/kubernetes.md#fewer-nodes.
     - expression: variables.after <= {{ $max }}
       message: The maximum number of pods of this release is {{ $max }}. Raise `replicas` with `helm upgrade`.
 ---
