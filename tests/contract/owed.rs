@@ -1,7 +1,4 @@
 //! Required rules without a test, and the reasons. A rule that gets a test must be removed from this list.
 
 /// Rules, as a text of single numbers and ranges, and the reason why they have no test.
-pub(crate) const OWED: &[(&str, &str)] = &[(
-    "R4.81",
-    "does not apply: the rule is about workers that rewind, but this server rewrites the history itself (R4.75)",
-)];
+pub(crate) const OWED: &[(&str, &str)] = &[];
