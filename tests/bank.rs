@@ -4,7 +4,7 @@
 //! these orchestrations (`support/history_checker/transfer_model.rs`). Workers are killed together with the work
 //! items that they hold. The server is killed at random moments and started again on its data folder. Transfers end
 //! in every way: with and without unlocking the accounts, failed, continued as new, terminated. An account stores
-//! every operation that it has carried out. The test checks these invariants of `ARCHITECTURE.md`:
+//! every operation that it has carried out. The test checks these invariants of `docs/internals/invariants.md`:
 //!
 //! - S7: each operation is carried out exactly once. A transfer takes money from one account exactly when it adds
 //!   money to the other;

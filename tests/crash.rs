@@ -3,7 +3,8 @@
 //! Clients start orchestrations and raise events, and a worker runs them, all over gRPC. The server is killed at
 //! random moments and restarted with the same data folder and addresses. The test records every request and every
 //! acknowledgement. After the last kill the load ends, and all instances must end. Then the checker compares the
-//! recorded history with the server (`support/history_checker/`). It verifies these invariants of `ARCHITECTURE.md`:
+//! recorded history with the server (`support/history_checker/`). It verifies these invariants of
+//! `docs/internals/invariants.md`:
 //!
 //! - S1: every acknowledged start completes with the right output. No acknowledged event or activity result is lost;
 //! - S3: the history that a worker has received never changes;

@@ -23,8 +23,8 @@
 //! - [`raft`]: runs the Raft groups. No other folder uses openraft;
 //! - [`store`]: stores the data on disk. No other folder uses sled.
 //!
-//! This package does not interpret commands or rows. DESIGN.md explains the design and lists when data is synced to
-//! disk.
+//! This package does not interpret commands or rows. docs/internals/replication.md explains the design, and
+//! docs/internals/storage.md lists when data is synced to disk.
 //!
 //! sled panics in some situations in which other databases return an error. Therefore a process that runs a node should
 //! install a panic hook that ends the process.

@@ -50,7 +50,7 @@
 //! - Storage errors: they stop the process before the engine sees them.
 //!
 //! Comments cite rules of the protocol contract (`R4.11`, "contract section 2.1"; see `proto/CONTRACT.md`) and
-//! invariants of the architecture document (`S7`).
+//! invariants (`S7`; see `docs/internals/invariants.md`).
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 

@@ -175,7 +175,7 @@ fn uses_few_resources(machine: &Machine) -> Result<(), String> {
         let Progress { last_index, purged_index, .. } = node.cluster.group(group).progress();
         let (last, at_start) =
             (last_index.unwrap_or(0), process.first_indexes.get().unwrap()[group.0 as usize]);
-        // A start postpones the purge until the next compaction point (cluster/DESIGN.md, "Known limits").
+        // A start postpones the purge until the next compaction point (docs/internals/storage.md, "Known limits").
         let is_due = last >= at_start + 2 * layout.snapshot_every;
         if is_due { last - purged_index.unwrap_or(0) } else { 0 }
     };

@@ -7,7 +7,7 @@
 //!
 //! The first command repeats one seed, and the second one runs the seeds 0 to 4999. `DURAHUB_LOG=info` prints the
 //! faults and the logs of one seed. `DURAHUB_MISTAKE` turns on a known mistake.
-//! ARCHITECTURE.md, "Simulation", says which code runs and which code is replaced.
+//! docs/internals/simulation.md says which code runs and which code is replaced.
 //!
 //! - [`scenario`]: the course of a run; [`faults`], [`load`] and [`checks`] are its parts;
 //! - [`limited_work`], [`live_worker`]: further parts of some runs;

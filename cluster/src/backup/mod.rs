@@ -4,7 +4,7 @@
 //! - [`export`]: the snapshot of one replica, which the capturing node reads piece by piece;
 //! - [`restore`]: creates a data folder from the snapshots.
 //!
-//! DESIGN.md, "Backups", explains why the snapshots are consistent with each other.
+//! docs/internals/replication.md, "Backups", explains why the snapshots are consistent with each other.
 
 pub(crate) mod capture;
 pub(crate) mod export;

@@ -19,8 +19,8 @@
 //! - [`runtime`]: the async runtime of openraft. Its timers expire together for all groups;
 //! - [`types`]: the types with which openraft is configured.
 //!
-//! openraft is pinned to one alpha version. DESIGN.md lists the known problems of this version and how this package
-//! avoids them.
+//! openraft is pinned to one alpha version. docs/internals/replication.md lists the known problems of this version
+//! and how this package avoids them.
 
 mod backup;
 pub(crate) mod batch;

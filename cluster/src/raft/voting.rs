@@ -1,6 +1,6 @@
 //! Decides when a replica may take part in elections.
 //!
-//! - A new replica must first catch up. DESIGN.md explains why, in "How a partition moves".
+//! - A new replica must first catch up. docs/internals/replication.md explains why, in "How a partition moves".
 //! - With each answer to a leader, a replica promises not to vote during the leader's lease. openraft forgets this
 //!   promise at a restart, while the leader still answers reads alone. So a restarted replica waits for one lease.
 

@@ -135,7 +135,7 @@ pub(crate) struct Delayed {
 mod tests {
     use super::*;
 
-    /// R1 of ARCHITECTURE.md: a million items can wait at the same time, so each one may use only little memory.
+    /// Invariant R1: a million items can wait at the same time, so each one may use only little memory.
     #[test]
     fn a_waiting_item_is_small() {
         assert!(size_of::<ItemState>() <= 40, "{}", size_of::<ItemState>());

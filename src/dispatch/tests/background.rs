@@ -1,5 +1,5 @@
 //! Background tasks of a node with one partition in memory. They must remove all rows that are no longer needed (R1 of
-//! ARCHITECTURE.md).
+//! docs/internals/invariants.md).
 
 use std::sync::Arc;
 use std::time::Duration;

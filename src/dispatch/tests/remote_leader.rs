@@ -119,7 +119,7 @@ fn is_not_leader(done: Result<(), CompletionError>) -> bool {
     matches!(done, Err(CompletionError::Cluster(Error::NotLeader { .. })))
 }
 
-/// L3 of ARCHITECTURE.md: the leader receives every completion and every abandoned item, even if the worker uses a node
+/// Invariant L3: the leader receives every completion and every abandoned item, even if the worker uses a node
 /// that wrongly believes it is the leader.
 #[tokio::test]
 async fn a_follower_rejects_completions_and_abandoned_items() {

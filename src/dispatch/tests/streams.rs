@@ -43,7 +43,7 @@ fn response(item: &wire::WorkItem) -> wire::OrchestratorResponse {
     }
 }
 
-/// L3 of ARCHITECTURE.md, R3.50: if the channel to a gateway is lost, the items of its workers are sent again after the
+/// Invariant L3, R3.50: if the channel to a gateway is lost, the items of its workers are sent again after the
 /// grace period. Until then their completions are accepted.
 #[tokio::test]
 async fn completions_are_accepted_after_the_loss_of_a_channel() {

@@ -8,7 +8,7 @@
 //! compares it with the state of each server, and [`instance_check`] with the history of each instance. In addition,
 //! [`register`] records writes and reads of single values, and [`linearizability`] checks them.
 //!
-//! The checker verifies these invariants of `ARCHITECTURE.md`:
+//! The checker verifies these invariants of `docs/internals/invariants.md`:
 //!
 //! - S1: every acknowledged start completes with the right output. No acknowledged event or activity result is lost.
 //!   A refused write is never visible;

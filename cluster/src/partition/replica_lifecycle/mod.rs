@@ -7,7 +7,8 @@
 //! A request may arrive twice or late. Therefore each replica has a number, its epoch, and a request to remove a
 //! replica contains this epoch. A late request contains an old epoch, and the node refuses it.
 //!
-//! DESIGN.md explains why a replica does not vote while it catches up, and why the vote of a removed replica is kept.
+//! docs/internals/replication.md explains why a replica does not vote while it catches up, and why the vote of a
+//! removed replica is kept.
 
 use std::io;
 use std::sync::Arc;
