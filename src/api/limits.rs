@@ -37,7 +37,7 @@ impl Api {
         tracing::info!(hub = hub_name, kind = limit.kind_name(), %limit, lease_ms = limit.lease_milliseconds, "a limit of the task hub changed");
         let limits = self.list_limits(hub_name).await;
         // This node obeys the limit before it answers. The other nodes follow when they apply the command.
-        self.0.dispatch.dispatcher.read_limits(&self.0.metadata);
+        self.0.dispatch.dispatcher.limiter.read_limits(&self.0.metadata);
         limits
     }
 

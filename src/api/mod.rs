@@ -63,6 +63,7 @@ use tokio::sync::watch;
 use tonic::Status;
 
 use crate::admission::throttle::{RequestPermit, ResponsePermit};
+use crate::clock::Clock;
 use crate::dispatch::Dispatch;
 use crate::engine::command::Feature;
 use crate::engine::{Command, Rejection, Reply, decode_answer, read};
@@ -120,6 +121,7 @@ struct Shared {
     metadata: Partition,
     partitions: Partitions,
     dispatch: Dispatch,
+    clock: Clock,
     entropy: Box<dyn Fn() -> u64 + Send + Sync>,
     /// Limits the number of list pages that the node builds at the same time.
     page_permits: tokio::sync::Semaphore,
@@ -143,6 +145,7 @@ impl Api {
             settings,
             metadata,
             partitions: dispatch.partitions.clone(),
+            clock: dispatch.clock.clone(),
             dispatch,
             entropy: Box::new(entropy),
             page_permits: tokio::sync::Semaphore::new(pages::PAGES_AT_ONCE),
@@ -191,7 +194,7 @@ impl Api {
 
     /// Nanoseconds since the Unix epoch.
     fn now(&self) -> i64 {
-        self.0.dispatch.dispatcher.clock.now()
+        self.0.clock.now()
     }
 
     fn limits(&self) -> MessageLimits {

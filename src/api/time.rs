@@ -8,6 +8,7 @@ use tonic::Status;
 
 use super::Api;
 use super::model::SECOND;
+use crate::dispatch::idle;
 
 /// The node counts as idle if nothing has changed for this time.
 const QUIET_TIME: Duration = Duration::from_millis(5);
@@ -25,9 +26,7 @@ impl Api {
     pub(crate) async fn skip_time(self) {
         loop {
             match self.wait_until_idle().await {
-                Some(time) if time <= LAST_TIME && self.is_alone() => {
-                    self.0.dispatch.dispatcher.clock.advance_to(time)
-                }
+                Some(time) if time <= LAST_TIME && self.is_alone() => self.0.clock.advance_to(time),
                 _ => tokio::time::sleep(TIMER_POLL).await,
             }
         }
@@ -38,7 +37,7 @@ impl Api {
         &self,
         request: own::AdvanceTimeRequest,
     ) -> Result<own::AdvanceTimeResponse, Status> {
-        let clock = &self.0.dispatch.dispatcher.clock;
+        let clock = &self.0.clock;
         if !clock.is_movable() || !self.is_alone() {
             return Err(Status::failed_precondition(
                 "this server keeps its data or has other nodes, so its clock cannot move; start a server for tests with \
@@ -71,14 +70,14 @@ impl Api {
     /// Like [`Api::wait_until_idle`], but waits at most [`WORK_TIMEOUT`].
     async fn wait_for_work(&self) -> Option<i64> {
         let next = timeout(WORK_TIMEOUT, self.wait_until_idle()).await;
-        next.unwrap_or_else(|_| self.0.dispatch.dispatcher.next_event())
+        next.unwrap_or_else(|_| idle::next_event(&self.0.dispatch.dispatcher))
     }
 
     /// Waits until the node has nothing to do. Returns the time of its next timer.
     async fn wait_until_idle(&self) -> Option<i64> {
         let mut last = None;
         loop {
-            match self.0.dispatch.dispatcher.idle_state() {
+            match idle::idle_state(&self.0.dispatch.dispatcher) {
                 Some(state) if last.as_ref() == Some(&state) => return state.next_event,
                 state => last = state,
             }

@@ -1,8 +1,7 @@
-//! Sends ready work items to worker streams, and ends expired leases.
+//! Sends ready work items to worker streams.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
 
 use bytes::Bytes;
 use durahub_proto::peer::{LeaderItem, leader_item};
@@ -12,34 +11,32 @@ use prost::Message as _;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::hub_metrics::{HubMetrics, seconds};
-use super::leader_terms::LeaderTerms;
-use super::limits::{LimitedWork, Limiter};
-use super::queue::{Assignment, HubQueue, LeaseEnd, WorkKey, WorkKind};
-use super::streams::StreamTarget;
-use super::streams::worker_stream::{DispatchedItem, ItemSource};
-use super::time_series::LOAD_INTERVAL;
-use super::token::CompletionToken;
-use super::work_item::{ItemOptions, TooLargeItem, read_work_item};
-use super::work_queues::WorkQueues;
 use crate::clock::Clock;
+use crate::dispatch::leader_terms::LeaderTerms;
+use crate::dispatch::limits::{LimitedWork, Limiter};
+use crate::dispatch::queue::token::CompletionToken;
+use crate::dispatch::queue::{Assignment, HubQueue, LeaseEnd, WorkKey};
+use crate::dispatch::registry::StreamTarget;
+use crate::dispatch::registry::{DispatchedItem, ItemSource};
+use crate::dispatch::reporting::hub_metrics::{HubMetrics, seconds};
+use crate::dispatch::reporting::item_spans::ItemSpans;
+use crate::dispatch::reporting::time_series::LOAD_INTERVAL;
+use crate::dispatch::work_item::{ItemOptions, TooLargeItem, read_work_item};
+use crate::dispatch::work_queues::WorkQueues;
 use crate::engine::command::Feature;
 use crate::engine::read::{ExpectedEvent, TurnEvents};
-use crate::engine::state::{entity_name, is_terminal};
+use crate::engine::state::is_terminal;
 use crate::engine::{ActionKey, Command, Effect, InstanceKey, WorkClass, read};
 use crate::partition::Partitions;
 use crate::partition::state_machine::EngineView;
 use crate::partition::state_machine::VersionGate as _;
 use crate::partition::watch::InstanceWatchers;
 use crate::policy::PolicyHandle;
-use crate::telemetry::spans::{ItemOutcome, SpanRecorder};
 
 /// The dispatcher pauses for [`HOLD_BACK_PAUSE`] nanoseconds after it has moved this many items to limit queues. A new limit
 /// can apply to a million waiting items, and other tasks need the thread too.
 const HOLD_BACK_BATCH: usize = 128;
 const HOLD_BACK_PAUSE: i64 = 1_000_000;
-
-const OVERDUE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The reason why an item was not sent: it has no permit.
 pub(super) struct WaitsForLimit;
@@ -56,10 +53,9 @@ pub(crate) struct Dispatcher {
     pub(crate) partitions: Partitions,
     pub(crate) queues: Arc<WorkQueues>,
     pub(crate) terms: LeaderTerms,
-    pub(crate) limiter: Limiter,
+    pub(crate) limiter: Arc<Limiter>,
     pub(crate) metrics: Arc<HubMetrics>,
-    /// Records tracing spans of work items if a collector is configured.
-    pub(super) spans: SpanRecorder,
+    pub(super) spans: ItemSpans,
     pub(super) watchers: InstanceWatchers,
     /// Number of work items that this node has sent since its start.
     pub(crate) sent_items: AtomicU64,
@@ -115,18 +111,6 @@ impl Dispatcher {
         }
     }
 
-    /// Reads the name of a work item from its rows. The queues contain names only in lower case.
-    pub(super) fn read_name(&self, hub: u32, key: &WorkKey) -> Option<String> {
-        let at = InstanceKey::new(hub, &**key.instance());
-        self.partitions.of(hub, key.instance()).read_stale(|rows| match *key {
-            WorkKey::Turn { .. } => Some(read::head(&EngineView(rows), &at)?.name),
-            WorkKey::Activity { generation, number, .. } => {
-                Some(read::task(&EngineView(rows), &ActionKey { at, generation, number })?.name)
-            }
-            WorkKey::Entity { .. } => entity_name(&at.instance).map(str::to_owned),
-        })
-    }
-
     /// Handles a notification from the engine, for example that work is ready. Returns the number of the task hub if
     /// its queue may have a new ready item. `since` is when the work became ready, in nanoseconds since the Unix epoch.
     pub(crate) fn handle_effect(&self, effect: Effect, since: i64) -> Option<u32> {
@@ -153,19 +137,19 @@ impl Dispatcher {
                     self.remove_ended_turn(&at);
                 }
                 if is_terminal(status) || status == wire::OrchestrationStatus::Pending {
-                    self.check_instance_permit(&at);
+                    self.limiter.check_instance_permit(&at);
                 }
                 self.watchers.notify_changed(&at, status);
             }
             Effect::InstanceGone { at } => {
-                self.check_instance_permit(&at);
+                self.limiter.check_instance_permit(&at);
                 self.watchers.notify_deleted(&at);
             }
             Effect::LimitsChanged => self.limiter.limits_changed.notify_one(),
             Effect::PermitsChanged => self.limiter.wake_keepers(),
             Effect::HubGone { hub } => {
                 self.queues.delete_hub(hub);
-                self.free_hub_permits(hub);
+                self.limiter.free_hub_permits(hub);
                 self.metrics.forget(hub);
             }
             Effect::InstanceStarted { hub } => self.metrics.for_hub(hub).started.increment(1),
@@ -228,7 +212,7 @@ impl Dispatcher {
                 }
                 (notices.is_empty(), ended)
             });
-            ended.into_iter().for_each(|(key, end)| self.end_permit_lease(hub, key, end));
+            ended.into_iter().for_each(|(key, end)| self.limiter.end_permit_lease(hub, key, end));
             // Repeat if credit notices were sent, because the local gateway may have granted new credit in response.
             // Also repeat if the dispatcher was paused or resumed in the meantime.
             if is_settled && paused == self.is_paused() {
@@ -269,7 +253,7 @@ impl Dispatcher {
         });
         match item {
             Some(Ok((work, request))) => {
-                if limited.is_some_and(|limited| !self.use_permit(&to, limited)) {
+                if limited.is_some_and(|limited| !self.limiter.use_permit(&to, limited)) {
                     return Err(WaitsForLimit);
                 }
                 let (run, lease) = (self.queues.run(), *lease);
@@ -279,7 +263,7 @@ impl Dispatcher {
                     completion_token: token.to_text(),
                 });
                 let bytes = item.encoded_len();
-                let span = self.begin_span(hub, &to, &item, now);
+                let span = self.spans.begin(hub, &to, &item, now);
                 // Items are sent under the lock of the queue. So the stream receives them in the order of their
                 // delivery numbers.
                 let begin_delivery = |hub: &mut HubQueue| {
@@ -359,76 +343,6 @@ impl Dispatcher {
     pub(super) fn record_lost_node(&self) {
         if self.supports(Feature::AnnouncedStop) {
             *self.node_lost_at.lock() = Some(Instant::now());
-        }
-    }
-
-    /// Ends overdue leases whose results may have been lost with a node.
-    pub(crate) async fn run_overdue_checks(self: Arc<Self>) {
-        loop {
-            tokio::time::sleep(OVERDUE_CHECK_INTERVAL).await;
-            // A load balancer needs some time to notice the loss. So later results can be lost too.
-            let period = self.queues.lease_times.overdue + OVERDUE_CHECK_INTERVAL;
-            let is_node_lost = self.node_lost_at.lock().is_some_and(|it| it.elapsed() <= period);
-            for hub in self.queues.hub_ids_where(HubQueue::is_busy) {
-                self.queues.with_hub(hub, |it| it.expire_overdue(is_node_lost, self.clock.now()));
-            }
-        }
-    }
-
-    /// Makes work items ready again when their lease has expired or their retry delay is over.
-    pub(crate) async fn run_deadlines(self: Arc<Self>) {
-        loop {
-            let deadline = self.queues.next_deadline();
-            tokio::select! {
-                () = self.clock.sleep_until(deadline.unwrap_or_default()), if deadline.is_some() => {}
-                () = self.queues.earlier_deadline.notified() => continue,
-            }
-            let (now, delivery_limit) = (self.clock.now(), self.delivery_limit());
-            for hub in self.queues.hub_ids() {
-                let (expired, lost, spans) = self.queues.with_hub(hub, |hub| {
-                    let expired = hub.process_deadlines(now);
-                    let activities = expired.iter().filter(|key| key.kind() == WorkKind::Activity);
-                    // No worker may get these activities before their lost deliveries are recorded.
-                    let lost: Vec<_> = activities
-                        .filter(|_| delivery_limit > 0)
-                        .filter_map(|key| Some((key.clone(), hub.restore_expired_lease(key)?)))
-                        .collect();
-                    (expired, lost, std::mem::take(&mut hub.expired_spans))
-                });
-                for key in self.queues.with_hub(hub, |hub| std::mem::take(&mut hub.slow_batches)) {
-                    tracing::warn!(
-                        hub = %self.metrics.hub_name(hub),
-                        entity = %key.instance(),
-                        "an entity batch takes longer than limits.entity_lease; the next batches have one operation"
-                    );
-                }
-                for (key, lease) in lost {
-                    tokio::spawn(self.clone().record_lost_delivery(
-                        hub,
-                        key,
-                        lease,
-                        delivery_limit,
-                    ));
-                }
-                for span in spans {
-                    self.spans.end_item(span, None, ItemOutcome::LeaseExpired);
-                }
-                // Only the log messages about expired leases need the name of the task hub. The lookup may read all
-                // task hubs, so it runs only if a lease has expired.
-                let name = expired.first().map(|_| self.metrics.hub_name(hub)).unwrap_or_default();
-                for key in expired {
-                    let instance = key.instance();
-                    tracing::info!(
-                        hub = %name,
-                        partition = %self.partitions.of(hub, instance).id(),
-                        %instance,
-                        "lease expired; the work item will be sent to a worker again"
-                    );
-                    let meter = self.metrics.for_hub(hub);
-                    meter.kinds[key.kind() as usize].expired.increment(1);
-                }
-                self.dispatch_ready(hub);
-            }
         }
     }
 }

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::queue::LeaseId;
+use crate::dispatch::queue::LeaseId;
 use crate::partition::state_machine::Partition;
 
 /// Time limit for a leader transfer. If the old leader still leads after this time, the transfer has failed. Leases

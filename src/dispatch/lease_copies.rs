@@ -1,7 +1,7 @@
 //! Copies of leases for the case that a leader is lost without a transfer.
 //!
 //! Several times per second, each node sends the leases of its running activities and entity batches to the other
-//! voters. A new leader installs the latest copy like the leases of a transfer ([`super::lease_transfer`]). It sends at
+//! voters. A new leader installs the latest copy like the leases of a transfer ([`crate::dispatch::lease_transfer`]). It sends at
 //! once only the items that the lost leader had sent after its last copy.
 //!
 //! A copy can contain a lease whose result was lost with the leader. So all its leases are in doubt, and end when they
@@ -11,11 +11,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use durahub_cluster::GroupId;
+use durahub_cluster::{GroupId, PeerClient};
 use durahub_proto::peer::{Lease, RunTimes, TakeOver, gateway_item};
 
-use super::dispatcher::Dispatcher;
-use super::lease_transfer::{LeaseTransfer, encode_lease};
+use crate::dispatch::dispatcher::Dispatcher;
+use crate::dispatch::lease_transfer::encode_lease;
 
 const COPY_INTERVAL: Duration = Duration::from_millis(250);
 /// Each lease makes the interval longer, so that the copies use a bounded share of the CPU and the network.
@@ -25,64 +25,64 @@ const LEASES_MAX: usize = 20_000;
 /// Leases and run times beyond this size would not fit into one message between nodes.
 const MESSAGE_BYTES: usize = 2 << 20;
 
-impl LeaseTransfer {
-    /// Sends copies until the future is dropped.
-    pub(crate) async fn run_copies(self: Arc<Self>) {
-        let (mut members, mut copied) = (self.peers.members(), BTreeSet::new());
-        while members.wait_for(|others| !others.is_empty()).await.is_ok() {
-            let count = self.dispatcher.send_copies(&mut copied);
-            tokio::time::sleep(COPY_INTERVAL + PAUSE_PER_LEASE * count as u32).await;
-        }
+/// Sends copies until the future is dropped.
+pub(crate) async fn run_copies(dispatcher: Arc<Dispatcher>, peers: PeerClient) {
+    let (mut members, mut copied) = (peers.members(), BTreeSet::new());
+    while members.wait_for(|others| !others.is_empty()).await.is_ok() {
+        let count = send_copies(&dispatcher, &mut copied);
+        tokio::time::sleep(COPY_INTERVAL + PAUSE_PER_LEASE * count as u32).await;
     }
 }
 
-impl Dispatcher {
-    /// `copied` contains the partitions whose last copy had leases. Returns the number of leases.
-    fn send_copies(&self, copied: &mut BTreeSet<GroupId>) -> usize {
-        let (now, mut leases, mut times) = (self.clock.now(), Vec::new(), Vec::new());
-        for hub in self.queues.hub_ids_where(|it| it.is_busy() || it.run_times.has_unshared()) {
-            self.queues.with_hub(hub, |queue| {
-                let registry = self.queues.stream_registry.lock();
-                for lease in queue.copy_leases(self.queues.run(), now) {
-                    leases.push((lease.stream.and_then(|id| registry.global_id(id)), lease));
-                }
-                times.extend(queue.run_times.take_unshared(hub));
-            });
-        }
-        leases.sort_by_key(|(_, lease)| std::cmp::Reverse(lease.age));
-        let count = leases.len();
-        leases.truncate(LEASES_MAX);
-        let mut copies: BTreeMap<GroupId, Vec<Lease>> =
-            std::mem::take(copied).into_iter().map(|group| (group, Vec::new())).collect();
-        for (stream, lease) in leases {
-            let group = self.partitions.of(lease.work.hub(), lease.work.key().instance()).id();
-            copies.entry(group).or_default().push(encode_lease(lease, stream));
-            copied.insert(group);
-        }
-        let links = self.queues.stream_registry.lock().links();
-        if !times.is_empty() {
-            let times = gateway_item::Item::RunTimes(RunTimes { times: fitting(times) });
-            links.iter().for_each(|link| link.send(0, times.clone()));
-        }
-        for (group, leases) in copies {
-            let partition = self.partitions.find(group).filter(|it| self.terms.can_count_work(it));
-            let Some(partition) = partition else { continue };
-            let Some(term) = self.terms.leading_term(partition) else { continue };
-            let copy = TakeOver { partition: group.0, term, leases: fitting(leases) };
-            let voters = partition.progress().voters;
-            for link in links.iter().filter(|link| voters.contains(&link.node)) {
-                link.send(0, gateway_item::Item::LeaseCopy(copy.clone()));
+/// `copied` contains the partitions whose last copy had leases. Returns the number of leases.
+fn send_copies(dispatcher: &Dispatcher, copied: &mut BTreeSet<GroupId>) -> usize {
+    let (now, mut leases, mut times) = (dispatcher.clock.now(), Vec::new(), Vec::new());
+    for hub in dispatcher.queues.hub_ids_where(|it| it.is_busy() || it.run_times.has_unshared()) {
+        dispatcher.queues.with_hub(hub, |queue| {
+            let registry = dispatcher.queues.stream_registry.lock();
+            for lease in queue.copy_leases(dispatcher.queues.run(), now) {
+                leases.push((lease.stream.and_then(|id| registry.global_id(id)), lease));
             }
-            // This node may win the next election itself.
-            self.receive_copy(copy);
-        }
-        count
+            times.extend(queue.run_times.take_unshared(hub));
+        });
     }
-
-    pub(super) fn receive_copy(&self, TakeOver { partition, term, leases }: TakeOver) {
-        if let Some(partition) = self.partitions.find(GroupId(partition)) {
-            self.terms.store_copied_leases(partition, term, leases);
+    leases.sort_by_key(|(_, lease)| std::cmp::Reverse(lease.age));
+    let count = leases.len();
+    leases.truncate(LEASES_MAX);
+    let mut copies: BTreeMap<GroupId, Vec<Lease>> =
+        std::mem::take(copied).into_iter().map(|group| (group, Vec::new())).collect();
+    for (stream, lease) in leases {
+        let group = dispatcher.partitions.of(lease.work.hub(), lease.work.key().instance()).id();
+        copies.entry(group).or_default().push(encode_lease(lease, stream));
+        copied.insert(group);
+    }
+    let links = dispatcher.queues.stream_registry.lock().links();
+    if !times.is_empty() {
+        let times = gateway_item::Item::RunTimes(RunTimes { times: fitting(times) });
+        links.iter().for_each(|link| link.send(0, times.clone()));
+    }
+    for (group, leases) in copies {
+        let partition =
+            dispatcher.partitions.find(group).filter(|it| dispatcher.terms.can_count_work(it));
+        let Some(partition) = partition else { continue };
+        let Some(term) = dispatcher.terms.leading_term(partition) else { continue };
+        let copy = TakeOver { partition: group.0, term, leases: fitting(leases) };
+        let voters = partition.progress().voters;
+        for link in links.iter().filter(|link| voters.contains(&link.node)) {
+            link.send(0, gateway_item::Item::LeaseCopy(copy.clone()));
         }
+        // This node may win the next election itself.
+        receive_copy(dispatcher, copy);
+    }
+    count
+}
+
+pub(super) fn receive_copy(
+    dispatcher: &Dispatcher,
+    TakeOver { partition, term, leases }: TakeOver,
+) {
+    if let Some(partition) = dispatcher.partitions.find(GroupId(partition)) {
+        dispatcher.terms.store_copied_leases(partition, term, leases);
     }
 }
 

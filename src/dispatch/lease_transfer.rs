@@ -12,7 +12,7 @@
 //!    with the lease. So it can find the lease when the worker returns the token.
 //!
 //! The transferred leases are not stored on disk, and the correctness of the results does not depend on them. If the
-//! leases do not arrive or another node becomes the leader, that node uses a copy of the leases ([`super::lease_copies`]).
+//! leases do not arrive or another node becomes the leader, that node uses a copy of the leases ([`crate::dispatch::lease_copies`]).
 //! A wrong lease
 //! cannot block an item, because each lease ends when it expires or when its worker stream ends.
 //!
@@ -21,7 +21,7 @@
 //! the old leader waits a while before it uses the credit of the transferred leases for other items.
 //!
 //! The gateways repeat the completions that the old leader refuses, until the next leader accepts them
-//! ([`super::leader_client`]). So only one leader at a time can end a lease.
+//! ([`crate::dispatch::requests::client`]). So only one leader at a time can end a lease.
 //!
 //! If the leader transfer fails, the old leader reads its rows again and continues.
 
@@ -36,11 +36,11 @@ use durahub_proto::peer::{Ask, Lease, TakeOver};
 use prost::Message as _;
 use tokio::time::Instant;
 
-use super::dispatcher::{Dispatcher, work_key};
-use super::leader_terms::TRANSFER_TIMEOUT;
-use super::queue::{LeaseEnd, StreamId, TransferredLease, WorkKey};
-use super::streams::GlobalStreamId;
-use super::token::{CompletionToken, LeasedActivity, LeasedWork};
+use crate::dispatch::dispatcher::{Dispatcher, work_key};
+use crate::dispatch::leader_terms::TRANSFER_TIMEOUT;
+use crate::dispatch::queue::token::{CompletionToken, LeasedActivity, LeasedWork};
+use crate::dispatch::queue::{LeaseEnd, StreamId, TransferredLease, WorkKey};
+use crate::dispatch::registry::GlobalStreamId;
 use crate::engine::read::{self, OpenItem};
 use crate::engine::{ActionKey, InstanceKey};
 use crate::partition::state_machine::{EngineView, Partition};

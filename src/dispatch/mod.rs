@@ -13,9 +13,9 @@
 //!    between the leaders ([`streams`]).
 //! 3. The item gets a *lease*: the right of this worker stream to this item.
 //! 4. [`work_item`] reads the rows of the item and builds the message for the worker. The message contains a
-//!    *completion token* ([`token`]), which names the lease and the item.
+//!    *completion token* ([`queue::token`]), which names the lease and the item.
 //! 5. The message goes to the worker stream, either directly or through the gateway on another node.
-//! 6. The worker returns its result and the completion token to any node. [`leader_client`] sends them to the leader.
+//! 6. The worker returns its result and the completion token to any node. [`requests::client`] sends them to the leader.
 //! 7. [`completion`] checks the token, the lease and the size limits, and proposes the result to the partition. When
 //!    the result is committed, the lease ends and its credit is free again.
 //!
@@ -27,50 +27,39 @@
 //!
 //! [`Dispatch`] creates all components and connects them. Each component holds only the state that its methods use.
 //!
-//! Other modules:
+//! Each module uses only those above it in this list:
 //!
-//! - [`work_queues`]: the queues of all task hubs, and the table of worker streams;
-//! - [`leader_terms`]: the term and the leader transfer of each partition;
-//! - [`speculation`]: turns that run while the result of an activity is being committed;
-//! - [`limits`]: the limits of task hubs for concurrent work and for rates;
-//! - [`delivery_limit`], [`bad_results`]: activities that repeatedly crash their worker; results that cannot be used;
-//! - [`leader_request`], [`leader_service`]: requests to the leader; requests and channels of other nodes;
-//! - [`worker_sdk`]: special treatment of the Java SDK and the Go SDK;
-//! - [`idle`]: whether a server for tests may skip time;
-//! - [`backlog`]: number of open work items, for autoscalers;
-//! - [`worker_reports`]: connected workers and the state of work items, for operators;
-//! - [`time_series`], [`unknown_names`]: recent measurements, and names that workers refuse, for the dashboard;
-//! - [`hub_metrics`], [`item_spans`]: metrics and tracing spans of work items.
+//! - [`queue`]: the items, leases and worker streams of one task hub;
+//! - [`work_item`], [`leader_terms`]: the message for a worker; the term and the leader transfer of each partition;
+//! - [`registry`], [`work_queues`]: how to reach each worker stream; the queues of all task hubs;
+//! - [`reporting`], [`limits`]: metrics, spans and notices; the limits of task hubs for concurrent work and for rates;
+//! - [`dispatcher`]: sends ready items;
+//! - [`deadlines`], [`idle`]: ends expired leases; whether a server for tests may skip time;
+//! - [`completion`]: commits results, and sends the next turn meanwhile;
+//! - [`lease_transfer`], [`lease_copies`]: leases for the next leader;
+//! - [`worker_sdk`], [`streams`]: special treatment of SDKs; worker streams and the channels between gateways and leaders;
+//! - [`requests`]: requests between nodes.
 //!
 //! Lock order: first the queues ([`WorkQueues::with_hub`]), then [`WorkQueues::stream_registry`]. Both locks are held
 //! only for short accesses to the tables, never while rows are read or while a future is awaited.
 
-pub(crate) mod backlog;
-mod bad_results;
 pub(crate) mod completion;
-mod delivery_limit;
+pub(crate) mod deadlines;
 pub(crate) mod dispatcher;
-pub(crate) mod hub_metrics;
 pub(crate) mod idle;
-pub(crate) mod item_spans;
-pub(crate) mod leader_client;
-mod leader_request;
-pub(crate) mod leader_service;
 pub(crate) mod leader_terms;
 mod lease_copies;
 pub(crate) mod lease_transfer;
 pub(crate) mod limits;
 pub(crate) mod queue;
-mod speculation;
+pub(crate) mod registry;
+pub(crate) mod reporting;
+pub(crate) mod requests;
 pub(crate) mod streams;
 #[cfg(test)]
 mod tests;
-pub(crate) mod time_series;
-pub(crate) mod token;
-pub(crate) mod unknown_names;
 pub(crate) mod work_item;
 pub(crate) mod work_queues;
-pub(crate) mod worker_reports;
 mod worker_sdk;
 
 use std::sync::Arc;
@@ -83,11 +72,14 @@ use tokio::task::JoinSet;
 
 use self::completion::CompletionHandler;
 use self::dispatcher::Dispatcher;
-use self::hub_metrics::HubMetrics;
-use self::leader_client::LeaderClient;
-use self::leader_service::LeaderService;
 use self::leader_terms::LeaderTerms;
 use self::lease_transfer::LeaseTransfer;
+use self::limits::Limiter;
+use self::reporting::hub_metrics::HubMetrics;
+use self::reporting::item_spans::ItemSpans;
+use self::reporting::unknown_names::UnknownNames;
+use self::requests::client::LeaderClient;
+use self::requests::service::LeaderService;
 use self::streams::{GatewaySessions, WorkerStreams};
 use self::work_queues::WorkQueues;
 use crate::clock::Clock;
@@ -96,11 +88,11 @@ use crate::partition::watch::InstanceWatchers;
 use crate::policy::PolicyHandle;
 use crate::telemetry::spans::SpanRecorder;
 
-pub use backlog::HubBacklog;
 pub use completion::CompletionError;
 pub use queue::{LeaseTimes, WorkKind};
+pub use registry::WorkerInfo;
 pub use streams::worker_stream::{NodeStopping, StreamRequest, WorkerStream};
-pub use worker_reports::WorkerInfo;
+pub use work_queues::HubBacklog;
 
 /// Settings of [`Dispatch`].
 #[derive(Clone, Debug)]
@@ -123,6 +115,7 @@ pub struct DispatchSettings {
 /// All components of dispatch on one node. Clones share the same components.
 #[derive(Clone)]
 pub struct Dispatch {
+    pub(crate) clock: Clock,
     pub(crate) partitions: Partitions,
     pub(crate) watchers: InstanceWatchers,
     pub(crate) metrics: Arc<HubMetrics>,
@@ -157,13 +150,17 @@ impl Dispatch {
             item_bytes,
             stream_history_above,
             policy: rules.clone(),
-            clock,
+            clock: clock.clone(),
             partitions: partitions.clone(),
             queues: queues.clone(),
             terms: LeaderTerms::new(partitions.all().len()),
             metrics: metrics.clone(),
-            limiter: Default::default(),
-            spans,
+            limiter: Arc::new(Limiter::new(clock.clone(), partitions.clone(), queues.clone())),
+            spans: ItemSpans {
+                recorder: spans,
+                partitions: partitions.clone(),
+                queues: queues.clone(),
+            },
             watchers: watchers.clone(),
             paused: AtomicBool::new(false),
             sent_items: Default::default(),
@@ -183,7 +180,13 @@ impl Dispatch {
         let completions = CompletionHandler {
             dispatcher: dispatcher.clone(),
             policy: rules,
-            unknown_names: Default::default(),
+            unknown_names: UnknownNames {
+                by_hub: Default::default(),
+                clock: clock.clone(),
+                partitions: partitions.clone(),
+                queues: queues.clone(),
+                metrics: metrics.clone(),
+            },
         };
         let leader_service = Arc::new(LeaderService {
             dispatcher: dispatcher.clone(),
@@ -199,6 +202,7 @@ impl Dispatch {
             peers,
         });
         Dispatch {
+            clock,
             partitions,
             watchers,
             metrics,
@@ -216,7 +220,7 @@ impl Dispatch {
     /// [`Dispatch::application_handler`].
     pub fn connect(&self, tasks: &mut JoinSet<()>) {
         tasks.spawn(self.streams.clone().connect_members());
-        tasks.spawn(self.lease_transfer.clone().run_copies());
+        tasks.spawn(lease_copies::run_copies(self.dispatcher.clone(), self.streams.peers.clone()));
     }
 
     /// Sets the function that describes this node in its reports for operators.
@@ -226,7 +230,7 @@ impl Dispatch {
 
     /// The handler for requests and channels from other nodes.
     pub fn application_handler(&self) -> Arc<dyn ApplicationHandler> {
-        leader_service::application_handler(self.leader_service.clone())
+        requests::service::application_handler(self.leader_service.clone())
     }
 
     /// Prepares the shutdown of this node. The node sends no more work items, and it revokes the credit of all its

@@ -5,18 +5,18 @@ use durahub_proto::wire;
 use durahub_proto::wire::work_item::Request;
 use prost::Message as _;
 
-use super::queue::WorkKey;
-use super::token::{LeasedActivity, LeasedWork};
+use crate::dispatch::queue::token::{LeasedActivity, LeasedWork};
+use crate::dispatch::queue::{BATCH_OPERATIONS, WorkKey};
 use crate::engine::command::{CompleteActivity, FailBatch, FailTurn, TaskId};
+use crate::engine::state::entity_name;
 use crate::engine::{ActionKey, Command, InstanceKey, read};
+use crate::partition::Partitions;
 use crate::partition::state_machine::EngineView;
 use crate::policy::message_limits::too_large;
 
 /// Number of bytes in a message that are reserved for ids, the completion token and parameters.
 const TURN_OVERHEAD: usize = 4 * 1024;
 
-/// Maximum number of operations in an entity batch (R3.42).
-pub(super) const BATCH_OPERATIONS: usize = 100;
 /// Maximum size of the operations in an entity batch, in bytes. A batch with a single operation may be larger.
 const BATCH_BYTES: usize = 1 << 20;
 
@@ -172,4 +172,16 @@ fn read_batch(
         operation_requests: batch.operations,
     });
     Some(Ok((LeasedWork::Entity(batch.id), request)))
+}
+
+/// Reads the name of a work item from its rows. The queues contain names only in lower case.
+pub(crate) fn read_name(partitions: &Partitions, hub: u32, key: &WorkKey) -> Option<String> {
+    let at = InstanceKey::new(hub, &**key.instance());
+    partitions.of(hub, key.instance()).read_stale(|rows| match *key {
+        WorkKey::Turn { .. } => Some(read::head(&EngineView(rows), &at)?.name),
+        WorkKey::Activity { generation, number, .. } => {
+            Some(read::task(&EngineView(rows), &ActionKey { at, generation, number })?.name)
+        }
+        WorkKey::Entity { .. } => entity_name(&at.instance).map(str::to_owned),
+    })
 }

@@ -6,10 +6,9 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
-use super::backlog::HubBacklog;
-use super::queue::{HubQueue, LeaseTimes, WorkKind};
-use super::streams::StreamRegistry;
 use crate::collections::HashMap;
+use crate::dispatch::queue::{HubQueue, LeaseTimes, WorkKind};
+use crate::dispatch::registry::StreamRegistry;
 
 /// The work queues of all task hubs, and all worker streams to which this node can send work items.
 pub(crate) struct WorkQueues {
@@ -99,7 +98,7 @@ impl WorkQueues {
     }
 
     /// Whether workers still have items that this node has sent. After
-    /// [`Dispatch::begin_drain`](super::Dispatch::begin_drain), also true while any leader still has credit for a
+    /// [`Dispatch::begin_drain`](crate::dispatch::Dispatch::begin_drain), also true while any leader still has credit for a
     /// worker of this node.
     pub(crate) fn is_busy(&self) -> bool {
         self.hubs.lock().values().any(HubQueue::is_busy) || self.stream_registry.lock().is_busy()
@@ -136,6 +135,17 @@ impl WorkQueues {
         self.awaited_deadline.store(next.unwrap_or(i64::MAX), Ordering::Relaxed);
         next
     }
+}
+
+/// Number of open (unfinished) work items of a task hub. Includes both waiting and leased items.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct HubBacklog {
+    /// Number of open orchestrator turns.
+    pub turns: u64,
+    /// Number of open activities.
+    pub activities: u64,
+    /// Number of entities with operations.
+    pub entities: u64,
 }
 
 /// How many work items and worker streams a task hub has on this node. The value can also be the sum of several task

@@ -18,8 +18,8 @@ use durahub_proto::wire::orchestrator_action::OrchestratorActionType as Action;
 use durahub_proto::wire::work_item::Request;
 use prost::Message as _;
 
-use super::token::CompletionToken;
-use super::worker_reports::WorkerInfo;
+use crate::dispatch::queue::token::CompletionToken;
+use crate::dispatch::registry::WorkerInfo;
 
 /// The SDK of a worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -128,7 +128,7 @@ pub(crate) fn restore_activity_token(response: &mut wire::ActivityResponse) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::dispatch::token::{LeasedActivity, LeasedWork};
+    use crate::dispatch::queue::token::{LeasedActivity, LeasedWork};
     use crate::engine::command::{TaskId, TurnId};
 
     fn token(work: LeasedWork) -> String {

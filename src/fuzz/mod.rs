@@ -27,7 +27,7 @@ use crate::auth::roles::GrantRule;
 use crate::auth::{JwtSettings, KeySource, signatures, tokens as token_file};
 use crate::backup::{Location, StoredBackup};
 use crate::config::{Config, Flags};
-use crate::dispatch::token::CompletionToken;
+use crate::dispatch::queue::token::CompletionToken;
 use crate::telemetry::spans::SpanParent;
 
 /// A time in 2027, in nanoseconds since the Unix epoch.

@@ -36,11 +36,11 @@ use futures::future::{BoxFuture, Fuse, FusedFuture};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::JoinSet;
 
-use crate::dispatch::Dispatch;
 use crate::dispatch::dispatcher::Dispatcher;
-use crate::dispatch::hub_metrics::seconds;
 use crate::dispatch::lease_transfer::LeaseTransfer;
 use crate::dispatch::limits::keeper;
+use crate::dispatch::reporting::hub_metrics::seconds;
+use crate::dispatch::{Dispatch, deadlines};
 use crate::engine::command::FireTimers;
 use crate::engine::read::{self, OpenItem, OpenWorkScan};
 use crate::engine::{Command, Effect};
@@ -102,8 +102,8 @@ impl EffectRouter {
         for (partition, effects) in dispatch.partitions.all().iter().zip(effects) {
             tasks.spawn(PartitionLeader::new(dispatch, partition).run(effects));
         }
-        tasks.spawn(dispatch.dispatcher.clone().run_deadlines());
-        tasks.spawn(dispatch.dispatcher.clone().run_overdue_checks());
+        tasks.spawn(deadlines::run_deadlines(dispatch.dispatcher.clone()));
+        tasks.spawn(deadlines::run_overdue_checks(dispatch.dispatcher.clone()));
         tasks.spawn(dispatch.dispatcher.clone().run_load_sampling());
         tasks
     }
@@ -279,7 +279,13 @@ impl PartitionLeader {
             self.refresh_next_timer();
             let (partition, partitions) = (&self.partition, &self.dispatcher.partitions);
             self.counting = Some(LeaderTask::start(|_| counting::run(partition.clone())));
-            let keeper = keeper::run(self.dispatcher.clone(), partition.clone(), permits);
+            let dispatcher = self.dispatcher.clone();
+            let keeper = keeper::run(
+                dispatcher.limiter.clone(),
+                move |hub| dispatcher.dispatch_ready(hub),
+                partition.clone(),
+                permits,
+            );
             self.permit_keeper = Some(LeaderTask::start(|_| keeper));
             self.schedules = Some(LeaderTask::start(|wake| {
                 schedules::run(self.dispatcher.clone(), partition.clone(), wake)

@@ -22,7 +22,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::clock::Clock;
-use crate::dispatch::hub_metrics::HubMetrics;
+use crate::dispatch::reporting::hub_metrics::HubMetrics;
 use crate::engine::command::{Purge, PurgeTarget};
 use crate::engine::read::{self, ListFilter, ListOrder, TreeNode, TreeNodeRef};
 use crate::engine::{Command, ListCursor, Reply, View, decode_answer};

@@ -62,7 +62,11 @@ impl Scheduler {
         spans.set_hub_name_lookup(find_hub_name);
 
         let changes = effect_router.metadata_changes();
-        let limits = dispatch.dispatcher.clone().follow_limits(metadata.clone());
+        let dispatcher = dispatch.dispatcher.clone();
+        let limits = dispatcher
+            .limiter
+            .clone()
+            .follow_limits(metadata.clone(), move |hub| dispatcher.dispatch_ready(hub));
         let mut tasks = effect_router.run(&dispatch);
         tasks.spawn(limits);
         dispatch.connect(&mut tasks);

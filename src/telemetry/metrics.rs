@@ -1,7 +1,7 @@
 //! The metrics of the main package: one table with their names, and their export in the text format of Prometheus.
 //!
 //! Modules refer to a metric by a constant of this table, so [`METRICS`] contains every metric. Modules create the
-//! handle of a metric only once, not for each event: `dispatch/hub_metrics.rs` for each task hub, and
+//! handle of a metric only once, not for each event: `dispatch/reporting/hub_metrics.rs` for each task hub, and
 //! `gateway/layers/call_metrics.rs` for each gRPC method. Some gauges, such as the number of open connections, are
 //! computed only when the metrics are exported. The function of [`Metrics::set_collect_hook`] sets these gauges.
 //!

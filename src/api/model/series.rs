@@ -5,7 +5,7 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::{HubView, SECOND, Time};
-use crate::dispatch::time_series::{PERIODS, SAMPLES, add_sample, percentile};
+use crate::dispatch::reporting::time_series::{PERIODS, SAMPLES, add_sample, percentile};
 
 /// Time that a chart covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -12,8 +12,8 @@ use utoipa::ToSchema;
 
 use super::{HubView, Instance, MINUTE, Point, Time, excerpt, similar_name};
 use crate::api::worker_list::merge;
-use crate::dispatch::unknown_names::is_refusal;
-use crate::dispatch::worker_reports::NAMES_MAX;
+use crate::dispatch::reporting::unknown_names::is_refusal;
+use crate::dispatch::requests::worker_reports::NAMES_MAX;
 
 /// Time for which all pages share one report.
 const LIFETIME: Duration = Duration::from_millis(250);

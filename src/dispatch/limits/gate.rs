@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 
 use durahub_proto::own;
 
-use super::PermitState;
-use crate::dispatch::dispatcher::Dispatcher;
+use super::{Limiter, PermitState};
 use crate::dispatch::queue::{Assignment, LeaseEnd, LimitQueueKey, WorkKey, WorkKind};
 use crate::engine::state::{CounterKey, PermitKey, WorkLimit, WorkLimits, entity_name};
 use crate::engine::{ActionKey, InstanceKey, View, read};
@@ -97,13 +96,13 @@ pub(super) fn item_of(permit: &PermitKey) -> WorkKey {
     }
 }
 
-impl Dispatcher {
+impl Limiter {
     /// Returns true if the item has a permit. Otherwise ends the item's lease, and lets the item wait.
     pub(in crate::dispatch) fn use_permit(&self, to: &Assignment, work: LimitedWork) -> bool {
         let LimitedWork { key, name, revision, counters } = work;
         let (hub, kind, now) = (key.hub, to.key.kind(), self.clock.now());
         let partition = self.partitions.of(hub, &key.instance);
-        let Some(permits) = self.limiter.permits_of(partition) else {
+        let Some(permits) = self.permits_of(partition) else {
             self.queues
                 .with_hub(hub, |it| it.end_lease(&to.key, to.lease, LeaseEnd::Deferred, now));
             return false;

@@ -14,8 +14,7 @@ use durahub_cluster::Error;
 use tokio::time::Instant;
 
 use super::gate::{current_permit_key, item_of};
-use super::{ItemKey, PartitionPermits, Permit, PermitState, PermitTable, grace_of};
-use crate::dispatch::dispatcher::Dispatcher;
+use super::{ItemKey, Limiter, PartitionPermits, Permit, PermitState, PermitTable, grace_of};
 use crate::dispatch::queue::{LimitQueueKey, WorkKind};
 use crate::engine::command::{PermitRequest, UpdatePermits};
 use crate::engine::state::{PermitKey, PermitRecord};
@@ -37,7 +36,9 @@ const LONG_SEARCH: Duration = Duration::from_millis(2);
 type QueueKey = (u32, Arc<LimitQueueKey>);
 
 struct PermitKeeper {
-    dispatcher: Arc<Dispatcher>,
+    limiter: Arc<Limiter>,
+    /// Sends the ready items of a task hub.
+    dispatch_ready: Box<dyn Fn(u32) + Send + Sync>,
     partition: Partition,
     metadata: Partition,
     permits: Arc<PartitionPermits>,
@@ -69,18 +70,20 @@ impl Round {
 
 /// Keeps the permits of a partition until the future is dropped. The queues must contain the leases of the previous leader.
 pub(crate) async fn run(
-    dispatcher: Arc<Dispatcher>,
+    limiter: Arc<Limiter>,
+    dispatch_ready: impl Fn(u32) + Send + Sync + 'static,
     partition: Partition,
     permits: Arc<PartitionPermits>,
 ) {
-    let Some(metadata) = dispatcher.limiter.metadata.get().cloned() else { return };
+    let Some(metadata) = limiter.metadata.get().cloned() else { return };
     let has_permits = !read::permits(&LocalRows(&metadata), partition.id().0, None, 1).is_empty();
-    dispatcher.limiter.is_used.fetch_or(has_permits, Ordering::AcqRel);
-    while !dispatcher.limiter.is_used.load(Ordering::Acquire) {
+    limiter.is_used.fetch_or(has_permits, Ordering::AcqRel);
+    while !limiter.is_used.load(Ordering::Acquire) {
         permits.wake.notified().await;
     }
     let mut keeper = PermitKeeper {
-        dispatcher,
+        limiter,
+        dispatch_ready: Box::new(dispatch_ready),
         partition,
         metadata,
         permits,
@@ -135,7 +138,7 @@ impl PermitKeeper {
             *self.permits.next_search.lock() = next;
             tokio::select! {
                 () = self.permits.wake.notified() => {}
-                () = self.dispatcher.clock.sleep_until(next.unwrap_or_default()), if next.is_some() => {}
+                () = self.limiter.clock.sleep_until(next.unwrap_or_default()), if next.is_some() => {}
             }
             *self.permits.next_search.lock() = Some(0);
         }
@@ -154,7 +157,7 @@ impl PermitKeeper {
     }
 
     async fn take_over(&mut self) -> Result<(), Error> {
-        let (owner, number) = (self.dispatcher.clock.entropy(), self.partition.id().0);
+        let (owner, number) = (self.limiter.clock.entropy(), self.partition.id().0);
         // The first check keeps a former leader from disturbing its successor. After the second check, a successor can
         // only take over later than this task.
         self.partition.confirm_leadership().await?;
@@ -170,7 +173,7 @@ impl PermitKeeper {
                 .await?;
             let Some(permit) = stored.last() else { break };
             last = Some(permit.key.clone());
-            self.dispatcher.read_limits(&self.metadata);
+            self.limiter.read_limits(&self.metadata);
             stored.into_iter().for_each(|permit| self.load_permit(permit));
             tokio::task::yield_now().await;
         }
@@ -180,7 +183,7 @@ impl PermitKeeper {
     }
 
     fn load_permit(&mut self, PermitRecord { key, counters }: PermitRecord) {
-        let Dispatcher { limiter, queues, clock, .. } = &*self.dispatcher;
+        let limiter @ Limiter { queues, clock, .. } = &*self.limiter;
         let (table, item) = (&mut *self.permits.table.lock(), (key.hub, item_of(&key)));
         if table.permits.get(&item).is_some_and(|known| known.key == key) {
             return;
@@ -202,7 +205,7 @@ impl PermitKeeper {
 
     /// Adds the permits of the first `count` items of a request to the table.
     fn add_permits(&self, queue: &Arc<LimitQueueKey>, request: PermitRequest, count: usize) {
-        let limits = self.dispatcher.limiter.limits_of(request.hub).unwrap_or_default();
+        let limits = self.limiter.limits_of(request.hub).unwrap_or_default();
         // After a change of the limits, the permit is released unused. The task must then assume a stored record.
         let grace = match limits.revision == request.revision {
             true => grace_of(&limits, &request.counters),
@@ -222,17 +225,17 @@ impl PermitKeeper {
             return;
         }
         let parked = WorkKind::ALL.map(|kind| LimitQueueKey::parked(self.partition.id().0, kind));
-        for hub in self.dispatcher.queues.hub_ids() {
-            self.dispatcher.queues.with_hub(hub, |it| {
+        for hub in self.limiter.queues.hub_ids() {
+            self.limiter.queues.with_hub(hub, |it| {
                 parked.each_ref().map(|key| it.release_limit_queue(key, usize::MAX))
             });
-            self.dispatcher.dispatch_ready(hub);
+            (self.dispatch_ready)(hub);
         }
     }
 
     /// Finds the permits to release, and the permits that the limits would grant now.
     fn search(&mut self) -> Round {
-        let (now, mut round) = (self.dispatcher.clock.now(), Round::default());
+        let (now, mut round) = (self.limiter.clock.now(), Round::default());
         let busy_queues = self.check_permits(now, &mut round);
         let metadata = self.metadata.clone();
         let rows = LocalRows(&metadata);
@@ -244,10 +247,10 @@ impl PermitKeeper {
             if round.taken + round.requests.len() >= BATCH {
                 break;
             }
-            let revision = self.dispatcher.limiter.limits_of(hub).map_or(0, |it| it.revision);
+            let revision = self.limiter.limits_of(hub).map_or(0, |it| it.revision);
             if queue.revision != revision {
                 rechecked += self
-                    .dispatcher
+                    .limiter
                     .queues
                     .with_hub(hub, |it| it.release_limit_queue(&queue, BATCH - rechecked));
                 round.repeat_at(Some(now.saturating_add(RECHECK_INTERVAL)));
@@ -293,8 +296,8 @@ impl PermitKeeper {
             PermitState::InUse => item.1.kind() != WorkKind::Turn || is_current(),
             PermitState::Lost(until) => now < *until && self.may_be_running(item, &permit.key),
             PermitState::Unused(queue) => {
-                let limits = self.dispatcher.limiter.limits_of(item.0);
-                let status = self.dispatcher.queues.with_hub(item.0, |it| it.item_status(&item.1));
+                let limits = self.limiter.limits_of(item.0);
+                let status = self.limiter.queues.with_hub(item.0, |it| it.item_status(&item.1));
                 // An item that is in a limit queue again would never use its permit.
                 let can_start =
                     status.is_some_and(|it| it.accepting > 0 && it.limited_name.is_none());
@@ -319,13 +322,13 @@ impl PermitKeeper {
     }
 
     fn has_worker(&self, (hub, key): &ItemKey) -> bool {
-        let status = self.dispatcher.queues.with_hub(*hub, |queue| queue.item_status(key));
+        let status = self.limiter.queues.with_hub(*hub, |queue| queue.item_status(key));
         status.is_some_and(|status| status.accepting > 0)
     }
 
     /// Returns the limit queues of the partition. The queue that has got the last permit comes last.
     fn queues_in_turn(&self) -> Vec<QueueKey> {
-        let (queues, number) = (&self.dispatcher.queues, self.partition.id().0);
+        let (queues, number) = (&self.limiter.queues, self.partition.id().0);
         let (mut hubs, mut all) = (queues.hub_ids(), Vec::new());
         hubs.sort_unstable();
         for hub in hubs {
@@ -345,7 +348,7 @@ impl PermitKeeper {
         (hub, queue): QueueKey,
         round: &mut Round,
     ) {
-        let (queues, counters) = (&self.dispatcher.queues, &queue.counters);
+        let (queues, counters) = (&self.limiter.queues, &queue.counters);
         let (mut items, mut has_more, mut has_queued) = (Vec::new(), false, false);
         while round.taken < BATCH && queues.with_hub(hub, |it| it.has_limited_items(&queue)) {
             if let Err(refusal) = ledger.check(hub, counters) {

@@ -24,11 +24,13 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 
 pub(super) use self::gate::LimitedWork;
-use super::dispatcher::Dispatcher;
-use super::queue::{LeaseEnd, LimitQueueKey, WorkKey, WorkKind};
+use crate::clock::Clock;
 use crate::collections::HashMap;
+use crate::dispatch::queue::{LeaseEnd, LimitQueueKey, WorkKey, WorkKind};
+use crate::dispatch::work_queues::WorkQueues;
 use crate::engine::state::{CounterKey, PermitKey, WorkLimits};
 use crate::engine::{InstanceKey, read};
+use crate::partition::Partitions;
 use crate::partition::state_machine::{EngineView, Partition};
 
 /// A starting node waits this long for the current limits. Afterwards it uses the limits in its own rows.
@@ -37,8 +39,10 @@ const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(5);
 const READ_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The limits of all task hubs, and the permits of the partitions that this node leads.
-#[derive(Default)]
 pub(crate) struct Limiter {
+    clock: Clock,
+    partitions: Partitions,
+    queues: Arc<WorkQueues>,
     metadata: OnceLock<Partition>,
     limits: RwLock<BTreeMap<u32, Arc<WorkLimits>>>,
     /// Whether this node has seen a limit or a permit. Until then, limits cost a work item only the read of this flag.
@@ -117,6 +121,21 @@ fn grace_of(limits: &WorkLimits, counters: &[CounterKey]) -> Option<i64> {
 }
 
 impl Limiter {
+    pub(super) fn new(clock: Clock, partitions: Partitions, queues: Arc<WorkQueues>) -> Limiter {
+        let (metadata, limits, is_used, is_loading, limits_changed, permits) = Default::default();
+        Limiter {
+            clock,
+            partitions,
+            queues,
+            metadata,
+            limits,
+            is_used,
+            is_loading,
+            limits_changed,
+            permits,
+        }
+    }
+
     pub(super) fn is_loading(&self) -> bool {
         self.is_loading.load(Ordering::Acquire)
     }
@@ -157,14 +176,16 @@ impl Limiter {
     pub(super) fn wake_keepers(&self) {
         self.permits.read().values().for_each(|permits| permits.wake_keeper());
     }
-}
 
-impl Dispatcher {
     /// Stops the dispatch until the returned future has read the limits from `metadata`. The future then keeps the limits
-    /// up to date.
-    pub(crate) fn follow_limits(self: Arc<Self>, metadata: Partition) -> impl Future<Output = ()> {
-        self.limiter.metadata.get_or_init(|| metadata.clone());
-        self.limiter.is_loading.store(true, Ordering::Release);
+    /// up to date. `dispatch_ready` sends the ready items of a task hub.
+    pub(crate) fn follow_limits(
+        self: Arc<Self>,
+        metadata: Partition,
+        dispatch_ready: impl Fn(u32),
+    ) -> impl Future<Output = ()> {
+        self.metadata.get_or_init(|| metadata.clone());
+        self.is_loading.store(true, Ordering::Release);
         async move {
             let caught_up = async {
                 while !matches!(metadata.prepare_read().await, Ok(true)) {
@@ -173,11 +194,10 @@ impl Dispatcher {
             };
             let _ = tokio::time::timeout(FIRST_READ_TIMEOUT, caught_up).await;
             self.read_limits(&metadata);
-            self.limiter.is_loading.store(false, Ordering::Release);
-            self.queues.hub_ids().into_iter().for_each(|hub| self.dispatch_ready(hub));
+            self.is_loading.store(false, Ordering::Release);
+            self.queues.hub_ids().into_iter().for_each(dispatch_ready);
             loop {
-                let _ = tokio::time::timeout(READ_INTERVAL, self.limiter.limits_changed.notified())
-                    .await;
+                let _ = tokio::time::timeout(READ_INTERVAL, self.limits_changed.notified()).await;
                 self.read_limits(&metadata);
             }
         }
@@ -185,22 +205,21 @@ impl Dispatcher {
 
     /// Copies the limits from this node's rows of the metadata group.
     pub(crate) fn read_limits(&self, metadata: &Partition) {
-        let limiter = &self.limiter;
         // The write lock is part of the read, so that an older copy cannot replace a newer one.
         metadata.try_read_stale(|rows| {
             let stored = read::work_limits(&EngineView(rows));
-            if stored.is_empty() && !limiter.is_used.load(Ordering::Acquire) {
+            if stored.is_empty() && !self.is_used.load(Ordering::Acquire) {
                 return;
             }
             let limits = stored.into_iter().map(|(hub, limits)| (hub, Arc::new(limits)));
-            *limiter.limits.write() = limits.collect();
-            limiter.is_used.store(true, Ordering::Release);
-            limiter.wake_keepers();
+            *self.limits.write() = limits.collect();
+            self.is_used.store(true, Ordering::Release);
+            self.wake_keepers();
         });
         let mut hubs = self.queues.hub_ids_where(|queue| queue.limits.is_some());
-        hubs.extend(limiter.limits.read().keys());
+        hubs.extend(self.limits.read().keys());
         for hub in hubs {
-            self.queues.with_hub(hub, |queue| queue.limits = limiter.limits_of(hub));
+            self.queues.with_hub(hub, |queue| queue.limits = self.limits_of(hub));
         }
     }
 
@@ -218,7 +237,7 @@ impl Dispatcher {
 
     /// Frees the permit of a lost activity whose result has arrived.
     pub(super) fn free_lost_permit(&self, hub: u32, key: &WorkKey) {
-        if self.limiter.is_used.load(Ordering::Acquire) {
+        if self.is_used.load(Ordering::Acquire) {
             self.change_permit((hub, key.clone()), |permit| {
                 if matches!(permit.state, PermitState::Lost(_)) {
                     permit.state = PermitState::Free;
@@ -229,7 +248,7 @@ impl Dispatcher {
 
     /// Lets the keeper check the permit of an orchestration that has ended, or that was replaced or deleted.
     pub(super) fn check_instance_permit(&self, at: &InstanceKey) {
-        if self.limiter.is_used.load(Ordering::Acquire) {
+        if self.is_used.load(Ordering::Acquire) {
             let key = WorkKey::Turn { instance: at.instance.as_str().into() };
             self.change_permit((at.hub, key), |_| ());
         }
@@ -237,7 +256,7 @@ impl Dispatcher {
 
     fn change_permit(&self, item: ItemKey, change: impl FnOnce(&mut Permit)) {
         let partition = self.partitions.of(item.0, item.1.instance());
-        let Some(permits) = self.limiter.permits_of(partition) else { return };
+        let Some(permits) = self.permits_of(partition) else { return };
         let mut table = permits.table.lock();
         if let Some(permit) = table.permits.get_mut(&item) {
             change(permit);
@@ -248,7 +267,7 @@ impl Dispatcher {
 
     /// Frees the permits of a deleted task hub. Its queue is gone, so no lease of it will end.
     pub(super) fn free_hub_permits(&self, hub: u32) {
-        let all: Vec<_> = self.limiter.permits.read().values().cloned().collect();
+        let all: Vec<_> = self.permits.read().values().cloned().collect();
         for permits in all {
             let PermitTable { permits: held, changed, .. } = &mut *permits.table.lock();
             for (item, permit) in held.iter_mut().filter(|(item, _)| item.0 == hub) {

@@ -7,7 +7,7 @@ use super::completion_parts::CompletionParts;
 use super::item::{QueuedItem, WorkKey, WorkKind};
 use super::stream::StreamId;
 use crate::collections::HashMap;
-use crate::dispatch::token::LeasedWork;
+use crate::dispatch::queue::token::LeasedWork;
 use crate::telemetry::spans::OpenItemSpan;
 
 /// Id of a lease. Unique within one run of the node process.

@@ -33,6 +33,7 @@
 //! Other modules:
 //!
 //! - [`ready`]: the order of the ready items; [`filter`]: which items a worker stream accepts;
+//! - [`token`]: completion tokens, which name a lease and its work;
 //! - [`completion`]: completions of workers; [`completion_parts`]: completions that arrive in several parts;
 //! - [`credit`]: credit that this leader requests from gateways and returns to them;
 //! - [`ended_streams`]: leases that outlive their worker stream; [`single_operations`]: entities with small batches;
@@ -57,6 +58,7 @@ pub(crate) mod ready;
 mod run_times;
 mod single_operations;
 mod stream;
+pub(crate) mod token;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -80,9 +82,8 @@ use self::lease_transfer::RETAIN_CREDIT_TIME;
 use self::run_times::RunTimes;
 use self::single_operations::SingleOperations;
 use self::stream::StreamTable;
-use super::token::LeasedWork;
-use super::work_item::BATCH_OPERATIONS;
 use crate::collections::HashMap;
+use crate::dispatch::queue::token::LeasedWork;
 use crate::engine::WorkClass;
 use crate::engine::command::TurnId;
 use crate::engine::state::WorkLimits;
@@ -105,6 +106,8 @@ pub(crate) struct Assignment {
     pub(crate) is_single: bool,
 }
 
+/// Maximum number of operations in an entity batch (R3.42).
+pub(crate) const BATCH_OPERATIONS: usize = 100;
 const ABANDON_DELAY_FIRST: Duration = Duration::from_secs(1);
 const ABANDON_DELAY_MAX: Duration = Duration::from_secs(60);
 /// Delay after which an item is ready again if it could not be sent ([`LeaseEnd::Deferred`]).

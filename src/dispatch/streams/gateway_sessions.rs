@@ -14,12 +14,13 @@ use prost::Message as _;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::task::JoinSet;
 
-use super::credit_pool::LeaderNode;
 use crate::collections::HashMap;
 use crate::dispatch::dispatcher::Dispatcher;
+use crate::dispatch::lease_copies::receive_copy;
+use crate::dispatch::queue::token::CompletionToken;
 use crate::dispatch::queue::{LeaseEnd, StreamEnd, StreamId, StreamOffer, WorkKind};
+use crate::dispatch::registry::credit_pool::LeaderNode;
 use crate::dispatch::streams::worker_stream::stream_offer;
-use crate::dispatch::token::CompletionToken;
 
 /// The sessions of the gateways on other nodes. A session serves the channel on which a gateway announces its worker
 /// streams. A new session with a node replaces the old one.
@@ -95,7 +96,7 @@ impl GatewaySession {
         use gateway_item::Item;
         let dispatcher = self.dispatcher.clone();
         let item = match item {
-            Item::LeaseCopy(copy) => return dispatcher.receive_copy(copy),
+            Item::LeaseCopy(copy) => return receive_copy(&dispatcher, copy),
             Item::RunTimes(RunTimes { times }) => {
                 let merge = |it: &RunTime| {
                     dispatcher.queues.with_hub(it.hub, |hub| hub.run_times.merge(it))

@@ -10,23 +10,16 @@ use durahub_cluster::MessageChannel;
 use durahub_proto::peer::{CloseStream, LeaderItem, Room, gateway_item, leader_item};
 use durahub_proto::wire;
 use prost::Message as _;
-use tokio::sync::mpsc::UnboundedSender;
 use tokio::task::JoinSet;
 
-use super::credit_pool::{CreditOrders, CreditPool, LeaderNode};
-use super::{StreamTarget, WorkerStreams};
+use super::WorkerStreams;
 use crate::dispatch::queue::{CreditChange, StreamId, WorkKind};
-use crate::dispatch::streams::worker_stream::{DispatchedItem, ItemSource};
+use crate::dispatch::registry::credit_pool::{CreditOrders, CreditPool, LeaderNode};
+use crate::dispatch::registry::{DispatchedItem, ItemSource};
+use crate::dispatch::registry::{LeaderLink, StreamTarget};
 
 /// Delay before a closed channel is opened again.
 const RECONNECT_DELAY: Duration = Duration::from_millis(100);
-
-/// A channel from the gateway of this node to the leaders on another node. It is dropped when the channel closes.
-pub(crate) struct LeaderLink {
-    /// Id of the node at the other end of the channel.
-    pub(crate) node: LeaderNode,
-    pub(crate) sender: UnboundedSender<Bytes>,
-}
 
 impl WorkerStreams {
     /// Keeps a channel open to every other member of the cluster until the future is dropped.

@@ -6,11 +6,11 @@
 //! 1. The gateway announces its worker streams on the channel ([`leader_links`]). The leaders add them to their queues
 //!    ([`gateway_sessions`]).
 //! 2. The gateway grants *credit* to the leaders: the number of work items of one kind that a leader may send to a
-//!    stream. It moves unused credit to leaders that have work ([`credit_pool`]).
+//!    stream. It moves unused credit to leaders that have work ([`credit_pool`](super::registry::credit_pool)).
 //! 3. A leader gives an item to a stream and stores a *lease* for it. It sends the item with its *completion token* to
 //!    the gateway. The gateway forwards the item to the worker ([`worker_stream`]).
 //! 4. The worker returns its result with the completion token. Results do not use the channels.
-//!    [`crate::dispatch::leader_client`] sends them to the leader, because only the leader knows the leases.
+//!    [`crate::dispatch::requests::client`] sends them to the leader, because only the leader knows the leases.
 //! 5. The gateway reports the end of a stream, and later the end of the worker's connection ([`stream_end`]).
 //!
 //! If a channel breaks, the leader closes the worker streams that were announced on it. Their items are sent again
@@ -20,16 +20,12 @@
 //! `proto/peer/peer.proto` defines the messages. A node holds the lock of its tables while it changes them and sends
 //! the message about the change. So the receiving node gets all changes in the right order.
 
-pub(crate) mod credit_pool;
 pub(crate) mod gateway_sessions;
 pub(crate) mod leader_links;
-pub(crate) mod registry;
 pub(crate) mod stream_end;
 pub(crate) mod worker_stream;
 
 pub(crate) use self::gateway_sessions::GatewaySessions;
-pub(crate) use self::leader_links::LeaderLink;
-pub(crate) use self::registry::{GlobalStreamId, StreamRegistry, StreamTarget};
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,8 +33,8 @@ use std::time::Duration;
 use durahub_cluster::PeerClient;
 use tokio::sync::Semaphore;
 
-use super::dispatcher::Dispatcher;
-use super::work_queues::WorkQueues;
+use crate::dispatch::dispatcher::Dispatcher;
+use crate::dispatch::work_queues::WorkQueues;
 
 /// The gateway of this node: the streams of its workers, and its channels to the leaders on other nodes.
 pub(crate) struct WorkerStreams {
@@ -52,6 +48,3 @@ pub(crate) struct WorkerStreams {
     /// Limits the number of ended streams whose connections the gateway watches.
     pub(super) watched_streams: Arc<Semaphore>,
 }
-
-/// Node id that a [`credit_pool::CreditPool`] uses for the leaders on this node. The ids of other nodes begin at 1.
-const SELF: credit_pool::LeaderNode = 0;

@@ -10,8 +10,8 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::WorkerStreams;
-use super::credit_pool::LeaderNode;
 use crate::dispatch::queue::{LeaseEnd, LeaseId, StreamEnd, StreamId, WorkKey, WorkKind};
+use crate::dispatch::registry::credit_pool::LeaderNode;
 
 /// Maximum number of ended streams whose connections a gateway watches.
 pub(crate) const WATCHED_STREAMS: usize = 10_000;

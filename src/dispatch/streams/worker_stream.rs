@@ -7,7 +7,7 @@
 //! [`super::stream_end`] reports the end to the leaders.
 
 use std::pin::Pin;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
@@ -19,13 +19,13 @@ use prost::Message as _;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, Sleep};
 
-use super::credit_pool::LeaderNode;
-use super::registry::WorkerCapacity;
+use super::WorkerStreams;
 use super::stream_end::{LocalStreamHandle, UnsentItems};
-use super::{LeaderLink, WorkerStreams};
 use crate::dispatch::queue::filter::WorkItemFilter;
-use crate::dispatch::queue::{LeaseId, StreamOffer, WorkKey, WorkKind};
-use crate::dispatch::worker_reports::WorkerInfo;
+use crate::dispatch::queue::{StreamOffer, WorkKind};
+use crate::dispatch::registry::WorkerCapacity;
+use crate::dispatch::registry::WorkerInfo;
+use crate::dispatch::registry::{DispatchedItem, ItemSource};
 use crate::dispatch::worker_sdk::{WorkerSdk, worker_id};
 use crate::engine::command::Feature;
 
@@ -49,21 +49,6 @@ pub struct StreamRequest {
 /// Error that ends a worker stream, because the node stops, the task hub was deleted, or the token has expired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NodeStopping;
-
-/// A leased work item that waits for the connection of its worker.
-pub(crate) struct DispatchedItem {
-    pub(crate) origin: ItemSource,
-    pub(crate) item: Box<wire::WorkItem>,
-    pub(crate) bytes: usize,
-}
-
-/// The leader that has sent a work item.
-pub(crate) enum ItemSource {
-    /// A leader on this node.
-    Local { key: WorkKey, lease: LeaseId },
-    /// A leader on another node. `link` is the channel on which the item arrived.
-    Remote { node: LeaderNode, link: Weak<LeaderLink> },
-}
 
 /// The stream of work items for one worker.
 pub struct WorkerStream {

@@ -24,7 +24,7 @@ mod workers;
 use std::time::Duration;
 
 use self::workers::lease_next_item;
-use super::queue::{
+use crate::dispatch::queue::{
     Assignment, ClaimResult, CreditChange, CreditNotice, HubQueue, LeaseEnd, LeaseTimes,
     StreamOffer, WorkKey, WorkKind,
 };

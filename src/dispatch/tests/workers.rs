@@ -5,7 +5,7 @@ use durahub_proto::wire;
 use super::*;
 use crate::dispatch::queue::StoreResult;
 use crate::dispatch::queue::filter::WorkItemFilter;
-use crate::dispatch::token::{LeasedActivity, LeasedWork};
+use crate::dispatch::queue::token::{LeasedActivity, LeasedWork};
 use crate::engine::command::{BatchId, TaskId, TurnId};
 
 pub(super) fn work(key: &WorkKey, task_id: i32) -> LeasedWork {

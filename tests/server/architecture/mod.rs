@@ -266,3 +266,30 @@ fn violations_have_the_line_of_the_file() {
         ["src/gateway/a.rs:9: gateway must not name sled::Db"]
     );
 }
+
+/// The modules of `dispatch`, in the order of its module comment.
+const DISPATCH_LAYERS: &str = "queue work_item leader_terms registry work_queues reporting limits dispatcher deadlines \
+                               idle completion lease_transfer lease_copies worker_sdk streams requests";
+
+#[test]
+fn modules_of_dispatch_form_no_circle() {
+    let layer = |name: &str| DISPATCH_LAYERS.split_whitespace().position(|it| it == name);
+    let (mut violations, mut imports) = (Vec::new(), 0);
+    for (path, text) in files() {
+        let module = modules::module_of(&path);
+        let ["dispatch", own, ..] = module[..] else { continue };
+        if own == "tests" {
+            continue;
+        }
+        for named in Source::read(&text).paths(&module) {
+            let segments: Vec<_> = named.segments.iter().map(String::as_str).collect();
+            let ["crate", "dispatch", other, ..] = segments[..] else { continue };
+            imports += 1;
+            if layer(own).zip(layer(other)).is_none_or(|(own, other)| other > own) {
+                violations.push(format!("{path}:{}: {own} must not use {other}", named.line));
+            }
+        }
+    }
+    assert!(imports > 100, "the check finds the imports");
+    assert_none(violations);
+}

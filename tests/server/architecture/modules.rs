@@ -395,7 +395,7 @@ fn is_test(path: &str) -> bool {
 }
 
 /// `engine/src/decide/start.rs` is the module `decide::start`.
-fn module_of(path: &str) -> Vec<&str> {
+pub(crate) fn module_of(path: &str) -> Vec<&str> {
     let inside = path.split_once("src/").map_or(path, |(_, inside)| inside).trim_end_matches(".rs");
     inside.split('/').filter(|part| !matches!(*part, "mod" | "lib" | "main")).collect()
 }

@@ -8,7 +8,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use prost::Message as _;
 
-use super::queue::WorkKey;
+use crate::dispatch::queue::WorkKey;
 use crate::engine::command::{BatchId, TaskId, TurnId};
 
 /// Content of a completion token.

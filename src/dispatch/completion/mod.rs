@@ -8,7 +8,10 @@
 //! Only the leader may handle a completion, because the leader must also end the lease. A node can believe that it is
 //! the leader after another node has taken over. Such a node cannot commit a completion. Before a node ignores a
 //! completion with an unknown lease, it asks a quorum whether it is still the leader. If it is not,
-//! [`super::leader_client`] sends the completion to the real leader.
+//! [`crate::dispatch::requests::client`] sends the completion to the real leader.
+
+mod bad_results;
+mod speculation;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,12 +21,12 @@ use durahub_cluster::Error;
 use durahub_proto::wire;
 use durahub_proto::wire::operation_action::OperationActionType;
 
-use super::dispatcher::Dispatcher;
-use super::queue::{
+use crate::dispatch::dispatcher::Dispatcher;
+use crate::dispatch::queue::token::{CompletionToken, LeasedWork};
+use crate::dispatch::queue::{
     ClaimResult, LeaseEnd, LeaseId, StoreResult, WorkKey, WorkKind, index_of, is_partial,
 };
-use super::token::{CompletionToken, LeasedWork};
-use super::unknown_names::UnknownNames;
+use crate::dispatch::reporting::unknown_names::UnknownNames;
 use crate::engine::command::Feature;
 use crate::engine::command::{CompleteActivity, CompleteBatch, CompleteTurn, TurnId};
 use crate::engine::{Command, CommandResult, Rejection, Reply, decode_answer};
@@ -50,10 +53,10 @@ pub enum CompletionError {
 }
 
 /// The work item and the lease that a completion belongs to.
-pub(super) struct CompletionTarget {
-    pub(super) hub: u32,
-    pub(super) work: LeasedWork,
-    pub(super) key: WorkKey,
+struct CompletionTarget {
+    hub: u32,
+    work: LeasedWork,
+    key: WorkKey,
     lease: LeaseId,
     /// The run of the node that has created the lease.
     run: u64,
@@ -77,15 +80,15 @@ impl CompletionTarget {
 }
 
 /// Guard of a lease whose completion is being committed. When the guard is dropped, the lease ends.
-pub(super) struct LeaseGuard<'a> {
+struct LeaseGuard<'a> {
     dispatcher: &'a Arc<Dispatcher>,
-    pub(super) target: &'a CompletionTarget,
+    target: &'a CompletionTarget,
     /// False if the completion belongs to an earlier delivery. The present lease of the item then remains, because its
     /// worker is still busy with the item.
     is_current: bool,
     /// How the lease ends when the guard is dropped. `None` if the lease must remain: the outcome of the completion is
     /// unknown, or the next leader must handle the completion.
-    pub(super) end: Option<LeaseEnd>,
+    end: Option<LeaseEnd>,
 }
 
 impl Drop for LeaseGuard<'_> {
@@ -112,9 +115,9 @@ impl Drop for LeaseGuard<'_> {
 
 /// Commits the completions of workers in the partitions that this node leads.
 pub(crate) struct CompletionHandler {
-    pub(super) dispatcher: Arc<Dispatcher>,
-    pub(super) policy: PolicyHandle,
-    pub(super) unknown_names: UnknownNames,
+    pub(crate) dispatcher: Arc<Dispatcher>,
+    pub(crate) policy: PolicyHandle,
+    pub(crate) unknown_names: UnknownNames,
 }
 
 impl CompletionHandler {
@@ -179,7 +182,7 @@ impl CompletionHandler {
     }
 
     /// Removes the fields of a turn that older replicas would ignore. A worker can forge a token.
-    pub(super) fn known_fields(&self, hub: u32, mut turn: TurnId) -> TurnId {
+    fn known_fields(&self, hub: u32, mut turn: TurnId) -> TurnId {
         if !self.of(hub, &turn.instance).supports(Feature::Speculation) {
             turn.expected_event = None;
         }
@@ -214,7 +217,7 @@ impl CompletionHandler {
             time: None,
         });
         self.commit(guard, command).await?;
-        self.dispatcher.free_lost_permit(hub, &target.key);
+        self.dispatcher.limiter.free_lost_permit(hub, &target.key);
         Ok(())
     }
 
@@ -322,7 +325,7 @@ impl CompletionHandler {
             "the work item came back without a result"
         );
         meter.kinds[key.kind() as usize].abandoned.increment(1);
-        self.dispatcher.end_span(*hub, key, *lease, None, ItemOutcome::Abandoned);
+        self.dispatcher.spans.end(*hub, key, *lease, None, ItemOutcome::Abandoned);
         guard.end = Some(LeaseEnd::Abandoned);
         Ok(())
     }
@@ -481,7 +484,7 @@ impl CompletionHandler {
     }
 
     /// The partition that stores an instance.
-    pub(super) fn of(&self, hub: u32, instance: &str) -> &Partition {
+    fn of(&self, hub: u32, instance: &str) -> &Partition {
         self.dispatcher.partitions.of(hub, instance)
     }
 
@@ -492,19 +495,21 @@ impl CompletionHandler {
         mut command: Command,
     ) -> impl Future<Output = Result<(), CompletionError>> {
         let CompletionTarget { hub, key, .. } = guard.target;
-        self.unknown_names.check(&self.dispatcher, *hub, key, &command);
+        self.unknown_names.check(*hub, key, &command);
         let arrived = self.dispatcher.clock.now();
         let partition = self.of(*hub, key.instance());
         let next_turn = match &mut command {
             Command::CompleteActivity(result) if guard.is_current => {
-                self.dispatcher.lease_next_turn(partition, result)
+                speculation::lease_next_turn(&self.dispatcher, partition, result)
             }
             _ => None,
         };
         let command = command.into_bytes_with_limits(&self.policy.get().limits.engine);
         async move {
             let reply = match next_turn {
-                Some(turn) => self.dispatcher.propose_and_send(partition, command, turn).await,
+                Some(turn) => {
+                    speculation::propose_and_send(&self.dispatcher, partition, command, turn).await
+                }
                 None => partition.propose_as_leader(command).await,
             };
             let reason = match reply.map(answer_in) {
@@ -524,7 +529,7 @@ impl CompletionHandler {
     }
 
     /// Ends the lease according to the reply of the partition. `arrived` is the time at which the completion arrived.
-    pub(super) fn end_commit(
+    fn end_commit(
         &self,
         mut guard: LeaseGuard<'_>,
         partition: &Partition,
@@ -556,7 +561,7 @@ impl CompletionHandler {
             false => (&meter.ignored, ItemOutcome::Ignored),
         };
         counter.increment(1);
-        self.dispatcher.end_span(*hub, key, *lease, Some(arrived), outcome);
+        self.dispatcher.spans.end(*hub, key, *lease, Some(arrived), outcome);
         if let Err(reject) = answer {
             tracing::debug!(
                 hub = %self.dispatcher.metrics.hub_name(*hub),
@@ -571,7 +576,7 @@ impl CompletionHandler {
     }
 }
 
-pub(super) fn answer_in(reply: Bytes) -> CommandResult {
+fn answer_in(reply: Bytes) -> CommandResult {
     decode_answer(reply).unwrap_or(Err(Rejection::UnknownCommand))
 }
 

@@ -1,8 +1,8 @@
 //! Fails a work item whose result cannot be used. Another attempt would give the same result.
 
-use super::completion::{CompletionError, CompletionHandler, LeaseGuard};
-use super::queue::LeaseEnd;
-use super::token::LeasedWork;
+use super::{CompletionError, CompletionHandler, LeaseGuard};
+use crate::dispatch::queue::LeaseEnd;
+use crate::dispatch::queue::token::LeasedWork;
 use crate::engine::Command;
 use crate::engine::command::Feature;
 use crate::engine::command::{CompleteActivity, FailBatch, FailTurn};
@@ -53,6 +53,6 @@ impl CompletionHandler {
         };
         let command = command.into_bytes_with_limits(&self.policy.get().limits.engine);
         let reply = partition.propose_as_leader(command).await;
-        self.end_commit(guard, partition, arrived, reply.map(super::completion::answer_in))
+        self.end_commit(guard, partition, arrived, reply.map(super::answer_in))
     }
 }

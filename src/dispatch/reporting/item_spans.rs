@@ -3,26 +3,35 @@
 //!
 //! If no collector is configured, no spans are created and no rows are read for them.
 
+use std::sync::Arc;
+
 use durahub_proto::{Text, wire};
 use wire::work_item::Request;
 
-use super::dispatcher::Dispatcher;
-use super::queue::{Assignment, LeaseId, WorkKey};
+use crate::dispatch::queue::{Assignment, LeaseId, WorkKey};
+use crate::dispatch::work_queues::WorkQueues;
 use crate::engine::state::entity_name;
 use crate::engine::{InstanceKey, read};
+use crate::partition::Partitions;
 use crate::partition::state_machine::EngineView;
-use crate::telemetry::spans::{ItemInfo, ItemOutcome, OpenItemSpan};
+use crate::telemetry::spans::{ItemInfo, ItemOutcome, OpenItemSpan, SpanRecorder};
 
-impl Dispatcher {
+pub(crate) struct ItemSpans {
+    pub(crate) recorder: SpanRecorder,
+    pub(crate) partitions: Partitions,
+    pub(crate) queues: Arc<WorkQueues>,
+}
+
+impl ItemSpans {
     /// Creates the span of a work item that is about to be sent.
-    pub(super) fn begin_span(
+    pub(crate) fn begin(
         &self,
         hub: u32,
         to: &Assignment,
         item: &wire::WorkItem,
         now: i64,
     ) -> Option<Box<OpenItemSpan>> {
-        if !self.spans.is_on() {
+        if !self.recorder.is_on() {
             return None;
         }
         let mut info = ItemInfo {
@@ -63,12 +72,12 @@ impl Dispatcher {
             }
             _ => return None,
         }
-        self.spans.begin_item(&info, to.since, now)
+        self.recorder.begin_item(&info, to.since, now)
     }
 
     /// Ends the span of a leased work item. `arrived` is the time at which the worker's result arrived, in nanoseconds
     /// since the Unix epoch, or `None` if there is no result.
-    pub(super) fn end_span(
+    pub(crate) fn end(
         &self,
         hub: u32,
         key: &WorkKey,
@@ -76,10 +85,10 @@ impl Dispatcher {
         arrived: Option<i64>,
         outcome: ItemOutcome,
     ) {
-        if self.spans.is_on()
+        if self.recorder.is_on()
             && let Some(span) = self.queues.with_hub(hub, |hub| hub.take_span(key, lease))
         {
-            self.spans.end_item(*span, arrived, outcome);
+            self.recorder.end_item(*span, arrived, outcome);
         }
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use durahub_proto::peer::Sample;
 
-use super::work_queues::HubLoad;
+use crate::dispatch::work_queues::HubLoad;
 
 const MINUTE: i64 = 60_000_000_000;
 
@@ -18,7 +18,7 @@ pub(crate) const SAMPLES: usize = 60;
 pub(crate) const PERIODS: [i64; 2] = [MINUTE, 24 * MINUTE];
 
 /// Interval at which the node records the numbers of waiting and leased work items.
-pub(super) const LOAD_INTERVAL: Duration = Duration::from_secs(10);
+pub(crate) const LOAD_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Histograms count durations in units of this many nanoseconds.
 const UNIT: f64 = 100_000.0;

@@ -7,7 +7,7 @@ use durahub_proto::peer::{Abandon, Ask, HandedOut, WaitFor};
 use durahub_proto::wire;
 use prost::Message;
 
-use super::token::CompletionToken;
+use crate::dispatch::queue::token::CompletionToken;
 
 /// A request to the leader of an instance.
 #[derive(Clone)]

@@ -16,8 +16,9 @@ use futures::future::try_join_all;
 use prost::Message as _;
 use tokio::time::Instant;
 
-use super::leader_client::LeaderClient;
-use super::leader_service::LeaderService;
+use crate::dispatch::requests::client::LeaderClient;
+use crate::dispatch::requests::service::LeaderService;
+use crate::dispatch::work_queues::HubBacklog;
 
 /// Maximum time for which a node repeats an incomplete count of open work items.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -25,17 +26,6 @@ const COUNT_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Timeout of the request for the number of open work items on another node.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Number of open (unfinished) work items of a task hub. Includes both waiting and leased items.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct HubBacklog {
-    /// Number of open orchestrator turns.
-    pub turns: u64,
-    /// Number of open activities.
-    pub activities: u64,
-    /// Number of entities with operations.
-    pub entities: u64,
-}
 
 impl From<HubBacklog> for Work {
     fn from(HubBacklog { turns, activities, entities }: HubBacklog) -> Work {

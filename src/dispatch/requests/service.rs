@@ -1,6 +1,6 @@
 //! Answers requests of other nodes as the leader of a partition, and accepts the channels of their gateways.
 //!
-//! [`super::leader_client`] sends these requests. It also uses this module if the leader is on its own node.
+//! [`crate::dispatch::requests::client`] sends these requests. It also uses this module if the leader is on its own node.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -20,30 +20,30 @@ use futures::future::BoxFuture;
 use prost::Message as _;
 use tokio::runtime::Handle;
 
-use super::completion::{CompletionError, CompletionHandler};
-use super::dispatcher::Dispatcher;
-use super::leader_request::{LeaderRequest, encoded};
-use super::lease_transfer::LeaseTransfer;
-use super::queue::{WorkKey, WorkKind};
-use super::streams::GatewaySessions;
-use super::token::LeasedWork;
+use crate::dispatch::completion::{CompletionError, CompletionHandler};
+use crate::dispatch::dispatcher::Dispatcher;
+use crate::dispatch::lease_transfer::LeaseTransfer;
+use crate::dispatch::queue::token::LeasedWork;
+use crate::dispatch::queue::{WorkKey, WorkKind};
+use crate::dispatch::requests::request::{LeaderRequest, encoded};
+use crate::dispatch::streams::GatewaySessions;
 use crate::engine::{InstanceKey, read};
 use crate::partition::state_machine::EngineView;
 use crate::partition::watch::{InstanceWatchers, WaitCondition};
 
 /// Time after which the leader responds to a call that waits for an instance, even if the instance has not changed.
-pub(super) const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
-pub(super) const DONE: Outcome = Outcome::Done(Done {});
+pub(crate) const DONE: Outcome = Outcome::Done(Done {});
 
 /// Handles requests about the partitions that this node leads.
 pub(crate) struct LeaderService {
-    pub(super) dispatcher: Arc<Dispatcher>,
-    pub(super) completions: CompletionHandler,
-    pub(super) lease_transfer: Arc<LeaseTransfer>,
-    pub(super) watchers: InstanceWatchers,
-    pub(super) sessions: GatewaySessions,
-    pub(super) node_condition: OnceLock<Box<dyn Fn() -> NodeCondition + Send + Sync>>,
+    pub(crate) dispatcher: Arc<Dispatcher>,
+    pub(crate) completions: CompletionHandler,
+    pub(crate) lease_transfer: Arc<LeaseTransfer>,
+    pub(crate) watchers: InstanceWatchers,
+    pub(crate) sessions: GatewaySessions,
+    pub(crate) node_condition: OnceLock<Box<dyn Fn() -> NodeCondition + Send + Sync>>,
 }
 
 impl LeaderService {
@@ -162,7 +162,7 @@ impl LeaderService {
 }
 
 /// Returns the handler for requests and channels from other nodes.
-pub(super) fn application_handler(service: Arc<LeaderService>) -> Arc<dyn ApplicationHandler> {
+pub(crate) fn application_handler(service: Arc<LeaderService>) -> Arc<dyn ApplicationHandler> {
     Arc::new(PeerHandler(service))
 }
 
@@ -198,7 +198,7 @@ impl ApplicationHandler for PeerHandler {
 
 /// Runs a request to its end, because a lease must not end while its completion is being committed. If the caller
 /// disconnects, a new task continues the request.
-pub(super) fn run_to_end<T: Send + 'static>(
+pub(crate) fn run_to_end<T: Send + 'static>(
     request: impl Future<Output = T> + Send + 'static,
 ) -> impl Future<Output = T> {
     UnfinishedRequest(Some(Box::pin(request)))

@@ -9,19 +9,19 @@ use durahub_cluster::Leadership;
 use durahub_proto::peer::ask::About;
 use durahub_proto::peer::ask_outcome::Outcome;
 use durahub_proto::peer::{
-    AcceptedNames, ActivityItem, Ask, AskOutcome, ConnectedWorker, ItemPhase, ItemState,
-    ItemStates, ItemsOf, QueueLoad, StreamLoad, UnclaimedItems, WorkerReport, WorkersOf,
+    AcceptedNames, ActivityItem, Ask, AskOutcome, ItemPhase, ItemState, ItemStates, ItemsOf,
+    QueueLoad, StreamLoad, UnclaimedItems, WorkerReport, WorkersOf,
 };
 use durahub_proto::wire;
 use futures::future::join_all;
 use prost::Message as _;
 
-use super::leader_client::LeaderClient;
-use super::leader_request::encoded;
-use super::leader_service::LeaderService;
-use super::queue::{WorkKey, WorkKind};
+use crate::dispatch::queue::{WorkKey, WorkKind};
+use crate::dispatch::requests::client::LeaderClient;
+use crate::dispatch::requests::request::encoded;
+use crate::dispatch::requests::service::LeaderService;
+use crate::dispatch::work_item::read_name;
 use crate::engine::is_entity;
-use crate::engine::read::excerpt;
 
 /// Timeout of a request to another node.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
@@ -40,26 +40,6 @@ const OVERDUE_MAX: usize = 20;
 
 /// Maximum number of rows that a report reads to find the original spelling of names.
 const WRITTEN_NAMES_MAX: usize = 20;
-
-/// Identifies a worker for operators. The gateway takes these values from the request headers and the connection.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct WorkerInfo {
-    /// Name that the worker has chosen. Can be empty.
-    pub name: String,
-    /// Network address of the worker.
-    pub address: String,
-    /// Name and version of the SDK.
-    pub sdk: String,
-    /// Name of the caller in the credentials.
-    pub identity: String,
-}
-
-impl WorkerInfo {
-    /// The name of the worker, or its address if it has no name.
-    pub(super) fn label(&self) -> String {
-        excerpt(if self.name.is_empty() { &self.address } else { &self.name }).to_owned()
-    }
-}
 
 impl LeaderClient {
     /// Asks the leader of an instance for the state of its next turn or entity batch, and of some of its activities.
@@ -121,7 +101,7 @@ impl LeaderClient {
 
 impl LeaderService {
     /// Returns the state of the next turn or entity batch of an instance, and of some of its activities.
-    pub(super) fn item_states(&self, hub: u32, request: &ItemsOf) -> ItemStates {
+    pub(crate) fn item_states(&self, hub: u32, request: &ItemsOf) -> ItemStates {
         let instance = request.instance.as_str().into();
         let first = match is_entity(&request.instance) {
             true => WorkKey::Entity { instance },
@@ -165,7 +145,7 @@ impl LeaderService {
     }
 
     /// Describes the workers of a task hub that are connected to this node, and the work of the leaders on this node.
-    pub(super) fn worker_report(&self, hub: u32, request: WorkersOf) -> WorkerReport {
+    pub(crate) fn worker_report(&self, hub: u32, request: WorkersOf) -> WorkerReport {
         let queues = &self.dispatcher.queues;
         let (streams, loads, unclaimed, waiting) = queues.with_hub(hub, |tables| {
             let registry = queues.stream_registry.lock();
@@ -191,7 +171,9 @@ impl LeaderService {
         let unclaimed = unclaimed.into_iter().enumerate().map(|(index, group)| UnclaimedItems {
             instance: group.oldest.instance().to_string(),
             written_name: match index < WRITTEN_NAMES_MAX {
-                true => self.dispatcher.read_name(hub, &group.oldest).unwrap_or_default(),
+                true => {
+                    read_name(&self.dispatcher.partitions, hub, &group.oldest).unwrap_or_default()
+                }
                 false => String::new(),
             },
             kind: group.kind as u32,
@@ -215,14 +197,6 @@ impl LeaderService {
             node: self.node_condition.get().map(|describe| describe()),
         }
     }
-}
-
-/// A worker that is connected to this node.
-pub(crate) struct LocalStream {
-    /// The worker's entry in the report. The names from its filter are added later, from `request`.
-    pub(crate) description: ConnectedWorker,
-    /// The worker's encoded `GetWorkItemsRequest`.
-    pub(crate) request: bytes::Bytes,
 }
 
 /// Returns the names in a worker's filter, at most `NAMES_MAX` for each kind of work. Empty if the worker accepts all

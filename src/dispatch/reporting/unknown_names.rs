@@ -4,6 +4,7 @@
 //! so the log and the dashboard are the only hints for the operator.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
 use durahub_proto::peer::RefusedName;
 use durahub_proto::wire;
@@ -11,9 +12,13 @@ use durahub_proto::wire::operation_result::ResultType;
 use durahub_proto::wire::orchestrator_action::OrchestratorActionType as Action;
 use parking_lot::Mutex;
 
-use super::dispatcher::Dispatcher;
-use super::queue::WorkKey;
+use super::hub_metrics::HubMetrics;
+use crate::clock::Clock;
+use crate::dispatch::queue::WorkKey;
+use crate::dispatch::work_item::read_name;
+use crate::dispatch::work_queues::WorkQueues;
 use crate::engine::Command;
+use crate::partition::Partitions;
 
 /// Minimum time between two warnings for one task hub, in nanoseconds.
 const WARNING_INTERVAL: i64 = 60_000_000_000;
@@ -30,11 +35,16 @@ pub(crate) fn is_refusal(error_type: &str) -> bool {
 }
 
 /// The recent refusals, by task hub.
-#[derive(Default)]
-pub(super) struct UnknownNames(Mutex<HashMap<u32, HubRefusals>>);
+pub(crate) struct UnknownNames {
+    pub(crate) by_hub: Mutex<HashMap<u32, HubRefusals>>,
+    pub(crate) clock: Clock,
+    pub(crate) partitions: Partitions,
+    pub(crate) queues: Arc<WorkQueues>,
+    pub(crate) metrics: Arc<HubMetrics>,
+}
 
 #[derive(Default)]
-struct HubRefusals {
+pub(crate) struct HubRefusals {
     /// Time of the last warning, in nanoseconds since the Unix epoch.
     warned: i64,
     /// The newest refusal comes first.
@@ -43,13 +53,7 @@ struct HubRefusals {
 
 impl UnknownNames {
     /// Records a refusal if a work item failed because the worker has not registered its name.
-    pub(super) fn check(
-        &self,
-        dispatcher: &Dispatcher,
-        hub: u32,
-        key: &WorkKey,
-        completion: &Command,
-    ) {
+    pub(crate) fn check(&self, hub: u32, key: &WorkKey, completion: &Command) {
         let Some(failure) = failure_of(completion).filter(|it| is_refusal(&it.error_type)) else {
             return;
         };
@@ -57,26 +61,26 @@ impl UnknownNames {
         let is_of_step =
             ["Activity", "Entity"].iter().any(|kind| failure.error_type.contains(kind));
         if !(is_of_step && matches!(key, WorkKey::Turn { .. })) {
-            self.record(dispatcher, hub, key);
+            self.record(hub, key);
         }
     }
 
     /// Returns the recent refusals in a task hub, newest first.
-    pub(super) fn list(&self, hub: u32) -> Vec<RefusedName> {
-        self.0.lock().get(&hub).map_or_else(Vec::new, |refusals| refusals.names.clone())
+    pub(crate) fn list(&self, hub: u32) -> Vec<RefusedName> {
+        self.by_hub.lock().get(&hub).map_or_else(Vec::new, |refusals| refusals.names.clone())
     }
 
-    fn record(&self, dispatcher: &Dispatcher, hub: u32, key: &WorkKey) {
-        let Some(name) = dispatcher.read_name(hub, key) else { return };
-        let worker = dispatcher.queues.with_hub(hub, |queue| {
+    fn record(&self, hub: u32, key: &WorkKey) {
+        let Some(name) = read_name(&self.partitions, hub, key) else { return };
+        let worker = self.queues.with_hub(hub, |queue| {
             let stream = queue.item_status(key)?.leased_to?;
-            dispatcher.queues.stream_registry.lock().label(stream)
+            self.queues.stream_registry.lock().label(stream)
         });
-        let (now, instance) = (dispatcher.clock.now(), &**key.instance());
+        let (now, instance) = (self.clock.now(), &**key.instance());
         let worker = worker.unwrap_or_else(|| "(disconnected)".to_owned());
         let kind = key.kind() as u32;
 
-        let mut hubs = self.0.lock();
+        let mut hubs = self.by_hub.lock();
         hubs.retain(|_, refusals| now - refusals.warned < KEPT_TIME);
         let HubRefusals { warned, names } = hubs.entry(hub).or_default();
         let earlier =
@@ -100,8 +104,8 @@ impl UnknownNames {
         *warned = now;
         drop(hubs);
         tracing::warn!(
-            hub = %dispatcher.metrics.hub_name(hub),
-            partition = %dispatcher.partitions.of(hub, instance).id(),
+            hub = %self.metrics.hub_name(hub),
+            partition = %self.partitions.of(hub, instance).id(),
             instance,
             worker,
             name,

@@ -1,23 +1,79 @@
 //! The table of all worker streams to which this node can send work items. For each worker that is connected to this
 //! node, the table also contains how many items each leader may send (its credit).
 
+pub(crate) mod credit_pool;
+
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use durahub_proto::peer::{
     CloseStream, ConnectedWorker, GatewayItem, LeaderItem, OpenStream, Recall, Room, gateway_item,
     leader_item,
 };
+use durahub_proto::wire;
 use prost::Message as _;
 use tokio::sync::mpsc::UnboundedSender;
 
-use super::credit_pool::{CreditHolder, CreditOrder, CreditOrders, CreditPool, LeaderNode};
-use super::{LeaderLink, SELF};
+use self::credit_pool::{CreditHolder, CreditOrder, CreditOrders, CreditPool, LeaderNode};
 use crate::collections::HashMap;
-use crate::dispatch::queue::{CreditChange, CreditNotice, HubQueue, StreamEnd, StreamId, WorkKind};
-use crate::dispatch::streams::worker_stream::DispatchedItem;
-use crate::dispatch::worker_reports::{LocalStream, WorkerInfo};
+use crate::dispatch::queue::{
+    CreditChange, CreditNotice, HubQueue, LeaseId, StreamEnd, StreamId, WorkKey, WorkKind,
+};
+use crate::engine::read::excerpt;
+
+/// A leased work item that waits for the connection of its worker.
+pub(crate) struct DispatchedItem {
+    pub(crate) origin: ItemSource,
+    pub(crate) item: Box<wire::WorkItem>,
+    pub(crate) bytes: usize,
+}
+
+/// The leader that has sent a work item.
+pub(crate) enum ItemSource {
+    /// A leader on this node.
+    Local { key: WorkKey, lease: LeaseId },
+    /// A leader on another node. `link` is the channel on which the item arrived.
+    Remote { node: LeaderNode, link: Weak<LeaderLink> },
+}
+
+/// A channel from the gateway of this node to the leaders on another node. It is dropped when the channel closes.
+pub(crate) struct LeaderLink {
+    /// Id of the node at the other end of the channel.
+    pub(crate) node: LeaderNode,
+    pub(crate) sender: UnboundedSender<Bytes>,
+}
+
+/// Identifies a worker for operators. The gateway takes these values from the request headers and the connection.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct WorkerInfo {
+    /// Name that the worker has chosen. Can be empty.
+    pub name: String,
+    /// Network address of the worker.
+    pub address: String,
+    /// Name and version of the SDK.
+    pub sdk: String,
+    /// Name of the caller in the credentials.
+    pub identity: String,
+}
+
+impl WorkerInfo {
+    /// The name of the worker, or its address if it has no name.
+    pub(crate) fn label(&self) -> String {
+        excerpt(if self.name.is_empty() { &self.address } else { &self.name }).to_owned()
+    }
+}
+
+/// A worker that is connected to this node.
+pub(crate) struct LocalStream {
+    /// The worker's entry in the report. The names from its filter are added later, from `request`.
+    pub(crate) description: ConnectedWorker,
+    /// The worker's encoded `GetWorkItemsRequest`.
+    pub(crate) request: bytes::Bytes,
+}
+
+/// Node id that a [`CreditPool`] uses for the leaders on this node. The ids of other nodes begin at 1.
+const SELF: LeaderNode = 0;
 
 /// Destination of the work items for a worker stream.
 #[derive(Clone)]
@@ -239,12 +295,12 @@ impl StreamRegistry {
     }
 
     /// Whether leaders have credit for a worker of this node.
-    pub(super) fn has_grants(&self, id: StreamId) -> bool {
+    pub(crate) fn has_grants(&self, id: StreamId) -> bool {
         let worker = self.all.get(&id).and_then(|stream| stream.worker.as_ref());
         worker.is_some_and(|worker| worker.credit_pools.iter().any(CreditPool::has_grants))
     }
 
-    pub(super) fn is_closing(&self) -> bool {
+    pub(crate) fn is_closing(&self) -> bool {
         self.is_closing
     }
 

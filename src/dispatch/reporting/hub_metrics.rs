@@ -13,10 +13,10 @@ use durahub_proto::wire::OrchestrationStatus;
 use metrics::{Counter, Gauge, Histogram, counter, gauge, histogram};
 use parking_lot::{Mutex, RwLock};
 
-use super::queue::WorkKind;
-use super::time_series::TimeSeries;
-use super::work_queues::HubLoad;
 use crate::collections::HashMap;
+use crate::dispatch::queue::WorkKind;
+use crate::dispatch::reporting::time_series::TimeSeries;
+use crate::dispatch::work_queues::HubLoad;
 use crate::telemetry::metrics as names;
 
 /// Maximum number of task hubs with time series of their own. All other task hubs share one series. Otherwise a client

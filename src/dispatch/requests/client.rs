@@ -20,11 +20,11 @@ use durahub_proto::peer::{Abandon, AskOutcome, HandedOut, WaitFor};
 use durahub_proto::wire;
 use prost::Message as _;
 
-use super::completion::CompletionError;
-use super::leader_request::LeaderRequest;
-use super::leader_service::{DONE, LeaderService, WAIT_TIMEOUT, run_to_end};
-use super::queue::WorkKind;
-use super::worker_sdk::{restore_activity_token, restore_turn_token};
+use crate::dispatch::completion::CompletionError;
+use crate::dispatch::queue::WorkKind;
+use crate::dispatch::requests::request::LeaderRequest;
+use crate::dispatch::requests::service::{DONE, LeaderService, WAIT_TIMEOUT, run_to_end};
+use crate::dispatch::worker_sdk::{restore_activity_token, restore_turn_token};
 use crate::engine::InstanceKey;
 use crate::partition::Partitions;
 use crate::partition::watch::WaitCondition;
@@ -35,9 +35,9 @@ const WAIT_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Sends requests about instances to the leaders of their partitions.
 pub(crate) struct LeaderClient {
     /// Handles the requests for which this node is the leader.
-    pub(super) service: Arc<LeaderService>,
-    pub(super) partitions: Partitions,
-    pub(super) peers: PeerClient,
+    pub(crate) service: Arc<LeaderService>,
+    pub(crate) partitions: Partitions,
+    pub(crate) peers: PeerClient,
 }
 
 impl LeaderClient {

@@ -1,0 +1,185 @@
+//! Ends expired leases, and limits how often an activity is sent to workers (`limits.max_deliveries`).
+//!
+//! An activity can crash its worker, for example by using too much memory. Without a limit, it would crash one worker
+//! after another. So the leader counts *lost deliveries*: the worker disconnected or the lease expired before a result
+//! arrived. If the last allowed delivery is lost, the activity fails.
+//!
+//! The count is stored in the partition, so it survives restarts and leader changes. Only lost deliveries cost an extra
+//! log entry. While that entry is being committed, no worker gets the activity, and a late result is still accepted.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use durahub_proto::wire;
+
+use crate::dispatch::dispatcher::Dispatcher;
+use crate::dispatch::queue::{HubQueue, LeaseEnd, LeaseId, WorkKey, WorkKind};
+use crate::engine::command::Feature;
+use crate::engine::command::{CompleteActivity, RecordLostDelivery, TaskId};
+use crate::engine::{ActionKey, Command, InstanceKey, View, decode_answer, read};
+use crate::partition::state_machine::EngineView;
+use crate::telemetry::spans::ItemOutcome;
+
+const OVERDUE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Ends overdue leases whose results may have been lost with a node.
+pub(crate) async fn run_overdue_checks(dispatcher: Arc<Dispatcher>) {
+    loop {
+        tokio::time::sleep(OVERDUE_CHECK_INTERVAL).await;
+        // A load balancer needs some time to notice the loss. So later results can be lost too.
+        let period = dispatcher.queues.lease_times.overdue + OVERDUE_CHECK_INTERVAL;
+        let is_node_lost = dispatcher.node_lost_at.lock().is_some_and(|it| it.elapsed() <= period);
+        for hub in dispatcher.queues.hub_ids_where(HubQueue::is_busy) {
+            dispatcher
+                .queues
+                .with_hub(hub, |it| it.expire_overdue(is_node_lost, dispatcher.clock.now()));
+        }
+    }
+}
+
+/// Makes work items ready again when their lease has expired or their retry delay is over.
+pub(crate) async fn run_deadlines(dispatcher: Arc<Dispatcher>) {
+    loop {
+        let deadline = dispatcher.queues.next_deadline();
+        tokio::select! {
+            () = dispatcher.clock.sleep_until(deadline.unwrap_or_default()), if deadline.is_some() => {}
+            () = dispatcher.queues.earlier_deadline.notified() => continue,
+        }
+        let (now, delivery_limit) = (dispatcher.clock.now(), max_deliveries(&dispatcher));
+        for hub in dispatcher.queues.hub_ids() {
+            let (expired, lost, spans) = dispatcher.queues.with_hub(hub, |hub| {
+                let expired = hub.process_deadlines(now);
+                let activities = expired.iter().filter(|key| key.kind() == WorkKind::Activity);
+                // No worker may get these activities before their lost deliveries are recorded.
+                let lost: Vec<_> = activities
+                    .filter(|_| delivery_limit > 0)
+                    .filter_map(|key| Some((key.clone(), hub.restore_expired_lease(key)?)))
+                    .collect();
+                (expired, lost, std::mem::take(&mut hub.expired_spans))
+            });
+            for key in dispatcher.queues.with_hub(hub, |hub| std::mem::take(&mut hub.slow_batches))
+            {
+                tracing::warn!(
+                    hub = %dispatcher.metrics.hub_name(hub),
+                    entity = %key.instance(),
+                    "an entity batch takes longer than limits.entity_lease; the next batches have one operation"
+                );
+            }
+            for (key, lease) in lost {
+                tokio::spawn(record_lost_delivery(
+                    dispatcher.clone(),
+                    hub,
+                    key,
+                    lease,
+                    delivery_limit,
+                ));
+            }
+            for span in spans {
+                dispatcher.spans.recorder.end_item(span, None, ItemOutcome::LeaseExpired);
+            }
+            // Only the log messages about expired leases need the name of the task hub. The lookup may read all
+            // task hubs, so it runs only if a lease has expired.
+            let name =
+                expired.first().map(|_| dispatcher.metrics.hub_name(hub)).unwrap_or_default();
+            for key in expired {
+                let instance = key.instance();
+                tracing::info!(
+                    hub = %name,
+                    partition = %dispatcher.partitions.of(hub, instance).id(),
+                    %instance,
+                    "lease expired; the work item will be sent to a worker again"
+                );
+                let meter = dispatcher.metrics.for_hub(hub);
+                meter.kinds[key.kind() as usize].expired.increment(1);
+            }
+            dispatcher.dispatch_ready(hub);
+        }
+    }
+}
+
+/// Maximum number of deliveries of an activity, or 0 if there is no limit. There is also no limit while the cluster
+/// has a node of an older version, because such a node does not know the command `RecordLostDelivery`.
+fn max_deliveries(dispatcher: &Dispatcher) -> u32 {
+    match dispatcher.policy.get().max_deliveries {
+        limit @ 1.. if dispatcher.supports(Feature::LostDeliveries) => limit,
+        _ => 0,
+    }
+}
+
+/// Records a lost delivery of an activity. Fails the activity if this was its last allowed delivery.
+///
+/// `lease` comes from `HubQueue::restore_expired_lease` and keeps the activity away from workers during the commit.
+async fn record_lost_delivery(
+    dispatcher: Arc<Dispatcher>,
+    hub: u32,
+    key: WorkKey,
+    lease: LeaseId,
+    limit: u32,
+) {
+    let partition = dispatcher.partitions.of(hub, key.instance());
+    let command = partition.read_stale(|rows| lost_delivery(&EngineView(rows), hub, &key, limit));
+    let mut end = LeaseEnd::Done;
+    if let Some(command) = command {
+        let is_last = matches!(command, Command::CompleteActivity(_));
+        let committed = partition.propose(command.into_bytes()).await;
+        if !is_last || committed.is_err() {
+            end = LeaseEnd::Expired;
+        }
+        match committed {
+            // The engine rejects the failure if a late result was committed first.
+            Ok(reply) if is_last => {
+                if decode_answer(reply).is_some_and(|answer| answer.is_ok()) {
+                    tracing::warn!(
+                        hub = %dispatcher.metrics.hub_name(hub),
+                        partition = %partition.id(),
+                        instance = %key.instance(),
+                        limit,
+                        "an activity failed, because no worker returned a result (limits.max_deliveries)"
+                    );
+                }
+            }
+            Ok(_) => {}
+            // If the partition has lost its quorum, `node/readiness.rs` reports that.
+            Err(error) => tracing::debug!(
+                hub = %dispatcher.metrics.hub_name(hub),
+                partition = %partition.id(),
+                instance = %key.instance(),
+                %error,
+                "could not record a lost delivery of an activity; the activity will be sent again"
+            ),
+        }
+    }
+    let now = dispatcher.clock.now();
+    dispatcher.queues.with_hub(hub, |hub| hub.end_unclaimed_lease(&key, lease, end, now));
+    dispatcher.dispatch_ready(hub);
+}
+
+/// Returns the command for a lost delivery of an activity. `None` if the activity no longer needs a result.
+fn lost_delivery(view: &dyn View, hub: u32, key: &WorkKey, limit: u32) -> Option<Command> {
+    let WorkKey::Activity { ref instance, generation, number } = *key else { return None };
+    let at = InstanceKey::new(hub, &**instance);
+    let record = read::task(view, &ActionKey { at, generation, number })?;
+    let task = TaskId { hub, instance: instance.to_string(), generation, number };
+    let lost_deliveries = record.lost_deliveries.saturating_add(1);
+    if lost_deliveries < limit {
+        return Some(Command::RecordLostDelivery(RecordLostDelivery { task, lost_deliveries }));
+    }
+    let failure = wire::TaskFailureDetails {
+        error_type: "DurahubTooManyDeliveries".to_owned(),
+        error_message: format!(
+            "activity {} was sent to a worker {lost_deliveries} times without a result, the limit \
+             (limits.max_deliveries); each time, the worker ended, lost its connection or needed too long; look for \
+             the reason in the logs of the workers",
+            record.name
+        ),
+        is_non_retriable: true,
+        ..Default::default()
+    };
+    Some(Command::CompleteActivity(CompleteActivity {
+        task,
+        result: None,
+        failure: Some(failure),
+        run_micros: None,
+        time: None,
+    }))
+}
