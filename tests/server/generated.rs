@@ -1,4 +1,4 @@
-//! Generated files in `deploy/`. The tests fail if such a file is out of date.
+//! Generated files in `deploy/` and `docs/`. The tests fail if such a file is out of date.
 //!
 //! `UPDATE_GOLDENFILES=1 cargo test --workspace --test server generated` writes them again. Review the difference.
 
@@ -154,4 +154,26 @@ fn image_is_built_with_the_toolchain_of_the_project() {
     let toolchain: toml::Table = read("rust-toolchain.toml").parse().unwrap();
     let channel = toolchain["toolchain"]["channel"].as_str().unwrap();
     assert!(read("deploy/Dockerfile").contains(&format!("FROM rust:{channel}-")), "not {channel}");
+}
+
+/// The settings of `serve` are in the configuration reference. A section that several commands share appears once.
+#[test]
+fn command_line_reference_is_up_to_date() {
+    let mut page = "# Command line reference\n\nA test generates this page from the help texts. [cli.md](cli.md) explains the command line, and\n\
+                    [durahub.toml](../deploy/durahub.toml) lists the settings of `durahub serve`. Options that several commands share appear\n\
+                    only at the first one.\n".to_owned();
+    let mut shown = std::collections::BTreeSet::new();
+    for (command, _) in crate::public_interface::help_texts("").iter().skip(1) {
+        if ["serve", "config check"].contains(&command.as_str()) {
+            continue;
+        }
+        let words: Vec<_> = command.split(' ').chain(["-h"]).collect();
+        let help = String::from_utf8(durahub(&words).stdout).unwrap();
+        let sections: Vec<_> =
+            help.trim_end().split("\n\n").filter(|it| shown.insert((*it).to_owned())).collect();
+        let level = "#".repeat(words.len());
+        page +=
+            &format!("\n{level} durahub {command}\n\n```text\n{}\n```\n", sections.join("\n\n"));
+    }
+    check("docs/cli-reference.md", &page);
 }

@@ -14,8 +14,10 @@ pub(crate) fn runbook(heading: &str, variables: &[(&str, &str)]) -> Output {
 
 /// Like [`runbook`], but the folder `programs` replaces `/usr/local/bin`.
 pub(crate) fn runbook_in(programs: &Path, heading: &str, variables: &[(&str, &str)]) -> Output {
-    let text =
-        concat!(include_str!("../../../docs/backups.md"), include_str!("../../../docs/upgrades.md"));
+    let text = concat!(
+        include_str!("../../../docs/backups.md"),
+        include_str!("../../../docs/upgrades.md")
+    );
     let (_, section) = text.split_once(&format!("\n## {heading}\n")).expect("the heading");
     let (script, _) = section.split_once("```sh\n").unwrap().1.split_once("```").unwrap();
     let programs = programs.to_str().unwrap();

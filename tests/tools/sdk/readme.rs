@@ -7,7 +7,8 @@ use std::fs;
 use super::suite::{Server, execute};
 use crate::sdks::{Sdk, skipped};
 
-const PAGES: &str = concat!(include_str!("../../../README.md"), include_str!("../../../docs/sdks.md"));
+const PAGES: &str =
+    concat!(include_str!("../../../README.md"), include_str!("../../../docs/sdks.md"));
 
 #[test]
 fn python() {
