@@ -71,7 +71,8 @@ fn add_metrics_and_calls(entries: &mut Entries) {
         entries.extend(names.map(|name| format!("metric durahub_{name}")));
     }
     // proto/tests/ checks the protocols of the SDKs and of the nodes.
-    let files = prost_types::FileDescriptorSet::decode(durahub_proto::OWN_DESCRIPTORS).unwrap().file;
+    let files =
+        prost_types::FileDescriptorSet::decode(durahub_proto::OWN_DESCRIPTORS).unwrap().file;
     for file in
         files.iter().filter(|file| ["durahub.v1", "externalscaler"].contains(&file.package()))
     {

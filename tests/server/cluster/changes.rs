@@ -175,14 +175,12 @@ async fn next_leader_knows_the_lost_deliveries_of_an_activity() {
     worker.reconnect().await.unwrap();
     // The leader sends the activity again only after it has committed the lost delivery.
     worker.next_activity().await;
+    // The other nodes get a copy of the lease. So the next leader counts the second lost delivery.
+    worker.expect_nothing(Duration::from_secs(2)).await;
     cluster.kill9(leader);
-    cluster.restart(leader).await;
-    cluster.wait_until_balanced(3).await;
 
     let client = cluster.client(leader % 3 + 1);
     let mut worker = Worker::connect(&client, WorkerOptions::default()).await;
-    worker.next_activity().await;
-    worker.reconnect().await.unwrap();
     let turn = worker.next_turn().await;
     assert!(
         turn.history.result(1).is_some_and(|result| result.is_err()),
