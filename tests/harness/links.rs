@@ -16,9 +16,10 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
 /// The links between all nodes. A link is a pair of node ids: sender and receiver.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub struct Links(Arc<Shared>);
 
+#[derive(Default)]
 struct Shared {
     /// The links that deliver nothing.
     cut: watch::Sender<BTreeSet<(u64, u64)>>,
@@ -27,13 +28,6 @@ struct Shared {
 }
 
 impl Links {
-    pub fn new() -> Links {
-        Links(Arc::new(Shared {
-            cut: watch::Sender::new(BTreeSet::new()),
-            pids: RwLock::default(),
-        }))
-    }
-
     /// Opens the proxy of a node that listens at `target`; returns the proxy's address.
     pub async fn open(&self, node: u64, target: String) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");

@@ -138,7 +138,7 @@ impl Cluster {
         let core = CORES.acquire().await.unwrap();
         let folder =
             tempfile::Builder::new().prefix("durahub-cluster-").tempdir().expect("a folder");
-        let links = Links::new();
+        let links = Links::default();
         let mut nodes = Vec::new();
         for id in 1..=options.members {
             nodes.push(process(id, &links, options).await);
