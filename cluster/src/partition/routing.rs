@@ -238,7 +238,7 @@ impl<M: 'static> Partition<M> {
     }
 
     /// Sends a query to the leader of the group, on this node or another one. The leader answers the query with
-    /// [`StateMachine::read`], from rows that contain everything that was committed before the call.
+    /// [`read`](crate::StateMachine::read), from rows that contain everything that was committed before the call.
     ///
     /// Returns [`Error::NotLeader`] if the group has no quorum.
     pub async fn query(&self, query: Bytes) -> Result<Bytes, Error> {
