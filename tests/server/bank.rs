@@ -1,7 +1,7 @@
 //! Transfers between 20 entities, while the server is killed with `kill -9` again and again.
 //!
 //! Clients pay money into accounts, start orchestrations that lock two accounts and move money, and terminate some of
-//! these orchestrations (`support/history_checker/transfer_model.rs`). Workers are killed together with the work
+//! these orchestrations (`tests/harness/history_checker/transfer_model.rs`). Workers are killed together with the work
 //! items that they hold. The server is killed at random moments and started again on its data folder. Transfers end
 //! in every way: with and without unlocking the accounts, failed, continued as new, terminated. An account stores
 //! every operation that it has carried out. The test checks these invariants of `docs/internals/invariants.md`:

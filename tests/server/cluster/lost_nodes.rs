@@ -133,7 +133,7 @@ async fn fail_signal(cluster: &Cluster, worker: &mut Worker, entity: &str) -> Op
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs the previous version; tests/run-with-tools runs it"]
+#[ignore = "run it with: tests/run-with-tools previous_version"]
 async fn nodes_pass_leases_to_the_previous_version_and_use_no_new_field() {
     let mut cluster = start(|it| it.node_mut(3).binary = previous_binary().into()).await;
     let mut worker = named_worker(&cluster, 1).await;

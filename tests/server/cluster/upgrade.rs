@@ -44,7 +44,7 @@ async fn run_steps(cluster: &mut Cluster, id: u64, heading: &'static str, expect
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs the previous version; tests/run-with-tools runs it"]
+#[ignore = "run it with: tests/run-with-tools previous_version"]
 async fn upgrade_from_the_previous_version_and_rollback_fail_no_call() {
     let mut cluster = Cluster::prepare(ClusterOptions::default()).await;
     let (previous, current) = (previous_binary(), PathBuf::from(binary()));

@@ -4,7 +4,7 @@
 //! `expected` with that version's answers. After a release, add its files:
 //!
 //! ```text
-//! DURAHUB_TEST_BINARY=PROGRAM DURAHUB_FORMAT=format-4-COMMIT cargo test --workspace --test server data_folder::write_files -- --ignored
+//! DURAHUB_TEST_BINARY=PROGRAM DURAHUB_FORMAT=format-4-COMMIT cargo test --workspace --test server data_folder::formats::write_files -- --ignored
 //! ```
 //!
 //! A name that begins with `backup` stores a backup instead of the data folder.

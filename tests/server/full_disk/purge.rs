@@ -212,7 +212,7 @@ async fn node_starts_and_purges_on_a_disk_without_a_free_byte() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs the previous version; tests/run-with-tools runs it"]
+#[ignore = "run it with: tests/run-with-tools previous_version"]
 async fn folder_that_the_previous_version_has_filled_can_be_purged() {
     let previous = ServerOptions { program: Some(previous_binary()), ..Default::default() };
     let Some(mut nodes) = Nodes::start(1, 600, previous).await else { return };

@@ -13,7 +13,7 @@
 //! rejected: ...              the command changed nothing
 //! ```
 //!
-//! `UPDATE_GOLDENFILES=1 cargo test -p durahub --lib scripts` records new output. Read the difference before you commit
+//! `UPDATE_GOLDENFILES=1 cargo test -p durahub-engine scripts` records new output. Read the difference before you commit
 //! it. After each script, the test replays the commands and checks that they produce the same rows.
 
 mod arguments;
