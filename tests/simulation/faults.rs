@@ -147,7 +147,10 @@ async fn restart_during_lease(follower: u64) -> Option<()> {
     split(&[leader.id], until);
     let follower = others().find(|it| it.id == follower)?;
     follower.process()?.end_now(End::Killed);
-    while newest().is_none_or(|(term, _)| term <= old_term) && now() < until {
+    // The old leader may have restarted, and may lead again in a later term.
+    let has_successor =
+        || others().filter_map(|it| term(&it)).max() > term(&leader).max(Some(old_term));
+    while !has_successor() && now() < until {
         sleep(Duration::from_millis(10)).await;
         follower.down_until.store(0, Ordering::Relaxed);
     }
