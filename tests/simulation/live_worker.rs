@@ -7,8 +7,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use durahub::engine::command::COMMAND_SET;
-use durahub_cluster::GroupId;
 use durahub_proto::own::task_hub_service_client::TaskHubServiceClient;
 use durahub_proto::{own, wire};
 use parking_lot::Mutex;
@@ -21,10 +19,9 @@ use wire::operation_result::ResultType;
 use wire::orchestrator_action::OrchestratorActionType as Action;
 use wire::work_item::Request as Item;
 
-use crate::checks::{LIMIT, eventually, wait_until_stable};
+use crate::checks::{LIMIT, wait_until_stable};
 use crate::faults::Fault;
 use crate::load::Load;
-use crate::machine::Machine;
 use crate::world::{Millis, between, machines, now, one_in, random, violation};
 use harness::history_checker::calls::{Client, within};
 
@@ -47,15 +44,12 @@ pub(crate) fn in_own_hub<T>(message: T) -> Request<T> {
 
 pub(crate) async fn check(load: &Arc<Load>) -> Result<(), String> {
     wait_until_stable().await?;
-    // A node that has just joined must report its version before the others accept a lease.
-    eventually("the nodes know each other's versions", || {
-        let knows = |it: &Arc<Machine>| {
-            it.node()
-                .is_some_and(|it| it.cluster.group(GroupId::METADATA).all_nodes_know(COMMAND_SET))
-        };
-        machines().iter().all(knows).then_some(()).ok_or_else(String::new)
-    })
-    .await?;
+    // A node refuses leases until it knows the versions of all members. In the real program, the check of its readiness
+    // asks for them regularly.
+    for machine in machines() {
+        let ask = machine.node().unwrap().cluster.reachability();
+        machine.process().unwrap().spawn(ask()).await.unwrap();
+    }
     let mut worker = JoinSet::new();
     worker.spawn(run_worker(Arc::clone(load)));
     let result = timeout(LIMIT, run_client(load)).await;
