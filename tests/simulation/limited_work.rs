@@ -44,7 +44,7 @@ pub(crate) async fn begin(load: &Load) {
     let request =
         own::PutScheduleRequest { name: SCHEDULE.into(), spec: Some(spec), ..Default::default() };
     let schedules = || ScheduleServiceClient::new(load.any_channel());
-    // A repeated call must not replace the schedule, because that would plan its times anew.
+    // A repeated call must not replace the schedule, because a replacement can skip a planned time.
     let request = own::PutScheduleRequest { revision: Some(0), ..request };
     repeat(async || {
         let _ = schedules().put_schedule(in_own_hub(request.clone())).await;
