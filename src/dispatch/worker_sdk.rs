@@ -49,6 +49,12 @@ impl WorkerSdk {
         self == WorkerSdk::Other || request.max_concurrent_entity_work_items > 0
     }
 
+    /// Whether a worker that cancels its stream also cancels its running items. The Go SDK uses one context for both,
+    /// and the program may keep the connection for its client.
+    pub(crate) fn cancels_items_with_stream(self) -> bool {
+        self == WorkerSdk::Go
+    }
+
     /// Hides the completion token in data that the Go SDK echoes back. Does nothing for other SDKs.
     ///
     /// For an activity, the token replaces the instance id.

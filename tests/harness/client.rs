@@ -1,5 +1,6 @@
 //! The calls of an application, one method for each. A failed call panics with the request and the status.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use durahub_proto::wire;
@@ -22,6 +23,8 @@ pub type Rpc = TaskHubSidecarServiceClient<InterceptedService<Channel, Headers>>
 #[derive(Clone)]
 pub struct Client {
     channel: Channel,
+    /// `None` if the test has made the connection.
+    endpoint: Option<Arc<Endpoint>>,
     headers: Headers,
 }
 
@@ -59,12 +62,20 @@ impl Client {
         let endpoint = Endpoint::from_shared(format!("http://{address}")).expect("an address");
         let endpoint =
             endpoint.tcp_nodelay(true).connect_timeout(Duration::from_secs(5)).timeout(CALL_LIMIT);
-        Client { channel: endpoint.connect_lazy(), headers: Headers::default() }
+        let channel = endpoint.connect_lazy();
+        Client { channel, endpoint: Some(Arc::new(endpoint)), headers: Headers::default() }
     }
 
     /// A client on this connection.
     pub fn over(channel: Channel) -> Self {
-        Client { channel, headers: Headers::default() }
+        Client { channel, endpoint: None, headers: Headers::default() }
+    }
+
+    /// The same client on a new connection, unless the test has made the connection. The server counts a worker as
+    /// alive while its connection is open.
+    pub fn on_own_connection(&self) -> Self {
+        let channel = self.endpoint.as_ref().map_or_else(|| self.channel(), |it| it.connect_lazy());
+        Client { channel, ..self.clone() }
     }
 
     /// The same connection with this token.

@@ -76,7 +76,7 @@ impl Program {
 
     /// Runs until the returned handle is stopped or dropped.
     pub fn run(&self, client: &Client, options: WorkerOptions) -> Running {
-        let rpc = options.apply(client).rpc();
+        let rpc = options.apply(client).on_own_connection().rpc();
         let counts = Arc::new(Counts::default());
         let worker = Runner { program: self.clone(), rpc, counts: counts.clone() };
         let request = options.request();

@@ -60,6 +60,8 @@ pub struct WorkerStream {
     /// Ends when the stream can end after the expiry of its token.
     drained: BoxFuture<'static, ()>,
     is_drained: bool,
+    /// Whether this node has ended the stream, and not the worker.
+    is_ended_here: bool,
     lost: Option<BoxFuture<'static, String>>,
 }
 
@@ -130,6 +132,7 @@ impl WorkerStreams {
             closing: Box::pin(closing),
             drained: std::future::pending().boxed(),
             is_drained: false,
+            is_ended_here: false,
             lost: None,
         }
     }
@@ -155,6 +158,7 @@ impl Stream for WorkerStream {
         // This check comes first, because a stream with a backlog may always have an item.
         self.is_drained = self.is_drained || self.drained.as_mut().poll(cx).is_ready();
         if self.is_drained {
+            self.is_ended_here = true;
             return Poll::Ready(Some(Err(NodeStopping)));
         }
         while let Poll::Ready(Some(mut dispatched)) = self.items.poll_recv(cx) {
@@ -186,6 +190,7 @@ impl Stream for WorkerStream {
             return Poll::Ready(Some(Ok(*dispatched.item)));
         }
         if self.closing.as_mut().poll(cx).is_ready() {
+            self.is_ended_here = true;
             return Poll::Ready(Some(Err(NodeStopping)));
         }
         if self.ping.as_mut().poll(cx).is_ready() {
@@ -214,6 +219,7 @@ impl Drop for WorkerStream {
                 }
             }
         }
-        self.handle.end(unsent, self.is_drained, self.lost.take());
+        let may_finish_items = self.is_ended_here || !self.sdk.cancels_items_with_stream();
+        self.handle.end(unsent, self.is_drained, self.lost.take().filter(|_| may_finish_items));
     }
 }

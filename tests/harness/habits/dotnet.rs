@@ -36,7 +36,7 @@ impl Default for Options {
 /// Runs a program as the .NET SDK does.
 pub fn run(program: &Program, client: &Client, options: Options) -> Running {
     let counts = Arc::new(Counts::default());
-    let (program, rpc) = (program.clone(), client.rpc());
+    let (program, rpc) = (program.clone(), client.on_own_connection().rpc());
     let worker = DotNet { program, rpc, counts: counts.clone(), options };
     Running::new(counts, async move {
         let mut items = JoinSet::new();

@@ -21,7 +21,7 @@ pub const AWAY: Duration = Duration::from_secs(5);
 /// `twice` the worker completes every item a second time, as after a lost response.
 pub fn run(program: &Program, client: &Client, twice: bool) -> Running {
     let counts = Arc::new(Counts::default());
-    let rpc = client.with_user_agent("grpc-java-netty/1.59.0").rpc();
+    let rpc = client.with_user_agent("grpc-java-netty/1.59.0").on_own_connection().rpc();
     let worker = Java { program: program.clone(), rpc, counts: counts.clone(), twice };
     Running::new(counts, async move {
         loop {

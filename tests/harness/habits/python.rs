@@ -41,7 +41,7 @@ impl Python {
 /// Runs a program as the Python SDK does. `capacity` is its limit for each kind of item.
 pub fn run(program: &Program, client: &Client, capacity: i32) -> Python {
     let counts = Arc::new(Counts::default());
-    let (program, rpc) = (program.clone(), client.rpc());
+    let (program, rpc) = (program.clone(), client.on_own_connection().rpc());
     let worker = Worker { program, rpc, counts: counts.clone(), capacity };
     let (stop, mut stopped) = oneshot::channel();
     let running = Running::new(counts, async move {

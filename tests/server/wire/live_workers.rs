@@ -58,6 +58,20 @@ async fn stopping_worker_keeps_its_activity_until_its_connection_closes() {
 }
 
 #[tokio::test]
+async fn go_worker_that_cancels_its_stream_loses_its_activity_although_its_connection_is_open() {
+    let server = server(&[]).await;
+    let client = server.client().with_user_agent(harness::habits::go::USER_AGENT);
+    let mut go = Worker::connect(&client, direct()).await;
+    client.start("a", "Order", "").await;
+    let turn = go.next_turn().await;
+    go.complete_turn(&turn, vec![schedule_task(1, "Charge", "")]).await;
+    go.next_activity().await;
+    go.drop_stream();
+    let mut other = Worker::connect(&server.client(), direct()).await;
+    assert_eq!(other.next_activity().await.instance(), "a");
+}
+
+#[tokio::test]
 async fn live_worker_keeps_its_activity_for_a_limited_time_and_its_late_result_wins() {
     let server = server(&["--live-worker-grace=1s"]).await;
     let (mut stopping, first) = busy_worker(&server, "a", direct()).await;
