@@ -6,13 +6,12 @@
 
 use std::sync::Arc;
 
-use durahub_proto::peer::admin_client;
 use durahub_proto::peer::admin_server::{Admin, AdminServer};
 use durahub_proto::peer::backup_part::Part;
 use durahub_proto::peer::{
     AddNodeRequest, AddNodeResponse, BackupPart, BackupRequest, CompactRequest, CompactResponse,
     DrainRequest, DrainResponse, RemoveNodeRequest, RemoveNodeResponse, StatusRequest,
-    StatusResponse, TransferLeaderRequest, TransferLeaderResponse,
+    StatusResponse, TransferLeaderRequest, TransferLeaderResponse, admin_client,
 };
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream, StreamExt as _};

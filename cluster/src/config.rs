@@ -90,7 +90,7 @@ pub struct Options {
     /// [`Node::removed`](crate::Node::removed).
     pub expelled: ExpelledHook,
     /// Limits for the log entries and the proposals of each Raft group.
-    pub limits: BatchLimits,
+    pub limits: BatchSizes,
     /// Function that a leader calls before it appends a command to the log. The function can refuse the command. The
     /// default function accepts all commands.
     pub admit: AdmissionCheck,
@@ -128,7 +128,7 @@ impl Default for Options {
                 tracing::error!("this node cannot go on, because the cluster rejects it: {reason}");
                 std::process::exit(EXPELLED_EXIT_CODE);
             }),
-            limits: BatchLimits::default(),
+            limits: BatchSizes::default(),
             admit: admit_all(),
             disk_is_short: Arc::new(|| false),
             kept_free: Arc::new(|_| 0),
@@ -173,9 +173,11 @@ pub(crate) fn validate(config: &NodeConfig) -> Result<(), StartError> {
     Ok(())
 }
 
+pub use self::BatchSizes as BatchLimits;
+
 /// Limits of the log entries and of the proposals of one Raft group.
 #[derive(Clone, Debug)]
-pub struct BatchLimits {
+pub struct BatchSizes {
     /// Maximum size of a command in bytes.
     pub command_bytes: usize,
     /// Maximum size of a log entry in bytes. An entry with a single command may be larger.
@@ -191,7 +193,7 @@ pub struct BatchLimits {
     pub timeout: Duration,
 }
 
-impl Default for BatchLimits {
+impl Default for BatchSizes {
     fn default() -> Self {
         Self {
             command_bytes: 8 << 20,

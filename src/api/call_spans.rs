@@ -4,6 +4,7 @@ use durahub_proto::wire;
 use tonic::Status;
 
 use super::Api;
+use crate::engine::HubId;
 use crate::engine::state::entity_name;
 use crate::telemetry::spans::{CallInfo, OpenCallSpan};
 
@@ -12,7 +13,7 @@ impl Api {
     /// sends as a header. Returns `None` if spans are not recorded.
     pub(crate) fn start_span(
         &self,
-        hub: u32,
+        hub: HubId,
         request: &wire::CreateInstanceRequest,
         trace_header: Option<&str>,
     ) -> Option<OpenCallSpan> {
@@ -30,7 +31,7 @@ impl Api {
     /// Begins the span of a `SignalEntity` call. The parameters and the result are the same as for [`Api::start_span`].
     pub(crate) fn signal_span(
         &self,
-        hub: u32,
+        hub: HubId,
         request: &wire::SignalEntityRequest,
         trace_header: Option<&str>,
     ) -> Option<OpenCallSpan> {

@@ -8,17 +8,17 @@ use tonic::{Response, Status};
 
 use super::pages::{Slice, SliceQuery, page_size, wrong_token};
 use super::{Api, open_partition, status};
-use crate::admission::throttle::RequestPermit;
+use crate::admission::throttle::RequestReservation;
 use crate::engine::command::{PurgeEntities, SignalEntity};
 use crate::engine::read::{EntityListFilter, EntitySlice, GetEntity, ListEntities, ListedEntity};
 use crate::engine::state::entity_id;
 use crate::engine::time::nanos;
-use crate::engine::{Command, InstanceKey, ListCursor, Reply};
+use crate::engine::{Command, HubId, InstanceKey, ListCursor, Reply};
 
 impl Api {
     pub(crate) async fn signal_entity(
         &self,
-        hub: u32,
+        hub: HubId,
         mut request: wire::SignalEntityRequest,
     ) -> Result<(), Status> {
         request.instance_id = self.check_entity(&request.instance_id)?;
@@ -37,9 +37,9 @@ impl Api {
     /// Returns an entity. For clients, an entity without a state does not exist (R2.101).
     pub(crate) async fn get_entity(
         &self,
-        hub: u32,
+        hub: HubId,
         request: &wire::GetEntityRequest,
-        permit: &RequestPermit,
+        reservation: &RequestReservation,
     ) -> Result<Response<wire::GetEntityResponse>, Status> {
         let instance = self.check_entity(&request.instance_id)?;
         let (at, state) = (InstanceKey::new(hub, instance), request.include_state);
@@ -48,7 +48,7 @@ impl Api {
             self.0.dispatch.leader_client.leased_operation_count(hub, &at.instance).await;
         let executing = executing.map_err(status::from_completion_error)?;
         let reader = open_partition(&partition).await?;
-        let reserved = self.reserve_response(permit).await?;
+        let reserved = self.reserve_response(reservation).await?;
         let answer = reader.read(GetEntity { at, state }).await;
         let answer = answer.map_err(status::from_cluster_error)?;
         let Some(mut entity) = answer.entity else {
@@ -72,9 +72,9 @@ impl Api {
     /// otherwise by id.
     pub(crate) async fn query_entities(
         &self,
-        hub: u32,
+        hub: HubId,
         request: wire::QueryEntitiesRequest,
-        permit: &RequestPermit,
+        reservation: &RequestReservation,
     ) -> Result<Response<wire::QueryEntitiesResponse>, Status> {
         let query = request.query.unwrap_or_default();
         let count = page_size("query.pageSize", query.page_size.unwrap_or_default())?;
@@ -93,7 +93,7 @@ impl Api {
                 .ok_or_else(|| wrong_token("query.continuationToken"))
         });
         let after = after.transpose()?;
-        let reserved = self.reserve_response(permit).await?;
+        let reserved = self.reserve_response(reservation).await?;
         let query = ListEntities { list, ..Default::default() };
         let mut page = self.read_page(query, after, count).await?;
         self.hide_ended_owners(hub, &mut page.entries).await;
@@ -105,7 +105,7 @@ impl Api {
 
     /// Deletes the states of entities, and returns the number of deleted states (R2.90). Ignores the ids of
     /// orchestrations.
-    pub(crate) async fn purge_entities(&self, hub: u32, ids: &[String]) -> Result<usize, Status> {
+    pub(crate) async fn purge_entities(&self, hub: HubId, ids: &[String]) -> Result<usize, Status> {
         let mut count = 0;
         let ids = ids.iter().filter_map(|id| entity_id(id));
         for (partition, instances) in self.group_by_partition(hub, ids, String::as_str) {

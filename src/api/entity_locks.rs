@@ -6,26 +6,25 @@ use tonic::{Response, Status};
 
 use super::Api;
 use super::pages::{PAGE, Slice, SliceQuery, own_page_size};
-use crate::admission::throttle::RequestPermit;
-use crate::engine::ListCursor;
-use crate::engine::read::LocksAnswer;
-use crate::engine::read::{EntityLock, ListLocks, LockParty};
+use crate::admission::throttle::RequestReservation;
+use crate::engine::read::{EntityLock, ListLocks, LockParty, LocksAnswer};
 use crate::engine::state::entity_id;
+use crate::engine::{HubId, ListCursor};
 
 impl Api {
     /// Returns a page of the entities that are locked or that have waiting lock requests, ordered by id.
     pub(crate) async fn list_entity_locks(
         &self,
-        hub: u32,
+        hub: HubId,
         request: own::ListEntityLocksRequest,
-        permit: &RequestPermit,
+        reservation: &RequestReservation,
     ) -> Result<Response<own::ListEntityLocksResponse>, Status> {
         let own::ListEntityLocksRequest { after, page_size, prefix } = request;
         let count = own_page_size(page_size, PAGE)?;
         // The request contains a complete entity id, or its beginning. Stored ids contain the name of the entity in
         // lower case (R5.3). Therefore a complete id is converted to the stored form. An incomplete id stays unchanged.
         let prefix = entity_id(&prefix).unwrap_or(prefix);
-        let reserved = self.reserve_response(permit).await?;
+        let reserved = self.reserve_response(reservation).await?;
         let query = ListLocks { hub, prefix, ..Default::default() };
         let after = (!after.is_empty()).then(|| cursor(&after));
         let mut page = self.read_page(query, after, count).await?;

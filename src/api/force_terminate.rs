@@ -7,7 +7,7 @@ use tonic::Status;
 
 use super::Api;
 use crate::engine::command::ForceTerminate;
-use crate::engine::{Command, Reply};
+use crate::engine::{Command, HubId, Reply};
 
 /// Maximum number of ids in one request (R2.88, R2.98).
 pub(crate) const BATCH_IDS: usize = 500;
@@ -18,7 +18,7 @@ const COMMAND_IDS: usize = 32;
 impl Api {
     pub(crate) async fn force_terminate(
         &self,
-        hub: u32,
+        hub: HubId,
         request: wire::SkipGracefulOrchestrationTerminationsRequest,
     ) -> Result<wire::SkipGracefulOrchestrationTerminationsResponse, Status> {
         let ids = request.instance_batch.unwrap_or_default().instance_ids;

@@ -13,9 +13,9 @@ use futures::stream::{self, Stream};
 use tonic::{Response, Status};
 
 use super::{Api, open_partition, read_partition, status};
-use crate::admission::throttle::{RequestPermit, ResponsePermit};
-use crate::engine::InstanceKey;
+use crate::admission::throttle::{RequestReservation, ResponseReservation};
 use crate::engine::read::{GetHead, GetHistoryPart, HistoryPart};
+use crate::engine::{HubId, InstanceKey};
 use crate::partition::state_machine::Partition;
 
 /// Maximum size of a history chunk with several events, in bytes (R2.92). A chunk with one event can be larger.
@@ -33,9 +33,9 @@ type ChunkResult = Result<wire::HistoryChunk, Status>;
 /// Reads the history of an orchestration chunk by chunk.
 struct HistoryReader {
     api: Api,
-    permit: RequestPermit,
-    /// Memory permits for the events in `chunks`.
-    reserved: Option<ResponsePermit>,
+    reservation: RequestReservation,
+    /// Memory reservations for the events in `chunks`.
+    reserved: Option<ResponseReservation>,
     partition: Partition,
     at: InstanceKey,
     generation: u64,
@@ -56,18 +56,18 @@ impl Api {
     /// generation (R2.95).
     pub(crate) async fn history(
         &self,
-        hub: u32,
+        hub: HubId,
         request: wire::StreamInstanceHistoryRequest,
-        permit: &RequestPermit,
+        reservation: &RequestReservation,
     ) -> Result<Response<impl Stream<Item = ChunkResult> + Send + use<>>, Status> {
-        let mut reader = self.open_history(hub, &request, permit).await?;
+        let mut reader = self.open_history(hub, &request, reservation).await?;
         // If the orchestration restarts or continues as new before its first event is read, the stream contains the new
         // history.
         for _ in 0..START_ATTEMPTS {
             if reader.end == 0 || reader.read_chunks().await? {
                 break;
             }
-            reader = self.open_history(hub, &request, permit).await?;
+            reader = self.open_history(hub, &request, reservation).await?;
         }
         Ok(Response::new(stream::try_unfold(reader, async |mut reader| {
             Ok(reader.next_chunk().await?.map(|chunk| (chunk, reader)))
@@ -77,9 +77,9 @@ impl Api {
     /// Finds the generation of an orchestration and the range of events that its history stream contains.
     async fn open_history(
         &self,
-        hub: u32,
+        hub: HubId,
         request: &wire::StreamInstanceHistoryRequest,
-        permit: &RequestPermit,
+        reservation: &RequestReservation,
     ) -> Result<HistoryReader, Status> {
         let at = InstanceKey::new(hub, request.instance_id.as_str());
         let partition = self.0.partitions.of(hub, &at.instance).clone();
@@ -101,7 +101,7 @@ impl Api {
         }
         Ok(HistoryReader {
             api: self.clone(),
-            permit: permit.clone(),
+            reservation: reservation.clone(),
             reserved: None,
             partition,
             at,
@@ -137,9 +137,9 @@ impl HistoryReader {
     async fn read_chunks(&mut self) -> Result<bool, Status> {
         let reader = open_partition(&self.partition).await?;
         // The events of the previous read are no longer needed: the stream has sent or omitted each of them. Therefore
-        // their memory permits are released.
+        // their memory reservations are released.
         self.reserved = None;
-        let mut reserved = self.api.reserve_response(&self.permit).await?;
+        let mut reserved = self.api.reserve_response(&self.reservation).await?;
         let query = GetHistoryPart {
             at: self.at.clone(),
             generation: self.generation,

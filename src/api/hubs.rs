@@ -12,10 +12,10 @@ use tonic::{Response, Status};
 use super::admission::admission_class;
 use super::pages::{PAGE_MAX, own_page_size};
 use super::{Api, HubBacklog, propose, propose_admitted, status, stopping_status};
-use crate::admission::throttle::RequestPermit;
+use crate::admission::throttle::RequestReservation;
 use crate::engine::command::{ClearHub, CreateHub, DeleteHub, RetentionTime, SetRetention};
 use crate::engine::state::HubRecord;
-use crate::engine::{Command, Reply, read};
+use crate::engine::{Command, HubId, Reply, read};
 use crate::partition::run_blocking;
 use crate::partition::state_machine::EngineView;
 use crate::policy::Retention;
@@ -31,14 +31,14 @@ impl Api {
     ///
     /// # Errors
     /// If the name is invalid or the metadata group cannot be reached.
-    pub async fn create_hub(&self, name: &str) -> Result<u32, Status> {
+    pub async fn create_hub(&self, name: &str) -> Result<HubId, Status> {
         let command = CreateHub { name: name.to_owned(), recreate: false };
         self.propose_create_hub(command, AdmissionClass::Always).await
     }
 
     /// Creates a task hub for a client, unless the task hub exists. With `recreate`, an existing task hub and all its
     /// instances are deleted first.
-    async fn create_hub_for_client(&self, name: &str, recreate: bool) -> Result<u32, Status> {
+    async fn create_hub_for_client(&self, name: &str, recreate: bool) -> Result<HubId, Status> {
         let command = CreateHub { name: name.to_owned(), recreate };
         let class = admission_class(&Command::CreateHub(command.clone()));
         self.propose_create_hub(command, class).await
@@ -48,7 +48,7 @@ impl Api {
         &self,
         command: CreateHub,
         class: AdmissionClass,
-    ) -> Result<u32, Status> {
+    ) -> Result<HubId, Status> {
         let (name, recreate) = (command.name.clone(), command.recreate);
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
         if name.is_empty() || name.len() > HUB_NAME_LENGTH || !name.chars().all(is_allowed) {
@@ -102,7 +102,7 @@ impl Api {
 
     /// Returns the number of a task hub. If the task hub does not exist, the function creates it or returns an error,
     /// depending on the settings.
-    pub(crate) async fn resolve_hub(&self, name: &str) -> Result<u32, Status> {
+    pub(crate) async fn resolve_hub(&self, name: &str) -> Result<HubId, Status> {
         match self.find_hub(name).await? {
             Some(hub) => Ok(hub),
             None if self.0.settings.dynamic_hubs => {
@@ -117,7 +117,7 @@ impl Api {
     }
 
     /// Returns the number of a task hub, or `None` if the task hub does not exist. Never creates a task hub.
-    pub(crate) async fn find_hub(&self, name: &str) -> Result<Option<u32>, Status> {
+    pub(crate) async fn find_hub(&self, name: &str) -> Result<Option<HubId>, Status> {
         if let Some(hub) = self.known_hub(name) {
             return Ok(Some(hub));
         }
@@ -126,7 +126,7 @@ impl Api {
     }
 
     /// Returns the number of a task hub from the local copy of the metadata.
-    pub(crate) fn known_hub(&self, name: &str) -> Option<u32> {
+    pub(crate) fn known_hub(&self, name: &str) -> Option<HubId> {
         self.0.metadata.read_stale(|rows| read::hub(&EngineView(rows), name)).map(|hub| hub.id)
     }
 
@@ -173,7 +173,7 @@ impl Api {
     pub(crate) async fn list_task_hubs(
         &self,
         request: own::ListTaskHubsRequest,
-        permit: &RequestPermit,
+        reservation: &RequestReservation,
         is_visible: impl Fn(&str) -> bool,
     ) -> Result<Response<own::ListTaskHubsResponse>, Status> {
         let count = own_page_size(request.page_size, PAGE_MAX)?;
@@ -182,7 +182,7 @@ impl Api {
         if !metadata.prepare_read().await.map_err(status::from_cluster_error)? {
             return Err(Status::unavailable("this node is still catching up; repeat the call"));
         }
-        let reserved = self.reserve_response(permit).await?;
+        let reserved = self.reserve_response(reservation).await?;
         let hubs = run_blocking(move || metadata.read_stale(|rows| read::hubs(&EngineView(rows))));
         let hubs = hubs.await.ok_or_else(stopping_status)?;
         let range = (Bound::Excluded(request.after), Bound::Unbounded);
@@ -228,7 +228,7 @@ impl Api {
     }
 
     /// Counts the work items of a task hub in the whole cluster: those that wait, and those that a worker is executing.
-    pub(crate) async fn count_work_items(&self, hub: u32) -> Result<HubBacklog, Status> {
+    pub(crate) async fn count_work_items(&self, hub: HubId) -> Result<HubBacklog, Status> {
         self.0.dispatch.leader_client.backlog(hub).await.map_err(|error| {
             Status::unavailable(format!(
                 "the work items of the task hub cannot be counted now: {error}; repeat the call"
@@ -237,7 +237,7 @@ impl Api {
     }
 
     /// Waits until this node learns that a task hub was deleted.
-    pub(crate) async fn hub_deleted(&self, hub: u32) {
+    pub(crate) async fn hub_deleted(&self, hub: HubId) {
         self.0.dispatch.queues.hub_deleted(hub).await;
     }
 }

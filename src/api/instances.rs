@@ -8,11 +8,11 @@ use prost::Message as _;
 use tonic::{Response, Status};
 
 use super::{Api, open_partition, status, stopping_status};
-use crate::admission::throttle::{RequestPermit, ResponsePermit};
+use crate::admission::throttle::{RequestReservation, ResponseReservation};
 use crate::engine::command::{RaiseEvent, Resume, Start, Suspend, Terminate};
 use crate::engine::read::{self, GetHead, GetState, StateAnswer};
 use crate::engine::state::is_entity;
-use crate::engine::{Command, InstanceKey, Reply};
+use crate::engine::{Command, HubId, InstanceKey, Reply};
 use crate::partition::reader;
 use crate::partition::state_machine::EngineView;
 use crate::partition::watch::WaitCondition;
@@ -29,7 +29,7 @@ const REREAD_INTERVAL: Duration = Duration::from_secs(5);
 impl Api {
     pub(crate) async fn start(
         &self,
-        hub: u32,
+        hub: HubId,
         mut request: wire::CreateInstanceRequest,
     ) -> Result<wire::CreateInstanceResponse, Status> {
         if request.instance_id.is_empty() {
@@ -64,9 +64,9 @@ impl Api {
 
     pub(crate) async fn get(
         &self,
-        hub: u32,
+        hub: HubId,
         request: &wire::GetInstanceRequest,
-        permit: &RequestPermit,
+        reservation: &RequestReservation,
     ) -> Result<Response<wire::GetInstanceResponse>, Status> {
         // Calls for orchestrations never return entities (R2.104).
         if is_entity(&request.instance_id) {
@@ -76,7 +76,7 @@ impl Api {
         let payloads = request.get_inputs_and_outputs;
         let partition = self.0.partitions.of(hub, &at.instance);
         let reader = open_partition(partition).await?;
-        let reserved = self.reserve_response(permit).await?;
+        let reserved = self.reserve_response(reservation).await?;
         let limit = self.0.settings.send_bytes as u64;
         let answer = reader.read_inline(GetState { at, payloads, limit }).await;
         state_response(answer.map_err(status::from_cluster_error)?, reserved, limit)
@@ -89,10 +89,10 @@ impl Api {
     /// call continues to wait.
     pub(crate) async fn wait(
         &self,
-        hub: u32,
+        hub: HubId,
         request: wire::GetInstanceRequest,
         condition: WaitCondition,
-        permit: &RequestPermit,
+        reservation: &RequestReservation,
     ) -> Result<Response<wire::GetInstanceResponse>, Status> {
         if is_entity(&request.instance_id) {
             return Ok(no_instance());
@@ -123,7 +123,7 @@ impl Api {
                 if !status.is_some_and(|status| condition.is_met_by(status)) {
                     return Ok((status, None));
                 }
-                let Ok(reserved) = self.reserve_response(permit).await else {
+                let Ok(reserved) = self.reserve_response(reservation).await else {
                     return Err(Error::Stopping);
                 };
                 let query =
@@ -203,7 +203,7 @@ impl Api {
 
     pub(crate) async fn raise(
         &self,
-        hub: u32,
+        hub: HubId,
         request: wire::RaiseEventRequest,
     ) -> Result<(), Status> {
         if request.name.is_empty() {
@@ -220,7 +220,7 @@ impl Api {
 
     pub(crate) async fn terminate(
         &self,
-        hub: u32,
+        hub: HubId,
         request: wire::TerminateRequest,
     ) -> Result<(), Status> {
         self.check_payload("output", request.output.as_ref())?;
@@ -231,7 +231,7 @@ impl Api {
 
     pub(crate) async fn suspend(
         &self,
-        hub: u32,
+        hub: HubId,
         request: wire::SuspendRequest,
     ) -> Result<(), Status> {
         self.check_payload("reason", request.reason.as_ref())?;
@@ -242,7 +242,7 @@ impl Api {
 
     pub(crate) async fn resume(
         &self,
-        hub: u32,
+        hub: HubId,
         request: wire::ResumeRequest,
     ) -> Result<(), Status> {
         self.check_payload("reason", request.reason.as_ref())?;
@@ -260,7 +260,7 @@ fn no_instance() -> Response<wire::GetInstanceResponse> {
 /// Creates the response with the state of an instance. Fails if the state does not fit into a message (R1.23).
 fn state_response(
     state: StateAnswer,
-    reserved: ResponsePermit,
+    reserved: ResponseReservation,
     limit: u64,
 ) -> Result<Response<wire::GetInstanceResponse>, Status> {
     let StateAnswer { state, too_large } = state;

@@ -19,7 +19,7 @@ use crate::clock::Clock;
 use crate::engine::command::{AdvanceJob, SetJobState};
 use crate::engine::read::{self, GetJobs, ListInstances};
 use crate::engine::state::{JobAction, JobRecord, JobState};
-use crate::engine::{Command, Reply};
+use crate::engine::{Command, HubId, Reply};
 use crate::partition::leads;
 use crate::partition::state_machine::{EngineView, Partition};
 
@@ -62,7 +62,7 @@ impl Api {
 
     /// Runs one job until the future is dropped. The future never ends by itself, because a user can resume the job
     /// before `run_jobs` notices the pause.
-    async fn run_job(self, clock: Clock, hub: u32, number: u32) {
+    async fn run_job(self, clock: Clock, hub: HubId, number: u32) {
         let mut unfinished: VecDeque<Partition> = self.0.partitions.all().iter().cloned().collect();
         let mut last_warning = None::<Instant>;
         loop {
@@ -82,7 +82,7 @@ impl Api {
     async fn run_step(
         &self,
         clock: &Clock,
-        hub: u32,
+        hub: HubId,
         number: u32,
         unfinished: &mut VecDeque<Partition>,
     ) -> Result<Duration, Status> {
@@ -167,7 +167,7 @@ impl Api {
 
     pub(super) async fn job_record(
         &self,
-        hub: u32,
+        hub: HubId,
         number: u32,
     ) -> Result<Option<JobRecord>, Status> {
         Ok(read_partition(&self.0.metadata, GetJobs { hub, number: Some(number) })

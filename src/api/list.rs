@@ -7,11 +7,11 @@ use tonic::{Response, Status};
 
 use super::pages::{PAGE_MAX, Page, PageToken, Slice, SliceQuery, own_page_size, page_size};
 use super::{Api, read_partition};
-use crate::admission::throttle::RequestPermit;
+use crate::admission::throttle::RequestReservation;
 use crate::clock;
-use crate::engine::ListCursor;
 use crate::engine::read::{GetListedStates, ListFilter, ListInstances, ListOrder, ListSlice};
 use crate::engine::time::nanos;
+use crate::engine::{HubId, ListCursor};
 
 /// Maximum number of instance states that one read requests: 64 without payloads, 4 with payloads.
 const STATES: [usize; 2] = [64, 4];
@@ -38,9 +38,9 @@ impl Api {
     /// Returns a page of orchestrations with their states.
     pub(crate) async fn query(
         &self,
-        hub: u32,
+        hub: HubId,
         request: wire::QueryInstancesRequest,
-        permit: &RequestPermit,
+        reservation: &RequestReservation,
     ) -> Result<Response<wire::QueryInstancesResponse>, Status> {
         let query = request.query.unwrap_or_default();
         let count = page_size("query.maxInstanceCount", query.max_instance_count)?;
@@ -57,7 +57,7 @@ impl Api {
         let order = list.order;
         let token = query.continuation_token.as_ref();
         let after = PageToken::parse("query.continuationToken", token, order)?;
-        let reserved = self.reserve_response(permit).await?;
+        let reserved = self.reserve_response(reservation).await?;
         let detail = StateDetail::requested(query.fetch_inputs_and_outputs);
         let page = self.read_states(list, false, after, count, detail).await?;
         Ok(reserved.respond(wire::QueryInstancesResponse {
@@ -69,9 +69,9 @@ impl Api {
     /// Returns a page of orchestrations for the command line.
     pub(crate) async fn list_instances(
         &self,
-        hub: u32,
+        hub: HubId,
         request: own::ListInstancesRequest,
-        permit: &RequestPermit,
+        reservation: &RequestReservation,
     ) -> Result<Response<own::ListInstancesResponse>, Status> {
         let count = own_page_size(request.page_size, PAGE_MAX)?;
         let filter = request.filter.unwrap_or_default();
@@ -111,7 +111,7 @@ impl Api {
         // A page token is valid for one direction only.
         let token_order = if newest_first { -list.order } else { list.order };
         let after = PageToken::parse("after", Some(&request.after.into()), token_order)?;
-        let reserved = self.reserve_response(permit).await?;
+        let reserved = self.reserve_response(reservation).await?;
         let detail = StateDetail::requested(request.payloads);
         let page = self.read_states(list, newest_first, after, count, detail).await?;
         Ok(reserved.respond(own::ListInstancesResponse {
@@ -124,9 +124,9 @@ impl Api {
     /// Returns a page with the ids of ended orchestrations, in the order in which they ended (R2.83).
     pub(crate) async fn list_ids(
         &self,
-        hub: u32,
+        hub: HubId,
         request: wire::ListInstanceIdsRequest,
-        permit: &RequestPermit,
+        reservation: &RequestReservation,
     ) -> Result<Response<wire::ListInstanceIdsResponse>, Status> {
         let count = page_size("pageSize", request.page_size)?;
         let list = ListFilter {
@@ -139,7 +139,7 @@ impl Api {
         };
         let order = list.order;
         let after = PageToken::parse("lastInstanceKey", request.last_instance_key.as_ref(), order)?;
-        let reserved = self.reserve_response(permit).await?;
+        let reserved = self.reserve_response(reservation).await?;
         let page =
             self.read_page(ListInstances { list, ..Default::default() }, after, count).await?;
         Ok(reserved.respond(wire::ListInstanceIdsResponse {

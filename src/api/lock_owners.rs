@@ -10,8 +10,8 @@ use durahub_proto::wire;
 use futures::{StreamExt as _, stream};
 
 use super::{Api, read_partition};
-use crate::engine::InstanceKey;
 use crate::engine::read::GetHead;
+use crate::engine::{HubId, InstanceKey};
 
 /// An owner whose partition does not answer within this time counts as running, so that entities stay readable.
 const READ_TIMEOUT: Duration = Duration::from_secs(3);
@@ -21,7 +21,7 @@ impl Api {
     /// Returns those orchestrations of `owners` that have ended or were purged.
     pub(super) async fn ended_owners(
         &self,
-        hub: u32,
+        hub: HubId,
         owners: BTreeSet<String>,
     ) -> BTreeSet<String> {
         if owners.is_empty() {
@@ -37,7 +37,11 @@ impl Api {
         Box::pin(reads.filter_map(std::future::ready).collect()).await
     }
 
-    pub(super) async fn hide_ended_owners(&self, hub: u32, entities: &mut [wire::EntityMetadata]) {
+    pub(super) async fn hide_ended_owners(
+        &self,
+        hub: HubId,
+        entities: &mut [wire::EntityMetadata],
+    ) {
         let owners = entities.iter().filter_map(|it| it.locked_by.clone().map(String::from));
         let ended = self.ended_owners(hub, owners.collect()).await;
         for entity in entities {

@@ -62,21 +62,20 @@ use durahub_proto::Text;
 use tokio::sync::watch;
 use tonic::Status;
 
-use crate::admission::throttle::{RequestPermit, ResponsePermit};
+use crate::admission::throttle::{RequestReservation, ResponseReservation};
 use crate::clock::Clock;
 use crate::dispatch::Dispatch;
 use crate::engine::command::Feature;
-use crate::engine::{Command, Rejection, Reply, decode_answer, read};
+use crate::engine::{Command, HubId, Rejection, Reply, decode_answer, read};
 use crate::partition::Partitions;
 use crate::partition::reader::{self, PartitionReader};
-use crate::partition::state_machine::Partition;
-use crate::partition::state_machine::VersionGate as _;
-use crate::policy::{MessageLimits, PolicyHandle};
+use crate::partition::state_machine::{Partition, VersionGate as _};
+use crate::policy::{MessageSizes, PolicyHandle};
 use crate::telemetry::spans::SpanRecorder;
 
 pub use crate::dispatch::{HubBacklog, NodeStopping, WorkKind, WorkerInfo, WorkerStream};
 pub use crate::partition::watch::WaitCondition;
-pub(crate) use crate::policy::message_limits::{TOO_LARGE, UNREADABLE};
+pub(crate) use crate::policy::message_sizes::{TOO_LARGE, UNREADABLE};
 
 /// Maximum size of a page, and default size limit of other messages to a client or worker, in bytes. The SDKs accept
 /// 4 MiB (R1.23).
@@ -124,9 +123,9 @@ struct Shared {
     clock: Clock,
     entropy: Box<dyn Fn() -> u64 + Send + Sync>,
     /// Limits the number of list pages that the node builds at the same time.
-    page_permits: tokio::sync::Semaphore,
+    page_slots: tokio::sync::Semaphore,
     /// Limits the number of purges by filter that run at the same time.
-    purge_permits: tokio::sync::Semaphore,
+    purge_slots: tokio::sync::Semaphore,
     reads: model::SharedReads,
     port: watch::Receiver<PortState>,
 }
@@ -148,8 +147,8 @@ impl Api {
             clock: dispatch.clock.clone(),
             dispatch,
             entropy: Box::new(entropy),
-            page_permits: tokio::sync::Semaphore::new(pages::PAGES_AT_ONCE),
-            purge_permits: tokio::sync::Semaphore::new(purge::FILTERS_AT_ONCE),
+            page_slots: tokio::sync::Semaphore::new(pages::PAGES_AT_ONCE),
+            purge_slots: tokio::sync::Semaphore::new(purge::FILTERS_AT_ONCE),
             reads: Default::default(),
             port,
         }))
@@ -157,7 +156,7 @@ impl Api {
 
     /// Proposes a command to the partition that stores `instance`. The command contains the current size limits of
     /// instances.
-    async fn propose(&self, hub: u32, instance: &str, command: Command) -> Result<Reply, Status> {
+    async fn propose(&self, hub: HubId, instance: &str, command: Command) -> Result<Reply, Status> {
         let class = admission::admission_class(&command);
         let command = command.into_bytes_with_limits(&self.limits().engine);
         propose_admitted(self.0.partitions.of(hub, instance), command, class).await
@@ -166,7 +165,7 @@ impl Api {
     /// Changes an instance at the request of a client, and logs the change.
     async fn change(
         &self,
-        hub: u32,
+        hub: HubId,
         instance: &str,
         command: Command,
         log_message: &'static str,
@@ -197,7 +196,7 @@ impl Api {
         self.0.clock.now()
     }
 
-    fn limits(&self) -> MessageLimits {
+    fn limits(&self) -> MessageSizes {
         self.0.settings.rules.get().limits
     }
 
@@ -224,11 +223,11 @@ impl Api {
     /// Reserves memory for a response to a client. Waits until the client has read enough of its earlier responses.
     pub(crate) async fn reserve_response(
         &self,
-        permit: &RequestPermit,
-    ) -> Result<ResponsePermit, Status> {
+        reservation: &RequestReservation,
+    ) -> Result<ResponseReservation, Status> {
         tokio::select! {
             biased;
-            reserved = permit.reserve_response() => Ok(reserved),
+            reserved = reservation.reserve_response() => Ok(reserved),
             () = self.wait_for_shutdown() => Err(stopping_status()),
         }
     }

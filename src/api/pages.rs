@@ -105,8 +105,8 @@ impl Api {
         T: Message,
         F: Future<Output = Result<Vec<(ListCursor, T)>, Status>>,
     {
-        // The semaphore is never closed, so the result always contains a permit.
-        let _page_permit = self.0.page_permits.acquire().await;
+        // The semaphore is never closed, so the result always contains a slot.
+        let _page_slot = self.0.page_slots.acquire().await;
         let mut list = MergedList::begin(self.0.partitions.all(), query, after, count).await?;
         let (mut entries, mut bytes, mut last) = (Vec::new(), PAGE_OVERHEAD, None);
         loop {

@@ -26,7 +26,7 @@ use crate::clock;
 use crate::engine::command::{Purge, PurgeTarget};
 use crate::engine::read::{ListFilter, ListInstances, ListOrder, TreeNode, TreeNodeRef};
 use crate::engine::time::nanos;
-use crate::engine::{Command, ListCursor, Reply, is_entity};
+use crate::engine::{Command, HubId, ListCursor, Reply, is_entity};
 use crate::partition::reader;
 use crate::partition::state_machine::Partition;
 
@@ -48,7 +48,7 @@ pub(crate) const FILTERS_AT_ONCE: usize = 2;
 impl Api {
     pub(crate) async fn purge(
         &self,
-        hub: u32,
+        hub: HubId,
         request: wire::PurgeInstancesRequest,
     ) -> Result<wire::PurgeInstancesResponse, Status> {
         let wire::PurgeInstancesRequest { request, recursive, is_orchestration } = request;
@@ -84,7 +84,7 @@ impl Api {
     /// Purges orchestrations. Ignores the ids of entities.
     async fn purge_ids(
         &self,
-        hub: u32,
+        hub: HubId,
         ids: Vec<String>,
         recursive: bool,
     ) -> Result<usize, Status> {
@@ -110,7 +110,7 @@ impl Api {
     /// Returns the number of purged instances, and whether all matching instances were processed.
     async fn purge_filter(
         &self,
-        hub: u32,
+        hub: HubId,
         filter: &wire::PurgeInstanceFilter,
         recursive: bool,
     ) -> Result<(usize, bool), Status> {
@@ -131,8 +131,8 @@ impl Api {
             before: filter.created_time_to.as_ref().map(exclusive_end),
             ..Default::default()
         };
-        // The semaphore is never closed, so the result always contains a permit.
-        let _purge_permit = self.0.purge_permits.acquire().await;
+        // The semaphore is never closed, so the result always contains a slot.
+        let _purge_slot = self.0.purge_slots.acquire().await;
         let partitions = self.0.partitions.all().iter();
         let purges: Vec<_> = partitions
             .map(|partition| self.purge_partition(partition, &list, recursive, until))
@@ -201,7 +201,7 @@ impl Api {
     /// Purges instances that can belong to different partitions. Returns the number of purged instances.
     async fn purge_targets(
         &self,
-        hub: u32,
+        hub: HubId,
         targets: impl Iterator<Item = PurgeTarget>,
     ) -> Result<usize, Status> {
         let mut count = 0;
@@ -223,7 +223,7 @@ impl Api {
     /// Therefore the function waits for descendants that are being terminated, but at most until `wait_until`.
     async fn purge_tree(
         &self,
-        hub: u32,
+        hub: HubId,
         root: String,
         wait_until: Instant,
     ) -> Result<Result<usize, String>, Status> {
@@ -234,7 +234,7 @@ impl Api {
     }
 
     /// Purges the descendants of an ended instance. Returns `false` and purges nothing if a descendant has not ended.
-    pub(super) async fn purge_descendants(&self, hub: u32, root: String) -> Result<bool, Status> {
+    pub(super) async fn purge_descendants(&self, hub: HubId, root: String) -> Result<bool, Status> {
         let Ok(levels) = self.read_ended_tree(hub, root, Instant::now()).await? else {
             return Ok(false);
         };
@@ -242,7 +242,11 @@ impl Api {
     }
 
     /// Purges the levels of a tree, the deepest level first. Returns the number of purged instances.
-    async fn purge_levels(&self, hub: u32, levels: Vec<Vec<PurgeTarget>>) -> Result<usize, Status> {
+    async fn purge_levels(
+        &self,
+        hub: HubId,
+        levels: Vec<Vec<PurgeTarget>>,
+    ) -> Result<usize, Status> {
         let mut purged = 0;
         for targets in levels.into_iter().rev() {
             purged += self.purge_targets(hub, targets.into_iter()).await?;
@@ -253,7 +257,7 @@ impl Api {
     /// Counts the descendants of an instance that have not ended, and those that have ended. Reads at most `limit`.
     pub(crate) async fn count_descendants(
         &self,
-        hub: u32,
+        hub: HubId,
         root: &str,
         limit: usize,
     ) -> Result<(usize, usize), Status> {
@@ -273,7 +277,7 @@ impl Api {
     /// descendant that has not ended as the inner error.
     async fn read_ended_tree(
         &self,
-        hub: u32,
+        hub: HubId,
         root: String,
         wait_until: Instant,
     ) -> Result<Result<Vec<Vec<PurgeTarget>>, String>, Status> {
@@ -327,7 +331,7 @@ impl Api {
     /// longer exists. It also omits an instance whose id was reused for a new instance.
     async fn read_tree_nodes(
         &self,
-        hub: u32,
+        hub: HubId,
         instances: Vec<TreeNodeRef>,
     ) -> Result<Vec<TreeNode>, Status> {
         let mut all = Vec::new();
@@ -344,7 +348,7 @@ impl Api {
     /// Groups items by the partition that stores their instance. `instance` returns the instance id of an item.
     pub(crate) fn group_by_partition<T>(
         &self,
-        hub: u32,
+        hub: HubId,
         items: impl IntoIterator<Item = T>,
         instance: impl Fn(&T) -> &str,
     ) -> Vec<(Partition, Vec<T>)> {

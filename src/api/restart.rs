@@ -7,12 +7,12 @@ use super::{Api, read_partition};
 use crate::engine::command::{Restart, Rewind, Start};
 use crate::engine::read::GetState;
 use crate::engine::state::is_entity;
-use crate::engine::{Command, InstanceKey, Reply};
+use crate::engine::{Command, HubId, InstanceKey, Reply};
 
 impl Api {
     pub(crate) async fn rewind(
         &self,
-        hub: u32,
+        hub: HubId,
         request: wire::RewindInstanceRequest,
     ) -> Result<(), Status> {
         self.check_payload("reason", request.reason.as_ref())?;
@@ -23,7 +23,7 @@ impl Api {
 
     pub(crate) async fn restart(
         &self,
-        hub: u32,
+        hub: HubId,
         request: wire::RestartInstanceRequest,
     ) -> Result<wire::RestartInstanceResponse, Status> {
         let wire::RestartInstanceRequest { instance_id, restart_with_new_instance_id } = request;
@@ -53,7 +53,7 @@ impl Api {
     /// input and tags. The existing instance may have any status (R2.69, R2.70).
     async fn build_copy_request(
         &self,
-        hub: u32,
+        hub: HubId,
         instance: &str,
     ) -> Result<wire::CreateInstanceRequest, Status> {
         let at = InstanceKey::new(hub, instance);

@@ -10,11 +10,10 @@ use super::model::SECOND;
 use super::pages::{PAGE_MAX, own_page_size};
 use super::{Api, SEND_LIMIT, read_partition, status};
 use crate::engine::calendar::Calendar;
-use crate::engine::command::Feature;
-use crate::engine::command::{AddRuns, DeleteSchedule, PauseSchedule, PutSchedule};
+use crate::engine::command::{AddRuns, DeleteSchedule, Feature, PauseSchedule, PutSchedule};
 use crate::engine::read::{GetSchedules, excerpt};
 use crate::engine::state::{PlannedRun, WAITING_RUNS_MAX};
-use crate::engine::{Command, InstanceKey, Rejection, Reply};
+use crate::engine::{Command, HubId, InstanceKey, Rejection, Reply};
 use crate::partition::state_machine::VersionGate as _;
 
 /// With this length of a name, the id of each run has at most 100 characters.
@@ -30,7 +29,7 @@ impl Api {
     /// Creates a schedule, or replaces its settings.
     pub(crate) async fn put_schedule(
         &self,
-        hub: u32,
+        hub: HubId,
         request: own::PutScheduleRequest,
     ) -> Result<own::Schedule, Status> {
         let (name, spec) = (request.name.clone(), request.spec.clone().unwrap_or_default());
@@ -90,7 +89,7 @@ impl Api {
     /// Proposes a command for a schedule, and logs the change.
     async fn change_schedule(
         &self,
-        hub: u32,
+        hub: HubId,
         name: &str,
         command: Command,
         log_message: &'static str,
@@ -107,7 +106,11 @@ impl Api {
         Ok(reply)
     }
 
-    pub(crate) async fn get_schedule(&self, hub: u32, name: &str) -> Result<own::Schedule, Status> {
+    pub(crate) async fn get_schedule(
+        &self,
+        hub: HubId,
+        name: &str,
+    ) -> Result<own::Schedule, Status> {
         check_name_length(name)?;
         let query = GetSchedules { hub, name: name.to_owned(), limit: None };
         let found = read_partition(self.0.partitions.of(hub, name), query).await?.schedules.pop();
@@ -131,7 +134,7 @@ impl Api {
     /// Returns a page of schedules in the order of their names.
     pub(crate) async fn list_schedules(
         &self,
-        hub: u32,
+        hub: HubId,
         request: own::ListSchedulesRequest,
     ) -> Result<own::ListSchedulesResponse, Status> {
         let count = own_page_size(request.page_size, PAGE_MAX)?;
@@ -167,7 +170,7 @@ impl Api {
 
     pub(crate) async fn pause_schedule(
         &self,
-        hub: u32,
+        hub: HubId,
         name: &str,
         is_paused: bool,
     ) -> Result<own::Schedule, Status> {
@@ -178,14 +181,14 @@ impl Api {
         self.get_schedule(hub, name).await
     }
 
-    pub(crate) async fn delete_schedule(&self, hub: u32, name: &str) -> Result<(), Status> {
+    pub(crate) async fn delete_schedule(&self, hub: HubId, name: &str) -> Result<(), Status> {
         let command = Command::DeleteSchedule(DeleteSchedule { at: InstanceKey::new(hub, name) });
         self.change_schedule(hub, name, command, "schedule deleted").await.map(drop)
     }
 
     pub(crate) async fn trigger_schedule(
         &self,
-        hub: u32,
+        hub: HubId,
         request: own::TriggerScheduleRequest,
     ) -> Result<own::AddedRuns, Status> {
         check_overlap(request.overlap).map_err(Status::invalid_argument)?;
@@ -201,7 +204,7 @@ impl Api {
 
     pub(crate) async fn backfill_schedule(
         &self,
-        hub: u32,
+        hub: HubId,
         request: own::BackfillScheduleRequest,
     ) -> Result<own::AddedRuns, Status> {
         let own::BackfillScheduleRequest { name, from, to, at_once } = request;

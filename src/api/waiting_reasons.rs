@@ -10,13 +10,12 @@ use durahub_proto::peer::{ActivityItem, ItemPhase, ItemState, ItemStates};
 use tokio::sync::OnceCell;
 use tonic::{Response, Status};
 
-use super::model::rough_duration;
 use super::{Api, read_partition};
-use crate::admission::throttle::RequestPermit;
+use crate::admission::throttle::RequestReservation;
 use crate::clock;
 use crate::engine::read::{GetHead, ListLocks, LockParty, OpenCall, OpenSteps, RepeatedFailure};
 use crate::engine::time::{nanos, timestamp};
-use crate::engine::{InstanceKey, is_entity};
+use crate::engine::{HubId, InstanceKey, is_entity};
 
 /// Maximum number of reasons in a response.
 const REASONS_MAX: usize = 5;
@@ -32,11 +31,11 @@ impl Api {
     /// Returns what an orchestration waits for, the most important reason first.
     pub(crate) async fn waiting_reasons(
         &self,
-        hub: u32,
+        hub: HubId,
         instance: &str,
-        permit: &RequestPermit,
+        reservation: &RequestReservation,
     ) -> Result<Response<own::GetWaitingReasonsResponse>, Status> {
-        let reserved = self.reserve_response(permit).await?;
+        let reserved = self.reserve_response(reservation).await?;
         let reasons = self.explain_wait(hub, instance, true).await?;
         Ok(reserved.respond(own::GetWaitingReasonsResponse { reasons }))
     }
@@ -45,7 +44,7 @@ impl Api {
     /// suspension.
     pub(super) async fn explain_wait(
         &self,
-        hub: u32,
+        hub: HubId,
         instance: &str,
         payloads: bool,
     ) -> Result<Vec<WaitingReason>, Status> {
@@ -58,7 +57,7 @@ impl Api {
     /// Returns the name of an orchestration and what it waits for. `None` if it does not exist or has ended.
     async fn explain(
         &self,
-        hub: u32,
+        hub: HubId,
         instance: &str,
         children: usize,
         payloads: bool,
@@ -163,7 +162,7 @@ impl Api {
     /// names of the workers.
     async fn item_states<'a>(
         &self,
-        hub: u32,
+        hub: HubId,
         instance: &str,
         activities: Vec<ActivityItem>,
         workers: &'a OnceCell<WorkerNames>,
@@ -214,7 +213,7 @@ impl Api {
     }
 
     /// Asks all nodes for the names of their workers.
-    async fn worker_names(&self, hub: u32) -> WorkerNames {
+    async fn worker_names(&self, hub: HubId) -> WorkerNames {
         let mut names = WorkerNames::new();
         for (node, report) in
             self.0.dispatch.leader_client.worker_reports(hub, Default::default()).await
@@ -231,7 +230,7 @@ impl Api {
     /// locking order.
     async fn lock_reason(
         &self,
-        hub: u32,
+        hub: HubId,
         instance: &str,
         set: &[String],
     ) -> Result<WaitingReason, Status> {
@@ -254,7 +253,7 @@ impl Api {
     }
 
     /// Returns the orchestration that has locked an entity.
-    async fn lock_owner(&self, hub: u32, entity: &str) -> Result<Option<LockParty>, Status> {
+    async fn lock_owner(&self, hub: HubId, entity: &str) -> Result<Option<LockParty>, Status> {
         // `ListLocks` searches by prefix. An exact match sorts first, so one result is enough.
         let query = ListLocks { hub, prefix: entity.to_owned(), limit: 1, ..Default::default() };
         let locks = read_partition(self.0.partitions.of(hub, entity), query).await?.locks;
@@ -265,7 +264,7 @@ impl Api {
     /// Explains why an orchestration's call to an entity has not returned yet.
     async fn call_reason(
         &self,
-        hub: u32,
+        hub: HubId,
         instance: &str,
         call: &OpenCall,
         workers: &OnceCell<WorkerNames>,
@@ -413,7 +412,7 @@ fn for_time(since: i64) -> String {
     match since {
         0 => String::new(),
         since => {
-            format!(" for {}", rough_duration(clock::scheduler_now().saturating_sub(since)))
+            format!(" for {}", clock::rough_duration(clock::scheduler_now().saturating_sub(since)))
         }
     }
 }
@@ -422,5 +421,5 @@ fn for_time(since: i64) -> String {
 fn at_time(time: &prost_types::Timestamp) -> String {
     let left = nanos(time).saturating_sub(clock::scheduler_now());
     let time = prost_types::Timestamp { nanos: 0, ..*time };
-    format!("at {time}, in {}", rough_duration(left))
+    format!("at {time}, in {}", clock::rough_duration(left))
 }

@@ -8,7 +8,8 @@ use prost::Message as _;
 use tonic::{Response, Status};
 
 use super::{Api, SEND_LIMIT};
-use crate::admission::throttle::RequestPermit;
+use crate::admission::throttle::RequestReservation;
+use crate::engine::HubId;
 use crate::engine::time::timestamp;
 
 /// Maximum size of the worker list in a response, in bytes. The rest of the response lists work that no worker accepts.
@@ -20,10 +21,10 @@ impl Api {
     /// Returns the workers of a task hub at all nodes, and the waiting work that no connected worker accepts.
     pub(crate) async fn list_workers(
         &self,
-        hub: u32,
-        permit: &RequestPermit,
+        hub: HubId,
+        reservation: &RequestReservation,
     ) -> Result<Response<own::ListWorkersResponse>, Status> {
-        let reserved = self.reserve_response(permit).await?;
+        let reserved = self.reserve_response(reservation).await?;
         let reports = self.0.dispatch.leader_client.worker_reports(hub, Default::default()).await;
         Ok(reserved.respond(merge(reports)))
     }

@@ -7,9 +7,9 @@ use futures::TryFutureExt as _;
 use tonic::Status;
 
 use super::{Api, status};
-use crate::admission::throttle::RequestPermit;
+use crate::admission::throttle::RequestReservation;
 use crate::dispatch::{StreamRequest, WorkKind, WorkerInfo, WorkerStream};
-use crate::engine::read;
+use crate::engine::{HubId, read};
 use crate::partition::state_machine::EngineView;
 
 /// Interval at which an open worker stream checks that its task hub still exists.
@@ -36,7 +36,7 @@ impl Drop for LogOnDrop {
 impl Api {
     pub(crate) fn work_items(
         &self,
-        hub: u32,
+        hub: HubId,
         request: wire::GetWorkItemsRequest,
         worker: WorkerInfo,
         user_agent: String,
@@ -75,7 +75,7 @@ impl Api {
 
     /// Waits until a task hub no longer exists. The function polls the stored task hubs, because a replica that catches
     /// up from a snapshot does not report deleted task hubs.
-    async fn wait_until_hub_deleted(&self, hub: u32) {
+    async fn wait_until_hub_deleted(&self, hub: HubId) {
         loop {
             tokio::time::sleep(HUB_CHECK_INTERVAL).await;
             let hubs = self.0.metadata.read_stale(|rows| read::hubs(&EngineView(rows)));
@@ -87,27 +87,27 @@ impl Api {
 
     pub(crate) fn complete_turn(
         &self,
-        hub: u32,
+        hub: HubId,
         response: wire::OrchestratorResponse,
-        permit: RequestPermit,
+        reservation: RequestReservation,
     ) -> impl Future<Output = Result<(), Status>> {
-        let done = self.0.dispatch.leader_client.complete_turn(hub, response, permit);
+        let done = self.0.dispatch.leader_client.complete_turn(hub, response, reservation);
         done.map_err(status::from_completion_error)
     }
 
     pub(crate) fn complete_activity(
         &self,
-        hub: u32,
+        hub: HubId,
         response: wire::ActivityResponse,
-        permit: RequestPermit,
+        reservation: RequestReservation,
     ) -> impl Future<Output = Result<(), Status>> {
-        let done = self.0.dispatch.leader_client.complete_activity(hub, response, permit);
+        let done = self.0.dispatch.leader_client.complete_activity(hub, response, reservation);
         done.map_err(status::from_completion_error)
     }
 
     pub(crate) async fn abandon(
         &self,
-        hub: u32,
+        hub: HubId,
         kind: WorkKind,
         token: &str,
     ) -> Result<(), Status> {
@@ -117,11 +117,11 @@ impl Api {
 
     pub(crate) fn complete_batch(
         &self,
-        hub: u32,
+        hub: HubId,
         result: wire::EntityBatchResult,
-        permit: RequestPermit,
+        reservation: RequestReservation,
     ) -> impl Future<Output = Result<(), Status>> {
-        let done = self.0.dispatch.leader_client.complete_batch(hub, result, permit);
+        let done = self.0.dispatch.leader_client.complete_batch(hub, result, reservation);
         done.map_err(status::from_completion_error)
     }
 }

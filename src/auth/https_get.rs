@@ -4,16 +4,11 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, ensure};
 use bytes::{Bytes, BytesMut};
-use http_body::Body;
-use http_body_util::{BodyExt as _, Full, Limited};
-use hyper_util::client::legacy::Client;
-use hyper_util::rt::TokioExecutor;
-use tonic::codegen::StdError;
-use tonic::codegen::http::{Request, Response, StatusCode, request};
+use reqwest::{Client, RequestBuilder, Response, StatusCode};
 
-use crate::tls::{ClientFiles, ClientTls, Dialer, HTTP1};
+use crate::tls::{ClientFiles, ClientTls, HTTP1};
 
 /// Time limit for the whole download.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -22,59 +17,41 @@ const MAX_BYTES: usize = 1 << 20;
 
 /// Downloads the document at a URL. Redirects are not followed.
 pub(crate) async fn get(url: &str, ca: Option<PathBuf>) -> anyhow::Result<Bytes> {
-    send(Request::get(url), Bytes::new(), ca).await
+    send(|client| client.get(url), ca).await
 }
 
 /// Sends a request, and returns the document in its response.
 pub(crate) async fn send(
-    request: request::Builder,
-    body: Bytes,
+    request: impl FnOnce(Client) -> RequestBuilder,
     ca: Option<PathBuf>,
 ) -> anyhow::Result<Bytes> {
     // The file with CA certificates is read for each download, because it may have been replaced.
-    let tls = ClientTls::load(&ClientFiles { ca, identity: None }, HTTP1)?;
-    let client = Client::builder(TokioExecutor::new()).build(Dialer(tls));
-    let request = request
-        .header("accept", "application/json")
-        .header("user-agent", concat!("durahub/", env!("CARGO_PKG_VERSION")))
-        .body(Full::new(body))
-        .context("the URL is invalid")?;
-    let download = async {
-        let response = client.request(request).await.context("the request failed")?;
-        let status = response.status();
-        ensure!(status == StatusCode::OK, "the response has the status {status} instead of 200");
-        read_document(response).await
-    };
-    match tokio::time::timeout(TIMEOUT, download).await {
-        Ok(downloaded) => downloaded,
-        Err(_) => bail!("the server did not respond within {TIMEOUT:?}"),
-    }
+    let client = ClientTls::load(&ClientFiles { ca, identity: None }, HTTP1)?.http_client()?;
+    let request = request(client).header("accept", "application/json").timeout(TIMEOUT);
+    let response = request.send().await.context("the request failed")?;
+    let status = response.status();
+    ensure!(status == StatusCode::OK, "the response has the status {status} instead of 200");
+    read_document(response).await.context("the response cannot be read")
 }
 
-async fn read_document<B>(response: Response<B>) -> anyhow::Result<Bytes>
-where
-    B: Body<Data = Bytes, Error: Into<StdError>> + Unpin,
-{
+async fn read_document(mut response: Response) -> anyhow::Result<Bytes> {
     let has = |header: &str| response.headers().contains_key(header);
     let has_length = has("content-length") || has("transfer-encoding");
-    let mut body = Limited::new(response.into_body(), MAX_BYTES);
+    let is_end = |error: &io::Error| error.kind() == io::ErrorKind::UnexpectedEof;
     let mut document = BytesMut::new();
-    while let Some(frame) = body.frame().await {
-        match frame {
-            Ok(frame) => document.extend_from_slice(&frame.into_data().unwrap_or_default()),
-            Err(error) => {
-                let source = error.source().and_then(|source| source.downcast_ref::<io::Error>());
-                let is_end = source.is_some_and(|it| it.kind() == io::ErrorKind::UnexpectedEof);
-                // If the response does not state its length, the document ends when the server closes the connection.
-                // Some servers do this without a TLS closing message, so a missing closing message is not an error. A
-                // truncated document is detected later, because its JSON is invalid.
-                if is_end && !has_length {
-                    break;
-                }
-                return Err(anyhow::Error::from_boxed(error).context("the response cannot be read"));
+    while document.len() <= MAX_BYTES {
+        match response.chunk().await.map_err(anyhow::Error::from) {
+            Ok(Some(chunk)) => document.extend_from_slice(&chunk),
+            Ok(None) => break,
+            // A document without a length ends with the connection. Some servers send no TLS closing message then. A
+            // truncated document is detected later, because its JSON is invalid.
+            Err(it) if !has_length && it.chain().filter_map(|it| it.downcast_ref()).any(is_end) => {
+                break;
             }
+            Err(error) => return Err(error),
         }
     }
+    ensure!(document.len() <= MAX_BYTES, "length limit exceeded");
     Ok(document.freeze())
 }
 
@@ -124,7 +101,7 @@ mod tests {
     async fn a_document_without_a_length_may_end_without_a_tls_closing_message() {
         let end = axum::Error::new(io::Error::from(io::ErrorKind::UnexpectedEof));
         let frames = [Ok(Frame::data(Bytes::from("{}"))), Err(end)];
-        let response = Response::new(StreamBody::new(stream::iter(frames)));
-        assert_eq!(read_document(response).await.unwrap(), "{}");
+        let body = reqwest::Body::wrap(StreamBody::new(stream::iter(frames)));
+        assert_eq!(read_document(hyper::Response::new(body).into()).await.unwrap(), "{}");
     }
 }

@@ -112,7 +112,7 @@ struct Shared {
     /// also prevents concurrent downloads.
     last_key_fetch: AsyncMutex<i64>,
     /// Permits for calls that wait for a download of the issuer's keys.
-    key_fetch_permits: Semaphore,
+    key_fetch_slots: Semaphore,
     /// Notifies long-lived calls that rules or keys were loaded again.
     changes: watch::Sender<()>,
 }
@@ -154,7 +154,7 @@ impl Authorizer {
             anonymous: Arc::new(Identity::anonymous()),
             state,
             last_key_fetch: AsyncMutex::new(i64::MIN / 2),
-            key_fetch_permits: Semaphore::new(MAX_WAITING_CALLS),
+            key_fetch_slots: Semaphore::new(MAX_WAITING_CALLS),
             changes: watch::Sender::default(),
         }));
         authorizer.refresh_keys().await;
@@ -221,7 +221,7 @@ impl Authorizer {
         else {
             return;
         };
-        let Ok(_permit) = self.0.key_fetch_permits.try_acquire() else { return };
+        let Ok(_permit) = self.0.key_fetch_slots.try_acquire() else { return };
         let mut last_key_fetch = self.0.last_key_fetch.lock().await;
         if self.0.clock.now() - *last_key_fetch < MIN_KEY_FETCH_INTERVAL {
             return;

@@ -13,7 +13,6 @@ use ring::digest::{SHA256, digest};
 use ring::rand::{SecureRandom as _, SystemRandom};
 use serde::Deserialize;
 use tokio::sync::{OnceCell, Semaphore};
-use tonic::codegen::http::Request;
 
 use super::https_get;
 
@@ -91,20 +90,23 @@ impl OidcClient {
             ("redirect_uri", redirect_url),
             ("code_verifier", &verifier),
         ];
-        let mut request = Request::post(&self.endpoints().await?.token_endpoint)
-            .header("content-type", "application/x-www-form-urlencoded");
+        let (url, mut password) = (&self.endpoints().await?.token_endpoint, None);
         match client_secret_file {
             None => form.push(("client_id", client_id)),
             Some(file) => {
-                let password = tokio::fs::read_to_string(file)
-                    .await
-                    .context("cannot read auth.oidc.client_secret_file")?;
-                request =
-                    request.header("authorization", basic_credentials(client_id, password.trim()));
+                let text = tokio::fs::read_to_string(file).await;
+                password = Some(text.context("cannot read auth.oidc.client_secret_file")?);
             }
         }
-        let response =
-            https_get::send(request, serde_html_form::to_string(form)?.into(), ca.clone()).await;
+        let body = serde_html_form::to_string(form)?;
+        let request = |client: reqwest::Client| {
+            let request =
+                client.post(url).header("content-type", "application/x-www-form-urlencoded");
+            password.iter().fold(request.body(body), |request, password| {
+                request.header("authorization", basic_credentials(client_id, password.trim()))
+            })
+        };
+        let response = https_get::send(request, ca.clone()).await;
         let response: serde_json::Value =
             serde_json::from_slice(&response.context("the issuer has not accepted the code")?)?;
         let token = response["id_token"].as_str().context("the issuer has sent no ID token")?;

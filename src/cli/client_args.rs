@@ -34,22 +34,22 @@ pub(super) struct ClientArgs {
 impl ClientArgs {
     /// Creates a [`Dialer`] for gRPC connections.
     pub(super) fn grpc_dialer(&self) -> anyhow::Result<Dialer> {
-        self.dialer(HTTP2)
+        self.tls(HTTP2).map(Dialer)
     }
 
-    /// Creates a [`Dialer`] for connections to the HTTP port.
-    pub(super) fn http_dialer(&self) -> anyhow::Result<Dialer> {
-        self.dialer(HTTP1)
+    /// Creates a client for the HTTP port.
+    pub(super) fn http_client(&self) -> anyhow::Result<reqwest::Client> {
+        Ok(self.tls(HTTP1)?.http_client()?)
     }
 
-    fn dialer(&self, protocol: &[u8]) -> anyhow::Result<Dialer> {
+    fn tls(&self, protocol: &[u8]) -> anyhow::Result<ClientTls> {
         let identity = match (&self.cert_file, &self.key_file) {
             (Some(cert), Some(key)) => Some((cert.clone(), key.clone())),
             (None, None) => None,
             _ => bail!("--cert-file and --key-file must be set together"),
         };
         let files = ClientFiles { ca: self.ca_file.clone(), identity };
-        Ok(Dialer(ClientTls::load(&files, protocol)?))
+        Ok(ClientTls::load(&files, protocol)?)
     }
 
     /// Returns the value of the `authorization` header, or `None` without a token.

@@ -11,11 +11,10 @@ use serde_json::json;
 
 use super::backup::{self, RecoverArgs};
 use super::client_args::ClientArgs;
-use super::compact;
 use super::connect::{self, Output, ServerAddress};
 use super::failure::{EXIT_CODES, Failure, Reason};
-use super::output;
 use super::scale_in::{self, ScaleInArgs};
+use super::{compact, output};
 use crate::clock;
 
 /// Arguments of `durahub cluster`.

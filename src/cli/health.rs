@@ -9,12 +9,8 @@ use std::error::Error as _;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, ensure};
-use axum::http::{Request, StatusCode, Uri};
-use bytes::Bytes;
+use axum::http::{StatusCode, Uri};
 use clap::Args;
-use http_body_util::{BodyExt as _, Empty, Limited};
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
@@ -107,16 +103,16 @@ async fn check_grpc(args: &HealthArgs) -> Option<anyhow::Result<(StatusCode, Str
 
 /// Sends a GET request. Returns the status and the body of the response.
 async fn get(dial: &ClientArgs, url: &Uri) -> anyhow::Result<(StatusCode, String)> {
-    let stream = TokioIo::new(dial.http_dialer()?.open(url).await?);
-    let (mut sender, connection) = http1::handshake(stream).await?;
-    tokio::spawn(connection);
-    let host = url.authority().map_or("", |authority| authority.as_str());
-    let request = Request::get(url.path()).header("host", host).body(Empty::<Bytes>::new())?;
-    let response = sender.send_request(request).await;
-    let response =
-        response.context("the response is not HTTP; check that --endpoint is the HTTP port")?;
-    let (head, body) = response.into_parts();
-    let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await;
-    let body = body.map_err(|error| anyhow!(error))?.to_bytes();
-    Ok((head.status, String::from_utf8_lossy(&body).into_owned()))
+    let response = dial.http_client()?.get(url.to_string()).send().await;
+    let mut response = response.map_err(|error| match error.is_connect() {
+        true => anyhow!(error.without_url()),
+        false => anyhow!("the response is not HTTP; check that --endpoint is the HTTP port"),
+    })?;
+    let mut body = Vec::new();
+    while body.len() < MAX_RESPONSE_BYTES
+        && let Some(chunk) = response.chunk().await?
+    {
+        body.extend_from_slice(&chunk);
+    }
+    Ok((response.status(), String::from_utf8_lossy(&body).into_owned()))
 }

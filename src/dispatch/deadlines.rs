@@ -14,9 +14,8 @@ use durahub_proto::wire;
 
 use crate::dispatch::dispatcher::Dispatcher;
 use crate::dispatch::queue::{HubQueue, LeaseEnd, LeaseId, WorkKey, WorkKind};
-use crate::engine::command::Feature;
-use crate::engine::command::{CompleteActivity, RecordLostDelivery, TaskId};
-use crate::engine::{ActionKey, Command, InstanceKey, View, decode_answer, read};
+use crate::engine::command::{CompleteActivity, Feature, RecordLostDelivery, TaskId};
+use crate::engine::{ActionKey, Command, HubId, InstanceKey, View, decode_answer, read};
 use crate::partition::state_machine::EngineView;
 use crate::telemetry::spans::ItemOutcome;
 
@@ -111,7 +110,7 @@ fn max_deliveries(dispatcher: &Dispatcher) -> u32 {
 /// `lease` comes from `HubQueue::restore_expired_lease` and keeps the activity away from workers during the commit.
 async fn record_lost_delivery(
     dispatcher: Arc<Dispatcher>,
-    hub: u32,
+    hub: HubId,
     key: WorkKey,
     lease: LeaseId,
     limit: u32,
@@ -155,7 +154,7 @@ async fn record_lost_delivery(
 }
 
 /// Returns the command for a lost delivery of an activity. `None` if the activity no longer needs a result.
-fn lost_delivery(view: &dyn View, hub: u32, key: &WorkKey, limit: u32) -> Option<Command> {
+fn lost_delivery(view: &dyn View, hub: HubId, key: &WorkKey, limit: u32) -> Option<Command> {
     let WorkKey::Activity { ref instance, generation, number } = *key else { return None };
     let at = InstanceKey::new(hub, &**instance);
     let record = read::task(view, &ActionKey { at, generation, number })?;

@@ -16,8 +16,7 @@ use crate::dispatch::leader_terms::LeaderTerms;
 use crate::dispatch::limits::{LimitedWork, Limiter};
 use crate::dispatch::queue::token::CompletionToken;
 use crate::dispatch::queue::{Assignment, HubQueue, LeaseEnd, WorkKey};
-use crate::dispatch::registry::StreamTarget;
-use crate::dispatch::registry::{DispatchedItem, ItemSource};
+use crate::dispatch::registry::{DispatchedItem, ItemSource, StreamTarget};
 use crate::dispatch::reporting::hub_metrics::{HubMetrics, seconds};
 use crate::dispatch::reporting::item_spans::ItemSpans;
 use crate::dispatch::reporting::time_series::LOAD_INTERVAL;
@@ -26,10 +25,9 @@ use crate::dispatch::work_queues::WorkQueues;
 use crate::engine::command::Feature;
 use crate::engine::read::{ExpectedEvent, TurnEvents};
 use crate::engine::state::is_terminal;
-use crate::engine::{ActionKey, Command, Effect, InstanceKey, WorkClass, read};
+use crate::engine::{ActionKey, Command, Effect, HubId, InstanceKey, WorkClass, read};
 use crate::partition::Partitions;
-use crate::partition::state_machine::EngineView;
-use crate::partition::state_machine::VersionGate as _;
+use crate::partition::state_machine::{EngineView, VersionGate as _};
 use crate::partition::watch::InstanceWatchers;
 use crate::policy::PolicyHandle;
 
@@ -113,7 +111,7 @@ impl Dispatcher {
 
     /// Handles a notification from the engine, for example that work is ready. Returns the number of the task hub if
     /// its queue may have a new ready item. `since` is when the work became ready, in nanoseconds since the Unix epoch.
-    pub(crate) fn handle_effect(&self, effect: Effect, since: i64) -> Option<u32> {
+    pub(crate) fn handle_effect(&self, effect: Effect, since: i64) -> Option<HubId> {
         match effect {
             Effect::TurnReady { .. }
             | Effect::ActivityReady { .. }
@@ -188,7 +186,7 @@ impl Dispatcher {
 
     /// Sends ready items of a task hub until no worker can accept another one. Then the function reports to the
     /// gateways how much credit this node needs or returns. Credit is the right to send items to a worker.
-    pub(crate) fn dispatch_ready(self: &Arc<Self>, hub: u32) {
+    pub(crate) fn dispatch_ready(self: &Arc<Self>, hub: HubId) {
         let mut held_back = 0;
         loop {
             let paused = self.is_paused();
@@ -224,7 +222,7 @@ impl Dispatcher {
     /// Sends an assigned item, or ends its lease.
     pub(super) fn send_item(
         self: &Arc<Self>,
-        hub: u32,
+        hub: HubId,
         to: Assignment,
         expected: Option<&ExpectedEvent>,
     ) -> Result<(), WaitsForLimit> {
@@ -335,7 +333,7 @@ impl Dispatcher {
     }
 
     /// Ends the lease of an item that was not sent.
-    fn end_lease(&self, hub: u32, to: &Assignment, end: LeaseEnd) {
+    fn end_lease(&self, hub: HubId, to: &Assignment, end: LeaseEnd) {
         let now = self.clock.now();
         self.queues.with_hub(hub, |hub| hub.end_lease(&to.key, to.lease, end, now));
     }
@@ -349,7 +347,7 @@ impl Dispatcher {
 
 /// Returns the work item that an effect reports as ready: its task hub, its key and its class. `None` if the effect
 /// does not report a work item.
-pub(super) fn work_key(effect: Effect) -> Option<(u32, WorkKey, WorkClass)> {
+pub(super) fn work_key(effect: Effect) -> Option<(HubId, WorkKey, WorkClass)> {
     Some(match effect {
         Effect::TurnReady { at, class, .. } => {
             (at.hub, WorkKey::Turn { instance: at.instance.into() }, class)

@@ -42,7 +42,7 @@ use crate::dispatch::queue::token::{CompletionToken, LeasedActivity, LeasedWork}
 use crate::dispatch::queue::{LeaseEnd, StreamId, TransferredLease, WorkKey};
 use crate::dispatch::registry::GlobalStreamId;
 use crate::engine::read::{self, OpenItem};
-use crate::engine::{ActionKey, InstanceKey};
+use crate::engine::{ActionKey, HubId, InstanceKey};
 use crate::partition::state_machine::{EngineView, Partition};
 
 /// Maximum time for which the old leader waits for items in transit and for unfinished commits.
@@ -128,7 +128,7 @@ impl LeaseTransfer {
             self.dispatcher.dispatch_ready(hub);
         }
         let until = Instant::now() + SETTLE_TIMEOUT;
-        let is_unsettled = |(hub, keys): &(u32, Vec<WorkKey>)| {
+        let is_unsettled = |(hub, keys): &(HubId, Vec<WorkKey>)| {
             queues.with_hub(*hub, |tables| tables.has_unsettled(keys))
         };
         while leased_items.iter().any(is_unsettled) && Instant::now() < until {
@@ -175,7 +175,7 @@ impl LeaseTransfer {
             return open;
         }
         let streams = queues.stream_registry.lock().by_global_id();
-        let mut leases: HashMap<(u32, WorkKey), TransferredLease> = received
+        let mut leases: HashMap<(HubId, WorkKey), TransferredLease> = received
             .into_iter()
             .filter_map(|lease| {
                 let lease = decode_lease(lease, &streams)?;

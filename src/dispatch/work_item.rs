@@ -9,10 +9,10 @@ use crate::dispatch::queue::token::{LeasedActivity, LeasedWork};
 use crate::dispatch::queue::{BATCH_OPERATIONS, WorkKey};
 use crate::engine::command::{CompleteActivity, FailBatch, FailTurn, TaskId};
 use crate::engine::state::entity_name;
-use crate::engine::{ActionKey, Command, InstanceKey, read};
+use crate::engine::{ActionKey, Command, HubId, InstanceKey, read};
 use crate::partition::Partitions;
 use crate::partition::state_machine::EngineView;
-use crate::policy::message_limits::too_large;
+use crate::policy::message_sizes::too_large;
 
 /// Number of bytes in a message that are reserved for ids, the completion token and parameters.
 const TURN_OVERHEAD: usize = 4 * 1024;
@@ -54,7 +54,7 @@ pub(crate) struct ItemOptions<'a> {
 /// Reads the rows of a work item and builds its message. `None` if the item no longer needs a worker.
 pub(crate) fn read_work_item(
     rows: &dyn Rows,
-    hub: u32,
+    hub: HubId,
     key: &WorkKey,
     options: ItemOptions<'_>,
 ) -> Option<ReadItem> {
@@ -175,7 +175,7 @@ fn read_batch(
 }
 
 /// Reads the name of a work item from its rows. The queues contain names only in lower case.
-pub(crate) fn read_name(partitions: &Partitions, hub: u32, key: &WorkKey) -> Option<String> {
+pub(crate) fn read_name(partitions: &Partitions, hub: HubId, key: &WorkKey) -> Option<String> {
     let at = InstanceKey::new(hub, &**key.instance());
     partitions.of(hub, key.instance()).read_stale(|rows| match *key {
         WorkKey::Turn { .. } => Some(read::head(&EngineView(rows), &at)?.name),

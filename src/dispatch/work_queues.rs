@@ -9,6 +9,7 @@ use tokio::sync::{Notify, watch};
 use crate::collections::HashMap;
 use crate::dispatch::queue::{HubQueue, LeaseTimes, WorkKind};
 use crate::dispatch::registry::StreamRegistry;
+use crate::engine::HubId;
 
 /// The work queues of all task hubs, and all worker streams to which this node can send work items.
 pub(crate) struct WorkQueues {
@@ -17,12 +18,12 @@ pub(crate) struct WorkQueues {
     /// unique only within one run.
     run: u64,
     next_id: AtomicU64,
-    hubs: Mutex<HashMap<u32, HubQueue>>,
+    hubs: Mutex<HashMap<HubId, HubQueue>>,
     /// The worker streams, and the connection to each worker. If a function needs this lock and the lock of the queues,
     /// it must take this lock inside [`WorkQueues::with_hub`].
     pub(crate) stream_registry: Mutex<StreamRegistry>,
     /// Task hubs that were deleted since the node started. Their worker streams end.
-    deleted_hubs: watch::Sender<BTreeSet<u32>>,
+    deleted_hubs: watch::Sender<BTreeSet<HubId>>,
     /// The last result of [`WorkQueues::next_deadline`]. The value changes only under the lock of the queues.
     awaited_deadline: AtomicI64,
     /// Notified when a queue has a deadline before `awaited_deadline`.
@@ -54,7 +55,7 @@ impl WorkQueues {
     }
 
     /// Runs a function on the queue of a task hub. The function must be short, because it holds the lock of all queues.
-    pub(crate) fn with_hub<T>(&self, hub: u32, f: impl FnOnce(&mut HubQueue) -> T) -> T {
+    pub(crate) fn with_hub<T>(&self, hub: HubId, f: impl FnOnce(&mut HubQueue) -> T) -> T {
         let (result, deadline_moved) = {
             let mut hubs = self.hubs.lock();
             let tables = hubs.entry(hub).or_insert_with(|| HubQueue::new(self.lease_times));
@@ -73,17 +74,17 @@ impl WorkQueues {
     }
 
     /// Numbers of the task hubs that have a queue.
-    pub(crate) fn hub_ids(&self) -> Vec<u32> {
+    pub(crate) fn hub_ids(&self) -> Vec<HubId> {
         self.hubs.lock().keys().copied().collect()
     }
 
     /// Numbers of the task hubs whose queues meet a condition.
-    pub(crate) fn hub_ids_where(&self, condition: impl Fn(&HubQueue) -> bool) -> Vec<u32> {
+    pub(crate) fn hub_ids_where(&self, condition: impl Fn(&HubQueue) -> bool) -> Vec<HubId> {
         self.hubs.lock().iter().filter(|(_, it)| condition(it)).map(|(hub, _)| *hub).collect()
     }
 
     /// Removes the queue of a deleted task hub, so that no item of it is sent. Its worker streams end.
-    pub(crate) fn delete_hub(&self, hub: u32) {
+    pub(crate) fn delete_hub(&self, hub: HubId) {
         self.deleted_hubs.send_modify(|deleted| {
             deleted.insert(hub);
         });
@@ -91,7 +92,7 @@ impl WorkQueues {
     }
 
     /// Waits until a task hub is deleted.
-    pub(crate) async fn hub_deleted(&self, hub: u32) {
+    pub(crate) async fn hub_deleted(&self, hub: HubId) {
         let mut deleted = self.deleted_hubs.subscribe();
         // Waiting fails only if the sender of the channel is dropped. `self` owns the sender.
         let _ = deleted.wait_for(|deleted| deleted.contains(&hub)).await;
@@ -105,7 +106,7 @@ impl WorkQueues {
     }
 
     /// Counts the work items and worker streams of each task hub.
-    pub(crate) fn loads(&self, now: i64) -> Vec<(u32, HubLoad)> {
+    pub(crate) fn loads(&self, now: i64) -> Vec<(HubId, HubLoad)> {
         let load = |queue: &HubQueue| HubLoad {
             items: WorkKind::ALL.map(|kind| queue.counts(kind)),
             limited: WorkKind::ALL.map(|kind| queue.count_limited(kind)),
@@ -118,7 +119,7 @@ impl WorkQueues {
 
     /// Counts the waiting and leased work items of a task hub. Omits the items that wait for a limit, because more workers
     /// would not help them.
-    pub(crate) fn count_items(&self, hub: u32) -> HubBacklog {
+    pub(crate) fn count_items(&self, hub: HubId) -> HubBacklog {
         let hubs = self.hubs.lock();
         let Some(queue) = hubs.get(&hub) else { return HubBacklog::default() };
         let [turns, activities, entities] = WorkKind::ALL.map(|kind| {

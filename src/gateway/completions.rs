@@ -16,9 +16,10 @@ use tonic::metadata::GRPC_CONTENT_TYPE;
 use tonic::{Code, Status};
 
 use super::unreadable::{Completion, IdFields};
-use crate::admission::throttle::{CompletionMessage, RequestPermit};
+use crate::admission::throttle::{CompletionMessage, RequestReservation};
 use crate::api::{Api, TOO_LARGE, UNREADABLE};
 use crate::auth::CallRule;
+use crate::engine::HubId;
 
 /// A gRPC message without fields: the compression flag and the length are 0.
 const EMPTY_MESSAGE: &[u8] = &[0; 5];
@@ -54,17 +55,17 @@ impl CompletionMethod {
     pub(super) async fn commit(
         self,
         api: &Api,
-        hub: u32,
+        hub: HubId,
         message: (CompletionMessage, IdFields),
-        permit: RequestPermit,
+        reservation: RequestReservation,
     ) -> Result<Response<Body>, Status> {
         match self {
-            CompletionMethod::Turn => api.complete_turn(hub, decode(message)?, permit).await?,
+            CompletionMethod::Turn => api.complete_turn(hub, decode(message)?, reservation).await?,
             CompletionMethod::Activity => {
-                api.complete_activity(hub, decode(message)?, permit).await?
+                api.complete_activity(hub, decode(message)?, reservation).await?
             }
             CompletionMethod::EntityBatch => {
-                api.complete_batch(hub, decode(message)?, permit).await?
+                api.complete_batch(hub, decode(message)?, reservation).await?
             }
         }
         Ok(empty_response())

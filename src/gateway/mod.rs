@@ -24,9 +24,10 @@ mod unreadable;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
-use crate::admission::throttle::RequestPermit;
+use crate::admission::throttle::RequestReservation;
 use crate::api::Api;
 use crate::auth::DEFAULT_HUB;
+use crate::engine::HubId;
 
 pub(crate) use operators::{ChangePolicy, OperatorRequests};
 pub(crate) use server::{CallGuards, serve};
@@ -51,15 +52,18 @@ fn hub_name(headers: &MetadataMap) -> Result<&str, Status> {
 
 /// Returns the number of the task hub that the headers of a call name. If the task hub does not exist, the function
 /// creates it or returns an error, depending on the settings.
-async fn resolve_hub(api: &Api, headers: &MetadataMap) -> Result<u32, Status> {
+async fn resolve_hub(api: &Api, headers: &MetadataMap) -> Result<HubId, Status> {
     api.resolve_hub(hub_name(headers)?).await
 }
 
-/// Returns what a service needs from a call: the number of the task hub, the message, and the memory permit.
-async fn open_call<T>(api: &Api, request: Request<T>) -> Result<(u32, T, RequestPermit), Status> {
+/// Returns what a service needs from a call: the number of the task hub, the message, and the memory reservation.
+async fn open_call<T>(
+    api: &Api,
+    request: Request<T>,
+) -> Result<(HubId, T, RequestReservation), Status> {
     let hub = resolve_hub(api, request.metadata()).await?;
-    let permit = RequestPermit::of(request.extensions());
-    Ok((hub, request.into_inner(), permit))
+    let reservation = RequestReservation::of(request.extensions());
+    Ok((hub, request.into_inner(), reservation))
 }
 
 /// Creates the response of a method that returns no data.

@@ -12,7 +12,7 @@ use tonic::{Request, Response};
 
 use super::sidecar::audit_subject;
 use super::{RpcResult, empty_response, hub_name, open_call};
-use crate::admission::throttle::RequestPermit;
+use crate::admission::throttle::RequestReservation;
 use crate::api::Api;
 use crate::auth::Identity;
 
@@ -29,8 +29,8 @@ impl TaskHubService for OwnServices {
         // The caller sees only task hubs in which it has a role.
         let identity = request.extensions().get::<Arc<Identity>>().cloned();
         let is_visible = |hub: &str| identity.as_ref().is_some_and(|it| it.has_role_in(hub));
-        let permit = RequestPermit::of(request.extensions());
-        self.0.list_task_hubs(request.into_inner(), &permit, is_visible).await
+        let reservation = RequestReservation::of(request.extensions());
+        self.0.list_task_hubs(request.into_inner(), &reservation, is_visible).await
     }
 
     async fn set_retention(
@@ -62,24 +62,24 @@ impl InstanceService for OwnServices {
         &self,
         request: Request<own::ListInstancesRequest>,
     ) -> RpcResult<own::ListInstancesResponse> {
-        let (hub, request, permit) = open_call(&self.0, request).await?;
-        self.0.list_instances(hub, request, &permit).await
+        let (hub, request, reservation) = open_call(&self.0, request).await?;
+        self.0.list_instances(hub, request, &reservation).await
     }
 
     async fn get_waiting_reasons(
         &self,
         request: Request<own::GetWaitingReasonsRequest>,
     ) -> RpcResult<own::GetWaitingReasonsResponse> {
-        let (hub, request, permit) = open_call(&self.0, request).await?;
-        self.0.waiting_reasons(hub, &request.instance_id, &permit).await
+        let (hub, request, reservation) = open_call(&self.0, request).await?;
+        self.0.waiting_reasons(hub, &request.instance_id, &reservation).await
     }
 
     async fn list_workers(
         &self,
         request: Request<own::ListWorkersRequest>,
     ) -> RpcResult<own::ListWorkersResponse> {
-        let (hub, _, permit) = open_call(&self.0, request).await?;
-        self.0.list_workers(hub, &permit).await
+        let (hub, _, reservation) = open_call(&self.0, request).await?;
+        self.0.list_workers(hub, &reservation).await
     }
 }
 
@@ -89,8 +89,8 @@ impl EntityService for OwnServices {
         &self,
         request: Request<own::ListEntityLocksRequest>,
     ) -> RpcResult<own::ListEntityLocksResponse> {
-        let (hub, request, permit) = open_call(&self.0, request).await?;
-        self.0.list_entity_locks(hub, request, &permit).await
+        let (hub, request, reservation) = open_call(&self.0, request).await?;
+        self.0.list_entity_locks(hub, request, &reservation).await
     }
 }
 
@@ -101,14 +101,14 @@ impl ScheduleService for OwnServices {
         request: Request<own::PutScheduleRequest>,
     ) -> RpcResult<own::Schedule> {
         audit_subject(&request, |it| &it.name);
-        let (hub, request, permit) = open_call(&self.0, request).await?;
-        let reserved = self.0.reserve_response(&permit).await?;
+        let (hub, request, reservation) = open_call(&self.0, request).await?;
+        let reserved = self.0.reserve_response(&reservation).await?;
         Ok(reserved.respond(self.0.put_schedule(hub, request).await?))
     }
 
     async fn get_schedule(&self, request: Request<own::ScheduleName>) -> RpcResult<own::Schedule> {
-        let (hub, request, permit) = open_call(&self.0, request).await?;
-        let reserved = self.0.reserve_response(&permit).await?;
+        let (hub, request, reservation) = open_call(&self.0, request).await?;
+        let reserved = self.0.reserve_response(&reservation).await?;
         Ok(reserved.respond(self.0.get_schedule(hub, &request.name).await?))
     }
 
@@ -116,8 +116,8 @@ impl ScheduleService for OwnServices {
         &self,
         request: Request<own::ListSchedulesRequest>,
     ) -> RpcResult<own::ListSchedulesResponse> {
-        let (hub, request, permit) = open_call(&self.0, request).await?;
-        let reserved = self.0.reserve_response(&permit).await?;
+        let (hub, request, reservation) = open_call(&self.0, request).await?;
+        let reserved = self.0.reserve_response(&reservation).await?;
         Ok(reserved.respond(self.0.list_schedules(hub, request).await?))
     }
 
@@ -126,8 +126,8 @@ impl ScheduleService for OwnServices {
         request: Request<own::ScheduleName>,
     ) -> RpcResult<own::Schedule> {
         audit_subject(&request, |it| &it.name);
-        let (hub, request, permit) = open_call(&self.0, request).await?;
-        let reserved = self.0.reserve_response(&permit).await?;
+        let (hub, request, reservation) = open_call(&self.0, request).await?;
+        let reserved = self.0.reserve_response(&reservation).await?;
         Ok(reserved.respond(self.0.pause_schedule(hub, &request.name, true).await?))
     }
 
@@ -136,8 +136,8 @@ impl ScheduleService for OwnServices {
         request: Request<own::ScheduleName>,
     ) -> RpcResult<own::Schedule> {
         audit_subject(&request, |it| &it.name);
-        let (hub, request, permit) = open_call(&self.0, request).await?;
-        let reserved = self.0.reserve_response(&permit).await?;
+        let (hub, request, reservation) = open_call(&self.0, request).await?;
+        let reserved = self.0.reserve_response(&reservation).await?;
         Ok(reserved.respond(self.0.pause_schedule(hub, &request.name, false).await?))
     }
 
@@ -146,7 +146,7 @@ impl ScheduleService for OwnServices {
         request: Request<own::TriggerScheduleRequest>,
     ) -> RpcResult<own::AddedRuns> {
         audit_subject(&request, |it| &it.name);
-        let (hub, request, _permit) = open_call(&self.0, request).await?;
+        let (hub, request, _reservation) = open_call(&self.0, request).await?;
         self.0.trigger_schedule(hub, request).await.map(Response::new)
     }
 
@@ -155,7 +155,7 @@ impl ScheduleService for OwnServices {
         request: Request<own::BackfillScheduleRequest>,
     ) -> RpcResult<own::AddedRuns> {
         audit_subject(&request, |it| &it.name);
-        let (hub, request, _permit) = open_call(&self.0, request).await?;
+        let (hub, request, _reservation) = open_call(&self.0, request).await?;
         self.0.backfill_schedule(hub, request).await.map(Response::new)
     }
 
@@ -164,7 +164,7 @@ impl ScheduleService for OwnServices {
         request: Request<own::ScheduleName>,
     ) -> RpcResult<own::DeleteScheduleResponse> {
         audit_subject(&request, |it| &it.name);
-        let (hub, request, _permit) = open_call(&self.0, request).await?;
+        let (hub, request, _reservation) = open_call(&self.0, request).await?;
         self.0.delete_schedule(hub, &request.name).await.map(empty_response)
     }
 }

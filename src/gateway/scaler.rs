@@ -23,6 +23,7 @@ use tonic::{Extensions, Request, Response, Status};
 use super::RpcResult;
 use crate::api::{Api, HubBacklog, stopping_status};
 use crate::auth::{AuditSubject, Identity};
+use crate::engine::HubId;
 
 /// Keys in the metadata of a KEDA trigger.
 const TASK_HUB: &str = "taskhubName";
@@ -98,7 +99,7 @@ impl ScalerService {
         &self,
         extensions: &Extensions,
         metadata: &ScaledObjectRef,
-    ) -> Result<(u32, Trigger), Status> {
+    ) -> Result<(HubId, Trigger), Status> {
         let trigger = Trigger::read(metadata)?;
         let name = &trigger.task_hub;
         AuditSubject::of(extensions).set_hub(name);
@@ -121,7 +122,7 @@ impl ScalerService {
 }
 
 /// Returns the number of work items that a KEDA trigger counts.
-async fn count_items(api: &Api, hub: u32, trigger: &Trigger) -> Result<u64, Status> {
+async fn count_items(api: &Api, hub: HubId, trigger: &Trigger) -> Result<u64, Status> {
     Ok((trigger.count)(&api.count_work_items(hub).await?))
 }
 

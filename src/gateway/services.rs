@@ -26,6 +26,7 @@ use super::sidecar::SidecarService;
 use crate::api::Api;
 use crate::auth::CallRule;
 use crate::auth::call_authorization::hub;
+use crate::engine::HubId;
 use crate::telemetry::health::Health;
 
 /// Maximum time for which a call waits while the node starts.
@@ -61,7 +62,7 @@ impl Services {
     }
 
     /// Returns the number of a call's task hub, if the services have started and this node knows the task hub.
-    pub(super) fn known_hub(&self, headers: &HeaderMap) -> Option<(Api, u32)> {
+    pub(super) fn known_hub(&self, headers: &HeaderMap) -> Option<(Api, HubId)> {
         let api = self.api.get()?;
         Some((api.clone(), api.known_hub(hub(headers))?))
     }

@@ -54,9 +54,9 @@ async fn wait_for_instance(
 ) -> RpcResult<wire::GetInstanceResponse> {
     let agent = request.metadata().get("user-agent");
     let is_dotnet = agent.is_some_and(|agent| agent.as_bytes().starts_with(b"grpc-dotnet"));
-    let (hub, request, permit) = open_call(api, request).await?;
+    let (hub, request, reservation) = open_call(api, request).await?;
     let instance = is_dotnet.then(|| request.instance_id.clone());
-    let response = api.wait(hub, request, condition, &permit).await?;
+    let response = api.wait(hub, request, condition, &reservation).await?;
     match instance.filter(|_| !response.get_ref().exists) {
         Some(instance) => {
             Err(Status::not_found(format!("orchestration instance not found: {instance}")))
@@ -141,8 +141,8 @@ impl TaskHubSidecarService for SidecarService {
         &self,
         request: Request<wire::GetInstanceRequest>,
     ) -> RpcResult<wire::GetInstanceResponse> {
-        let (hub, request, permit) = open_call(&self.0, request).await?;
-        self.0.get(hub, &request, &permit).await
+        let (hub, request, reservation) = open_call(&self.0, request).await?;
+        self.0.get(hub, &request, &reservation).await
     }
 
     async fn wait_for_instance_start(
@@ -201,8 +201,8 @@ impl TaskHubSidecarService for SidecarService {
         &self,
         request: Request<wire::StreamInstanceHistoryRequest>,
     ) -> RpcResult<Self::StreamInstanceHistoryStream> {
-        let (hub, request, permit) = open_call(&self.0, request).await?;
-        let chunks = self.0.history(hub, request, &permit).await?;
+        let (hub, request, reservation) = open_call(&self.0, request).await?;
+        let chunks = self.0.history(hub, request, &reservation).await?;
         Ok(chunks.map(|chunks| Box::pin(chunks) as Self::StreamInstanceHistoryStream))
     }
 
@@ -245,16 +245,16 @@ impl TaskHubSidecarService for SidecarService {
         &self,
         request: Request<wire::OrchestratorResponse>,
     ) -> RpcResult<wire::CompleteTaskResponse> {
-        let (hub, request, permit) = open_call(&self.0, request).await?;
-        self.0.complete_turn(hub, request, permit).await.map(empty_response)
+        let (hub, request, reservation) = open_call(&self.0, request).await?;
+        self.0.complete_turn(hub, request, reservation).await.map(empty_response)
     }
 
     async fn complete_activity_task(
         &self,
         request: Request<wire::ActivityResponse>,
     ) -> RpcResult<wire::CompleteTaskResponse> {
-        let (hub, request, permit) = open_call(&self.0, request).await?;
-        self.0.complete_activity(hub, request, permit).await.map(empty_response)
+        let (hub, request, reservation) = open_call(&self.0, request).await?;
+        self.0.complete_activity(hub, request, reservation).await.map(empty_response)
     }
 
     async fn abandon_task_activity_work_item(
@@ -294,8 +294,8 @@ impl TaskHubSidecarService for SidecarService {
         &self,
         request: Request<wire::EntityBatchResult>,
     ) -> RpcResult<wire::CompleteTaskResponse> {
-        let (hub, request, permit) = open_call(&self.0, request).await?;
-        self.0.complete_batch(hub, request, permit).await.map(empty_response)
+        let (hub, request, reservation) = open_call(&self.0, request).await?;
+        self.0.complete_batch(hub, request, reservation).await.map(empty_response)
     }
 
     async fn rewind_instance(
@@ -320,16 +320,16 @@ impl TaskHubSidecarService for SidecarService {
         &self,
         request: Request<wire::QueryInstancesRequest>,
     ) -> RpcResult<wire::QueryInstancesResponse> {
-        let (hub, request, permit) = open_call(&self.0, request).await?;
-        self.0.query(hub, request, &permit).await
+        let (hub, request, reservation) = open_call(&self.0, request).await?;
+        self.0.query(hub, request, &reservation).await
     }
 
     async fn list_instance_ids(
         &self,
         request: Request<wire::ListInstanceIdsRequest>,
     ) -> RpcResult<wire::ListInstanceIdsResponse> {
-        let (hub, request, permit) = open_call(&self.0, request).await?;
-        self.0.list_ids(hub, request, &permit).await
+        let (hub, request, reservation) = open_call(&self.0, request).await?;
+        self.0.list_ids(hub, request, &reservation).await
     }
 
     async fn purge_instances(
@@ -375,16 +375,16 @@ impl TaskHubSidecarService for SidecarService {
         &self,
         request: Request<wire::GetEntityRequest>,
     ) -> RpcResult<wire::GetEntityResponse> {
-        let (hub, request, permit) = open_call(&self.0, request).await?;
-        self.0.get_entity(hub, &request, &permit).await
+        let (hub, request, reservation) = open_call(&self.0, request).await?;
+        self.0.get_entity(hub, &request, &reservation).await
     }
 
     async fn query_entities(
         &self,
         request: Request<wire::QueryEntitiesRequest>,
     ) -> RpcResult<wire::QueryEntitiesResponse> {
-        let (hub, request, permit) = open_call(&self.0, request).await?;
-        self.0.query_entities(hub, request, &permit).await
+        let (hub, request, reservation) = open_call(&self.0, request).await?;
+        self.0.query_entities(hub, request, &reservation).await
     }
 
     async fn clean_entity_storage(

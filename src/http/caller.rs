@@ -29,8 +29,8 @@ pub(super) struct Caller {
     /// Whether the credentials come from the login cookie.
     pub(super) has_cookie: bool,
     connection: ConnectionInfo,
-    /// The permits of the throttle. They are released at the end of the request.
-    permits: Mutex<Vec<Box<dyn Any + Send>>>,
+    /// The reservations of the throttle. They are released at the end of the request.
+    reservations: Mutex<Vec<Box<dyn Any + Send>>>,
 }
 
 impl Caller {
@@ -59,7 +59,7 @@ impl Caller {
             identity,
             has_cookie: cookie.is_some(),
             connection,
-            permits: Mutex::default(),
+            reservations: Mutex::default(),
         })
     }
 
@@ -81,7 +81,7 @@ impl Caller {
     /// Counts the request towards the limits of its connection and its task hub.
     pub(super) fn count_call(&self, hub: &str) -> Result<(), Status> {
         let guards = self.port.throttle.begin_http_call(hub, &self.connection)?;
-        self.permits.lock().push(Box::new(guards));
+        self.reservations.lock().push(Box::new(guards));
         Ok(())
     }
 
@@ -112,8 +112,9 @@ impl Caller {
 
     /// Reads the body of the request when the node has memory for it.
     pub(super) async fn read_body(&self, body: Body) -> Result<Bytes, Status> {
-        let (bytes, permits) = self.port.throttle.read_http_body(&self.connection, body).await?;
-        self.permits.lock().push(Box::new(permits));
+        let (bytes, reservations) =
+            self.port.throttle.read_http_body(&self.connection, body).await?;
+        self.reservations.lock().push(Box::new(reservations));
         Ok(bytes)
     }
 }

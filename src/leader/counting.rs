@@ -4,11 +4,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::engine::command::CountInstances;
-use crate::engine::command::Feature;
+use crate::engine::command::{CountInstances, Feature};
 use crate::engine::{Command, read};
-use crate::partition::state_machine::VersionGate as _;
-use crate::partition::state_machine::{EngineView, Partition};
+use crate::partition::state_machine::{EngineView, Partition, VersionGate as _};
 
 /// Pause after a failed command, and while a node of an older version is in the cluster.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);

@@ -25,7 +25,7 @@ use crate::clock::Clock;
 use crate::dispatch::reporting::hub_metrics::HubMetrics;
 use crate::engine::command::{Purge, PurgeTarget};
 use crate::engine::read::{self, ListFilter, ListOrder, TreeNode, TreeNodeRef};
-use crate::engine::{Command, ListCursor, Reply, View, decode_answer};
+use crate::engine::{Command, HubId, ListCursor, Reply, View, decode_answer};
 use crate::partition::state_machine::{EngineView, Partition};
 use crate::partition::{Partitions, leads, reader, run_blocking};
 use crate::policy::PolicyHandle;
@@ -178,7 +178,7 @@ impl RetentionTask {
     async fn purge_expired(
         &self,
         partition: &Partition,
-        hub: u32,
+        hub: HubId,
         status: OrchestrationStatus,
         time: Duration,
         last_pause: &mut Instant,
@@ -232,7 +232,7 @@ impl RetentionTask {
     async fn propose_purge(
         &self,
         partition: &Partition,
-        hub: u32,
+        hub: HubId,
         status: OrchestrationStatus,
         cut_off: i64,
         targets: Vec<PurgeTarget>,
@@ -266,7 +266,7 @@ impl RetentionTask {
     }
 
     /// Whether a descendant of the instance has not ended.
-    async fn has_running_descendant(&self, hub: u32, root: &TreeNode) -> Result<bool, Error> {
+    async fn has_running_descendant(&self, hub: HubId, root: &TreeNode) -> Result<bool, Error> {
         let mut known = BTreeSet::from([root.target.instance.clone()]);
         let mut level = root.children.clone();
         while !level.is_empty() {

@@ -7,9 +7,8 @@ use futures::future::join_all;
 use tokio::sync::Notify;
 
 use crate::dispatch::dispatcher::Dispatcher;
-use crate::engine::calendar;
 use crate::engine::state::ScheduleRecord;
-use crate::engine::{Command, InstanceKey, read};
+use crate::engine::{Command, InstanceKey, calendar, read};
 use crate::partition::state_machine::{EngineView, Partition};
 
 /// Maximum number of schedules that advance at the same time.

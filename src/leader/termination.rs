@@ -6,16 +6,14 @@
 
 use std::time::Duration;
 
-use futures::StreamExt as _;
-use futures::stream;
+use futures::{StreamExt as _, stream};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use crate::clock::Clock;
 use crate::engine::command::Feature;
 use crate::engine::{Command, Effect, InstanceKey, decode_answer, read};
-use crate::partition::state_machine::VersionGate as _;
-use crate::partition::state_machine::{EngineView, Partition};
+use crate::partition::state_machine::{EngineView, Partition, VersionGate as _};
 
 /// Time in which a worker can end an orchestration after its termination was requested.
 const WORKER_TIME: Duration = Duration::from_secs(2);

@@ -17,13 +17,13 @@
 pub mod backtraces;
 pub mod banner;
 pub(crate) mod certificate_expiry;
-pub(crate) mod connection_limits;
 pub(crate) mod file_watcher;
 #[cfg(feature = "testing")]
 pub mod in_process;
 pub mod listen;
 pub(crate) mod open_files;
 pub mod panics;
+pub(crate) mod port_throttles;
 pub(crate) mod readiness;
 pub(crate) mod reload;
 mod scheduler;
@@ -59,7 +59,6 @@ use crate::clock::{self, Clock};
 use crate::config::{Config, ConfigErrors};
 use crate::dispatch::Dispatch;
 use crate::gateway::{self, CallGuards, ChangePolicy, OperatorRequests};
-use crate::http;
 use crate::leader::EffectRouter;
 use crate::leader::retention::PurgeSummary;
 use crate::partition::state_machine::{EngineStateMachine, Node};
@@ -68,18 +67,18 @@ use crate::telemetry::logs;
 use crate::telemetry::metrics::{self as names, Metrics};
 use crate::telemetry::rejections::RejectedClients;
 use crate::telemetry::spans::{ExporterHandle, SpanRecorder};
-use crate::tls;
+use crate::{http, tls};
 use banner::Banner;
-use connection_limits::PortLimiters;
 use file_watcher::WatchedFiles;
 use listen::{bind, reserve};
 use open_files::OpenFiles;
+use port_throttles::PortThrottles;
 use reload::Reloader;
 use scheduler::{Scheduler, SchedulerInputs};
 use security::Security;
 use settings::{
     cluster_settings, configure_pressure, http_settings, oidc_settings, spans_settings,
-    throttle_limits,
+    throttle_settings,
 };
 
 /// Time limit for the transfer of partition leadership to other nodes when the node stops.
@@ -184,11 +183,11 @@ pub async fn run(
     let metrics = Metrics::install()?;
     durahub_cluster::metrics::describe();
     certificate_expiry::report(&security.tls);
-    let connections = PortLimiters::new(&config.limits, OpenFiles::raise_limit());
+    let connections = PortThrottles::new(&config.limits, OpenFiles::raise_limit());
     let grpc = tls::accept(grpc, security.tls.grpc.clone(), connections.grpc.clone(), tls::HTTP2);
     let http = tls::accept(http, security.tls.http.clone(), connections.http.clone(), tls::HTTP1);
     let health = Health::new(&["storage", readiness::PARTITIONS, "task hubs"]);
-    let throttle = Throttle::new(throttle_limits(&config), clock.clone());
+    let throttle = Throttle::new(throttle_settings(&config), clock.clone());
     let http_state = Arc::new(http::HttpState {
         settings: http_settings(&config, addresses.0),
         health: health.clone(),

@@ -4,7 +4,7 @@
 //! limit up to its hard limit. If connections used all open files, the node could accept no health check, and it could
 //! not open its own files. Therefore each port has its own share, and the shares together are below the limit.
 
-use durahub_cluster::net::ConnectionLimits;
+use durahub_cluster::net::MaxConnections;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// File descriptors that are reserved for the database, snapshots, logs and outgoing connections. At most a quarter of
@@ -36,7 +36,7 @@ impl OpenFiles {
 
     /// Caps the connection limits of a port at its share of the file descriptors. If the cap applies, one client
     /// address gets at most half of the share, so that it cannot lock out other clients.
-    pub(crate) fn limit(self, limits: ConnectionLimits, Share(eighths): Share) -> ConnectionLimits {
+    pub(crate) fn limit(self, limits: MaxConnections, Share(eighths): Share) -> MaxConnections {
         let Some(files) = self.0 else { return limits };
         let available = files - RESERVED.min(files / 4);
         let share = usize::try_from(available * eighths / 8).unwrap_or(usize::MAX);
@@ -47,7 +47,7 @@ impl OpenFiles {
         let half = (share / 2).max(1);
         let per_address =
             if is_within(limits.per_address, half) { limits.per_address } else { half };
-        ConnectionLimits { total: share.max(1), per_address, ..limits }
+        MaxConnections { total: share.max(1), per_address, ..limits }
     }
 }
 
@@ -58,7 +58,7 @@ mod tests {
     #[test]
     fn connection_limits_stay_below_the_maximum_number_of_open_files() {
         let limits =
-            |total, per_address| ConnectionLimits { total, per_address, ..Default::default() };
+            |total, per_address| MaxConnections { total, per_address, ..Default::default() };
         let usual = limits(10_000, 2_000);
         let shares = [Share(6), Share(1), Share(1)];
         for (files, expected) in [

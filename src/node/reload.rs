@@ -10,12 +10,11 @@ use anyhow::Context as _;
 use crate::admission::pressure::Pressure;
 use crate::admission::throttle::Throttle;
 use crate::config::Config;
-use crate::node::ConfigSource;
-use crate::node::certificate_expiry;
-use crate::node::connection_limits::PortLimiters;
 use crate::node::file_watcher::{self, ReloadCause};
+use crate::node::port_throttles::PortThrottles;
 use crate::node::security::Security;
-use crate::node::settings::{configure_pressure, instance_policy, throttle_limits};
+use crate::node::settings::{configure_pressure, instance_policy, throttle_settings};
+use crate::node::{ConfigSource, certificate_expiry};
 use crate::policy::PolicyHandle;
 use crate::telemetry::logs;
 
@@ -26,7 +25,7 @@ pub(crate) struct Reloader {
     pub(crate) security: Security,
     pub(crate) throttle: Throttle,
     pub(crate) pressure: Pressure,
-    pub(crate) connections: PortLimiters,
+    pub(crate) connections: PortThrottles,
     pub(crate) policy: PolicyHandle,
 }
 
@@ -106,7 +105,7 @@ impl Reloader {
         // The log level is set before all other settings, because only this step can fail. After a failure, no setting
         // has changed.
         logs::set_filter(&config.log_level).context("cannot change the log level")?;
-        self.throttle.set(throttle_limits(&config));
+        self.throttle.set(throttle_settings(&config));
         self.connections.set_limits(&config.limits);
         configure_pressure(&self.pressure, &config);
         self.policy.set(instance_policy(&config, self.started_with.limits.max_message_bytes.0));
@@ -139,9 +138,9 @@ mod tests {
         let reloader = Reloader {
             source: ConfigSource::new(None, newer),
             security: Security::start(&started_with, &clock).await.unwrap(),
-            throttle: Throttle::new(throttle_limits(&started_with), clock),
+            throttle: Throttle::new(throttle_settings(&started_with), clock),
             pressure: Pressure::new(),
-            connections: PortLimiters::new(&started_with.limits, OpenFiles::raise_limit()),
+            connections: PortThrottles::new(&started_with.limits, OpenFiles::raise_limit()),
             policy: current.clone(),
             started_with,
         };

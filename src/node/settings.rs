@@ -6,14 +6,14 @@ use std::time::Duration;
 use durahub_cluster::{NodeConfig, StampSource, Storage};
 
 use crate::admission::pressure::{self, Pressure, ResourceKind, Watermarks};
-use crate::admission::throttle::{CallLimits, ThrottleLimits};
+use crate::admission::throttle::{CallThrottle, ThrottleSettings};
 use crate::api::{ApiSettings, FRAMING_BYTES};
 use crate::auth::oidc::OidcSettings;
 use crate::config::{Config, LimitsConfig};
 use crate::dispatch::{DispatchSettings, LeaseTimes};
 use crate::engine;
 use crate::http::HttpSettings;
-use crate::policy::{InstancePolicy, MessageLimits, PolicyHandle, Retention};
+use crate::policy::{InstancePolicy, MessageSizes, PolicyHandle, Retention};
 use crate::telemetry::spans::{SpanRecorder, SpanSettings};
 
 /// If `limits.connection_request_bytes` is `auto`, the limit is an eighth of `limits.request_bytes`, but at least 4 MiB
@@ -90,8 +90,8 @@ pub(crate) fn dispatch_settings(
 pub(crate) fn instance_policy(config: &Config, message_bytes: usize) -> InstancePolicy {
     let (limits, retention) = (&config.limits, &config.retention);
     InstancePolicy {
-        limits: MessageLimits {
-            engine: engine::InstanceLimits {
+        limits: MessageSizes {
+            engine: engine::InstanceSizes {
                 history_events: limits.max_history_events,
                 history_bytes: limits.max_history_bytes.0 as u64,
                 waiting_events: limits.max_waiting_events,
@@ -173,15 +173,15 @@ pub(crate) fn spans_settings(config: &Config, node: u64) -> Option<SpanSettings>
 }
 
 /// Limits for the calls and the request memory of task hubs and connections.
-pub(crate) fn throttle_limits(config: &Config) -> ThrottleLimits {
+pub(crate) fn throttle_settings(config: &Config) -> ThrottleSettings {
     let limits = &config.limits;
     let connection_bytes = limits.connection_request_bytes.map(|size| size.0);
     let bytes = limits.request_bytes.map_or_else(
         || pressure::request_share(memory_budget(config)).max(connection_bytes.unwrap_or(0)),
         |size| size.0,
     );
-    let calls = |per_second, in_flight| CallLimits { per_second, in_flight };
-    ThrottleLimits {
+    let calls = |per_second, in_flight| CallThrottle { per_second, in_flight };
+    ThrottleSettings {
         hub: calls(limits.hub_calls_per_second, limits.hub_calls_in_flight),
         connection: calls(limits.connection_calls_per_second, limits.connection_calls_in_flight),
         unread_bytes: limits.connection_unread_bytes.0,

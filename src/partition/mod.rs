@@ -15,6 +15,7 @@ use durahub_cluster::{GroupId, Leadership, placement};
 use tokio::task::JoinError;
 
 use self::state_machine::Partition;
+use crate::engine::HubId;
 
 /// All partitions in the order of their numbers. Clones share the same list.
 #[derive(Clone)]
@@ -32,7 +33,7 @@ impl Partitions {
     }
 
     /// The partition that stores an instance.
-    pub fn of(&self, hub: u32, instance: &str) -> &Partition {
+    pub fn of(&self, hub: HubId, instance: &str) -> &Partition {
         let group = placement::partition_of(hub, instance, self.0.len() as u32);
         &self.0[group.0 as usize - 1]
     }
@@ -41,7 +42,7 @@ impl Partitions {
     pub(crate) fn instance_filter(
         &self,
         partition: &Partition,
-        hub: u32,
+        hub: HubId,
     ) -> impl Fn(&str) -> bool + use<'_> {
         let id = partition.id();
         move |instance| self.of(hub, instance).id() == id

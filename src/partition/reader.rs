@@ -13,6 +13,7 @@ use std::time::Duration;
 use durahub_cluster::{Error, GroupId, Leadership};
 
 use super::run_blocking;
+use crate::engine::HubId;
 use crate::engine::read::{GetTreeNodes, Query, TreeNode, TreeNodeRef, TreeNodesAnswer};
 use crate::partition::state_machine::{EngineView, Partition};
 
@@ -64,7 +65,7 @@ pub(crate) async fn read<Q: Query>(partition: &Partition, query: Q) -> Result<Q:
 /// If the partition has no leader with a quorum.
 pub(crate) async fn read_tree_nodes(
     partition: &Partition,
-    hub: u32,
+    hub: HubId,
     instances: &[TreeNodeRef],
 ) -> Result<Vec<TreeNode>, Error> {
     let (mut nodes, mut rest) = (Vec::new(), instances);
@@ -89,7 +90,7 @@ pub(crate) async fn read_tree_nodes(
 /// Reads the remaining children of an instance. `node` contains the first children.
 async fn read_tree_node(
     partition: &Partition,
-    hub: u32,
+    hub: HubId,
     instance: &TreeNodeRef,
     mut node: TreeNode,
 ) -> Result<Option<TreeNode>, Error> {

@@ -1,21 +1,21 @@
 //! Limits and retention times of instances. They can change while the node runs.
 
 mod failures;
-pub(crate) mod message_limits;
+pub(crate) mod message_sizes;
 pub(crate) mod retention;
 
 use std::sync::Arc;
 
 use tokio::sync::watch;
 
-pub(crate) use message_limits::MessageLimits;
+pub(crate) use message_sizes::MessageSizes;
 pub(crate) use retention::Retention;
 
 /// Limits and retention times of instances.
 #[derive(Clone, Copy, Debug)]
 pub struct InstancePolicy {
     /// Size limits of one instance.
-    pub limits: MessageLimits,
+    pub limits: MessageSizes,
     /// Maximum length of an instance id, in characters (R2.3).
     pub instance_id_length: usize,
     /// Maximum number of times that an activity is sent to a worker without a result. 0 means no limit.

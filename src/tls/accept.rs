@@ -11,7 +11,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use durahub_cluster::net::{self, ConnectionLimiter};
+use durahub_cluster::net::{self, ConnectionThrottle};
 use hyper::header::HeaderValue;
 use parking_lot::Mutex;
 use socket2::{SockRef, TcpKeepalive};
@@ -82,7 +82,7 @@ pub struct ConnectionInfo {
 pub fn accept(
     listener: TcpListener,
     tls: Option<(Arc<ServerTls>, PlaintextPolicy)>,
-    limiter: ConnectionLimiter,
+    limiter: ConnectionThrottle,
     protocol: &'static [u8],
 ) -> IncomingConnections {
     net::accept(listener, limiter, HANDSHAKE_TIMEOUT, move |tcp, remote| {

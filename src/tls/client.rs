@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use futures::future::BoxFuture;
-use hyper_util::client::legacy::connect::{Connected, Connection};
 use hyper_util::rt::TokioIo;
 use rustls::{ClientConfig, RootCertStore};
 use rustls_pki_types::ServerName;
@@ -60,6 +59,16 @@ impl ClientTls {
         Ok(ClientTls(Arc::new(config)))
     }
 
+    /// Returns an HTTP client that follows no redirects and uses no proxy.
+    pub(crate) fn http_client(&self) -> reqwest::Result<reqwest::Client> {
+        reqwest::Client::builder()
+            .tls_backend_preconfigured(ClientConfig::clone(&self.0))
+            .user_agent(concat!("durahub/", env!("CARGO_PKG_VERSION")))
+            .redirect(reqwest::redirect::Policy::none())
+            .no_proxy()
+            .build()
+    }
+
     async fn connect(&self, tcp: TcpStream, host: &str) -> io::Result<Box<dyn ByteStream>> {
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
         let stream = TlsConnector::from(self.0.clone()).connect(name, tcp).await?;
@@ -70,13 +79,6 @@ impl ClientTls {
 /// A connection with or without TLS.
 pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for T {}
-
-/// The HTTP client of hyper-util requires this trait.
-impl Connection for Box<dyn ByteStream> {
-    fn connected(&self) -> Connected {
-        Connected::new()
-    }
-}
 
 /// Opens connections to the servers of URLs: with TLS for `https`, otherwise without.
 #[derive(Clone)]

@@ -4,11 +4,11 @@ use std::fmt;
 
 use tracing::level_filters::LevelFilter;
 use tracing::{Event, Level, Subscriber};
+use tracing_subscriber::Layer;
 use tracing_subscriber::filter::Targets;
-use tracing_subscriber::fmt::format::{FormatFields as _, Writer};
+use tracing_subscriber::fmt::format::{DefaultFields, FormatFields as _, Writer};
 use tracing_subscriber::layer::{Context, SubscriberExt as _};
 use tracing_subscriber::util::SubscriberInitExt as _;
-use tracing_subscriber::{Layer, fmt::format::DefaultFields};
 
 use crate::process;
 use crate::world::{now, violation};

@@ -1,7 +1,7 @@
 //! Accepts the TCP connections of a port.
 //!
-//! Each connection needs a permit of the port's [`ConnectionLimiter`]. If the limiter gives no permit, the connection
-//! is closed at once. The limiter can also close a connection later, to replace it by a new one. The handshake of each
+//! Each connection needs a slot of the port's [`ConnectionThrottle`]. If the throttle gives no slot, the connection
+//! is closed at once. The throttle can also close a connection later, to replace it by a new one. The handshake of each
 //! connection runs in its own task, so a slow client does not delay other clients.
 
 use std::future::poll_fn;
@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 use tonic::transport::server::Connected;
 
-use super::connection_limiter::{ConnectionLimiter, ConnectionPermit};
+use super::connection_throttle::{ConnectionSlot, ConnectionThrottle};
 use super::http2_preface::PrefaceTimeout;
 
 /// Maximum number of connections that have finished their handshake and wait until the server takes them.
@@ -33,19 +33,19 @@ pub struct Connection<I> {
     stream: Box<dyn ByteStream>,
     info: I,
     preface_timeout: PrefaceTimeout,
-    /// The permit of an accepted connection. It is released when the connection is dropped. A connection that this node
-    /// has opened has no permit.
-    permit: Option<ConnectionPermit>,
+    /// The slot of an accepted connection. It is released when the connection is dropped. A connection that this node
+    /// has opened has no slot.
+    slot: Option<ConnectionSlot>,
 }
 
 impl<I> Connection<I> {
-    /// Creates a connection without a permit. The function [`accept`] adds the permit to accepted connections.
+    /// Creates a connection without a slot. The function [`accept`] adds the slot to accepted connections.
     pub fn with_info(
         stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
         info: I,
     ) -> Self {
         let preface_timeout = PrefaceTimeout::default();
-        Self { stream: Box::new(stream), info, preface_timeout, permit: None }
+        Self { stream: Box::new(stream), info, preface_timeout, slot: None }
     }
 
     /// Sets a time limit for the client to begin HTTP/2. The connection is closed if the client has not sent the
@@ -71,7 +71,7 @@ pub struct IncomingConnections<I> {
 /// connection, for example with TLS. The first byte and the handshake must be complete within `timeout`.
 pub fn accept<I, F>(
     listener: TcpListener,
-    limiter: ConnectionLimiter,
+    throttle: ConnectionThrottle,
     timeout: Duration,
     handshake: impl Fn(TcpStream, SocketAddr) -> F + Clone + Send + 'static,
 ) -> IncomingConnections<I>
@@ -92,8 +92,8 @@ where
                     continue;
                 }
             };
-            let Some(mut permit) = limiter.try_acquire(remote.ip()) else { continue };
-            permit.wait_for_replaced().await;
+            let Some(mut slot) = throttle.try_acquire(remote.ip()) else { continue };
+            slot.wait_for_replaced().await;
             let (sender, handshake) = (sender.clone(), handshake.clone());
             tokio::spawn(async move {
                 let _ = tcp.set_nodelay(true);
@@ -106,11 +106,11 @@ where
                 };
                 let result = tokio::select! {
                     result = tokio::time::timeout(timeout, connecting) => result,
-                    () = poll_fn(|cx| permit.poll_replaced(cx)) => return,
+                    () = poll_fn(|cx| slot.poll_replaced(cx)) => return,
                 };
                 match result {
                     Ok(Ok(mut connection)) => {
-                        connection.permit = Some(permit);
+                        connection.slot = Some(slot);
                         drop(sender.send(connection).await);
                     }
                     Ok(Err(error)) => {
@@ -154,8 +154,8 @@ impl<I: Unpin> AsyncRead for Connection<I> {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let Self { stream, preface_timeout, permit, .. } = self.get_mut();
-        if permit.as_mut().is_some_and(|permit| permit.poll_replaced(cx).is_ready()) {
+        let Self { stream, preface_timeout, slot, .. } = self.get_mut();
+        if slot.as_mut().is_some_and(|slot| slot.poll_replaced(cx).is_ready()) {
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
         preface_timeout.poll_read(cx, buf, |cx, buf| Pin::new(stream).poll_read(cx, buf))

@@ -13,7 +13,7 @@ use prost::Message;
 use tokio::sync::{OwnedSemaphorePermit, RwLock, Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 
-use crate::config::{BatchLimits, StampSource};
+use crate::config::{BatchSizes, StampSource};
 use crate::error::Error;
 use crate::metrics;
 use crate::raft::batch::{self, Batch, ProposalId};
@@ -35,14 +35,14 @@ pub(crate) struct PendingCommand {
 /// Combines waiting commands into log entries and proposes them.
 pub(crate) struct Batcher {
     group: Arc<Group>,
-    limits: BatchLimits,
+    limits: BatchSizes,
     stamp: StampSource,
     waiting: VecDeque<PendingCommand>,
     permits: Arc<Semaphore>,
 }
 
 impl Batcher {
-    pub(crate) fn new(group: Arc<Group>, limits: BatchLimits, stamp: StampSource) -> Self {
+    pub(crate) fn new(group: Arc<Group>, limits: BatchSizes, stamp: StampSource) -> Self {
         let permits = Arc::new(Semaphore::new(limits.in_flight));
         Self { group, limits, stamp, waiting: VecDeque::new(), permits }
     }

@@ -32,7 +32,7 @@ use super::state_machine::{ReplicatedState, SharedGroupState};
 use super::types::{CallbackResponder, LogId, Proposal, TypeConfig};
 use super::voting::{LEASE, Obstacles, VotingRight};
 use crate::admission::AdmissionCheck;
-use crate::config::{BatchLimits, StampSource};
+use crate::config::{BatchSizes, StampSource};
 use crate::error::Error;
 use crate::machine::{AnyMachine, GroupId};
 use crate::metrics;
@@ -76,7 +76,7 @@ pub(crate) struct ReplicaContext {
     pub(crate) fault: FaultHook,
     /// Called with the reason if this node must not take part in the cluster.
     pub(crate) expelled: ExpelledHook,
-    pub(crate) limits: BatchLimits,
+    pub(crate) limits: BatchSizes,
     pub(crate) stamp: StampSource,
     /// Random number that the node chose at its last start. It is part of the ids of its proposals.
     pub(crate) session: u64,

@@ -64,7 +64,7 @@ pub(crate) enum ChunkDeletion {
 }
 
 /// The right to write one batch. The writer drops it after the write.
-pub(crate) type WritePermit = Arc<()>;
+pub(crate) type WriteSlot = Arc<()>;
 
 /// The disk space of an engine. All methods may block the calling thread.
 pub(crate) trait DiskSpace: Send + Sync {
@@ -74,7 +74,7 @@ pub(crate) trait DiskSpace: Send + Sync {
     fn sizes(&self) -> StoreSizes;
 
     /// Returns `None` if a write must wait.
-    fn try_begin_write(&self) -> Option<WritePermit>;
+    fn try_begin_write(&self) -> Option<WriteSlot>;
 
     fn chunk_deletion(&self) -> ChunkDeletion;
 
@@ -105,25 +105,25 @@ pub(crate) trait DiskSpace: Send + Sync {
 }
 
 /// Waits until the disk has space for one batch of rows. The caller must hold no lock that async code takes.
-pub(crate) async fn begin_write(engine: &dyn KeyValueEngine) -> WritePermit {
+pub(crate) async fn begin_write(engine: &dyn KeyValueEngine) -> WriteSlot {
     loop {
         match try_begin_write(engine) {
-            Some(permit) => return permit,
+            Some(slot) => return slot,
             None => tokio::time::sleep(WAIT_PAUSE).await,
         }
     }
 }
 
 /// Like [`begin_write`], but blocks the calling thread.
-pub(crate) fn begin_write_blocking(engine: &dyn KeyValueEngine) -> WritePermit {
+pub(crate) fn begin_write_blocking(engine: &dyn KeyValueEngine) -> WriteSlot {
     loop {
         match try_begin_write(engine) {
-            Some(permit) => return permit,
+            Some(slot) => return slot,
             None => std::thread::sleep(WAIT_PAUSE),
         }
     }
 }
 
-fn try_begin_write(engine: &dyn KeyValueEngine) -> Option<WritePermit> {
-    engine.disk_space().map_or_else(|| Some(WritePermit::default()), DiskSpace::try_begin_write)
+fn try_begin_write(engine: &dyn KeyValueEngine) -> Option<WriteSlot> {
+    engine.disk_space().map_or_else(|| Some(WriteSlot::default()), DiskSpace::try_begin_write)
 }

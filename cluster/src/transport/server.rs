@@ -32,7 +32,7 @@ use super::{
 };
 use crate::admin::{AdminAuthorizer, AdminGrpcService, AdminService};
 use crate::machine::GroupId;
-use crate::net::{ConnectionLimiter, accept};
+use crate::net::{ConnectionThrottle, accept};
 use crate::peer::application::MessageChannel;
 use crate::peer::certificate::PeerInfo;
 use crate::peer::{Call, GreetingError, PeerService};
@@ -63,7 +63,7 @@ impl PeerServer {
         service: Arc<dyn PeerService>,
         admin: Arc<dyn AdminService>,
         authorizer: Arc<dyn AdminAuthorizer>,
-        limiter: ConnectionLimiter,
+        limiter: ConnectionThrottle,
     ) -> Self {
         let (running, stopping) = watch::channel(());
         let incoming = accept(listener, limiter, CONNECT_TIMEOUT, move |tcp, _| {

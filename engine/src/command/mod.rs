@@ -12,7 +12,7 @@ use bytes::Bytes;
 use durahub_proto::{Text, wire};
 use prost::Message as _;
 
-use super::limits::InstanceLimits;
+use super::sizes::InstanceSizes;
 use super::state::{InstanceKey, Position};
 
 pub use features::{COMMAND_SET, Feature};
@@ -45,9 +45,9 @@ struct Envelope {
         tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 40, 41, 42, 43, 70, 80, 81, 82, 83, 90, 91, 100, 101, 102, 103, 104"
     )]
     command: Option<Command>,
-    /// Instance limits for this command. Unset means [`InstanceLimits::DEFAULT`].
+    /// Instance limits for this command. Unset means [`InstanceSizes::DEFAULT`].
     #[prost(message, optional, tag = "30")]
-    limits: Option<InstanceLimits>,
+    limits: Option<InstanceSizes>,
 }
 
 /// A command for one partition. Commands that create, change or delete a task hub go to the metadata group, which
@@ -172,20 +172,20 @@ pub enum Command {
 impl Command {
     /// Encodes the command for the log, with the default limits.
     pub fn into_bytes(self) -> Bytes {
-        self.into_bytes_with_limits(&InstanceLimits::DEFAULT)
+        self.into_bytes_with_limits(&InstanceSizes::DEFAULT)
     }
 
     /// Encodes the command for the log, together with the instance limits that apply to it.
-    pub fn into_bytes_with_limits(self, limits: &InstanceLimits) -> Bytes {
-        let limits = Some(*limits).filter(|limits| *limits != InstanceLimits::DEFAULT);
+    pub fn into_bytes_with_limits(self, limits: &InstanceSizes) -> Bytes {
+        let limits = Some(*limits).filter(|limits| *limits != InstanceSizes::DEFAULT);
         Envelope { version: VERSION, command: Some(self), limits }.encode_to_vec().into()
     }
 
     /// Decodes a command from the log. Returns `None` if this version does not know the command.
-    pub(crate) fn from_bytes(bytes: &Bytes) -> Option<(Command, InstanceLimits)> {
+    pub(crate) fn from_bytes(bytes: &Bytes) -> Option<(Command, InstanceSizes)> {
         let envelope = Envelope::decode(bytes.clone()).ok()?;
         let command = envelope.command.filter(|_| envelope.version == VERSION)?;
-        Some((command, envelope.limits.unwrap_or(InstanceLimits::DEFAULT)))
+        Some((command, envelope.limits.unwrap_or(InstanceSizes::DEFAULT)))
     }
 }
 
@@ -702,5 +702,3 @@ pub struct RetentionTime {
 /// Adds a limited number of existing orchestrations to the stored counts. The reply says whether all are counted.
 #[derive(Clone, Copy, Eq, PartialEq, prost::Message)]
 pub struct CountInstances {}
-
-impl CountInstances {}

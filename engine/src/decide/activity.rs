@@ -2,7 +2,8 @@
 //! how many deliveries of the activity have ended without a result.
 
 use bytes::Bytes;
-use durahub_proto::wire::{self, history_event::EventType};
+use durahub_proto::wire::history_event::EventType;
+use durahub_proto::wire::{self};
 
 use super::Plan;
 use crate::command::{CompleteActivity, RecordLostDelivery, TaskId};

@@ -1,8 +1,8 @@
 //! Handles the results of child orchestrations (invariant S9), and terminates all children of an orchestration (R2.51).
 
+use durahub_proto::Text;
 use durahub_proto::wire::history_event::EventType;
-use durahub_proto::wire::{self, OrchestrationStatus};
-use durahub_proto::{Text, wire::TaskFailureDetails};
+use durahub_proto::wire::{self, OrchestrationStatus, TaskFailureDetails};
 
 use super::Plan;
 use crate::event::failure;

@@ -5,11 +5,11 @@
 //! them. One command sends the results to the callers, stores the new state, and executes the actions of the operations
 //! (R3.75). Operations without a result stay in the queue.
 
-use durahub_proto::wire;
+use durahub_proto::wire::TaskFailureDetails;
 use durahub_proto::wire::history_event::EventType;
 use durahub_proto::wire::operation_action::OperationActionType as Action;
 use durahub_proto::wire::operation_result::ResultType;
-use durahub_proto::{Text, wire::TaskFailureDetails};
+use durahub_proto::{Text, wire};
 
 use super::Plan;
 use super::entity_queue::EntityUpdate;

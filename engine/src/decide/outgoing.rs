@@ -3,7 +3,8 @@
 //! Messages of an instance to itself do not use the outbox. The command that commits the turn puts them at the end of
 //! the inbox (R4.56).
 
-use durahub_proto::wire::{self, history_event::EventType};
+use durahub_proto::wire::history_event::EventType;
+use durahub_proto::wire::{self};
 
 use super::Plan;
 use super::children::answer;

@@ -5,8 +5,8 @@ use durahub_proto::wire::history_event::EventType;
 
 use super::purge::DeletionBudget;
 use crate::event::{EventCategory, NO_ID, history, orchestrator_started};
-use crate::limits::InstanceLimits;
 use crate::reply::Rejection;
+use crate::sizes::InstanceSizes;
 use crate::state::message::MessageBody;
 use crate::state::{
     ActionKey, FORMAT, InstanceKey, InstanceRecord, MessageRecord, Position, TimerRecord,
@@ -19,7 +19,7 @@ use crate::{Effect, Event, Stamp, read};
 pub(crate) struct Plan<'a> {
     pub(crate) view: &'a dyn View,
     pub(crate) stamp: Stamp,
-    pub(crate) limits: InstanceLimits,
+    pub(crate) limits: InstanceSizes,
     pub(super) events: Vec<Event>,
     effects: Vec<Effect>,
     /// Number of inbox, queue and outbox positions that this command has assigned.
@@ -33,7 +33,7 @@ impl<'a> Plan<'a> {
         Plan {
             view,
             stamp,
-            limits: InstanceLimits::DEFAULT,
+            limits: InstanceSizes::DEFAULT,
             events: Vec::with_capacity(8),
             effects: Vec::new(),
             positions: 0,

@@ -1,11 +1,12 @@
 //! `RaiseEvent` puts an external event into the inbox of an orchestration (contract section 2.4).
 
-use durahub_proto::wire::{self, history_event::EventType};
+use durahub_proto::wire::history_event::EventType;
+use durahub_proto::wire::{self};
 
 use super::Plan;
 use crate::command::RaiseEvent;
-use crate::limits::InstanceLimits;
 use crate::reply::{CommandResult, Rejection, Reply};
+use crate::sizes::InstanceSizes;
 use crate::state::InstanceKey;
 use crate::{Event, read};
 
@@ -15,7 +16,7 @@ pub(crate) fn raise_event(plan: &mut Plan<'_>, command: RaiseEvent) -> CommandRe
     let mut record = plan.existing(&at)?;
     if !record.is_terminal() {
         let limit = plan.limits.waiting_events;
-        if InstanceLimits::exceeds(limit, u64::from(record.raised_events) + 1) {
+        if InstanceSizes::exceeds(limit, u64::from(record.raised_events) + 1) {
             return Err(Rejection::InboxFull { instance: at.instance, limit });
         }
         let event = EventType::EventRaised(wire::EventRaisedEvent { name, input });

@@ -8,13 +8,13 @@
 
 use bytes::Bytes;
 use durahub_proto::Text;
-use durahub_proto::wire::{self, OrchestrationStatus, history_event::EventType};
+use durahub_proto::wire::history_event::EventType;
+use durahub_proto::wire::{self, OrchestrationStatus};
 
-use super::Plan;
-use super::entity_calls;
 use super::outgoing::start_child;
 use super::rewrite::{ExecutionIds, Rewritten, rewrite};
 use super::start::{create, new_execution_id, start_by_message};
+use super::{Plan, entity_calls};
 use crate::command::Rewind;
 use crate::event::{NO_ID, history};
 use crate::reply::{CommandResult, Rejection, Reply};

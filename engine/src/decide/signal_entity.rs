@@ -1,15 +1,16 @@
 //! `SignalEntity` puts an operation of a client into the queue of an entity. No caller waits for the result (R2.99).
 //! A repeated request has no effect (R5.14).
 
-use durahub_proto::wire::{self, history_event::EventType};
+use durahub_proto::wire::history_event::EventType;
+use durahub_proto::wire::{self};
 
 use super::Plan;
 use super::entity_queue::{EntityUpdate, delay};
 use super::start::new_execution_id;
 use crate::command::SignalEntity;
 use crate::event::{NO_ID, history};
-use crate::limits::InstanceLimits;
 use crate::reply::{CommandResult, Rejection, Reply};
+use crate::sizes::InstanceSizes;
 use crate::state::tables::{REQUEST_IDS, TIMERS};
 use crate::state::{
     ActionKey, FORMAT, GenerationRef, InstanceKey, Operation, TimerKind, TimerRecord,
@@ -39,7 +40,7 @@ pub(crate) fn signal_entity(plan: &mut Plan<'_>, command: SignalEntity) -> Comma
     }
     let mut entity = EntityUpdate::load(plan, &at);
     let limit = plan.limits.waiting_events;
-    if InstanceLimits::exceeds(limit, u64::from(entity.record.backlog()) + 1) {
+    if InstanceSizes::exceeds(limit, u64::from(entity.record.backlog()) + 1) {
         return Err(Rejection::QueueFull { instance: at.instance, limit });
     }
     let signal = wire::EntityOperationSignaledEvent {

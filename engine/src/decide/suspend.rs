@@ -7,7 +7,8 @@
 //! inbox events have been processed. The second position is for `executionResumed`. The next turn after the resume
 //! contains this event and then all events that had to wait.
 
-use durahub_proto::wire::{self, OrchestrationStatus, history_event::EventType};
+use durahub_proto::wire::history_event::EventType;
+use durahub_proto::wire::{self, OrchestrationStatus};
 
 use super::Plan;
 use crate::command::{Resume, Suspend};

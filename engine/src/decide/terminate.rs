@@ -4,7 +4,8 @@
 //! If user code of the orchestration has already run, a worker receives the termination in the next turn and ends the
 //! orchestration. Otherwise `Terminate` ends the orchestration immediately (R2.48a).
 
-use durahub_proto::wire::{self, history_event::EventType};
+use durahub_proto::wire::history_event::EventType;
+use durahub_proto::wire::{self};
 
 use super::Plan;
 use super::turn::TurnCommit;

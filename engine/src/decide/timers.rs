@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use durahub_proto::wire::{self, history_event::EventType};
+use durahub_proto::wire::history_event::EventType;
+use durahub_proto::wire::{self};
 
 use super::Plan;
 use super::entity_queue::EntityUpdate;

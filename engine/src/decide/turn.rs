@@ -10,11 +10,9 @@ use durahub_proto::wire::history_event::EventType;
 use durahub_proto::wire::orchestrator_action::OrchestratorActionType as Action;
 use durahub_proto::wire::{self, OrchestrationStatus};
 
-use super::Plan;
 use super::actions::{self, GenerationEnd};
-use super::entity_calls;
-use super::limits;
 use super::start::{add_execution_started, new_execution_id};
+use super::{Plan, entity_calls, sizes};
 use crate::command::{CompleteTurn, FailTurn, TurnId};
 use crate::event::{NO_ID, event_type, failure, history, orchestrator_started};
 use crate::reply::{CommandResult, Rejection, Reply};
@@ -46,7 +44,7 @@ pub(crate) fn complete_turn(plan: &mut Plan<'_>, command: CompleteTurn) -> Comma
     }
     let sorted = actions::sort(command.actions)
         .and_then(|sorted| entity_calls::check(&turn.record, sorted, turn.id_length))
-        .and_then(|sorted| limits::check(&plan.limits, &mut turn.record, &turn.appended, sorted));
+        .and_then(|sorted| sizes::check(&plan.limits, &mut turn.record, &turn.appended, sorted));
     match sorted {
         Ok(sorted) => {
             let ends = sorted.outcome.is_some();
@@ -113,7 +111,7 @@ impl TurnCommit {
         let processed = waiting.last().map(|(position, _)| *position);
         for (position, event) in waiting {
             plan.push(Event::EventTaken { at: at.clone(), position });
-            limits::count_processed_event(&mut record, &event);
+            sizes::count_processed_event(&mut record, &event);
             if record.rewinding && read::is_rewound(&event) {
                 record.rewinding = false;
                 record.hidden.push(record.history_events + appended.len() as u32);

@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use durahub_proto::Text;
-use durahub_proto::wire::{self, history_event::EventType};
+use durahub_proto::wire::history_event::EventType;
+use durahub_proto::wire::{self};
 
 use super::inbox::first_event;
 use crate::event::event_type;

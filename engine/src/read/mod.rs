@@ -46,8 +46,7 @@ pub(crate) use list::listed_record;
 pub use list::{ListFilter, ListOrder, ListSlice, TimeRange, list, listed_state, newest_first};
 pub use open_steps::{OpenActivity, OpenCall, OpenSteps, RepeatedFailure};
 pub use open_work::{OpenItem, OpenWorkScan, open_work};
-pub use outbox::delivered;
-pub use outbox::{message, outbox_after};
+pub use outbox::{delivered, message, outbox_after};
 pub use permits::{permits, running_counts, work_limits};
 pub use query::{
     GetEntity, GetHead, GetHistoryPart, GetHubUsage, GetListedStates, GetState, GetTreeNodes,

@@ -7,7 +7,8 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use durahub_proto::Text;
-use durahub_proto::wire::{self, history_event::EventType};
+use durahub_proto::wire::history_event::EventType;
+use durahub_proto::wire::{self};
 use prost::Message as _;
 
 use super::inbox::first_event;

@@ -7,7 +7,8 @@
 //! The instance id of the child may later belong to another orchestration.
 //! [`InstanceRecord::is_child`](super::InstanceRecord::is_child) detects this.
 
-use super::{ActionKey, message::ChildRef};
+use super::ActionKey;
+use super::message::ChildRef;
 
 /// A child that a generation of an orchestration has started.
 #[derive(Clone, PartialEq, prost::Message)]

@@ -1,5 +1,8 @@
 //! Stored records of task hubs. Only the metadata group stores them.
 
+/// Number of a task hub. It is an alias, because the fields of released commands have the type `u32`.
+pub type HubId = u32;
+
 /// Record of a task hub. Numbers of task hubs are never reused, so a new task hub cannot see the rows of a deleted
 /// one with the same name.
 #[derive(Clone, PartialEq, prost::Message)]

@@ -29,7 +29,7 @@ pub use entity::{
     Operation, QueueLane, QueuePosition, QueueRecord, QueuedRequest, entity_id, entity_name,
 };
 pub(crate) use history_chunk::{ChunkEvents, encode_chunk};
-pub use hub::{DeletedHubRecord, HubRecord, RetentionRecord};
+pub use hub::{DeletedHubRecord, HubId, HubRecord, RetentionRecord};
 pub use instance::{InstanceRecord, Suspension, TerminationCascade, is_terminal};
 pub use job::{
     JOBS_KEPT, JobAction, JobProgress, JobRecord, JobSpec, JobState, SKIPPED_KEPT, SkipReason,

@@ -6,7 +6,7 @@
 //! - [`speculation`] lets the leader fail between a speculative turn and the commit of its event.
 //! - [`history_rows`] checks that readers do not notice the merge of history rows.
 //! - [`payloads`] checks that the engine does not change texts, tags and failures on their way to a worker.
-//! - [`instance_limits`] checks that an instance that reaches a limit fails or accepts no further events.
+//! - [`instance_sizes`] checks that an instance that reaches a limit fails or accepts no further events.
 //! - [`counts`] compares the stored counts with the instances. [`jobs`] repeats and reorders the steps of jobs.
 //! - [`permits`] checks the limits of task hubs.
 //! - [`golden`] checks that the encodings of commands, stored records, queries and replies never change.
@@ -17,7 +17,7 @@ mod counts;
 mod golden;
 mod history_rows;
 mod index_checks;
-mod instance_limits;
+mod instance_sizes;
 mod jobs;
 mod lock_simulation;
 mod message_simulation;
@@ -40,7 +40,7 @@ use durahub_proto::wire::{self, OrchestrationStatus};
 use self::builders::*;
 use self::partition::{Outcome, TestPartition, encoded_history};
 use super::command::{self, TurnId};
-use super::{ActionKey, Command, Effect, InstanceLimits, read};
+use super::{ActionKey, Command, Effect, InstanceSizes, read};
 
 /// Number of the task hub that all engine tests use.
 const HUB: u32 = 1;

@@ -10,7 +10,7 @@ use super::builders::{complete_turn, decode_event, key, raise_event, start, task
 use crate::command::{self, TurnId};
 use crate::state::{ActionKey, InstanceKey, Position};
 use crate::{
-    Changes, Command, CommandResult, Effect, Event, InstanceLimits, Stamp, apply, decode_answer,
+    Changes, Command, CommandResult, Effect, Event, InstanceSizes, Stamp, apply, decode_answer,
     read,
 };
 
@@ -101,12 +101,12 @@ pub(crate) struct TestPartition {
     /// Time of the next command, in nanoseconds.
     pub(crate) now: i64,
     /// Instance limits that the test adds to the next command.
-    pub(crate) limits: InstanceLimits,
+    pub(crate) limits: InstanceSizes,
 }
 
 impl Default for TestPartition {
     fn default() -> TestPartition {
-        let limits = InstanceLimits::DEFAULT;
+        let limits = InstanceSizes::DEFAULT;
         TestPartition { rows: Rows::new(), log: Vec::new(), now: SECOND, limits }
     }
 }

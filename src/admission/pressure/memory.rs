@@ -4,9 +4,8 @@
 //! and the memory of the machine. Versions 1 and 2 of cgroups are supported. Cached pages of files do not count as used
 //! memory, because the kernel can free them at any time.
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use super::Capacity;
 

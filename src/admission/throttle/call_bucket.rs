@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tonic::Status;
 
-use super::{CallLimits, retry_later};
+use super::{CallThrottle, retry_later};
 
 const SECOND: i64 = 1_000_000_000;
 /// If too many calls are in flight, the node refuses further calls. The client should repeat a refused call after this
@@ -36,7 +36,7 @@ impl CallBucket {
     pub(crate) fn begin_call(
         &mut self,
         (name, setting): (impl Display, &str),
-        limits: CallLimits,
+        limits: CallThrottle,
         now: i64,
     ) -> Result<CallGuard, Status> {
         let refuse = |what: &str, limit: &str, retry_ms: u64| {
@@ -67,7 +67,7 @@ impl CallBucket {
 
     /// Whether the bucket can be removed, because it has the same state as a new bucket: no call is in flight, and the
     /// earlier calls no longer count towards the limit per second.
-    pub(crate) fn is_idle(&self, limits: CallLimits, now: i64) -> bool {
+    pub(crate) fn is_idle(&self, limits: CallThrottle, now: i64) -> bool {
         (limits.per_second == 0 || self.full_at <= now) && self.in_flight() == 0
     }
 }

@@ -9,7 +9,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tonic::Status;
 use tonic::codegen::StdError;
 
-use super::{MAX_WITHOUT_PERMIT, Throttle};
+use super::{MAX_UNRESERVED, Throttle};
 use crate::tls::ConnectionInfo;
 
 /// Maximum size of a body in bytes. Escapes can make a payload of 1 MiB six times as large.
@@ -42,7 +42,7 @@ impl Throttle {
             ))
         };
         let permits = match body.size_hint().upper().map_or(limit, |bytes| bytes as usize) {
-            ..=MAX_WITHOUT_PERMIT => Vec::new(),
+            ..=MAX_UNRESERVED => Vec::new(),
             bytes if bytes > limit => return Err(too_large()),
             bytes => {
                 memory.acquire(&self.connection(Some(connection)).memory[0], bytes, None).await?

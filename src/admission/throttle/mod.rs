@@ -5,7 +5,7 @@
 //! - Memory for requests: for the node and each connection ([`request_memory`]). The node reads a message only when it
 //!   has memory for the whole message. If the rest of a request does not arrive in time, the request ends with an error
 //!   ([`request_body`]).
-//! - Memory for unread responses: for each connection ([`permit`]). A handler waits for this memory before it creates a
+//! - Memory for unread responses: for each connection ([`reservation`]). A handler waits for this memory before it creates a
 //!   response.
 //!
 //! A refused call fails with `RESOURCE_EXHAUSTED`. The error message and the header `grpc-retry-pushback-ms` contain
@@ -19,9 +19,9 @@
 
 mod call_bucket;
 mod http_port;
-mod permit;
 mod request_body;
 mod request_memory;
+mod reservation;
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -39,8 +39,13 @@ use tonic::body::Body;
 use tonic::codegen::http::{HeaderMap, Request, Response};
 use tonic::metadata::MetadataValue;
 
-pub use permit::{RequestPermit, ResponsePermit};
 pub use request_memory::{HEADER_BYTES, windows};
+pub use reservation::{RequestReservation, ResponseReservation};
+// The names of released versions.
+pub use CallThrottle as CallLimits;
+pub use RequestReservation as RequestPermit;
+pub use ResponseReservation as ResponsePermit;
+pub use ThrottleSettings as ThrottleLimits;
 
 use crate::auth::{CallRule, Requirement, call_authorization};
 use crate::clock::Clock;
@@ -60,7 +65,7 @@ const REFLECTION_METHODS: [&str; 2] = [
 const REFLECTION_CALLS: usize = 8;
 /// Maximum size of headers and messages that need no memory permits, in bytes. They are small compared with the other
 /// memory of a call.
-const MAX_WITHOUT_PERMIT: usize = 4 << 10;
+const MAX_UNRESERVED: usize = 4 << 10;
 /// Minimum number of call counters before the node removes the counters of idle task hubs.
 const HUBS: usize = 1024;
 /// If too many calls wait or are in flight, the node refuses further calls. The client should repeat a refused call
@@ -71,7 +76,7 @@ const PUSHBACK: &str = "grpc-retry-pushback-ms";
 
 /// Limits for the calls to a task hub or on a connection. 0 means no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct CallLimits {
+pub struct CallThrottle {
     /// Maximum number of calls per second. After a second without calls, this number of calls may arrive at once.
     pub per_second: u32,
     /// Maximum number of calls in flight.
@@ -81,11 +86,11 @@ pub struct CallLimits {
 /// All limits of a node. If `unread_bytes` or `connection_request_bytes` changes, the connections that are already in
 /// use keep the old value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ThrottleLimits {
+pub struct ThrottleSettings {
     /// Limits for the calls to each task hub.
-    pub hub: CallLimits,
+    pub hub: CallThrottle,
     /// Limits for the calls on each connection.
-    pub connection: CallLimits,
+    pub connection: CallThrottle,
     /// Maximum total size of the unread responses on one connection, in bytes. A response is unread until the client
     /// has received it.
     pub unread_bytes: usize,
@@ -111,13 +116,13 @@ struct Shared {
 }
 
 struct NodeState {
-    limits: ThrottleLimits,
+    limits: ThrottleSettings,
     /// Memory for requests of clients, and memory for requests of workers.
     memory: [Arc<NodeMemory>; 2],
 }
 
 impl NodeState {
-    fn new(limits: ThrottleLimits) -> NodeState {
+    fn new(limits: ThrottleSettings) -> NodeState {
         let bytes = [limits.request_bytes, limits.request_bytes / 2];
         NodeState { limits, memory: bytes.map(|bytes| Arc::new(NodeMemory::new(bytes))) }
     }
@@ -144,7 +149,7 @@ struct ConnectionState {
 }
 
 impl ConnectionState {
-    fn new(limits: &ThrottleLimits) -> ConnectionState {
+    fn new(limits: &ThrottleSettings) -> ConnectionState {
         ConnectionState {
             calls: Mutex::default(),
             is_worker: AtomicBool::new(false),
@@ -167,7 +172,7 @@ impl ConnectionState {
 
 /// An admitted request, its memory permit, and the guards of its call. The call counts as in flight until the guards
 /// are dropped.
-type Admitted = (Request<Body>, RequestPermit, [Option<CallGuard>; 2]);
+type Admitted = (Request<Body>, RequestReservation, [Option<CallGuard>; 2]);
 
 /// The message with which a worker completes a work item.
 pub(crate) enum CompletionMessage {
@@ -178,15 +183,15 @@ pub(crate) enum CompletionMessage {
 impl Throttle {
     /// Creates a throttle with these limits.
     #[must_use]
-    pub fn new(limits: ThrottleLimits, clock: Clock) -> Throttle {
+    pub fn new(limits: ThrottleSettings, clock: Clock) -> Throttle {
         let (node, hubs) = (RwLock::new(NodeState::new(limits)), Mutex::default());
         Throttle(Arc::new(Shared { node, hubs, clock }))
     }
 
     /// Changes the limits. They apply to all calls that begin after the change.
-    pub fn set(&self, limits: ThrottleLimits) {
+    pub fn set(&self, limits: ThrottleSettings) {
         let mut node = self.0.node.write();
-        let limits = ThrottleLimits { message_bytes: node.limits.message_bytes, ..limits };
+        let limits = ThrottleSettings { message_bytes: node.limits.message_bytes, ..limits };
         match node.limits.request_bytes == limits.request_bytes {
             true => node.limits = limits,
             // The changed limit needs a new memory budget. Requests that already have permits or wait for permits
@@ -245,7 +250,7 @@ impl Throttle {
                 let _call_in_flight = &call;
                 frame
             }));
-            return Ok((Request::from_parts(head, body), RequestPermit::default(), calls));
+            return Ok((Request::from_parts(head, body), RequestReservation::default(), calls));
         }
 
         // The server does not implement this call, so it responds without the message. The client may send the message
@@ -264,7 +269,7 @@ impl Throttle {
             needs,
             Some(Requirement::Work | Requirement::Contribute | Requirement::Administer)
         );
-        let permit = RequestPermit::new(
+        let permit = RequestReservation::new(
             handler_keeps_message.then(|| Arc::clone(&permits)),
             Arc::clone(&connection.unread),
         );
@@ -280,7 +285,7 @@ impl Throttle {
         header_bytes: usize,
         body: Body,
         skim: impl FnMut(&[u8]),
-    ) -> Result<(CompletionMessage, RequestPermit), Status> {
+    ) -> Result<(CompletionMessage, RequestReservation), Status> {
         let (connection, mut body) =
             (self.connection(Some(connection)), self.request_body(DrainOnDrop(body)));
         let reserved = self
@@ -295,7 +300,7 @@ impl Throttle {
                 (CompletionMessage::TooLarge { bytes, limit }, None)
             }
         };
-        Ok((message, RequestPermit::new(permits, Arc::clone(&connection.unread))))
+        Ok((message, RequestReservation::new(permits, Arc::clone(&connection.unread))))
     }
 
     fn request_body(&self, body: DrainOnDrop) -> RequestBody {
@@ -317,7 +322,7 @@ impl Throttle {
         };
         // Callers of health probes are not authenticated, so their requests must be small enough to need no permits.
         let (max_bytes, setting) = match needs {
-            Some(Requirement::Nothing) => (MAX_WITHOUT_PERMIT, ""),
+            Some(Requirement::Nothing) => (MAX_UNRESERVED, ""),
             _ => (limits.message_bytes, " (limits.max_message_bytes)"),
         };
         let check_size = |bytes: usize| match bytes <= max_bytes {
@@ -327,7 +332,7 @@ impl Throttle {
             ))),
         };
         check_size(header_bytes)?;
-        let needs_permit = |bytes: &usize| *bytes > MAX_WITHOUT_PERMIT;
+        let needs_permit = |bytes: &usize| *bytes > MAX_UNRESERVED;
         let place = needs_permit(&header_bytes)
             .then(|| memory.reserve_place(&connection.memory[kind]))
             .transpose()?;
@@ -360,11 +365,11 @@ impl Throttle {
     ) -> Result<[Option<CallGuard>; 2], Status> {
         let (limits, now) = (self.0.node.read().limits, self.0.clock.now());
         let (mut own, mut shared) = Default::default();
-        if limits.connection != CallLimits::default() {
+        if limits.connection != CallThrottle::default() {
             let name = ("this connection", "connection_calls");
             own = Some(connection.calls.lock().begin_call(name, limits.connection, now)?);
         }
-        if limits.hub != CallLimits::default() {
+        if limits.hub != CallThrottle::default() {
             shared = Some(self.0.hubs.lock().begin_call(hub, limits.hub, now)?);
         }
         Ok([own, shared])
@@ -372,7 +377,12 @@ impl Throttle {
 }
 
 impl HubBuckets {
-    fn begin_call(&mut self, hub: &str, limits: CallLimits, now: i64) -> Result<CallGuard, Status> {
+    fn begin_call(
+        &mut self,
+        hub: &str,
+        limits: CallThrottle,
+        now: i64,
+    ) -> Result<CallGuard, Status> {
         // The search for idle counters visits all counters. Therefore it runs only when the number of counters has
         // doubled since the last search. So a new task hub is cheap on average, even if there are many task hubs.
         if self.by_name.len() >= HUBS.max(2 * self.remaining) && !self.by_name.contains_key(hub) {
@@ -397,11 +407,11 @@ fn retry_later(text: impl Into<String>, retry_ms: u64) -> Status {
 }
 
 #[cfg(test)]
-impl Default for ThrottleLimits {
+impl Default for ThrottleSettings {
     fn default() -> Self {
         let (hub, connection) = Default::default();
         let bytes = 64 << 20;
-        ThrottleLimits {
+        ThrottleSettings {
             hub,
             connection,
             unread_bytes: 0,

@@ -1,9 +1,8 @@
 //! Tests the limits for calls, and how long a call holds its permits for request memory.
 
 use bytes::Bytes;
-use futures::FutureExt as _;
-use futures::StreamExt as _;
 use futures::future::BoxFuture;
+use futures::{FutureExt as _, StreamExt as _};
 use http_body::Frame;
 use http_body_util::StreamBody;
 use tokio::sync::{Notify, mpsc};
@@ -29,13 +28,13 @@ struct TestClient {
     connection: ConnectionInfo,
     may_respond: Arc<Notify>,
     /// The permits of all requests that the handler has received.
-    permits: Arc<Mutex<Vec<RequestPermit>>>,
+    permits: Arc<Mutex<Vec<RequestReservation>>>,
 }
 
 type ResponseFuture = BoxFuture<'static, Response<Body>>;
 
 impl TestClient {
-    fn new(limits: ThrottleLimits) -> TestClient {
+    fn new(limits: ThrottleSettings) -> TestClient {
         let connection = ConnectionInfo {
             remote: "127.0.0.1:1".parse().unwrap(),
             certificate: None,
@@ -64,7 +63,7 @@ impl TestClient {
         let (throttle, rule) = (self.throttle.clone(), rpc(path));
         let (may_respond, permits) = (self.may_respond.clone(), self.permits.clone());
         let handler = async move |request: Request<Body>| {
-            permits.lock().extend(request.extensions().get::<RequestPermit>().cloned());
+            permits.lock().extend(request.extensions().get::<RequestReservation>().cloned());
             if let Err(status) = request.into_body().collect().await {
                 return status.into_http();
             }
@@ -89,7 +88,7 @@ impl TestClient {
 
 #[tokio::test]
 async fn permits_are_held_as_long_as_the_handler_may_keep_the_message() {
-    let client = TestClient::new(ThrottleLimits::default());
+    let client = TestClient::new(ThrottleSettings::default());
     for (path, after_reading) in [(START, 30_000), (COMPLETE, 30_000), (WAIT, 0)] {
         let (pieces, mut response) = client.call(path, 0);
         for piece in [0..10, 10..30_005] {
@@ -109,7 +108,7 @@ async fn permits_are_held_as_long_as_the_handler_may_keep_the_message() {
 /// handler must keep the permits of the message.
 #[tokio::test]
 async fn a_handler_may_keep_the_permits_after_its_caller_has_disconnected() {
-    let client = TestClient::new(ThrottleLimits::default());
+    let client = TestClient::new(ThrottleSettings::default());
     let (pieces, mut response) = client.call(COMPLETE, 0);
     pieces.send(message(30_000)).unwrap();
     assert!((&mut response).now_or_never().is_none());
@@ -123,10 +122,10 @@ async fn a_handler_may_keep_the_permits_after_its_caller_has_disconnected() {
 /// they have memory of their own.
 #[tokio::test]
 async fn client_requests_do_not_delay_completions_of_workers() {
-    let client = TestClient::new(ThrottleLimits {
+    let client = TestClient::new(ThrottleSettings {
         request_bytes: 4 << 20,
         connection_request_bytes: 1 << 20,
-        ..ThrottleLimits::default()
+        ..ThrottleSettings::default()
     });
     for bytes in [60_000, 16 << 20] {
         let mut uploads = Vec::new();
@@ -149,7 +148,7 @@ async fn client_requests_do_not_delay_completions_of_workers() {
 /// together.
 #[tokio::test]
 async fn large_headers_share_the_permits_of_their_message() {
-    let client = TestClient::new(ThrottleLimits::default());
+    let client = TestClient::new(ThrottleSettings::default());
     for (path, after_reading) in [(START, 60_000), (WAIT, 0)] {
         let (pieces, mut response) = client.call(path, 60_000);
         assert!((&mut response).now_or_never().is_none());
@@ -171,10 +170,10 @@ async fn large_headers_share_the_permits_of_their_message() {
 #[tokio::test]
 async fn calls_with_large_headers_and_no_message_are_limited_and_end() {
     let request_time = Duration::from_millis(100);
-    let client = TestClient::new(ThrottleLimits {
+    let client = TestClient::new(ThrottleSettings {
         request_bytes: 2 << 20,
         request_time,
-        ..ThrottleLimits::default()
+        ..ThrottleSettings::default()
     });
     // Half of the 2 MiB of request memory is for waiting requests. This is enough for 12 requests.
     let mut calls: Vec<_> = (0..12).map(|_| client.call(WAIT, 60_000)).collect();
@@ -198,7 +197,7 @@ async fn calls_with_large_headers_and_no_message_are_limited_and_end() {
 #[tokio::test]
 async fn a_request_with_an_incomplete_short_message_ends() {
     let request_time = Duration::from_millis(100);
-    let client = TestClient::new(ThrottleLimits { request_time, ..ThrottleLimits::default() });
+    let client = TestClient::new(ThrottleSettings { request_time, ..ThrottleSettings::default() });
     for sent in [0, 3, 10] {
         let (pieces, response) = client.call(START, 0);
         pieces.send(message(100).slice(0..sent)).unwrap();
@@ -211,7 +210,7 @@ async fn a_request_with_an_incomplete_short_message_ends() {
 /// message.
 #[tokio::test]
 async fn a_call_that_is_not_implemented_ends_before_its_message_arrives() {
-    let client = TestClient::new(ThrottleLimits::default());
+    let client = TestClient::new(ThrottleSettings::default());
     let path = "/microsoft.durabletask.sandboxes.SandboxActivities/ConnectSandboxActivityWorker";
     let (_pieces, response) = client.call(path, 0);
     let refused = response.now_or_never().expect("the call does not wait");
@@ -219,7 +218,7 @@ async fn a_call_that_is_not_implemented_ends_before_its_message_arrives() {
 }
 
 fn connection() -> ConnectionState {
-    ConnectionState::new(&ThrottleLimits::default())
+    ConnectionState::new(&ThrottleSettings::default())
 }
 
 fn retry_ms(refused: &Status) -> &str {
@@ -229,9 +228,9 @@ fn retry_ms(refused: &Status) -> &str {
 #[test]
 fn a_refused_call_is_allowed_after_the_retry_time() {
     let clock = Clock::manual(0);
-    let hub = CallLimits { per_second: 10, in_flight: 0 };
+    let hub = CallThrottle { per_second: 10, in_flight: 0 };
     let throttle =
-        Throttle::new(ThrottleLimits { hub, ..ThrottleLimits::default() }, clock.clone());
+        Throttle::new(ThrottleSettings { hub, ..ThrottleSettings::default() }, clock.clone());
     for _ in 0..10 {
         throttle.begin_call("a", &connection()).unwrap();
     }
@@ -246,14 +245,14 @@ fn a_refused_call_is_allowed_after_the_retry_time() {
     clock.advance(Duration::from_millis(100));
     throttle.begin_call("a", &connection()).unwrap();
     assert!(throttle.begin_call("a", &connection()).is_err());
-    throttle.set(ThrottleLimits::default());
+    throttle.set(ThrottleSettings::default());
     throttle.begin_call("a", &connection()).unwrap();
 }
 
 #[test]
 fn calls_in_flight_are_limited_for_each_connection() {
-    let in_flight = CallLimits { per_second: 0, in_flight: 2 };
-    let limits = ThrottleLimits { connection: in_flight, ..ThrottleLimits::default() };
+    let in_flight = CallThrottle { per_second: 0, in_flight: 2 };
+    let limits = ThrottleSettings { connection: in_flight, ..ThrottleSettings::default() };
     let throttle = Throttle::new(limits, Clock::manual(0));
     let (one, other) = (connection(), connection());
     let held: Vec<_> = (0..2).map(|_| throttle.begin_call("a", &one).unwrap()).collect();
@@ -267,9 +266,9 @@ fn calls_in_flight_are_limited_for_each_connection() {
 #[test]
 fn counters_of_idle_hubs_are_removed() {
     let clock = Clock::manual(0);
-    let hub = CallLimits { per_second: 5, in_flight: 5 };
+    let hub = CallThrottle { per_second: 5, in_flight: 5 };
     let throttle =
-        Throttle::new(ThrottleLimits { hub, ..ThrottleLimits::default() }, clock.clone());
+        Throttle::new(ThrottleSettings { hub, ..ThrottleSettings::default() }, clock.clone());
     for n in 0..10 * HUBS {
         clock.advance(Duration::from_secs(2));
         throttle.begin_call(&format!("hub-{n}"), &connection()).unwrap();
@@ -281,9 +280,9 @@ fn counters_of_idle_hubs_are_removed() {
 /// are many busy task hubs.
 #[test]
 fn many_busy_hubs_do_not_make_new_hubs_slower() {
-    let hub = CallLimits { per_second: 0, in_flight: 5 };
+    let hub = CallThrottle { per_second: 0, in_flight: 5 };
     let throttle =
-        Throttle::new(ThrottleLimits { hub, ..ThrottleLimits::default() }, Clock::manual(0));
+        Throttle::new(ThrottleSettings { hub, ..ThrottleSettings::default() }, Clock::manual(0));
     let mut checks = 0;
     let mut last_remaining = 0;
     let running: Vec<_> = (0..8 * HUBS)

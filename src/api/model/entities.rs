@@ -9,7 +9,7 @@ use tonic::Status;
 use utoipa::ToSchema;
 
 use super::{HubView, Items, Time, excerpt};
-use crate::admission::throttle::RequestPermit;
+use crate::admission::throttle::RequestReservation;
 use crate::api::pages::wrong_token;
 use crate::engine::state::entity_id;
 
@@ -131,10 +131,10 @@ impl HubView {
             continuation_token: Some(page.into()),
             ..Default::default()
         });
-        let permit = RequestPermit::default();
+        let reservation = RequestReservation::default();
         let answer = match self
             .api
-            .query_entities(self.id, wire::QueryEntitiesRequest { query }, &permit)
+            .query_entities(self.id, wire::QueryEntitiesRequest { query }, &reservation)
             .boxed()
             .await
         {
@@ -160,7 +160,7 @@ impl HubView {
         };
         let answer = self
             .api
-            .list_entity_locks(self.id, request, &RequestPermit::default())
+            .list_entity_locks(self.id, request, &RequestReservation::default())
             .boxed()
             .await?
             .into_inner();

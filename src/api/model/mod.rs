@@ -28,7 +28,7 @@ use utoipa::ToSchema;
 use super::Api;
 use crate::clock;
 use crate::engine::time::{nanos, timestamp};
-use crate::engine::{InstanceKey, read};
+use crate::engine::{HubId, InstanceKey, read};
 use crate::partition::state_machine::EngineView;
 use cache::Cache;
 
@@ -68,13 +68,13 @@ pub(crate) struct HubView {
 
 /// State that the reads of all callers share.
 pub(super) struct SharedReads {
-    /// Limits the searches that run at the same time. The lists of the SDKs keep the other half of the page permits.
+    /// Limits the searches that run at the same time. The lists of the SDKs keep the other half of the page slots.
     searches: Semaphore,
     steps: StepCache,
-    reports: Cache<u32, HubReport>,
-    failures: Cache<u32, Failures>,
-    old_locks: Cache<u32, Vec<Lock>>,
-    event_names: Cache<(u32, String), Vec<String>>,
+    reports: Cache<HubId, HubReport>,
+    failures: Cache<HubId, Failures>,
+    old_locks: Cache<HubId, Vec<Lock>>,
+    event_names: Cache<(HubId, String), Vec<String>>,
     /// Hashes versions, so that they do not reveal the activity of other task hubs.
     hasher: RandomState,
 }
@@ -244,16 +244,6 @@ pub(crate) fn parse_nanos(text: &str) -> Option<i64> {
         return None;
     }
     humantime::parse_duration(text).ok()?.as_nanos().try_into().ok()
-}
-
-/// Writes nanoseconds with one unit, such as `14 min`.
-pub(crate) fn rough_duration(nanos: i64) -> String {
-    match nanos.max(0) / SECOND {
-        seconds @ ..120 => format!("{seconds} s"),
-        seconds @ 120..7200 => format!("{} min", (seconds + 30) / 60),
-        seconds @ 7200..172_800 => format!("{} h", (seconds + 1800) / 3600),
-        seconds => format!("{} days", (seconds + 43_200) / 86_400),
-    }
 }
 
 /// Returns the name in `known` that `name` most likely misspells.

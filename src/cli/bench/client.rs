@@ -1,7 +1,8 @@
 //! The gRPC clients of the benchmark. A client repeats calls that fail with a transient error.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use anyhow::Context;

@@ -4,10 +4,9 @@ use super::{CompletionError, CompletionHandler, LeaseGuard};
 use crate::dispatch::queue::LeaseEnd;
 use crate::dispatch::queue::token::LeasedWork;
 use crate::engine::Command;
-use crate::engine::command::Feature;
-use crate::engine::command::{CompleteActivity, FailBatch, FailTurn};
+use crate::engine::command::{CompleteActivity, FailBatch, FailTurn, Feature};
 use crate::partition::state_machine::VersionGate as _;
-use crate::policy::message_limits::too_large;
+use crate::policy::message_sizes::too_large;
 
 impl CompletionHandler {
     /// Fails a turn, an activity or an entity operation. The result of a larger batch does not show which operation

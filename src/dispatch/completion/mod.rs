@@ -27,12 +27,10 @@ use crate::dispatch::queue::{
     ClaimResult, LeaseEnd, LeaseId, StoreResult, WorkKey, WorkKind, index_of, is_partial,
 };
 use crate::dispatch::reporting::unknown_names::UnknownNames;
-use crate::engine::command::Feature;
-use crate::engine::command::{CompleteActivity, CompleteBatch, CompleteTurn, TurnId};
-use crate::engine::{Command, CommandResult, Rejection, Reply, decode_answer};
+use crate::engine::command::{CompleteActivity, CompleteBatch, CompleteTurn, Feature, TurnId};
+use crate::engine::{Command, CommandResult, HubId, Rejection, Reply, decode_answer};
 use crate::partition::leads;
-use crate::partition::state_machine::Partition;
-use crate::partition::state_machine::VersionGate as _;
+use crate::partition::state_machine::{Partition, VersionGate as _};
 use crate::policy::PolicyHandle;
 use crate::telemetry::spans::ItemOutcome;
 
@@ -54,7 +52,7 @@ pub enum CompletionError {
 
 /// The work item and the lease that a completion belongs to.
 struct CompletionTarget {
-    hub: u32,
+    hub: HubId,
     work: LeasedWork,
     key: WorkKey,
     lease: LeaseId,
@@ -128,7 +126,7 @@ impl CompletionHandler {
     /// If the partition cannot be reached, or if there is no memory left for parts of completions.
     pub(crate) async fn commit_turn(
         &self,
-        hub: u32,
+        hub: HubId,
         response: Box<wire::OrchestratorResponse>,
     ) -> Result<(), CompletionError> {
         let target = self.find_target(hub, &response.completion_token, &response.instance_id, None);
@@ -182,7 +180,7 @@ impl CompletionHandler {
     }
 
     /// Removes the fields of a turn that older replicas would ignore. A worker can forge a token.
-    fn known_fields(&self, hub: u32, mut turn: TurnId) -> TurnId {
+    fn known_fields(&self, hub: HubId, mut turn: TurnId) -> TurnId {
         if !self.of(hub, &turn.instance).supports(Feature::Speculation) {
             turn.expected_event = None;
         }
@@ -195,7 +193,7 @@ impl CompletionHandler {
     /// If the partition cannot be reached.
     pub(crate) async fn commit_activity(
         &self,
-        hub: u32,
+        hub: HubId,
         response: Box<wire::ActivityResponse>,
     ) -> Result<(), CompletionError> {
         let task = Some(response.task_id);
@@ -239,7 +237,7 @@ impl CompletionHandler {
     /// If the partition cannot be reached.
     pub(crate) async fn commit_batch(
         &self,
-        hub: u32,
+        hub: HubId,
         mut result: Box<wire::EntityBatchResult>,
     ) -> Result<(), CompletionError> {
         // The result contains no instance id. Only the token identifies the batch (R3.45).
@@ -287,7 +285,7 @@ impl CompletionHandler {
     /// If another node leads the partition.
     pub(crate) async fn handle_abandon(
         &self,
-        hub: u32,
+        hub: HubId,
         kind: WorkKind,
         token: &str,
     ) -> Result<(), CompletionError> {
@@ -381,7 +379,7 @@ impl CompletionHandler {
     /// task id (R3.44). Returns `None` if the token belongs to another instance (R3.46).
     async fn find_target(
         &self,
-        hub: u32,
+        hub: HubId,
         token: &str,
         instance: &str,
         task: Option<i32>,
@@ -414,7 +412,7 @@ impl CompletionHandler {
     /// could ignore the completion, and the lease would remain on the new leader.
     async fn find_leased_work(
         &self,
-        hub: u32,
+        hub: HubId,
         token: &str,
     ) -> Result<Option<CompletionTarget>, CompletionError> {
         let token = CompletionToken::from_text(token);
@@ -484,7 +482,7 @@ impl CompletionHandler {
     }
 
     /// The partition that stores an instance.
-    fn of(&self, hub: u32, instance: &str) -> &Partition {
+    fn of(&self, hub: HubId, instance: &str) -> &Partition {
         self.dispatcher.partitions.of(hub, instance)
     }
 

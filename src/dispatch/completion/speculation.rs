@@ -12,11 +12,10 @@ use durahub_cluster::Error;
 
 use crate::dispatch::dispatcher::Dispatcher;
 use crate::dispatch::queue::{Assignment, WorkKey};
-use crate::engine::command::CompleteActivity;
-use crate::engine::command::Feature;
+use crate::engine::HubId;
+use crate::engine::command::{CompleteActivity, Feature};
 use crate::engine::read::ExpectedEvent;
-use crate::partition::state_machine::VersionGate as _;
-use crate::partition::state_machine::{EngineView, Partition};
+use crate::partition::state_machine::{EngineView, Partition, VersionGate as _};
 
 /// Maximum time for which the result of an activity waits for the completion of the speculative turn.
 const LINGER: Duration = Duration::from_millis(2);
@@ -24,7 +23,7 @@ const LINGER: Duration = Duration::from_millis(2);
 /// A speculative turn that has a lease and is not sent yet.
 #[must_use]
 pub(super) struct SpeculativeTurn {
-    hub: u32,
+    hub: HubId,
     assignment: Assignment,
     expected: ExpectedEvent,
 }

@@ -7,7 +7,7 @@ use durahub_proto::own;
 use super::{Limiter, PermitState};
 use crate::dispatch::queue::{Assignment, LeaseEnd, LimitQueueKey, WorkKey, WorkKind};
 use crate::engine::state::{CounterKey, PermitKey, WorkLimit, WorkLimits, entity_name};
-use crate::engine::{ActionKey, InstanceKey, View, read};
+use crate::engine::{ActionKey, HubId, InstanceKey, View, read};
 
 /// The current work of a queued item, and the limits that apply to this work.
 pub(crate) struct LimitedWork {
@@ -22,7 +22,7 @@ impl LimitedWork {
     /// Returns `None` if the item needs no permit.
     pub(crate) fn read(
         view: &dyn View,
-        hub: u32,
+        hub: HubId,
         item: &WorkKey,
         limits: &WorkLimits,
     ) -> Option<LimitedWork> {
@@ -69,7 +69,7 @@ impl LimitedWork {
 }
 
 /// Returns the key that a permit for the current work of an item has. `None` if the work is over.
-pub(super) fn current_permit_key(view: &dyn View, hub: u32, item: &WorkKey) -> Option<PermitKey> {
+pub(super) fn current_permit_key(view: &dyn View, hub: HubId, item: &WorkKey) -> Option<PermitKey> {
     let at = InstanceKey::new(hub, &**item.instance());
     let (generation, number) = match *item {
         WorkKey::Turn { .. } => {

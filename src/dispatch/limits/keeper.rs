@@ -18,7 +18,7 @@ use super::{ItemKey, Limiter, PartitionPermits, Permit, PermitState, PermitTable
 use crate::dispatch::queue::{LimitQueueKey, WorkKind};
 use crate::engine::command::{PermitRequest, UpdatePermits};
 use crate::engine::state::{PermitKey, PermitRecord};
-use crate::engine::{Command, InstanceKey, PermitLedger, Reply, View, decode_answer, read};
+use crate::engine::{Command, HubId, InstanceKey, PermitLedger, Reply, View, decode_answer, read};
 use crate::partition::state_machine::{EngineView, Partition};
 
 /// Pause after an error, and after a command that has changed no permit.
@@ -33,12 +33,12 @@ const BATCH: usize = 256;
 const LONG_SEARCH: Duration = Duration::from_millis(2);
 
 /// A limit queue and the number of its task hub.
-type QueueKey = (u32, Arc<LimitQueueKey>);
+type QueueKey = (HubId, Arc<LimitQueueKey>);
 
 struct PermitKeeper {
     limiter: Arc<Limiter>,
     /// Sends the ready items of a task hub.
-    dispatch_ready: Box<dyn Fn(u32) + Send + Sync>,
+    dispatch_ready: Box<dyn Fn(HubId) + Send + Sync>,
     partition: Partition,
     metadata: Partition,
     permits: Arc<PartitionPermits>,
@@ -71,7 +71,7 @@ impl Round {
 /// Keeps the permits of a partition until the future is dropped. The queues must contain the leases of the previous leader.
 pub(crate) async fn run(
     limiter: Arc<Limiter>,
-    dispatch_ready: impl Fn(u32) + Send + Sync + 'static,
+    dispatch_ready: impl Fn(HubId) + Send + Sync + 'static,
     partition: Partition,
     permits: Arc<PartitionPermits>,
 ) {
@@ -147,7 +147,7 @@ impl PermitKeeper {
     }
 
     /// Returns for each request how many items have got a permit.
-    async fn propose(&self, command: UpdatePermits) -> Result<Vec<u32>, Error> {
+    async fn propose(&self, command: UpdatePermits) -> Result<Vec<HubId>, Error> {
         let command = UpdatePermits { partition: self.partition.id().0, ..command };
         let reply = self.metadata.propose(Command::UpdatePermits(command).into_bytes()).await?;
         match decode_answer(reply) {

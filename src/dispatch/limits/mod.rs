@@ -29,7 +29,7 @@ use crate::collections::HashMap;
 use crate::dispatch::queue::{LeaseEnd, LimitQueueKey, WorkKey, WorkKind};
 use crate::dispatch::work_queues::WorkQueues;
 use crate::engine::state::{CounterKey, PermitKey, WorkLimits};
-use crate::engine::{InstanceKey, read};
+use crate::engine::{HubId, InstanceKey, read};
 use crate::partition::Partitions;
 use crate::partition::state_machine::{EngineView, Partition};
 
@@ -44,7 +44,7 @@ pub(crate) struct Limiter {
     partitions: Partitions,
     queues: Arc<WorkQueues>,
     metadata: OnceLock<Partition>,
-    limits: RwLock<BTreeMap<u32, Arc<WorkLimits>>>,
+    limits: RwLock<BTreeMap<HubId, Arc<WorkLimits>>>,
     /// Whether this node has seen a limit or a permit. Until then, limits cost a work item only the read of this flag.
     is_used: AtomicBool,
     /// Whether the node has not read the limits yet. It then sends no work items.
@@ -73,7 +73,7 @@ impl PartitionPermits {
 }
 
 /// A work item and the number of its task hub.
-type ItemKey = (u32, WorkKey);
+type ItemKey = (HubId, WorkKey);
 
 #[derive(Default)]
 struct PermitTable {
@@ -141,7 +141,7 @@ impl Limiter {
     }
 
     /// Returns the limits of a task hub. `None` if it has none.
-    pub(super) fn limits_of(&self, hub: u32) -> Option<Arc<WorkLimits>> {
+    pub(super) fn limits_of(&self, hub: HubId) -> Option<Arc<WorkLimits>> {
         self.is_used.load(Ordering::Acquire).then(|| self.limits.read().get(&hub).cloned())?
     }
 
@@ -150,7 +150,7 @@ impl Limiter {
     }
 
     /// Describes the limits that apply to a name in lower case.
-    pub(super) fn describe(&self, hub: u32, kind: WorkKind, name: &str) -> String {
+    pub(super) fn describe(&self, hub: HubId, kind: WorkKind, name: &str) -> String {
         let limits = self.limits_of(hub).unwrap_or_default();
         let texts = limits.matching(kind.into(), name).map(|limit| limit.settings.to_string());
         texts.collect::<Vec<_>>().join("; ")
@@ -182,7 +182,7 @@ impl Limiter {
     pub(crate) fn follow_limits(
         self: Arc<Self>,
         metadata: Partition,
-        dispatch_ready: impl Fn(u32),
+        dispatch_ready: impl Fn(HubId),
     ) -> impl Future<Output = ()> {
         self.metadata.get_or_init(|| metadata.clone());
         self.is_loading.store(true, Ordering::Release);
@@ -224,7 +224,7 @@ impl Limiter {
     }
 
     /// Frees the permit of an item whose lease has ended. After an expired lease, the permit counts as lost.
-    pub(super) fn end_permit_lease(&self, hub: u32, key: WorkKey, end: LeaseEnd) {
+    pub(super) fn end_permit_lease(&self, hub: HubId, key: WorkKey, end: LeaseEnd) {
         self.change_permit((hub, key), |permit| {
             let until = self.clock.now().saturating_add(permit.grace.unwrap_or(0));
             permit.state = match (&permit.state, end) {
@@ -236,7 +236,7 @@ impl Limiter {
     }
 
     /// Frees the permit of a lost activity whose result has arrived.
-    pub(super) fn free_lost_permit(&self, hub: u32, key: &WorkKey) {
+    pub(super) fn free_lost_permit(&self, hub: HubId, key: &WorkKey) {
         if self.is_used.load(Ordering::Acquire) {
             self.change_permit((hub, key.clone()), |permit| {
                 if matches!(permit.state, PermitState::Lost(_)) {
@@ -266,7 +266,7 @@ impl Limiter {
     }
 
     /// Frees the permits of a deleted task hub. Its queue is gone, so no lease of it will end.
-    pub(super) fn free_hub_permits(&self, hub: u32) {
+    pub(super) fn free_hub_permits(&self, hub: HubId) {
         let all: Vec<_> = self.permits.read().values().cloned().collect();
         for permits in all {
             let PermitTable { permits: held, changed, .. } = &mut *permits.table.lock();

@@ -4,6 +4,7 @@ use durahub_proto::peer::RunTime;
 
 use super::WorkKind;
 use crate::collections::{HashMap, HashSet};
+use crate::engine::HubId;
 
 const DAY: i64 = 86_400_000_000_000;
 /// With more names than this, the table begins again.
@@ -65,7 +66,7 @@ impl RunTimes {
         !self.unshared.is_empty()
     }
 
-    pub(crate) fn take_unshared(&mut self, hub: u32) -> Vec<RunTime> {
+    pub(crate) fn take_unshared(&mut self, hub: HubId) -> Vec<RunTime> {
         let mut times = Vec::new();
         for (kind, name) in self.unshared.drain() {
             let runs = self.by_name[kind as usize].get(&name).into_iter().flatten();

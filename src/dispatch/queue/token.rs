@@ -9,6 +9,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use prost::Message as _;
 
 use crate::dispatch::queue::WorkKey;
+use crate::engine::HubId;
 use crate::engine::command::{BatchId, TaskId, TurnId};
 
 /// Content of a completion token.
@@ -52,7 +53,7 @@ pub(crate) struct LeasedActivity {
 
 impl LeasedWork {
     /// Number of the task hub that the work item belongs to.
-    pub(crate) fn hub(&self) -> u32 {
+    pub(crate) fn hub(&self) -> HubId {
         match self {
             LeasedWork::Turn(turn) => turn.hub,
             LeasedWork::Activity(activity) => activity.task.hub,

@@ -20,6 +20,7 @@ use crate::collections::HashMap;
 use crate::dispatch::queue::{
     CreditChange, CreditNotice, HubQueue, LeaseId, StreamEnd, StreamId, WorkKey, WorkKind,
 };
+use crate::engine::HubId;
 use crate::engine::read::excerpt;
 
 /// A leased work item that waits for the connection of its worker.
@@ -107,7 +108,7 @@ pub(crate) enum WorkerCapacity {
 
 /// A worker that is connected to this node.
 struct LocalWorker {
-    hub: u32,
+    hub: HubId,
     info: WorkerInfo,
     /// See [`StreamOffer::worker`](crate::dispatch::queue::StreamOffer::worker).
     id: String,
@@ -141,7 +142,7 @@ impl StreamRegistry {
     pub(crate) fn open(
         &mut self,
         id: StreamId,
-        hub: u32,
+        hub: HubId,
         worker: (WorkerInfo, String, i64),
         request: Bytes,
         capacity: WorkerCapacity,
@@ -228,12 +229,12 @@ impl StreamRegistry {
     }
 
     /// Task hub of a worker that is connected to this node. `None` for all other worker streams.
-    pub(crate) fn hub_of(&self, id: StreamId) -> Option<u32> {
+    pub(crate) fn hub_of(&self, id: StreamId) -> Option<HubId> {
         self.all.get(&id)?.worker.as_ref().map(|worker| worker.hub)
     }
 
     /// Describes the workers of a task hub that are connected to this node, at most `limit`.
-    pub(crate) fn connected_workers(&self, hub: u32, limit: usize) -> Vec<LocalStream> {
+    pub(crate) fn connected_workers(&self, hub: HubId, limit: usize) -> Vec<LocalStream> {
         let streams =
             self.all.values().filter_map(|it| Some((it.global_id, it.worker.as_deref()?)));
         let streams = streams.filter(|(_, worker)| worker.hub == hub).take(limit);

@@ -17,6 +17,7 @@ use crate::collections::HashMap;
 use crate::dispatch::queue::WorkKind;
 use crate::dispatch::reporting::time_series::TimeSeries;
 use crate::dispatch::work_queues::HubLoad;
+use crate::engine::HubId;
 use crate::telemetry::metrics as names;
 
 /// Maximum number of task hubs with time series of their own. All other task hubs share one series. Otherwise a client
@@ -143,11 +144,11 @@ pub(crate) struct HubMetrics {
     series: RwLock<MeterTable>,
 }
 
-type HubNameLookup = Box<dyn Fn(u32) -> Option<String> + Send + Sync>;
+type HubNameLookup = Box<dyn Fn(HubId) -> Option<String> + Send + Sync>;
 
 #[derive(Default)]
 struct MeterTable {
-    by_hub: HashMap<u32, Arc<HubMeter>>,
+    by_hub: HashMap<HubId, Arc<HubMeter>>,
     other: Option<Arc<HubMeter>>,
 }
 
@@ -156,13 +157,13 @@ impl HubMetrics {
     /// name.
     pub(crate) fn set_name_lookup(
         &self,
-        name_of: impl Fn(u32) -> Option<String> + Send + Sync + 'static,
+        name_of: impl Fn(HubId) -> Option<String> + Send + Sync + 'static,
     ) {
         let _ = self.name_of.set(Box::new(name_of));
     }
 
     /// Returns the metric handles of a task hub. Creates them at the first call.
-    pub(crate) fn for_hub(&self, hub: u32) -> Arc<HubMeter> {
+    pub(crate) fn for_hub(&self, hub: HubId) -> Arc<HubMeter> {
         {
             let series = self.series.read();
             if let Some(meter) = series.by_hub.get(&hub) {
@@ -192,13 +193,13 @@ impl HubMetrics {
     }
 
     /// Returns recent measurements of a task hub. A task hub that shares its metrics with others has none.
-    pub(crate) fn samples(&self, hub: u32, period: i64, from: i64) -> Vec<Sample> {
+    pub(crate) fn samples(&self, hub: HubId, period: i64, from: i64) -> Vec<Sample> {
         let meter = self.series.read().by_hub.get(&hub).cloned();
         meter.map_or_else(Vec::new, |meter| meter.recent.lock().samples(period, from))
     }
 
     /// Name of a task hub. `None` if this node does not know the name.
-    fn name(&self, hub: u32) -> Option<Arc<str>> {
+    fn name(&self, hub: HubId) -> Option<Arc<str>> {
         if let Some(meter) = self.series.read().by_hub.get(&hub) {
             return Some(meter.name.clone());
         }
@@ -207,19 +208,19 @@ impl HubMetrics {
 
     /// Name of a task hub for log messages, or `#` and the number of the task hub if this node does not know the name.
     /// Do not call this function for every work item, because it may read rows.
-    pub(crate) fn hub_name(&self, hub: u32) -> Arc<str> {
+    pub(crate) fn hub_name(&self, hub: HubId) -> Arc<str> {
         self.name(hub).unwrap_or_else(|| format!("#{hub}").into())
     }
 
     /// Removes the metric handles of a deleted task hub. Then another task hub can have its own time series.
-    pub(crate) fn forget(&self, hub: u32) {
+    pub(crate) fn forget(&self, hub: HubId) {
         if let Some(meter) = self.series.write().by_hub.remove(&hub) {
             meter.set(&HubLoad::default(), 0);
         }
     }
 
     /// Sets the gauges of all task hubs. `now` is the current time in nanoseconds since the Unix epoch.
-    pub(crate) fn update_gauges(&self, loads: &[(u32, HubLoad)], now: i64) {
+    pub(crate) fn update_gauges(&self, loads: &[(HubId, HubLoad)], now: i64) {
         // Create missing metric handles. Otherwise a task hub would have no gauges until one of its counters is used.
         loads
             .iter()

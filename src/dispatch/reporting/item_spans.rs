@@ -11,7 +11,7 @@ use wire::work_item::Request;
 use crate::dispatch::queue::{Assignment, LeaseId, WorkKey};
 use crate::dispatch::work_queues::WorkQueues;
 use crate::engine::state::entity_name;
-use crate::engine::{InstanceKey, read};
+use crate::engine::{HubId, InstanceKey, read};
 use crate::partition::Partitions;
 use crate::partition::state_machine::EngineView;
 use crate::telemetry::spans::{ItemInfo, ItemOutcome, OpenItemSpan, SpanRecorder};
@@ -26,7 +26,7 @@ impl ItemSpans {
     /// Creates the span of a work item that is about to be sent.
     pub(crate) fn begin(
         &self,
-        hub: u32,
+        hub: HubId,
         to: &Assignment,
         item: &wire::WorkItem,
         now: i64,
@@ -79,7 +79,7 @@ impl ItemSpans {
     /// since the Unix epoch, or `None` if there is no result.
     pub(crate) fn end(
         &self,
-        hub: u32,
+        hub: HubId,
         key: &WorkKey,
         lease: LeaseId,
         arrived: Option<i64>,

@@ -17,7 +17,7 @@ use crate::clock::Clock;
 use crate::dispatch::queue::WorkKey;
 use crate::dispatch::work_item::read_name;
 use crate::dispatch::work_queues::WorkQueues;
-use crate::engine::Command;
+use crate::engine::{Command, HubId};
 use crate::partition::Partitions;
 
 /// Minimum time between two warnings for one task hub, in nanoseconds.
@@ -36,7 +36,7 @@ pub(crate) fn is_refusal(error_type: &str) -> bool {
 
 /// The recent refusals, by task hub.
 pub(crate) struct UnknownNames {
-    pub(crate) by_hub: Mutex<HashMap<u32, HubRefusals>>,
+    pub(crate) by_hub: Mutex<HashMap<HubId, HubRefusals>>,
     pub(crate) clock: Clock,
     pub(crate) partitions: Partitions,
     pub(crate) queues: Arc<WorkQueues>,
@@ -53,7 +53,7 @@ pub(crate) struct HubRefusals {
 
 impl UnknownNames {
     /// Records a refusal if a work item failed because the worker has not registered its name.
-    pub(crate) fn check(&self, hub: u32, key: &WorkKey, completion: &Command) {
+    pub(crate) fn check(&self, hub: HubId, key: &WorkKey, completion: &Command) {
         let Some(failure) = failure_of(completion).filter(|it| is_refusal(&it.error_type)) else {
             return;
         };
@@ -66,11 +66,11 @@ impl UnknownNames {
     }
 
     /// Returns the recent refusals in a task hub, newest first.
-    pub(crate) fn list(&self, hub: u32) -> Vec<RefusedName> {
+    pub(crate) fn list(&self, hub: HubId) -> Vec<RefusedName> {
         self.by_hub.lock().get(&hub).map_or_else(Vec::new, |refusals| refusals.names.clone())
     }
 
-    fn record(&self, hub: u32, key: &WorkKey) {
+    fn record(&self, hub: HubId, key: &WorkKey) {
         let Some(name) = read_name(&self.partitions, hub, key) else { return };
         let worker = self.queues.with_hub(hub, |queue| {
             let stream = queue.item_status(key)?.leased_to?;

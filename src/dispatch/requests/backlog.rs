@@ -19,6 +19,7 @@ use tokio::time::Instant;
 use crate::dispatch::requests::client::LeaderClient;
 use crate::dispatch::requests::service::LeaderService;
 use crate::dispatch::work_queues::HubBacklog;
+use crate::engine::HubId;
 
 /// Maximum time for which a node repeats an incomplete count of open work items.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -38,7 +39,7 @@ impl LeaderClient {
     ///
     /// # Errors
     /// If the count is still incomplete after several attempts. The error contains the reason of the last attempt.
-    pub(crate) async fn backlog(&self, hub: u32) -> Result<HubBacklog, Error> {
+    pub(crate) async fn backlog(&self, hub: HubId) -> Result<HubBacklog, Error> {
         let until = Instant::now() + COUNT_TIMEOUT;
         loop {
             match self.collect_backlog(hub).await {
@@ -48,7 +49,7 @@ impl LeaderClient {
         }
     }
 
-    async fn collect_backlog(&self, hub: u32) -> Result<HubBacklog, Error> {
+    async fn collect_backlog(&self, hub: HubId) -> Result<HubBacklog, Error> {
         let (mut local, mut remote) = (Vec::new(), BTreeMap::<u64, Vec<u32>>::new());
         for partition in self.partitions.all() {
             match *partition.leadership().borrow() {
@@ -94,7 +95,11 @@ impl LeaderClient {
 impl LeaderService {
     /// Counts the open work items of a task hub in all partitions that this node leads. Fails if another node leads one
     /// of `partitions`, or if this node does not know all open work of its partitions yet.
-    pub(crate) fn local_backlog(&self, hub: u32, partitions: &[u32]) -> Result<HubBacklog, Error> {
+    pub(crate) fn local_backlog(
+        &self,
+        hub: HubId,
+        partitions: &[u32],
+    ) -> Result<HubBacklog, Error> {
         for number in partitions {
             let partition = self.dispatcher.partitions.find(GroupId(*number));
             let Some(partition) = partition else { return Err(Error::NotLeader { leader: None }) };

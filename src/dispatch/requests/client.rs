@@ -25,7 +25,7 @@ use crate::dispatch::queue::WorkKind;
 use crate::dispatch::requests::request::LeaderRequest;
 use crate::dispatch::requests::service::{DONE, LeaderService, WAIT_TIMEOUT, run_to_end};
 use crate::dispatch::worker_sdk::{restore_activity_token, restore_turn_token};
-use crate::engine::InstanceKey;
+use crate::engine::{HubId, InstanceKey};
 use crate::partition::Partitions;
 use crate::partition::watch::WaitCondition;
 
@@ -42,49 +42,49 @@ pub(crate) struct LeaderClient {
 
 impl LeaderClient {
     /// Commits an orchestrator turn. Returns when the commit is durable (R3.56). Returns at once if more parts of
-    /// the completion follow (R3.66). `permit` is released when the completion has been handled, even
+    /// the completion follow (R3.66). `reservation` is released when the completion has been handled, even
     /// if the caller disconnects earlier.
     ///
     /// # Errors
     /// If the partition cannot be reached, or if its leader has no memory left for parts of completions.
     pub(crate) fn complete_turn(
         self: &Arc<Self>,
-        hub: u32,
+        hub: HubId,
         mut response: wire::OrchestratorResponse,
-        permit: impl Send + 'static,
+        reservation: impl Send + 'static,
     ) -> impl Future<Output = Result<(), CompletionError>> {
         restore_turn_token(&mut response);
-        self.complete(hub, LeaderRequest::Turn(Box::new(response)), permit)
+        self.complete(hub, LeaderRequest::Turn(Box::new(response)), reservation)
     }
 
     /// Commits the result of an activity. Returns when the commit is durable.
-    /// `permit` is released when the completion has been handled, even if the caller disconnects earlier.
+    /// `reservation` is released when the completion has been handled, even if the caller disconnects earlier.
     ///
     /// # Errors
     /// If the partition cannot be reached.
     pub(crate) fn complete_activity(
         self: &Arc<Self>,
-        hub: u32,
+        hub: HubId,
         mut response: wire::ActivityResponse,
-        permit: impl Send + 'static,
+        reservation: impl Send + 'static,
     ) -> impl Future<Output = Result<(), CompletionError>> {
         restore_activity_token(&mut response);
-        self.complete(hub, LeaderRequest::Activity(Box::new(response)), permit)
+        self.complete(hub, LeaderRequest::Activity(Box::new(response)), reservation)
     }
 
     /// Commits a batch of entity operations. Returns when the commit is durable
-    /// (contract section 3.12). `permit` is released when the completion has been handled, even if the caller
+    /// (contract section 3.12). `reservation` is released when the completion has been handled, even if the caller
     /// disconnects earlier.
     ///
     /// # Errors
     /// If the partition cannot be reached.
     pub(crate) fn complete_batch(
         self: &Arc<Self>,
-        hub: u32,
+        hub: HubId,
         result: wire::EntityBatchResult,
-        permit: impl Send + 'static,
+        reservation: impl Send + 'static,
     ) -> impl Future<Output = Result<(), CompletionError>> {
-        self.complete(hub, LeaderRequest::Batch(Box::new(result)), permit)
+        self.complete(hub, LeaderRequest::Batch(Box::new(result)), reservation)
     }
 
     /// Sends a completion to the leader, even if the caller disconnects in the meantime. Otherwise the completion could
@@ -92,13 +92,13 @@ impl LeaderClient {
     /// the lease ends after a time limit (`HubQueue::release_claim`).
     fn complete(
         self: &Arc<Self>,
-        hub: u32,
+        hub: HubId,
         request: LeaderRequest,
-        permit: impl Send + 'static,
+        reservation: impl Send + 'static,
     ) -> impl Future<Output = Result<(), CompletionError>> {
         let client = self.clone();
         run_to_end(async move {
-            let _permit = permit;
+            let _reservation = reservation;
             client.send(hub, request).await.map(drop)
         })
     }
@@ -110,7 +110,7 @@ impl LeaderClient {
     /// If the leader cannot be reached.
     pub(crate) async fn abandon(
         &self,
-        hub: u32,
+        hub: HubId,
         kind: WorkKind,
         token: &str,
     ) -> Result<(), CompletionError> {
@@ -124,7 +124,7 @@ impl LeaderClient {
     /// If the leader cannot be reached.
     pub(crate) async fn leased_operation_count(
         &self,
-        hub: u32,
+        hub: HubId,
         entity: &str,
     ) -> Result<u32, CompletionError> {
         self.leased_work_count(hub, WorkKind::Entity, entity).await.map(Option::unwrap_or_default)
@@ -137,7 +137,7 @@ impl LeaderClient {
     /// If the leader cannot be reached.
     pub(crate) async fn turn_history_length(
         &self,
-        hub: u32,
+        hub: HubId,
         instance: &str,
     ) -> Result<Option<u32>, CompletionError> {
         self.leased_work_count(hub, WorkKind::Turn, instance).await
@@ -145,7 +145,7 @@ impl LeaderClient {
 
     async fn leased_work_count(
         &self,
-        hub: u32,
+        hub: HubId,
         kind: WorkKind,
         instance: &str,
     ) -> Result<Option<u32>, CompletionError> {
@@ -174,7 +174,7 @@ impl LeaderClient {
 
     /// Sends a request to the leader of a partition, and repeats it until a leader has handled it. The future is large
     /// and deeply nested, so callers box it.
-    async fn send(&self, hub: u32, request: LeaderRequest) -> Result<Outcome, CompletionError> {
+    async fn send(&self, hub: HubId, request: LeaderRequest) -> Result<Outcome, CompletionError> {
         let Some(instance) = request.instance() else { return Ok(DONE) };
         let partition = self.partitions.of(hub, &instance);
         if partition.is_only_member() && self.service.dispatcher.terms.is_queue_complete(partition)

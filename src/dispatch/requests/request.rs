@@ -8,6 +8,7 @@ use durahub_proto::wire;
 use prost::Message;
 
 use crate::dispatch::queue::token::CompletionToken;
+use crate::engine::HubId;
 
 /// A request to the leader of an instance.
 #[derive(Clone)]
@@ -28,7 +29,7 @@ pub(super) enum LeaderRequest {
 
 impl LeaderRequest {
     /// Encodes the request for the leader on another node.
-    pub(super) fn encode(&self, hub: u32) -> Bytes {
+    pub(super) fn encode(&self, hub: HubId) -> Bytes {
         let about = match self {
             LeaderRequest::Turn(response) => About::Turn(encoded(response)),
             LeaderRequest::Activity(response) => About::Activity(encoded(response)),

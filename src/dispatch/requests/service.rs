@@ -27,7 +27,7 @@ use crate::dispatch::queue::token::LeasedWork;
 use crate::dispatch::queue::{WorkKey, WorkKind};
 use crate::dispatch::requests::request::{LeaderRequest, encoded};
 use crate::dispatch::streams::GatewaySessions;
-use crate::engine::{InstanceKey, read};
+use crate::engine::{HubId, InstanceKey, read};
 use crate::partition::state_machine::EngineView;
 use crate::partition::watch::{InstanceWatchers, WaitCondition};
 
@@ -48,7 +48,7 @@ pub(crate) struct LeaderService {
 
 impl LeaderService {
     /// Handles a request of another node.
-    async fn handle_remote(&self, hub: u32, about: About) -> Result<Outcome, CompletionError> {
+    async fn handle_remote(&self, hub: HubId, about: About) -> Result<Outcome, CompletionError> {
         match about {
             About::TakeOver(message) => self.lease_transfer.receive_leases(message),
             About::StoppingNode(node) => self.sessions.expect_stop(node),
@@ -77,7 +77,7 @@ impl LeaderService {
     /// Handles a request for an instance. Fails if this node does not lead the partition of the instance.
     pub(super) async fn handle(
         &self,
-        hub: u32,
+        hub: HubId,
         request: LeaderRequest,
     ) -> Result<Outcome, CompletionError> {
         match request {
@@ -137,7 +137,7 @@ impl LeaderService {
     /// leases. For entities, an inexact answer is acceptable, because the number is only displayed.
     async fn leased_work_count(
         &self,
-        hub: u32,
+        hub: HubId,
         kind: WorkKind,
         instance: &str,
     ) -> Result<Option<u32>, Error> {

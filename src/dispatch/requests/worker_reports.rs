@@ -21,7 +21,7 @@ use crate::dispatch::requests::client::LeaderClient;
 use crate::dispatch::requests::request::encoded;
 use crate::dispatch::requests::service::LeaderService;
 use crate::dispatch::work_item::read_name;
-use crate::engine::is_entity;
+use crate::engine::{HubId, is_entity};
 
 /// Timeout of a request to another node.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
@@ -46,7 +46,7 @@ impl LeaderClient {
     /// `None` if the partition has no leader, or if the leader does not answer or has an older version.
     pub(crate) async fn item_states(
         &self,
-        hub: u32,
+        hub: HubId,
         instance: &str,
         activities: Vec<ActivityItem>,
     ) -> Option<ItemStates> {
@@ -67,7 +67,7 @@ impl LeaderClient {
     /// or has an older version.
     pub(crate) async fn worker_reports(
         &self,
-        hub: u32,
+        hub: HubId,
         request: WorkersOf,
     ) -> Vec<(u64, Option<WorkerReport>)> {
         let members = self.peers.members().borrow().clone();
@@ -92,7 +92,7 @@ impl LeaderClient {
         let _ = tokio::time::timeout(ANNOUNCE_TIMEOUT, requests).await;
     }
 
-    async fn ask(&self, node: u64, hub: u32, about: About) -> Option<Outcome> {
+    async fn ask(&self, node: u64, hub: HubId, about: About) -> Option<Outcome> {
         let request = encoded(&Ask { hub, about: Some(about) });
         let response = self.peers.request(node, request, REQUEST_TIMEOUT).await.ok()?;
         AskOutcome::decode(response).ok()?.outcome
@@ -101,7 +101,7 @@ impl LeaderClient {
 
 impl LeaderService {
     /// Returns the state of the next turn or entity batch of an instance, and of some of its activities.
-    pub(crate) fn item_states(&self, hub: u32, request: &ItemsOf) -> ItemStates {
+    pub(crate) fn item_states(&self, hub: HubId, request: &ItemsOf) -> ItemStates {
         let instance = request.instance.as_str().into();
         let first = match is_entity(&request.instance) {
             true => WorkKey::Entity { instance },
@@ -145,7 +145,7 @@ impl LeaderService {
     }
 
     /// Describes the workers of a task hub that are connected to this node, and the work of the leaders on this node.
-    pub(crate) fn worker_report(&self, hub: u32, request: WorkersOf) -> WorkerReport {
+    pub(crate) fn worker_report(&self, hub: HubId, request: WorkersOf) -> WorkerReport {
         let queues = &self.dispatcher.queues;
         let (streams, loads, unclaimed, waiting) = queues.with_hub(hub, |tables| {
             let registry = queues.stream_registry.lock();

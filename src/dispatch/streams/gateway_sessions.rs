@@ -21,6 +21,7 @@ use crate::dispatch::queue::token::CompletionToken;
 use crate::dispatch::queue::{LeaseEnd, StreamEnd, StreamId, StreamOffer, WorkKind};
 use crate::dispatch::registry::credit_pool::LeaderNode;
 use crate::dispatch::streams::worker_stream::stream_offer;
+use crate::engine::HubId;
 
 /// The sessions of the gateways on other nodes. A session serves the channel on which a gateway announces its worker
 /// streams. A new session with a node replaces the old one.
@@ -36,7 +37,7 @@ struct GatewaySession {
     sender: UnboundedSender<Bytes>,
     /// The worker streams, by their ids at the gateway. Each value contains the task hub, and the id of the stream on
     /// this node.
-    streams: HashMap<StreamId, (u32, StreamId)>,
+    streams: HashMap<StreamId, (HubId, StreamId)>,
     /// Whether the gateway has announced its stop.
     is_stopping: Arc<AtomicBool>,
 }

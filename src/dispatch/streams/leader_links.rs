@@ -15,8 +15,8 @@ use tokio::task::JoinSet;
 use super::WorkerStreams;
 use crate::dispatch::queue::{CreditChange, StreamId, WorkKind};
 use crate::dispatch::registry::credit_pool::{CreditOrders, CreditPool, LeaderNode};
-use crate::dispatch::registry::{DispatchedItem, ItemSource};
-use crate::dispatch::registry::{LeaderLink, StreamTarget};
+use crate::dispatch::registry::{DispatchedItem, ItemSource, LeaderLink, StreamTarget};
+use crate::engine::HubId;
 
 /// Delay before a closed channel is opened again.
 const RECONNECT_DELAY: Duration = Duration::from_millis(100);
@@ -123,7 +123,7 @@ impl WorkerStreams {
     pub(super) fn update_credit(
         &self,
         stream: StreamId,
-        hub: u32,
+        hub: HubId,
         kinds: &[WorkKind],
         change: impl Fn(&mut CreditPool, WorkKind) -> CreditOrders,
     ) {

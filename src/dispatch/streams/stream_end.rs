@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::WorkerStreams;
 use crate::dispatch::queue::{LeaseEnd, LeaseId, StreamEnd, StreamId, WorkKey, WorkKind};
 use crate::dispatch::registry::credit_pool::LeaderNode;
+use crate::engine::HubId;
 
 /// Maximum number of ended streams whose connections a gateway watches.
 pub(crate) const WATCHED_STREAMS: usize = 10_000;
@@ -24,7 +25,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Clone)]
 pub(super) struct LocalStreamHandle {
     pub(super) gateway: Arc<WorkerStreams>,
-    pub(super) hub: u32,
+    pub(super) hub: HubId,
     pub(super) id: StreamId,
     /// Whether the worker keeps its running items when it opens a new stream.
     pub(super) can_resume: bool,

@@ -23,10 +23,9 @@ use super::WorkerStreams;
 use super::stream_end::{LocalStreamHandle, UnsentItems};
 use crate::dispatch::queue::filter::WorkItemFilter;
 use crate::dispatch::queue::{StreamOffer, WorkKind};
-use crate::dispatch::registry::WorkerCapacity;
-use crate::dispatch::registry::WorkerInfo;
-use crate::dispatch::registry::{DispatchedItem, ItemSource};
+use crate::dispatch::registry::{DispatchedItem, ItemSource, WorkerCapacity, WorkerInfo};
 use crate::dispatch::worker_sdk::{WorkerSdk, worker_id};
+use crate::engine::HubId;
 use crate::engine::command::Feature;
 
 /// Maximum number of work items of each kind for a worker that states no limit (R3.2). Such a worker runs all items at
@@ -37,7 +36,7 @@ const DEFAULT_CAPACITY: usize = 100;
 #[derive(Debug, Default)]
 pub struct StreamRequest {
     /// Number that identifies the task hub.
-    pub hub: u32,
+    pub hub: HubId,
     /// The request of the worker.
     pub request: wire::GetWorkItemsRequest,
     /// Value of the gRPC header `user-agent`. Empty if the worker has sent none.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use durahub_cluster::admin::AllowAll;
-use durahub_cluster::net::ConnectionLimiter;
+use durahub_cluster::net::ConnectionThrottle;
 use durahub_cluster::partition::leader_search::{REQUEST_SEARCH_TIMEOUT, Repetition};
 use durahub_cluster::transport::{GrpcTransport, PeerServer, Unencrypted};
 use durahub_cluster::{Error, GroupId, Leadership, NodeConfig};
@@ -51,7 +51,7 @@ impl Member {
             node.service(),
             node.admin(),
             Arc::new(AllowAll),
-            ConnectionLimiter::default(),
+            ConnectionThrottle::default(),
         );
         dispatch.connect(&mut leading);
         node.set_application(dispatch.application_handler());

@@ -15,7 +15,7 @@ use crate::engine::{self, Command, command};
 use crate::leader::EffectRouter;
 use crate::partition::Partitions;
 use crate::partition::state_machine::{EngineStateMachine, Node};
-use crate::policy::{InstancePolicy, MessageLimits, PolicyHandle, Retention};
+use crate::policy::{InstancePolicy, MessageSizes, PolicyHandle, Retention};
 use crate::telemetry::spans::SpanRecorder;
 use crate::wait::{until, within};
 
@@ -66,8 +66,8 @@ pub(crate) async fn start_dispatch_with(
 /// Size limits and retention times of the tests.
 pub(crate) fn policy() -> InstancePolicy {
     InstancePolicy {
-        limits: MessageLimits {
-            engine: engine::InstanceLimits::DEFAULT,
+        limits: MessageSizes {
+            engine: engine::InstanceSizes::DEFAULT,
             payload_bytes: 1 << 10,
             entity_state_bytes: 1 << 10,
             custom_status_bytes: 1 << 10,

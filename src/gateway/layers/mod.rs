@@ -23,6 +23,7 @@ use crate::admission::throttle;
 use crate::api::Api;
 use crate::auth::{CallRule, DEFAULT_HUB, rpc};
 use crate::clock;
+use crate::engine::HubId;
 use crate::tls::ConnectionInfo;
 use call_metrics::CallMetrics;
 
@@ -70,7 +71,7 @@ impl GuardedConnection {
         self: Arc<Self>,
         rule: &'static CallRule,
         method: CompletionMethod,
-        (api, hub): (Api, u32),
+        (api, hub): (Api, HubId),
         request: Request<Body>,
     ) -> BoxFuture<'static, Response<Body>> {
         let (began, time) = (Instant::now(), deadline::remaining_time(request.headers()));
@@ -80,9 +81,9 @@ impl GuardedConnection {
             let commit = async {
                 let mut ids = method.id_fields();
                 let skim = |piece: &[u8]| ids.push(piece);
-                let (message, permit) =
+                let (message, reservation) =
                     guards.throttle.read_completion(&self.info, header_bytes, body, skim).await?;
-                method.commit(&api, hub, (message, ids), permit).await
+                method.commit(&api, hub, (message, ids), reservation).await
             };
             let response =
                 deadline::end_after(time, pin!(commit.unwrap_or_else(Status::into_http))).await;

@@ -16,9 +16,8 @@ use wire::history_event::EventType;
 
 use harness::actions::{complete, create_timer_at, schedule_task, send_event, start_child};
 use harness::nodes::{CLUSTER_LIMIT, Cluster};
-use harness::scaler;
 use harness::wait::until_time;
-use harness::{Client, Program, Worker, WorkerOptions};
+use harness::{Client, Program, Worker, WorkerOptions, scaler};
 
 /// The number of the hub `default`, and the number of partitions.
 const HUB: u32 = 1;

@@ -9,11 +9,10 @@ use wire::operation_result::ResultType;
 use crate::cluster::feeds::{partition_of, spread};
 use crate::cluster::moves::move_all;
 use harness::actions::{complete, failure, schedule_task};
-use harness::binary;
 use harness::nodes::{CLUSTER_LIMIT, Cluster, ClusterOptions};
 use harness::server::{http_get, previous_binary};
 use harness::wait::until_time;
-use harness::{Activity, Worker, WorkerOptions};
+use harness::{Activity, Worker, WorkerOptions, binary};
 
 /// Longer than the grace period of a lost worker, and than the interval of the search for overdue items.
 const QUIET: Duration = Duration::from_secs(5);

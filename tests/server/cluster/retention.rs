@@ -7,10 +7,9 @@ use durahub_cluster::placement;
 use durahub_proto::wire;
 
 use harness::actions::complete;
-use harness::binary;
 use harness::nodes::{CLUSTER_LIMIT, Cluster};
 use harness::wait::{output, until_time, within_time};
-use harness::{Client, Program, WorkerOptions};
+use harness::{Client, Program, WorkerOptions, binary};
 
 /// Instances that end and are removed, and instances that keep running.
 const ENDED: usize = 1200;

@@ -13,10 +13,10 @@ mod workers;
 
 use std::process::Stdio;
 
-use harness::TestServer;
 use harness::actions::{complete, fail, failure, schedule_task};
+use harness::program::Running;
 use harness::wait::{output, within};
-use harness::{Program, WorkerOptions, program::Running};
+use harness::{Program, TestServer, WorkerOptions};
 use serde_json::Value;
 
 /// Exit code and output of a command.

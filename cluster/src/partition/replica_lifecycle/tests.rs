@@ -11,7 +11,7 @@ use durahub_proto::peer::{ChangeReplicas, Member};
 
 use super::*;
 use crate::admission::admit_all;
-use crate::config::BatchLimits;
+use crate::config::BatchSizes;
 use crate::machine::{ApplyOutcome, Changes, GroupId, Rows, Stamp, StateMachine};
 use crate::peer::{Call, Method, NoPeers};
 use crate::raft::group::ReplicaContext;
@@ -67,7 +67,7 @@ fn new_context(engine: Arc<dyn KeyValueEngine>) -> Arc<ReplicaContext> {
         keep_entries: 10,
         fault,
         expelled: Arc::new(|reason| panic!("{reason}")),
-        limits: BatchLimits {
+        limits: BatchSizes {
             command_bytes: 1 << 20,
             entry_bytes: 1 << 20,
             entry_commands: 100,

@@ -16,11 +16,10 @@
 //!
 //! If a start of the node finds the marker, it repeats the installation.
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::{fs, io};
 
 use bytes::Bytes;
 use openraft::storage::RaftSnapshotBuilder;

@@ -29,9 +29,9 @@ const CHANGED_KEYS_LIMIT: usize = 50_000;
 /// If too many changed keys are left after this number of rounds, the compaction fails.
 const MAX_ROUNDS: usize = 20;
 
-/// The limits of one compaction.
+/// The options of one compaction.
 #[derive(Clone, Copy)]
-pub(super) struct Limits {
+pub(super) struct CopyOptions {
     /// The compaction fails if the copy becomes larger than this.
     pub(super) max_bytes: u64,
     /// If true, the compaction sleeps half of the time, so that other work can continue.
@@ -47,7 +47,7 @@ struct Compaction<'a, 'b> {
     shard: &'a Shard,
     old: &'b Database,
     new: &'b Database,
-    limits: Limits,
+    options: CopyOptions,
     /// Size of the new database at the last check.
     bytes: u64,
 }
@@ -61,10 +61,10 @@ impl SledEngine {
         &self,
         folders: &mut Folders,
         number: usize,
-        limits: Limits,
+        options: CopyOptions,
     ) -> io::Result<io::Result<()>> {
         let shard = &self.shards[number];
-        let copied = self.copy_shard(folders, number, limits);
+        let copied = self.copy_shard(folders, number, options);
         *shard.changed.lock() = None;
         let result = match copied {
             Ok((new, mut current)) => {
@@ -89,7 +89,7 @@ impl SledEngine {
         &self,
         folders: &Folders,
         number: usize,
-        limits: Limits,
+        options: CopyOptions,
     ) -> io::Result<(Database, BlockedShard<'_>)> {
         let shard = &self.shards[number];
         self.reserve.lend(0)?;
@@ -97,7 +97,7 @@ impl SledEngine {
         *shard.changed.lock() = Some(BTreeSet::new());
         // Writes that began earlier may not be recorded. The write lock waits until they have ended.
         let old = shard.database.write().clone().ok_or_else(closed)?;
-        match (Compaction { engine: self, shard, old: &old, new: &new, limits, bytes: 0 }).run() {
+        match (Compaction { engine: self, shard, old: &old, new: &new, options, bytes: 0 }).run() {
             Ok(current) => Ok((new, current)),
             Err(error) => {
                 new.close();
@@ -137,11 +137,11 @@ impl<'a> Compaction<'a, '_> {
             }
             let Some(last) = last else { return Ok(()) };
             start = Bound::Excluded(last);
-            self.check_limits()?;
+            self.check_space()?;
             if self.shard.changed.lock().as_ref().map_or(0, BTreeSet::len) > CHANGED_KEYS_LIMIT {
                 self.copy_changed()?;
             }
-            if self.limits.is_slow {
+            if self.options.is_slow {
                 std::thread::sleep(started.elapsed().min(Duration::from_secs(1)));
             }
         }
@@ -152,7 +152,7 @@ impl<'a> Compaction<'a, '_> {
         let changed = self.shard.changed.lock().as_mut().map(std::mem::take).unwrap_or_default();
         for (count, (space, key)) in changed.iter().enumerate() {
             if count % ROWS_PER_STEP == 0 {
-                self.check_limits()?;
+                self.check_space()?;
             }
             let to = self.new.tree(*space)?;
             match self.old.tree(*space)?.get(key).map_err(to_io)? {
@@ -166,12 +166,12 @@ impl<'a> Compaction<'a, '_> {
     }
 
     /// Takes the growth of the copy from the reserve. So the free disk space, which decides about new work, stays.
-    fn check_limits(&mut self) -> io::Result<()> {
+    fn check_space(&mut self) -> io::Result<()> {
         if self.engine.is_stopping.load(Ordering::Acquire) {
             return Err(closed());
         }
         let before = std::mem::replace(&mut self.bytes, self.new.size());
-        if self.bytes > self.limits.max_bytes {
+        if self.bytes > self.options.max_bytes {
             let text = "the copy is larger than the original";
             return Err(io::Error::new(io::ErrorKind::FileTooLarge, text));
         }

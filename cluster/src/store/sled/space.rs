@@ -8,12 +8,12 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use super::SledEngine;
-use super::compaction::Limits;
+use super::compaction::CopyOptions;
 use super::database::Sharing;
 use super::folders::{Folders, shard_count, shard_of};
 use super::usage::{History, Usage, copy_bytes};
 use crate::store::reserve::Disk;
-use crate::store::space::{ChunkDeletion, DiskSpace, RowTotals, StoreSizes, Urgency, WritePermit};
+use crate::store::space::{ChunkDeletion, DiskSpace, RowTotals, StoreSizes, Urgency, WriteSlot};
 
 /// A start writes the page table of a database, which needs up to this fraction of its file.
 const PAGE_TABLE_FRACTION: u64 = 16;
@@ -101,7 +101,7 @@ impl SledEngine {
         let Some(before) = self.usage(shard, Sharing::OneShard) else { return Ok(()) };
         let max_bytes = before.needed_bytes().max(before.file_bytes);
         let started = Instant::now();
-        let compacted = self.compact_shard(folders, shard, Limits { max_bytes, is_slow })?;
+        let compacted = self.compact_shard(folders, shard, CopyOptions { max_bytes, is_slow })?;
         let Some(after) = self.usage(shard, Sharing::OneShard) else { return Ok(()) };
         // The copy may contain the space of rows that were deleted meanwhile.
         let rows = if after.rows.bytes > before.rows.bytes { after.rows } else { before.rows };
@@ -131,8 +131,8 @@ impl SledEngine {
         }
         let started = Instant::now();
         for (shard, _) in self.usages(Sharing::AllShards) {
-            let limits = Limits { max_bytes: u64::MAX, is_slow };
-            if let Err(reason) = self.compact_shard(folders, shard, limits)? {
+            let options = CopyOptions { max_bytes: u64::MAX, is_slow };
+            if let Err(reason) = self.compact_shard(folders, shard, options)? {
                 tracing::warn!(%reason, "stopped the split of the database; the node will try again");
                 self.space.failures.lock()[shard] = Some(Instant::now());
                 return Ok(false);
@@ -182,7 +182,7 @@ impl DiskSpace for SledEngine {
         StoreSizes { database_bytes, row_bytes, reserve_bytes: self.reserve.bytes() }
     }
 
-    fn try_begin_write(&self) -> Option<WritePermit> {
+    fn try_begin_write(&self) -> Option<WriteSlot> {
         let writes = self.space.writes.lock();
         let running = Arc::strong_count(&writes) as u64 - 1;
         // If the disk cannot be measured, the write finds out whether it works.

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
-use super::compaction::Limits;
+use super::compaction::CopyOptions;
 use super::*;
 use crate::store::space::{RowTotals, Urgency};
 
 const STATE: KeySpace = KeySpace::State(1);
-const NO_LIMITS: Limits = Limits { max_bytes: u64::MAX, is_slow: false };
+const UNBOUNDED: CopyOptions = CopyOptions { max_bytes: u64::MAX, is_slow: false };
 
 type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 
@@ -105,7 +105,7 @@ fn shared_database_is_split_only_when_that_is_allowed() {
     assert!(!dir.path().join("sled/shard-1.1").exists());
 
     // The process ends after the first shard.
-    engine.compact_shard(&mut engine.folders.lock(), 2, NO_LIMITS).unwrap().unwrap();
+    engine.compact_shard(&mut engine.folders.lock(), 2, UNBOUNDED).unwrap().unwrap();
     engine.close();
     let engine = open(dir.path());
     assert!(engine.has_shared_database());
@@ -121,7 +121,7 @@ fn compaction_is_abandoned_when_the_node_stops() {
     let dir = tempfile::tempdir().unwrap();
     let engine = engine_with_few_live_rows(dir.path());
     engine.stop();
-    engine.compact_shard(&mut engine.folders.lock(), 1, NO_LIMITS).unwrap().unwrap_err();
+    engine.compact_shard(&mut engine.folders.lock(), 1, UNBOUNDED).unwrap().unwrap_err();
     assert!(!dir.path().join("sled/shard-1.2").exists());
     assert_eq!(rows(&engine, STATE).len(), 400);
 }
@@ -142,7 +142,7 @@ fn old_database_stays_current_until_the_copy_is_complete() {
     let dir = tempfile::tempdir().unwrap();
     let engine = engine_with_few_live_rows(dir.path());
     // Simulates a process that was killed after the copy, before the new database became current.
-    engine.copy_shard(&engine.folders.lock(), 1, NO_LIMITS).unwrap().0.close();
+    engine.copy_shard(&engine.folders.lock(), 1, UNBOUNDED).unwrap().0.close();
     engine.write(STATE, vec![(b"later".to_vec(), Some(vec![1]))]).unwrap();
     engine.sync().unwrap();
     engine.close();

@@ -91,10 +91,10 @@ pub(crate) fn erase_range(
         let batch = delete_keys(engine, space, &range, BATCH_KEYS)?;
         let Some((last, _)) = batch.last() else { return Ok(true) };
         range.start = last.clone();
-        let permit = begin_write_blocking(engine);
+        let slot = begin_write_blocking(engine);
         engine.write(space, batch)?;
         engine.sync_rows()?;
-        drop(permit);
+        drop(slot);
         if !may_continue(started.elapsed()) {
             return Ok(false);
         }

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use durahub_cluster::admin::AllowAll;
 use durahub_cluster::admin::messages::StatusResponse;
-use durahub_cluster::net::ConnectionLimiter;
+use durahub_cluster::net::ConnectionThrottle;
 use durahub_cluster::peer::address_book::AddressBook;
 use durahub_cluster::transport::{GrpcTransport, PeerServer, Unencrypted};
 use durahub_cluster::{GroupId, Leadership, Node, NodeConfig, StartError, Storage};
@@ -181,7 +181,7 @@ impl TcpCluster {
             node.service(),
             node.admin(),
             Arc::new(AllowAll),
-            ConnectionLimiter::default(),
+            ConnectionThrottle::default(),
         );
         self.nodes.insert(id, RunningNode { node, machine, server });
         Ok(())

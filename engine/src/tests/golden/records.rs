@@ -7,10 +7,9 @@ use prost_types::Timestamp;
 
 use super::commands::{delivery, failure, keep_for, target, task, turn};
 use super::{Entry, TIME, entities, record};
-use crate::command::TurnId;
-use crate::command::{Command, Sweep};
-use crate::limits::InstanceLimits;
+use crate::command::{Command, Sweep, TurnId};
 use crate::reply::{CommandResult, Rejection, Reply, decode, encode};
+use crate::sizes::InstanceSizes;
 use crate::state::message::{
     ChildRef, ChildResultMessage, MessageBody, Parent, ParentRef, RewindMessage, StartMessage,
     TerminateMessage,
@@ -50,8 +49,8 @@ fn recursion() -> TerminationCascade {
     TerminationCascade { output: Some("out".into()), ..Default::default() }
 }
 
-fn limits() -> InstanceLimits {
-    InstanceLimits {
+fn limits() -> InstanceSizes {
+    InstanceSizes {
         history_events: 1,
         history_bytes: 2,
         waiting_events: 3,
@@ -315,11 +314,11 @@ fn encodings_without_a_message_never_change() {
     let command = Command::Sweep(Sweep {}).into_bytes_with_limits(&limits());
     assert_eq!(command[..], [8, 1, 0xaa, 1, 0, 0xf2, 1, 8, 8, 1, 16, 2, 24, 3, 32, 4]);
     assert_eq!(Command::from_bytes(&command), Some((Command::Sweep(Sweep {}), limits())));
-    let default = InstanceLimits {
+    let default = InstanceSizes {
         history_events: 100_000,
         history_bytes: 64 << 20,
         waiting_events: 100_000,
         pending: 100_000,
     };
-    assert_eq!(InstanceLimits::DEFAULT, default);
+    assert_eq!(InstanceSizes::DEFAULT, default);
 }

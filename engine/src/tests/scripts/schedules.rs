@@ -7,12 +7,11 @@ use durahub_proto::own::{self, Overlap};
 
 use super::arguments::Arguments;
 use super::{HUB, ScriptPartition, ScriptResult, lines};
-use crate::calendar;
 use crate::command::{AddRuns, DeleteSchedule, PauseSchedule, PutSchedule};
 use crate::read::{self, GetSchedules, Query as _};
 use crate::state::PlannedRun;
 use crate::tests::builders::key;
-use crate::{Command, time};
+use crate::{Command, calendar, time};
 
 fn parse_time(text: &str) -> ScriptResult<i64> {
     Ok(time::nanos(&text.parse()?))

@@ -4,7 +4,8 @@ use std::collections::{HashMap, VecDeque};
 
 use bytes::Bytes;
 use durahub_proto::Text;
-use durahub_proto::wire::{self, history_event::EventType};
+use durahub_proto::wire::history_event::EventType;
+use durahub_proto::wire::{self};
 use prost::Message as _;
 use serde::Serialize;
 use utoipa::ToSchema;

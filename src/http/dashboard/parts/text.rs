@@ -6,7 +6,7 @@ use maud::{Markup, html};
 
 use crate::api::model::{SECOND, Time, short_error_type};
 
-pub(crate) use crate::api::model::rough_duration;
+pub(crate) use crate::clock::{duration, rough_duration};
 
 /// Writes `1204` as `1,204`.
 pub(crate) fn number(number: impl Display) -> String {
@@ -33,23 +33,6 @@ pub(crate) fn bytes(bytes: u64) -> String {
             bytes as f64 / (1_u64 << (10 * unit)) as f64,
             char::from(b" KMGTPE"[unit as usize])
         ),
-    }
-}
-
-/// Writes nanoseconds with two or three digits, such as `312 ms` or `14 min 12 s`.
-pub(crate) fn duration(nanos: i64) -> String {
-    let two_units = |value: i64, size: i64, large: &str, small: &str| match value % size {
-        0 => format!("{} {large}", value / size),
-        rest => format!("{} {large} {rest} {small}", value / size),
-    };
-    match nanos / SECOND {
-        _ if nanos < 10_000_000 => format!("{:.1} ms", nanos as f64 / 1e6),
-        ..1 => format!("{} ms", nanos / 1_000_000),
-        1..10 => format!("{:.1} s", nanos as f64 / 1e9),
-        seconds @ 10..60 => format!("{seconds} s"),
-        seconds @ 60..3600 => two_units(seconds, 60, "min", "s"),
-        seconds @ 3600..86_400 => two_units(seconds / 60, 60, "h", "min"),
-        seconds => two_units(seconds / 3600, 24, "d", "h"),
     }
 }
 

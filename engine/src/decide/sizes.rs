@@ -9,7 +9,7 @@ use prost::Message as _;
 
 use super::actions::SortedActions;
 use crate::event::EventCategory;
-use crate::limits::InstanceLimits;
+use crate::sizes::InstanceSizes;
 use crate::state::InstanceRecord;
 
 /// Updates the counters for an inbox event that a turn processes.
@@ -28,7 +28,7 @@ pub(crate) fn count_processed_event(record: &mut InstanceRecord, event: &Bytes) 
 ///
 /// Returns an error if the instance would exceed a limit. The error text is for the user.
 pub(crate) fn check(
-    limits: &InstanceLimits,
+    limits: &InstanceSizes,
     record: &mut InstanceRecord,
     appended: &[Bytes],
     sorted: SortedActions,
@@ -39,7 +39,7 @@ pub(crate) fn check(
     let started = sorted.actions.iter().filter(|(_, action)| returns_result(action)).count();
     record.pending = record.pending.saturating_add(u32::try_from(started).unwrap_or(u32::MAX));
     let (pending, limit) = (record.pending, limits.pending);
-    if InstanceLimits::exceeds(limit, pending.into()) {
+    if InstanceSizes::exceeds(limit, pending.into()) {
         return Err(format!(
             "this orchestration waits for {pending} activities, timers and child orchestrations at once, \
              the limit is {limit} (limits.max_pending_per_instance); start fewer at once, or spread \
@@ -48,7 +48,7 @@ pub(crate) fn check(
     }
     let events = u64::from(record.history_events) + (appended.len() + sorted.actions.len()) as u64;
     let limit = limits.history_events;
-    if InstanceLimits::exceeds(limit, events) {
+    if InstanceSizes::exceeds(limit, events) {
         return Err(format!(
             "the history of this orchestration would have {events} events, the limit is {limit} \
              (limits.max_history_events); {ADVICE}"
@@ -58,7 +58,7 @@ pub(crate) fn check(
     let action_bytes: usize = sorted.actions.iter().map(|(_, action)| event_size(action)).sum();
     let bytes = record.history_bytes + (appended_bytes + action_bytes) as u64;
     let limit = limits.history_bytes;
-    if InstanceLimits::exceeds(limit, bytes) {
+    if InstanceSizes::exceeds(limit, bytes) {
         return Err(format!(
             "the history of this orchestration would take {bytes} bytes, the limit is {limit} \
              (limits.max_history_bytes); {ADVICE}"

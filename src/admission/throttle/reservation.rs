@@ -1,11 +1,10 @@
-//! Permits for the memory of one call: for the message of the request, and for the response until the client has read
-//! it.
+//! The memory that one call has reserved: for its request, and for its response until the client has read it.
 //!
 //! A node creates a response before it knows whether the client will read it. A thousand calls on one connection could
-//! leave a thousand unread responses in memory. Therefore a handler waits for a permit before it creates a response.
-//! The permit stays with the bytes of the response until the transport has sent them.
+//! leave a thousand unread responses in memory. Therefore a handler reserves memory before it creates a response, with
+//! one permit of a semaphore for each byte. The permits stay with the bytes until the transport has sent them.
 //!
-//! Worker streams need no permits, because the dispatcher limits the work items that are sent to a worker.
+//! Worker streams reserve nothing, because the dispatcher bounds the work items that are sent to a worker.
 
 use std::sync::Arc;
 
@@ -22,41 +21,41 @@ use tonic::codegen::http;
 pub(crate) const MAX_RESPONSE: usize = 4 << 20;
 /// Maximum size of a response that needs no permits, in bytes. Such a response is small compared with the other memory
 /// of a call.
-const MAX_WITHOUT_PERMIT: usize = 1 << 10;
+const MAX_UNRESERVED: usize = 1 << 10;
 
-/// Permits for the memory of one request. A handler takes them from the extensions of the request. If a handler
+/// The reserved memory of one request. A handler takes it from the extensions of the request. If a handler
 /// continues after the caller has disconnected, it must keep this value, because the message is still in memory.
 #[derive(Clone, Debug, Default)]
-pub struct RequestPermit {
+pub struct RequestReservation {
     /// Permits of the message. `None` if the handler does not keep the message in memory. In this case, the permits are
     /// released when the message has been read.
     _message: Option<Arc<Vec<OwnedSemaphorePermit>>>,
     /// Budget of the connection for unread responses. `None`: no limit.
     unread: Option<Arc<Semaphore>>,
     /// Permits for response messages that have not been passed to the HTTP/2 layer yet.
-    unsent: UnsentPermits,
+    unsent: Unsent,
 }
 
-type UnsentPermits = Arc<Mutex<Vec<OwnedSemaphorePermit>>>;
+type Unsent = Arc<Mutex<Vec<OwnedSemaphorePermit>>>;
 
-/// Permits for a response that the handler has not created yet.
+/// The reserved memory for a response that the handler has not created yet.
 #[derive(Debug)]
-pub struct ResponsePermit {
+pub struct ResponseReservation {
     permit: Option<OwnedSemaphorePermit>,
-    unsent: UnsentPermits,
+    unsent: Unsent,
 }
 
-impl RequestPermit {
+impl RequestReservation {
     pub(crate) fn new(
         message: Option<Arc<Vec<OwnedSemaphorePermit>>>,
         unread: Arc<Semaphore>,
-    ) -> RequestPermit {
-        RequestPermit { _message: message, unread: Some(unread), unsent: Arc::default() }
+    ) -> RequestReservation {
+        RequestReservation { _message: message, unread: Some(unread), unsent: Arc::default() }
     }
 
-    /// Returns the permit of a request.
+    /// Returns the reservation of a request.
     #[must_use]
-    pub fn of(extensions: &tonic::Extensions) -> RequestPermit {
+    pub fn of(extensions: &tonic::Extensions) -> RequestReservation {
         extensions.get().cloned().unwrap_or_default()
     }
 
@@ -64,12 +63,12 @@ impl RequestPermit {
     ///
     /// While a handler has the returned permit, other calls on the connection may have to wait. Therefore a handler
     /// must first finish everything that can take a long time, and then call this function.
-    pub async fn reserve_response(&self) -> ResponsePermit {
+    pub async fn reserve_response(&self) -> ResponseReservation {
         let permit = match &self.unread {
             Some(unread) => Arc::clone(unread).acquire_many_owned(MAX_RESPONSE as u32).await.ok(),
             None => None,
         };
-        ResponsePermit { permit, unsent: Arc::clone(&self.unsent) }
+        ResponseReservation { permit, unsent: Arc::clone(&self.unsent) }
     }
 
     /// Releases the permits of the request message. Attaches the permits of the response to the bytes of the response,
@@ -78,13 +77,13 @@ impl RequestPermit {
         let unsent = self.unsent;
         let attach = move |bytes| match std::mem::take(&mut *unsent.lock()) {
             none if none.is_empty() => bytes,
-            permits => Bytes::from_owner(BytesWithPermits { bytes, _permits: permits }),
+            permits => Bytes::from_owner(ReservedBytes { bytes, _permits: permits }),
         };
         response.map(|body| Body::new(body.map_frame(move |frame| frame.map_data(&attach))))
     }
 }
 
-impl ResponsePermit {
+impl ResponseReservation {
     /// Keeps the permits for this number of bytes, and releases the others.
     pub fn shrink_to(&mut self, bytes: usize) {
         self.permit = self.split(bytes);
@@ -99,7 +98,7 @@ impl ResponsePermit {
     /// Creates the response for which the permits were reserved. Permits that the response does not need are released.
     pub fn respond<T: Message>(mut self, message: T) -> Response<T> {
         let bytes = message.encoded_len();
-        if bytes > MAX_WITHOUT_PERMIT {
+        if bytes > MAX_UNRESERVED {
             self.pass_on(bytes);
         }
         Response::new(message)
@@ -111,12 +110,12 @@ impl ResponsePermit {
 }
 
 /// Bytes with their permits. The permits are released when the last reference to the bytes is dropped.
-struct BytesWithPermits {
+struct ReservedBytes {
     bytes: Bytes,
     _permits: Vec<OwnedSemaphorePermit>,
 }
 
-impl AsRef<[u8]> for BytesWithPermits {
+impl AsRef<[u8]> for ReservedBytes {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
@@ -133,21 +132,21 @@ mod tests {
         "x".repeat(bytes)
     }
 
-    fn permit(bytes: usize) -> RequestPermit {
-        RequestPermit::new(None, Arc::new(Semaphore::new(bytes)))
+    fn permit(bytes: usize) -> RequestReservation {
+        RequestReservation::new(None, Arc::new(Semaphore::new(bytes)))
     }
 
     /// Returns the permit of another request on the same connection.
-    fn next(permit: &RequestPermit) -> RequestPermit {
-        RequestPermit { unread: permit.unread.clone(), ..Default::default() }
+    fn next(permit: &RequestReservation) -> RequestReservation {
+        RequestReservation { unread: permit.unread.clone(), ..Default::default() }
     }
 
-    fn free(permit: &RequestPermit) -> usize {
+    fn free(permit: &RequestReservation) -> usize {
         permit.unread.as_ref().unwrap().available_permits()
     }
 
     /// Returns the first frame of a response, as the transport receives it.
-    async fn bytes_of(permit: RequestPermit, response: Response<String>) -> Bytes {
+    async fn bytes_of(permit: RequestReservation, response: Response<String>) -> Bytes {
         let body = Body::new(Full::new(Bytes::from(response.into_inner())));
         let mut body = permit.attach_to(http::Response::new(body)).into_body();
         body.frame().await.unwrap().unwrap().into_data().unwrap()

@@ -1,12 +1,12 @@
 //! Limits the open connections of a port, in total and per client address, so that one client cannot use up all
 //! connections.
 //!
-//! An accepted connection gets a permit before the node reads any data from it. The permit is released when the
+//! An accepted connection gets a slot before the node reads any data from it. The slot is released when the
 //! connection is dropped. An IPv6 client can choose the lower 64 bits of its address. So all addresses with the same
 //! upper 64 bits count as one address.
 //!
 //! When a limit is reached, a port refuses new connections, or it closes the oldest connection for each new one
-//! ([`ConnectionLimits::closes_oldest`]).
+//! ([`MaxConnections::closes_oldest`]).
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::{IpAddr, Ipv6Addr};
@@ -23,7 +23,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Limits for the open connections of a port. The value 0 means no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ConnectionLimits {
+pub struct MaxConnections {
     /// Maximum number of open connections of all clients together.
     pub total: usize,
     /// Maximum number of open connections from one client address.
@@ -42,10 +42,10 @@ pub enum LimitReached {
     Address,
 }
 
-/// Gives a permit to each new connection of a port until a limit is reached. All clones of a limiter share their
-/// counters. The default limiter has no limits.
+/// Gives a slot to each new connection of a port until a limit is reached. All clones of a throttle share their
+/// counters. The default throttle has no limits.
 #[derive(Clone, Default)]
-pub struct ConnectionLimiter(Arc<Shared>);
+pub struct ConnectionThrottle(Arc<Shared>);
 
 #[derive(Default)]
 struct Shared {
@@ -55,7 +55,7 @@ struct Shared {
 
 #[derive(Default)]
 struct OpenConnections {
-    limits: ConnectionLimits,
+    limits: MaxConnections,
     /// Number of the next connection. Later connections have higher numbers.
     next_number: u64,
     all: BTreeMap<u64, OpenConnection>,
@@ -71,9 +71,9 @@ struct OpenConnection {
     closed: oneshot::Receiver<()>,
 }
 
-/// The permit of one open connection. The connection counts towards the limits until its permit is dropped.
-pub struct ConnectionPermit {
-    limiter: ConnectionLimiter,
+/// The slot of one open connection. The connection counts towards the limits until its slot is dropped.
+pub struct ConnectionSlot {
+    throttle: ConnectionThrottle,
     number: u64,
     /// Receives a message when another connection replaces this one. `None` if the port replaces no connections.
     replaced: Option<oneshot::Receiver<()>>,
@@ -84,19 +84,19 @@ pub struct ConnectionPermit {
     _open: oneshot::Sender<()>,
 }
 
-impl ConnectionLimiter {
-    /// Creates a limiter. For each refused or replaced connection, the limiter calls `on_refused` with the address of
+impl ConnectionThrottle {
+    /// Creates a throttle. For each refused or replaced connection, the throttle calls `on_refused` with the address of
     /// the new client and the reached limit.
     pub fn new(
-        limits: ConnectionLimits,
+        limits: MaxConnections,
         on_refused: impl Fn(IpAddr, LimitReached) + Send + Sync + 'static,
-    ) -> ConnectionLimiter {
+    ) -> ConnectionThrottle {
         let open = Mutex::new(OpenConnections { limits, ..OpenConnections::default() });
-        ConnectionLimiter(Arc::new(Shared { open, on_refused: Some(Box::new(on_refused)) }))
+        ConnectionThrottle(Arc::new(Shared { open, on_refused: Some(Box::new(on_refused)) }))
     }
 
     /// Replaces the limits. Connections that are already open stay open.
-    pub fn set_limits(&self, limits: ConnectionLimits) {
+    pub fn set_limits(&self, limits: MaxConnections) {
         self.0.open.lock().limits = limits;
     }
 
@@ -105,10 +105,10 @@ impl ConnectionLimiter {
         self.0.open.lock().all.len()
     }
 
-    /// Returns a permit for a new connection from this address. If a limit is reached, the new connection replaces the
+    /// Returns a slot for a new connection from this address. If a limit is reached, the new connection replaces the
     /// oldest one, or the result is `None`.
-    pub fn try_acquire(&self, from: IpAddr) -> Option<ConnectionPermit> {
-        let (permit, reached) = {
+    pub fn try_acquire(&self, from: IpAddr) -> Option<ConnectionSlot> {
+        let (slot, reached) = {
             let open = &mut *self.0.open.lock();
             let address = limit_key(from);
             let full = open.find_full(address);
@@ -120,15 +120,15 @@ impl ConnectionLimiter {
                         let _ = oldest.replace.send(());
                         oldest.closed
                     });
-                    let permit = open.add(address, self.clone(), replaces);
-                    (Some(permit), full.map(|(reached, _)| reached))
+                    let slot = open.add(address, self.clone(), replaces);
+                    (Some(slot), full.map(|(reached, _)| reached))
                 }
             }
         };
         if let (Some(reached), Some(on_refused)) = (reached, &self.0.on_refused) {
             on_refused(from, reached);
         }
-        permit
+        slot
     }
 }
 
@@ -148,9 +148,9 @@ impl OpenConnections {
     fn add(
         &mut self,
         address: IpAddr,
-        limiter: ConnectionLimiter,
+        throttle: ConnectionThrottle,
         replaces: Option<oneshot::Receiver<()>>,
-    ) -> ConnectionPermit {
+    ) -> ConnectionSlot {
         let number = self.next_number;
         self.next_number += 1;
         let (replace, replaced) = oneshot::channel();
@@ -158,7 +158,7 @@ impl OpenConnections {
         self.all.insert(number, OpenConnection { address, replace, closed });
         self.by_address.entry(address).or_default().insert(number);
         let replaced = self.limits.closes_oldest.then_some(replaced);
-        ConnectionPermit { limiter, number, replaced, is_replaced: false, replaces, _open: open }
+        ConnectionSlot { throttle, number, replaced, is_replaced: false, replaces, _open: open }
     }
 
     /// Removes a connection. Returns `None` if it was already removed to make room for a newer one.
@@ -174,7 +174,7 @@ impl OpenConnections {
     }
 }
 
-impl ConnectionPermit {
+impl ConnectionSlot {
     /// If this connection replaces an older one, waits for the older one to close. This limits the open files.
     pub(super) async fn wait_for_replaced(&mut self) {
         if let Some(closed) = self.replaces.take() {
@@ -196,13 +196,13 @@ impl ConnectionPermit {
     }
 }
 
-impl Drop for ConnectionPermit {
+impl Drop for ConnectionSlot {
     fn drop(&mut self) {
-        self.limiter.0.open.lock().remove(self.number);
+        self.throttle.0.open.lock().remove(self.number);
     }
 }
 
-/// Returns the address under which the limiter counts a client. For an IPv6 client, the lower 64 bits of this address
+/// Returns the address under which the throttle counts a client. For an IPv6 client, the lower 64 bits of this address
 /// are 0, because the client can choose them.
 fn limit_key(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
@@ -225,35 +225,35 @@ mod tests {
     fn connections_are_limited_per_address_and_in_total() {
         let on_refused = Arc::new(AtomicUsize::new(0));
         let counted = on_refused.clone();
-        let limits = ConnectionLimits { total: 3, per_address: 2, closes_oldest: false };
-        let limiter = ConnectionLimiter::new(limits, move |_, reached| {
+        let limits = MaxConnections { total: 3, per_address: 2, closes_oldest: false };
+        let throttle = ConnectionThrottle::new(limits, move |_, reached| {
             counted
                 .fetch_add(if reached == LimitReached::Total { 100 } else { 1 }, Ordering::Relaxed);
         });
-        let enter = |address: &str| limiter.try_acquire(address.parse().unwrap());
+        let enter = |address: &str| throttle.try_acquire(address.parse().unwrap());
         let one = (enter("10.0.0.1"), enter("::ffff:10.0.0.1"));
         assert!(one.0.is_some() && one.1.is_some() && enter("10.0.0.1").is_none());
         assert_eq!(on_refused.load(Ordering::Relaxed), 1);
         let other = enter("fd00::1:2:3:4");
         assert!(other.is_some() && enter("fd00::5").is_none());
-        assert_eq!((on_refused.load(Ordering::Relaxed), limiter.open_connections()), (101, 3));
+        assert_eq!((on_refused.load(Ordering::Relaxed), throttle.open_connections()), (101, 3));
         drop(one);
         let second = enter("fd00::5");
         assert!(second.is_some() && enter("fd00::6").is_none(), "one network");
         assert!(enter("fd00:0:0:1::6").is_some());
-        limiter.set_limits(ConnectionLimits::default());
+        throttle.set_limits(MaxConnections::default());
         assert!(enter("fd00::6").is_some());
         drop((other, second));
-        assert!(limiter.0.open.lock().by_address.is_empty() && limiter.open_connections() == 0);
+        assert!(throttle.0.open.lock().by_address.is_empty() && throttle.open_connections() == 0);
     }
 
     #[tokio::test]
     async fn new_connection_replaces_the_oldest_one() {
-        let limits = ConnectionLimits { total: 3, per_address: 2, closes_oldest: true };
-        let limiter = ConnectionLimiter::new(limits, |_, _| ());
-        let enter = |address: &str| limiter.try_acquire(address.parse().unwrap()).unwrap();
-        let is_replaced = |permit: &mut ConnectionPermit| {
-            permit.poll_replaced(&mut Context::from_waker(Waker::noop())).is_ready()
+        let limits = MaxConnections { total: 3, per_address: 2, closes_oldest: true };
+        let throttle = ConnectionThrottle::new(limits, |_, _| ());
+        let enter = |address: &str| throttle.try_acquire(address.parse().unwrap()).unwrap();
+        let is_replaced = |slot: &mut ConnectionSlot| {
+            slot.poll_replaced(&mut Context::from_waker(Waker::noop())).is_ready()
         };
         let (mut other, mut first, mut second) =
             (enter("10.0.0.2"), enter("10.0.0.1"), enter("10.0.0.1"));
@@ -267,6 +267,6 @@ mod tests {
         let _fourth = enter("10.0.0.3");
         assert!(is_replaced(&mut other), "the oldest connection of all addresses");
         drop(other);
-        assert_eq!(limiter.open_connections(), 3);
+        assert_eq!(throttle.open_connections(), 3);
     }
 }

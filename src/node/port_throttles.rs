@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use durahub_cluster::net::{ConnectionLimiter, ConnectionLimits, LimitReached};
+use durahub_cluster::net::{ConnectionThrottle, LimitReached, MaxConnections};
 use metrics::{counter, gauge};
 use parking_lot::Mutex;
 
@@ -26,8 +26,8 @@ use crate::telemetry::metrics as names;
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// Limits of the peer port. Each other node opens one permanent connection, and another connection for each snapshot
 /// transfer. All nodes may have the same IP address.
-const PEER_LIMITS: ConnectionLimits =
-    ConnectionLimits { total: 2048, per_address: 512, closes_oldest: false };
+const PEER_LIMITS: MaxConnections =
+    MaxConnections { total: 2048, per_address: 512, closes_oldest: false };
 /// How the available file descriptors are divided between the ports, in eighths.
 const GRPC_SHARE: Share = Share(6);
 const HTTP_SHARE: Share = Share(1);
@@ -35,40 +35,40 @@ const PEER_SHARE: Share = Share(1);
 /// Name of the limit in log warnings, if the node refuses connections because it has too few file descriptors.
 const OPEN_FILES: &str = "open files of the process (ulimit -Hn)";
 
-/// The connection limiters of the three ports. Clones share the limiters.
+/// The connection throttles of the three ports. Clones share the throttles.
 #[derive(Clone)]
-pub(crate) struct PortLimiters {
-    pub(crate) grpc: ConnectionLimiter,
-    pub(crate) http: ConnectionLimiter,
-    pub(crate) peer: ConnectionLimiter,
+pub(crate) struct PortThrottles {
+    pub(crate) grpc: ConnectionThrottle,
+    pub(crate) http: ConnectionThrottle,
+    pub(crate) peer: ConnectionThrottle,
     open_files: OpenFiles,
     /// Whether the limits of the gRPC port and of the HTTP port are lower than configured, because the process may open
     /// too few files.
     is_lowered: [Arc<AtomicBool>; 2],
 }
 
-impl PortLimiters {
-    /// Creates the limiters with the configured limits. `open_files` is the maximum number of open files.
-    pub(crate) fn new(limits: &LimitsConfig, open_files: OpenFiles) -> PortLimiters {
+impl PortThrottles {
+    /// Creates the throttles with the configured limits. `open_files` is the maximum number of open files.
+    pub(crate) fn new(limits: &LimitsConfig, open_files: OpenFiles) -> PortThrottles {
         let port = |port, limits, settings, is_lowered| {
-            ConnectionLimiter::new(limits, report_refusals(port, settings, is_lowered))
+            ConnectionThrottle::new(limits, report_refusals(port, settings, is_lowered))
         };
         let peer = open_files.limit(PEER_LIMITS, PEER_SHARE);
         let peer_is_lowered = Arc::new(AtomicBool::new(peer != PEER_LIMITS));
         let is_lowered: [Arc<AtomicBool>; 2] = Default::default();
         let [grpc, http] = [("grpc", 0), ("http", 1)].map(|(name, index)| {
             let settings = ["limits.connections", "limits.connections_per_address"];
-            port(name, ConnectionLimits::default(), settings, is_lowered[index].clone())
+            port(name, MaxConnections::default(), settings, is_lowered[index].clone())
         });
         let peer = port("peer", peer, ["fixed"; 2], peer_is_lowered);
-        let limiters = PortLimiters { grpc, http, peer, open_files, is_lowered };
-        limiters.set_limits(limits);
-        limiters
+        let throttles = PortThrottles { grpc, http, peer, open_files, is_lowered };
+        throttles.set_limits(limits);
+        throttles
     }
 
     /// Changes the limits of the gRPC port and the HTTP port. Open connections are not closed.
     pub(crate) fn set_limits(&self, limits: &LimitsConfig) {
-        let configured = ConnectionLimits {
+        let configured = MaxConnections {
             total: limits.connections as usize,
             per_address: limits.connections_per_address as usize,
             closes_oldest: false,
@@ -76,7 +76,7 @@ impl PortLimiters {
         let grpc = self.open_files.limit(configured, GRPC_SHARE);
         let http = self.open_files.limit(configured, HTTP_SHARE);
         self.grpc.set_limits(grpc);
-        self.http.set_limits(ConnectionLimits { closes_oldest: true, ..http });
+        self.http.set_limits(MaxConnections { closes_oldest: true, ..http });
         for (is_lowered, limits) in self.is_lowered.iter().zip([grpc, http]) {
             is_lowered.store(limits != configured, Ordering::Relaxed);
         }
@@ -92,8 +92,8 @@ impl PortLimiters {
 
     /// Sets the gauges to the numbers of open connections.
     pub(crate) fn update_gauges(&self) {
-        for (port, limiter) in [("grpc", &self.grpc), ("http", &self.http), ("peer", &self.peer)] {
-            let open_connections = limiter.open_connections() as f64;
+        for (port, throttle) in [("grpc", &self.grpc), ("http", &self.http), ("peer", &self.peer)] {
+            let open_connections = throttle.open_connections() as f64;
             gauge!(names::CONNECTIONS, "port" => port).set(open_connections);
         }
     }

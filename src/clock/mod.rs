@@ -8,6 +8,8 @@
 //! Tests use a manual clock, which moves only when the test advances it. Timeouts and metrics use tokio's clock,
 //! because their times are never stored. A server without a data folder has a movable clock, for the tests of its users.
 
+mod durations;
+
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, RandomState};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -15,6 +17,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tokio::sync::watch;
 use tokio::time::Instant;
+
+pub use durations::approximate;
+pub(crate) use durations::{duration, rough_duration};
 
 /// Maximum duration of one tokio sleep. A longer wait consists of several sleeps. After each one, the wall clock is
 /// read again, because someone may have changed it.
@@ -42,20 +47,6 @@ pub fn scheduler_now() -> i64 {
 #[must_use]
 pub fn deadline(limit: Duration) -> Option<Instant> {
     Instant::now().checked_add(limit)
-}
-
-/// Formats a duration for people, with one number and one unit: `41s`, `14m`, `5h` or `3d`.
-#[must_use]
-pub fn approximate(duration: Duration) -> String {
-    const MINUTE: u64 = 60;
-    const HOUR: u64 = 60 * MINUTE;
-    const DAY: u64 = 24 * HOUR;
-    match duration.as_secs() {
-        seconds if seconds < 2 * MINUTE => format!("{seconds}s"),
-        seconds if seconds < 2 * HOUR => format!("{}m", seconds / MINUTE),
-        seconds if seconds < 2 * DAY => format!("{}h", seconds / HOUR),
-        seconds => format!("{}d", seconds / DAY),
-    }
 }
 
 /// Returns 64 random bits that other machines cannot predict. They differ between calls, threads and nodes.
@@ -203,20 +194,6 @@ mod tests {
     fn a_time_limit_that_the_clock_cannot_represent_is_none() {
         assert!(deadline(Duration::from_secs(1)).is_some_and(|at| at > Instant::now()));
         assert_eq!(deadline(Duration::MAX), None);
-    }
-
-    #[test]
-    fn approximate_durations_have_one_unit() {
-        for (seconds, text) in [
-            (0, "0s"),
-            (119, "119s"),
-            (120, "2m"),
-            (7199, "119m"),
-            (90_000, "25h"),
-            (172_800, "2d"),
-        ] {
-            assert_eq!(approximate(Duration::from_secs(seconds)), text);
-        }
     }
 
     #[test]

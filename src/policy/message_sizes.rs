@@ -25,9 +25,9 @@ const AROUND_PAYLOAD: usize = 4 << 10;
 
 /// Size limits of one instance and its messages.
 #[derive(Clone, Copy, Debug)]
-pub struct MessageLimits {
+pub struct MessageSizes {
     /// Limits that depend on the stored rows of the instance. The engine checks them, so each command contains them.
-    pub engine: engine::InstanceLimits,
+    pub engine: engine::InstanceSizes,
     /// Maximum size of a payload, in bytes (R1.26).
     pub payload_bytes: usize,
     /// Maximum size of the state of an entity, in bytes. The size of a work item limits it too.
@@ -42,7 +42,7 @@ pub struct MessageLimits {
     pub completion_bytes: usize,
 }
 
-impl MessageLimits {
+impl MessageSizes {
     /// Checks the length of a name or version.
     ///
     /// # Errors
@@ -274,9 +274,9 @@ fn text(text: &Option<Text>) -> &str {
 mod tests {
     use super::*;
 
-    fn limits() -> MessageLimits {
-        MessageLimits {
-            engine: engine::InstanceLimits::DEFAULT,
+    fn limits() -> MessageSizes {
+        MessageSizes {
+            engine: engine::InstanceSizes::DEFAULT,
             payload_bytes: 8,
             entity_state_bytes: 8,
             custom_status_bytes: 4,

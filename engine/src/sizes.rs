@@ -8,7 +8,7 @@
 
 /// Limits for one instance. 0 means no limit.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
-pub struct InstanceLimits {
+pub struct InstanceSizes {
     /// Maximum number of events in the history of a generation (R4.11).
     #[prost(uint32, tag = "1")]
     pub history_events: u32,
@@ -24,10 +24,10 @@ pub struct InstanceLimits {
     pub pending: u32,
 }
 
-impl InstanceLimits {
+impl InstanceSizes {
     /// Limits for a command that contains no limits. These values must never change, because stored log entries depend
     /// on them.
-    pub const DEFAULT: InstanceLimits = InstanceLimits {
+    pub const DEFAULT: InstanceSizes = InstanceSizes {
         history_events: 100_000,
         history_bytes: 64 << 20,
         waiting_events: 100_000,
@@ -51,7 +51,7 @@ mod tests {
     /// command.
     #[test]
     fn the_default_limits_never_change() {
-        let bytes = InstanceLimits::DEFAULT.encode_to_vec();
+        let bytes = InstanceSizes::DEFAULT.encode_to_vec();
         assert_eq!(
             bytes,
             [8, 0xa0, 0x8d, 6, 16, 0x80, 0x80, 0x80, 0x20, 24, 0xa0, 0x8d, 6, 32, 0xa0, 0x8d, 6]
@@ -60,7 +60,7 @@ mod tests {
 
     #[test]
     fn a_limit_of_zero_means_no_limit() {
-        assert!(!InstanceLimits::exceeds(0u32, u64::MAX));
-        assert!(!InstanceLimits::exceeds(3u32, 3) && InstanceLimits::exceeds(3u32, 4));
+        assert!(!InstanceSizes::exceeds(0u32, u64::MAX));
+        assert!(!InstanceSizes::exceeds(3u32, 3) && InstanceSizes::exceeds(3u32, 4));
     }
 }

@@ -5,7 +5,7 @@ use super::*;
 use crate::Rejection;
 
 /// Creates a partition with the instance `a`.
-fn started(limits: InstanceLimits) -> TestPartition {
+fn started(limits: InstanceSizes) -> TestPartition {
     let mut partition = TestPartition { limits, ..TestPartition::default() };
     assert!(partition.start(start_request("a")).is_ok());
     partition
@@ -37,7 +37,7 @@ fn continue_as_new() -> wire::CompleteOrchestrationAction {
 
 #[test]
 fn too_many_events_in_a_history_fail_the_instance() {
-    let mut partition = started(InstanceLimits { history_events: 5, ..InstanceLimits::DEFAULT });
+    let mut partition = started(InstanceSizes { history_events: 5, ..InstanceSizes::DEFAULT });
     let activities = (1..=3).map(schedule_activity).collect();
     assert_eq!(failure_of(&mut partition, activities), None, "five events are allowed");
     assert!(partition.raise_event("a", "E").is_ok());
@@ -48,12 +48,8 @@ fn too_many_events_in_a_history_fail_the_instance() {
 
 #[test]
 fn a_turn_that_ends_or_continues_as_new_never_exceeds_a_limit() {
-    let tight = InstanceLimits {
-        history_events: 1,
-        history_bytes: 1,
-        pending: 1,
-        ..InstanceLimits::DEFAULT
-    };
+    let tight =
+        InstanceSizes { history_events: 1, history_bytes: 1, pending: 1, ..InstanceSizes::DEFAULT };
     let mut partition = started(tight);
     let next = action(3, Action::CompleteOrchestration(continue_as_new()));
     run_turn(&mut partition, vec![schedule_activity(1), schedule_activity(2), next]);
@@ -67,7 +63,7 @@ fn a_turn_that_ends_or_continues_as_new_never_exceeds_a_limit() {
 
 #[test]
 fn too_many_bytes_in_a_history_fail_the_instance() {
-    let mut partition = started(InstanceLimits { history_bytes: 1_000, ..InstanceLimits::DEFAULT });
+    let mut partition = started(InstanceSizes { history_bytes: 1_000, ..InstanceSizes::DEFAULT });
     let large = wire::ScheduleTaskAction {
         name: "A".into(),
         input: Some("x".repeat(2_000).into()),
@@ -79,7 +75,7 @@ fn too_many_bytes_in_a_history_fail_the_instance() {
 
 #[test]
 fn too_many_open_activities_fail_the_instance_and_completed_ones_do_not_count() {
-    let mut partition = started(InstanceLimits { pending: 2, ..InstanceLimits::DEFAULT });
+    let mut partition = started(InstanceSizes { pending: 2, ..InstanceSizes::DEFAULT });
     let outcome = run_turn(&mut partition, vec![schedule_activity(1), schedule_activity(2)]);
     let items = outcome.ready_activities();
     assert!(partition.complete_activity(&items[0], "r").is_ok());
@@ -92,7 +88,7 @@ fn too_many_open_activities_fail_the_instance_and_completed_ones_do_not_count() 
 
 #[test]
 fn an_event_is_refused_while_too_many_events_wait_for_the_instance() {
-    let mut partition = started(InstanceLimits { waiting_events: 2, ..InstanceLimits::DEFAULT });
+    let mut partition = started(InstanceSizes { waiting_events: 2, ..InstanceSizes::DEFAULT });
     assert!(partition.raise_event("a", "1").is_ok() && partition.raise_event("a", "2").is_ok());
     let refused = partition.raise_event("a", "3");
     assert_eq!(refused.result, Err(Rejection::InboxFull { instance: "a".into(), limit: 2 }));
@@ -115,10 +111,10 @@ fn an_event_is_refused_while_too_many_events_wait_for_the_instance() {
 /// S13: The limits in the command apply, not the configuration of a replica.
 #[test]
 fn the_limits_are_part_of_the_command() {
-    let mut partition = started(InstanceLimits { waiting_events: 1, ..InstanceLimits::DEFAULT });
+    let mut partition = started(InstanceSizes { waiting_events: 1, ..InstanceSizes::DEFAULT });
     assert!(partition.raise_event("a", "1").is_ok());
     assert!(!partition.raise_event("a", "2").is_ok());
-    partition.limits = InstanceLimits { waiting_events: 0, ..InstanceLimits::DEFAULT };
+    partition.limits = InstanceSizes { waiting_events: 0, ..InstanceSizes::DEFAULT };
     assert!(partition.raise_event("a", "2").is_ok(), "0 means no limit");
     partition.check_replay();
 }
@@ -126,7 +122,7 @@ fn the_limits_are_part_of_the_command() {
 /// R4.62: An instance may continue as new any number of times. Old generations leave no rows.
 #[test]
 fn the_number_of_generations_has_no_limit() {
-    let mut partition = started(InstanceLimits::DEFAULT);
+    let mut partition = started(InstanceSizes::DEFAULT);
     let rows = partition.rows.len();
     for round in 0..2_000 {
         let next = completion(OrchestrationStatus::ContinuedAsNew, Some(&round.to_string()));
