@@ -80,7 +80,7 @@ pub enum Effect {
         /// The instance.
         at: InstanceKey,
     },
-    /// The retention time of a task hub has changed. Only the metadata group emits this effect.
+    /// A setting of a task hub has changed. Only the metadata group emits this effect.
     RetentionSet,
     /// A job was created, or its state has changed. Only the metadata group emits this effect.
     JobChanged,

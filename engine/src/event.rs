@@ -28,11 +28,11 @@ pub enum Event {
         /// Record of the task hub.
         hub: HubRecord,
     },
-    /// The retention time of a task hub has changed.
+    /// The retention or another setting of a task hub has changed.
     RetentionSet {
         /// Name of the task hub.
         name: String,
-        /// Record of the task hub with the new retention time.
+        /// Record of the task hub after the change.
         hub: HubRecord,
     },
     /// A generation of an orchestration has ended, and its history was deleted. Its tasks, timers and children were

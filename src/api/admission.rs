@@ -42,6 +42,7 @@ pub(crate) fn admission_class(command: &Command) -> AdmissionClass {
         | Command::ClearHub(_)
         | Command::ForgetHub(_)
         | Command::SetRetention(_)
+        | Command::SetHubSettings(_)
         | Command::SetLimit(_)
         | Command::PauseSchedule(_)
         | Command::DeleteSchedule(_)

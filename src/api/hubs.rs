@@ -1,7 +1,7 @@
-//! Operations on task hubs: create and delete them (R2.97), list them, set their retention times, and count their work
-//! items.
+//! Operations on task hubs: create and delete them (R2.97), list them, change their settings, and count their work items.
 
-use std::ops::{Bound, RangeInclusive};
+use std::collections::BTreeMap;
+use std::ops::Bound;
 use std::time::Duration;
 
 use durahub_cluster::AdmissionClass;
@@ -13,17 +13,16 @@ use super::admission::admission_class;
 use super::pages::{PAGE_MAX, own_page_size};
 use super::{Api, HubBacklog, propose, propose_admitted, status, stopping_status};
 use crate::admission::throttle::RequestReservation;
-use crate::engine::command::{ClearHub, CreateHub, DeleteHub, RetentionTime, SetRetention};
+use crate::engine::command::{ClearHub, CreateHub, DeleteHub, Feature};
 use crate::engine::state::HubRecord;
 use crate::engine::{Command, HubId, Reply, read};
 use crate::partition::run_blocking;
 use crate::partition::state_machine::EngineView;
-use crate::policy::Retention;
+use crate::policy::InstancePolicy;
+use crate::policy::hub_settings::{self, HUB_SETTINGS, HubSetting};
 
 /// Maximum length of a task hub's name, in characters.
 const HUB_NAME_LENGTH: usize = 64;
-/// Allowed retention times in milliseconds: one second to ten years.
-const RETENTION_RANGE: RangeInclusive<u64> = 1_000..=315_576_000_000;
 
 impl Api {
     /// Creates a task hub that the configuration names, unless the task hub exists. Returns the number of the task hub.
@@ -177,7 +176,7 @@ impl Api {
         is_visible: impl Fn(&str) -> bool,
     ) -> Result<Response<own::ListTaskHubsResponse>, Status> {
         let count = own_page_size(request.page_size, PAGE_MAX)?;
-        let defaults = self.0.settings.rules.get().retention;
+        let policy = self.0.settings.rules.get();
         let metadata = self.0.metadata.clone();
         if !metadata.prepare_read().await.map_err(status::from_cluster_error)? {
             return Err(Status::unavailable("this node is still catching up; repeat the call"));
@@ -187,7 +186,7 @@ impl Api {
         let hubs = hubs.await.ok_or_else(stopping_status)?;
         let range = (Bound::Excluded(request.after), Bound::Unbounded);
         let rest = hubs.range::<String, _>(range).filter(|(name, _)| is_visible(name));
-        let hub = |(name, hub): (&String, &HubRecord)| hub_response(name, hub, &defaults);
+        let hub = |(name, hub): (&String, &HubRecord)| hub_response(name, hub, &policy);
         let mut rest = rest.map(hub);
         let task_hubs: Vec<_> = rest.by_ref().take(count).collect();
         let next_after = match (task_hubs.last(), rest.next()) {
@@ -197,34 +196,28 @@ impl Api {
         Ok(reserved.respond(own::ListTaskHubsResponse { task_hubs, next_after }))
     }
 
-    /// Sets how long a task hub keeps its ended instances.
-    pub(crate) async fn set_retention(
+    /// Changes settings of a task hub, and returns the task hub.
+    pub(crate) async fn set_settings(
         &self,
         name: &str,
-        request: own::SetRetentionRequest,
-    ) -> Result<own::SetRetentionResponse, Status> {
-        let read_hub = async || {
-            let not_found = || Status::not_found(format!("Task hub not found: {name}"));
-            self.read_hub(name).await?.ok_or_else(not_found)
-        };
-        read_hub().await?;
-        let own::SetRetentionRequest { completed, failed, terminated } = request;
-        let command = SetRetention {
-            name: name.to_owned(),
-            completed: parse_retention_time("completed", completed)?,
-            failed: parse_retention_time("failed", failed)?,
-            terminated: parse_retention_time("terminated", terminated)?,
-        };
-        match propose(&self.0.metadata, Command::SetRetention(command)).await? {
-            Reply::Hub { .. } => {}
-            other => return Err(Status::internal(format!("unexpected reply: {other:?}"))),
-        }
-        let hub = read_hub().await?;
-        let defaults = self.0.settings.rules.get().retention;
-        let retention = defaults.for_hub(&hub);
-        tracing::info!(hub = name, %retention, "retention times of the task hub changed");
-        let task_hub = Some(hub_response(name, &hub, &defaults));
-        Ok(own::SetRetentionResponse { task_hub })
+        values: &BTreeMap<String, String>,
+    ) -> Result<own::TaskHub, Status> {
+        let not_found = || Status::not_found(format!("Task hub not found: {name}"));
+        self.read_hub(name).await?.ok_or_else(not_found)?;
+        let command =
+            match hub_settings::change_of(name, values).map_err(Status::invalid_argument)? {
+                change if change.values.is_empty() => Command::SetRetention(change.retention),
+                change => {
+                    self.check_upgraded(Feature::HubSettings, "these settings")?;
+                    Command::SetHubSettings(change)
+                }
+            };
+        propose(&self.0.metadata, command).await?;
+        let (hub, policy) =
+            (self.read_hub(name).await?.ok_or_else(not_found)?, self.0.settings.rules.get());
+        let retention = policy.retention.for_hub(&hub);
+        tracing::info!(hub = name, %retention, others = ?hub.settings, "settings of the task hub changed");
+        Ok(hub_response(name, &hub, &policy))
     }
 
     /// Counts the work items of a task hub in the whole cluster: those that wait, and those that a worker is executing.
@@ -242,10 +235,13 @@ impl Api {
     }
 }
 
-/// Creates the description of a task hub for a response. If the task hub has no retention time of its own, the response
-/// contains the retention time from `defaults`.
-pub(super) fn hub_response(name: &str, hub: &HubRecord, defaults: &Retention) -> own::TaskHub {
-    let (effective, stored) = (defaults.for_hub(hub), hub.retention.unwrap_or_default());
+/// Creates the description of a task hub for a response.
+pub(super) fn hub_response(name: &str, hub: &HubRecord, policy: &InstancePolicy) -> own::TaskHub {
+    let (effective, stored) = (policy.retention.for_hub(hub), hub.retention.unwrap_or_default());
+    let setting = |setting: &HubSetting| {
+        let (value, is_default) = setting.value(hub, policy);
+        own::HubSetting { name: setting.name.to_owned(), value, is_default }
+    };
     let time = |time: Option<Duration>, stored: Option<u64>| {
         let milliseconds = time.map_or(0, |time| time.as_millis().try_into().unwrap_or(u64::MAX));
         Some(own::Retention { milliseconds, configured: stored.is_none() })
@@ -256,22 +252,6 @@ pub(super) fn hub_response(name: &str, hub: &HubRecord, defaults: &Retention) ->
         completed: time(effective.completed, stored.completed),
         failed: time(effective.failed, stored.failed),
         terminated: time(effective.terminated, stored.terminated),
+        settings: HUB_SETTINGS.iter().map(setting).collect(),
     }
-}
-
-/// Checks and converts a retention time from a request. Error messages contain `field`, the name of the request field.
-fn parse_retention_time(
-    field: &str,
-    time: Option<own::KeepFor>,
-) -> Result<Option<RetentionTime>, Status> {
-    let Some(own::KeepFor { milliseconds }) = time else { return Ok(None) };
-    if let Some(requested) =
-        milliseconds.filter(|time| *time != 0 && !RETENTION_RANGE.contains(time))
-    {
-        return Err(Status::invalid_argument(format!(
-            "{field}: {requested} milliseconds are out of range; use one second to ten years, or 0 to keep instances \
-             forever"
-        )));
-    }
-    Ok(Some(RetentionTime { milliseconds }))
 }

@@ -16,7 +16,7 @@
 //! - [`force_terminate`]: terminates running orchestrations without a worker;
 //! - [`entities`]: signals, reads, lists and deletes entities;
 //! - [`entity_locks`]: lists locked entities;
-//! - [`hubs`]: creates, deletes and lists task hubs, sets their retention times, and counts their work items;
+//! - [`hubs`]: creates, deletes and lists task hubs, changes their settings, and counts their work items;
 //! - [`limits`]: shows and changes the limits of a task hub;
 //! - [`schedules`]: creates, shows and controls the schedules that the server runs;
 //! - [`time`]: moves the clock of a server for tests;
@@ -75,6 +75,7 @@ use crate::telemetry::spans::SpanRecorder;
 
 pub use crate::dispatch::{HubBacklog, NodeStopping, WorkKind, WorkerInfo, WorkerStream};
 pub use crate::partition::watch::WaitCondition;
+pub(crate) use crate::policy::hub_settings;
 pub(crate) use crate::policy::message_sizes::{TOO_LARGE, UNREADABLE};
 
 /// Maximum size of a page, and default size limit of other messages to a client or worker, in bytes. The SDKs accept

@@ -193,6 +193,7 @@ const SERVED: &[CallRule] = &[
     // role.
     call("/durahub.v1.TaskHubService/ListTaskHubs", Requirement::Identity),
     action("/durahub.v1.TaskHubService/SetRetention", Requirement::Administer),
+    action("/durahub.v1.TaskHubService/SetSettings", Requirement::Administer),
     call("/durahub.v1.TaskHubService/ListLimits", Requirement::Read),
     action("/durahub.v1.TaskHubService/SetLimit", Requirement::Administer),
     call("/durahub.v1.InstanceService/ListInstances", Requirement::Read),

@@ -1,8 +1,9 @@
-//! `durahub hub`: creates, lists and deletes task hubs, and sets their retention times and their limits.
+//! `durahub hub`: creates, lists and deletes task hubs, and changes their settings and their limits.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use clap::{Args, Subcommand};
+use clap::{Arg, ArgMatches, Args, FromArgMatches, Subcommand};
 use durahub_proto::own::task_hub_service_client::TaskHubServiceClient;
 use durahub_proto::{own, wire};
 use serde_json::{Value, json};
@@ -10,6 +11,8 @@ use serde_json::{Value, json};
 use super::connect::{Output, ServerArgs};
 use super::failure::{EXIT_CODES, Failure, Reason};
 use super::{limit, output};
+use crate::policy::hub_settings::HUB_SETTINGS;
+use crate::policy::retention;
 
 /// Arguments of `durahub hub`.
 #[derive(Args, Debug)]
@@ -58,6 +61,15 @@ enum HubCommand {
         #[arg(long, value_name = "TIME", value_parser = parse_retention)]
         terminated: Option<own::KeepFor>,
     },
+    /// Show the settings of a task hub, or change them.
+    ///
+    /// With the value "default", the setting of the server applies.
+    Set {
+        /// Name of the task hub.
+        name: String,
+        #[command(flatten)]
+        values: SettingArgs,
+    },
     /// Show the limits of a task hub, or change one.
     ///
     /// A limit says how many activities, orchestrations or entities with a name may run at the same time, and how many
@@ -72,6 +84,32 @@ enum HubCommand {
         #[arg(long)]
         yes: bool,
     },
+}
+
+/// One flag for each setting of a task hub.
+#[derive(Debug)]
+struct SettingArgs(BTreeMap<String, String>);
+
+impl Args for SettingArgs {
+    fn augment_args(command: clap::Command) -> clap::Command {
+        let flags = HUB_SETTINGS.iter().map(|it| Arg::new(it.name).long(it.name).help(it.help));
+        command.args(flags.map(|flag| flag.value_name("VALUE")))
+    }
+
+    fn augment_args_for_update(command: clap::Command) -> clap::Command {
+        Self::augment_args(command)
+    }
+}
+
+impl FromArgMatches for SettingArgs {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let value = |name: &str| Some((name.to_owned(), matches.get_one::<String>(name)?.clone()));
+        Ok(Self(HUB_SETTINGS.iter().filter_map(|it| value(it.name)).collect()))
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        Self::from_arg_matches(matches).map(|new| self.0.extend(new.0))
+    }
 }
 
 /// Runs a command and prints its output.
@@ -106,9 +144,33 @@ pub(super) async fn run(args: HubArgs) -> anyhow::Result<()> {
             let hubs = list_hubs(&args.server).await?;
             print_hubs(args.server.output, &hubs)
         }
+        HubCommand::Set { name, values: SettingArgs(values) } => {
+            let mut hub = find(&args.server, &name).await?;
+            if !values.is_empty() {
+                let mut rpc = TaskHubServiceClient::new(args.server.connect(Some(&name)).await?);
+                let answer = rpc.set_settings(own::SetSettingsRequest { values }).await;
+                hub = answer.map_err(Failure::from)?.into_inner();
+            }
+            match args.server.output {
+                Output::Json => output::print_json(&hub_json(&hub)),
+                Output::Table => {
+                    output::print(&output::list(["SETTING", "VALUE"], &hub.settings, |it| {
+                        [
+                            it.name.clone(),
+                            it.value.clone() + if it.is_default { " (default)" } else { "" },
+                        ]
+                    }))
+                }
+            }
+        }
         HubCommand::Retention { name, completed, failed, terminated } => {
             let request = own::SetRetentionRequest { completed, failed, terminated };
-            let hub = set_retention(&args.server, &name, request).await?;
+            let mut hub = find(&args.server, &name).await?;
+            if request != own::SetRetentionRequest::default() {
+                let mut rpc = TaskHubServiceClient::new(args.server.connect(Some(&name)).await?);
+                let answer = rpc.set_retention(request).await.map_err(Failure::from)?;
+                hub = answer.into_inner().task_hub.unwrap_or_default();
+            }
             match args.server.output {
                 Output::Table => print_hubs(Output::Table, &[hub]),
                 Output::Json => output::print_json(&hub_json(&hub)),
@@ -143,36 +205,13 @@ fn print_done(output: Output, name: &str, result: &str) -> anyhow::Result<()> {
 }
 
 /// Parses the value of `--completed`, `--failed` or `--terminated`.
-fn parse_retention(text: &str) -> Result<own::KeepFor, String> {
-    let milliseconds = match text {
-        "default" => None,
-        "off" => Some(0),
-        time => {
-            let time = humantime::parse_duration(time).map_err(|_| ALLOWED_TIMES.to_owned())?;
-            let time = u64::try_from(time.as_millis()).ok().filter(|time| *time > 0);
-            Some(time.ok_or_else(|| ALLOWED_TIMES.to_owned())?)
-        }
-    };
-    Ok(own::KeepFor { milliseconds })
+fn parse_retention(text: &str) -> Result<own::KeepFor, &'static str> {
+    retention::parse_retention(text).map(|milliseconds| own::KeepFor { milliseconds })
 }
 
-const ALLOWED_TIMES: &str = "write a time such as 12h or 30d, off or default";
-
-/// Sets the retention times that the request contains, and returns the task hub. A request without times changes
-/// nothing.
-async fn set_retention(
-    server: &ServerArgs,
-    name: &str,
-    request: own::SetRetentionRequest,
-) -> anyhow::Result<own::TaskHub> {
-    if request == own::SetRetentionRequest::default() {
-        let hub = list_hubs(server).await?.into_iter().find(|hub| hub.name == name);
-        let not_found = || Failure::new(Reason::NotFound, format!("there is no task hub {name}"));
-        return Ok(hub.ok_or_else(not_found)?);
-    }
-    let mut rpc = TaskHubServiceClient::new(server.connect(Some(name)).await?);
-    let answer = rpc.set_retention(request).await.map_err(Failure::from)?.into_inner();
-    Ok(answer.task_hub.unwrap_or_default())
+async fn find(server: &ServerArgs, name: &str) -> anyhow::Result<own::TaskHub> {
+    let hub = list_hubs(server).await?.into_iter().find(|hub| hub.name == name);
+    Ok(hub.ok_or_else(|| Failure::new(Reason::NotFound, format!("there is no task hub {name}")))?)
 }
 
 async fn list_hubs(server: &ServerArgs) -> anyhow::Result<Vec<own::TaskHub>> {
@@ -187,10 +226,6 @@ async fn list_hubs(server: &ServerArgs) -> anyhow::Result<Vec<own::TaskHub>> {
             return Ok(hubs);
         }
     }
-}
-
-fn creation_time(hub: &own::TaskHub) -> String {
-    output::nanos_to_timestamp(hub.created).to_string()
 }
 
 /// Formats a retention time, such as `7days`. `off` means that the server never deletes the instances.
@@ -228,9 +263,13 @@ fn print_hubs(output: Output, hubs: &[own::TaskHub]) -> anyhow::Result<()> {
 fn hub_json(hub: &own::TaskHub) -> Value {
     let [completed, failed, terminated] = retention_times(hub)
         .map(|time| json!({ "staysFor": format_retention(&time), "configured": time.configured }));
+    let setting = |it: &own::HubSetting| {
+        (it.name.clone(), json!({ "value": it.value, "isDefault": it.is_default }))
+    };
     json!({
+        "settings": Value::from_iter(hub.settings.iter().map(setting)),
         "name": hub.name,
-        "createdAt": creation_time(hub),
+        "createdAt": output::nanos_to_timestamp(hub.created).to_string(),
         "retention": { "completed": completed, "failed": failed, "terminated": terminated },
     })
 }

@@ -14,6 +14,7 @@ use super::sidecar::audit_subject;
 use super::{RpcResult, empty_response, hub_name, open_call};
 use crate::admission::throttle::RequestReservation;
 use crate::api::Api;
+use crate::api::hub_settings::retention_values;
 use crate::auth::Identity;
 
 /// Implements all of Durahub's own services.
@@ -37,9 +38,20 @@ impl TaskHubService for OwnServices {
         &self,
         request: Request<own::SetRetentionRequest>,
     ) -> RpcResult<own::SetRetentionResponse> {
+        let own::SetRetentionRequest { completed, failed, terminated } = *request.get_ref();
+        let values =
+            retention_values([completed, failed, terminated].map(|it| Some(it?.milliseconds)));
+        let task_hub = Some(self.0.set_settings(hub_name(request.metadata())?, &values).await?);
+        Ok(Response::new(own::SetRetentionResponse { task_hub }))
+    }
+
+    async fn set_settings(
+        &self,
+        request: Request<own::SetSettingsRequest>,
+    ) -> RpcResult<own::TaskHub> {
         // The call uses only the name of the task hub. A lookup of its number could create a missing task hub.
-        let name = hub_name(request.metadata())?.to_owned();
-        self.0.set_retention(&name, request.into_inner()).await.map(Response::new)
+        let name = hub_name(request.metadata())?;
+        self.0.set_settings(name, &request.get_ref().values).await.map(Response::new)
     }
 
     async fn list_limits(

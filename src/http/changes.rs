@@ -5,9 +5,9 @@
 use std::collections::BTreeMap;
 
 use durahub_proto::wire::purge_instances_request::Request as PurgeSelection;
-use durahub_proto::{Text, own, wire};
+use durahub_proto::{Text, wire};
 use futures::FutureExt as _;
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 use tonic::{Code, Status};
 use utoipa::ToSchema;
 
@@ -55,7 +55,11 @@ pub(super) enum Change {
     },
     CreateHub,
     DeleteHub,
-    Retention(RetentionRequest),
+    /// Changes settings of a task hub. `call` is the name in the audit line.
+    Settings {
+        call: &'static str,
+        values: BTreeMap<String, String>,
+    },
     Cluster(ClusterChange),
 }
 
@@ -111,24 +115,6 @@ pub(super) struct SignalRequest {
     pub(super) scheduled_at: Option<Time>,
 }
 
-/// New retention times in milliseconds. 0 means forever, and null means the server's setting. A missing field changes
-/// nothing.
-#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub(super) struct RetentionRequest {
-    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
-    pub(super) completed: Option<Option<u64>>,
-    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
-    pub(super) failed: Option<Option<u64>>,
-    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
-    pub(super) terminated: Option<Option<u64>>,
-}
-
-/// Distinguishes a field with the value null from a missing field.
-fn present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Option<u64>>, D::Error> {
-    Deserialize::deserialize(deserializer).map(Some)
-}
-
 /// Returns the call of `auth/calls.rs` for an action on an orchestration.
 pub(super) fn call_of(action: Action) -> &'static str {
     match action {
@@ -165,7 +151,7 @@ impl Change {
             Change::JobState { number, state } => ("ChangeJob", format!("job {number}, {state:?}")),
             Change::CreateHub => ("CreateTaskHub", String::new()),
             Change::DeleteHub => ("DeleteTaskHub", String::new()),
-            Change::Retention(_) => ("SetRetention", String::new()),
+            Change::Settings { call, .. } => (call, String::new()),
             Change::Cluster(ClusterChange::Drain { node, undo }) => {
                 ("Drain", format!("node {node}{}", if *undo { ", undo" } else { "" }))
             }
@@ -238,12 +224,7 @@ impl Change {
             }
             Change::CreateHub => api.create_task_hub(hub, &Default::default()).await?,
             Change::DeleteHub => api.delete_task_hub(hub).await?,
-            Change::Retention(RetentionRequest { completed, failed, terminated }) => {
-                let [completed, failed, terminated] = [completed, failed, terminated]
-                    .map(|time| time.map(|milliseconds| own::KeepFor { milliseconds }));
-                api.set_retention(hub, own::SetRetentionRequest { completed, failed, terminated })
-                    .await?;
-            }
+            Change::Settings { values, .. } => drop(api.set_settings(hub, &values).await?),
             Change::Cluster(change) => {
                 caller.check_operator_connection()?;
                 caller.backend.cluster.change(change).await?;

@@ -64,7 +64,7 @@ impl Scheduler {
         let changes = effect_router.metadata_changes();
         let dispatcher = dispatch.dispatcher.clone();
         let limits = dispatcher
-            .throttle
+            .limiter
             .clone()
             .follow_limits(metadata.clone(), move |hub| dispatcher.dispatch_ready(hub));
         let mut tasks = effect_router.run(&dispatch);

@@ -1,6 +1,7 @@
 //! Limits and retention times of instances. They can change while the node runs.
 
 mod failures;
+pub(crate) mod hub_settings;
 pub(crate) mod message_sizes;
 pub(crate) mod retention;
 

@@ -18,11 +18,35 @@ pub struct Retention {
     pub terminated: Option<Duration>,
 }
 
+/// Reads a retention time in milliseconds. `off` is 0, and `default` is `None`.
+pub(crate) fn parse_retention(text: &str) -> Result<Option<u64>, &'static str> {
+    let time = humantime::parse_duration(text.trim()).ok();
+    match (&*text.trim().to_lowercase(), time.and_then(|it| u64::try_from(it.as_millis()).ok())) {
+        ("default", _) => Ok(None),
+        ("off", _) => Ok(Some(0)),
+        (_, Some(time @ 1..)) => Ok(Some(time)),
+        _ => Err("write a time such as 12h or 30d, off or default"),
+    }
+}
+
+/// Formats a retention time, so that [`parse_retention`] reads it. `None` means forever.
+pub(super) fn retention_text(time: Option<Duration>) -> String {
+    match time {
+        None => "off".to_owned(),
+        Some(time) if time.as_millis().is_multiple_of(86_400_000) => {
+            format!("{}d", time.as_secs() / 86_400)
+        }
+        Some(time) => humantime::format_duration(time).to_string(),
+    }
+}
+
 impl fmt::Display for Retention {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let time = |time: Option<Duration>| match time {
-            Some(time) => humantime::format_duration(time).to_string(),
-            None => "forever".to_owned(),
+        let time = |time: Option<Duration>| {
+            time.map_or_else(
+                || "forever".to_owned(),
+                |it| humantime::format_duration(it).to_string(),
+            )
         };
         let [completed, failed, terminated] =
             [self.completed, self.failed, self.terminated].map(time);

@@ -67,4 +67,6 @@ features! {
     FailedSignals = 7;
     /// A node announces its stop, so the others can tell it from a loss.
     AnnouncedStop = 7;
+    /// The command [`SetHubSettings`](super::SetHubSettings).
+    HubSettings = 7;
 }

@@ -4,6 +4,7 @@
 //! only added. If the meaning of a command changes, the `version` that is stored with each command must change too.
 
 mod features;
+mod hubs;
 mod jobs;
 mod permits;
 mod schedules;
@@ -16,6 +17,9 @@ use super::sizes::InstanceSizes;
 use super::state::{InstanceKey, Position};
 
 pub use features::{COMMAND_SET, Feature};
+pub use hubs::{
+    ClearHub, CreateHub, DeleteHub, ForgetHub, RetentionTime, SetHubSettings, SetRetention,
+};
 pub use jobs::{AdvanceJob, CreateJob, SetJobState};
 pub use permits::{PermitRequest, SetLimit, UpdatePermits};
 pub use schedules::{AddRuns, AdvanceSchedule, DeleteSchedule, PauseSchedule, PutSchedule};
@@ -42,7 +46,7 @@ struct Envelope {
     version: u32,
     #[prost(
         oneof = "Command",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 40, 41, 42, 43, 70, 80, 81, 82, 83, 90, 91, 100, 101, 102, 103, 104"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 27, 40, 41, 42, 43, 70, 80, 81, 82, 83, 90, 91, 100, 101, 102, 103, 104"
     )]
     command: Option<Command>,
     /// Instance limits for this command. Unset means [`InstanceSizes::DEFAULT`].
@@ -134,6 +138,9 @@ pub enum Command {
     /// Sets the retention time for the ended orchestrations of a task hub.
     #[prost(message, tag = "26")]
     SetRetention(SetRetention),
+    /// Changes settings of a task hub.
+    #[prost(message, tag = "27")]
+    SetHubSettings(SetHubSettings),
     /// Adds a limited number of existing orchestrations to the stored counts.
     #[prost(message, tag = "80")]
     CountInstances(CountInstances),
@@ -579,17 +586,6 @@ pub struct FailBatch {
     pub records_failed_signals: bool,
 }
 
-/// Adds a task hub to the list in the metadata group.
-#[derive(Clone, Eq, PartialEq, prost::Message)]
-pub struct CreateHub {
-    /// Name of the task hub.
-    #[prost(string, tag = "1")]
-    pub name: String,
-    /// Whether the command first deletes an existing task hub of the same name, with all its instances (R2.97).
-    #[prost(bool, tag = "20")]
-    pub recreate: bool,
-}
-
 /// Purges orchestrations that have ended (contract section 2.11). The command skips instances that do not exist or do
 /// not meet all conditions.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -646,57 +642,6 @@ pub struct ForceTerminate {
     /// If set, the command terminates only this generation, and no later orchestration with the same id.
     #[prost(uint64, optional, tag = "4")]
     pub generation: Option<u64>,
-}
-
-/// Deletes a task hub from the list in the metadata group. Later commands delete the instances of the task hub.
-#[derive(Clone, Eq, PartialEq, prost::Message)]
-pub struct DeleteHub {
-    /// Name of the task hub.
-    #[prost(string, tag = "1")]
-    pub name: String,
-}
-
-/// Deletes some of the rows that this partition stores for a deleted task hub. After the first of these commands, the
-/// partition rejects new instances of the task hub.
-#[derive(Clone, Copy, Eq, PartialEq, prost::Message)]
-pub struct ClearHub {
-    /// Number of the task hub.
-    #[prost(uint32, tag = "1")]
-    pub hub: u32,
-}
-
-/// Deletes the record of a deleted task hub from the metadata group.
-#[derive(Clone, Copy, Eq, PartialEq, prost::Message)]
-pub struct ForgetHub {
-    /// Number of the task hub.
-    #[prost(uint32, tag = "1")]
-    pub id: u32,
-}
-
-/// Sets the retention time for the ended orchestrations of a task hub. The metadata group stores the retention time.
-/// Unset fields do not change the stored values.
-#[derive(Clone, Eq, PartialEq, prost::Message)]
-pub struct SetRetention {
-    /// Name of the task hub.
-    #[prost(string, tag = "1")]
-    pub name: String,
-    /// Retention time of completed orchestrations.
-    #[prost(message, optional, tag = "2")]
-    pub completed: Option<RetentionTime>,
-    /// Retention time of failed orchestrations.
-    #[prost(message, optional, tag = "3")]
-    pub failed: Option<RetentionTime>,
-    /// Retention time of terminated orchestrations.
-    #[prost(message, optional, tag = "4")]
-    pub terminated: Option<RetentionTime>,
-}
-
-/// Time between the end of an orchestration and its deletion.
-#[derive(Clone, Copy, Eq, PartialEq, prost::Message)]
-pub struct RetentionTime {
-    /// Time in milliseconds. 0 keeps orchestrations forever. Unset means the time in the server's configuration.
-    #[prost(uint64, optional, tag = "1")]
-    pub milliseconds: Option<u64>,
 }
 
 /// Adds a limited number of existing orchestrations to the stored counts. The reply says whether all are counted.

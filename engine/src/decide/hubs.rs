@@ -1,10 +1,12 @@
-//! Creation and deletion of task hubs, and their retention times (contract section 2.13).
+//! Creation and deletion of task hubs, and their settings (contract section 2.13).
 //!
 //! Each task hub has a number. The keys of its rows contain this number and not the name. No other task hub ever gets
 //! the same number. Therefore a new task hub can use the name of a deleted one at once.
 //!
 //! The metadata group remembers a deleted task hub until all partitions have deleted its rows. Each partition remembers
 //! the number forever, so that a late command cannot create new rows for the deleted task hub.
+
+use std::collections::BTreeMap;
 
 use super::Plan;
 use crate::command::{ClearHub, CreateHub, DeleteHub, ForgetHub, SetRetention};
@@ -31,7 +33,7 @@ pub(crate) fn create_hub(plan: &mut Plan<'_>, command: CreateHub) -> CommandResu
     }
     let last = LAST_HUB.get(plan.view, ()).and_then(|Raw(row)| row[..].try_into().ok());
     let id = last.map_or(0, u32::from_be_bytes) + 1;
-    let hub = HubRecord { format: FORMAT, id, created: plan.stamp.now, retention: None };
+    let hub = HubRecord { format: FORMAT, id, created: plan.stamp.now, ..Default::default() };
     plan.push(Event::HubCreated { name: command.name, hub });
     Ok(Reply::Hub { id })
 }
@@ -103,9 +105,13 @@ pub(crate) fn forget_hub(plan: &mut Plan<'_>, command: ForgetHub) -> CommandResu
     Ok(Reply::Done)
 }
 
-/// Stores the retention times of a task hub. This command deletes no orchestrations. The leader of each partition later
+/// Stores the settings of a task hub. This command deletes no orchestrations. The leader of each partition later
 /// purges the orchestrations whose retention time has passed.
-pub(crate) fn set_retention(plan: &mut Plan<'_>, command: SetRetention) -> CommandResult {
+pub(crate) fn set_settings(
+    plan: &mut Plan<'_>,
+    command: SetRetention,
+    values: BTreeMap<String, String>,
+) -> CommandResult {
     // The gateway sends this command only if the task hub exists. If the record is missing now, the task hub was
     // deleted in the meantime.
     let mut hub = read::hub(plan.view, &command.name).ok_or(Rejection::HubDeleted)?;
@@ -121,6 +127,8 @@ pub(crate) fn set_retention(plan: &mut Plan<'_>, command: SetRetention) -> Comma
         }
     }
     hub.retention = Some(retention);
+    hub.settings.extend(values);
+    hub.settings.retain(|_, value| !value.is_empty());
     plan.push(Event::RetentionSet { name: command.name, hub });
     plan.emit(Effect::RetentionSet);
     Ok(Reply::Hub { id })

@@ -1,5 +1,7 @@
 //! Stored records of task hubs. Only the metadata group stores them.
 
+use std::collections::BTreeMap;
+
 /// Number of a task hub. It is an alias, because the fields of released commands have the type `u32`.
 pub type HubId = u32;
 
@@ -19,6 +21,9 @@ pub struct HubRecord {
     /// Retention times of ended orchestrations. Unset means the times in the server's configuration.
     #[prost(message, optional, tag = "4")]
     pub retention: Option<RetentionRecord>,
+    /// The other settings, by name. The engine only stores them.
+    #[prost(btree_map = "string, string", tag = "5")]
+    pub settings: BTreeMap<String, String>,
 }
 
 /// Time in milliseconds between the end of an orchestration and its deletion, for each terminal status. 0 keeps

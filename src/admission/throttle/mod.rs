@@ -154,7 +154,7 @@ impl ConnectionState {
             calls: Mutex::default(),
             is_worker: AtomicBool::new(false),
             memory: [(); 2].map(|()| ByteBudget::of_connection(limits.connection_request_bytes)),
-            unread: Arc::new(Semaphore::new(limits.unread_bytes.max(permit::MAX_RESPONSE))),
+            unread: Arc::new(Semaphore::new(limits.unread_bytes.max(reservation::MAX_RESPONSE))),
             reflection_calls: Arc::new(Semaphore::new(REFLECTION_CALLS)),
         }
     }

@@ -34,6 +34,17 @@ pub(crate) struct TaskHub {
     pub(crate) created_at: Time,
     /// Retention of ended instances, by status.
     pub(crate) retention: BTreeMap<InstanceStatus, Retention>,
+    /// All settings by name, including the retention.
+    pub(crate) settings: BTreeMap<String, HubSetting>,
+}
+
+/// The value of a setting in one task hub.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct HubSetting {
+    pub(crate) value: String,
+    /// Whether the value comes from the settings of the server.
+    pub(crate) is_default: bool,
 }
 
 /// Time for which a task hub keeps ended instances.
@@ -56,7 +67,15 @@ impl From<own::TaskHub> for TaskHub {
                     (status, Retention { milliseconds, is_default: configured })
                 },
             );
-        TaskHub { name: hub.name, created_at: Time(hub.created), retention: retention.into() }
+        let setting =
+            |own::HubSetting { name, value, is_default }| (name, HubSetting { value, is_default });
+        let settings = hub.settings.into_iter().map(setting).collect();
+        TaskHub {
+            name: hub.name,
+            created_at: Time(hub.created),
+            retention: retention.into(),
+            settings,
+        }
     }
 }
 
@@ -128,9 +147,9 @@ pub(crate) struct FailureGroup {
 impl Api {
     /// Returns the task hubs that this node knows, in the order of their names. Needs no quorum.
     pub(crate) fn known_hubs(&self) -> Vec<TaskHub> {
-        let defaults = self.0.settings.rules.get().retention;
+        let policy = self.0.settings.rules.get();
         let hubs = self.0.metadata.read_stale(|rows| read::hubs(&EngineView(rows)));
-        hubs.iter().map(|(name, hub)| hub_response(name, hub, &defaults).into()).collect()
+        hubs.iter().map(|(name, hub)| hub_response(name, hub, &policy).into()).collect()
     }
 
     /// Whether clients may create and delete task hubs.
@@ -145,7 +164,7 @@ impl HubView {
             self.api.0.metadata.read_stale(|rows| read::hub(&EngineView(rows), &self.name));
         let record = record
             .ok_or_else(|| Status::not_found(format!("task hub {} was deleted", self.name)))?;
-        Ok(hub_response(&self.name, &record, &self.api.0.settings.rules.get().retention).into())
+        Ok(hub_response(&self.name, &record, &self.api.0.settings.rules.get()).into())
     }
 
     pub(crate) async fn counts(&self) -> Result<HubCounts, Status> {

@@ -2,23 +2,25 @@
 
 use axum::Json;
 use axum::http::StatusCode;
-use serde::Serialize;
+use serde::{Deserialize, Deserializer, Serialize};
 use utoipa::ToSchema;
 use utoipa_axum::routes;
 
 use super::request::{ApiRequest, invalid};
 use super::{Answer, Problem, Routes};
+use crate::api::hub_settings::retention_values;
 use crate::api::model::{
     Backlog, Failures, HubCounts, Items, MINUTE, RefusedName, Series, SeriesRange, TaskHub, Time,
     UnclaimedName, Worker,
 };
-use crate::http::changes::{Change, RetentionRequest};
+use crate::http::changes::Change;
 
 pub(super) fn routes() -> Routes {
     Routes::new()
         .routes(routes!(list_hubs))
         .routes(routes!(get_hub, create_hub, delete_hub))
         .routes(routes!(set_retention))
+        .routes(routes!(set_settings))
         .routes(routes!(list_workers))
         .routes(routes!(list_unclaimed_names))
         .routes(routes!(list_refused_names))
@@ -35,6 +37,24 @@ struct HubDetails {
     backlog: Vec<Backlog>,
     /// Nodes that have not answered. The backlog and the list of workers lack their parts.
     missing_nodes: Vec<u64>,
+}
+
+/// New retention times in milliseconds. 0 means forever, and null means the server's setting. A missing field changes
+/// nothing.
+#[derive(Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+struct RetentionRequest {
+    #[serde(default, deserialize_with = "present")]
+    completed: Option<Option<u64>>,
+    #[serde(default, deserialize_with = "present")]
+    failed: Option<Option<u64>>,
+    #[serde(default, deserialize_with = "present")]
+    terminated: Option<Option<u64>>,
+}
+
+/// Distinguishes a field with the value null from a missing field.
+fn present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Option<u64>>, D::Error> {
+    Deserialize::deserialize(deserializer).map(Some)
 }
 
 /// Lists the task hubs that the caller may view.
@@ -72,7 +92,19 @@ async fn delete_hub(request: ApiRequest) -> Result<StatusCode, Problem> {
 #[utoipa::path(patch, path = "/hubs/{hub}/retention", tag = "Task hubs",
     request_body = RetentionRequest, responses((status = 204)))]
 async fn set_retention(request: ApiRequest) -> Result<StatusCode, Problem> {
-    request.apply_without_answer(Change::Retention(request.json()?)).await
+    let RetentionRequest { completed, failed, terminated } = request.json()?;
+    let values = retention_values([completed, failed, terminated]);
+    request.apply_without_answer(Change::Settings { call: "SetRetention", values }).await
+}
+
+/// Changes settings of a task hub. The value `default` lets the setting of the server apply.
+#[utoipa::path(patch, path = "/hubs/{hub}/settings", tag = "Task hubs",
+    request_body(content = BTreeMap<String, String>, example = json!({ "keep-completed": "30d" })),
+    responses((status = 204)))]
+async fn set_settings(request: ApiRequest) -> Result<StatusCode, Problem> {
+    request
+        .apply_without_answer(Change::Settings { call: "SetSettings", values: request.json()? })
+        .await
 }
 
 /// Lists the workers that are connected to any node.

@@ -76,6 +76,7 @@ const MAY: &[(&str, &[&str])] = &[
             "/TaskHubSidecarService/CreateTaskHub",
             "/TaskHubSidecarService/DeleteTaskHub",
             "/durahub.v1.TaskHubService/SetRetention",
+            "/durahub.v1.TaskHubService/SetSettings",
             "/durahub.v1.TaskHubService/SetLimit",
         ],
     ),

@@ -57,7 +57,7 @@ pub(crate) const RULES: &[ModuleRule] = &[
     ModuleRule {
         name: "cli",
         paths: &["src/cli/", "src/main.rs", "src/lib.rs"],
-        modules: Some(&["node", "backup", "config", "auth", "tls", "telemetry", "clock"]),
+        modules: Some(&["node", "backup", "config", "policy", "auth", "tls", "telemetry", "clock"]),
         forbidden: HIDDEN,
         services: true,
         ..DEFAULT

@@ -44,6 +44,14 @@ async fn hubs_are_created_listed_and_deleted() {
     assert!(short.err.contains("failed: 5 milliseconds"), "{short:?}");
     run(&server, &["hub", "retention", "nobody"]).await.code(3);
     run(&server, &["hub", "retention", "nobody", "--failed", "1d"]).await.code(3);
+    // `hub set` changes the same record.
+    let set = run(&server, &["hub", "set", "orders", "--keep-completed", "90d"]).await.code(0).out;
+    assert!(set.contains(" 90d\n") && set.contains(" off (default)\n"), "{set}");
+    let shown = run(&server, &["hub", "set", "orders", "--output", "json"]).await.code(0).json();
+    assert_eq!(shown["settings"]["keep-failed"], json!({ "value": "off", "isDefault": false }));
+    assert_eq!(shown["retention"]["completed"]["configured"], false);
+    let refused = run(&server, &["hub", "set", "orders", "--keep-failed", "soon"]).await.code(4);
+    assert!(refused.err.contains("keep-failed: write a time"), "{refused:?}");
 
     let start = ["instance", "start", "A", "--id", "a", "--task-hub", "orders"];
     run(&server, &start).await.code(0);

@@ -109,7 +109,7 @@ check("the overview with an attention line", HUB, {
 check("the table of the charts", `${HUB}?table=1`);
 check("the cluster", "/cluster");
 check("the reference of the API", "/api", clicks("main summary", "details[open]"));
-check("a form on its own page", `${HUB}/retention`);
+check("a form on its own page", `${HUB}/settings`);
 check("the start dialog", HUB, clicks("text=Start…", "#action summary", "#commands pre"));
 check("the dialog of a dry run", `${LIST}?q=name:Invoice`, clicks("text=Purge…", "#action"));
 check("the list of keys", "/hubs", clicks(".bar summary", "#show-keys", "#keys"));

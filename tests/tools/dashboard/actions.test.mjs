@@ -142,7 +142,7 @@ const ACTIONS = {
   async "A task hub is created, gets a retention, and is deleted."(hub, act) {
     const own = { name: `${hub.name}x` };
     await act("/../../hubs", "Create…", { Name: own.name });
-    await act(`/../${own.name}`, "Change retention…", { Completed: "12h", Failed: "off" });
+    await act(`/../${own.name}`, "Change settings…", { "Keep completed": "12h", "Keep failed": "off" });
     const { completed, failed, terminated } = (await read(own, "")).body.hub.retention;
     assert.deepEqual([completed.milliseconds, failed.milliseconds], [12 * 3_600_000, 0]);
     assert.deepEqual([failed.isDefault, terminated.isDefault], [false, true]);

@@ -220,7 +220,7 @@ test("no value of a form harms the server", async () => {
     "schedule-backfill?schedule=a": "from to",
     "create-job?do=raise&event=go": "do q selected as-of rate event",
     "stop-job": "job",
-    "retention": "failed",
+    "settings": "keep-failed",
     "delete-hub": "confirm",
   }, visit("/hubs/forms/"));
   await withEachValue({ "create-hub": "name", "drain": "node", "lead?node=1": "node partition" }, visit("/forms/"));

@@ -108,6 +108,8 @@ test("a task hub can be created, configured and deleted", async () => {
   await hub.api("PATCH", "/retention", { failed: null });
   const { completed, failed } = (await hub.api("GET", "")).hub.retention;
   assert.deepEqual([completed, failed.isDefault], [{ milliseconds: 3_600_000, isDefault: false }, true]);
+  await hub.api("PATCH", "/settings", { "keep-failed": "2d" });
+  assert.deepEqual((await hub.api("GET", "")).hub.settings["keep-failed"], { value: "2d", isDefault: false });
   await hub.api("DELETE", "");
   assert.ok(!(await names()).includes("brief"));
 });

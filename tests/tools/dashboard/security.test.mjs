@@ -106,7 +106,7 @@ test("each form requires its role", async () => {
       resume-schedule delete-schedule create-job pause-job resume-job stop-job schedule-create schedule-update
       schedule-pause schedule-resume schedule-trigger schedule-delete schedule-backfill`),
     ...each(OPERATE, "drain undrain lead"),
-    ...each(ADMINISTER, "retention delete-hub"),
+    ...each(ADMINISTER, "settings retention delete-hub"),
   ];
   for (const [name, users] of forms) {
     await checkRoles(users, [200, 404], `/hubs/forms/${name}?${query}`);
@@ -131,7 +131,7 @@ test("each operation of the REST API requires its role", async () => {
       signal_entity purge_entity pause_schedule resume_schedule delete_schedule
       put_server_schedule pause_server_schedule resume_server_schedule trigger_server_schedule
       delete_server_schedule backfill_server_schedule create_job pause_job resume_job stop_job`),
-    ...each(ADMINISTER, "set_retention delete_hub create_hub"),
+    ...each(ADMINISTER, "set_retention set_settings delete_hub create_hub"),
     ...each(OBSERVE, "get_cluster"),
     ...each(OPERATE, "drain_node undrain_node transfer_leader"),
   ]);

@@ -10,8 +10,8 @@ use crate::Command;
 use crate::command::{
     ClearHub, CompleteActivity, CompleteTurn, CreateHub, DeleteHub, Deliver, Delivery, FailTurn,
     FireTimers, ForceTerminate, ForgetHub, Purge, PurgeTarget, RaiseEvent, RecordLostDelivery,
-    Restart, Resume, RetentionTime, Rewind, SetRetention, Start, Suspend, Sweep, TaskId, Terminate,
-    TruncateOutbox, TurnId,
+    Restart, Resume, RetentionTime, Rewind, SetHubSettings, SetRetention, Start, Suspend, Sweep,
+    TaskId, Terminate, TruncateOutbox, TurnId,
 };
 
 pub(crate) const HUB: u32 = 7;
@@ -175,6 +175,11 @@ pub(crate) fn table() -> Vec<Entry> {
             terminated: Some(keep_for()),
             ..Default::default()
         }, &["0801d2011b 0a0764656661756c74 120408e8a705 1a0408e8a705 220408e8a705"]),
+        command(Command::SetHubSettings, SetHubSettings {
+            retention: SetRetention { name: "h".into(), ..Default::default() },
+            values: [("a".into(), "b".into())].into(),
+            ..Default::default()
+        }, &["0801da010d 0a030a0168 12060a0161120162"]),
     ];
     entries.extend(entities::commands());
     entries.extend(super::dashboard::commands());

@@ -135,9 +135,10 @@ pub(crate) fn table() -> Vec<Entry> {
         record(task(), &["0807 12026f31 18808080808020 2005"]),
         record(keep_for(), &["08e8a705"]),
         record(retention(), &["0801 10ac02 1800"]),
-        record(HubRecord { format: 1, id: 7, created: TIME, retention: Some(retention()), ..Default::default() }, &[
+        record(HubRecord { format: 1, id: 7, created: TIME, retention: Some(retention()), settings: [("a".into(), "b".into())].into(), ..Default::default() }, &[
             "0801 1007 18959a97ece39fe7cb17",
             "0801 1007 18959a97ece39fe7cb17 2207080110ac021800",
+            "0801 1007 18959a97ece39fe7cb17 2207080110ac021800 2a060a0161120162",
         ]),
         record(InstanceRecord {
             format: 1,

@@ -3,7 +3,6 @@
 use maud::{Markup, html};
 use serde_json::{Map, Value, json};
 
-use super::fields::retention_text;
 use crate::api::model::{Action, ClusterChange, JobState, ScheduleChange, ServerScheduleChange};
 use crate::http::changes::{ActionOptions, Change};
 use crate::http::dashboard::links::Link;
@@ -153,10 +152,10 @@ fn durahub(page: &Page, hub: &str, change: &Change) -> Option<String> {
         }
         Change::CreateHub => CommandLine::new("hub create", &[hub]),
         Change::DeleteHub => CommandLine::new("hub delete", &[hub]).flag("yes", true),
-        Change::Retention(times) => CommandLine::new("hub retention", &[hub])
-            .option("completed", times.completed.map(retention_text))
-            .option("failed", times.failed.map(retention_text))
-            .option("terminated", times.terminated.map(retention_text)),
+        Change::Settings { values, .. } => {
+            let line = CommandLine::new("hub set", &[hub]);
+            values.iter().fold(line, |line, (name, value)| line.option(name, [value]))
+        }
         Change::Cluster(ClusterChange::Drain { node, undo }) => {
             CommandLine::new("cluster drain", &[&node.to_string()]).flag("undo", *undo)
         }
@@ -187,11 +186,7 @@ fn curl(page: &Page, hub: &str, change: &Change) -> String {
         command += " -H \"Authorization: Bearer $DURAHUB_TOKEN\"";
     }
     let mut fields: Map<_, _> = body.as_object().cloned().unwrap_or_default();
-    // In a retention request, null has a meaning.
-    if !matches!(change, Change::Retention(_)) {
-        fields
-            .retain(|_, value| ![json!(null), json!(false), json!([]), json!({})].contains(value));
-    }
+    fields.retain(|_, value| ![json!(null), json!(false), json!([]), json!({})].contains(value));
     if !fields.is_empty() {
         command += &format!(
             " -H 'Content-Type: application/json' -d {}",
@@ -271,7 +266,7 @@ fn rest_request(api: &Link, hub: &str, change: &Change) -> (&'static str, Link, 
         }
         Change::CreateHub => ("PUT", hub, Value::Null),
         Change::DeleteHub => ("DELETE", hub, Value::Null),
-        Change::Retention(times) => ("PATCH", hub.join("retention"), json!(times)),
+        Change::Settings { values, .. } => ("PATCH", hub.join("settings"), json!(values)),
         Change::Cluster(ClusterChange::Drain { node, undo }) => {
             post(cluster.join("nodes").join(node).join(if *undo { "undrain" } else { "drain" }))
         }

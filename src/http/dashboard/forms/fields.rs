@@ -1,11 +1,10 @@
 //! The fields of each form, and the sentence that states its effect.
 
-use std::time::Duration;
-
 use maud::{Markup, html};
 use tonic::Status;
 
 use super::{Form, job, schedule};
+use crate::api::hub_settings::{DEFAULT, HUB_SETTINGS};
 use crate::api::model::{Action, ClusterChange, HubView, ItemKind, JobState, ScheduleChange};
 use crate::http::caller::VIEW;
 use crate::http::changes::Change;
@@ -105,7 +104,7 @@ pub(super) async fn form(
                 },
             )
         }
-        Change::Retention(_) => new("Change", "the retention", retention(&hub().await?, values)?),
+        Change::Settings { .. } => new("Change", "the settings", settings(&hub().await?, values)?),
         Change::Cluster(ClusterChange::Drain { node, undo: true }) => {
             new("Undrain", &format!("node {node}"), effect("The node may lead partitions again."))
         }
@@ -258,32 +257,17 @@ pub(super) fn options(
     }
 }
 
-fn retention(hub: &HubView, values: &mut Parameters) -> Result<Markup, Status> {
-    let times = hub.settings()?.retention;
-    for (status, time) in &times {
-        let text = retention_text((!time.is_default).then_some(time.milliseconds));
-        values.0.insert(0, (status.name().to_owned(), text));
+fn settings(hub: &HubView, values: &mut Parameters) -> Result<Markup, Status> {
+    for (name, it) in hub.settings()?.settings {
+        values.0.insert(0, (name, if it.is_default { DEFAULT.to_owned() } else { it.value }));
     }
     Ok(html! {
-        p {
-            "The server purges an instance when this time has passed since its end, including instances that have "
-            "already ended. Write a time such as " code { "30d" } ", " code { "off" } " to keep instances forever, or "
-            code { "default" } " for the setting of the server."
-        }
-        div.columns {
-            @for status in times.keys() { (optional(values, status.name(), &capitalize(status.name()), "unchanged")) }
+        p { "Write " code { (DEFAULT) } " for the setting of the server. A retention also purges instances that have already ended." }
+        @for it in HUB_SETTINGS {
+            (optional(values, it.name, &capitalize(&it.name.replace('-', " ")), "unchanged"))
+            p.muted { (it.help) }
         }
     })
-}
-
-pub(super) fn retention_text(milliseconds: Option<u64>) -> String {
-    const DAY: u64 = 86_400_000;
-    match milliseconds {
-        None => "default".to_owned(),
-        Some(0) => "off".to_owned(),
-        Some(millis) if millis.is_multiple_of(DAY) => format!("{}d", millis / DAY),
-        Some(millis) => humantime::format_duration(Duration::from_millis(millis)).to_string(),
-    }
 }
 
 pub(super) fn required(

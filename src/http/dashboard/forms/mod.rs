@@ -21,13 +21,12 @@ use super::page::{Content, Page, PageResult, Reply, redirect};
 use super::parts::frame;
 use super::parts::text::sentence;
 use crate::api::filter::words;
+use crate::api::hub_settings::HUB_SETTINGS;
 use crate::api::model::{
     Action, ClusterChange, InstanceStatus, JobRequest, JobState, ScheduleChange,
     ServerScheduleChange, Time, parse_nanos,
 };
-use crate::http::changes::{
-    ActionOptions, Change, Outcome, RetentionRequest, SignalRequest, StartRequest,
-};
+use crate::http::changes::{ActionOptions, Change, Outcome, SignalRequest, StartRequest};
 use crate::http::parameters::Parameters;
 use crate::http::rest::ProblemType;
 
@@ -183,11 +182,11 @@ fn change_of(name: &str, values: &Parameters) -> Result<Change, Status> {
         "stop-job" => Change::JobState { number: values.number("job")?, state: JobState::Stopped },
         "create-hub" => Change::CreateHub,
         "delete-hub" => Change::DeleteHub,
-        "retention" => Change::Retention(RetentionRequest {
-            completed: retention_time(values, "completed")?,
-            failed: retention_time(values, "failed")?,
-            terminated: retention_time(values, "terminated")?,
-        }),
+        "settings" | "retention" => {
+            let values =
+                HUB_SETTINGS.iter().filter_map(|it| Some((it.name.to_owned(), optional(it.name)?)));
+            Change::Settings { call: "SetSettings", values: values.collect() }
+        }
         "drain" | "undrain" => Change::Cluster(ClusterChange::Drain {
             node: values.number("node")?,
             undo: name == "undrain",
@@ -252,22 +251,6 @@ fn start_time(values: &Parameters) -> Result<Option<Time>, Status> {
         .transpose()
 }
 
-fn retention_time(values: &Parameters, field: &str) -> Result<Option<Option<u64>>, Status> {
-    Ok(match values.get(field).trim() {
-        "" => None,
-        "default" => Some(None),
-        "off" => Some(Some(0)),
-        text => match parse_nanos(text).map(|nanos| nanos.unsigned_abs() / 1_000_000) {
-            Some(millis @ 1..) => Some(Some(millis)),
-            _ => {
-                return Err(Status::invalid_argument(format!(
-                    "{field}: write a time such as 12h or 30d, off or default"
-                )));
-            }
-        },
-    })
-}
-
 /// Returns the page that follows a form. `outcome` is `None` if the user cancels the form.
 fn next_page(page: &Page, hub: &str, change: &Change, outcome: Option<&Outcome>) -> Link {
     let links = &page.links;
@@ -300,7 +283,7 @@ fn next_page(page: &Page, hub: &str, change: &Change, outcome: Option<&Outcome>)
         (Change::CreateJob(_), None) => links.list(page.query.get("q")),
         (Change::JobState { number, .. }, _) => links.section(Section::Jobs).join(number),
         (Change::CreateHub, None) | (Change::DeleteHub, Some(_)) => links.root("/hubs"),
-        (Change::CreateHub | Change::DeleteHub | Change::Retention(_), _) => {
+        (Change::CreateHub | Change::DeleteHub | Change::Settings { .. }, _) => {
             links.of_hub(hub).overview()
         }
         (Change::Cluster(_), _) => links.section(Section::Cluster),
@@ -322,7 +305,7 @@ pub(super) fn confirmation(form: &str) -> &'static str {
         "schedule-create" => "The schedule was created.",
         "schedule-update" => "The schedule was changed.",
         "schedule-delete" => "The schedule was deleted.",
-        "retention" => "The retention was changed.",
+        "settings" | "retention" => "The settings were changed.",
         "delete-hub" => "The task hub was deleted.",
         _ => "",
     }

@@ -320,7 +320,7 @@ fn settings(page: &Page, hub: &TaskHub) -> Markup {
     html! {
         p.footnote {
             span { "This task hub keeps " @if keeps_all { "all instances forever" } @else { (times.join(", ")) } "." }
-            @if page.may("SetRetention") { a href=(page.links.page("retention")) data-dialog { "Change retention…" } }
+            @if page.may("SetSettings") { a href=(page.links.page("settings")) data-dialog { "Change settings…" } }
             @if page.may("DeleteTaskHub") && page.caller.backend.api.allows_hub_calls() {
                 a href=(page.links.page("delete-hub")) data-dialog { "Delete task hub…" }
             }

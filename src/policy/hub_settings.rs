@@ -1,0 +1,113 @@
+//! The settings of a task hub. The command line, gRPC, the REST API and the dashboard all follow this table.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+use super::InstancePolicy;
+use super::retention::{parse_retention, retention_text};
+use crate::engine::command::{RetentionTime, SetHubSettings};
+use crate::engine::state::HubRecord;
+
+/// Allowed retention times in milliseconds: one second to ten years.
+const RETENTION_RANGE: RangeInclusive<u64> = 1_000..=315_576_000_000;
+/// The value that lets the setting of the server apply.
+pub(crate) const DEFAULT: &str = "default";
+
+/// A setting that each task hub can have.
+pub(crate) struct HubSetting {
+    /// Also the name of the flag.
+    pub(crate) name: &'static str,
+    pub(crate) help: &'static str,
+    /// The allowed values, in lower case. Empty for a retention time.
+    pub(crate) choices: &'static [&'static str],
+    /// The value for task hubs without their own.
+    default: fn(&InstancePolicy) -> String,
+}
+
+pub(crate) const HUB_SETTINGS: &[HubSetting] = &[
+    HubSetting {
+        name: "keep-completed",
+        help: "Time from the end of a completed instance to its purge, such as 30d. off: forever.",
+        choices: &[],
+        default: |policy| retention_text(policy.retention.completed),
+    },
+    HubSetting {
+        name: "keep-failed",
+        help: "The same for failed instances.",
+        choices: &[],
+        default: |policy| retention_text(policy.retention.failed),
+    },
+    HubSetting {
+        name: "keep-terminated",
+        help: "The same for terminated instances.",
+        choices: &[],
+        default: |policy| retention_text(policy.retention.terminated),
+    },
+];
+
+impl HubSetting {
+    /// Returns the value for a task hub, and whether it is the setting of the server.
+    pub(crate) fn value(&self, hub: &HubRecord, policy: &InstancePolicy) -> (String, bool) {
+        let (stored, effective) =
+            (hub.retention.unwrap_or_default(), policy.retention.for_hub(hub));
+        let own = match self.name {
+            "keep-completed" => stored.completed.map(|_| retention_text(effective.completed)),
+            "keep-failed" => stored.failed.map(|_| retention_text(effective.failed)),
+            "keep-terminated" => stored.terminated.map(|_| retention_text(effective.terminated)),
+            name => hub.settings.get(name).cloned(),
+        };
+        own.map_or_else(|| ((self.default)(policy), true), |own| (own, false))
+    }
+}
+
+/// Checks new values, and returns their command. The name of a retention may lack its `keep-`.
+pub(crate) fn change_of(
+    hub: &str,
+    values: &BTreeMap<String, String>,
+) -> Result<SetHubSettings, String> {
+    let mut command = SetHubSettings::default();
+    command.retention.name = hub.to_owned();
+    for (name, value) in values {
+        let is_meant =
+            |it: &&HubSetting| it.name == name || it.name.strip_prefix("keep-") == Some(name);
+        let Some(setting) = HUB_SETTINGS.iter().find(is_meant) else {
+            let names: Vec<_> = HUB_SETTINGS.iter().map(|it| it.name).collect();
+            return Err(format!("{name:.64}: there is no such setting; use {}", names.join(", ")));
+        };
+        let time =
+            || retention_time(value).map(Some).map_err(|problem| format!("{name}: {problem}"));
+        match (setting.name, value.trim().to_lowercase()) {
+            ("keep-completed", _) => command.retention.completed = time()?,
+            ("keep-failed", _) => command.retention.failed = time()?,
+            ("keep-terminated", _) => command.retention.terminated = time()?,
+            (_, value) if value == DEFAULT => {
+                drop(command.values.insert(name.clone(), String::new()))
+            }
+            (_, value) if setting.choices.contains(&&*value) => {
+                drop(command.values.insert(name.clone(), value))
+            }
+            _ => return Err(format!("{name}: write {} or {DEFAULT}", setting.choices.join(", "))),
+        }
+    }
+    Ok(command)
+}
+
+fn retention_time(text: &str) -> Result<RetentionTime, String> {
+    match parse_retention(text)? {
+        Some(time @ 1..) if !RETENTION_RANGE.contains(&time) => Err(format!(
+            "{time} milliseconds are out of range; use one second to ten years, or keep instances forever"
+        )),
+        milliseconds => Ok(RetentionTime { milliseconds }),
+    }
+}
+
+/// Converts retention times in milliseconds to values. The inner `None` means the setting of the server.
+pub(crate) fn retention_values(times: [Option<Option<u64>>; 3]) -> BTreeMap<String, String> {
+    let text = |time: Option<u64>| match time {
+        None => DEFAULT.to_owned(),
+        Some(0) => "off".to_owned(),
+        Some(time) => format!("{time}ms"),
+    };
+    let times = ["completed", "failed", "terminated"].into_iter().zip(times);
+    times.filter_map(|(name, time)| Some((name.to_owned(), text(time?)))).collect()
+}
