@@ -113,11 +113,13 @@ impl AdminGrpcService {
     }
 }
 
-fn status(error: AdminError) -> Status {
-    match error {
-        AdminError::Refused(reason) => Status::failed_precondition(reason),
-        AdminError::Unavailable(reason) => Status::unavailable(reason),
-        AdminError::Denied(reason) => Status::permission_denied(reason),
+impl From<AdminError> for Status {
+    fn from(error: AdminError) -> Status {
+        match error {
+            AdminError::Refused(reason) => Status::failed_precondition(reason),
+            AdminError::Unavailable(reason) => Status::unavailable(reason),
+            AdminError::Denied(reason) => Status::permission_denied(reason),
+        }
     }
 }
 
@@ -128,7 +130,7 @@ impl Admin for AdminGrpcService {
         request: Request<StatusRequest>,
     ) -> Result<Response<StatusResponse>, Status> {
         self.admit("Status", "", &request)?;
-        self.0.status().await.map(Response::new).map_err(status)
+        self.0.status().await.map(Response::new).map_err(Status::from)
     }
 
     async fn add_node(
@@ -136,7 +138,7 @@ impl Admin for AdminGrpcService {
         request: Request<AddNodeRequest>,
     ) -> Result<Response<AddNodeResponse>, Status> {
         self.admit("AddNode", &format!("node {}", request.get_ref().node), &request)?;
-        let node = self.0.add_node(request.into_inner()).await.map_err(status)?;
+        let node = self.0.add_node(request.into_inner()).await?;
         Ok(Response::new(AddNodeResponse { node }))
     }
 
@@ -145,7 +147,7 @@ impl Admin for AdminGrpcService {
         request: Request<RemoveNodeRequest>,
     ) -> Result<Response<RemoveNodeResponse>, Status> {
         self.admit("RemoveNode", &format!("node {}", request.get_ref().node), &request)?;
-        self.0.remove_node(request.into_inner().node).await.map_err(status)?;
+        self.0.remove_node(request.into_inner().node).await?;
         Ok(Response::new(RemoveNodeResponse {}))
     }
 
@@ -155,7 +157,7 @@ impl Admin for AdminGrpcService {
     ) -> Result<Response<TransferLeaderResponse>, Status> {
         let TransferLeaderRequest { group, to } = *request.get_ref();
         self.admit("TransferLeader", &format!("partition {group} to node {to}"), &request)?;
-        self.0.transfer_leader(group, to).await.map_err(status)?;
+        self.0.transfer_leader(group, to).await?;
         Ok(Response::new(TransferLeaderResponse {}))
     }
 
@@ -166,7 +168,7 @@ impl Admin for AdminGrpcService {
         let DrainRequest { node, undo } = *request.get_ref();
         let subject = format!("node {node}{}", if undo { ", undo" } else { "" });
         self.admit("Drain", &subject, &request)?;
-        self.0.drain(node, undo).await.map_err(status)?;
+        self.0.drain(node, undo).await?;
         Ok(Response::new(DrainResponse {}))
     }
 
@@ -175,7 +177,7 @@ impl Admin for AdminGrpcService {
         request: Request<CompactRequest>,
     ) -> Result<Response<CompactResponse>, Status> {
         self.admit("Compact", &format!("node {}", request.get_ref().node), &request)?;
-        self.0.compact(request.into_inner().node).await.map_err(status)?;
+        self.0.compact(request.into_inner().node).await?;
         Ok(Response::new(CompactResponse {}))
     }
 
@@ -187,10 +189,10 @@ impl Admin for AdminGrpcService {
     ) -> Result<Response<Self::BackupStream>, Status> {
         let BackupRequest { without_quorum } = *request.get_ref();
         self.admit("Backup", if without_quorum { "without quorum" } else { "" }, &request)?;
-        let BackupStream { header, data } = self.0.backup(without_quorum).await.map_err(status)?;
+        let BackupStream { header, data } = self.0.backup(without_quorum).await?;
         let parts =
             stream::iter([Ok(Part::Header(header))]).chain(data.map(|it| it.map(Part::Data)));
-        let parts = parts.map(|part| Ok(BackupPart { part: Some(part.map_err(status)?) }));
+        let parts = parts.map(|part| Ok(BackupPart { part: Some(part?) }));
         Ok(Response::new(parts.boxed()))
     }
 }

@@ -213,11 +213,9 @@ impl Api {
                 }
             };
         propose(&self.0.metadata, command).await?;
-        let (hub, policy) =
-            (self.read_hub(name).await?.ok_or_else(not_found)?, self.0.settings.rules.get());
-        let retention = policy.retention.for_hub(&hub);
-        tracing::info!(hub = name, %retention, others = ?hub.settings, "settings of the task hub changed");
-        Ok(hub_response(name, &hub, &policy))
+        tracing::info!(hub = name, changes = ?values, "settings of the task hub changed");
+        let hub = self.read_hub(name).await?.ok_or_else(not_found)?;
+        Ok(hub_response(name, &hub, &self.0.settings.rules.get()))
     }
 
     /// Counts the work items of a task hub in the whole cluster: those that wait, and those that a worker is executing.

@@ -15,7 +15,7 @@ use tonic::{Request, Status};
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 
-use super::failure::{Failure, Reason, add_causes};
+use super::failure::{EXIT_CODES, Failure, Reason, add_causes};
 use super::health;
 use crate::cli::client_args::ClientArgs;
 
@@ -56,6 +56,26 @@ pub(super) struct ServerArgs {
     pub(super) output: Output,
     #[command(flatten)]
     dial: ClientArgs,
+}
+
+/// Arguments of a command that works in one task hub.
+#[derive(Args, Clone, Debug)]
+pub(super) struct InHub<C: clap::Subcommand> {
+    #[command(subcommand)]
+    pub(super) command: C,
+    #[command(flatten)]
+    pub(super) server: ServerArgs,
+    #[command(flatten)]
+    pub(super) hub: HubArg,
+}
+
+/// Argument for the task hub of a command.
+#[derive(Args, Clone, Debug)]
+#[command(next_help_heading = "Server", after_help = EXIT_CODES)]
+pub(super) struct HubArg {
+    /// Task hub. Default: that of the connection string, or default.
+    #[arg(long, global = true, value_name = "NAME", env = "DURAHUB_TASK_HUB")]
+    task_hub: Option<String>,
 }
 
 /// The value of `--endpoint`: a URL, or a connection string such as `Endpoint=URL;TaskHub=NAME`.
@@ -102,9 +122,8 @@ pub(super) enum Output {
 }
 
 impl ServerArgs {
-    /// Returns the task hub for a command. `named` is the value of `--task-hub`.
-    pub(super) fn task_hub(&self, named: Option<&str>) -> String {
-        self.endpoint.task_hub(named)
+    pub(super) fn task_hub(&self, named: &HubArg) -> String {
+        self.endpoint.task_hub(named.task_hub.as_deref())
     }
 
     /// Connects a client of the Durable Task service for one task hub.

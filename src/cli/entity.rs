@@ -1,13 +1,13 @@
 //! `durahub entity`: shows the state of entities and the owners of their locks, and signals entities.
 
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 use durahub_proto::own::entity_service_client::EntityServiceClient;
 use durahub_proto::{own, wire};
 use prost_types::Timestamp;
 use serde_json::{Value, json};
 
-use super::connect::{Output, ServerArgs};
-use super::failure::{EXIT_CODES, Failure, Reason};
+use super::connect::{InHub, Output, ServerArgs};
+use super::failure::{Failure, Reason};
 use super::instance::{Input, parse_future_time, parse_time};
 use super::output;
 use crate::clock;
@@ -15,27 +15,8 @@ use crate::clock;
 /// Maximum number of entities that the command requests in one page.
 const PAGE_MAX: usize = 1000;
 
-/// Arguments of `durahub entity`.
-#[derive(Args, Debug)]
-#[command(after_help = EXIT_CODES)]
-pub(super) struct EntityArgs {
-    #[command(subcommand)]
-    command: EntityCommand,
-    /// Task hub that contains the entities. Default: that of the connection string, or default.
-    #[arg(
-        long,
-        global = true,
-        value_name = "NAME",
-        env = "DURAHUB_TASK_HUB",
-        help_heading = "Server"
-    )]
-    task_hub: Option<String>,
-    #[command(flatten)]
-    server: ServerArgs,
-}
-
 #[derive(Debug, Subcommand)]
-enum EntityCommand {
+pub(super) enum EntityCommand {
     /// Show one entity and its state.
     Get {
         /// Id of the entity, as @name@key.
@@ -92,9 +73,9 @@ enum EntityCommand {
 }
 
 /// Runs a command and prints its output.
-pub(super) async fn run(args: EntityArgs) -> anyhow::Result<()> {
-    let EntityArgs { command, task_hub, server } = args;
-    let task_hub = server.task_hub(task_hub.as_deref());
+pub(super) async fn run(args: InHub<EntityCommand>) -> anyhow::Result<()> {
+    let InHub { command, hub, server } = args;
+    let task_hub = server.task_hub(&hub);
     match command {
         EntityCommand::Get { id } => get(&server, &task_hub, &id).await,
         EntityCommand::List { prefix, changed_from, changed_to, transient, limit, all } => {

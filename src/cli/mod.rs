@@ -100,13 +100,13 @@ enum Command {
     /// Create, list and delete task hubs, and set retention and limits.
     Hub(hub::HubArgs),
     /// Start, show and control orchestration instances.
-    Instance(instance::InstanceArgs),
+    Instance(connect::InHub<instance::InstanceCommand>),
     /// Show and signal entities, and show their locks.
-    Entity(entity::EntityArgs),
+    Entity(connect::InHub<entity::EntityCommand>),
     /// Start orchestrations at planned times.
-    Schedule(schedule::ScheduleArgs),
+    Schedule(connect::InHub<schedule::ScheduleCommand>),
     /// Show the connected workers, and work without a worker.
-    Worker(worker::WorkerArgs),
+    Worker(connect::InHub<worker::WorkerCommand>),
     /// Store a backup of a running server, or list backups.
     ///
     /// The backup contains all task hubs, as they were at one moment. The server continues to work. For backups at an

@@ -1,35 +1,16 @@
 //! `durahub worker`: shows the connected workers, and the work that none of them accepts.
 
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 use durahub_proto::own;
 use durahub_proto::own::instance_service_client::InstanceServiceClient;
 use serde_json::{Value, json};
 
-use super::connect::{Output, ServerArgs};
-use super::failure::{EXIT_CODES, Failure};
+use super::connect::{InHub, Output};
+use super::failure::Failure;
 use super::output;
 
-/// Arguments of `durahub worker`.
-#[derive(Args, Debug)]
-#[command(after_help = EXIT_CODES)]
-pub(super) struct WorkerArgs {
-    #[command(subcommand)]
-    command: WorkerCommand,
-    /// Task hub of the workers. Default: that of the connection string, or default.
-    #[arg(
-        long,
-        global = true,
-        value_name = "NAME",
-        env = "DURAHUB_TASK_HUB",
-        help_heading = "Server"
-    )]
-    task_hub: Option<String>,
-    #[command(flatten)]
-    server: ServerArgs,
-}
-
 #[derive(Debug, Subcommand)]
-enum WorkerCommand {
+pub(super) enum WorkerCommand {
     /// List the workers that are connected to any node, and waiting work that none of them accepts.
     ///
     /// The columns ORCHESTRATORS, ACTIVITIES and ENTITIES show how many work items a worker executes, and how many it
@@ -38,9 +19,9 @@ enum WorkerCommand {
 }
 
 /// Runs a command and prints its output.
-pub(super) async fn run(args: WorkerArgs) -> anyhow::Result<()> {
-    let WorkerArgs { command: WorkerCommand::List, task_hub, server } = args;
-    let task_hub = server.task_hub(task_hub.as_deref());
+pub(super) async fn run(args: InHub<WorkerCommand>) -> anyhow::Result<()> {
+    let InHub { command: WorkerCommand::List, hub, server } = args;
+    let task_hub = server.task_hub(&hub);
     let mut rpc = InstanceServiceClient::new(server.connect(Some(&task_hub)).await?);
     let answer = rpc.list_workers(own::ListWorkersRequest {}).await.map_err(Failure::from)?;
     let answer = answer.into_inner();

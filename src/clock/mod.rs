@@ -19,7 +19,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 pub use durations::approximate;
-pub(crate) use durations::{duration, rough_duration};
+pub(crate) use durations::{duration, exact_duration, rough_duration};
 
 /// Maximum duration of one tokio sleep. A longer wait consists of several sleeps. After each one, the wall clock is
 /// read again, because someone may have changed it.

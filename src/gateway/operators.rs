@@ -73,14 +73,7 @@ mod tests {
     fn without_authentication_other_machines_may_only_read() {
         let is_admitted = |method, remote: &str| {
             let mut extensions = Extensions::new();
-            extensions.insert(ConnectionInfo {
-                remote: remote.parse().expect("an address"),
-                certificate: None,
-                throttle_state: Arc::default(),
-                worker_refused: Arc::default(),
-                end: Default::default(),
-                newest_token: Arc::default(),
-            });
+            extensions.insert(ConnectionInfo::new(remote.parse().expect("an address"), None));
             ChangePolicy::LoopbackOnly.admit(method, "", &MetadataMap::new(), &extensions).is_ok()
         };
         assert!(is_admitted("Drain", "127.0.0.1:1") && is_admitted("Status", "192.0.2.1:1"));

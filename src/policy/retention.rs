@@ -1,6 +1,5 @@
 //! Retention times of ended instances.
 
-use std::fmt;
 use std::time::Duration;
 
 use durahub_proto::wire::OrchestrationStatus;
@@ -37,20 +36,6 @@ pub(super) fn retention_text(time: Option<Duration>) -> String {
             format!("{}d", time.as_secs() / 86_400)
         }
         Some(time) => humantime::format_duration(time).to_string(),
-    }
-}
-
-impl fmt::Display for Retention {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let time = |time: Option<Duration>| {
-            time.map_or_else(
-                || "forever".to_owned(),
-                |it| humantime::format_duration(it).to_string(),
-            )
-        };
-        let [completed, failed, terminated] =
-            [self.completed, self.failed, self.terminated].map(time);
-        write!(f, "completed: {completed}, failed: {failed}, terminated: {terminated}")
     }
 }
 

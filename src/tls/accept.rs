@@ -77,6 +77,13 @@ pub struct ConnectionInfo {
     pub newest_token: Arc<Mutex<[Option<HeaderValue>; 2]>>,
 }
 
+impl ConnectionInfo {
+    pub(crate) fn new(remote: SocketAddr, certificate: Option<Arc<Certificate>>) -> Self {
+        let (throttle_state, worker_refused, end, newest_token) = Default::default();
+        ConnectionInfo { remote, certificate, throttle_state, worker_refused, end, newest_token }
+    }
+}
+
 /// Accepts the connections of `listener`. Without `tls`, the port uses no TLS. With `tls`, the [`PlaintextPolicy`]
 /// decides which clients may connect without TLS. `protocol` is [`HTTP2`](super::HTTP2) or [`HTTP1`](super::HTTP1).
 pub fn accept(
@@ -115,14 +122,7 @@ async fn complete_handshake(
     remote: SocketAddr,
     tls: Option<(Arc<ServerTls>, PlaintextPolicy)>,
 ) -> io::Result<Connection> {
-    let info = |certificate| ConnectionInfo {
-        remote,
-        certificate,
-        throttle_state: Arc::default(),
-        worker_refused: Arc::default(),
-        end: Default::default(),
-        newest_token: Arc::default(),
-    };
+    let info = |certificate| ConnectionInfo::new(remote, certificate);
     let Some((tls, plaintext)) = tls else { return Ok(Connection::with_info(tcp, info(None))) };
     let mut first = [0];
     tcp.peek(&mut first).await?;

@@ -183,12 +183,4 @@ impl History {
         });
         ids.collect()
     }
-
-    /// Whether the history contains an action with this id.
-    pub fn has_action(&self, id: i32) -> bool {
-        self.past.iter().chain(&self.new).any(|event| {
-            event.event_id == id
-                && !matches!(event.event_type, Some(EventType::ExecutionStarted(_)))
-        })
-    }
 }

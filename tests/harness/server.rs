@@ -14,6 +14,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use super::client::Client;
 use super::ports;
 use super::wait::{output_time, until, within};
+use super::worker::Worker;
 
 const BUILD_LIMIT: std::time::Duration = std::time::Duration::from_secs(30 * 60);
 /// Number of log lines that a failed test prints.
@@ -79,20 +80,34 @@ impl TestServer {
 
     /// Starts a server and waits until it is ready.
     pub async fn start_with(options: ServerOptions) -> TestServer {
-        let mut server = TestServer {
-            options,
-            folder: tempfile::tempdir().expect("a temporary folder"),
-            process: None,
-            addresses: Addresses::free(),
-            starts: 0,
-        };
+        let mut server = TestServer::new(options);
         server.launch(server.addresses).await;
         server
+    }
+
+    /// Runs a command line of the test, without waiting. The log is the standard error of the process.
+    pub fn spawn(command: &mut Command) -> TestServer {
+        let mut server = TestServer::new(ServerOptions::default());
+        let log = File::create(server.log_path()).expect("create the log file");
+        server.process = Some(command.stderr(log).spawn().expect("start the server"));
+        server
+    }
+
+    fn new(options: ServerOptions) -> TestServer {
+        let folder = tempfile::tempdir().expect("a temporary folder");
+        TestServer { options, folder, process: None, addresses: Addresses::free(), starts: 0 }
     }
 
     /// A client without a task hub header. It does not work after a restart on other ports.
     pub fn client(&self) -> Client {
         Client::new(self.addresses.grpc)
+    }
+
+    /// A client, and a worker with default options on the same connection.
+    pub async fn client_and_worker(&self) -> (Client, Worker) {
+        let client = self.client();
+        let worker = Worker::connect(&client, Default::default()).await;
+        (client, worker)
     }
 
     /// A client of this task hub.
@@ -142,11 +157,16 @@ impl TestServer {
 
     /// Sends SIGTERM, and waits until the process has ended.
     pub async fn terminate(&mut self) -> ExitStatus {
+        self.end_by_signal("TERM").await
+    }
+
+    /// Sends a signal, and waits until the process has ended.
+    pub async fn end_by_signal(&mut self, name: &str) -> ExitStatus {
         // The standard library can only send SIGKILL, so a shell sends the signal.
-        let signal = format!("kill -TERM {}", self.pid());
+        let signal = format!("kill -{name} {}", self.pid());
         let sent = Command::new("sh").args(["-c", &signal]).status().expect("run a shell");
         assert!(sent.success(), "could not signal the server");
-        self.end("after SIGTERM").await
+        self.end("after the signal").await
     }
 
     async fn end(&mut self, why: &str) -> ExitStatus {
@@ -231,6 +251,11 @@ impl TestServer {
         let errors = log.try_clone().expect("share the log file");
         let process = self.command_on(at).stdin(Stdio::null()).stdout(log).stderr(errors).spawn();
         self.process = Some(process.expect("start the server"));
+        self.wait_until_ready().await;
+    }
+
+    /// Waits until the server is ready, and reads its addresses from the log.
+    pub async fn wait_until_ready(&mut self) {
         let listens = || {
             self.assert_runs("listens");
             std::future::ready(self.log().lines().find_map(listening))

@@ -35,7 +35,7 @@ const RUN_TIME: std::ops::Range<u64> = 100..900;
 /// Time limit for all open work after the last kill: the grace period after a lost stream, with a margin.
 const DRAIN: Duration = Duration::from_secs(90);
 
-fn setting(name: &str) -> Option<u64> {
+pub(crate) fn setting(name: &str) -> Option<u64> {
     let value = std::env::var(name).ok()?;
     Some(value.parse().unwrap_or_else(|_| panic!("{name}={value} is not a number")))
 }

@@ -26,6 +26,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure};
 
+use crate::bank::setting;
 use harness::TestServer;
 use harness::history_checker::calls::{Gateways, channel};
 use harness::history_checker::client_load::LoadOptions;
@@ -51,11 +52,6 @@ fn acknowledged_work_survives_kill_9() {
              DURAHUB_CRASH_SEED={seed} DURAHUB_CRASH_CYCLES={cycles} cargo test --workspace --test server crash::acknowledged\n"
         );
     }
-}
-
-fn setting(name: &str) -> Option<u64> {
-    let value = std::env::var(name).ok()?;
-    Some(value.parse().unwrap_or_else(|_| panic!("{name}={value} is not a number")))
 }
 
 async fn crash(cycles: u64, seed: u64) -> anyhow::Result<()> {

@@ -287,8 +287,7 @@ async fn dotnet_worker_splits_large_completions() {
 #[tokio::test]
 async fn incomplete_series_of_parts_is_not_committed() {
     let mut server = TestServer::start_with_args(&["--redelivery-grace", "0s"]).await;
-    let client = server.client();
-    let mut worker = Worker::connect(&client, WorkerOptions::default()).await;
+    let (client, mut worker) = server.client_and_worker().await;
     client.start("a1", "Greet", "").await;
     let part = |response: wire::OrchestratorResponse, index: i32, last: bool| {
         #[allow(deprecated)]

@@ -15,7 +15,7 @@ use harness::actions::{
 };
 use harness::history::compact;
 use harness::wait::until;
-use harness::{Client, History, Program, TestServer, Worker, WorkerOptions};
+use harness::{Client, History, Program, TestServer, WorkerOptions};
 use parking_lot::Mutex;
 use tonic::Code;
 use wire::OrchestrationStatus::{Completed, Failed, Running, Terminated};
@@ -58,8 +58,7 @@ async fn histories_of_parent_and_child_are_exact() {
 #[tokio::test]
 async fn child_gets_the_data_and_the_identity_of_its_parent() {
     let server = TestServer::start().await;
-    let client = server.client();
-    let mut worker = Worker::connect(&client, WorkerOptions::default()).await;
+    let (client, mut worker) = server.client_and_worker().await;
     let trace = |text: &str| wire::TraceContext { trace_parent: text.into(), ..Default::default() };
     client
         .start_with(wire::CreateInstanceRequest {
@@ -154,8 +153,7 @@ async fn parent_gets_one_result_from_each_of_200_children() {
 #[tokio::test]
 async fn child_that_cannot_start_fails_in_its_parent() {
     let server = TestServer::start().await;
-    let client = server.client();
-    let mut worker = Worker::connect(&client, WorkerOptions::default()).await;
+    let (client, mut worker) = server.client_and_worker().await;
     client.start("taken", "Other", "").await;
     let other = worker.next_turn().await;
     worker.complete_turn(&other, vec![create_timer(1, Duration::from_secs(600))]).await;

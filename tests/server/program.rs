@@ -2,13 +2,13 @@
 //!
 //! Every node uses free ports (`…:0`). The log line `listening` contains its addresses.
 
-use std::collections::BTreeMap;
-use std::io::{ErrorKind, Read, Write};
+use std::io::ErrorKind;
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, Stdio};
 
-use harness::wait::{LIMIT, blocking, output, until};
+use harness::TestServer;
+use harness::wait::{output, until};
 use tempfile::NamedTempFile;
 
 /// A `durahub` command in an empty folder, with free ports and without the environment variables of the caller.
@@ -37,87 +37,10 @@ fn failure(command: &mut Command) -> String {
     text[text.find("error: ").unwrap() + 7..].to_owned()
 }
 
-/// A node process. It is killed when this value is dropped.
-struct Node {
-    child: Child,
-    log: NamedTempFile,
-    addresses: BTreeMap<&'static str, String>,
-}
-
-impl Node {
-    /// Starts a node without waiting for it.
-    fn launch(command: &mut Command) -> Node {
-        let log = NamedTempFile::new().unwrap();
-        let child = command.stdout(Stdio::null()).stderr(log.reopen().unwrap()).spawn().unwrap();
-        Node { child, log, addresses: BTreeMap::new() }
-    }
-
-    /// Starts a node and waits until it listens.
-    fn start(command: &mut Command) -> Node {
-        let mut node = Node::launch(command);
-        let line = node.await_line("\"message\":\"listening\"");
-        let event: serde_json::Value = serde_json::from_str(&line).unwrap();
-        let address = |name: &'static str| (name, event[name].as_str().unwrap().to_owned());
-        node.addresses = ["grpc", "http", "peer"].map(address).into();
-        node
-    }
-
-    /// Waits for a line of the log that contains a text.
-    fn await_line(&mut self, text: &str) -> String {
-        blocking(until(format!("the log contains {text:?}"), || {
-            let ended = self.child.try_wait().unwrap();
-            let log = self.logged();
-            let line = log.split_inclusive('\n').find(|line| line.contains(text));
-            let line = line.filter(|line| line.ends_with('\n')).map(str::to_owned);
-            assert!(
-                line.is_some() || ended.is_none(),
-                "the node has ended, and its log does not contain the line:\n{log}"
-            );
-            std::future::ready(line.ok_or(log))
-        }))
-    }
-
-    fn logged(&self) -> String {
-        std::fs::read_to_string(self.log.path()).unwrap()
-    }
-
-    fn signal(&self, name: &str) {
-        let status =
-            Command::new("kill").args(["-s", name, &self.child.id().to_string()]).status().unwrap();
-        assert!(status.success());
-    }
-
-    /// The body of a page, or an error.
-    fn get(&self, path: &str) -> std::io::Result<String> {
-        let mut stream = TcpStream::connect(&self.addresses["http"])?;
-        stream.set_read_timeout(Some(LIMIT))?;
-        write!(stream, "GET {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n")?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer)?;
-        Ok(answer.split_once("\r\n\r\n").map(|(_, body)| body.to_owned()).unwrap_or_default())
-    }
-
-    /// Waits until a page starts with a text.
-    fn await_page(&self, path: &str, text: &str) {
-        blocking(until(format!("{path} is {text:?}"), || {
-            let page = self.get(path);
-            let is_wanted = page.as_ref().is_ok_and(|page| page.starts_with(text));
-            std::future::ready(if is_wanted { Ok(()) } else { Err(page) })
-        }));
-    }
-
-    /// Waits until the process has ended. Returns the exit status and the log.
-    fn end(&mut self) -> (ExitStatus, String) {
-        let ended = || std::future::ready(self.child.try_wait().unwrap());
-        (blocking(until("the node ends", ended)), self.logged())
-    }
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
+async fn start(command: &mut Command) -> TestServer {
+    let mut node = TestServer::spawn(command.stdout(Stdio::null()));
+    node.wait_until_ready().await;
+    node
 }
 
 fn is_empty(folder: &Path) -> bool {
@@ -139,16 +62,16 @@ fn port_in_use_is_reported_and_nothing_is_created() {
 }
 
 /// A node that is still starting refuses connections of other nodes at once, so that they do not wait for an answer.
-#[test]
-fn starting_node_refuses_connections_of_other_nodes() {
+#[tokio::test]
+async fn starting_node_refuses_connections_of_other_nodes() {
     let folder = tempfile::tempdir().unwrap();
     // A loopback address that no other program uses.
     let peer = TcpListener::bind("127.77.0.1:0").unwrap().local_addr().unwrap();
     let args = ["--peer-addr", &peer.to_string(), "--join", "127.77.0.2:9"];
-    let mut node = Node::launch(durahub(folder.path()).args(args));
-    node.await_line("no member lets this node join yet");
+    let mut node = TestServer::spawn(durahub(folder.path()).args(args));
+    node.wait_for_log("no member lets this node join yet").await;
     let connected = TcpStream::connect(peer);
-    assert!(node.child.try_wait().unwrap().is_none(), "the node has ended");
+    node.assert_runs("has joined");
     assert_eq!(connected.unwrap_err().kind(), ErrorKind::ConnectionRefused);
 }
 
@@ -254,78 +177,70 @@ fn config_check_prints_a_valid_configuration_file() {
     assert_eq!(check(Some("durahub.toml")), printed);
 }
 
-#[test]
-fn sigterm_and_ctrl_c_drain_and_exit_with_0() {
+#[tokio::test]
+async fn sigterm_and_ctrl_c_drain_and_exit_with_0() {
     for signal in ["TERM", "INT"] {
         let folder = tempfile::tempdir().unwrap();
-        let mut node = Node::start(&mut durahub(folder.path()));
-        node.await_page("/readyz", "ready");
-        assert_eq!(node.get("/livez").unwrap(), "alive\n");
-        node.signal(signal);
-        let (status, log) = node.end();
+        let mut node = start(&mut durahub(folder.path())).await;
+        assert_eq!(node.http_get("/livez").await.unwrap().1, "alive\n");
+        let (status, log) = (node.end_by_signal(signal).await, node.log());
         assert_eq!(status.code(), Some(0), "{log}");
         assert!(log.contains("draining"), "{log}");
     }
 }
 
-#[test]
-fn a_stopped_node_starts_again_on_its_folder() {
+#[tokio::test]
+async fn a_stopped_node_starts_again_on_its_folder() {
     let folder = tempfile::tempdir().unwrap();
     for _ in 0..2 {
-        let mut node = Node::start(durahub(folder.path()).arg("serve"));
-        node.await_page("/readyz", "ready");
-        node.signal("TERM");
-        assert!(node.end().0.success());
+        let mut node = start(durahub(folder.path()).arg("serve")).await;
+        assert!(node.terminate().await.success());
     }
     assert!(folder.path().join("durahub-data").is_dir());
 }
 
 /// People read the banner. Log lines before it would hide it, and a message about a created task hub after a restart
 /// would look like lost data.
-#[test]
-fn node_prints_only_the_banner_until_it_is_asked_to_stop() {
+#[tokio::test]
+async fn node_prints_only_the_banner_until_it_is_asked_to_stop() {
     let folder = tempfile::tempdir().unwrap();
     for start in ["first", "second"] {
-        let [printed, log] = [0, 1].map(|_| NamedTempFile::new().unwrap());
-        let child = durahub(folder.path())
-            .env("DURAHUB_LOG_FORMAT", "text")
-            // On a machine that allows few open files, the node would log that it lowers the default limit.
-            .env("DURAHUB_CONNECTIONS", "100")
-            .stdout(printed.reopen().unwrap())
-            .stderr(log.reopen().unwrap())
-            .spawn()
-            .unwrap();
-        let mut node = Node { child, log, addresses: BTreeMap::new() };
+        let (printed, mut command) = (NamedTempFile::new().unwrap(), durahub(folder.path()));
+        // On a machine that allows few open files, the node would log that it lowers the default limit.
+        command.envs([("DURAHUB_LOG_FORMAT", "text"), ("DURAHUB_CONNECTIONS", "100")]);
+        let mut node = TestServer::spawn(command.stdout(printed.reopen().unwrap()));
         let is_ready = || {
             let text = std::fs::read_to_string(printed.path()).unwrap();
             std::future::ready(text.contains("is ready") && text.contains("Learn"))
         };
-        blocking(until("the banner is printed", is_ready));
-        node.signal("TERM");
-        let (status, log) = node.end();
+        until("the banner is printed", is_ready).await;
+        let (status, log) = (node.end_by_signal("TERM").await, node.log());
         assert!(status.success(), "{log}");
         let first = log.lines().next().unwrap();
         assert!(first.contains("the node stops after this signal"), "{start} start: {log}");
     }
 }
 
-#[test]
-fn ephemeral_node_leaves_no_files() {
+#[tokio::test]
+async fn ephemeral_node_leaves_no_files() {
     let folder = tempfile::tempdir().unwrap();
-    let mut node = Node::start(durahub(folder.path()).arg("--ephemeral"));
-    node.await_page("/readyz", "ready");
-    node.signal("TERM");
-    assert!(node.end().0.success());
+    let mut node = start(durahub(folder.path()).arg("--ephemeral")).await;
+    assert!(node.terminate().await.success());
     assert!(is_empty(folder.path()));
 }
 
-#[test]
-fn metrics_and_the_start_page_are_served() {
+#[tokio::test]
+async fn metrics_and_the_start_page_are_served() {
     let folder = tempfile::tempdir().unwrap();
-    let node = Node::start(durahub(folder.path()).arg("--ephemeral"));
-    node.await_page("/readyz", "ready");
-    assert!(node.get("/metrics").unwrap().contains("durahub_build_info{version="));
-    let (_, grpc_port) = node.addresses["grpc"].rsplit_once(':').unwrap();
-    assert!(node.get("/hubs/default").unwrap().contains(&format!(":{grpc_port};TaskHub=default")));
-    assert!(node.get("/health").unwrap().contains("\"status\":\"ready\""));
+    let node = start(durahub(folder.path()).arg("--ephemeral")).await;
+    assert!(node.http_get("/metrics").await.unwrap().1.contains("durahub_build_info{version="));
+    let grpc_port = node.addresses.grpc.port();
+    assert!(
+        node.http_get("/hubs/default")
+            .await
+            .unwrap()
+            .1
+            .contains(&format!(":{grpc_port};TaskHub=default"))
+    );
+    assert!(node.http_get("/health").await.unwrap().1.contains("\"status\":\"ready\""));
 }

@@ -35,14 +35,7 @@ type ResponseFuture = BoxFuture<'static, Response<Body>>;
 
 impl TestClient {
     fn new(limits: ThrottleSettings) -> TestClient {
-        let connection = ConnectionInfo {
-            remote: "127.0.0.1:1".parse().unwrap(),
-            certificate: None,
-            throttle_state: Arc::default(),
-            worker_refused: Arc::default(),
-            end: Default::default(),
-            newest_token: Arc::default(),
-        };
+        let connection = ConnectionInfo::new("127.0.0.1:1".parse().unwrap(), None);
         let throttle = Throttle::new(limits, Clock::manual(0));
         let (may_respond, permits) = Default::default();
         TestClient { throttle, connection, may_respond, permits }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use durahub_cluster::admin::{AdminAuthorizer, AdminError, AdminService};
+use durahub_cluster::admin::{AdminAuthorizer, AdminService};
 use durahub_proto::peer;
 use serde::Serialize;
 use tonic::{Extensions, Status};
@@ -123,7 +123,7 @@ impl ClusterView {
         // No task hub has the number 0, so the reports contain only the facts about the nodes.
         let reports = self.api.0.dispatch.leader_client.worker_reports(0, Default::default());
         let (status, reports) = tokio::join!(self.service.status(), reports);
-        let status = status.map_err(status_of)?;
+        let status = status?;
         let condition =
             |node| reports.iter().find(|(id, _)| *id == node)?.1.as_ref()?.node.as_ref();
         let nodes =
@@ -170,7 +170,7 @@ impl ClusterView {
                 self.service.transfer_leader(partition, node)
             }
         };
-        changing.await.map_err(status_of)
+        changing.await.map_err(Status::from)
     }
 }
 
@@ -187,13 +187,5 @@ fn replica(replica: &peer::ReplicaStatus) -> Replica {
         is_reachable: replica.reachable,
         is_quarantined: replica.quarantined,
         entries_behind: replica.lag,
-    }
-}
-
-fn status_of(error: AdminError) -> Status {
-    match error {
-        AdminError::Refused(reason) => Status::failed_precondition(reason),
-        AdminError::Unavailable(reason) => Status::unavailable(reason),
-        AdminError::Denied(reason) => Status::permission_denied(reason),
     }
 }

@@ -83,21 +83,6 @@ async fn explain_existing(rpc: &mut Rpc, id: &str, status: Status) -> Failure {
     Failure::new(Reason::Refused, text)
 }
 
-/// Returns the instance. Returns an error if it has ended, because the command would then change nothing.
-async fn get_active(rpc: &mut Rpc, id: &str) -> Result<Instance, Failure> {
-    let state = read::get_state(rpc, id, false).await?;
-    if read::has_ended(&state) {
-        let status = output::status_name(state.status());
-        return Err(unchanged(id, &format!("has already ended with status {status}")));
-    }
-    Ok(state)
-}
-
-fn unchanged(id: &str, reason: &str) -> Failure {
-    let id = output::escape_controls(id);
-    Failure::new(Reason::Unchanged, format!("nothing has changed: instance {id} {reason}"))
-}
-
 /// Prints only the id, so that scripts can use the output: `id=$(durahub instance start Hello)`.
 fn print_id(output: Output, id: &str) -> anyhow::Result<()> {
     match output {
@@ -106,92 +91,88 @@ fn print_id(output: Output, id: &str) -> anyhow::Result<()> {
     }
 }
 
-fn print_done(output: Output, id: &str, result: &str) -> anyhow::Result<()> {
-    match output {
-        Output::Table => output::print(&format!("{}: {result}\n", output::escape_controls(id))),
-        Output::Json => output::print_json(&json!({ "instanceId": id })),
+/// One instance that a command changes.
+pub(super) struct Target {
+    pub(super) rpc: Rpc,
+    pub(super) output: Output,
+    pub(super) id: String,
+}
+
+impl Target {
+    pub(super) async fn raise(mut self, name: String, data: Input) -> anyhow::Result<()> {
+        let (instance_id, input) = (self.id.clone(), data.payload()?);
+        self.get_active().await?;
+        let request = wire::RaiseEventRequest { instance_id, name, input };
+        self.rpc.raise_event(request).await.map_err(Failure::from)?;
+        self.print_done("the server has stored the event")
     }
-}
 
-pub(super) async fn raise(
-    mut rpc: Rpc,
-    output: Output,
-    id: String,
-    name: String,
-    data: Input,
-) -> anyhow::Result<()> {
-    let request = wire::RaiseEventRequest { instance_id: id.clone(), name, input: data.payload()? };
-    get_active(&mut rpc, &id).await?;
-    rpc.raise_event(request).await.map_err(Failure::from)?;
-    print_done(output, &id, "the server has stored the event")
-}
-
-pub(super) async fn terminate(
-    mut rpc: Rpc,
-    output: Output,
-    id: String,
-    payload: Option<String>,
-    recursive: bool,
-) -> anyhow::Result<()> {
-    let payload = payload.map(Text::from);
-    let request = wire::TerminateRequest { instance_id: id.clone(), output: payload, recursive };
-    get_active(&mut rpc, &id).await?;
-    rpc.terminate_instance(request).await.map_err(Failure::from)?;
-    print_done(output, &id, "termination requested")
-}
-
-pub(super) async fn suspend(
-    mut rpc: Rpc,
-    output: Output,
-    id: String,
-    reason: Option<String>,
-) -> anyhow::Result<()> {
-    let reason = reason.map(Text::from);
-    let request = wire::SuspendRequest { instance_id: id.clone(), reason };
-    if get_active(&mut rpc, &id).await?.status() == InstanceStatus::Suspended {
-        return Err(unchanged(&id, "is already suspended").into());
+    pub(super) async fn terminate(
+        mut self,
+        output: Option<Text>,
+        recursive: bool,
+    ) -> anyhow::Result<()> {
+        let request = wire::TerminateRequest { instance_id: self.id.clone(), output, recursive };
+        self.get_active().await?;
+        self.rpc.terminate_instance(request).await.map_err(Failure::from)?;
+        self.print_done("termination requested")
     }
-    rpc.suspend_instance(request).await.map_err(Failure::from)?;
-    print_done(output, &id, "suspension requested")
-}
 
-pub(super) async fn resume(
-    mut rpc: Rpc,
-    output: Output,
-    id: String,
-    reason: Option<String>,
-) -> anyhow::Result<()> {
-    let reason = reason.map(Text::from);
-    let request = wire::ResumeRequest { instance_id: id.clone(), reason };
-    if get_active(&mut rpc, &id).await?.status() != InstanceStatus::Suspended {
-        return Err(unchanged(&id, "is not suspended").into());
+    pub(super) async fn suspend(mut self, reason: Option<Text>) -> anyhow::Result<()> {
+        if self.get_active().await?.status() == InstanceStatus::Suspended {
+            return Err(self.unchanged("is already suspended").into());
+        }
+        let request = wire::SuspendRequest { instance_id: self.id.clone(), reason };
+        self.rpc.suspend_instance(request).await.map_err(Failure::from)?;
+        self.print_done("suspension requested")
     }
-    rpc.resume_instance(request).await.map_err(Failure::from)?;
-    print_done(output, &id, "resumption requested")
-}
 
-pub(super) async fn restart(
-    mut rpc: Rpc,
-    output: Output,
-    id: String,
-    new_id: bool,
-) -> anyhow::Result<()> {
-    let request =
-        wire::RestartInstanceRequest { instance_id: id, restart_with_new_instance_id: new_id };
-    let answer = rpc.restart_instance(request).await.map_err(Failure::from)?;
-    print_id(output, &answer.into_inner().instance_id)
-}
+    pub(super) async fn resume(mut self, reason: Option<Text>) -> anyhow::Result<()> {
+        if self.get_active().await?.status() != InstanceStatus::Suspended {
+            return Err(self.unchanged("is not suspended").into());
+        }
+        let request = wire::ResumeRequest { instance_id: self.id.clone(), reason };
+        self.rpc.resume_instance(request).await.map_err(Failure::from)?;
+        self.print_done("resumption requested")
+    }
 
-pub(super) async fn rewind(
-    mut rpc: Rpc,
-    output: Output,
-    id: String,
-    reason: Option<String>,
-) -> anyhow::Result<()> {
-    let reason = reason.map(Text::from);
-    let request = wire::RewindInstanceRequest { instance_id: id.clone(), reason };
-    rpc.rewind_instance(request).await.map_err(Failure::from)?;
-    print_done(output, &id, "the failed activities and child orchestrations run again")
+    pub(super) async fn restart(mut self, new_id: bool) -> anyhow::Result<()> {
+        let request = wire::RestartInstanceRequest {
+            instance_id: self.id,
+            restart_with_new_instance_id: new_id,
+        };
+        let answer = self.rpc.restart_instance(request).await.map_err(Failure::from)?;
+        print_id(self.output, &answer.into_inner().instance_id)
+    }
+
+    pub(super) async fn rewind(mut self, reason: Option<Text>) -> anyhow::Result<()> {
+        let request = wire::RewindInstanceRequest { instance_id: self.id.clone(), reason };
+        self.rpc.rewind_instance(request).await.map_err(Failure::from)?;
+        self.print_done("the failed activities and child orchestrations run again")
+    }
+
+    /// Returns the instance. Returns an error if it has ended, because the command would then change nothing.
+    async fn get_active(&mut self) -> Result<Instance, Failure> {
+        let state = read::get_state(&mut self.rpc, &self.id, false).await?;
+        if read::has_ended(&state) {
+            let status = output::status_name(state.status());
+            return Err(self.unchanged(&format!("has already ended with status {status}")));
+        }
+        Ok(state)
+    }
+
+    fn unchanged(&self, reason: &str) -> Failure {
+        let id = output::escape_controls(&self.id);
+        Failure::new(Reason::Unchanged, format!("nothing has changed: instance {id} {reason}"))
+    }
+
+    fn print_done(&self, result: &str) -> anyhow::Result<()> {
+        let id = output::escape_controls(&self.id);
+        match self.output {
+            Output::Table => output::print(&format!("{id}: {result}\n")),
+            Output::Json => print_id(Output::Json, &self.id),
+        }
+    }
 }
 
 pub(super) async fn purge(mut rpc: Rpc, output: Output, args: PurgeArgs) -> anyhow::Result<()> {

@@ -42,7 +42,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Arguments of `durahub instance history`.
 #[derive(Args, Debug)]
-pub(super) struct HistoryArgs {
+pub(in crate::cli) struct HistoryArgs {
     /// Id of the instance.
     id: String,
     /// Execution id of the history. Default: the current execution.

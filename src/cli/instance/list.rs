@@ -26,7 +26,7 @@ const NEEDED_FILTER_FIELD: u32 = 11;
 const QUERY_FIELD: u32 = 12;
 
 #[derive(Args, Debug)]
-pub(super) struct ListArgs {
+pub(in crate::cli) struct ListArgs {
     /// Filter in the language of the dashboard, such as 'status:failed ended:-1h'. An instance must match all words:
     /// status:failed,terminated name:OrderFlow error:TimeoutError created:-1h ended:2026-01-31..2026-02-02 id:order-*
     /// tag:tenant=acme version:2 root:yes parent:order-7 idle:10m

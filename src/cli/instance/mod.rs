@@ -23,32 +23,12 @@ use clap::{Args, Subcommand, ValueEnum};
 use durahub_proto::wire::OrchestrationStatus;
 use prost_types::Timestamp;
 
-use super::connect::{ServerArgs, durable_task_client};
-use super::failure::EXIT_CODES;
+use super::connect::{InHub, durable_task_client};
 use super::output;
 use crate::clock;
 
-/// Arguments of `durahub instance`.
-#[derive(Args, Debug)]
-#[command(after_help = EXIT_CODES)]
-pub(super) struct InstanceArgs {
-    #[command(subcommand)]
-    command: InstanceCommand,
-    #[command(flatten)]
-    server: ServerArgs,
-    /// Task hub that contains the instances. Default: that of the connection string, or default.
-    #[arg(
-        long,
-        global = true,
-        value_name = "NAME",
-        env = "DURAHUB_TASK_HUB",
-        help_heading = "Server"
-    )]
-    task_hub: Option<String>,
-}
-
 #[derive(Debug, Subcommand)]
-enum InstanceCommand {
+pub(super) enum InstanceCommand {
     /// Start an orchestration and print its instance id.
     Start(StartArgs),
     /// Show one instance.
@@ -149,7 +129,7 @@ pub(super) struct Input {
 
 /// Argument for the time limit of a wait.
 #[derive(Args, Clone, Debug)]
-struct Timeout {
+pub(super) struct Timeout {
     /// Time limit for the wait, such as 30s or 5m. Default: no limit.
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     timeout: Option<Duration>,
@@ -157,7 +137,7 @@ struct Timeout {
 
 /// Arguments of commands that can wait for the end of the instance.
 #[derive(Args, Clone, Debug)]
-struct Watch {
+pub(super) struct Watch {
     /// Print the instance after each change, until it ends. If it does not change, print what it waits for.
     #[arg(long)]
     watch: bool,
@@ -167,7 +147,7 @@ struct Watch {
 }
 
 #[derive(Args, Debug)]
-struct StartArgs {
+pub(super) struct StartArgs {
     /// Name of the orchestrator.
     name: String,
     /// Id of the new instance. Default: the server creates an id.
@@ -195,7 +175,7 @@ struct StartArgs {
 }
 
 #[derive(Args, Debug)]
-struct PurgeArgs {
+pub(super) struct PurgeArgs {
     /// Ids of the instances to delete.
     #[arg(conflicts_with_all = ["status", "created_from", "created_to"])]
     ids: Vec<String>,
@@ -229,7 +209,7 @@ struct Filter {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Until {
+pub(super) enum Until {
     /// The instance has started.
     Start,
     /// The instance has ended.
@@ -328,11 +308,13 @@ pub(super) fn parse_tag(text: &str) -> Result<(String, String), String> {
 }
 
 /// Runs a command and prints its output.
-pub(super) async fn run(args: InstanceArgs) -> anyhow::Result<()> {
+pub(super) async fn run(args: InHub<InstanceCommand>) -> anyhow::Result<()> {
     let output = args.server.output;
-    let task_hub = args.server.task_hub(args.task_hub.as_deref());
+    let task_hub = args.server.task_hub(&args.hub);
     let connection = args.server.connect(Some(&task_hub)).await?;
     let rpc = durable_task_client(connection.clone());
+    let target = |id| change::Target { rpc: rpc.clone(), output, id };
+    let text = |text: Option<String>| text.map(Into::into);
     match args.command {
         InstanceCommand::Start(start) => change::start(connection, output, start).await,
         InstanceCommand::Get { id, no_payloads, watch: Watch { watch: false, .. } } => {
@@ -349,16 +331,14 @@ pub(super) async fn run(args: InstanceArgs) -> anyhow::Result<()> {
             read::watch(connection, output, &id, until, true, wait.timeout).await
         }
         InstanceCommand::History(args) => history::show(rpc, output, args).await,
-        InstanceCommand::Raise { id, name, data } => {
-            change::raise(rpc, output, id, name, data).await
-        }
+        InstanceCommand::Raise { id, name, data } => target(id).raise(name, data).await,
         InstanceCommand::Terminate { id, output_payload, recursive } => {
-            change::terminate(rpc, output, id, output_payload, recursive).await
+            target(id).terminate(text(output_payload), recursive).await
         }
-        InstanceCommand::Suspend { id, reason } => change::suspend(rpc, output, id, reason).await,
-        InstanceCommand::Resume { id, reason } => change::resume(rpc, output, id, reason).await,
-        InstanceCommand::Restart { id, new_id } => change::restart(rpc, output, id, new_id).await,
-        InstanceCommand::Rewind { id, reason } => change::rewind(rpc, output, id, reason).await,
+        InstanceCommand::Suspend { id, reason } => target(id).suspend(text(reason)).await,
+        InstanceCommand::Resume { id, reason } => target(id).resume(text(reason)).await,
+        InstanceCommand::Restart { id, new_id } => target(id).restart(new_id).await,
+        InstanceCommand::Rewind { id, reason } => target(id).rewind(text(reason)).await,
         InstanceCommand::Purge(purge) => change::purge(rpc, output, purge).await,
     }
 }

@@ -10,8 +10,8 @@ use prost_types::Timestamp;
 use serde_json::json;
 
 use self::settings::{Settings, overlap_parser, to_nanos};
-use super::connect::{Output, ServerArgs};
-use super::failure::{EXIT_CODES, Failure, Reason};
+use super::connect::{InHub, Output};
+use super::failure::{Failure, Reason};
 use super::instance::parse_time;
 use super::output;
 
@@ -19,27 +19,8 @@ const EXAMPLES: &str = r#"Examples:
   durahub schedule create nightly --cron "0 3 * * mon-fri" --zone Europe/Berlin --start report --input '{"days":1}'
   durahub schedule create poll --every 10m --jitter 30s --overlap wait --start fetch"#;
 
-/// Arguments of `durahub schedule`.
-#[derive(Args, Debug)]
-#[command(after_help = EXIT_CODES)]
-pub(super) struct ScheduleArgs {
-    #[command(subcommand)]
-    command: ScheduleCommand,
-    #[command(flatten)]
-    server: ServerArgs,
-    /// Task hub that contains the schedules. Default: that of the connection string, or default.
-    #[arg(
-        long,
-        global = true,
-        value_name = "NAME",
-        env = "DURAHUB_TASK_HUB",
-        help_heading = "Server"
-    )]
-    task_hub: Option<String>,
-}
-
 #[derive(Debug, Subcommand)]
-enum ScheduleCommand {
+pub(super) enum ScheduleCommand {
     /// Create a schedule.
     ///
     /// Each planned time starts one orchestration with an id such as nightly-2030-01-31T02:00:00Z. The orchestration has
@@ -104,7 +85,7 @@ enum ScheduleCommand {
 }
 
 #[derive(Args, Debug)]
-struct Name {
+pub(super) struct Name {
     /// Name of the schedule.
     name: String,
 }
@@ -116,8 +97,8 @@ impl From<Name> for own::ScheduleName {
 }
 
 /// Runs a command and prints its output.
-pub(super) async fn run(args: ScheduleArgs) -> anyhow::Result<()> {
-    let (hub, format) = (args.server.task_hub(args.task_hub.as_deref()), args.server.output);
+pub(super) async fn run(args: InHub<ScheduleCommand>) -> anyhow::Result<()> {
+    let (hub, format) = (args.server.task_hub(&args.hub), args.server.output);
     let mut rpc = ScheduleServiceClient::new(args.server.connect(Some(&hub)).await?);
     let schedule = match args.command {
         ScheduleCommand::Create { name, settings, paused } => {

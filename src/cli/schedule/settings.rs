@@ -12,7 +12,7 @@ pub(super) const OPTIONAL: [&str; 5] = ["first", "last", "input", "version-name"
 
 /// Settings of a schedule. An omitted flag changes nothing.
 #[derive(Args, Debug)]
-pub(super) struct Settings {
+pub(in crate::cli) struct Settings {
     /// Planned times as minute, hour, day, month and weekday, or @hourly, @daily, @weekly, @monthly or @yearly. Can be
     /// repeated.
     ///

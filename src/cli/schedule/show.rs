@@ -1,13 +1,12 @@
 //! Prints schedules.
 
-use std::time::Duration;
-
 use durahub_proto::own::{Schedule, ScheduleSpec};
 use jiff::tz::TimeZone;
 use serde_json::{Value, json};
 
 use crate::cli::connect::Output;
 use crate::cli::output::{self, escape_controls, nanos_to_timestamp, status_name};
+use crate::clock::exact_duration;
 
 pub(super) fn print_list(format: Output, schedules: &[Schedule]) -> anyhow::Result<()> {
     if format == Output::Json {
@@ -42,9 +41,9 @@ pub(super) fn print_schedule(format: Output, schedule: &Schedule) -> anyhow::Res
         ("Times", Some(times(&spec))),
         ("First", spec.first.map(utc)),
         ("Last", spec.last.map(utc)),
-        ("Jitter", (spec.jitter_seconds > 0).then(|| duration(spec.jitter_seconds))),
+        ("Jitter", (spec.jitter_seconds > 0).then(|| exact_duration(spec.jitter_seconds))),
         ("Overlap", Some(spec.overlap().name().to_owned())),
-        ("Catch up", Some(duration(spec.catch_up()))),
+        ("Catch up", Some(exact_duration(spec.catch_up()))),
         ("Starts", Some(spec.orchestration.clone())),
         ("Version", spec.version.clone()),
         ("Input", spec.input.clone()),
@@ -85,12 +84,8 @@ fn times(spec: &ScheduleSpec) -> String {
     let crons =
         spec.cron.iter().map(|cron| format!("{} ({})", escape_controls(cron), spec.zone_name()));
     let intervals =
-        spec.every_seconds.iter().map(|seconds| format!("every {}", duration(*seconds)));
+        spec.every_seconds.iter().map(|seconds| format!("every {}", exact_duration(*seconds)));
     crons.chain(intervals).collect::<Vec<_>>().join("; ")
-}
-
-fn duration(seconds: u32) -> String {
-    humantime::format_duration(Duration::from_secs(seconds.into())).to_string()
 }
 
 fn utc(time: i64) -> String {

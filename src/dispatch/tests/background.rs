@@ -8,9 +8,9 @@ use durahub_cluster::GroupId;
 use durahub_proto::wire;
 use durahub_proto::wire::orchestrator_action::OrchestratorActionType as Action;
 
-use super::test_node::{next, policy, start, start_dispatch};
+use super::test_node::{next, open_stream, policy, start, start_dispatch};
 use crate::clock::Clock;
-use crate::dispatch::{Dispatch, StreamRequest};
+use crate::dispatch::Dispatch;
 use crate::engine::command::{
     ClearHub, Command, CreateHub, ForceTerminate, Purge, PurgeTarget, RaiseEvent, Suspend,
     Terminate,
@@ -24,8 +24,7 @@ use crate::wait::until;
 /// Starts an instance and completes its first turn with the given actions.
 async fn run(dispatch: &Dispatch, actions: Vec<Action>) {
     start(dispatch).await;
-    let options = StreamRequest { hub: 1, ..Default::default() };
-    let mut stream = dispatch.streams.open(options, futures::future::pending());
+    let mut stream = open_stream(&dispatch);
     let completion_token = next(&mut stream).await.completion_token;
     let action =
         |(id, action)| wire::OrchestratorAction { id, orchestrator_action_type: Some(action) };
@@ -89,8 +88,7 @@ async fn all_rows_of_a_purged_instance_are_deleted() {
 async fn a_deleted_hub_leaves_no_queue_behind() {
     let (node, dispatch, _leading) = start_dispatch().await;
     start(&dispatch).await;
-    let options = StreamRequest { hub: 1, ..Default::default() };
-    let mut stream = dispatch.streams.open(options, futures::future::pending());
+    let mut stream = open_stream(&dispatch);
     let completion_token = next(&mut stream).await.completion_token;
     let clear = Command::ClearHub(ClearHub { hub: 1 });
     dispatch.partitions.of(1, "a").propose(clear.into_bytes()).await.expect("commits");
@@ -157,8 +155,7 @@ async fn a_termination_takes_effect_even_if_the_worker_returns_no_action() {
     let suspend = Command::Suspend(Suspend { hub: 1, request });
     dispatch.partitions.of(1, "a").propose(suspend.into_bytes()).await.expect("commits");
     terminate(&dispatch).await;
-    let options = StreamRequest { hub: 1, ..Default::default() };
-    let mut stream = dispatch.streams.open(options, futures::future::pending());
+    let mut stream = open_stream(&dispatch);
     let response = wire::OrchestratorResponse {
         instance_id: "a".into(),
         completion_token: next(&mut stream).await.completion_token,
@@ -187,8 +184,7 @@ async fn a_termination_does_not_need_a_free_worker() {
     let raise = Command::RaiseEvent(RaiseEvent { hub: 1, request: raised });
     let partition = dispatch.partitions.of(1, "a");
     partition.propose(raise.into_bytes()).await.expect("commits");
-    let options = StreamRequest { hub: 1, ..Default::default() };
-    let mut stream = dispatch.streams.open(options, futures::future::pending());
+    let mut stream = open_stream(&dispatch);
     let completion_token = next(&mut stream).await.completion_token;
 
     terminate(&dispatch).await;

@@ -4,16 +4,17 @@ use std::time::Duration;
 
 use durahub_cluster::{Error, Leadership};
 use durahub_proto::peer::TakeOver;
+use durahub_proto::wire;
 use durahub_proto::wire::OrchestrationStatus::{
     Canceled, Completed, Failed, Pending, Running, Suspended, Terminated,
 };
 use futures::future::FutureExt as _;
 
-use super::test_node::{next, start, start_dispatch};
+use super::test_node::{next, open_stream, response, start, start_dispatch, turns};
 use super::workers::{lease_next_item, work};
 use super::*;
 use crate::dispatch::queue::TransferredLease;
-use crate::dispatch::{CompletionError, Dispatch, StreamRequest, WorkerStream};
+use crate::dispatch::{CompletionError, Dispatch, WorkerStream};
 use crate::engine::command::{Command, RaiseEvent, Start};
 use crate::engine::{InstanceKey, read};
 use crate::leader::PartitionLeader;
@@ -248,40 +249,29 @@ async fn start_leader()
     (node, dispatch, leading, leader, term)
 }
 
-fn open_stream(dispatch: &Dispatch) -> WorkerStream {
-    let options = StreamRequest { hub: 1, ..Default::default() };
-    dispatch.streams.open(options, futures::future::pending())
-}
-
-fn response(item: &durahub_proto::wire::WorkItem) -> durahub_proto::wire::OrchestratorResponse {
-    durahub_proto::wire::OrchestratorResponse {
-        instance_id: "a".into(),
-        completion_token: item.completion_token.clone(),
-        ..Default::default()
-    }
+async fn first_turn(
+    dispatch: &Dispatch,
+    leader: &mut PartitionLeader,
+    term: u64,
+) -> (WorkerStream, wire::WorkItem) {
+    leader.change_term(Some(term)).await;
+    start(dispatch).await;
+    let mut stream = open_stream(dispatch);
+    let turn = next(&mut stream).await;
+    (stream, turn)
 }
 
 async fn raise_event(dispatch: &Dispatch) {
-    let request = durahub_proto::wire::RaiseEventRequest {
-        instance_id: "a".into(),
-        name: "E".into(),
-        input: None,
-    };
+    let request =
+        wire::RaiseEventRequest { instance_id: "a".into(), name: "E".into(), input: None };
     let raise = Command::RaiseEvent(RaiseEvent { hub: 1, request });
     dispatch.partitions.of(1, "a").propose(raise.into_bytes()).await.expect("commits");
-}
-
-fn turns(dispatch: &Dispatch) -> (usize, usize) {
-    dispatch.queues.loads(0)[0].1.items[WorkKind::Turn as usize]
 }
 
 #[tokio::test]
 async fn the_next_leader_does_not_send_leased_items_again() {
     let (node, dispatch, _leading, mut leader, term) = start_leader().await;
-    leader.change_term(Some(term)).await;
-    start(&dispatch).await;
-    let mut stream = open_stream(&dispatch);
-    let item = next(&mut stream).await;
+    let (mut stream, item) = first_turn(&dispatch, &mut leader, term).await;
     let partition = dispatch.partitions.all()[0].clone();
     let leases = dispatch.lease_transfer.collect_leases(&partition, term).await;
     assert_eq!(leases.len(), 1);
@@ -315,10 +305,7 @@ async fn a_new_leader_loads_its_queues_before_it_transfers_the_leases() {
 #[tokio::test]
 async fn the_next_leader_does_not_count_a_completed_item_as_waiting() {
     let (node, dispatch, _leading, mut leader, term) = start_leader().await;
-    leader.change_term(Some(term)).await;
-    start(&dispatch).await;
-    let mut stream = open_stream(&dispatch);
-    let first = next(&mut stream).await;
+    let (mut stream, first) = first_turn(&dispatch, &mut leader, term).await;
     let partition = dispatch.partitions.all()[0].clone();
     let mut change_leader = async || {
         let leases = dispatch.lease_transfer.collect_leases(&partition, term).await;
@@ -346,10 +333,7 @@ async fn the_next_leader_does_not_count_a_completed_item_as_waiting() {
 #[tokio::test]
 async fn leases_of_another_term_or_of_finished_work_are_ignored() {
     let (node, dispatch, _leading, mut leader, term) = start_leader().await;
-    leader.change_term(Some(term)).await;
-    start(&dispatch).await;
-    let mut stream = open_stream(&dispatch);
-    let first = next(&mut stream).await;
+    let (mut stream, first) = first_turn(&dispatch, &mut leader, term).await;
     let partition = dispatch.partitions.all()[0].clone();
     let leases = dispatch.lease_transfer.collect_leases(&partition, term).await;
     for sent_in in [term, term + 1] {
@@ -383,10 +367,7 @@ async fn leases_of_another_term_or_of_finished_work_are_ignored() {
 #[tokio::test]
 async fn a_lease_that_arrives_during_a_rejected_commit_ends() {
     let (node, dispatch, _leading, mut leader, term) = start_leader().await;
-    leader.change_term(Some(term)).await;
-    start(&dispatch).await;
-    let mut stream = open_stream(&dispatch);
-    let item = next(&mut stream).await;
+    let (mut stream, item) = first_turn(&dispatch, &mut leader, term).await;
     let partition = dispatch.partitions.all()[0].clone();
     let leases = dispatch.lease_transfer.collect_leases(&partition, term).await;
     leader.change_term(None).await;
@@ -394,10 +375,10 @@ async fn a_lease_that_arrives_during_a_rejected_commit_ends() {
     while partition.read_stale(|rows| scan.read_next(&EngineView(rows), 10)) {}
 
     // The runtime has one thread. So the lease arrives after the lookup, and before both commands are applied.
-    let request = durahub_proto::wire::CreateInstanceRequest {
+    let request = wire::CreateInstanceRequest {
         instance_id: "a".into(),
         name: "N".into(),
-        orchestration_id_reuse_policy: Some(durahub_proto::wire::OrchestrationIdReusePolicy {
+        orchestration_id_reuse_policy: Some(wire::OrchestrationIdReusePolicy {
             replaceable_status: [
                 Pending, Running, Suspended, Completed, Failed, Canceled, Terminated,
             ]
@@ -427,10 +408,7 @@ async fn a_lease_that_arrives_during_a_rejected_commit_ends() {
 #[tokio::test]
 async fn old_leases_are_invalid_in_a_new_term() {
     let (node, dispatch, _leading, mut leader, term) = start_leader().await;
-    leader.change_term(Some(term)).await;
-    start(&dispatch).await;
-    let mut stream = open_stream(&dispatch);
-    let first = next(&mut stream).await;
+    let (mut stream, first) = first_turn(&dispatch, &mut leader, term).await;
     leader.change_term(None).await;
     leader.change_term(Some(term)).await;
     let again = next(&mut stream).await;
@@ -487,10 +465,7 @@ async fn waiting_items_are_sent_after_a_failed_leader_transfer() {
 #[tokio::test]
 async fn an_abandoned_item_is_refused_if_a_leader_transfer_begins_meanwhile() {
     let (node, dispatch, _leading, mut leader, term) = start_leader().await;
-    leader.change_term(Some(term)).await;
-    start(&dispatch).await;
-    let mut stream = open_stream(&dispatch);
-    let item = next(&mut stream).await;
+    let (_stream, item) = first_turn(&dispatch, &mut leader, term).await;
     // The lease is already reserved. So the request to abandon the item must wait.
     let lease = dispatch.queues.with_hub(1, |hub| {
         let (lease, _) = hub.leased_work(&turn("a")).expect("the worker has the turn");

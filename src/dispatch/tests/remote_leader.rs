@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
-use super::test_node::{next, start, start_dispatch_with};
+use super::test_node::{next, start, start_dispatch_with, turns};
 use crate::dispatch::queue::WorkKey;
 use crate::dispatch::{CompletionError, Dispatch, StreamRequest, WorkKind, WorkerStream};
 use crate::engine::{InstanceKey, read};
@@ -109,10 +109,6 @@ fn response(token: &str) -> wire::OrchestratorResponse {
         completion_token: token.into(),
         ..Default::default()
     }
-}
-
-fn turns(dispatch: &Dispatch) -> (usize, usize) {
-    dispatch.queues.loads(0)[0].1.items[WorkKind::Turn as usize]
 }
 
 fn is_not_leader(done: Result<(), CompletionError>) -> bool {

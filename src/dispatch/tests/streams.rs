@@ -7,9 +7,9 @@ use futures::{FutureExt as _, StreamExt as _};
 use tokio::task::JoinHandle;
 
 use super::class;
-use super::test_node::{next, start, start_dispatch};
+use super::test_node::{next, response, start, start_dispatch, turns};
 use crate::dispatch::queue::WorkKey;
-use crate::dispatch::{Dispatch, StreamRequest, WorkKind, WorkerStream};
+use crate::dispatch::{Dispatch, StreamRequest, WorkerStream};
 use crate::wait::until;
 
 /// Id of the leader's node.
@@ -22,10 +22,6 @@ fn connect(gateway: &Dispatch, leader: &Dispatch) -> JoinHandle<()> {
     tokio::spawn(async move { gateway.streams.receive_items(LEADER, local).await })
 }
 
-fn turns(dispatch: &Dispatch) -> (usize, usize) {
-    dispatch.queues.loads(0)[0].1.items[WorkKind::Turn as usize]
-}
-
 fn worker(at: &Dispatch, turns: i32) -> WorkerStream {
     let request = wire::GetWorkItemsRequest {
         max_concurrent_orchestration_work_items: turns,
@@ -33,14 +29,6 @@ fn worker(at: &Dispatch, turns: i32) -> WorkerStream {
     };
     let options = StreamRequest { hub: 1, request, ..Default::default() };
     at.streams.open(options, futures::future::pending())
-}
-
-fn response(item: &wire::WorkItem) -> wire::OrchestratorResponse {
-    wire::OrchestratorResponse {
-        instance_id: "a".into(),
-        completion_token: item.completion_token.clone(),
-        ..Default::default()
-    }
 }
 
 /// Invariant L3, R3.50: if the channel to a gateway is lost, the items of its workers are sent again after the

@@ -102,13 +102,29 @@ pub(crate) async fn next(stream: &mut WorkerStream) -> wire::WorkItem {
     }
 }
 
+pub(super) fn response(item: &wire::WorkItem) -> wire::OrchestratorResponse {
+    wire::OrchestratorResponse {
+        instance_id: "a".into(),
+        completion_token: item.completion_token.clone(),
+        ..Default::default()
+    }
+}
+
+pub(super) fn turns(dispatch: &Dispatch) -> (usize, usize) {
+    dispatch.queues.loads(0)[0].1.items[crate::dispatch::WorkKind::Turn as usize]
+}
+
+pub(super) fn open_stream(dispatch: &Dispatch) -> WorkerStream {
+    let options = StreamRequest { hub: 1, ..Default::default() };
+    dispatch.streams.open(options, futures::future::pending())
+}
+
 /// R3.49: if a call is cancelled during the commit, the lease of its work item still ends.
 #[tokio::test]
 async fn a_cancelled_call_leaves_no_lease() {
     let (node, dispatch, _leading) = start_dispatch().await;
     start(&dispatch).await;
-    let options = StreamRequest { hub: 1, ..Default::default() };
-    let mut stream = dispatch.streams.open(options, futures::future::pending());
+    let mut stream = open_stream(&dispatch);
     let first = next(&mut stream).await;
 
     let response = wire::OrchestratorResponse {
@@ -143,9 +159,10 @@ async fn a_cancelled_call_leaves_no_lease() {
 }
 
 /// Completes a turn that schedules one activity. Returns the work item of the activity.
-async fn activity(dispatch: &Dispatch, stream: &mut WorkerStream) -> wire::WorkItem {
+async fn activity(dispatch: &Dispatch) -> (WorkerStream, wire::WorkItem) {
+    let mut stream = open_stream(dispatch);
     start(dispatch).await;
-    let turn = next(stream).await;
+    let turn = next(&mut stream).await;
     let action = wire::ScheduleTaskAction { name: "T".into(), ..Default::default() };
     let action = Type::ScheduleTask(action);
     let response = wire::OrchestratorResponse {
@@ -155,7 +172,8 @@ async fn activity(dispatch: &Dispatch, stream: &mut WorkerStream) -> wire::WorkI
         ..Default::default()
     };
     dispatch.leader_client.complete_turn(1, response, ()).await.expect("is OK");
-    next(stream).await
+    let activity = next(&mut stream).await;
+    (stream, activity)
 }
 
 fn result(activity: &wire::WorkItem) -> wire::ActivityResponse {
@@ -172,9 +190,7 @@ fn result(activity: &wire::WorkItem) -> wire::ActivityResponse {
 #[tokio::test]
 async fn an_activity_does_not_run_again_when_its_caller_disconnects() {
     let (node, dispatch, _leading) = start_dispatch().await;
-    let options = StreamRequest { hub: 1, ..Default::default() };
-    let mut stream = dispatch.streams.open(options, futures::future::pending());
-    let activity = activity(&dispatch, &mut stream).await;
+    let (mut stream, activity) = activity(&dispatch).await;
     let mut call = Box::pin(dispatch.leader_client.complete_activity(1, result(&activity), ()));
     assert!(futures::poll!(&mut call).is_pending(), "the call is dropped before its commit");
     drop(call);
@@ -190,9 +206,7 @@ async fn an_activity_does_not_run_again_when_its_caller_disconnects() {
 #[tokio::test]
 async fn a_repeated_completion_waits_for_the_first_commit() {
     let (node, dispatch, _leading) = start_dispatch().await;
-    let options = StreamRequest { hub: 1, ..Default::default() };
-    let mut stream = dispatch.streams.open(options, futures::future::pending());
-    let activity = activity(&dispatch, &mut stream).await;
+    let (_stream, activity) = activity(&dispatch).await;
     let mut first = Box::pin(dispatch.leader_client.complete_activity(1, result(&activity), ()));
     assert!(futures::poll!(&mut first).is_pending(), "the call waits for its commit");
     tokio::task::yield_now().await;
@@ -212,9 +226,7 @@ async fn a_repeated_completion_waits_for_the_first_commit() {
 #[tokio::test]
 async fn a_completion_keeps_its_permit_when_its_caller_disconnects() {
     let (node, dispatch, _leading) = start_dispatch().await;
-    let options = StreamRequest { hub: 1, ..Default::default() };
-    let mut stream = dispatch.streams.open(options, futures::future::pending());
-    let activity = activity(&dispatch, &mut stream).await;
+    let (mut stream, activity) = activity(&dispatch).await;
     let permit = Arc::new(());
     let weak_permit = Arc::downgrade(&permit);
     let mut call = Box::pin(dispatch.leader_client.complete_activity(1, result(&activity), permit));
@@ -230,9 +242,7 @@ async fn a_completion_keeps_its_permit_when_its_caller_disconnects() {
 #[tokio::test]
 async fn an_activity_with_a_result_needs_one_log_entry() {
     let (node, dispatch, _leading) = start_dispatch().await;
-    let options = StreamRequest { hub: 1, ..Default::default() };
-    let mut stream = dispatch.streams.open(options, futures::future::pending());
-    let activity = activity(&dispatch, &mut stream).await;
+    let (mut stream, activity) = activity(&dispatch).await;
     let last_index = || dispatch.partitions.of(1, "a").progress().last_index.unwrap_or(0);
     let before = last_index();
     dispatch.leader_client.complete_activity(1, result(&activity), ()).await.expect("is OK");
@@ -245,9 +255,7 @@ async fn an_activity_with_a_result_needs_one_log_entry() {
 #[tokio::test]
 async fn a_result_and_its_speculative_turn_share_one_log_entry() {
     let (node, dispatch, _leading) = start_dispatch().await;
-    let options = StreamRequest { hub: 1, ..Default::default() };
-    let mut stream = dispatch.streams.open(options, futures::future::pending());
-    let activity = activity(&dispatch, &mut stream).await;
+    let (mut stream, activity) = activity(&dispatch).await;
     let last_index = || dispatch.partitions.of(1, "a").progress().last_index.unwrap_or(0);
     let before = last_index();
     let mut call = Box::pin(dispatch.leader_client.complete_activity(1, result(&activity), ()));
@@ -268,9 +276,7 @@ async fn a_result_and_its_speculative_turn_share_one_log_entry() {
 #[tokio::test]
 async fn an_event_that_arrives_during_a_speculative_turn_gets_the_next_turn() {
     let (node, dispatch, _leading) = start_dispatch().await;
-    let options = StreamRequest { hub: 1, ..Default::default() };
-    let mut stream = dispatch.streams.open(options, futures::future::pending());
-    let activity = activity(&dispatch, &mut stream).await;
+    let (mut stream, activity) = activity(&dispatch).await;
     dispatch.leader_client.complete_activity(1, result(&activity), ()).await.expect("is OK");
     let completion_token = next(&mut stream).await.completion_token;
     let request =

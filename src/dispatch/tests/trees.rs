@@ -3,8 +3,7 @@
 use durahub_proto::wire;
 use durahub_proto::wire::orchestrator_action::OrchestratorActionType as Type;
 
-use super::test_node::{next, start, start_dispatch};
-use crate::dispatch::StreamRequest;
+use super::test_node::{next, open_stream, start, start_dispatch};
 use crate::engine::read::TreeNodeRef;
 use crate::partition::reader::read_tree_nodes;
 
@@ -15,8 +14,7 @@ const CHILDREN: i32 = 3000;
 async fn children_are_read_in_several_responses() {
     let (node, dispatch, _leading) = start_dispatch().await;
     start(&dispatch).await;
-    let options = StreamRequest { hub: 1, ..Default::default() };
-    let mut stream = dispatch.streams.open(options, futures::future::pending());
+    let mut stream = open_stream(&dispatch);
     let child = |id: i32| {
         let (instance_id, name) = (format!("{id:0>100}"), "N".to_owned());
         let action = wire::CreateSubOrchestrationAction { instance_id, name, ..Default::default() };

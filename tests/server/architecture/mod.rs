@@ -11,15 +11,9 @@ use std::path::PathBuf;
 
 use source::Source;
 
-/// The project. Cargo sets the variable; setting it by hand points a compiled check at another checkout.
-fn root() -> PathBuf {
-    std::env::var_os("CARGO_MANIFEST_DIR")
-        .map_or_else(|| env!("CARGO_MANIFEST_DIR").into(), PathBuf::from)
-}
-
 /// All `.rs` files of the project, as path from the root and text.
 fn files() -> Vec<(String, String)> {
-    let root = root();
+    let root = harness::project("");
     let mut folders: Vec<PathBuf> = ["src", "tests", "benches", "proto", "engine", "cluster"]
         .iter()
         .map(|f| root.join(f))
@@ -42,7 +36,7 @@ fn files() -> Vec<(String, String)> {
 
 /// Every crate that the workspace depends on, as code spells it.
 fn crates() -> Vec<String> {
-    let manifest = std::fs::read_to_string(root().join("Cargo.toml")).unwrap();
+    let manifest = std::fs::read_to_string(harness::project("Cargo.toml")).unwrap();
     let manifest: toml::Table = manifest.parse().unwrap();
     manifest["workspace"]["dependencies"]
         .as_table()

@@ -210,7 +210,7 @@ pub(crate) const RULES: &[ModuleRule] = &[
     },
     ModuleRule {
         name: "clock",
-        paths: &["src/clock.rs", "src/collections.rs"],
+        paths: &["src/clock/", "src/collections.rs"],
         modules: Some(&[]),
         forbidden: &["openraft", "sled", "durahub_cluster", "durahub_proto"],
         ..DEFAULT

@@ -66,8 +66,7 @@ async fn until(
 #[tokio::test]
 async fn lock_owners_and_waiting_orchestrations_are_shown() {
     let server = TestServer::start().await;
-    let client = server.client();
-    let mut worker = Worker::connect(&client, WorkerOptions::default()).await;
+    let (client, mut worker) = server.client_and_worker().await;
     signal(&client, "@account@a").await;
     let batch = worker.next_entity().await;
     let result = wire::EntityBatchResult {

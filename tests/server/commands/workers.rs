@@ -64,8 +64,7 @@ async fn workers_and_work_without_a_worker_are_listed() {
 #[tokio::test]
 async fn an_instance_names_the_timer_event_or_child_that_it_waits_for() {
     let server = TestServer::start().await;
-    let client = server.client();
-    let mut worker = Worker::connect(&client, WorkerOptions::default()).await;
+    let (client, mut worker) = server.client_and_worker().await;
     let mut turn_of = async |id: &str, actions| {
         client.start(id, "Order", "").await;
         let turn = worker.next_turn_of(id).await;

@@ -13,7 +13,7 @@ mod shelves;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use owed::OWED;
 use shelves::{TestText, tests_of};
@@ -79,17 +79,13 @@ fn cited(text: &str) -> BTreeSet<Rule> {
 
 /// The rules of the contract, and whether each rule is required.
 fn contract() -> BTreeMap<Rule, bool> {
-    let text = std::fs::read_to_string(root().join("proto/CONTRACT.md")).expect("the contract");
+    let text =
+        std::fs::read_to_string(harness::project("proto/CONTRACT.md")).expect("the contract");
     let rules = text.lines().filter_map(|line| {
         let (rule, rest) = Rule::read(line.strip_prefix("- ")?)?;
         Some((rule, rest.trim_start().starts_with("**[M]**")))
     });
     rules.collect()
-}
-
-fn root() -> PathBuf {
-    std::env::var_os("CARGO_MANIFEST_DIR")
-        .map_or_else(|| env!("CARGO_MANIFEST_DIR").into(), PathBuf::from)
 }
 
 /// The tests of each rule.
@@ -106,7 +102,7 @@ fn tests_by_rule(root: &Path) -> BTreeMap<Rule, Vec<String>> {
 #[test]
 fn every_required_rule_has_a_test() {
     let contract = contract();
-    let tests_by_rule = tests_by_rule(&root());
+    let tests_by_rule = tests_by_rule(&harness::project(""));
     let owed: BTreeMap<Rule, &str> = OWED
         .iter()
         .flat_map(|(rules, why)| cited(rules).into_iter().map(move |rule| (rule, *why)))
@@ -149,7 +145,8 @@ fn every_required_rule_has_a_test() {
             required.len()
         );
     }
-    std::fs::write(root().join("target/contract.txt"), list).expect("write target/contract.txt");
+    std::fs::write(harness::project("target/contract.txt"), list)
+        .expect("write target/contract.txt");
     assert!(wrong.is_empty(), "{} problems:\n{}", wrong.len(), wrong.join("\n"));
 }
 
@@ -167,7 +164,7 @@ fn citations_are_found_in_texts() {
 fn contract_and_tests_are_found() {
     let contract = contract();
     assert!(contract.values().filter(|is_required| **is_required).count() > 200);
-    let tests_by_rule = tests_by_rule(&root());
+    let tests_by_rule = tests_by_rule(&harness::project(""));
     let by = |rule: &str| tests_by_rule[&Rule::read(rule).expect("a rule").0].join(" ");
     // One example of each kind of test.
     assert!(

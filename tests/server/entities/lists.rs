@@ -7,7 +7,7 @@ use durahub_proto::wire;
 
 use crate::entities::{ok, signal};
 use harness::client::expect_ok;
-use harness::{Client, TestServer, Worker, WorkerOptions};
+use harness::{Client, TestServer, Worker};
 
 /// Signals entities, and completes their operations.
 async fn change(client: &Client, worker: &mut Worker, ids: &[String]) {
@@ -36,8 +36,7 @@ async fn page(
 #[tokio::test]
 async fn pages_by_time_contain_all_changed_entities() {
     let server = TestServer::start().await;
-    let client = server.client();
-    let mut worker = Worker::connect(&client, WorkerOptions::default()).await;
+    let (client, mut worker) = server.client_and_worker().await;
     let ids = |of: &str| (0..60).map(|n| format!("@{of}@{n:02}")).collect::<Vec<_>>();
     change(&client, &mut worker, &ids("early")).await;
     tokio::time::sleep(Duration::from_millis(20)).await;

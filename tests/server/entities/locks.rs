@@ -11,7 +11,7 @@ use harness::actions::{complete, continue_as_new, fail, failure, terminated};
 use harness::client::expect_ok;
 use harness::wait::{LIMIT, until, within_time};
 use harness::worker::Turn;
-use harness::{Client, TestServer, Worker, WorkerOptions};
+use harness::{Client, TestServer, Worker};
 
 const SET: [&str; 2] = ["@account@a", "@account@b"];
 
@@ -67,8 +67,7 @@ async fn restart_instance(client: &Client, id: &str) {
 #[tokio::test]
 async fn lock_ends_with_its_owner() {
     let mut server = TestServer::start().await;
-    let client = server.client();
-    let mut worker = Worker::connect(&client, WorkerOptions::default()).await;
+    let (client, mut worker) = server.client_and_worker().await;
 
     let turn = lock_accounts(&client, &mut worker, "completes").await;
     worker.complete_turn(&turn, vec![complete(2, "done")]).await;
@@ -179,8 +178,7 @@ async fn every_waiting_lock_request_is_notified() {
 #[tokio::test]
 async fn no_entity_shows_an_owner_whose_end_a_client_has_seen() {
     let server = TestServer::start().await;
-    let client = server.client();
-    let mut worker = Worker::connect(&client, WorkerOptions::default()).await;
+    let (client, mut worker) = server.client_and_worker().await;
     for round in 0..30 {
         let id = format!("transfer-{round}");
         let turn = lock_accounts(&client, &mut worker, &id).await;

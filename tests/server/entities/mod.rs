@@ -66,8 +66,7 @@ fn names(entity: &Entity) -> Vec<String> {
 #[tokio::test]
 async fn call_contains_its_caller_and_gets_one_result() {
     let server = TestServer::start().await;
-    let client = server.client();
-    let mut worker = Worker::connect(&client, WorkerOptions::default()).await;
+    let (client, mut worker) = server.client_and_worker().await;
     client.start("o1", "O", "").await;
     let turn = worker.next_turn().await;
     let call = wire::EntityOperationCalledEvent {

@@ -109,8 +109,7 @@ async fn batch_is_sent_again_when_its_lease_ends() {
 #[tokio::test]
 async fn caller_gets_the_failure_of_a_batch_that_always_fails() {
     let server = TestServer::start().await;
-    let client = server.client();
-    let mut worker = Worker::connect(&client, WorkerOptions::default()).await;
+    let (client, mut worker) = server.client_and_worker().await;
     client.start("o1", "O", "").await;
     let turn = worker.next_turn().await;
     worker.complete_turn(&turn, vec![call("@a@1", "q1")]).await;

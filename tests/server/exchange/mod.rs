@@ -5,16 +5,13 @@ mod limits;
 
 use std::time::{Duration, SystemTime};
 
+use crate::wire::start;
 use durahub_proto::wire;
 use harness::actions::{action, complete, create_timer_at, schedule_task, start_child};
 use harness::history::compact;
 use harness::{Program, TestServer, Worker, WorkerOptions};
 use tonic::{Code, Request};
 use wire::OrchestrationStatus;
-
-fn start(id: &str, name: &str) -> wire::CreateInstanceRequest {
-    wire::CreateInstanceRequest { instance_id: id.into(), name: name.into(), ..Default::default() }
-}
 
 fn get(id: &str) -> wire::GetInstanceRequest {
     wire::GetInstanceRequest { instance_id: id.into(), get_inputs_and_outputs: true }
@@ -99,8 +96,7 @@ async fn state_has_all_fields_for_clients() {
 #[tokio::test]
 async fn turn_has_all_fields_for_workers() {
     let server = TestServer::start().await;
-    let client = server.client();
-    let mut worker = Worker::connect(&client, WorkerOptions::default()).await;
+    let (client, mut worker) = server.client_and_worker().await;
     client.start("a1", "Greet", "").await;
     let first = worker.next_turn().await;
     let request = &first.request;
@@ -182,8 +178,7 @@ async fn history_of_activity_timer_and_child_is_exact() {
 #[tokio::test]
 async fn activity_has_all_fields_for_workers() {
     let server = TestServer::start().await;
-    let client = server.client();
-    let mut worker = Worker::connect(&client, WorkerOptions::default()).await;
+    let (client, mut worker) = server.client_and_worker().await;
     client.start("a1", "Greet", "").await;
     let turn = worker.next_turn().await;
     let trace = wire::TraceContext {
@@ -324,8 +319,7 @@ async fn versions_decide_which_worker_gets_an_item() {
 #[tokio::test]
 async fn waiting_calls_end_at_start_completion_or_deadline() {
     let server = TestServer::start().await;
-    let client = server.client();
-    let mut worker = Worker::connect(&client, WorkerOptions::default()).await;
+    let (client, mut worker) = server.client_and_worker().await;
     client.start("a1", "Greet", "").await;
     let turn = worker.next_turn().await;
     // The instance counts as started only after its first turn.
@@ -370,8 +364,7 @@ async fn waiting_calls_end_at_start_completion_or_deadline() {
 #[tokio::test]
 async fn turn_is_sent_again_to_a_worker_without_its_history() {
     let server = TestServer::start().await;
-    let client = server.client();
-    let mut worker = Worker::connect(&client, WorkerOptions::default()).await;
+    let (client, mut worker) = server.client_and_worker().await;
     client.start("a1", "Greet", "").await;
     let turn = worker.next_turn().await;
     let mut response = worker.response(&turn, Vec::new());
@@ -388,8 +381,7 @@ async fn turn_is_sent_again_to_a_worker_without_its_history() {
 #[tokio::test]
 async fn token_is_valid_for_one_item_only() {
     let server = TestServer::start_with_args(&["--task-hubs", "default,orders"]).await;
-    let client = server.client();
-    let mut worker = Worker::connect(&client, WorkerOptions::default()).await;
+    let (client, mut worker) = server.client_and_worker().await;
     client.start("a1", "Greet", "").await;
     let turn = worker.next_turn().await;
     let wrong = vec![complete(1, "wrong")];
@@ -416,8 +408,7 @@ async fn token_is_valid_for_one_item_only() {
 #[tokio::test]
 async fn turn_is_sent_again_when_its_lease_ends() {
     let server = TestServer::start_with_args(&["--orchestrator-lease", "1s"]).await;
-    let client = server.client();
-    let mut worker = Worker::connect(&client, WorkerOptions::default()).await;
+    let (client, mut worker) = server.client_and_worker().await;
     client.start("a1", "Greet", "").await;
     let lost = worker.next_turn().await;
     let again = worker.next_turn().await;

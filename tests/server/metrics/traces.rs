@@ -275,8 +275,7 @@ async fn spans_are_children_of_the_contexts_of_the_sdks() {
 async fn executions_without_a_context_have_their_own_trace() {
     let collector = Collector::start().await;
     let server = TestServer::start_with_args(&[&collector.flag()]).await;
-    let client = server.client();
-    let mut worker = Worker::connect(&client, WorkerOptions::default()).await;
+    let (client, mut worker) = server.client_and_worker().await;
     for (id, parent) in [("silent", Some(UNRECORDED)), ("odd", Some("garbage")), ("own", None)] {
         start(&client, id, parent).await.unwrap();
         let turn = worker.next_turn_of(id).await;
@@ -315,8 +314,7 @@ async fn executions_without_a_context_have_their_own_trace() {
 async fn spans_show_entity_batches_and_failed_items() {
     let collector = Collector::start().await;
     let server = TestServer::start_with_args(&[&collector.flag(), "--orchestrator-lease=1s"]).await;
-    let client = server.client();
-    let mut worker = Worker::connect(&client, WorkerOptions::default()).await;
+    let (client, mut worker) = server.client_and_worker().await;
     let signal = wire::SignalEntityRequest {
         instance_id: "@counter@1".into(),
         name: "add".into(),

@@ -12,7 +12,7 @@ use crate::reading::lists::program;
 use harness::actions::{complete, continue_as_new, schedule_task};
 use harness::client::expect_ok;
 use harness::wait::{LIMIT, within, within_time};
-use harness::{Client, History, Program, TestServer, Worker, WorkerOptions, history};
+use harness::{Client, History, Program, TestServer, WorkerOptions, history};
 
 async fn next_chunk(
     history: &mut Streaming<wire::HistoryChunk>,
@@ -25,8 +25,7 @@ async fn next_chunk(
 #[tokio::test]
 async fn long_history_is_sent_in_chunks() {
     let server = TestServer::start().await;
-    let client = server.client();
-    let mut worker = Worker::connect(&client, WorkerOptions::default()).await;
+    let (client, mut worker) = server.client_and_worker().await;
     client.start("long", "A", "").await;
     let turn = worker.next_turn().await;
     let payload = "x".repeat(20_000);
@@ -125,8 +124,7 @@ async fn instance_that_always_continues_as_new_can_be_read() {
 #[tokio::test]
 async fn worker_reads_the_history_before_its_turn() {
     let server = TestServer::start().await;
-    let client = server.client();
-    let mut worker = Worker::connect(&client, WorkerOptions::default()).await;
+    let (client, mut worker) = server.client_and_worker().await;
     client.start("a", "A", "").await;
     let turn = worker.next_turn().await;
     worker.complete_turn(&turn, vec![schedule_task(1, "T", "")]).await;

@@ -224,8 +224,7 @@ async fn recursive_purge_removes_all_descendants() {
 #[tokio::test]
 async fn recursive_purge_waits_for_terminated_descendants() {
     let server = TestServer::start().await;
-    let client = server.client();
-    let mut worker = Worker::connect(&client, WorkerOptions::default()).await;
+    let (client, mut worker) = server.client_and_worker().await;
     client.start("top", "Root", "").await;
     let turn = worker.next_turn_of("top").await;
     worker.complete_turn(&turn, vec![start_child(1, "low", "End", "")]).await;

@@ -15,7 +15,7 @@ use harness::{TestServer, Worker, WorkerOptions};
 use tonic::Code;
 
 /// A request that starts an instance.
-fn start(id: &str, name: &str) -> wire::CreateInstanceRequest {
+pub(crate) fn start(id: &str, name: &str) -> wire::CreateInstanceRequest {
     wire::CreateInstanceRequest { instance_id: id.into(), name: name.into(), ..Default::default() }
 }
 
@@ -138,8 +138,7 @@ async fn message_near_the_size_limit_survives_kill_9() {
 #[tokio::test]
 async fn completions_with_invalid_tokens_change_nothing() {
     let server = TestServer::start().await;
-    let client = server.client();
-    let mut worker = Worker::connect(&client, WorkerOptions::default()).await;
+    let (client, mut worker) = server.client_and_worker().await;
     client.start("a1", "Greet", "").await;
     let turn = worker.next_turn().await;
     for token in ["garbage", "AAAA", "id:id:00000000-0000-0000-0000-000000000000"] {
@@ -179,8 +178,7 @@ async fn completions_with_invalid_tokens_change_nothing() {
 #[tokio::test]
 async fn item_above_the_message_size_fails_only_its_instance() {
     let server = TestServer::start_with_args(&["--max-payload-bytes", "64MiB"]).await;
-    let client = server.client();
-    let mut worker = Worker::connect(&client, WorkerOptions::default()).await;
+    let (client, mut worker) = server.client_and_worker().await;
     let large = "x".repeat(5 << 20);
     let request =
         wire::CreateInstanceRequest { input: Some(large.clone().into()), ..start("large", "A") };
@@ -216,8 +214,7 @@ async fn item_above_the_message_size_fails_only_its_instance() {
 #[tokio::test]
 async fn items_are_sent_again_after_disconnect_and_abandon() {
     let server = TestServer::start().await;
-    let client = server.client();
-    let mut worker = Worker::connect(&client, WorkerOptions::default()).await;
+    let (client, mut worker) = server.client_and_worker().await;
     assert!(worker.next_within(Duration::from_millis(300)).await.expect("lives").is_none());
     assert_eq!(worker.pings(), 1, "the first ping comes before the first item (R1.28)");
 
@@ -247,8 +244,7 @@ async fn items_are_sent_again_after_disconnect_and_abandon() {
 async fn activity_that_ends_its_workers_fails_after_the_maximum_number_of_deliveries() {
     let args = ["--max-deliveries=3", "--redelivery-grace=100ms"];
     let mut server = TestServer::start_with_args(&args).await;
-    let client = server.client();
-    let mut worker = Worker::connect(&client, WorkerOptions::default()).await;
+    let (client, mut worker) = server.client_and_worker().await;
     client.start("a1", "Greet", "").await;
     let turn = worker.next_turn().await;
     worker.complete_turn(&turn, vec![schedule_task(1, "Crash", "")]).await;
@@ -280,8 +276,7 @@ async fn activity_that_ends_its_workers_fails_after_the_maximum_number_of_delive
 #[tokio::test]
 async fn tokens_and_timers_survive_kill_9() {
     let mut server = TestServer::start().await;
-    let client = server.client();
-    let mut worker = Worker::connect(&client, WorkerOptions::default()).await;
+    let (client, mut worker) = server.client_and_worker().await;
     client.start("a1", "Greet", "").await;
     let turn = worker.next_turn().await;
     let actions = vec![schedule_task(1, "Hello", ""), create_timer(2, Duration::from_millis(200))];
@@ -325,8 +320,7 @@ async fn items_wait_for_a_worker_with_a_matching_filter() {
 #[tokio::test]
 async fn stopping_node_waits_for_work_and_ends_streams_with_unavailable() {
     let mut server = TestServer::start().await;
-    let client = server.client();
-    let mut worker = Worker::connect(&client, WorkerOptions::default()).await;
+    let (client, mut worker) = server.client_and_worker().await;
     client.start("a1", "Greet", "").await;
     let turn = worker.next_turn().await;
     let (status, ended) = tokio::join!(server.terminate(), async {

@@ -31,7 +31,6 @@ use crate::http::parameters::Parameters;
 use crate::http::rest::ProblemType;
 
 pub(super) use fields::label_of;
-pub(super) use schedule::duration_text;
 
 /// The visible parts of a form.
 struct Form {

@@ -1,7 +1,5 @@
 //! The forms for the schedules that the server runs.
 
-use std::time::Duration;
-
 use maud::{Markup, html};
 use tonic::Status;
 
@@ -11,6 +9,7 @@ use crate::api::model::{
     BackfillRequest, HubView, Overlap, SECOND, ScheduleSettings, ServerScheduleChange, Time,
     parse_nanos,
 };
+use crate::clock::exact_duration;
 use crate::http::parameters::Parameters;
 
 const OVERLAPS: [(&str, &str); 4] = [
@@ -87,10 +86,6 @@ fn time(values: &Parameters, field: &str, direction: i64) -> Result<Option<Time>
     values.optional(field).map(parse).transpose()
 }
 
-pub(crate) fn duration_text(seconds: u32) -> String {
-    humantime::format_duration(Duration::from_secs(seconds.into())).to_string()
-}
-
 /// Returns the verb and the content of a form. Adds the first values of its fields to `values`.
 pub(super) async fn form(
     hub: &HubView,
@@ -152,14 +147,14 @@ fn values_of(settings: ScheduleSettings) -> Parameters {
         ("cron", Some(settings.cron.join("\n"))),
         (
             "every",
-            Some(settings.every_seconds.into_iter().map(|it| duration_text(it) + "\n").collect()),
+            Some(settings.every_seconds.into_iter().map(|it| exact_duration(it) + "\n").collect()),
         ),
         ("zone", settings.zone),
-        ("jitter", settings.jitter_seconds.map(duration_text)),
+        ("jitter", settings.jitter_seconds.map(exact_duration)),
         ("first", time(settings.first_at)),
         ("last", time(settings.last_at)),
         ("overlap", settings.overlap.map(|it| it.name().to_owned())),
-        ("catch-up", settings.catch_up_seconds.map(duration_text)),
+        ("catch-up", settings.catch_up_seconds.map(exact_duration)),
         ("name", Some(settings.orchestration)),
         ("version", settings.version),
         ("payload", settings.input),

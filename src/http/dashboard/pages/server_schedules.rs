@@ -5,7 +5,7 @@ use std::sync::Arc;
 use maud::{Markup, html};
 
 use crate::api::model::{HubView, ScheduleSettings, ServerSchedule};
-use crate::http::dashboard::forms::duration_text;
+use crate::clock::exact_duration;
 use crate::http::dashboard::links::Section;
 use crate::http::dashboard::page::{Page, PageResult};
 use crate::http::dashboard::parts::text::{exact_time, name, number, relative_time, shorten};
@@ -98,9 +98,9 @@ fn facts(schedule: &ServerSchedule) -> Markup {
             dt { "Times" } dd { (times(settings)) }
             @if let Some(time) = settings.first_at { dt { "First" } dd { (exact_time(time)) } }
             @if let Some(time) = settings.last_at { dt { "Last" } dd { (exact_time(time)) } }
-            @if let Some(seconds @ 1..) = settings.jitter_seconds { dt { "Jitter" } dd { (duration_text(seconds)) } }
+            @if let Some(seconds @ 1..) = settings.jitter_seconds { dt { "Jitter" } dd { (exact_duration(seconds)) } }
             @if let Some(overlap) = settings.overlap { dt { "Overlap" } dd { (overlap.name()) } }
-            @if let Some(seconds) = settings.catch_up_seconds { dt { "Catch up" } dd { (duration_text(seconds)) } }
+            @if let Some(seconds) = settings.catch_up_seconds { dt { "Catch up" } dd { (exact_duration(seconds)) } }
             dt { "Orchestrator" } dd { (name(&settings.orchestration)) }
             @if let Some(version) = &settings.version { dt { "Version" } dd { (name(version)) } }
             @if let Some(input) = &settings.input { dt { "Input" } dd { code { (shorten(input, 300)) } } }
@@ -124,6 +124,6 @@ fn times(settings: &ScheduleSettings) -> String {
     let zone = settings.zone.as_deref().unwrap_or_default();
     let crons = settings.cron.iter().map(|cron| format!("{cron} ({zone})"));
     let intervals =
-        settings.every_seconds.iter().map(|seconds| format!("every {}", duration_text(*seconds)));
+        settings.every_seconds.iter().map(|seconds| format!("every {}", exact_duration(*seconds)));
     crons.chain(intervals).collect::<Vec<_>>().join("; ")
 }
