@@ -72,7 +72,7 @@ mod tests {
         let history = History { peak_bytes: peak << 20, remaining_bytes: 0 };
         let rows = RowTotals { keys: 0, bytes: rows << 20 };
         let usage = Usage { file_bytes: file << 20, rows, history };
-        let all = [Urgency::Busy, Urgency::Idle, Urgency::Short];
+        let all = [Urgency::Busy, Urgency::Idle, Urgency::Short, Urgency::Full];
         let after = Usage { history: usage.new_history(), ..usage };
         assert!(!all.iter().any(|it| after.is_worthwhile(*it)), "a compaction must not repeat");
         all.into_iter().filter(|urgency| usage.is_worthwhile(*urgency)).collect()
@@ -80,12 +80,13 @@ mod tests {
 
     #[test]
     fn a_smaller_gain_is_enough_if_the_node_is_idle_or_short_of_space() {
-        use Urgency::{Busy, Idle, Short};
+        use Urgency::{Busy, Full, Idle, Short};
         assert_eq!(compacted_at(180, 100, 100), []);
-        assert_eq!(compacted_at(180, 90, 100), [Short], "a tenth is deleted");
-        assert_eq!(compacted_at(180, 50, 100), [Idle, Short], "a half is deleted");
-        assert_eq!(compacted_at(180, 50, 50), [Idle, Short], "the node has restarted since");
-        assert_eq!(compacted_at(180, 20, 100), [Busy, Idle, Short]);
+        assert_eq!(compacted_at(180, 99, 100), [Full], "a hundredth is deleted");
+        assert_eq!(compacted_at(180, 90, 100), [Short, Full], "a tenth is deleted");
+        assert_eq!(compacted_at(180, 50, 100), [Idle, Short, Full], "a half is deleted");
+        assert_eq!(compacted_at(180, 50, 50), [Idle, Short, Full], "the node has restarted since");
+        assert_eq!(compacted_at(180, 20, 100), [Busy, Idle, Short, Full]);
         assert_eq!(compacted_at(1, 0, 0), []);
     }
 }
