@@ -127,6 +127,13 @@ groups:
         annotations:
           summary: "{{ $value }} activities of the task hub {{ $labels.hub }} run far longer than others of their name."
           runbook: "docs/alerts.md#durahubactivityoverdue"
+      - alert: DurahubOrchestrationsHeld
+        expr: sum by (namespace, job, hub) (durahub_held_orchestrations) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} orchestrations of the task hub {{ $labels.hub }} wait for the rollback of a deploy."
+          runbook: "docs/alerts.md#durahuborchestrationsheld"
       - alert: DurahubInstancesFail
         expr: |
           sum by (namespace, job, hub) (rate(durahub_instances_finished_total{status="failed"}[15m]))

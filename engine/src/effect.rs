@@ -20,6 +20,11 @@ pub enum Effect {
         /// Whether the termination of the orchestration was requested.
         terminating: bool,
     },
+    /// A new generation has replaced a held one. Its next turn must not wait for the end of a pause.
+    HoldEnded {
+        /// The orchestration.
+        at: InstanceKey,
+    },
     /// An activity waits for a worker.
     ActivityReady {
         /// The activity.

@@ -11,10 +11,10 @@ use prost::Message as _;
 use prost::encoding::{DecodeContext, decode_key, skip_field};
 
 use super::state::{
-    ActionKey, ChildRecord, CountCursor, CounterKey, DeletedHubRecord, EntityRecord, HubRecord,
-    InstanceKey, InstanceRecord, JobProgress, JobRecord, LimitCounter, LockOwner, MessageRecord,
-    PermitRecord, Position, QueuePosition, QueuedRequest, ScheduleRecord, TaskRecord, TimerRecord,
-    Tombstone, WorkLimits,
+    ActionKey, ChildIndex, ChildRecord, CountCursor, CounterKey, DeletedHubRecord, EntityRecord,
+    HubRecord, InstanceKey, InstanceRecord, JobProgress, JobRecord, LimitCounter, LockOwner,
+    MessageRecord, PermitRecord, Position, QueuePosition, QueuedRequest, ScheduleRecord,
+    TaskRecord, TimerRecord, Tombstone, WorkLimits,
 };
 use super::time::{nanos, timestamp};
 
@@ -232,6 +232,13 @@ pub enum Event {
         instances: Vec<(u32, wire::OrchestrationStatus, String)>,
         /// Progress of the scan after these orchestrations.
         cursor: CountCursor,
+    },
+    /// Existing children were added to the index by parent.
+    ChildrenIndexed {
+        /// Id of the parent, and the child.
+        children: Vec<(String, InstanceKey)>,
+        /// Progress of the scan after these children.
+        index: ChildIndex,
     },
     /// A job was created, or its state has changed.
     JobWritten {

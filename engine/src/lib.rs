@@ -8,6 +8,7 @@
 //! - `evolve` turns events into row changes.
 //! - [`state`] contains the stored records and the tables with their keys.
 //! - [`read`] contains the queries of the engine and of the rest of the program.
+//! - [`repair`] computes the histories of rewinds and resets.
 //!
 //! # Orchestration
 //!
@@ -63,6 +64,7 @@ mod event;
 mod evolve;
 mod ledger;
 pub mod read;
+pub mod repair;
 mod reply;
 mod sizes;
 pub mod state;

@@ -16,6 +16,8 @@ pub enum Reply {
     },
     /// An entity batch failed. Its remaining operations must be sent to a worker again after a pause (R3.73).
     BatchFailed,
+    /// A turn was discarded. It must be sent to a worker again after a pause.
+    Held,
     /// The task hub exists or was created.
     Hub {
         /// Number of the task hub.
@@ -183,6 +185,14 @@ pub enum Rejection {
         /// Name of the schedule.
         name: String,
     },
+    /// The orchestration has changed since the caller has checked its repair.
+    #[error(
+        "orchestration instance has changed: {instance}; look at it again, and repeat the call"
+    )]
+    InstanceChanged {
+        /// Id of the instance.
+        instance: String,
+    },
     /// The activity already has a result, or its generation no longer exists.
     #[error("task is not open")]
     TaskNotOpen,
@@ -263,6 +273,7 @@ results! {
     41 => Ok Reply::NotTerminated { instances: instances };
     42 => Ok Reply::Progress { done: done };
     62 => Ok Reply::BatchFailed {};
+    110 => Ok Reply::Held {};
     80 => Ok Reply::Job { number: count };
     90 => Ok Reply::Permits { granted: counts };
     100 => Ok Reply::Runs { started: count, waiting: waiting, skipped: skipped };
@@ -286,6 +297,7 @@ results! {
     102 => Err Rejection::ScheduleExists { name: instance };
     103 => Err Rejection::ScheduleChanged { name: instance };
     104 => Err Rejection::TooManyRuns { name: instance };
+    111 => Err Rejection::InstanceChanged { instance: instance };
 }
 
 #[cfg(test)]

@@ -17,6 +17,7 @@ mod limit;
 pub mod mistakes;
 mod schedule;
 mod text;
+mod turn;
 
 /// The protocol of the Durable Task SDKs, with the service `TaskHubSidecarService`.
 pub mod wire {

@@ -14,17 +14,20 @@ pub(crate) fn admission_class(command: &Command) -> AdmissionClass {
         Command::Start(_)
         | Command::Restart(_)
         | Command::Rewind(_)
+        | Command::Repair(_)
         | Command::AddRuns(_)
         | Command::PutSchedule(_) => AdmissionClass::NewWork,
         // With `recreate`, a `CreateHub` command first deletes the existing task hub, and so frees disk space.
         Command::CreateHub(create) if !create.recreate => AdmissionClass::NewWork,
-        Command::RaiseEvent(_) | Command::SignalEntity(_) | Command::Resume(_) => {
-            AdmissionClass::Growth
-        }
+        Command::RaiseEvent(_)
+        | Command::SignalEntity(_)
+        | Command::Resume(_)
+        | Command::ControlStep(_) => AdmissionClass::Growth,
         Command::AdvanceJob(step) => match step.spec.action() {
-            JobAction::Restart | JobAction::RestartWithNewId | JobAction::Rewind => {
-                AdmissionClass::NewWork
-            }
+            JobAction::Restart
+            | JobAction::RestartWithNewId
+            | JobAction::Rewind
+            | JobAction::Reset => AdmissionClass::NewWork,
             JobAction::RaiseEvent | JobAction::Resume => AdmissionClass::Growth,
             JobAction::Terminate | JobAction::Suspend | JobAction::Purge => AdmissionClass::Always,
         },
@@ -50,6 +53,8 @@ pub(crate) fn admission_class(command: &Command) -> AdmissionClass {
         | Command::UpdatePermits(_)
         | Command::CompleteTurn(_)
         | Command::FailTurn(_)
+        | Command::HoldTurn(_)
+        | Command::IndexChildren(_)
         | Command::CompleteActivity(_)
         | Command::RecordLostDelivery(_)
         | Command::CompleteBatch(_)

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use tonic::Status;
 
 use super::model::{InstanceStatus, Time};
+use crate::engine::command::Feature;
 use crate::engine::read::{ListFilter, ListOrder, TimeRange, excerpt};
 
 /// Maximum size of a filter in bytes. A job stores its filter and sends it with each command.
@@ -19,7 +20,7 @@ const IDS_MAX: usize = 250;
 const DAY: i64 = 86_400_000_000_000;
 
 /// Each kind of word, with an example value and its meaning.
-pub(crate) const KEYS: [(&str, &str, &str); 11] = [
+pub(crate) const KEYS: [(&str, &str, &str); 12] = [
     ("status", "failed,terminated", "pending, running, suspended, completed, failed or terminated"),
     ("name", "OrderFlow", "exact name of the orchestrator"),
     ("error", "TimeoutError", "type of the error that has made the instance fail"),
@@ -31,6 +32,7 @@ pub(crate) const KEYS: [(&str, &str, &str); 11] = [
     ("root", "yes", "yes hides child orchestrations, no shows only them"),
     ("parent", "order-7", "children of this instance"),
     ("idle", "10m", "has not run for this time; without status:, only active instances"),
+    ("held", "yes", "waits for a worker whose code fits its history"),
 ];
 
 /// Splits a filter into its words.
@@ -63,6 +65,23 @@ pub(crate) fn with_fixed_times(text: &str, now: i64) -> String {
         .map(|word| fix(word).unwrap_or_else(|| word.to_owned()))
         .collect::<Vec<_>>()
         .join(" ")
+}
+
+impl super::Api {
+    /// Like [`parse`], but refuses words that a node of the cluster would ignore.
+    pub(super) fn parse_filter(
+        &self,
+        field: &str,
+        text: &str,
+        base: ListFilter,
+        now: i64,
+    ) -> Result<ListFilter, Status> {
+        let list = parse(field, text, base, now)?;
+        if list.is_held.is_some() {
+            self.check_upgraded(Feature::Hold, "filters with held:")?;
+        }
+        Ok(list)
+    }
 }
 
 /// Returns the conditions of `base` together with those of `text`, and chooses the order of the list. Relative times
@@ -153,7 +172,11 @@ impl Conditions {
             "root" if value == "yes" || value == "no" => {
                 set_once(&mut list.is_root, Some(value == "yes"))
             }
-            "root" => Err("needs yes or no".to_owned()),
+            "held" if value == "yes" || value == "no" => {
+                self.only_active |= value == "yes";
+                set_once(&mut list.is_held, Some(value == "yes"))
+            }
+            "root" | "held" => Err("needs yes or no".to_owned()),
             "created" => set_once(&mut self.created, Some(time_range(&value, now)?)),
             "ended" => set_once(&mut self.ended, Some(time_range(&value, now)?)),
             "idle" => {

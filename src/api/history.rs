@@ -53,7 +53,7 @@ struct HistoryReader {
 impl Api {
     /// Streams the history of an orchestration's current generation. Each restart and each continue-as-new begins a new
     /// generation. The stream is empty if the orchestration does not exist (R2.93) or if `executionId` names another
-    /// generation (R2.95).
+    /// generation (R2.95), unless a rewind or a reset has replaced that generation.
     pub(crate) async fn history(
         &self,
         hub: HubId,
@@ -87,9 +87,16 @@ impl Api {
             read_partition(&partition, GetHead { at: at.clone(), steps: false }).await?.record;
         let execution_id =
             request.execution_id.as_ref().map(Text::as_str).filter(|id| !id.is_empty());
+        let earlier = head
+            .iter()
+            .flat_map(|head| &head.earlier)
+            .filter(|_| !request.for_work_item_processing);
+        let mut earlier = earlier.filter(|it| Some(&*it.execution_id) == execution_id);
+        let earlier = earlier.next_back().map(|it| (it.generation, it.history_events));
         let head = head.filter(|head| execution_id.is_none_or(|id| id == head.execution_id));
         let head = head.unwrap_or_default();
-        let (generation, mut end, mut hidden) = (head.generation, head.history_events, Vec::new());
+        let (generation, mut end) = earlier.unwrap_or((head.generation, head.history_events));
+        let mut hidden = Vec::new();
         if request.for_work_item_processing {
             // A worker receives only the events that existed when its work item was created, and no later events
             // (R2.94).

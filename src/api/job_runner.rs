@@ -18,7 +18,7 @@ use super::{Api, propose, propose_admitted, read_partition};
 use crate::clock::Clock;
 use crate::engine::command::{AdvanceJob, SetJobState};
 use crate::engine::read::{self, GetJobs, ListInstances};
-use crate::engine::state::{JobAction, JobRecord, JobState};
+use crate::engine::state::{JobAction, JobRecord, JobState, SkippedInstance};
 use crate::engine::{Command, HubId, Reply};
 use crate::partition::leads;
 use crate::partition::state_machine::{EngineView, Partition};
@@ -145,6 +145,19 @@ impl Api {
                 }
             }
         }
+        let is_reset = spec.action() == JobAction::Reset;
+        let (repairs, mut refused) =
+            (is_reset || (spec.action() == JobAction::Rewind && self.knows_repairs()), Vec::new());
+        if repairs {
+            let targets = slice.cursors.iter().map(|it| it.instance.clone()).collect();
+            for (instance, checked) in
+                self.check_repairs(hub, targets, is_reset.then_some(&spec.step)).await?
+            {
+                refused.extend(
+                    checked.err().map(|reason| SkippedInstance { instance, reason: reason.into() }),
+                );
+            }
+        }
         let (visited, policy) = (slice.cursors.len(), self.0.settings.rules.get());
         let command = Command::AdvanceJob(AdvanceJob {
             number,
@@ -153,6 +166,8 @@ impl Api {
             targets: slice.cursors,
             reached: slice.reached,
             with_active_descendants,
+            repairs,
+            refused,
             id_length: policy.instance_id_length as u32,
         });
         let class = admission_class(&command);

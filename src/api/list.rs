@@ -106,7 +106,7 @@ impl Api {
             ..Default::default()
         };
         let list =
-            super::filter::parse("filter.query", &filter.query, list, clock::scheduler_now())?;
+            self.parse_filter("filter.query", &filter.query, list, clock::scheduler_now())?;
         let newest_first = filter.newest_first && list.order() != ListOrder::Id;
         // A page token is valid for one direction only.
         let token_order = if newest_first { -list.order } else { list.order };

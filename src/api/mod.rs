@@ -11,7 +11,8 @@
 //! - [`list`]: lists orchestrations and the ids of ended ones;
 //! - [`pages`]: builds the pages of lists whose entries are spread over all partitions;
 //! - [`history`]: streams the history of an orchestration;
-//! - [`restart`]: restarts ended orchestrations and rewinds failed ones;
+//! - [`restart`]: restarts ended orchestrations;
+//! - [`repair`]: rewinds and resets orchestrations, and changes single steps;
 //! - [`purge`]: deletes ended instances;
 //! - [`force_terminate`]: terminates running orchestrations without a worker;
 //! - [`entities`]: signals, reads, lists and deletes entities;
@@ -46,6 +47,7 @@ mod lock_owners;
 pub(crate) mod model;
 mod pages;
 mod purge;
+mod repair;
 pub(crate) mod restart;
 mod schedules;
 mod status;

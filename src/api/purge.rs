@@ -36,8 +36,6 @@ const STEP: usize = 32;
 const PARTITIONS_AT_ONCE: usize = 2;
 /// Maximum pause between two commands of a purge by filter.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
-/// Maximum number of instances that one read returns with their children.
-const NODES_PER_READ: usize = 8;
 /// Maximum time that a purge by id waits for the end of descendants that are being terminated.
 const TERMINATION_TIMEOUT: Duration = Duration::from_secs(30);
 /// Minimum polling interval while a purge waits for descendants to terminate.
@@ -282,7 +280,7 @@ impl Api {
         wait_until: Instant,
     ) -> Result<Result<Vec<Vec<PurgeTarget>>, String>, Status> {
         let mut levels: Vec<Vec<PurgeTarget>> = Vec::new();
-        let mut known = BTreeSet::from([root.clone()]);
+        let mut known = BTreeSet::new();
         // Ids of the instances that will be terminated because an ancestor is being terminated recursively.
         let mut terminated = BTreeSet::new();
         let mut level = vec![TreeNodeRef::root(root)];
@@ -313,13 +311,12 @@ impl Api {
                 }
             }
             let (mut targets, mut next_level) = (Vec::new(), Vec::new());
-            for node in nodes {
+            for node in nodes.into_iter().filter(|it| known.insert(it.target.instance.clone())) {
                 if node.terminating {
                     terminated.extend(node.children.iter().map(|child| child.instance.clone()));
                 }
                 targets.push(node.target);
-                let new = node.children.into_iter().filter(|it| known.insert(it.instance.clone()));
-                next_level.extend(new);
+                next_level.extend(node.children);
             }
             levels.push(targets);
             level = next_level;
@@ -334,15 +331,9 @@ impl Api {
         hub: HubId,
         instances: Vec<TreeNodeRef>,
     ) -> Result<Vec<TreeNode>, Status> {
-        let mut all = Vec::new();
-        for (partition, instances) in self.group_by_partition(hub, instances, |node| &node.instance)
-        {
-            for instances in instances.chunks(NODES_PER_READ) {
-                let nodes = reader::read_tree_nodes(&partition, hub, instances).await;
-                all.extend(nodes.map_err(status::from_cluster_error)?);
-            }
-        }
-        Ok(all)
+        reader::read_tree_level(&self.0.partitions, hub, instances)
+            .await
+            .map_err(status::from_cluster_error)
     }
 
     /// Groups items by the partition that stores their instance. `instance` returns the instance id of an item.

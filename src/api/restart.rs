@@ -1,26 +1,15 @@
-//! Rewinds failed orchestrations and restarts ended ones (contract sections 2.7 and 2.8).
+//! Restarts ended orchestrations (contract section 2.8).
 
 use durahub_proto::wire;
 use tonic::Status;
 
 use super::{Api, read_partition};
-use crate::engine::command::{Restart, Rewind, Start};
+use crate::engine::command::{Restart, Start};
 use crate::engine::read::GetState;
 use crate::engine::state::is_entity;
 use crate::engine::{Command, HubId, InstanceKey, Reply};
 
 impl Api {
-    pub(crate) async fn rewind(
-        &self,
-        hub: HubId,
-        request: wire::RewindInstanceRequest,
-    ) -> Result<(), Status> {
-        self.check_payload("reason", request.reason.as_ref())?;
-        let instance = request.instance_id.clone();
-        let command = Command::Rewind(Rewind { hub, request });
-        self.change(hub, &instance, command, "instance rewound").await
-    }
-
     pub(crate) async fn restart(
         &self,
         hub: HubId,

@@ -28,6 +28,7 @@ pub(crate) fn from_rejection(rejection: Rejection) -> Status {
         Rejection::NotFailed { .. }
         | Rejection::NotEnded { .. }
         | Rejection::LocksLost { .. }
+        | Rejection::InstanceChanged { .. }
         | Rejection::TooManyLimits
         | Rejection::ScheduleChanged { .. }
         | Rejection::TooManyRuns { .. }

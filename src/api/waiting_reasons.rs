@@ -100,6 +100,25 @@ impl Api {
             return Ok(Some((record.name, vec![reason])));
         }
 
+        if let Some(hold) = &record.hold {
+            let error = if payloads { &hold.failure.error_message } else { "(hidden)" };
+            let text = format!(
+                "Held{}, because the worker's code does not fit the history. The instance continues after a rollback. \
+                 {}: {error}",
+                for_time(hold.since),
+                hold.failure.error_type
+            );
+            let (kind, since) = (WaitingFor::Rollback.into(), Some(timestamp(hold.since)));
+            let reason = WaitingReason {
+                kind,
+                text,
+                since,
+                name: record.name.clone(),
+                ..Default::default()
+            };
+            return Ok(Some((record.name, vec![reason])));
+        }
+
         let mut reasons = Vec::new();
         let activities = &steps.activities[..steps.activities.len().min(REASONS_MAX)];
         let states = if steps.turn_since.is_some() || !activities.is_empty() {

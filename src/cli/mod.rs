@@ -28,6 +28,7 @@ mod hub;
 mod instance;
 mod limit;
 pub(crate) mod output;
+mod replay;
 mod scale_in;
 mod schedule;
 mod time;
@@ -107,6 +108,12 @@ enum Command {
     Schedule(connect::InHub<schedule::ScheduleCommand>),
     /// Show the connected workers, and work without a worker.
     Worker(connect::InHub<worker::WorkerCommand>),
+    /// Check new worker code against running orchestrations.
+    ///
+    /// The command reads their histories, and waits for the new worker on a port of its own. The worker receives only
+    /// turns, and nothing that it answers is stored or executed. The exit code is 1 if an orchestration would break,
+    /// and 8 if a history is unchecked.
+    Replay(replay::ReplayArgs),
     /// Store a backup of a running server, or list backups.
     ///
     /// The backup contains all task hubs, as they were at one moment. The server continues to work. For backups at an
@@ -228,6 +235,7 @@ fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Schedule(args) => runtime()?.block_on(schedule::run(args)),
         Command::Time(args) => runtime()?.block_on(time::run(args)),
         Command::Worker(args) => runtime()?.block_on(worker::run(args)),
+        Command::Replay(args) => runtime()?.block_on(replay::run(args)),
         Command::Backup(args) => runtime()?.block_on(backup::run(args)),
         Command::Restore(args) => {
             runtime()?.block_on(backup::restore(&args, &load(&args.flags.0)?))

@@ -194,6 +194,7 @@ pub(crate) fn waiting_json(reason: &WaitingReason) -> Value {
         WaitingFor::Timer => "timer",
         WaitingFor::Event => "event",
         WaitingFor::Limit => "limit",
+        WaitingFor::Rollback => "rollback",
     };
     let mut json = json!({ "kind": kind, "text": reason.text });
     let texts =

@@ -31,8 +31,8 @@ use declare::Setting;
 pub use flags::{Flags, UnlistedFlags};
 pub use problems::{ConfigErrors, Problem};
 pub use settings::{
-    AuditConfig, AuthConfig, AuthMode, Config, JwtConfig, LimitsConfig, LogFormat, PeerTlsConfig,
-    RetentionConfig, StorageConfig, TlsConfig, TracingConfig,
+    AuditConfig, AuthConfig, AuthMode, Config, JwtConfig, LimitsConfig, LogFormat,
+    OnNondeterminism, PeerTlsConfig, RetentionConfig, StorageConfig, TlsConfig, TracingConfig,
 };
 pub use values::ByteSize;
 

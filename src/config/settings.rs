@@ -94,6 +94,9 @@ settings! {
         dynamic_task_hubs: bool = false, any(), also: Some("DTS_USE_DYNAMIC_TASK_HUBS");
         /// Allows clients to create and delete task hubs. Set it to false to answer these calls with PERMISSION_DENIED.
         task_hub_calls: bool = true, any();
+        /// What happens if a worker's code does not fit a history, in task hubs without their own setting. fail: the
+        /// orchestration fails. hold: it waits until the deploy is rolled back.
+        on_nondeterminism: OnNondeterminism = OnNondeterminism::Fail, one_of(), reload: true;
         /// Minimum level of log lines. The level can differ between modules, for example info,durahub::dispatch=debug.
         /// Use debug to find the cause of a problem.
         log_level: String = "info".to_owned(), log_filter(), reload: true, also: Some("DTS_EMULATOR_LOG_LEVEL");
@@ -449,6 +452,15 @@ impl LogFormat {
             LogFormat::Json => false,
         }
     }
+}
+
+/// What happens to an orchestration after a non-determinism error.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum OnNondeterminism {
+    /// It fails.
+    Fail,
+    /// It stays running, and its turn is tried again.
+    Hold,
 }
 
 /// A way to authenticate.

@@ -94,7 +94,21 @@ impl Dispatcher {
     /// Sets the gauges that show how many work items and worker streams there are.
     pub(crate) fn update_gauges(&self) {
         let now = self.clock.now();
-        self.metrics.update_gauges(&self.queues.loads(now), now);
+        let mut loads = self.queues.loads(now);
+        for partition in
+            self.partitions.all().iter().filter(|it| self.terms.leading_term(it).is_some())
+        {
+            for (hub, held) in partition
+                .try_read_stale(|rows| read::held_counts(&EngineView(rows)))
+                .unwrap_or_default()
+            {
+                loads
+                    .iter_mut()
+                    .filter(|(id, _)| *id == hub)
+                    .for_each(|(_, load)| load.held += held);
+            }
+        }
+        self.metrics.update_gauges(&loads, now);
     }
 
     /// Records the numbers of waiting and leased work items at a fixed interval, for the dashboard.
@@ -128,6 +142,11 @@ impl Dispatcher {
             Effect::ActivityGone { item: ActionKey { at, generation, number } } => {
                 let key = WorkKey::Activity { instance: at.instance.into(), generation, number };
                 self.queues.with_hub(at.hub, |hub| hub.remove_obsolete(key, since));
+            }
+            Effect::HoldEnded { at } => {
+                // The same command queues the new turn.
+                let key = WorkKey::Turn { instance: at.instance.into() };
+                self.queues.with_hub(at.hub, |hub| hub.remove_waiting(key, since));
             }
             Effect::SignalFailed { hub } => self.metrics.for_hub(hub).failed_signals.increment(1),
             Effect::InstanceChanged { at, status } => {

@@ -93,14 +93,9 @@ fn read_turn(view: &EngineView<'_>, at: InstanceKey, options: ItemOptions<'_>) -
         execution_id: Some(turn.execution_id.into()),
         past_events: turn.history,
         new_events: turn.new_events,
-        // The server itself keeps entity messages in order. A reorder window of zero tells the worker not to reorder
-        // them. The field must be present (R3.28).
-        entity_parameters: Some(wire::OrchestratorEntityParameters {
-            entity_message_reorder_window: Some(prost_types::Duration::default()),
-        }),
         requires_history_streaming: turn.history_omitted,
-        properties: Default::default(),
         orchestration_trace_context: turn.span,
+        ..wire::OrchestratorRequest::for_worker()
     });
     Some(Ok((LeasedWork::Turn(turn.id), request)))
 }

@@ -108,6 +108,7 @@ impl WorkQueues {
     /// Counts the work items and worker streams of each task hub.
     pub(crate) fn loads(&self, now: i64) -> Vec<(HubId, HubLoad)> {
         let load = |queue: &HubQueue| HubLoad {
+            held: 0,
             items: WorkKind::ALL.map(|kind| queue.counts(kind)),
             limited: WorkKind::ALL.map(|kind| queue.count_limited(kind)),
             oldest: WorkKind::ALL.map(|kind| queue.oldest(kind)),
@@ -163,6 +164,8 @@ pub(crate) struct HubLoad {
     pub(crate) streams: usize,
     /// How many activities run far longer than others of their name.
     pub(crate) overdue: u64,
+    /// How many orchestrations are held. Only the gauges read this number from the rows.
+    pub(crate) held: u64,
 }
 
 impl HubLoad {
@@ -177,6 +180,7 @@ impl HubLoad {
     pub(crate) fn add(&mut self, other: &HubLoad) {
         self.streams += other.streams;
         self.overdue += other.overdue;
+        self.held += other.held;
         for kind in 0..WorkKind::COUNT {
             let (waiting, leased) = other.items[kind];
             self.items[kind].0 += waiting;

@@ -8,18 +8,44 @@ use durahub_proto::own::instance_service_server::InstanceService;
 use durahub_proto::own::schedule_service_server::ScheduleService;
 use durahub_proto::own::task_hub_service_server::TaskHubService;
 use durahub_proto::own::time_service_server::TimeService;
-use tonic::{Request, Response};
+use tonic::{Request, Response, Status};
 
 use super::sidecar::audit_subject;
 use super::{RpcResult, empty_response, hub_name, open_call};
 use crate::admission::throttle::RequestReservation;
 use crate::api::Api;
 use crate::api::hub_settings::retention_values;
-use crate::auth::Identity;
+use crate::api::model::{HubView, Items, ResetRequest, StepAction, StepRequest};
+use crate::auth::{AuditSubject, Identity};
 
 /// Implements all of Durahub's own services.
 #[derive(Clone)]
 pub(super) struct OwnServices(pub(super) Api);
+
+/// Maximum number of steps in a response.
+const STEPS_MAX: usize = 1000;
+
+impl OwnServices {
+    /// Opens the task hub of a call whose role may read payloads.
+    async fn view<T>(
+        &self,
+        request: Request<T>,
+    ) -> Result<(HubView, T, RequestReservation), Status> {
+        let name = hub_name(request.metadata())?.to_owned();
+        let (_, request, reservation) = open_call(&self.0, request).await?;
+        Ok((self.0.view(&name, true).await?, request, reservation))
+    }
+
+    async fn respond_with_json(
+        &self,
+        reservation: &RequestReservation,
+        answer: impl Future<Output = Result<impl serde::Serialize, Status>>,
+    ) -> RpcResult<own::JsonResponse> {
+        let reserved = self.0.reserve_response(reservation).await?;
+        Ok(reserved
+            .respond(own::JsonResponse { json: serde_json::json!(answer.await?).to_string() }))
+    }
+}
 
 #[tonic::async_trait]
 impl TaskHubService for OwnServices {
@@ -92,6 +118,66 @@ impl InstanceService for OwnServices {
     ) -> RpcResult<own::ListWorkersResponse> {
         let (hub, _, reservation) = open_call(&self.0, request).await?;
         self.0.list_workers(hub, &reservation).await
+    }
+
+    async fn list_steps(
+        &self,
+        request: Request<own::ListStepsRequest>,
+    ) -> RpcResult<own::JsonResponse> {
+        let (hub, request, reservation) = self.view(request).await?;
+        let steps = async {
+            let run =
+                hub.execution_with_leases(&request.instance_id, &request.execution_id).await?;
+            Ok(run.page(request.from as usize, STEPS_MAX, |_| true))
+        };
+        self.respond_with_json(&reservation, steps).await
+    }
+
+    async fn list_executions(
+        &self,
+        request: Request<own::ListExecutionsRequest>,
+    ) -> RpcResult<own::JsonResponse> {
+        let (hub, request, reservation) = self.view(request).await?;
+        let executions = async { hub.executions(&request.instance_id).await.map(Items::from) };
+        self.respond_with_json(&reservation, executions).await
+    }
+
+    async fn preview_repair(
+        &self,
+        request: Request<own::PreviewRepairRequest>,
+    ) -> RpcResult<own::JsonResponse> {
+        let (hub, request, reservation) = self.view(request).await?;
+        self.respond_with_json(
+            &reservation,
+            hub.preview(&request.instance_id, request.to.as_deref()),
+        )
+        .await
+    }
+
+    async fn reset_instance(
+        &self,
+        request: Request<own::ResetInstanceRequest>,
+    ) -> RpcResult<own::ResetInstanceResponse> {
+        audit_subject(&request, |it| &it.instance_id);
+        let (hub, own::ResetInstanceRequest { instance_id, to, reason, revision }, _reservation) =
+            self.view(request).await?;
+        hub.reset(instance_id, ResetRequest { to, reason, revision }).await.map(empty_response)
+    }
+
+    async fn control_step(
+        &self,
+        request: Request<own::ControlStepRequest>,
+    ) -> RpcResult<own::ControlStepResponse> {
+        let own::ControlStepRequest { instance_id, step, action, .. } = request.get_ref();
+        AuditSubject::of(request.extensions())
+            .set_instance(&format!("{instance_id}, step {step:.200}, {action:.20}"));
+        let (hub, request, _reservation) = self.view(request).await?;
+        let own::ControlStepRequest { instance_id, step, action, result, error, no_retry } =
+            request;
+        let action = StepAction::from_name(&action)?;
+        let request = StepRequest { action, result, error, no_retry, execution_id: None };
+        let step = hub.control_step(&instance_id, &step, request).await?;
+        Ok(Response::new(own::ControlStepResponse { step: step as u32 }))
     }
 }
 

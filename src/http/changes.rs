@@ -13,8 +13,8 @@ use utoipa::ToSchema;
 
 use super::caller::Caller;
 use crate::api::model::{
-    Action, AddedRuns, ClusterChange, HubView, InstanceStatus, JobRequest, JobState,
-    SCHEDULE_PREFIX, ScheduleChange, ServerScheduleChange, Time,
+    Action, AddedRuns, ClusterChange, HubView, InstanceStatus, JobRequest, JobState, ResetRequest,
+    SCHEDULE_PREFIX, ScheduleChange, ServerScheduleChange, StepRequest, Time,
 };
 
 /// A change.
@@ -29,6 +29,11 @@ pub(super) enum Change {
         id: String,
         action: Action,
         options: ActionOptions,
+    },
+    Step {
+        id: String,
+        step: usize,
+        request: StepRequest,
     },
     /// Signals an entity. The entity ignores a second signal with the same `request_id`, unless the id is empty.
     Signal {
@@ -71,6 +76,10 @@ pub(super) struct ActionOptions {
     pub(super) payload: Option<String>,
     pub(super) recursive: bool,
     pub(super) new_id: bool,
+    /// Number or name of the step of a reset.
+    pub(super) step: String,
+    /// The revision of the preview of a reset.
+    pub(super) revision: Option<String>,
 }
 
 /// The result of a change. Each change sets some of the fields.
@@ -123,6 +132,7 @@ pub(super) fn call_of(action: Action) -> &'static str {
         Action::Resume => "ResumeInstance",
         Action::Terminate => "TerminateInstance",
         Action::Rewind => "RewindInstance",
+        Action::Reset => "ResetInstance",
         Action::Restart => "RestartInstance",
         Action::Purge => "PurgeInstances",
     }
@@ -134,6 +144,9 @@ impl Change {
         match self {
             Change::Start { id, .. } => ("StartInstance", id.clone()),
             Change::Instance { id, action, .. } => (call_of(*action), id.clone()),
+            Change::Step { id, step, request } => {
+                ("ControlStep", format!("{id}, step {step}, {}", request.action.name()))
+            }
             Change::Signal { id, .. } | Change::Schedule { id, .. } => ("SignalEntity", id.clone()),
             Change::PurgeEntity { id } => ("PurgeInstances", id.clone()),
             Change::ServerSchedule { name, change } => {
@@ -181,6 +194,9 @@ impl Change {
             Change::Start { id, request } => return start(&view().await?, id, request).await,
             Change::Instance { id, action, options } => {
                 return act(&view().await?, id, action, options).await;
+            }
+            Change::Step { id, step, request } => {
+                view().await?.control_step(&id, &step.to_string(), request).await?;
             }
             Change::Signal { id, operation, request, request_id } => {
                 let (input, scheduled_time) =
@@ -272,7 +288,7 @@ async fn act(
     action: Action,
     options: ActionOptions,
 ) -> Result<Outcome, Status> {
-    let ActionOptions { event, payload, recursive, new_id } = options;
+    let ActionOptions { event, payload, recursive, new_id, step, revision } = options;
     // The protocol of the SDKs answers the following cases with success. A person needs to know that nothing happened.
     let status =
         hub.find_instance(&instance_id).await?.ok_or_else(|| hub.no_instance(&instance_id))?.status;
@@ -282,7 +298,7 @@ async fn act(
             "the status {status} of {instance_id} does not allow the action {action}"
         )));
     }
-    let (api, reason) = (&hub.api, payload.map(Text::from));
+    let (api, reason) = (&hub.api, payload.as_deref().map(Text::from));
     match action {
         Action::Raise => {
             api.raise(hub.id, wire::RaiseEventRequest { instance_id, name: event, input: reason })
@@ -298,6 +314,9 @@ async fn act(
         }
         Action::Rewind => {
             api.rewind(hub.id, wire::RewindInstanceRequest { instance_id, reason }).await?
+        }
+        Action::Reset => {
+            hub.reset(instance_id, ResetRequest { to: step, reason: payload, revision }).await?
         }
         Action::Purge => purge(hub, instance_id, recursive).await?,
         Action::Restart => {

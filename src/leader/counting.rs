@@ -1,23 +1,39 @@
-//! Starts the stored counts of a partition, and adds the orchestrations that an older version has stored.
+//! Starts the stored counts and the index of children, and adds the orchestrations that an older version has stored.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::engine::command::{CountInstances, Feature};
-use crate::engine::{Command, read};
+use crate::engine::command::{CountInstances, Feature, IndexChildren};
+use crate::engine::{Command, View, read};
 use crate::partition::state_machine::{EngineView, Partition, VersionGate as _};
 
 /// Pause after a failed command, and while a node of an older version is in the cluster.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
-/// Returns when the counts include all orchestrations of the partition.
-pub(super) async fn run(partition: Partition) {
-    while !partition.read_stale(|rows| read::counts_are_complete(&EngineView(rows))) {
-        let (began, command) =
-            (Instant::now(), Command::CountInstances(CountInstances {}).into_bytes());
+/// Returns when both include all orchestrations of the partition. `partitions` is the number of all partitions.
+pub(super) async fn run(partition: Partition, partitions: u32) {
+    let (count, index) = (
+        Command::CountInstances(CountInstances {}),
+        Command::IndexChildren(IndexChildren { partitions }),
+    );
+    tokio::join!(
+        scan(&partition, Feature::Counts, count, read::counts_are_complete),
+        scan(&partition, Feature::ChildIndex, index, read::children_are_indexed),
+    );
+}
+
+async fn scan(
+    partition: &Partition,
+    feature: Feature,
+    command: Command,
+    is_done: fn(&dyn View) -> bool,
+) {
+    let command = command.into_bytes();
+    while !partition.read_stale(|rows| is_done(&EngineView(rows))) {
+        let began = Instant::now();
         let is_applied =
-            partition.supports(Feature::Counts) && partition.propose(command).await.is_ok();
+            partition.supports(feature) && partition.propose(command.clone()).await.is_ok();
         // The pause after a command leaves most of the time to other commands.
         tokio::time::sleep(if is_applied { began.elapsed() * 3 } else { RETRY_PAUSE }).await;
     }

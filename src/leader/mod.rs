@@ -278,7 +278,9 @@ impl PartitionLeader {
             self.dispatcher.terms.set_queue_complete(&self.partition, new_term);
             self.refresh_next_timer();
             let (partition, partitions) = (&self.partition, &self.dispatcher.partitions);
-            self.counting = Some(LeaderTask::start(|_| counting::run(partition.clone())));
+            self.counting = Some(LeaderTask::start(|_| {
+                counting::run(partition.clone(), partitions.all().len() as u32)
+            }));
             let dispatcher = self.dispatcher.clone();
             let keeper = keeper::run(
                 dispatcher.limiter.clone(),

@@ -108,13 +108,15 @@ impl OutboxDelivery {
     fn read_outbox(&mut self) {
         let partitions = self.partitions.all().len() as u32;
         let after = self.last_read;
-        let new =
-            self.source.read_stale(|rows| read::outbox_after(&EngineView(rows), after, READ_LIMIT));
+        let new = self
+            .source
+            .read_stale(|rows| read::outbox_receivers(&EngineView(rows), after, READ_LIMIT));
         if new.len() == READ_LIMIT {
             self.new_message.notify_one();
         }
-        for (position, to) in new {
-            let to = placement::partition_of(to.hub, &to.instance, partitions);
+        for (position, to, whole) in new {
+            let to = whole
+                .map_or_else(|| placement::partition_of(to.hub, &to.instance, partitions), GroupId);
             self.queues.entry(to).or_default().waiting.push_back(position);
             self.last_read = Some(position);
         }

@@ -207,7 +207,8 @@ impl RetentionTask {
             })
             .await;
             let mut targets = Vec::new();
-            for node in expired {
+            for mut node in expired {
+                reader::add_earlier_children(&self.partitions, hub, &mut node).await?;
                 if !self.has_running_descendant(hub, &node).await? {
                     targets.push(node.target);
                 }
@@ -270,22 +271,13 @@ impl RetentionTask {
         let mut known = BTreeSet::from([root.target.instance.clone()]);
         let mut level = root.children.clone();
         while !level.is_empty() {
-            level.retain(|child| known.insert(child.instance.clone()));
-            let mut parts: BTreeMap<GroupId, (&Partition, Vec<TreeNodeRef>)> = BTreeMap::new();
-            for child in level.drain(..) {
-                let partition = self.partitions.of(hub, &child.instance);
-                parts.entry(partition.id()).or_insert((partition, Vec::new())).1.push(child);
+            // Other nodes may lead these partitions. The read includes everything that was committed there.
+            let mut nodes = reader::read_tree_level(&self.partitions, hub, level).await?;
+            if nodes.iter().any(|child| !child.ended) {
+                return Ok(true);
             }
-            for (partition, children) in parts.into_values() {
-                for batch in children.chunks(STEP) {
-                    // Another node may lead this partition. The read includes everything that was committed there.
-                    let nodes = reader::read_tree_nodes(partition, hub, batch).await?;
-                    if nodes.iter().any(|child| !child.ended) {
-                        return Ok(true);
-                    }
-                    level.extend(nodes.into_iter().flat_map(|child| child.children));
-                }
-            }
+            nodes.retain(|child| known.insert(child.target.instance.clone()));
+            level = nodes.into_iter().flat_map(|child| child.children).collect();
         }
         Ok(false)
     }

@@ -9,7 +9,7 @@ use crate::admission::pressure::{self, Pressure, ResourceKind, Watermarks};
 use crate::admission::throttle::{CallThrottle, ThrottleSettings};
 use crate::api::{ApiSettings, FRAMING_BYTES};
 use crate::auth::oidc::OidcSettings;
-use crate::config::{Config, LimitsConfig};
+use crate::config::{Config, LimitsConfig, OnNondeterminism};
 use crate::dispatch::{DispatchSettings, LeaseTimes};
 use crate::engine;
 use crate::http::HttpSettings;
@@ -106,6 +106,7 @@ pub(crate) fn instance_policy(config: &Config, message_bytes: usize) -> Instance
         },
         instance_id_length: limits.max_instance_id_length,
         max_deliveries: limits.max_deliveries,
+        holds_nondeterminism: config.on_nondeterminism == OnNondeterminism::Hold,
         retention: Retention {
             completed: retention.completed,
             failed: retention.failed,

@@ -2,23 +2,31 @@
 //!
 //! Each read is a [`Query`]. If this node has an up-to-date replica, the query runs on its rows. Otherwise the leader
 //! of the partition answers the query. In both cases, the answer includes everything that was committed before the
-//! read. [`read_tree_nodes`] uses several queries if an instance has too many children for one answer.
+//! read. [`read_tree_level`] uses several queries if an instance has too many children for one answer.
 //!
 //! The only exception is [`allow_stale_reads`], with which the dashboard shows local rows when the quorum is lost.
 
 use std::cell::RefCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use durahub_cluster::{Error, GroupId, Leadership};
 
-use super::run_blocking;
+use super::{Partitions, run_blocking};
 use crate::engine::HubId;
-use crate::engine::read::{GetTreeNodes, Query, TreeNode, TreeNodeRef, TreeNodesAnswer};
+use crate::engine::read::{
+    GetChildren, GetTreeNodes, Query, TreeNode, TreeNodeRef, TreeNodesAnswer,
+};
 use crate::partition::state_machine::{EngineView, Partition};
 
 /// Time after which a read inside [`allow_stale_reads`] stops waiting for the quorum.
 const QUORUM_WAIT: Duration = Duration::from_secs(1);
+
+/// Maximum number of instances that one query returns with their children.
+const NODES_PER_READ: usize = 32;
+
+/// Pause while a partition builds its index of children after an upgrade.
+const INDEX_PAUSE: Duration = Duration::from_millis(100);
 
 tokio::task_local! {
     /// The groups whose local rows the task has read without a quorum. Set only inside [`allow_stale_reads`].
@@ -58,11 +66,61 @@ pub(crate) async fn read<Q: Query>(partition: &Partition, query: Q) -> Result<Q:
     linearizable_reader(partition).await?.read(query).await
 }
 
-/// Reads instances of one partition and their children. Skips an instance if it no longer exists, or if its id now
-/// belongs to another instance.
+/// Reads instances and the children of all their generations. Skips an instance if it no longer exists, or if its id now
+/// belongs to another instance. Returns each instance once.
 ///
 /// # Errors
-/// If the partition has no leader with a quorum.
+/// If a partition has no leader with a quorum.
+pub(crate) async fn read_tree_level(
+    partitions: &Partitions,
+    hub: HubId,
+    instances: Vec<TreeNodeRef>,
+) -> Result<Vec<TreeNode>, Error> {
+    let mut groups: BTreeMap<GroupId, (&Partition, Vec<TreeNodeRef>)> = BTreeMap::new();
+    for instance in instances {
+        let partition = partitions.of(hub, &instance.instance);
+        groups.entry(partition.id()).or_insert((partition, Vec::new())).1.push(instance);
+    }
+    let (mut nodes, mut known) = (Vec::new(), BTreeSet::new());
+    for (partition, instances) in groups.into_values() {
+        for instances in instances.chunks(NODES_PER_READ) {
+            nodes.extend(read_tree_nodes(partition, hub, instances).await?);
+        }
+    }
+    nodes.retain(|node| known.insert(node.target.instance.clone()));
+    for node in &mut nodes {
+        add_earlier_children(partitions, hub, node).await?;
+    }
+    Ok(nodes)
+}
+
+/// Adds the children of an instance's earlier generations. They can be in any partition.
+///
+/// # Errors
+/// If a partition has no leader with a quorum.
+pub(crate) async fn add_earlier_children(
+    partitions: &Partitions,
+    hub: HubId,
+    node: &mut TreeNode,
+) -> Result<(), Error> {
+    let Some(parent) = node.earlier.take() else { return Ok(()) };
+    for partition in partitions.all() {
+        let mut next = Some(String::new());
+        while let Some(after) = next {
+            let answer =
+                read(partition, GetChildren { hub, parent: parent.clone(), after: after.clone() })
+                    .await?;
+            if answer.next == Some(after) {
+                tokio::time::sleep(INDEX_PAUSE).await;
+            }
+            node.children.extend(answer.children);
+            next = answer.next;
+        }
+    }
+    Ok(())
+}
+
+/// Reads instances of one partition, and the children of their current generations.
 pub(crate) async fn read_tree_nodes(
     partition: &Partition,
     hub: HubId,
@@ -73,13 +131,7 @@ pub(crate) async fn read_tree_nodes(
         let query = GetTreeNodes { hub, known: rest.to_vec(), from: 0, in_parts: true };
         let TreeNodesAnswer { seen, covered } = read(partition, query).await?;
         for node in seen {
-            let instance = rest.iter().find(|it| it.instance == node.target.instance);
-            match instance.filter(|_| node.more.is_some()) {
-                Some(instance) => {
-                    nodes.extend(read_tree_node(partition, hub, instance, node).await?)
-                }
-                None => nodes.push(node),
-            }
+            nodes.extend(read_tree_node(partition, hub, rest, node).await?);
         }
         // An answer may contain fewer instances than requested, but at least one. The loop requests the others again.
         rest = covered.and_then(|covered| rest.get(covered.max(1) as usize..)).unwrap_or_default();
@@ -91,12 +143,14 @@ pub(crate) async fn read_tree_nodes(
 async fn read_tree_node(
     partition: &Partition,
     hub: HubId,
-    instance: &TreeNodeRef,
+    instances: &[TreeNodeRef],
     mut node: TreeNode,
 ) -> Result<Option<TreeNode>, Error> {
     while let Some(from) = node.more {
-        let query =
-            |from| GetTreeNodes { hub, known: vec![instance.clone()], from, in_parts: true };
+        // The attempts of a child can have the same id. Only one of their references matches.
+        let known: Vec<_> =
+            instances.iter().filter(|it| it.instance == node.target.instance).cloned().collect();
+        let query = |from| GetTreeNodes { hub, known: known.clone(), from, in_parts: true };
         let Some(next) = read(partition, query(from)).await?.seen.pop() else { return Ok(None) };
         if next.target == node.target {
             node.children.extend(next.children);

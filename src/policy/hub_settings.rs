@@ -43,7 +43,19 @@ pub(crate) const HUB_SETTINGS: &[HubSetting] = &[
         choices: &[],
         default: |policy| retention_text(policy.retention.terminated),
     },
+    ON_NONDETERMINISM,
 ];
+
+const ON_NONDETERMINISM: HubSetting = HubSetting {
+    name: "on-nondeterminism",
+    help: "What happens if a worker's code does not fit a history. fail: the instance fails. hold: it waits for a rollback.",
+    choices: &["fail", "hold"],
+    default: |policy| if policy.holds_nondeterminism { "hold" } else { "fail" }.to_owned(),
+};
+
+pub(crate) fn holds_nondeterminism(hub: &HubRecord, policy: &InstancePolicy) -> bool {
+    ON_NONDETERMINISM.value(hub, policy).0 == "hold"
+}
 
 impl HubSetting {
     /// Returns the value for a task hub, and whether it is the setting of the server.

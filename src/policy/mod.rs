@@ -23,6 +23,8 @@ pub struct InstancePolicy {
     pub max_deliveries: u32,
     /// Retention times for task hubs that do not set their own.
     pub retention: Retention,
+    /// Whether task hubs without their own setting hold an orchestration after a non-determinism error.
+    pub holds_nondeterminism: bool,
 }
 
 /// The current [`InstancePolicy`]. All clones of the handle share it.

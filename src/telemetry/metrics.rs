@@ -79,6 +79,8 @@ table! {
         "Work items that workers are processing for partitions that this node leads.";
     OVERDUE_ACTIVITIES = "durahub_overdue_activities", Gauge, ["hub"],
         "Activities without a result after three times the longest recent run of their name, and limits.overdue_after.";
+    HELD_ORCHESTRATIONS = "durahub_held_orchestrations", Gauge, ["hub"],
+        "Orchestrations that wait for a worker whose code fits their history, in partitions that this node leads.";
     SIGNALS_FAILED = "durahub_signals_failed_total", Counter, ["hub"],
         "Signals whose entity operation has failed in partitions that this node leads. No caller receives their error.";
     WORKER_STREAMS = "durahub_worker_streams", Gauge, ["hub"],

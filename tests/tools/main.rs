@@ -6,6 +6,7 @@
 
 mod dashboard;
 mod deploy;
+mod deploys;
 mod scheduling;
 mod sdk;
 mod sdks;

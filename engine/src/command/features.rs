@@ -69,4 +69,10 @@ features! {
     AnnouncedStop = 7;
     /// The command [`SetHubSettings`](super::SetHubSettings).
     HubSettings = 7;
+    /// The commands [`Repair`](super::Repair) and [`ControlStep`](super::ControlStep), and jobs that use them.
+    Repairs = 7;
+    /// The command [`HoldTurn`](super::HoldTurn), and the filter for held orchestrations.
+    Hold = 7;
+    /// The command [`IndexChildren`](super::IndexChildren).
+    ChildIndex = 7;
 }

@@ -1,6 +1,6 @@
 //! The commands for jobs.
 
-use crate::state::{JobRecord, JobSpec, JobState, ListCursor};
+use crate::state::{JobRecord, JobSpec, JobState, ListCursor, SkippedInstance};
 
 /// Stores a new job in the metadata group.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -51,4 +51,10 @@ pub struct AdvanceJob {
     /// Maximum length of a new instance id, in characters.
     #[prost(uint32, tag = "7")]
     pub id_length: u32,
+    /// Whether a rewind or a reset works like [`Repair`](super::Repair).
+    #[prost(bool, tag = "8")]
+    pub repairs: bool,
+    /// Targets whose rewind or reset is not safe. Only the sender can check their descendants.
+    #[prost(message, repeated, tag = "9")]
+    pub refused: Vec<SkippedInstance>,
 }

@@ -7,6 +7,7 @@ mod features;
 mod hubs;
 mod jobs;
 mod permits;
+mod repairs;
 mod schedules;
 
 use bytes::Bytes;
@@ -22,6 +23,7 @@ pub use hubs::{
 };
 pub use jobs::{AdvanceJob, CreateJob, SetJobState};
 pub use permits::{PermitRequest, SetLimit, UpdatePermits};
+pub use repairs::{ControlStep, HoldTurn, Repair, Revision, StepControl};
 pub use schedules::{AddRuns, AdvanceSchedule, DeleteSchedule, PauseSchedule, PutSchedule};
 
 /// Format version that this build stores with each command.
@@ -46,7 +48,7 @@ struct Envelope {
     version: u32,
     #[prost(
         oneof = "Command",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 27, 40, 41, 42, 43, 70, 80, 81, 82, 83, 90, 91, 100, 101, 102, 103, 104"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 27, 40, 41, 42, 43, 70, 80, 81, 82, 83, 90, 91, 100, 101, 102, 103, 104, 110, 111, 112, 113"
     )]
     command: Option<Command>,
     /// Instance limits for this command. Unset means [`InstanceSizes::DEFAULT`].
@@ -97,7 +99,7 @@ pub enum Command {
     /// Deletes delivered messages from the outbox.
     #[prost(message, tag = "13")]
     TruncateOutbox(TruncateOutbox),
-    /// Rewinds a failed orchestration, so that it repeats only its failed steps.
+    /// Rewinds a failed orchestration while a node does not know [`Repair`].
     #[prost(message, tag = "14")]
     Rewind(Rewind),
     /// Restarts an orchestration after its end. The instance id stays the same.
@@ -174,6 +176,18 @@ pub enum Command {
     /// Adds the runs of a trigger or a backfill to a schedule.
     #[prost(message, tag = "104")]
     AddRuns(AddRuns),
+    /// Rewinds or resets an orchestration.
+    #[prost(message, tag = "110")]
+    Repair(Repair),
+    /// Changes one open activity or timer.
+    #[prost(message, tag = "111")]
+    ControlStep(ControlStep),
+    /// Discards a turn that has failed with a non-determinism error.
+    #[prost(message, tag = "112")]
+    HoldTurn(HoldTurn),
+    /// Adds a limited number of existing children to the index by parent.
+    #[prost(message, tag = "113")]
+    IndexChildren(IndexChildren),
 }
 
 impl Command {
@@ -465,7 +479,7 @@ impl TruncateOutbox {
     }
 }
 
-/// Rewinds a failed orchestration, so that it repeats only its failed steps (contract section 2.7).
+/// Rewinds a failed orchestration, and removes all its failures, even those that it has handled. [`Repair`] replaces it.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Rewind {
     /// Number of the task hub.
@@ -647,3 +661,11 @@ pub struct ForceTerminate {
 /// Adds a limited number of existing orchestrations to the stored counts. The reply says whether all are counted.
 #[derive(Clone, Copy, Eq, PartialEq, prost::Message)]
 pub struct CountInstances {}
+
+/// Adds a limited number of existing children to the index by parent. The reply says whether the index is complete.
+#[derive(Clone, Copy, Eq, PartialEq, prost::Message)]
+pub struct IndexChildren {
+    /// Number of partitions in the cluster.
+    #[prost(uint32, tag = "1")]
+    pub partitions: u32,
+}

@@ -91,10 +91,16 @@ impl Plan<'_> {
     pub(crate) fn terminate_children<'a>(
         &mut self,
         at: &InstanceKey,
+        record: &InstanceRecord,
         children: impl IntoIterator<Item = &'a (ActionKey, ChildRecord)>,
         cascade: &TerminationCascade,
     ) {
-        for (item, child) in children {
+        self.terminate_earlier_children(at, record, cascade);
+        // A child that a repair has moved still refers to an earlier generation.
+        let is_reached = |child: &ChildRecord| {
+            child.previous_link.is_some() && record.first_generation > Some(0)
+        };
+        for (item, child) in children.into_iter().filter(|(_, child)| !is_reached(child)) {
             let from = ParentRef { instance: at.instance.clone(), link: child.link(item) };
             let message = TerminateMessage {
                 output: cascade.output.clone(),

@@ -7,7 +7,8 @@
 use prost::Message as _;
 
 use super::{
-    Plan, children, entity_calls, entity_queue, raise_event, rewind, schedules, start, terminate,
+    Plan, children, descendants, entity_calls, entity_queue, raise_event, repair, rewind,
+    schedules, start, terminate,
 };
 use crate::apply::Applied;
 use crate::command::{Deliver, TruncateOutbox};
@@ -78,6 +79,12 @@ fn apply_message(plan: &mut Plan<'_>, message: MessageRecord) {
         Some(MessageBody::Raise(raised)) => raise_event::raise_by_message(plan, &at, raised),
         Some(MessageBody::Terminate(message)) => {
             terminate::terminate_by_message(plan, &at, message)
+        }
+        Some(MessageBody::TerminateChildren(it)) => {
+            descendants::terminate_children(plan, message.partition, it)
+        }
+        Some(MessageBody::Rewind(message)) if message.need.is_some() => {
+            repair::repair_by_parent(plan, &at, message)
         }
         Some(MessageBody::Rewind(message)) => rewind::rewind_by_parent(plan, &at, message),
         Some(MessageBody::Operation(message)) => {

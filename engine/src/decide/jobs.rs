@@ -3,10 +3,11 @@
 
 use durahub_proto::{Text, wire};
 
-use super::{Plan, decide, start};
+use super::{Plan, decide, repair, start};
 use crate::command::{
     AdvanceJob, CreateJob, RaiseEvent, Restart, Resume, Rewind, SetJobState, Suspend, Terminate,
 };
+use crate::repair::StepRef;
 use crate::reply::{CommandResult, Rejection, Reply};
 use crate::state::message::{MessageBody, StartMessage};
 use crate::state::tables::{JOB_PROGRESS, JOBS};
@@ -131,6 +132,15 @@ fn apply_action(
                 wire::RaiseEventRequest { instance_id, name: event.clone(), input: reason };
             Command::RaiseEvent(RaiseEvent { hub, request })
         }
+        action @ (JobAction::Rewind | JobAction::Reset) if step.repairs => {
+            if let Some(refused) = step.refused.iter().find(|it| it.instance == instance_id) {
+                return Err(refused.reason());
+            }
+            let to = (action == JobAction::Reset)
+                .then(|| StepRef { number: None, name: step.spec.step.clone() });
+            return repair::apply(plan, at, record.clone(), to.as_ref(), reason);
+        }
+        JobAction::Reset => return Err(SkipReason::WrongStatus),
         JobAction::Rewind => Command::Rewind(Rewind {
             hub,
             request: wire::RewindInstanceRequest { instance_id, reason },

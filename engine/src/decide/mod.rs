@@ -8,6 +8,7 @@ mod activity;
 mod children;
 mod counts;
 mod deliver;
+mod descendants;
 mod entity_batch;
 mod entity_calls;
 mod entity_queue;
@@ -18,12 +19,14 @@ mod permits;
 mod plan;
 mod purge;
 mod raise_event;
+mod repair;
 mod rewind;
 mod rewrite;
 mod schedules;
 mod signal_entity;
 mod sizes;
 pub(super) mod start;
+mod step_control;
 mod suspend;
 mod terminate;
 mod timers;
@@ -77,5 +80,9 @@ pub(super) fn decide(plan: &mut Plan<'_>, command: Command) -> CommandResult {
         Command::DeleteSchedule(command) => schedules::delete_schedule(plan, command),
         Command::AdvanceSchedule(command) => schedules::advance_schedule(plan, command),
         Command::AddRuns(command) => schedules::add_runs(plan, command),
+        Command::Repair(command) => repair::repair(plan, command),
+        Command::ControlStep(command) => step_control::control_step(plan, command),
+        Command::HoldTurn(command) => turn::hold_turn(plan, command),
+        Command::IndexChildren(command) => descendants::index_children(plan, command),
     }
 }

@@ -72,9 +72,28 @@ impl<'a> Plan<'a> {
 
     /// Puts a message to an instance of the same task hub into the outbox.
     pub(crate) fn send(&mut self, hub: u32, instance: impl Into<String>, body: MessageBody) {
+        self.post(MessageRecord {
+            format: FORMAT,
+            hub,
+            instance: instance.into(),
+            body: Some(body),
+            partition: 0,
+        });
+    }
+
+    /// Puts a message to a whole partition into the outbox.
+    pub(crate) fn send_to_partition(&mut self, hub: u32, partition: u32, body: MessageBody) {
+        self.post(MessageRecord {
+            format: FORMAT,
+            hub,
+            instance: String::new(),
+            body: Some(body),
+            partition,
+        });
+    }
+
+    fn post(&mut self, message: MessageRecord) {
         let position = self.next_position();
-        let message =
-            MessageRecord { format: FORMAT, hub, instance: instance.into(), body: Some(body) };
         self.push(Event::MessageSent { position, message: Box::new(message) });
     }
 

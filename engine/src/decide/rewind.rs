@@ -1,10 +1,5 @@
-//! `Rewind` lets a failed orchestration repeat its failed steps. The steps run in a new generation with a rewritten
-//! history (contract section 4.10).
-//!
-//! The server rewrites the history itself, so a rewind works with all SDKs (R4.75). If the orchestration needs a new
-//! result from a child, it sends a message to this child. The status of the child determines how the child handles the
-//! message (R4.77). Clients can read the event `executionRewound`, but workers do not receive it, because two SDKs fail
-//! on it (R4.82).
+//! `Rewind` is the rewind of older versions. Their logs contain the command, and a cluster uses it until all its nodes
+//! know `Repair`. It removes handled failures too, so the replay can fail.
 
 use bytes::Bytes;
 use durahub_proto::Text;
@@ -50,7 +45,7 @@ fn failed_in_critical_section(plan: &Plan<'_>, at: &InstanceKey, record: &Instan
 
 /// Handles the message that a rewound parent sends to its child. The child must send a new result.
 pub(crate) fn rewind_by_parent(plan: &mut Plan<'_>, at: &InstanceKey, message: RewindMessage) {
-    let RewindMessage { start, previous_link, reason } = message;
+    let RewindMessage { start, previous_link, reason, .. } = message;
     let Some(parent) = &start.parent else { return };
     let own = read::head(plan.view, at)
         .filter(|record| record.is_child(parent.instance(), previous_link));
@@ -117,6 +112,7 @@ fn begin_rewound_generation(
         completed: None,
         execution_id: execution.clone(),
         generation: plan.stamp.sequence,
+        first_generation: read::first_generation(plan.view, at, &old),
         parent: info,
         link,
         history_events: 0,
@@ -159,7 +155,7 @@ fn begin_rewound_generation(
 }
 
 /// Appends a whole history in rows of about [`ROW_BYTES`].
-fn append_all(
+pub(super) fn append_all(
     plan: &mut Plan<'_>,
     at: &InstanceKey,
     record: &mut InstanceRecord,
@@ -195,7 +191,8 @@ fn move_child(
     let moved = ChildRecord { has_result: start_event.is_none(), previous_link, ..child };
     if let Some(created) = start_event {
         let start = start_child(at, record, moved.task_id, ChildRef::of(&item), created);
-        let message = RewindMessage { start, previous_link: old_link, reason: reason.cloned() };
+        let message =
+            RewindMessage { start, previous_link: old_link, reason: reason.cloned(), need: None };
         plan.send(at.hub, moved.instance.clone(), MessageBody::Rewind(message));
     }
     plan.push(Event::ChildWritten { item, child: moved });

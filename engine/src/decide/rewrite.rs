@@ -1,5 +1,4 @@
-//! Rewrites the history of a failed orchestration, so that the orchestration repeats its failed steps (contract section
-//! 4.10).
+//! Rewrites the history of a failed orchestration for the command `Rewind`.
 //!
 //! The new history does not contain these events, so the orchestration executes the steps again:
 //!
@@ -123,7 +122,7 @@ pub(crate) fn rewrite(
 }
 
 /// Returns `executionStarted` with the execution ids of the new generations (R4.76).
-fn replace_execution_ids(
+pub(super) fn replace_execution_ids(
     event_id: i32,
     timestamp: Option<Timestamp>,
     mut started: wire::ExecutionStartedEvent,

@@ -99,7 +99,11 @@ pub(crate) fn create(
     if let Some(old) = existing {
         plan.clear_inbox(at);
         plan.release_locks(at, &mut old.clone());
-        plan.discard(at, old);
+        plan.emit(old.hold.is_some().then(|| Effect::HoldEnded { at: at.clone() }));
+        match old.earlier.is_empty() {
+            true => plan.discard(at, old),
+            false => plan.discard_all(at, old),
+        }
         let run = old.run.as_deref().filter(|_| !old.is_terminal());
         plan.report_run_end(at.hub, run, Some(OrchestrationStatus::Terminated));
     }

@@ -2,7 +2,7 @@
 //! orchestrations immediately, without a worker (R2.98).
 //!
 //! If user code of the orchestration has already run, a worker receives the termination in the next turn and ends the
-//! orchestration. Otherwise `Terminate` ends the orchestration immediately (R2.48a).
+//! orchestration. Otherwise, and if the orchestration is held, `Terminate` ends it immediately (R2.48a).
 
 use durahub_proto::wire::history_event::EventType;
 use durahub_proto::wire::{self};
@@ -73,7 +73,7 @@ pub(crate) fn terminate_by_message(
         );
     } else if from.is_some() && recurse {
         let children = read::children(plan.view, at, record.generation);
-        plan.terminate_children(at, &children, &TerminationCascade { output });
+        plan.terminate_children(at, &record, &children, &TerminationCascade { output });
     }
 }
 
@@ -84,7 +84,11 @@ fn request_termination(
     mut record: InstanceRecord,
     event: wire::ExecutionTerminatedEvent,
 ) {
-    if !record.has_run {
+    if record.hold.is_some() {
+        record.termination_cascade =
+            event.recurse.then(|| TerminationCascade { output: event.input.clone() });
+    }
+    if !record.has_run || record.hold.is_some() {
         return TurnCommit::terminate_without_worker(plan, at.clone(), record, event);
     }
     record.terminating = true;

@@ -13,13 +13,13 @@ use durahub_proto::wire::{self, OrchestrationStatus};
 use super::actions::{self, GenerationEnd};
 use super::start::{add_execution_started, new_execution_id};
 use super::{Plan, entity_calls, sizes};
-use crate::command::{CompleteTurn, FailTurn, TurnId};
+use crate::command::{CompleteTurn, FailTurn, HoldTurn, TurnId};
 use crate::event::{NO_ID, event_type, failure, history, orchestrator_started};
 use crate::reply::{CommandResult, Rejection, Reply};
 use crate::state::tables::{TASKS, TIMERS};
 use crate::state::{
-    ActionKey, ChildRecord, FORMAT, InstanceKey, InstanceRecord, Position, Suspension, TaskRecord,
-    TerminationCascade, TimerKind, TimerRecord,
+    ActionKey, ChildRecord, FORMAT, Hold, InstanceKey, InstanceRecord, Position, Suspension,
+    TaskRecord, TerminationCascade, TimerKind, TimerRecord,
 };
 use crate::time::nanos;
 use crate::work_class::inherit_tags;
@@ -63,6 +63,18 @@ pub(crate) fn fail_turn(plan: &mut Plan<'_>, command: FailTurn) -> CommandResult
     let turn = TurnCommit::begin(plan, &command.turn, None)?;
     turn.fail(plan, command.reason);
     Ok(Reply::Done)
+}
+
+/// Marks an orchestration as held. The next committed turn removes the mark.
+pub(crate) fn hold_turn(plan: &mut Plan<'_>, command: HoldTurn) -> CommandResult {
+    let (mut record, _) =
+        read::current_turn(plan.view, &command.turn).ok_or(Rejection::StaleTurn)?;
+    if record.hold.as_ref().is_none_or(|hold| hold.failure != command.failure) {
+        let since = record.hold.map_or(plan.stamp.now, |hold| hold.since);
+        record.hold = Some(Box::new(Hold { since, failure: command.failure }));
+        plan.write(&command.turn.at(), record);
+    }
+    Ok(Reply::Held)
 }
 
 /// Collects the changes of a turn before the engine commits them.
@@ -133,6 +145,7 @@ impl TurnCommit {
         record.clock = id.clock;
         record.updated = now;
         record.has_run = true;
+        record.hold = None;
         Ok(TurnCommit { at, record, processed, appended, now, ..Default::default() })
     }
 
@@ -158,6 +171,7 @@ impl TurnCommit {
         record.clock = clock;
         record.updated = clock;
         record.has_run = true;
+        record.hold = None;
         record.start_timer = None;
         record.rewinding = false;
         let turn = TurnCommit { at, record, appended, now: clock, ..Default::default() };
@@ -316,7 +330,12 @@ impl TurnCommit {
         self.record.raised_events = 0;
         if let Some(cascade) = self.record.termination_cascade.take() {
             let before = read::children(plan.view, &self.at, self.record.generation);
-            plan.terminate_children(&self.at, before.iter().chain(&self.children), &cascade);
+            plan.terminate_children(
+                &self.at,
+                &self.record,
+                before.iter().chain(&self.children),
+                &cascade,
+            );
         }
         for (item, child) in std::mem::take(&mut self.children) {
             plan.push(Event::ChildWritten { item, child });
@@ -347,6 +366,7 @@ impl TurnCommit {
         plan.clear_inbox(&at);
         plan.discard(&at, &old);
 
+        let first_generation = read::first_generation(plan.view, &at, &old);
         let version = action.new_version.or(old.version);
         let tags = if action.tags.is_empty() { old.tags } else { action.tags };
         let mut record = InstanceRecord {
@@ -363,6 +383,8 @@ impl TurnCommit {
             parent: old.parent,
             link: old.link,
             run: old.run,
+            earlier: old.earlier,
+            first_generation,
             custom_status: old.custom_status,
             span: old.span,
             parent_trace: old.parent_trace,
@@ -429,7 +451,7 @@ fn carry_over(
 }
 
 /// Reserves two inbox positions in the new generation: one for `executionSuspended` and one for `executionResumed`.
-fn reserve_suspension(
+pub(super) fn reserve_suspension(
     plan: &mut Plan<'_>,
     record: &mut InstanceRecord,
     recorded: bool,

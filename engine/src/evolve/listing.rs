@@ -2,27 +2,66 @@
 
 use bytes::Bytes;
 
-use crate::state::tables::{INSTANCES, INSTANCES_BY_CREATION, INSTANCES_BY_END};
+use crate::state::tables::{
+    CHILD_INDEX, CHILDREN_BY_PARENT, HELD_COUNTS, INSTANCES, INSTANCES_BY_CREATION,
+    INSTANCES_BY_END,
+};
 use crate::state::{InstanceKey, InstanceRecord};
 use crate::view::{Changes, Overlay, View};
 
-/// Writes the record of an instance. The index rows change only if the status has changed.
+/// Writes the record of an instance. The index rows change only if the record is new, or its status or its hold has
+/// changed.
 pub(super) fn write_record(
     view: &dyn View,
     at: &InstanceKey,
     record: &InstanceRecord,
     changes: &mut Changes,
 ) {
-    if record.indexed_status == Some(record.status) {
+    let is_held = record.hold.is_some();
+    if record.indexed_status == Some(record.status) && record.is_counted_as_held == is_held {
         return INSTANCES.put(changes, at, record);
     }
     // The engine must read the old record to find the old index rows. Status changes are rare, so this read costs
     // little.
     let old = delete_index_rows(view, at, changes);
     super::counts::replace(view, at, old.as_ref(), Some(record), changes);
+    replace_parent_and_hold(view, at, old.as_ref(), Some(record), changes);
     changes.extend(index_rows(at, record).map(|key| (key, Some(Bytes::new()))));
-    let record = InstanceRecord { indexed_status: Some(record.status), ..record.clone() };
+    let record = InstanceRecord {
+        indexed_status: Some(record.status),
+        is_counted_as_held: is_held,
+        ..record.clone()
+    };
     INSTANCES.put(changes, at, &record);
+}
+
+/// Updates the index by parent and the number of held orchestrations, for an orchestration whose record `new` replaces
+/// `old`.
+pub(super) fn replace_parent_and_hold(
+    view: &dyn View,
+    at: &InstanceKey,
+    old: Option<&InstanceRecord>,
+    new: Option<&InstanceRecord>,
+    changes: &mut Changes,
+) {
+    let [old_parent, parent] = [old, new].map(|record| record?.parent_instance());
+    if old_parent != parent && CHILD_INDEX.contains(view, ()) {
+        if let Some(parent) = old_parent {
+            CHILDREN_BY_PARENT.delete(changes, (at.hub, parent, &at.instance));
+        }
+        if let Some(parent) = parent {
+            CHILDREN_BY_PARENT.put(changes, (at.hub, parent, &at.instance), &());
+        }
+    }
+    let [was_held, is_held] =
+        [old, new].map(|it| u64::from(it.is_some_and(|it| it.hold.is_some())));
+    if was_held != is_held {
+        let count = HELD_COUNTS.get(&Overlay::new(view, changes), at.hub).unwrap_or(0);
+        match (count + is_held).saturating_sub(was_held) {
+            0 => HELD_COUNTS.delete(changes, at.hub),
+            count => HELD_COUNTS.put(changes, at.hub, &count),
+        }
+    }
 }
 
 /// Deletes the index rows of an instance. To find them, this function reads the instance record. If the same command

@@ -11,10 +11,11 @@ use bytes::Bytes;
 
 use super::Event;
 use super::state::tables::{
-    CHILDREN, CLOSED_HUBS, COUNT_CURSOR, COUNTER_CURSOR, DELETED_HUBS, DELIVERED, DUE_SCHEDULES,
-    DUE_TIMERS, ENTITY_QUEUES, ENTITY_STATES, HISTORY, HUBS, INBOX, JOB_PROGRESS, JOBS, LAST_HUB,
-    LIMIT_COUNTERS, LOCK_REQUEST, LOCK_REQUESTS, OUTBOX, PERMIT_OWNERS, PERMITS, REQUEST_IDS,
-    RUNNING_JOBS, SCHEDULES, TASKS, TIMERS, TOMBSTONES, WORK_LIMITS,
+    CHILD_INDEX, CHILDREN, CHILDREN_BY_PARENT, CLOSED_HUBS, COUNT_CURSOR, COUNTER_CURSOR,
+    DELETED_HUBS, DELIVERED, DUE_SCHEDULES, DUE_TIMERS, ENTITY_QUEUES, ENTITY_STATES, HISTORY,
+    HUBS, INBOX, JOB_PROGRESS, JOBS, LAST_HUB, LIMIT_COUNTERS, LOCK_REQUEST, LOCK_REQUESTS, OUTBOX,
+    PERMIT_OWNERS, PERMITS, REQUEST_IDS, RUNNING_JOBS, SCHEDULES, TASKS, TIMERS, TOMBSTONES,
+    WORK_LIMITS,
 };
 use super::state::{
     DeliveredRecord, FORMAT, InstanceKey, JobState, QueueRecord, QueuedRequest, ScheduleRecord,
@@ -105,6 +106,12 @@ pub(crate) fn evolve(view: &dyn View, event: &Event, changes: &mut Changes) {
                 counts::add(view, *hub, name, &[(*status, 1)], changes);
             }
             COUNT_CURSOR.put(changes, (), cursor);
+        }
+        Event::ChildrenIndexed { children, index } => {
+            for (parent, at) in children {
+                CHILDREN_BY_PARENT.put(changes, (at.hub, parent, &at.instance), &());
+            }
+            CHILD_INDEX.put(changes, (), index);
         }
         Event::JobWritten { job } => {
             let key = (job.spec.filter.hub, job.number);

@@ -18,6 +18,7 @@ pub(super) fn remove_instance(
 ) {
     let old = listing::delete_index_rows(view, at, changes);
     counts::replace(view, at, old.as_ref(), None, changes);
+    listing::replace_parent_and_hold(view, at, old.as_ref(), None, changes);
     INSTANCES.delete(changes, at);
     if later {
         store_tombstone(&Tombstone { at: at.clone(), generation, whole: true }, changes);

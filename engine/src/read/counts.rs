@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::state::CountsRecord;
-use crate::state::tables::{COUNT_CURSOR, HUB_COUNTS, NAME_COUNTS};
+use crate::state::tables::{COUNT_CURSOR, HELD_COUNTS, HUB_COUNTS, NAME_COUNTS};
 use crate::view::View;
 
 /// Maximum number of names in a response.
@@ -12,6 +12,11 @@ pub const COUNTED_NAMES_MAX: usize = 250;
 /// Whether the stored counts include all orchestrations of the partition.
 pub fn counts_are_complete(view: &dyn View) -> bool {
     COUNT_CURSOR.get(view, ()).is_some_and(|cursor| cursor.through.is_none())
+}
+
+/// Returns the number of held orchestrations for each task hub that has some.
+pub fn held_counts(view: &dyn View) -> Vec<(u32, u64)> {
+    HELD_COUNTS.with(()).rows(view)
 }
 
 /// Requests the numbers of the orchestrations of a task hub.
@@ -34,6 +39,9 @@ pub struct CountsAnswer {
     /// Whether the counts include all orchestrations.
     #[prost(bool, tag = "3")]
     pub is_complete: bool,
+    /// Number of held orchestrations.
+    #[prost(uint64, tag = "4")]
+    pub held: u64,
 }
 
 impl GetCounts {
@@ -41,6 +49,7 @@ impl GetCounts {
         let names = NAME_COUNTS.with(self.hub).limit(COUNTED_NAMES_MAX).rows(view).into_iter();
         CountsAnswer {
             total: HUB_COUNTS.get(view, self.hub).unwrap_or_default(),
+            held: HELD_COUNTS.get(view, self.hub).unwrap_or(0),
             names: names.map(|((_, name), counts)| (name, counts)).collect(),
             // A new partition can answer before its first `CountInstances`. An empty task hub has nothing to count.
             is_complete: counts_are_complete(view) || !super::has_instances(view, self.hub),

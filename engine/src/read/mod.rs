@@ -2,6 +2,7 @@
 
 mod actions;
 mod counts;
+mod descendants;
 mod details;
 mod entities;
 mod entity;
@@ -24,7 +25,9 @@ mod tree;
 mod turn;
 
 pub use actions::{children, next_due, task};
-pub use counts::{COUNTED_NAMES_MAX, CountsAnswer, GetCounts, counts_are_complete};
+pub use counts::{COUNTED_NAMES_MAX, CountsAnswer, GetCounts, counts_are_complete, held_counts};
+pub use descendants::{ChildrenAnswer, EarlierGenerations, GetChildren, children_are_indexed};
+pub(crate) use descendants::{earlier_generations, first_generation, has_earlier_generations};
 pub use details::{DetailsAnswer, GetDetails};
 pub use entities::{EntityListFilter, EntitySlice, ListedEntity, metadata};
 #[cfg(test)]
@@ -46,7 +49,7 @@ pub(crate) use list::listed_record;
 pub use list::{ListFilter, ListOrder, ListSlice, TimeRange, list, listed_state, newest_first};
 pub use open_steps::{OpenActivity, OpenCall, OpenSteps, RepeatedFailure};
 pub use open_work::{OpenItem, OpenWorkScan, open_work};
-pub use outbox::{delivered, message, outbox_after};
+pub use outbox::{delivered, message, outbox_after, outbox_receivers};
 pub use permits::{permits, running_counts, work_limits};
 pub use query::{
     GetEntity, GetHead, GetHistoryPart, GetHubUsage, GetListedStates, GetState, GetTreeNodes,

@@ -15,6 +15,8 @@ struct MessageHeader {
     hub: u32,
     #[prost(string, tag = "3")]
     instance: String,
+    #[prost(uint32, tag = "40")]
+    partition: u32,
 }
 
 /// Returns the positions and receivers of at most `limit` outbox messages after the position `after`, the oldest
@@ -24,11 +26,24 @@ pub fn outbox_after(
     after: Option<Position>,
     limit: usize,
 ) -> Vec<(Position, InstanceKey)> {
+    outbox_receivers(view, after, limit)
+        .into_iter()
+        .map(|(position, to, _)| (position, to))
+        .collect()
+}
+
+/// Like [`outbox_after`], with the number of the partition for each message that is addressed to a whole partition.
+pub fn outbox_receivers(
+    view: &dyn View,
+    after: Option<Position>,
+    limit: usize,
+) -> Vec<(Position, InstanceKey, Option<u32>)> {
     let mut waiting = Vec::new();
     OUTBOX.with(()).after(after).scan(view, &mut |key, value| {
         let head = MessageHeader::decode(value).expect("a stored record is valid");
+        let partition = Some(head.partition).filter(|partition| *partition > 0);
         let to = InstanceKey::new(head.hub, head.instance);
-        waiting.extend(OUTBOX.parse(key).map(|position| (position, to)));
+        waiting.extend(OUTBOX.parse(key).map(|position| (position, to, partition)));
         continue_if(waiting.len() < limit)
     });
     waiting

@@ -85,9 +85,18 @@ pub(crate) fn tombstone_rows(
     rows: usize,
     bytes: usize,
 ) -> DeletableRows {
-    let ranges = generation_ranges(&tombstone.at, 0, tombstone.generation);
-    let marked = if tombstone.whole { &ranges[..] } else { &ranges[..1] };
-    deletable_rows(view, marked, rows, bytes)
+    let (at, last) = (&tombstone.at, tombstone.generation);
+    if tombstone.whole {
+        return deletable_rows(view, &generation_ranges(at, 0, last), rows, bytes);
+    }
+    // The histories of the earlier executions stay.
+    let kept = super::head(view, at).into_iter().flat_map(|record| record.earlier);
+    let (mut marked, mut first) = (Vec::new(), 0);
+    for generation in kept.map(|it| it.generation).filter(|it| *it <= last).chain([last + 1]) {
+        marked.extend((first < generation).then(|| range(&HISTORY, at, first, generation - 1)));
+        first = generation + 1;
+    }
+    deletable_rows(view, &marked, rows, bytes)
 }
 
 /// Returns the key ranges of all entity rows and all timers of a task hub. The caller must delete the orchestrations

@@ -6,7 +6,7 @@ use durahub_proto::wire::OrchestrationStatus;
 use durahub_proto::wire::history_event::EventType;
 use prost::Message as _;
 
-use super::head;
+use super::{EarlierGenerations, earlier_generations, head};
 use crate::command::PurgeTarget;
 use crate::event::event_type;
 use crate::state::keys::Raw;
@@ -56,6 +56,9 @@ pub struct TreeNode {
     /// ended it. In the second case its descendants may still be running. Older versions always send false.
     #[prost(bool, tag = "5")]
     pub terminating: bool,
+    /// Set if the orchestration has had earlier generations. [`GetChildren`](super::GetChildren) finds their children.
+    #[prost(message, optional, tag = "6")]
+    pub earlier: Option<EarlierGenerations>,
 }
 
 /// Returns an orchestration and its children, beginning with the child number `from`. The list of children ends when it
@@ -80,7 +83,9 @@ pub fn tree_node(
     let ended = record.is_terminal();
     let terminating =
         if ended { was_terminated_recursively(view, &at, &record) } else { record.terminating };
-    let mut seen = TreeNode { target, ended, children: Vec::new(), more: None, terminating };
+    let earlier = earlier_generations(view, &at, &record);
+    let mut seen =
+        TreeNode { target, ended, children: Vec::new(), more: None, terminating, earlier };
     let mut size = 0;
     let children = CHILDREN.with((&at, generation)).from((&at, generation, from));
     children.visit(view, |item, child| {

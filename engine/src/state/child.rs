@@ -7,8 +7,8 @@
 //! The instance id of the child may later belong to another orchestration.
 //! [`InstanceRecord::is_child`](super::InstanceRecord::is_child) detects this.
 
-use super::ActionKey;
 use super::message::ChildRef;
+use super::{ActionKey, InstanceKey};
 
 /// A child that a generation of an orchestration has started.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -36,4 +36,15 @@ impl ChildRecord {
     pub fn link(&self, item: &ActionKey) -> ChildRef {
         self.previous_link.unwrap_or_else(|| ChildRef::of(item))
     }
+}
+
+/// State of the index of children by parent.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct ChildIndex {
+    /// The last instance that the scan of existing instances has visited. Unset after the end of the scan.
+    #[prost(message, optional, tag = "1")]
+    pub through: Option<InstanceKey>,
+    /// Number of partitions in the cluster. Each of them can have children of an orchestration.
+    #[prost(uint32, tag = "2")]
+    pub partitions: u32,
 }

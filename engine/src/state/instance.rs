@@ -6,7 +6,9 @@ use durahub_proto::Text;
 use durahub_proto::wire::{self, OrchestrationStatus};
 
 use super::message::{ChildRef, Parent};
-use super::{ActionKey, CriticalSection, InstanceKey, Position, RunRef};
+use super::{
+    ActionKey, CriticalSection, EarlierExecution, Hold, InstanceKey, Intervention, Position, RunRef,
+};
 
 /// Record of an orchestration. Every turn writes it again.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -116,6 +118,21 @@ pub struct InstanceRecord {
     /// Set if a schedule has started the orchestration, and waits for its end.
     #[prost(message, optional, boxed, tag = "70")]
     pub run: Option<Box<RunRef>>,
+    /// The generations that a rewind or a reset has replaced, the oldest first. Their histories are still stored.
+    #[prost(message, repeated, tag = "80")]
+    pub earlier: Vec<EarlierExecution>,
+    /// The generation with which the orchestration was created, if it is not the current one. 0 if it is unknown.
+    #[prost(uint64, optional, tag = "81")]
+    pub first_generation: Option<u64>,
+    /// Set while the workers cannot replay the history.
+    #[prost(message, optional, boxed, tag = "82")]
+    pub hold: Option<Box<Hold>>,
+    /// Whether the number of held orchestrations includes this one. Only `evolve` writes this field.
+    #[prost(bool, tag = "83")]
+    pub is_counted_as_held: bool,
+    /// The last changes that operators have made to steps of this generation.
+    #[prost(message, repeated, tag = "84")]
+    pub interventions: Vec<Intervention>,
 }
 
 /// A termination that also applies to the children. They receive it when their parent has ended.
@@ -202,7 +219,7 @@ impl InstanceRecord {
     }
 }
 
-/// Whether a status is terminal. Only a restart, id reuse or rewind changes a terminal status.
+/// Whether a status is terminal. Only a restart, id reuse, rewind or reset changes a terminal status.
 pub fn is_terminal(status: OrchestrationStatus) -> bool {
     use OrchestrationStatus::{Canceled, Completed, Failed, Terminated};
     matches!(status, Completed | Failed | Terminated | Canceled)

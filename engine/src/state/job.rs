@@ -68,6 +68,9 @@ pub struct JobSpec {
     /// Data of the event, output of a termination, or reason of another action.
     #[prost(message, optional, tag = "5")]
     pub payload: Option<Text>,
+    /// Name of the step for a reset.
+    #[prost(string, tag = "6")]
+    pub step: String,
 }
 
 /// Action of a job.
@@ -90,6 +93,8 @@ pub enum JobAction {
     RestartWithNewId = 6,
     /// Purges ended orchestrations.
     Purge = 7,
+    /// Resets orchestrations to a step.
+    Reset = 8,
 }
 
 impl JobAction {
@@ -109,6 +114,7 @@ impl JobAction {
             JobAction::Resume => status == Suspended,
             JobAction::Terminate | JobAction::RaiseEvent => !super::is_terminal(status),
             JobAction::Rewind => status == Failed,
+            JobAction::Reset => status != Pending,
             JobAction::Restart | JobAction::RestartWithNewId | JobAction::Purge => {
                 super::is_terminal(status)
             }
@@ -182,4 +188,18 @@ pub enum SkipReason {
     ActiveDescendant = 3,
     /// The parent runs this child again ([`JobAction::skips_children`]).
     Child = 4,
+    /// New steps have followed the failure that has ended the orchestration.
+    NewSteps = 5,
+    /// The history does not contain the step of the reset.
+    NoSuchStep = 6,
+    /// The step of the reset is inside a critical section.
+    InCriticalSection = 7,
+    /// An entity has not answered a call of the orchestration yet.
+    OpenEntityCall = 8,
+    /// The termination of the orchestration was requested.
+    Terminating = 9,
+    /// The orchestration would forget a child that has not ended.
+    RunningChild = 10,
+    /// The rewind of a failed descendant is not safe.
+    UnsafeDescendant = 11,
 }

@@ -8,6 +8,8 @@
 use durahub_proto::{Text, wire};
 
 use super::{ActionKey, InstanceKey, LockOwner, LockRequest, Operation, Position, RunRef};
+use crate::read::GetChildren;
+use crate::repair::ChildNeed;
 
 /// A message in the outbox.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -23,8 +25,11 @@ pub struct MessageRecord {
     pub instance: String,
     /// Content of the message. `None` if this version does not know the kind of the message. Such a message is
     /// dropped.
-    #[prost(oneof = "MessageBody", tags = "4, 5, 6, 7, 8, 10, 11, 12, 13, 14, 30, 31")]
+    #[prost(oneof = "MessageBody", tags = "4, 5, 6, 7, 8, 10, 11, 12, 13, 14, 30, 31, 32")]
     pub body: Option<MessageBody>,
+    /// Number of the receiving partition, if the receiver is not one instance. Otherwise 0.
+    #[prost(uint32, tag = "40")]
+    pub partition: u32,
 }
 
 impl MessageRecord {
@@ -73,6 +78,9 @@ pub enum MessageBody {
     /// Tells a schedule that one of its runs has ended.
     #[prost(message, tag = "31")]
     RunEnded(RunEndedMessage),
+    /// Terminates the children that a partition has of an orchestration's earlier generations.
+    #[prost(message, tag = "32")]
+    TerminateChildren(TerminateChildrenMessage),
 }
 
 /// Starts an orchestration.
@@ -180,6 +188,17 @@ pub struct TerminateMessage {
     pub from: Option<ParentRef>,
 }
 
+/// Terminates children and all their descendants.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct TerminateChildrenMessage {
+    /// Selects the children.
+    #[prost(message, required, tag = "1")]
+    pub children: GetChildren,
+    /// Output of the terminated orchestrations.
+    #[prost(message, optional, tag = "2")]
+    pub output: Option<Text>,
+}
+
 /// A parent that sends a message to its child.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ParentRef {
@@ -204,6 +223,9 @@ pub struct RewindMessage {
     /// Reason for the rewind.
     #[prost(message, optional, tag = "3")]
     pub reason: Option<Text>,
+    /// What the parent needs. Unset if the command `Rewind` has sent the message.
+    #[prost(enumeration = "ChildNeed", optional, tag = "4")]
+    pub need: Option<i32>,
 }
 
 /// Sends an operation to an entity.

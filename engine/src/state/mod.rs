@@ -16,13 +16,14 @@ mod job;
 pub(crate) mod keys;
 pub mod message;
 mod permit;
+mod repair;
 mod schedule;
 pub(crate) mod tables;
 mod task;
 mod timer;
 pub(crate) mod tombstone;
 
-pub use child::ChildRecord;
+pub use child::{ChildIndex, ChildRecord};
 pub use counts::{CountCursor, CountsRecord};
 pub use entity::{
     CriticalSection, EntityRecord, FailedSignals, GenerationRef, Lock, LockOwner, LockRequest,
@@ -41,6 +42,7 @@ pub use permit::{
     CounterKey, LIMITS_MAX, LimitCounter, PermitKey, PermitRecord, PermitWaiter, WorkLimit,
     WorkLimits,
 };
+pub use repair::{EARLIER_EXECUTIONS_MAX, EarlierExecution, Hold, INTERVENTIONS_MAX, Intervention};
 pub use schedule::{PlannedRun, RunRef, ScheduleRecord, WAITING_RUNS_MAX};
 pub use task::TaskRecord;
 pub use timer::{TimerKind, TimerRecord};

@@ -5,10 +5,10 @@
 
 use super::keys::{Raw, Table};
 use super::{
-    ActionKey, ChildRecord, CountCursor, CountsRecord, DeletedHubRecord, DeliveredRecord,
-    EntityRecord, HubRecord, InstanceKey, InstanceRecord, JobProgress, JobRecord, LimitCounter,
-    ListCursor, LockOwner, MessageRecord, PermitKey, PermitRecord, Position, QueuePosition,
-    QueueRecord, ScheduleRecord, TaskRecord, TimerRecord, WorkLimits,
+    ActionKey, ChildIndex, ChildRecord, CountCursor, CountsRecord, DeletedHubRecord,
+    DeliveredRecord, EntityRecord, HubRecord, InstanceKey, InstanceRecord, JobProgress, JobRecord,
+    LimitCounter, ListCursor, LockOwner, MessageRecord, PermitKey, PermitRecord, Position,
+    QueuePosition, QueueRecord, ScheduleRecord, TaskRecord, TimerRecord, WorkLimits,
 };
 
 /// Task hubs by name.
@@ -96,6 +96,12 @@ pub(crate) static JOB_PROGRESS: Table<(u32, u32), JobProgress> = Table::new(&[0x
 pub(crate) static SCHEDULES: Table<InstanceKey, ScheduleRecord> = Table::new(&[0x24]);
 /// Index of the schedules by due time.
 pub(crate) static DUE_SCHEDULES: Table<(i64, InstanceKey), ()> = Table::new(&[0x25]);
+/// One row: the progress of `IndexChildren`. Without this row, the partition has no [`CHILDREN_BY_PARENT`].
+pub(crate) static CHILD_INDEX: Table<(), ChildIndex> = Table::new(&[0x26]);
+/// Index of this partition's child orchestrations by task hub, id of the parent and own id.
+pub(crate) static CHILDREN_BY_PARENT: Table<(u32, String, String), ()> = Table::new(&[0x27]);
+/// Numbers of held orchestrations by task hub.
+pub(crate) static HELD_COUNTS: Table<u32, u64> = Table::new(&[0x28]);
 
 /// Index for lists of orchestrations: task hub, number of the status, and position in the list. A list of several
 /// statuses merges the rows of these statuses. Entities are in other indexes.

@@ -9,6 +9,7 @@
 //! - [`instance_sizes`] checks that an instance that reaches a limit fails or accepts no further events.
 //! - [`counts`] compares the stored counts with the instances. [`jobs`] repeats and reorders the steps of jobs.
 //! - [`permits`] checks the limits of task hubs.
+//! - [`repairs`] rewinds and resets random programs.
 //! - [`golden`] checks that the encodings of commands, stored records, queries and replies never change.
 
 pub(crate) mod builders;
@@ -25,6 +26,7 @@ pub(crate) mod partition;
 mod payloads;
 mod permits;
 mod random;
+mod repairs;
 mod scripts;
 mod seeds;
 mod simulation;

@@ -25,6 +25,9 @@ const LOCK_AGE: i64 = 10 * MINUTE;
 const LOCKS_CHECKED: usize = 200;
 const LOCK_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
+/// Time for which the node reuses the number of held orchestrations.
+const HELD_INTERVAL: Duration = Duration::from_secs(2);
+
 /// Failures are a problem if at least `ENDED_MIN` instances have ended, and more than `FAILED_PERCENT` have failed.
 const ENDED_MIN: u64 = 20;
 const FAILED_PERCENT: u64 = 10;
@@ -39,6 +42,8 @@ pub(crate) enum HubProblem {
         waiting: u64,
         since: Time,
     },
+    /// This many orchestrations wait for the rollback of a deploy.
+    Held(u64),
     Unclaimed(UnclaimedName),
     Refused(RefusedName),
     SlotsFull(Backlog),
@@ -63,6 +68,15 @@ impl HubView {
     pub(crate) async fn problems(&self, may_see: impl Fn(&str) -> bool) -> Vec<HubProblem> {
         let Ok(report) = self.report().await else { return Vec::new() };
         let mut problems = work_problems(&report, Time::now());
+        // Each held orchestration has a turn that waits or runs, so other task hubs need no read.
+        let turns = &report.backlog[0];
+        let read_held = async { Ok((self.counts().await?.held, HELD_INTERVAL)) };
+        if turns.waiting + turns.slots_used > 0
+            && let Ok(held) = self.shared().held.get(self.id, read_held).await
+            && *held > 0
+        {
+            problems.insert(0, HubProblem::Held(*held));
+        }
         let read_locks = async {
             let locks =
                 self.locks("", "", LOCKS_CHECKED).await.map(|page| page.items).unwrap_or_default();

@@ -118,6 +118,8 @@ pub(crate) struct HubCounts {
     pub(crate) total: StatusCounts,
     /// Counts for the first 250 orchestrator names.
     pub(crate) by_name: BTreeMap<String, StatusCounts>,
+    /// Number of orchestrations that wait for a worker whose code fits their history.
+    pub(crate) held: u64,
     /// False after an upgrade, until the server has counted the instances that the older version has stored.
     pub(crate) is_complete: bool,
 }
@@ -178,6 +180,7 @@ impl HubView {
         let mut counts = HubCounts { is_complete: true, ..Default::default() };
         for answer in try_join_all(reads).await? {
             counts.is_complete &= answer.is_complete;
+            counts.held += answer.held;
             counts.total.add_record(answer.total);
             answer.names.into_iter().for_each(|(name, record)| {
                 counts.by_name.entry(name).or_default().add_record(record)

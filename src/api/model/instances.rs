@@ -96,7 +96,7 @@ pub(crate) struct Instance {
     pub(crate) name: String,
     pub(crate) version: Option<String>,
     pub(crate) status: InstanceStatus,
-    /// Changes with each restart, rewind and continue-as-new.
+    /// Changes with each restart, rewind, reset and continue-as-new.
     pub(crate) execution_id: String,
     pub(crate) parent_instance_id: Option<String>,
     pub(crate) tags: BTreeMap<String, String>,
@@ -145,7 +145,8 @@ pub(crate) struct InstancePage {
 #[derive(Clone, Debug, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct WaitingReason {
-    /// One of `start_time`, `resume`, `lock`, `worker`, `result`, `child`, `timer`, `event` and `unspecified`.
+    /// One of `start_time`, `resume`, `lock`, `worker`, `result`, `child`, `timer`, `event`, `limit`, `rollback` and
+    /// `unspecified`.
     #[schema(value_type = String)]
     #[serde(serialize_with = "serialize_waiting_for")]
     pub(crate) kind: WaitingFor,
@@ -230,7 +231,7 @@ impl HubView {
     }
 
     pub(super) fn parse_filter(&self, query: &str, now: Time) -> Result<ListFilter, Status> {
-        filter::parse("q", query, ListFilter { hub: self.id, ..Default::default() }, now.0)
+        self.api.parse_filter("q", query, ListFilter { hub: self.id, ..Default::default() }, now.0)
     }
 
     /// Reads one page of a search. A page that has read many rows is followed by a pause, so that a long search leaves

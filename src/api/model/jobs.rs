@@ -6,13 +6,15 @@ use serde::{Deserialize, Serialize};
 use tonic::Status;
 use utoipa::ToSchema;
 
-use super::{HubView, Instance, InstanceStatus, StatusCounts, Time};
+use super::repairs::affected_steps;
+use super::{AffectedSteps, HubView, Instance, InstanceStatus, StatusCounts, Time};
 use crate::api::job_runner::UNDO_TIME;
 use crate::api::list::StateDetail;
 use crate::api::pages::PAGE_MAX;
 use crate::api::{filter, propose, read_partition};
 use crate::engine::command::{CreateJob, Feature, SetJobState};
 use crate::engine::read::{GetJobs, ListFilter};
+use crate::engine::repair::Preview;
 use crate::engine::state::{JobAction, JobProgress, JobRecord, JobSpec, SKIPPED_KEPT, SkipReason};
 use crate::engine::{Command, Reply};
 use crate::partition::state_machine::VersionGate as _;
@@ -29,6 +31,9 @@ const COUNTED_PAGES: usize = 20;
 /// Number of matching instances that a dry run lists.
 const EXAMPLES: usize = 10;
 
+/// Maximum number of instances whose repair a dry run checks. Each check reads a whole history.
+const CHECKED_MAX: usize = 2000;
+
 /// Maximum size of the payload of a job in bytes. The job stores the payload and sends it with each command.
 const PAYLOAD_BYTES: usize = 16 << 10;
 
@@ -43,21 +48,24 @@ pub(crate) enum Action {
     Rewind,
     Restart,
     Purge,
+    Reset,
 }
 
 impl Action {
-    pub(crate) const ALL: [Self; 7] = [
+    pub(crate) const ALL: [Self; 8] = [
         Self::Raise,
         Self::Suspend,
         Self::Resume,
         Self::Terminate,
         Self::Rewind,
+        Self::Reset,
         Self::Restart,
         Self::Purge,
     ];
 
     pub(crate) fn name(self) -> &'static str {
-        ["raise", "suspend", "resume", "terminate", "rewind", "restart", "purge"][self as usize]
+        ["raise", "suspend", "resume", "terminate", "rewind", "restart", "purge", "reset"]
+            [self as usize]
     }
 
     /// Whether the action changes an orchestration with this status.
@@ -75,6 +83,7 @@ impl Action {
             Self::Restart if new_id => JobAction::RestartWithNewId,
             Self::Restart => JobAction::Restart,
             Self::Purge => JobAction::Purge,
+            Self::Reset => JobAction::Reset,
         }
     }
 }
@@ -105,12 +114,14 @@ pub(crate) struct JobRequest {
     pub(crate) new_id: bool,
     /// For `raise`: name of the event.
     pub(crate) event: Option<String>,
+    /// For `reset`: name of the step. Each instance continues before the first attempt of its last step with this name.
+    pub(crate) step: Option<String>,
     /// Data of the event, output of a termination, or reason of another action. At most 16 KiB.
     pub(crate) payload: Option<String>,
 }
 
 /// The instances that a job would visit.
-#[derive(Clone, Debug, Serialize, ToSchema)]
+#[derive(Clone, Debug, Default, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct DryRun {
     pub(crate) as_of: Time,
@@ -122,6 +133,14 @@ pub(crate) struct DryRun {
     /// Number of child orchestrations that a restart or rewind skips, because their parents run them again. A filter
     /// with `root:no` or `parent:` skips none.
     pub(crate) skipped_children: u64,
+    /// For `rewind` and `reset`: number of instances for which the dry run has made a preview. At most 2,000.
+    pub(crate) checked: u64,
+    /// Number of checked instances whose repair is not safe. The job skips them, and `affected` omits them.
+    pub(crate) refused: u64,
+    /// The first ten of them.
+    pub(crate) refused_instances: Vec<Skipped>,
+    /// What the job would do to the steps of the checked instances.
+    pub(crate) steps: Vec<AffectedSteps>,
     /// The first ten matches.
     pub(crate) examples: Vec<Instance>,
 }
@@ -137,6 +156,8 @@ pub(crate) struct Job {
     pub(crate) recursive: bool,
     pub(crate) new_id: bool,
     pub(crate) event: Option<String>,
+    /// Name of the step of a reset.
+    pub(crate) step: Option<String>,
     pub(crate) rate: u32,
     pub(crate) phase: JobPhase,
     pub(crate) created_by: String,
@@ -174,18 +195,40 @@ pub(crate) struct Skipped {
 }
 
 impl HubView {
-    /// Counts the instances that a job would visit.
-    pub(crate) async fn dry_run(
-        &self,
-        action: Action,
-        query: &str,
-        as_of: Option<Time>,
-    ) -> Result<DryRun, Status> {
-        let as_of = as_of.unwrap_or(Time(i64::MAX)).min(Time::now());
-        let list = self.job_filter(query, as_of)?;
+    /// Shows what a job would do.
+    pub(crate) async fn dry_run(&self, request: &JobRequest) -> Result<DryRun, Status> {
+        let (mut found, mut targets) = self.count_matches(request).await?;
+        let is_repair = request.action == Action::Reset
+            || (request.action == Action::Rewind && self.api.knows_repairs());
+        targets.truncate(if is_repair { CHECKED_MAX } else { 0 });
+        let (step, mut all) = (
+            request.step.as_deref().filter(|_| request.action == Action::Reset),
+            Preview::default(),
+        );
+        for (instance_id, preview) in self.api.check_repairs(self.id, targets, step).await? {
+            found.checked += 1;
+            match preview {
+                Ok(preview) => all.include(&preview),
+                Err(reason) => {
+                    (found.refused, found.affected) = (found.refused + 1, found.affected - 1);
+                    found
+                        .refused_instances
+                        .push(Skipped { instance_id, reason: skip_text(reason) });
+                }
+            }
+        }
+        found.refused_instances.truncate(EXAMPLES);
+        Ok(DryRun { steps: affected_steps("", all.steps()), ..found })
+    }
+
+    /// Counts the instances that a job would visit. Also returns the ids of those to which its action applies.
+    async fn count_matches(&self, request: &JobRequest) -> Result<(DryRun, Vec<String>), Status> {
+        let (action, mut targets) = (request.action, Vec::new());
+        let as_of = request.as_of.unwrap_or(Time(i64::MAX)).min(Time::now());
+        let list = self.job_filter(&request.q, as_of)?;
         let (mut matches, mut examples, mut after) = (StatusCounts::default(), Vec::new(), None);
-        let (skips_children, mut affected, mut skipped_children) =
-            (action.stored(false).skips_children(&list), 0, 0);
+        let (skips_children, mut skipped_children) =
+            (action.stored(false).skips_children(&list), 0);
         for _ in 0..COUNTED_PAGES {
             let detail = if examples.len() < EXAMPLES {
                 StateDetail::Excerpts
@@ -200,7 +243,7 @@ impl HubView {
                     true if skips_children && state.parent_instance_id.is_some() => {
                         skipped_children += 1
                     }
-                    applies => affected += u64::from(applies),
+                    applies => targets.extend(applies.then(|| state.instance_id.clone())),
                 }
             }
             examples.extend(
@@ -214,14 +257,19 @@ impl HubView {
                 break;
             }
         }
-        Ok(DryRun {
-            as_of,
-            matches,
-            is_exact: after.is_none(),
-            affected,
-            skipped_children,
-            examples,
-        })
+        let (affected, is_exact) = (targets.len() as u64, after.is_none());
+        Ok((
+            DryRun {
+                as_of,
+                matches,
+                is_exact,
+                affected,
+                skipped_children,
+                examples,
+                ..Default::default()
+            },
+            targets,
+        ))
     }
 
     fn job_filter(&self, query: &str, as_of: Time) -> Result<ListFilter, Status> {
@@ -233,6 +281,8 @@ impl HubView {
         let event = request.event.as_deref().unwrap_or_default();
         let bytes = request.payload.as_ref().map_or(0, String::len);
         self.api.limits().check_name("event", event).map_err(Status::invalid_argument)?;
+        let step = request.step.as_deref().unwrap_or_default();
+        self.api.limits().check_name("step", step).map_err(Status::invalid_argument)?;
         self.api.check_payload("payload", request.payload.clone().map(Text::from).as_ref())?;
         Err(Status::invalid_argument(match request.rate {
             Some(rate) if !(1..=RATE_MAX).contains(&rate) => {
@@ -240,6 +290,9 @@ impl HubView {
             }
             _ if request.action == Action::Raise && event.is_empty() => {
                 "event: is empty; set it to the name of the event".to_owned()
+            }
+            _ if request.action == Action::Reset && step.is_empty() => {
+                "step: is empty; set it to the name of an activity".to_owned()
             }
             _ if bytes > PAYLOAD_BYTES => format!(
                 "payload: has {bytes} bytes, the limit for a job is {PAYLOAD_BYTES}; send less data"
@@ -262,7 +315,10 @@ impl HubView {
                  update or start that node",
             ));
         }
-        let found = self.dry_run(request.action, &request.q, request.as_of).await?;
+        if request.action == Action::Reset {
+            self.api.check_upgraded(Feature::Repairs, "resets")?;
+        }
+        let (found, _) = self.count_matches(&request).await?;
         let job = JobRecord {
             spec: JobSpec {
                 filter: self.job_filter(&request.q, found.as_of)?,
@@ -270,6 +326,7 @@ impl HubView {
                 recursive: request.recursive
                     && matches!(request.action, Action::Terminate | Action::Purge),
                 event: request.event.unwrap_or_default(),
+                step: request.step.filter(|_| request.action == Action::Reset).unwrap_or_default(),
                 payload: request.payload.map(Text::from),
             },
             query: filter::with_fixed_times(&request.q, found.as_of.0),
@@ -339,21 +396,11 @@ impl HubView {
 
 fn job_of(record: JobRecord, progress: &[&JobProgress]) -> Job {
     let (stored, starts_at) = (record.spec.action(), Time(record.created + UNDO_TIME));
-    let skipped =
-        progress.iter().flat_map(|part| &part.first_skipped).take(SKIPPED_KEPT).map(|it| Skipped {
-            instance_id: it.instance.clone(),
-            reason: match it.reason() {
-                SkipReason::WrongStatus => "The status of the instance does not allow this action.",
-                SkipReason::InboxFull => {
-                    "Too many events wait for the instance (limits.max_waiting_events)."
-                }
-                SkipReason::LocksLost => {
-                    "The instance failed inside a critical section. Restart it instead."
-                }
-                SkipReason::Child => "The instance is a child. Its parent runs it again.",
-                SkipReason::ActiveDescendant => "A descendant of the instance has not ended.",
-            },
-        });
+    let skipped = progress
+        .iter()
+        .flat_map(|part| &part.first_skipped)
+        .take(SKIPPED_KEPT)
+        .map(|it| Skipped { instance_id: it.instance.clone(), reason: skip_text(it.reason()) });
     Job {
         number: record.number,
         action: Action::ALL
@@ -372,6 +419,7 @@ fn job_of(record: JobRecord, progress: &[&JobProgress]) -> Job {
         recursive: record.spec.recursive,
         new_id: stored == JobAction::RestartWithNewId,
         event: (stored == JobAction::RaiseEvent).then_some(record.spec.event),
+        step: (stored == JobAction::Reset).then_some(record.spec.step),
         rate: record.rate,
         created_by: record.creator,
         created_at: Time(record.created),
@@ -381,5 +429,26 @@ fn job_of(record: JobRecord, progress: &[&JobProgress]) -> Job {
         changed: progress.iter().map(|part| part.changed).sum(),
         skipped: progress.iter().map(|part| part.skipped).sum(),
         skipped_instances: skipped.collect(),
+    }
+}
+
+fn skip_text(reason: SkipReason) -> &'static str {
+    match reason {
+        SkipReason::WrongStatus => "The status of the instance does not allow this action.",
+        SkipReason::InboxFull => {
+            "Too many events wait for the instance (limits.max_waiting_events)."
+        }
+        SkipReason::LocksLost => {
+            "The instance failed inside a critical section. Restart it instead."
+        }
+        SkipReason::Child => "The instance is a child. Its parent runs it again.",
+        SkipReason::ActiveDescendant => "A descendant of the instance has not ended.",
+        SkipReason::NewSteps => "New steps have followed the failure. Reset the instance instead.",
+        SkipReason::NoSuchStep => "The history has no step with this name.",
+        SkipReason::InCriticalSection => "The step is inside a critical section.",
+        SkipReason::OpenEntityCall => "An entity has not answered a call of the instance yet.",
+        SkipReason::Terminating => "The termination of the instance was requested.",
+        SkipReason::RunningChild => "The instance would forget a child that is still running.",
+        SkipReason::UnsafeDescendant => "A failed descendant cannot be rewound safely.",
     }
 }

@@ -10,6 +10,7 @@ mod entities;
 mod hubs;
 mod instances;
 mod jobs;
+mod repairs;
 mod schedules;
 mod series;
 mod server_schedules;
@@ -33,6 +34,7 @@ use crate::partition::state_machine::EngineView;
 use cache::Cache;
 
 pub(crate) use crate::engine::read::{excerpt, short_error_type, wraps_step_error};
+pub(crate) use crate::engine::repair::is_nondeterminism;
 pub(crate) use crate::partition::reader::allow_stale_reads;
 pub(crate) use attention::*;
 pub(crate) use cluster::*;
@@ -40,6 +42,7 @@ pub(crate) use entities::*;
 pub(crate) use hubs::*;
 pub(crate) use instances::*;
 pub(crate) use jobs::*;
+pub(crate) use repairs::*;
 pub(crate) use schedules::*;
 pub(crate) use series::*;
 pub(crate) use server_schedules::*;
@@ -74,6 +77,7 @@ pub(super) struct SharedReads {
     reports: Cache<HubId, HubReport>,
     failures: Cache<HubId, Failures>,
     old_locks: Cache<HubId, Vec<Lock>>,
+    held: Cache<HubId, u64>,
     event_names: Cache<(HubId, String), Vec<String>>,
     /// Hashes versions, so that they do not reveal the activity of other task hubs.
     hasher: RandomState,
@@ -81,9 +85,9 @@ pub(super) struct SharedReads {
 
 impl Default for SharedReads {
     fn default() -> SharedReads {
-        let (steps, reports, failures, old_locks, event_names, hasher) = Default::default();
+        let (steps, reports, failures, old_locks, held, event_names, hasher) = Default::default();
         let searches = Semaphore::new(super::pages::PAGES_AT_ONCE / 2);
-        SharedReads { searches, steps, reports, failures, old_locks, event_names, hasher }
+        SharedReads { searches, steps, reports, failures, old_locks, held, event_names, hasher }
     }
 }
 
@@ -127,6 +131,7 @@ impl Api {
                     record.status,
                     record.raised_events,
                     record.terminating,
+                    (record.hold.is_some(), record.interventions.last().map(|it| it.time)),
                 ));
                 if record.pending > 0 {
                     let newest = record.next_number.saturating_sub(VERSIONED_INSTANCES as u64);

@@ -29,7 +29,7 @@ const QUERY_FIELD: u32 = 12;
 pub(in crate::cli) struct ListArgs {
     /// Filter in the language of the dashboard, such as 'status:failed ended:-1h'. An instance must match all words:
     /// status:failed,terminated name:OrderFlow error:TimeoutError created:-1h ended:2026-01-31..2026-02-02 id:order-*
-    /// tag:tenant=acme version:2 root:yes parent:order-7 idle:10m
+    /// tag:tenant=acme version:2 root:yes parent:order-7 idle:10m held:yes
     #[arg(value_name = "FILTER")]
     words: Vec<String>,
     #[command(flatten)]

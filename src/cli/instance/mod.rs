@@ -5,6 +5,7 @@
 //! - [`change`]: start, raise, terminate, suspend, resume, restart, rewind, purge;
 //! - [`list`]: the list of instances;
 //! - [`read`]: get, wait;
+//! - [`repair`]: steps, executions, reset, step, and the preview of a rewind;
 //! - [`history`]: the events of an instance.
 //!
 //! The SDKs read payloads as JSON, so a text needs quotation marks: `--input '"Ann"'`, not `--input Ann`. The command
@@ -15,6 +16,7 @@ mod change;
 mod history;
 mod list;
 mod read;
+mod repair;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -26,6 +28,8 @@ use prost_types::Timestamp;
 use super::connect::{InHub, durable_task_client};
 use super::output;
 use crate::clock;
+
+pub(super) use repair::Repairs;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum InstanceCommand {
@@ -60,6 +64,19 @@ pub(super) enum InstanceCommand {
     },
     /// Show the history events of an instance.
     History(history::HistoryArgs),
+    /// List the steps of an instance, with their numbers.
+    Steps {
+        /// Id of the instance.
+        id: String,
+        /// Execution id. Default: the current execution.
+        #[arg(long, value_name = "ID")]
+        execution: Option<String>,
+    },
+    /// List the executions that rewinds and resets have replaced, and the current one.
+    Executions {
+        /// Id of the instance.
+        id: String,
+    },
     /// Send an external event to an instance.
     Raise {
         /// Id of the instance.
@@ -105,13 +122,24 @@ pub(super) enum InstanceCommand {
         new_id: bool,
     },
     /// Rewind a failed instance, so that its failed activities and child orchestrations run again.
+    ///
+    /// The server refuses if new steps, such as a refund, have followed the failure. Its message names the reset to use.
     Rewind {
         /// Id of the instance.
         id: String,
         /// Reason that the history records.
         #[arg(long)]
         reason: Option<String>,
+        /// Only show what would happen.
+        #[arg(long)]
+        dry_run: bool,
     },
+    /// Continue an instance from just before a step.
+    ///
+    /// The command first shows which steps run again. Events that were raised after the step arrive again.
+    Reset(repair::ResetArgs),
+    /// Send an open activity again, complete it or fail it, or fire a timer.
+    Step(repair::StepArgs),
     /// Delete ended instances and print their number.
     Purge(PurgeArgs),
 }
@@ -314,6 +342,7 @@ pub(super) async fn run(args: InHub<InstanceCommand>) -> anyhow::Result<()> {
     let connection = args.server.connect(Some(&task_hub)).await?;
     let rpc = durable_task_client(connection.clone());
     let target = |id| change::Target { rpc: rpc.clone(), output, id };
+    let mut repairs = Repairs::new(connection.clone(), output);
     let text = |text: Option<String>| text.map(Into::into);
     match args.command {
         InstanceCommand::Start(start) => change::start(connection, output, start).await,
@@ -338,7 +367,14 @@ pub(super) async fn run(args: InHub<InstanceCommand>) -> anyhow::Result<()> {
         InstanceCommand::Suspend { id, reason } => target(id).suspend(text(reason)).await,
         InstanceCommand::Resume { id, reason } => target(id).resume(text(reason)).await,
         InstanceCommand::Restart { id, new_id } => target(id).restart(new_id).await,
-        InstanceCommand::Rewind { id, reason } => target(id).rewind(text(reason)).await,
+        InstanceCommand::Steps { id, execution } => repairs.steps(&id, execution).await,
+        InstanceCommand::Executions { id } => repairs.executions(id).await,
+        InstanceCommand::Reset(args) => repairs.reset(args).await,
+        InstanceCommand::Step(args) => repairs.control_step(args).await,
+        InstanceCommand::Rewind { id, dry_run: true, .. } => {
+            repairs.preview(&id, None).await.map(drop)
+        }
+        InstanceCommand::Rewind { id, reason, .. } => target(id).rewind(text(reason)).await,
         InstanceCommand::Purge(purge) => change::purge(rpc, output, purge).await,
     }
 }

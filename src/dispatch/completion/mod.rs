@@ -11,6 +11,7 @@
 //! [`crate::dispatch::requests::client`] sends the completion to the real leader.
 
 mod bad_results;
+mod nondeterminism;
 mod speculation;
 
 use std::sync::Arc;
@@ -156,6 +157,9 @@ impl CompletionHandler {
                 Box::new(whole)
             }
         };
+        if let Some(hold) = self.check_determinism(&turn, &mut response.actions) {
+            return self.commit(guard, hold).await;
+        }
         let rules = self.policy.get();
         rules.limits.shorten_failures(&mut response);
         if let Err(reason) = rules.limits.check_turn(&response) {
@@ -549,7 +553,7 @@ impl CompletionHandler {
             }
         })?;
         guard.end = Some(match &answer {
-            Ok(Reply::BatchFailed) => LeaseEnd::Abandoned,
+            Ok(Reply::BatchFailed | Reply::Held) => LeaseEnd::Abandoned,
             Ok(_) => LeaseEnd::Done,
             Err(_) => LeaseEnd::Retry,
         });

@@ -203,6 +203,11 @@ impl Limiter {
         }
     }
 
+    /// The metadata group. `None` while the node starts.
+    pub(crate) fn metadata(&self) -> Option<&Partition> {
+        self.metadata.get()
+    }
+
     /// Copies the limits from this node's rows of the metadata group.
     pub(crate) fn read_limits(&self, metadata: &Partition) {
         // The write lock is part of the read, so that an older copy cannot replace a newer one.

@@ -41,6 +41,7 @@ pub(crate) struct HubMeter {
     terminated: FinishedMeter,
     streams: Gauge,
     overdue: Gauge,
+    held: Gauge,
     /// Metric handles for each kind of work.
     pub(crate) kinds: [KindMeter; WorkKind::COUNT],
     /// Recent measurements, for the dashboard.
@@ -101,6 +102,7 @@ impl HubMeter {
             removed: counter!(names::INSTANCES_REMOVED, "hub" => hub.clone()),
             failed_signals: counter!(names::SIGNALS_FAILED, "hub" => hub.clone()),
             overdue: gauge!(names::OVERDUE_ACTIVITIES, "hub" => hub.clone()),
+            held: gauge!(names::HELD_ORCHESTRATIONS, "hub" => hub.clone()),
             completed: ended("completed"),
             failed: ended("failed"),
             terminated: ended("terminated"),
@@ -126,6 +128,7 @@ impl HubMeter {
     fn set(&self, load: &HubLoad, now: i64) {
         self.streams.set(load.streams as f64);
         self.overdue.set(load.overdue as f64);
+        self.held.set(load.held as f64);
         for (kind, meter) in self.kinds.iter().enumerate() {
             let (ready, leased) = load.items[kind];
             meter.ready.set(ready as f64);

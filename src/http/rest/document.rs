@@ -95,6 +95,8 @@ fn describe(name: &str, is_in_path: bool) -> (Value, &'static str) {
         "payload" => (one_of(&["input", "output", "status"]), "`status` is the custom status."),
         "job" => (number, "Number of the job."),
         "step" => (number, "Number of the step."),
+        "to" => (text, "Number or name of the step of a reset."),
+        "execution" => (text, "Id of a stored execution. Default: the current one."),
         "partition" => (number, "Number of the partition."),
         "node" => (json!({ "type": "integer", "minimum": 0 }), "Number of the node."),
         "q" => {

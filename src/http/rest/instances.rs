@@ -128,44 +128,49 @@ async fn list_waiting_reasons(request: ApiRequest) -> Answer<Items<WaitingReason
     Ok(Json(hub.waiting_reasons(&id).await?.into()))
 }
 
-/// Lists the steps of the current execution, without payloads.
+/// Lists the steps of an execution, without payloads.
 #[utoipa::path(get, path = "/hubs/{hub}/orchestrations/{id}/steps", tag = "Orchestrations",
-    params(("limit", Query), ("page", Query)), responses((status = 200, body = Items<Step>)))]
+    params(("limit", Query), ("page", Query), ("execution", Query)), responses((status = 200, body = Items<Step>)))]
 async fn list_steps(request: ApiRequest) -> Answer<Items<Step>> {
     steps(&request, |_| true).await
 }
 
 /// Lists the steps that have started child orchestrations.
 #[utoipa::path(get, path = "/hubs/{hub}/orchestrations/{id}/children", tag = "Orchestrations",
-    params(("limit", Query), ("page", Query)), responses((status = 200, body = Items<Step>)))]
+    params(("limit", Query), ("page", Query), ("execution", Query)), responses((status = 200, body = Items<Step>)))]
 async fn list_children(request: ApiRequest) -> Answer<Items<Step>> {
     steps(&request, |step| step.kind == StepKind::Child).await
 }
 
 async fn steps(request: &ApiRequest, is_wanted: fn(&&Step) -> bool) -> Answer<Items<Step>> {
-    let run = request.hub().await?.execution_with_leases(&request.id()).await?;
-    let mut steps = run.steps().iter().skip(request.query.number("page")?).filter(is_wanted);
-    let items = steps.by_ref().take(request.limit()?).cloned().collect();
-    Ok(Json(Items { items, next: steps.next().map(|step| step.number.to_string()) }))
+    let run = request
+        .hub()
+        .await?
+        .execution_with_leases(&request.id(), request.query.get("execution"))
+        .await?;
+    Ok(Json(run.page(request.query.number("page")?, request.limit()?, is_wanted)))
 }
 
 /// Returns a step with its input, its output and its error.
 #[utoipa::path(get, path = "/hubs/{hub}/orchestrations/{id}/steps/{step}", tag = "Orchestrations",
-    responses((status = 200, body = StepDetails)))]
+    params(("execution", Query)), responses((status = 200, body = StepDetails)))]
 async fn get_step(request: ApiRequest) -> Answer<StepDetails> {
     let hub = request.hub().await?;
     Ok(Json(
-        hub.step(&hub.execution_with_leases(&request.id()).await?, request.path.number("step")?)
-            .await?,
+        hub.step(
+            &hub.execution_with_leases(&request.id(), request.query.get("execution")).await?,
+            request.path.number("step")?,
+        )
+        .await?,
     ))
 }
 
-/// Lists the raw events of the current execution. Requires the role reader.
+/// Lists the raw events of an execution. Requires the role reader.
 #[utoipa::path(get, path = "/hubs/{hub}/orchestrations/{id}/history", tag = "Orchestrations",
-    params(("limit", Query), ("page", Query)), responses((status = 200, body = Items<HistoryEvent>)))]
+    params(("limit", Query), ("page", Query), ("execution", Query)), responses((status = 200, body = Items<HistoryEvent>)))]
 async fn list_history_events(request: ApiRequest) -> Answer<Items<HistoryEvent>> {
     let hub = request.hub_with_payloads().await?;
-    let run = hub.execution(&request.id()).await?;
+    let run = hub.execution_by_id(&request.id(), request.query.get("execution")).await?;
     let items = hub.events(&run, request.query.number("page")?, request.limit()?).await?;
     let next = items.last().map(|last| last.index + 1).filter(|next| *next < run.event_count);
     Ok(Json(Items { items, next: next.map(|next| next.to_string()) }))
@@ -214,6 +219,8 @@ async fn resume_orchestration(request: ApiRequest) -> Result<StatusCode, Problem
 }
 
 /// Repeats the failed steps of a failed orchestration.
+///
+/// The request fails if new steps have followed the failure. The preview shows this beforehand.
 #[utoipa::path(post, path = "/hubs/{hub}/orchestrations/{id}/rewind", tag = "Orchestrations",
     request_body = ReasonRequest, responses((status = 204)))]
 async fn rewind_orchestration(request: ApiRequest) -> Result<StatusCode, Problem> {

@@ -44,7 +44,7 @@ async fn create_job(request: ApiRequest) -> Result<Response, Problem> {
     if job.dry_run {
         let hub = request.hub().await?;
         hub.check_job(&job)?;
-        return Ok(Json(hub.dry_run(job.action, &job.q, job.as_of).await?).into_response());
+        return Ok(Json(hub.dry_run(&job).await?).into_response());
     }
     let number = request.apply(Change::CreateJob(job)).await?.job;
     Ok((StatusCode::CREATED, Json(CreatedJob { number })).into_response())

@@ -11,6 +11,7 @@ mod hubs;
 mod instances;
 mod jobs;
 mod problem;
+mod repairs;
 mod request;
 mod schedules;
 
@@ -35,6 +36,7 @@ fn operations() -> Routes {
     let all = [
         hubs::routes(),
         instances::routes(),
+        repairs::routes(),
         entities::routes(),
         schedules::routes(),
         jobs::routes(),

@@ -132,7 +132,7 @@ fn samples_that_name_too_much_are_found() {
         ("src/http/a.rs", "use crate::gateway::streams;", "crate::gateway::streams"),
         ("src/telemetry/logs.rs", "use crate::config::Config;", "crate::config::Config"),
         ("src/config/mod.rs", "use durahub_proto::wire;", "durahub_proto::wire"),
-        ("src/clock.rs", "use crate::telemetry;", "crate::telemetry"),
+        ("src/clock/mod.rs", "use crate::telemetry;", "crate::telemetry"),
         ("src/cli/bench/run.rs", "use crate::config::Config;", "crate::config::Config"),
         ("src/cli/bench/run.rs", "use durahub_cluster::Node;", "durahub_cluster::Node"),
         ("src/http/mod.rs", "use crate::node;", "crate::node"),

@@ -31,6 +31,7 @@ mod changes;
 mod clocks;
 mod copies;
 mod cuts;
+mod deploys;
 mod feeds;
 mod idle;
 mod kills;

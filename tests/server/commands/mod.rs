@@ -9,6 +9,7 @@ mod entities;
 mod health;
 mod hubs;
 mod instances;
+mod repairs;
 mod workers;
 
 use std::process::Stdio;

@@ -100,6 +100,20 @@ const ACTIONS = {
     assert.equal((await find(hub, "name:ShipFlow")).length, 2);
   },
 
+  async "A timer fires at once."(hub, act) {
+    await startUntil(hub, "running", "timer", "Reminder", 3600);
+    await act("/orchestrations/timer?tab=history&step=0", "Fire…");
+    await hub.untilStatus("timer", "completed");
+  },
+
+  async "An operator completes an activity that hangs."(hub, act) {
+    await startUntil(hub, "running", "stuck", "OrderFlow", { payWith: "Unknown" });
+    await until("the payment waits", async () => (await hub.instance("stuck", "GET", "/steps")).items[3]);
+    await act("/orchestrations/stuck?tab=history&step=3", "Change…", { "Complete it": true, Result: PAYLOAD });
+    await hub.untilStatus("stuck", "completed");
+    assert.equal((await hub.instance("stuck", "GET", "/steps/3")).output, PAYLOAD);
+  },
+
   async "The start form uses all fields, and can copy and replace an instance."(hub, act) {
     const valuesOf = ({ name, input, version, tags }) => [name, input, version, tags];
     const expected = ["Echo", PAYLOAD, "3", { tenant: "a, b", sum: "1=1" }];
@@ -151,8 +165,14 @@ const ACTIONS = {
   },
 };
 
-/** The command line does not have these actions. */
+/** The command line does not have these actions, or asks before it acts. */
 const HTTP_ACTIONS = {
+  async "A reset shows the steps that run again."(hub, act) {
+    const old = await startUntil(hub, "completed", "again", "ShipFlow", {});
+    await act("/orchestrations/again?tab=history&step=1", "Reset here…", {}, /BookCarrier \(step 1\) has completed/);
+    assert.notEqual((await hub.untilStatus("again", "completed")).executionId, old.executionId);
+  },
+
   async "A purge deletes the state of an entity."(hub, act) {
     const state = async () => (await read(hub, "/entities/@account@8")).body.state;
     await hub.api("POST", "/entities/@account@8/signals/add", { input: "12" });

@@ -35,7 +35,7 @@ export async function untilReaches(description, goal, read) {
 
 export async function assertCountsEqualLists(hub) {
   const zeros = () => ({ pending: 0, running: 0, suspended: 0, completed: 0, failed: 0, terminated: 0 });
-  const listed = { total: zeros(), byName: {}, isComplete: true };
+  const listed = { total: zeros(), byName: {}, held: 0, isComplete: true };
   for (const { name, status } of await search(hub, "")) {
     listed.total[status] += 1;
     (listed.byName[name] ??= zeros())[status] += 1;

@@ -119,6 +119,18 @@ describe("jobs", { concurrency: true }, () => {
     assertSkipped(await run(hub, "rewind", ""), "owner", /critical section/);
   });
 
+  test("a job resets instances to an activity, and its dry run names the steps and the skipped instances", async () => {
+    const old = await prepare("reset-1", "completed", "OrderFlow", {});
+    await prepare("reset-2", "completed", "Echo", 1);
+    const request = { step: "ChargeCard" };
+    const dryRun = await shop.api("POST", "/jobs", { action: "reset", q: "id:reset-1,reset-2", dryRun: true, ...request });
+    assert.deepEqual([dryRun.affected, dryRun.refused, ...idsOf(dryRun.refusedInstances)], [1, 1, "reset-2"]);
+    const again = dryRun.steps.filter((it) => it.effect === "runsAgain").map((it) => it.name);
+    assert.deepEqual(again, ["ChargeCard", "ShipFlow", "PrintLabel", "BookCarrier"]);
+    assertSkipped(await run(shop, "reset", "id:reset-1,reset-2", request), "reset-2", /no step with this name/);
+    assert.notEqual((await shop.untilStatus("reset-1", "completed")).completedAt, old.completedAt);
+  });
+
   test("a job rewinds an instance once, although it fails again", async () => {
     const old = await prepare("rewind-1", "failed", "OrderFlow", { fail: "ChargeCard" });
     assert.deepEqual(numbersOf(await run(shop, "rewind", "id:rewind-*")), [1, 1, 0]);

@@ -147,6 +147,20 @@ test("an orchestration can be suspended, resumed, notified and restarted", async
   assert.notEqual((await shop.untilStatus(id, "running")).executionId, executionId);
 });
 
+test("an orchestration can be reset after a preview, and its timer can be fired", async () => {
+  await shop.start("again", "Reminder", 3600);
+  const old = await shop.untilStatus("again", "running");
+  await shop.instance("again", "POST", "/steps/0/control", { action: "fire" });
+  await shop.untilStatus("again", "completed");
+  const { revision, steps } = await shop.api("GET", "/orchestrations/again/preview?to=Timer");
+  assert.deepEqual(rows(steps, "effect", "name", "step"), ["runsAgain Timer 0"]);
+  const reset = () => statusOf("POST", "/hubs/shop/orchestrations/again/reset", { to: "0", revision });
+  assert.deepEqual([await reset(), await reset()], [204, 409]);
+  assert.deepEqual(rows(await items(shop, "/orchestrations/again/executions"), "status"), ["completed", "running"]);
+  const earlier = await items(shop, `/orchestrations/again/steps?execution=${old.executionId}`);
+  assert.deepEqual(rows(earlier, "kind", "state"), ["timer completed"]);
+});
+
 test("a tree can be terminated and purged", async () => {
   await shop.start("tree", "Parent", "Approval");
   await shop.untilStatus("tree:child", "running");
@@ -232,6 +246,7 @@ test("every filter word selects the same instances in the API and on the command
     "parent:order-done": ["order-done:ship"],
     "idle:1ms name:Approval": ["approval", "approval-suspended"],
     "idle:1h": [],
+    "held:yes": [],
   };
   for (const [q, expected] of Object.entries(cases)) {
     const ids = idsOf(await search(scene, q, 2));

@@ -102,15 +102,16 @@ test("each form requires its role", async () => {
   const query = "id=a&job=1&do=purge&node=9&partition=1&schedule=a&cron=@yearly";
   const form = { name: "forms", confirm: "forms", event: "go", entity: "@a@b", operation: "go", failed: "1d" };
   const forms = [
-    ...each(CONTRIBUTE, `start raise suspend resume terminate rewind restart purge signal purge-entity pause-schedule
+    ...each(CONTRIBUTE, `start raise suspend resume terminate rewind reset step restart purge signal purge-entity pause-schedule
       resume-schedule delete-schedule create-job pause-job resume-job stop-job schedule-create schedule-update
       schedule-pause schedule-resume schedule-trigger schedule-delete schedule-backfill`),
     ...each(OPERATE, "drain undrain lead"),
     ...each(ADMINISTER, "settings retention delete-hub"),
   ];
   for (const [name, users] of forms) {
-    await checkRoles(users, [200, 404], `/hubs/forms/${name}?${query}`);
-    await checkRoles(users, [302, 404, 409], `/hubs/forms/${name}?${query}`, { form });
+    const route = `/hubs/forms/${name}?${query}${{ reset: "&to=0", step: "&do=fire" }[name] ?? ""}`;
+    await checkRoles(users, [200, 404], route);
+    await checkRoles(users, [302, 404, 409], route, { form });
   }
   // The task hub in the query only chooses the navigation bar, and gives no permission.
   await checkRoles(OPERATE, [404], "/forms/start?taskhub=shop", { form });
@@ -124,13 +125,15 @@ test("each operation of the REST API requires its role", async () => {
     ...each(LOGGED_IN, "get_caller list_hubs"),
     ...each(VIEW, `get_hub list_workers list_unclaimed_names list_refused_names get_failures get_series
       list_orchestrations get_orchestration list_waiting_reasons list_steps get_step list_children list_entities
-      get_entity list_locks list_schedules list_server_schedules get_server_schedule list_jobs get_job`),
+      get_entity list_locks list_schedules list_server_schedules get_server_schedule list_jobs get_job
+      preview_repair list_executions`),
     ...each(READ, "list_history_events get_payload"),
     ...each(CONTRIBUTE, `start_orchestration start_orchestration_with_id raise_event suspend_orchestration
       resume_orchestration terminate_orchestration rewind_orchestration restart_orchestration purge_orchestration
       signal_entity purge_entity pause_schedule resume_schedule delete_schedule
       put_server_schedule pause_server_schedule resume_server_schedule trigger_server_schedule
-      delete_server_schedule backfill_server_schedule create_job pause_job resume_job stop_job`),
+      delete_server_schedule backfill_server_schedule create_job pause_job resume_job stop_job
+      reset_orchestration control_step`),
     ...each(ADMINISTER, "set_retention set_settings delete_hub create_hub"),
     ...each(OBSERVE, "get_cluster"),
     ...each(OPERATE, "drain_node undrain_node transfer_leader"),
@@ -140,6 +143,8 @@ test("each operation of the REST API requires its role", async () => {
   const bodies = {
     create_job: job,
     transfer_leader: { node: 9 },
+    reset_orchestration: { to: "0" },
+    control_step: { action: "fire" },
     put_server_schedule: { cron: ["@yearly"], orchestration: "Flow" },
     backfill_server_schedule: { from: "2020-01-01T00:00:00Z" },
   };

@@ -3,7 +3,7 @@
 //! `DURAHUB_SKIP_SDK=1` skips these tests. Some of them need nginx.
 
 mod nginx;
-mod processes;
+pub(crate) mod processes;
 
 use std::fs;
 use std::path::Path;

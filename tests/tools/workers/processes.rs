@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Stdio};
+use std::process::{Child, Command, Stdio};
 
 use crate::sdks::Sdk;
 use harness::nodes::CLUSTER_LIMIT;
@@ -30,21 +30,32 @@ impl Workers {
 
     /// Returns the number of the new worker when it has started.
     pub(crate) async fn start(&mut self, sdk: &Sdk) -> usize {
-        let number = self.processes.len();
         let program = if sdk.name == "python" { "worker.py" } else { "worker.mjs" };
         let mut command = sdk.command(Path::new("../../workers").join(program));
-        command.arg(&self.endpoint).args(&self.token_file).env("no_proxy", "*");
+        command.arg(&self.endpoint).args(&self.token_file);
+        self.spawn(command).await
+    }
+
+    /// Like [`Workers::start`], for any program that prints `started`.
+    pub(crate) async fn spawn(&mut self, mut command: Command) -> usize {
+        let number = self.processes.len();
+        command.env("no_proxy", "*");
         let output = File::create(self.folder.path().join(number.to_string())).unwrap();
         command.stdin(Stdio::piped()).stderr(output.try_clone().unwrap()).stdout(output);
         self.processes.push(command.spawn().unwrap());
         let has_started = async || self.output(number).contains("started\n");
-        until_time(CLUSTER_LIMIT, format!("{program} starts"), has_started).await;
+        until_time(CLUSTER_LIMIT, format!("{command:?} starts"), has_started).await;
         number
     }
 
     /// Lets a worker call `stop()` and end.
     pub(crate) fn stop(&mut self, number: usize) {
         drop(self.processes[number].stdin.take());
+    }
+
+    pub(crate) fn kill(&mut self, number: usize) {
+        self.processes[number].kill().unwrap();
+        self.processes[number].wait().unwrap();
     }
 
     /// The sorted names of the activities that have begun.

@@ -36,11 +36,16 @@ impl Default for DeletionBudget {
 impl DeletionBudget {
     /// Subtracts the rows of an instance from the budget. Returns `false` if the budget is too small.
     fn spend(&mut self, record: &InstanceRecord) -> bool {
-        let rows = u64::from(record.history_events).saturating_add(record.next_number);
-        let enough = rows <= u64::from(self.rows) && record.history_bytes <= self.bytes;
+        let mut rows = u64::from(record.history_events).saturating_add(record.next_number);
+        let mut bytes = record.history_bytes;
+        for earlier in &record.earlier {
+            (rows, bytes) =
+                (rows + u64::from(earlier.history_events), bytes + earlier.history_bytes);
+        }
+        let enough = rows <= u64::from(self.rows) && bytes <= self.bytes;
         if enough {
             self.rows -= rows as u32;
-            self.bytes -= record.history_bytes;
+            self.bytes -= bytes;
         }
         enough
     }
@@ -124,6 +129,15 @@ impl Plan<'_> {
     /// Deletes the current generation of an orchestration, because a new one replaces it.
     pub(crate) fn discard(&mut self, at: &InstanceKey, record: &InstanceRecord) {
         let later = !self.budget.spend(record);
+        self.discard_generation(at, record, later);
+    }
+
+    /// Like [`Plan::discard`], but also deletes all earlier histories that the next record does not list.
+    pub(crate) fn discard_all(&mut self, at: &InstanceKey, record: &InstanceRecord) {
+        self.discard_generation(at, record, true);
+    }
+
+    fn discard_generation(&mut self, at: &InstanceKey, record: &InstanceRecord, later: bool) {
         self.push(Event::GenerationDiscarded {
             at: at.clone(),
             generation: record.generation,

@@ -91,6 +91,9 @@ pub struct ListFilter {
     /// epoch.
     #[prost(int64, optional, tag = "16")]
     pub as_of: Option<i64>,
+    /// True lists only held orchestrations, false only the others.
+    #[prost(bool, optional, tag = "17")]
+    pub is_held: Option<bool>,
 }
 
 /// A range of times in nanoseconds since the Unix epoch. An unset field is no limit.
@@ -154,6 +157,7 @@ impl ListFilter {
             || self.is_root.is_some()
             || self.other_time.is_some()
             || self.as_of.is_some()
+            || self.is_held.is_some()
     }
 
     /// Whether an orchestration currently meets the conditions. Jobs replicate the result, so the meaning of a
@@ -180,6 +184,7 @@ impl ListFilter {
             && self.includes_update(record.updated)
             && self.version.as_ref().is_none_or(|version| version == record.filter_version())
             && self.is_root.is_none_or(|is_root| is_root == record.parent.is_none())
+            && self.is_held.is_none_or(|is_held| is_held == record.hold.is_some())
             && self.error_type.as_ref().is_none_or(has_error)
     }
 

@@ -12,10 +12,11 @@ use durahub_proto::{own, wire};
 use prost::Message as _;
 
 use super::{
-    CountsAnswer, DetailsAnswer, EntityListFilter, EntityLock, EntitySlice, GetCounts, GetDetails,
-    GetJobs, GetSchedules, HistoryPart, JobsAnswer, ListFilter, ListSlice, OpenSteps, TreeNode,
-    TreeNodeRef,
+    ChildrenAnswer, CountsAnswer, DetailsAnswer, EntityListFilter, EntityLock, EntitySlice,
+    GetChildren, GetCounts, GetDetails, GetJobs, GetSchedules, HistoryPart, JobsAnswer, ListFilter,
+    ListSlice, OpenSteps, TreeNode, TreeNodeRef,
 };
+use crate::repair::{GetRepair, RepairAnswer};
 use crate::state::{InstanceKey, InstanceRecord, ListCursor};
 use crate::view::{MeteredView, View};
 
@@ -44,7 +45,7 @@ pub trait Query: Clone + Send + Sync + 'static {
 struct Envelope {
     #[prost(uint32, tag = "1")]
     version: u32,
-    #[prost(oneof = "AnyQuery", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15")]
+    #[prost(oneof = "AnyQuery", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17")]
     query: Option<AnyQuery>,
 }
 
@@ -96,6 +97,8 @@ queries! {
     Details(GetDetails) => DetailsAnswer, "13";
     Jobs(GetJobs) => JobsAnswer, "14";
     Schedules(GetSchedules) => own::ListSchedulesResponse, "15";
+    Repair(GetRepair) => RepairAnswer, "16";
+    Children(GetChildren) => ChildrenAnswer, "17";
 }
 
 impl AnyQuery {

@@ -185,6 +185,7 @@ pub(crate) fn table() -> Vec<Entry> {
     entries.extend(super::dashboard::commands());
     entries.extend(super::permits::commands());
     entries.extend(super::schedules::commands());
+    entries.extend(super::repairs::commands());
     entries
 }
 

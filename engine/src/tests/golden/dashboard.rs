@@ -21,6 +21,7 @@ fn cursor(instance: &str) -> ListCursor {
 fn spec() -> JobSpec {
     let filter = ListFilter { hub: 1, ..Default::default() };
     JobSpec {
+        step: String::new(),
         filter,
         action: JobAction::Purge.into(),
         recursive: true,
@@ -46,6 +47,8 @@ fn job() -> JobRecord {
 
 pub(crate) fn commands() -> Vec<Entry> {
     let step = AdvanceJob {
+        repairs: false,
+        refused: Vec::new(),
         number: 2,
         spec: spec(),
         after: Some(cursor("a")),
@@ -132,7 +135,12 @@ pub(crate) fn records() -> Vec<Entry> {
         record(OpenActivity { task_id: Some(7), ..Default::default() }, &["2007"]),
         record(GetCounts { hub: 1 }, &["0801"]),
         record(
-            CountsAnswer { total: counts, names: [("n".into(), counts)].into(), is_complete: true },
+            CountsAnswer {
+                held: 0,
+                total: counts,
+                names: [("n".into(), counts)].into(),
+                is_complete: true,
+            },
             &["0a0c080110021803200428053006 12110a016e120c080110021803200428053006 1801"],
         ),
         record(GetDetails { at: key("a") }, &["0a050801120161"]),

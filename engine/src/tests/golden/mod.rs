@@ -24,6 +24,7 @@ mod entities;
 mod permits;
 mod queries;
 mod records;
+mod repairs;
 mod schedules;
 mod source;
 
@@ -94,6 +95,7 @@ fn tables() -> Vec<Entry> {
         dashboard::records(),
         permits::records(),
         schedules::records(),
+        repairs::records(),
     ];
     tables.into_iter().flatten().collect()
 }

@@ -110,6 +110,7 @@ fn tree_node_ref() -> TreeNodeRef {
 
 fn tree_node() -> TreeNode {
     TreeNode {
+        earlier: None,
         target: target(),
         ended: true,
         children: vec![tree_node_ref()],

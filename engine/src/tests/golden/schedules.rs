@@ -99,8 +99,13 @@ pub(crate) fn records() -> Vec<Entry> {
     let request = wire::CreateInstanceRequest { name: "n".into(), ..Default::default() };
     let start = StartRunMessage { request, run: run() };
     let ended = RunEndedMessage { run: run(), status: Some(1) };
-    let message =
-        |body| MessageRecord { format: 1, hub: 1, instance: "i".into(), body: Some(body) };
+    let message = |body| MessageRecord {
+        partition: 0,
+        format: 1,
+        hub: 1,
+        instance: "i".into(),
+        body: Some(body),
+    };
     vec![
         record(
             schedule,

@@ -226,6 +226,9 @@ fn show_message(message: &MessageRecord) -> String {
     let text = |text: &Option<Text>| format!("{:?}", text.as_ref().map(|text| text.as_str()));
     let body = match message.body.as_ref().expect("a message has a body") {
         MessageBody::Start(it) => format!("start {}", it.request.name),
+        MessageBody::TerminateChildren(it) => {
+            format!("terminate children of {}", it.children.parent.instance)
+        }
         MessageBody::ChildEnded(it) => match &it.failure {
             Some(failure) => format!("child failed {:?}", failure.error_message),
             None => format!("child completed {}", text(&it.result)),
@@ -272,6 +275,7 @@ pub(crate) fn show_effect(effect: &Effect) -> String {
         Effect::TurnReady { at, class, .. } => {
             format!("turn ready: {} {}", at.instance, show_class(class))
         }
+        Effect::HoldEnded { at } => format!("hold ended: {}", at.instance),
         Effect::ActivityReady { item, class } => {
             format!("activity ready: {}/{} {}", item.at.instance, item.number, show_class(class))
         }

@@ -17,11 +17,11 @@ use serde::Serialize;
 use tonic::Status;
 use utoipa::ToSchema;
 
-use super::{Failure, HubView, InstanceStatus, Time};
+use super::{Failure, HubView, Instance, InstanceStatus, Items, StepAction, Time};
 use crate::api::read_partition;
-use crate::engine::InstanceKey;
 use crate::engine::read::{GetHistoryPart, HistoryPart};
-use summary::{HistorySummary, contents};
+use crate::engine::{InstanceKey, InstanceRecord};
+use summary::{HistorySummary, Intervention, contents};
 
 pub(crate) use summary::{Step, StepKind, StepState};
 
@@ -50,11 +50,43 @@ impl StepCache {
     }
 }
 
-/// The current generation of an orchestration.
+/// A stored execution of an orchestration.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct ExecutionInfo {
+    /// Value of the parameter `execution`.
+    pub(crate) execution_id: String,
+    /// For an earlier execution, its last status.
+    pub(crate) status: InstanceStatus,
+    /// Time of the end, or of the reset that has replaced the execution.
+    pub(crate) ended_at: Option<Time>,
+    pub(crate) is_current: bool,
+}
+
+fn executions_of(record: &InstanceRecord) -> Vec<ExecutionInfo> {
+    let earlier =
+        record.earlier.iter().map(|it| (&it.execution_id, it.status(), Some(it.ended), false));
+    let all = earlier.chain([(&record.execution_id, record.status(), record.completed, true)]);
+    let describe =
+        |(id, status, ended, is_current): (&String, wire::OrchestrationStatus, Option<i64>, _)| {
+            ExecutionInfo {
+                execution_id: id.clone(),
+                status: status.into(),
+                ended_at: ended.map(Time),
+                is_current,
+            }
+        };
+    all.map(describe).collect()
+}
+
+/// A generation of an orchestration.
 #[derive(Clone)]
 pub(crate) struct Execution {
     at: InstanceKey,
-    generation: u64,
+    pub(super) generation: u64,
+    pub(crate) execution_id: String,
+    /// All stored executions of the orchestration.
+    pub(crate) executions: Vec<ExecutionInfo>,
     pub(crate) status: InstanceStatus,
     pub(crate) ended_at: Option<Time>,
     /// Whether a termination waits for the next turn.
@@ -83,6 +115,18 @@ impl Execution {
     pub(crate) fn steps(&self) -> &[Step] {
         &self.summary.steps
     }
+
+    /// Returns up to `limit` of the wanted steps, beginning with the number `from`.
+    pub(crate) fn page(
+        &self,
+        from: usize,
+        limit: usize,
+        is_wanted: fn(&&Step) -> bool,
+    ) -> Items<Step> {
+        let mut steps = self.steps().iter().skip(from).filter(is_wanted);
+        let items = steps.by_ref().take(limit).cloned().collect();
+        Items { items, next: steps.next().map(|step| step.number.to_string()) }
+    }
 }
 
 /// A step with its payloads.
@@ -107,11 +151,48 @@ pub(crate) struct HistoryEvent {
 }
 
 impl HubView {
-    /// Reads the steps of an orchestration.
+    pub(crate) async fn executions(&self, id: &str) -> Result<Vec<ExecutionInfo>, Status> {
+        Ok(executions_of(&self.details(id).await?.record.ok_or_else(|| self.no_instance(id))?))
+    }
+
+    /// Returns an orchestration as it was at the end of an execution.
+    pub(crate) async fn instance_in(&self, run: &Execution) -> Result<Instance, Status> {
+        let instance = self.instance(run.instance_id()).await?;
+        if run.executions.last().is_some_and(|current| current.execution_id == run.execution_id) {
+            return Ok(instance);
+        }
+        let last = self.read_events(run, run.event_count.saturating_sub(1)).await?.pop();
+        let end = match last.and_then(|it| wire::HistoryEvent::decode(it).ok()?.event_type) {
+            Some(wire::history_event::EventType::ExecutionCompleted(end)) => end,
+            _ => Default::default(),
+        };
+        Ok(Instance {
+            status: run.status,
+            execution_id: run.execution_id.clone(),
+            last_updated_at: run.ended_at.unwrap_or_default(),
+            completed_at: run.ended_at,
+            sizes: [instance.sizes[0], end.result.as_ref().map(|it| it.len()), None],
+            output: self.visible(end.result),
+            custom_status: None,
+            failure: end.failure_details.map(|failure| self.failure_of(failure)),
+            ..instance
+        })
+    }
+
+    /// Reads the steps of an orchestration's current execution.
     pub(crate) async fn execution(&self, id: &str) -> Result<Execution, Status> {
+        self.execution_by_id(id, "").await
+    }
+
+    /// Reads the steps of one execution. The empty `execution` means the current one.
+    pub(crate) async fn execution_by_id(
+        &self,
+        id: &str,
+        execution: &str,
+    ) -> Result<Execution, Status> {
         let mut attempts = 1;
         loop {
-            match self.read_execution(id).await {
+            match self.read_execution(id, execution).await {
                 Err(status) if status.code() == tonic::Code::Aborted && attempts < ATTEMPTS => {
                     attempts += 1
                 }
@@ -120,17 +201,35 @@ impl HubView {
         }
     }
 
-    async fn read_execution(&self, id: &str) -> Result<Execution, Status> {
-        let details = self.details(id).await?;
+    async fn read_execution(&self, id: &str, execution: &str) -> Result<Execution, Status> {
+        let mut details = self.details(id).await?;
+        let mut record = details.record.take().ok_or_else(|| self.no_instance(id))?;
+        let executions = executions_of(&record);
+        if !execution.is_empty() && execution != record.execution_id {
+            let earlier = record.earlier.into_iter().rfind(|it| it.execution_id == execution);
+            let missing =
+                || Status::not_found(format!("{id} has no stored execution {execution:.100}"));
+            let earlier = earlier.ok_or_else(missing)?;
+            details.waiting.clear();
+            record = InstanceRecord {
+                generation: earlier.generation,
+                execution_id: earlier.execution_id,
+                status: earlier.status,
+                completed: Some(earlier.ended),
+                history_events: earlier.history_events,
+                history_bytes: earlier.history_bytes,
+                ..Default::default()
+            };
+        }
         let has_long_inbox = details.is_truncated();
-        let record = details.record.ok_or_else(|| self.no_instance(id))?;
         let key = (InstanceKey::new(self.id, id), record.generation);
         let cached = self.shared().steps.0.lock().0.get(&key).cloned();
         let mut run = Execution {
             at: key.0.clone(),
             generation: record.generation,
             status: record.status().into(),
-
+            execution_id: record.execution_id,
+            executions,
             ended_at: record.completed.map(Time),
             is_terminating: record.terminating,
             event_count: record.history_events,
@@ -150,12 +249,26 @@ impl HubView {
         if !run.inbox.is_empty() {
             Arc::make_mut(&mut run.summary).add_inbox(&run.inbox);
         }
+        if let Some(reset_at) = run.ended_at.filter(|_| !run.status.has_ended()) {
+            Arc::make_mut(&mut run.summary).end(reset_at);
+        }
+        for it in record.interventions {
+            let action = StepAction::ALL.into_iter().find(|action| action.stored() == it.control());
+            if let Some(step) = Arc::make_mut(&mut run.summary).steps.get_mut(it.step as usize) {
+                step.interventions
+                    .extend(action.map(|action| Intervention { action, at: Time(it.time) }));
+            }
+        }
         Ok(run)
     }
 
     /// Reads the steps of an orchestration, including the workers of its open activities.
-    pub(crate) async fn execution_with_leases(&self, id: &str) -> Result<Execution, Status> {
-        let mut run = self.execution(id).await?;
+    pub(crate) async fn execution_with_leases(
+        &self,
+        id: &str,
+        execution: &str,
+    ) -> Result<Execution, Status> {
+        let mut run = self.execution_by_id(id, execution).await?;
         self.add_leases(&mut run).await;
         Ok(run)
     }
@@ -215,8 +328,7 @@ impl HubView {
             .step_details(run, run.steps().get(number..=number).unwrap_or_default())
             .await?
             .pop();
-        details
-            .ok_or_else(|| Status::not_found(format!("the current execution has no step {number}")))
+        details.ok_or_else(|| Status::not_found(format!("the execution has no step {number}")))
     }
 
     /// Reads the payloads of some steps.

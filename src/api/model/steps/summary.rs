@@ -10,8 +10,8 @@ use prost::Message as _;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use crate::api::model::{Time, excerpt};
-use crate::engine::EventExtension;
+use crate::api::model::{StepAction, Time, excerpt};
+use crate::engine::{EventExtension, repair};
 
 /// Kind of a step.
 #[derive(Clone, Debug, Serialize, ToSchema, Copy, PartialEq, Eq, Hash)]
@@ -30,7 +30,34 @@ pub(crate) enum StepKind {
     Termination,
 }
 
-/// State of a step. `queued`: the event waits for the next turn. `unneeded`: the orchestration has ended first.
+impl From<repair::StepKind> for StepKind {
+    fn from(kind: repair::StepKind) -> StepKind {
+        use StepKind::*;
+        [
+            Activity,
+            Child,
+            Timer,
+            EntityCall,
+            Lock,
+            Suspension,
+            EventReceived,
+            EventSent,
+            Signal,
+            Rewind,
+            Termination,
+        ][kind as usize]
+    }
+}
+
+/// A change that an operator has made to a step.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub(crate) struct Intervention {
+    pub(crate) action: StepAction,
+    pub(crate) at: Time,
+}
+
+/// State of a step. `queued`: the event waits for the next turn. `unneeded`: the orchestration has ended first. Such a
+/// step may have run.
 #[derive(Clone, Debug, Serialize, ToSchema, Copy, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub(crate) enum StepState {
@@ -68,6 +95,7 @@ pub(crate) struct Step {
     pub(crate) error_type: Option<String>,
     pub(crate) input_bytes: Option<usize>,
     pub(crate) output_bytes: Option<usize>,
+    pub(crate) interventions: Vec<Intervention>,
     #[serde(skip)]
     pub(super) first_event: u32,
     #[serde(skip)]
@@ -139,6 +167,7 @@ impl HistorySummary {
                 error_type: None,
                 input_bytes: bytes,
                 output_bytes: None,
+                interventions: Vec::new(),
                 event_id,
                 first_event: index,
                 last_event: None,
@@ -170,18 +199,20 @@ impl HistorySummary {
                 }
             }
             EventType::ExecutionCompleted(_) => {
-                for number in std::mem::take(&mut self.open).into_values().flatten() {
-                    let step = &mut self.steps[number];
-                    // The end of an orchestration releases the lock that it holds.
-                    step.state = if step.started_at.is_some() {
-                        StepState::Completed
-                    } else {
-                        StepState::Unneeded
-                    };
-                    step.ended_at = Some(time);
-                }
+                self.end(time);
             }
             _ => {}
+        }
+    }
+
+    /// Ends the steps that are open at the end of the execution.
+    pub(super) fn end(&mut self, time: Time) {
+        for number in std::mem::take(&mut self.open).into_values().flatten() {
+            let step = &mut self.steps[number];
+            // The end of an orchestration releases the lock that it holds.
+            step.state =
+                if step.started_at.is_some() { StepState::Completed } else { StepState::Unneeded };
+            step.ended_at = Some(time);
         }
     }
 
@@ -207,42 +238,28 @@ struct Beginning<'a> {
 }
 
 fn beginning(event_id: i32, event: &EventType) -> Option<Beginning<'_>> {
-    let single = |kind, name| Beginning { kind, name, target: None, id: None, due: None };
-    let action = |kind, name| Beginning { id: Some(event_id.to_string()), ..single(kind, name) };
-    Some(match event {
-        EventType::TaskScheduled(it) => action(StepKind::Activity, it.name.as_str()),
+    let (kind, name) = repair::StepKind::of(event)?;
+    let (action, text) = (Some(event_id.to_string()), Text::as_str);
+    let (target, id, due) = match event {
+        EventType::TaskScheduled(_) => (None, action, None),
         EventType::SubOrchestrationInstanceCreated(it) => {
-            Beginning { target: Some(&it.instance_id), ..action(StepKind::Child, &it.name) }
+            (Some(it.instance_id.as_str()), action, None)
         }
-        EventType::TimerCreated(it) => {
-            Beginning { due: it.fire_at, ..action(StepKind::Timer, "Timer") }
+        EventType::TimerCreated(it) => (None, action, it.fire_at),
+        EventType::EntityOperationCalled(it) => {
+            (it.target_instance_id.as_ref().map(text), Some(it.request_id.clone()), None)
         }
-        EventType::EntityOperationCalled(it) => Beginning {
-            target: it.target_instance_id.as_ref().map(Text::as_str),
-            id: Some(it.request_id.clone()),
-            ..single(StepKind::EntityCall, &it.operation)
-        },
-        EventType::EntityLockRequested(it) => Beginning {
-            target: it.lock_set.first().map(String::as_str),
-            id: Some(it.critical_section_id.clone()),
-            ..single(StepKind::Lock, "Lock")
-        },
-        EventType::ExecutionSuspended(_) => {
-            Beginning { id: Some(String::new()), ..single(StepKind::Suspension, "Suspension") }
+        EventType::EntityLockRequested(it) => {
+            (it.lock_set.first().map(String::as_str), Some(it.critical_section_id.clone()), None)
         }
-        EventType::EventRaised(it) => single(StepKind::EventReceived, &it.name),
-        EventType::EventSent(it) => {
-            Beginning { target: Some(&it.instance_id), ..single(StepKind::EventSent, &it.name) }
+        EventType::ExecutionSuspended(_) => (None, Some(String::new()), None),
+        EventType::EventSent(it) => (Some(it.instance_id.as_str()), None, None),
+        EventType::EntityOperationSignaled(it) => {
+            (it.target_instance_id.as_ref().map(text), None, it.scheduled_time)
         }
-        EventType::EntityOperationSignaled(it) => Beginning {
-            target: it.target_instance_id.as_ref().map(Text::as_str),
-            due: it.scheduled_time,
-            ..single(StepKind::Signal, &it.operation)
-        },
-        EventType::ExecutionRewound(_) => single(StepKind::Rewind, "Rewind"),
-        EventType::ExecutionTerminated(_) => single(StepKind::Termination, "Termination"),
-        _ => return None,
-    })
+        _ => (None, None, None),
+    };
+    Some(Beginning { kind: kind.into(), name, target, id, due })
 }
 
 /// Returns the key of the step that an event ends.

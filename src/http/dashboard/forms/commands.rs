@@ -98,7 +98,7 @@ fn durahub(page: &Page, hub: &str, change: &Change) -> Option<String> {
         Change::Instance {
             id,
             action,
-            options: ActionOptions { event, payload, recursive, new_id },
+            options: ActionOptions { event, payload, recursive, new_id, step, .. },
         } => {
             let line = in_hub(&format!("instance {}", action.name()), &[id]);
             match action {
@@ -108,8 +108,15 @@ fn durahub(page: &Page, hub: &str, change: &Change) -> Option<String> {
                     line.option("output-payload", payload).flag("recursive", *recursive)
                 }
                 Action::Restart => line.flag("new-id", *new_id),
+                Action::Reset => line.option("to", [step]).option("reason", payload),
                 Action::Purge => line.flag("recursive", *recursive),
             }
+        }
+        Change::Step { id, step, request } => {
+            in_hub("instance step", &[id, &step.to_string(), request.action.name()])
+                .option("result", &request.result)
+                .option("error", &request.error)
+                .flag("no-retry", request.no_retry)
         }
         Change::Signal { id, operation, request, .. } => in_hub("entity signal", &[id, operation])
             .option("input", &request.input)
@@ -209,7 +216,7 @@ fn rest_request(api: &Link, hub: &str, change: &Change) -> (&'static str, Link, 
         Change::Instance {
             id,
             action,
-            options: ActionOptions { event, payload, recursive, new_id },
+            options: ActionOptions { event, payload, recursive, new_id, step, .. },
         } => {
             let link = item("orchestrations", id);
             match action {
@@ -222,12 +229,20 @@ fn rest_request(api: &Link, hub: &str, change: &Change) -> (&'static str, Link, 
                     link.join("terminate"),
                     json!({ "output": payload, "recursive": recursive }),
                 ),
+                Action::Reset => {
+                    ("POST", link.join("reset"), json!({ "to": step, "reason": payload }))
+                }
                 Action::Restart => ("POST", link.join("restart"), json!({ "newId": new_id })),
                 Action::Suspend | Action::Resume | Action::Rewind => {
                     ("POST", link.join(action.name()), json!({ "reason": payload }))
                 }
             }
         }
+        Change::Step { id, step, request } => (
+            "POST",
+            item("orchestrations", id).join("steps").join(step).join("control"),
+            json!(request),
+        ),
         Change::Signal { id, operation, request, .. } => {
             ("POST", item("entities", id).join("signals").join(operation), json!(request))
         }

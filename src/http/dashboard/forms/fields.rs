@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 use tonic::Status;
 
-use super::{Form, job, schedule};
+use super::{Form, job, repair, schedule};
 use crate::api::hub_settings::{DEFAULT, HUB_SETTINGS};
 use crate::api::model::{Action, ClusterChange, HubView, ItemKind, JobState, ScheduleChange};
 use crate::http::caller::VIEW;
@@ -39,6 +39,12 @@ pub(super) async fn form(
     Ok(match change {
         Change::Start { .. } => {
             new("Start", "an orchestration", start(&hub().await?, values).await?)
+        }
+        Change::Instance { id, action: action @ (Action::Rewind | Action::Reset), .. } => {
+            repair::form(&hub().await?, id, *action, values).await?
+        }
+        Change::Step { id, step, .. } => {
+            repair::step_form(&hub().await?, id, *step, values).await?
         }
         Change::Instance { id, action, .. } => {
             let form = new(
@@ -226,6 +232,9 @@ pub(super) fn effect(action: Action, targets: &str) -> String {
         Action::Resume => format!("Resumes {targets}."),
         Action::Terminate => format!("Terminates {targets}. Running activities are not cancelled."),
         Action::Rewind => format!("Rewinds {targets}. Failed and unfinished steps run again."),
+        Action::Reset => format!(
+            "Continues {targets} from just before the step. The old history stays readable."
+        ),
         Action::Restart => format!("Restarts {targets} with the same input. All steps run again."),
         Action::Purge => format!("Deletes {targets} with all history. You cannot undo this."),
     }
@@ -245,7 +254,7 @@ pub(super) fn options(
     html! {
         @match action {
             Action::Raise => { (required(values, "event", "Event name", events)) (json(values, "Data")) }
-            Action::Suspend | Action::Resume | Action::Rewind => (optional(values, "payload", "Reason", "none")),
+            Action::Suspend | Action::Resume | Action::Rewind | Action::Reset => (optional(values, "payload", "Reason", "none")),
             Action::Terminate => (json(values, "Output")),
             Action::Restart => (choice(values, "ids", "Instance id", &ids)),
             Action::Purge => {}

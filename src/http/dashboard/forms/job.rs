@@ -3,8 +3,8 @@
 use maud::html;
 use tonic::Status;
 
-use super::Form;
 use super::fields::{effect, label_of, optional, options};
+use super::{Form, repair};
 use crate::api::model::{Action, DEFAULT_RATE, HubView, InstanceStatus, JobRequest, Time};
 use crate::http::dashboard::page::Page;
 use crate::http::dashboard::parts::text::{count, instances, name, number, shorten};
@@ -18,7 +18,17 @@ pub(super) async fn form(
     values: &mut Parameters,
 ) -> Result<Form, Status> {
     let action = request.action;
-    let found = hub.dry_run(action, &request.q, Time::parse(values.get("as-of"))).await?;
+    let step = values.optional("to").map(str::to_owned);
+    if action == Action::Reset && step.is_none() {
+        return Ok(repair::ask_for_step(
+            "Reset instances".to_owned(),
+            values,
+            "Name of the activity",
+            &[],
+        ));
+    }
+    let as_of = Time::parse(values.get("as-of"));
+    let found = hub.dry_run(&JobRequest { as_of, step: step.clone(), ..request.clone() }).await?;
     let at_least = if found.is_exact { "" } else { "at least " };
     let targets = format!("{at_least}{}", instances(found.affected));
     let may_change = found.affected > 0 || !found.is_exact;
@@ -45,6 +55,16 @@ pub(super) async fn form(
                 "children again. To run children without their parents, add " code { "root:no" } " to the filter."
             }
         }
+        @if found.checked > found.refused { (repair::affected(&found.steps)) }
+        @if found.checked > 0 && found.checked < found.affected + found.refused {
+            p.muted { "The dry run has checked the first " (instances(found.checked)) ". The job checks all." }
+        }
+        @if found.refused > 0 {
+            p { "The job skips " (instances(found.refused)) ", because the repair is not safe:" }
+            ul.affected aria-label="The first skipped instances" {
+                @for it in &found.refused_instances { li { (instance_link(&page.links, &it.instance_id)) " " (it.reason) } }
+            }
+        }
         @if !found.examples.is_empty() {
             ul.examples aria-label="The first matches" {
                 @for it in &found.examples {
@@ -56,6 +76,7 @@ pub(super) async fn form(
         }
         @if may_change {
             input type="hidden" name="as-of" value=(found.as_of);
+            @if let Some(step) = &step { input type="hidden" name="to" value=(step); }
             (options(action, values, &[], Some("their children")))
             div.columns { (optional(values, "rate", "Instances per second", &DEFAULT_RATE.to_string())) }
             p.muted { "The job starts after ten seconds. Until then, you can undo it." }

@@ -7,6 +7,7 @@
 mod commands;
 mod fields;
 mod job;
+mod repair;
 mod schedule;
 
 use std::collections::BTreeMap;
@@ -24,7 +25,7 @@ use crate::api::filter::words;
 use crate::api::hub_settings::HUB_SETTINGS;
 use crate::api::model::{
     Action, ClusterChange, InstanceStatus, JobRequest, JobState, ScheduleChange,
-    ServerScheduleChange, Time, parse_nanos,
+    ServerScheduleChange, StepAction, StepRequest, Time, parse_nanos,
 };
 use crate::http::changes::{ActionOptions, Change, Outcome, SignalRequest, StartRequest};
 use crate::http::parameters::Parameters;
@@ -61,6 +62,10 @@ pub(super) async fn handle(page: Arc<Page>) -> PageResult {
     if values.has("preview") {
         let commands = change_of(name, &values).map(|change| commands::show(&page, &hub, &change));
         return Ok(Reply::Raw(frame::fragment(StatusCode::OK, commands.unwrap_or_default())));
+    }
+    // The first page of a reset only asks for the step.
+    if page.form.as_ref().is_some_and(|form| form.has("show")) {
+        return redirect(&page.here().with("to", values.get("to")));
     }
     let mut problem = None;
     if page.form.is_some() {
@@ -159,6 +164,17 @@ fn change_of(name: &str, values: &Parameters) -> Result<Change, Status> {
                 request_id: String::new(),
             }
         }
+        "step" => {
+            let action = StepAction::from_name(values.optional("do").unwrap_or("resend"))?;
+            let request = StepRequest {
+                action,
+                result: payload.filter(|_| action == StepAction::Complete),
+                error: optional("error").filter(|_| action == StepAction::Fail),
+                no_retry: action == StepAction::Fail && values.get("retry") == "never",
+                execution_id: optional("execution"),
+            };
+            Change::Step { id, step: values.number("step")?, request }
+        }
         "purge-entity" => Change::PurgeEntity { id },
         "pause-schedule" => Change::Schedule { id, change: ScheduleChange::Pause },
         "resume-schedule" => Change::Schedule { id, change: ScheduleChange::Resume },
@@ -170,6 +186,7 @@ fn change_of(name: &str, values: &Parameters) -> Result<Change, Status> {
             as_of: Time::parse(values.get("as-of")),
             rate: values.has("rate").then(|| values.number("rate")).transpose()?,
             event: optional("event"),
+            step: optional("to"),
             recursive,
             new_id,
             payload,
@@ -197,7 +214,14 @@ fn change_of(name: &str, values: &Parameters) -> Result<Change, Status> {
         _ => Change::Instance {
             id,
             action: action_named(name)?,
-            options: ActionOptions { event: text("event"), payload, recursive, new_id },
+            options: ActionOptions {
+                event: text("event"),
+                payload,
+                recursive,
+                new_id,
+                step: text("to"),
+                revision: optional("revision"),
+            },
         },
     })
 }
@@ -263,7 +287,10 @@ fn next_page(page: &Page, hub: &str, change: &Change, outcome: Option<&Outcome>)
         (Change::PurgeEntity { .. }, Some(_)) => links.section(Section::Entities),
         (Change::Signal { id, .. }, _) if id.is_empty() => links.section(Section::Entities),
         (
-            Change::Instance { id, .. } | Change::Signal { id, .. } | Change::PurgeEntity { id },
+            Change::Instance { id, .. }
+            | Change::Step { id, .. }
+            | Change::Signal { id, .. }
+            | Change::PurgeEntity { id },
             _,
         ) => links.instance(id),
         (Change::Schedule { .. }, _)
@@ -295,6 +322,8 @@ pub(super) fn confirmation(form: &str) -> &'static str {
         "raise" => "The event was raised.",
         "terminate" => "The termination was requested.",
         "rewind" => "The instance was rewound.",
+        "reset" => "The instance was reset.",
+        "step" => "The step was changed.",
         "restart" => "The instance was restarted.",
         "purge" => "The instance was purged.",
         "purge-entity" => "The state was deleted.",

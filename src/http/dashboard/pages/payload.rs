@@ -17,11 +17,14 @@ use crate::http::download;
 pub(crate) async fn show(page: Arc<Page>, hub: HubView) -> PageResult {
     page.caller.authorize("GetInstance", &hub.name)?;
     let (id, field) = (page.query.get("id"), page.query.get("field"));
+    let execution = page.query.get("execution");
     let payloads = match field {
-        "history" => return history(hub, id).await,
+        "history" => return history(hub, id, execution).await,
         "state" => vec![("state", hub.entity(id).await?.state)],
         _ if page.query.has("step") => {
-            let it = hub.step(&hub.execution(id).await?, page.query.number("step")?).await?;
+            let it = hub
+                .step(&hub.execution_by_id(id, execution).await?, page.query.number("step")?)
+                .await?;
             vec![
                 ("input", it.input),
                 ("output", it.output),
@@ -29,7 +32,10 @@ pub(crate) async fn show(page: Arc<Page>, hub: HubView) -> PageResult {
             ]
         }
         _ => {
-            let it = hub.instance(id).await?;
+            let it = match execution {
+                "" => hub.instance(id).await?,
+                _ => hub.instance_in(&hub.execution_by_id(id, execution).await?).await?,
+            };
             vec![
                 ("input", it.input),
                 ("output", it.output),
@@ -67,8 +73,8 @@ fn error_text(failure: &Failure) -> String {
 }
 
 /// Sends the events of a history as JSON lines. The node reads each part only when the browser has taken the last one.
-async fn history(hub: HubView, id: &str) -> PageResult {
-    let run = hub.execution(id).await?;
+async fn history(hub: HubView, id: &str, execution: &str) -> PageResult {
+    let run = hub.execution_by_id(id, execution).await?;
     let parts = stream::try_unfold((hub, run, 0), |(hub, run, from)| async move {
         let events = hub.events(&run, from, usize::MAX).await?;
         let lines: String = events.iter().map(|it| format!("{}\n", it.event)).collect();

@@ -125,6 +125,13 @@ fn describe(page: &Page, problem: &HubProblem) -> Line {
             rough_duration(since.age()),
             links.hub
         ),
+        HubProblem::Held(held) => {
+            link = Some(("Held instances".to_owned(), links.list("held:yes")));
+            format!(
+                "{} held, because the workers' code does not fit their history. Roll the deploy back.",
+                count(held, "orchestration is", "orchestrations are")
+            )
+        }
         HubProblem::Unclaimed(work) => {
             let [one, many] = match work.kind {
                 ItemKind::Orchestrator => ["orchestration has", "orchestrations have"],

@@ -235,6 +235,33 @@ func serverKilled(hub *taskHub) {
 	equal(hub.output(question), `"yes"`, "payload of the event")
 }
 
+// deploy runs a worker for tests/tools/deploys until its standard input closes.
+func deploy(hub *taskHub, version string) {
+	registry := task.NewTaskRegistry()
+	check(registry.AddOrchestratorN("order", func(ctx *task.OrchestrationContext) (any, error) {
+		if version == "bad" || version == "empty" {
+			return nil, nil
+		}
+		steps := map[string][]string{"good": {"validate"}, "longer": {"validate", "check"}}
+		for _, name := range steps[version] {
+			result(ctx.CallActivity(name))
+		}
+		return nil, ctx.WaitForSingleEvent("go", -1).Await(nil)
+	}))
+	check(registry.AddOrchestratorN("parent", func(ctx *task.OrchestrationContext) (any, error) {
+		return nil, ctx.CallSubOrchestrator("order", task.WithSubOrchestrationInstanceID("child")).Await(nil)
+	}))
+	for _, name := range []string{"check", "validate"} {
+		line := "run " + name
+		check(registry.AddActivityN(name, func(task.ActivityContext) (any, error) {
+			return fmt.Println(line)
+		}))
+	}
+	check(hub.connect().StartWorkItemListener(hub.ctx, registry))
+	fmt.Println("started")
+	must(io.ReadAll(os.Stdin))
+}
+
 func main() {
 	switch name := os.Args[1]; name {
 	case "--list":
@@ -243,6 +270,8 @@ func main() {
 		}
 	case "--victim":
 		victim(newTaskHub(os.Args[3], os.Args[5]))
+	case "--deploy":
+		deploy(newTaskHub(os.Args[3], "default"), os.Args[2])
 	default:
 		programs[name](newTaskHub(os.Args[3], os.Args[5]))
 		fmt.Println("ok", name)

@@ -224,12 +224,31 @@ final class Programs {
         LockSupport.parkNanos(Duration.ofMillis(10).toNanos());
     }
 
+    /** Runs a worker for tests/tools/deploys until its standard input closes. */
+    static void deploy(Hub hub, String version) throws Exception {
+        TaskOrchestration order = ctx -> {
+            if (version.equals("bad") || version.equals("empty")) return;
+            ctx.callActivity("validate").await();
+            if (version.equals("longer")) ctx.callActivity("check").await();
+            ctx.waitForExternalEvent("go").await();
+        };
+        TaskOrchestration parent = ctx -> ctx.callSubOrchestrator("order", null, "child", Void.class).await();
+        TaskActivity report = ctx -> {
+            System.out.println("run " + ctx.getName());
+            return null;
+        };
+        hub.startWorker(Map.of("order", order, "parent", parent), Map.of("check", report, "validate", report));
+        System.out.println("started");
+        System.in.readAllBytes();
+    }
+
     public static void main(String[] args) {
         // The threads of the workers never end, so both paths need an explicit exit.
         try {
             switch (args[0]) {
                 case "--list" -> PROGRAMS.keySet().forEach(System.out::println);
                 case "--victim" -> victim(new Hub(args[2], args[4]));
+                case "--deploy" -> deploy(new Hub(args[2], "default"), args[1]);
                 default -> {
                     PROGRAMS.get(args[0]).run(new Hub(args[2], args[4]));
                     System.out.println("ok " + args[0]);

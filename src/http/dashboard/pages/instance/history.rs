@@ -75,7 +75,7 @@ pub(super) async fn events(page: &Page, hub: &HubView, run: &Execution) -> Resul
     Ok(html! {
         p.muted {
             "The history has " (count(run.event_count, "event", "events")) ". "
-            a href=(page.links.payload(run.instance_id(), "history")) { "Download them as JSON lines" }
+            a href=(page.links.payload(run.instance_id(), "history").with("execution", page.query.get("execution"))) { "Download them as JSON lines" }
         }
         (table("Events", &["#Number", "Time", "Type", "Content"], rows))
         (pager(page, next.map(|next| next.to_string()).as_deref(), ["Earlier", "Later"]))

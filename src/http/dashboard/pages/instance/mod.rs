@@ -2,12 +2,14 @@
 
 mod axis;
 mod history;
+mod repairs;
 mod rows;
 mod timeline;
 
 use std::sync::Arc;
 
 use durahub_proto::own::WaitingFor;
+use durahub_proto::wire;
 use maud::{Markup, html};
 use tonic::Status;
 
@@ -15,7 +17,7 @@ use super::list::display_name;
 use crate::api::filter::quote;
 use crate::api::model::{
     Action, Execution, HubView, Instance, InstanceStatus, SECOND, Step, StepDetails, StepKind,
-    StepState, Time, WaitingReason, entity_name, excerpt, wraps_step_error,
+    StepState, Time, WaitingReason, entity_name, excerpt, is_nondeterminism, wraps_step_error,
 };
 use crate::http::changes::call_of;
 use crate::http::dashboard::forms::label_of;
@@ -37,13 +39,20 @@ const ANCESTORS_MAX: usize = 8;
 const TAGS_MAX: usize = 20;
 const LINKED_TAG_BYTES: usize = 200;
 
+/// Maximum length of a sentence in the headline. It fits a complete non-determinism error.
+const TEXT_LENGTH: usize = 2500;
+
+/// The state of a step that was sent, but whose result the orchestration has not received.
+const UNUSED: &str = "result unused";
+
 pub(crate) async fn show(page: Arc<Page>, hub: HubView) -> PageResult {
     let id = page.path.get("id");
     if entity_name(id).is_some() {
         return redirect(&page.links.instance(id));
     }
-    let instance = hub.instance(id).await?;
-    let run = hub.execution_with_leases(id).await?;
+    let execution = page.query.get("execution");
+    let run = hub.execution_with_leases(id, execution).await?;
+    let instance = hub.instance_in(&run).await?;
     let current = page.query.get("tab");
     let steps = match current {
         "history" => history::steps(&page, &hub, &run).await,
@@ -63,10 +72,10 @@ pub(crate) async fn show(page: Arc<Page>, hub: HubView) -> PageResult {
             div {
                 nav.tabs aria-label="Views of the steps" {
                     @for (label, key) in [("Timeline", ""), ("History", "history"), ("Events", "events")] {
-                        (tab(&page.links.instance(id).with("tab", key), label, key == current))
+                        (tab(&page.links.instance(id).with("execution", execution).with("tab", key), label, key == current))
                     }
                 }
-                (part("steps", steps.map(|steps| html! { (missing_steps(&instance, &run)) (steps) })))
+                (part("steps", steps.map(|steps| html! { (repairs::executions(&page, &run)) (missing_steps(&instance, &run)) (steps) })))
             }
             (part("panel", panel))
         }
@@ -77,7 +86,7 @@ pub(crate) async fn show(page: Arc<Page>, hub: HubView) -> PageResult {
 fn missing_steps(instance: &Instance, run: &Execution) -> Markup {
     html! {
         @if run.began_at() > instance.created_at.max(instance.scheduled_start_at.unwrap_or_default()) {
-            p.muted { "This execution began " (relative_time(run.began_at())) ". Earlier executions are not stored." }
+            p.muted { "This execution began " (relative_time(run.began_at())) ". The history before continue-as-new is not stored." }
         }
         @if run.has_long_inbox {
             p.muted { "Many events wait for the next turn. Some steps that look open may have ended." }
@@ -104,9 +113,9 @@ async fn ancestors(page: &Page, hub: &HubView, instance: &Instance) -> Markup {
 
 fn title(page: &Page, instance: &Instance) -> Markup {
     let (links, id) = (&page.links, &instance.instance_id);
-    let actions = Action::ALL
-        .into_iter()
-        .filter(|it| it.applies_to(instance.status) && page.may(call_of(*it)));
+    let actions = Action::ALL.into_iter().filter(|it| {
+        it.applies_to(instance.status) && !page.query.has("execution") && page.may(call_of(*it))
+    });
     let tags = instance.tags.iter().filter(|(key, _)| !key.starts_with("durabletask."));
     html! {
         div.title {
@@ -158,6 +167,15 @@ async fn headline(
                     let entity = step.instance_id.as_deref().and_then(entity_name);
                     Some((entity.unwrap_or(&step.name), step.error_type.as_deref()?))
                 });
+            let is_misfit = instance.failure.as_ref().is_some_and(|it| {
+                let (error_type, error_message) =
+                    (it.error_type.clone(), it.error_message.clone().unwrap_or_default());
+                is_nondeterminism(&wire::TaskFailureDetails {
+                    error_type,
+                    error_message,
+                    ..Default::default()
+                })
+            });
             (
                 "failed",
                 html! {
@@ -171,12 +189,16 @@ async fn headline(
                         "Failed after " (time)
                         @if let Some(failure) = cause.or(instance.failure.as_ref()) {
                             " with " b { (error_name(&failure.error_type)) }
-                            @if let Some(message) = &failure.error_message { ": " (excerpt(message)) }
+                            @if let Some(message) = &failure.error_message {
+                                ": " @if is_misfit { (shorten(message, TEXT_LENGTH)) } @else { (excerpt(message)) }
+                            }
                         }
                     }
+                    @if is_misfit { (repairs::nondeterminism_advice(page, &instance.instance_id, false)) }
                 },
             )
         }
+        _ if run.ended_at.is_some() => ("terminated", html! { p { "Reset after " (time) "." } }),
         _ => {
             let mut reasons = hub.waiting_reasons(&instance.instance_id).await?;
             // The activities of a fan-out often have the same sentence.
@@ -189,10 +211,15 @@ async fn headline(
                 _ => Vec::new(),
             };
             (
-                if first == Some(WaitingFor::Worker) { "warning" } else { instance.status.name() },
+                if matches!(first, Some(WaitingFor::Worker | WaitingFor::Rollback)) {
+                    "warning"
+                } else {
+                    instance.status.name()
+                },
                 html! {
                     @if run.is_terminating { p { "The termination was requested." } }
                     @for reason in &reasons { (waiting_reason(page, reason)) }
+                    @if first == Some(WaitingFor::Rollback) { (repairs::nondeterminism_advice(page, &instance.instance_id, true)) }
                     @if !events.is_empty() { (known_events(page, instance, &events)) }
                 },
             )
@@ -203,7 +230,7 @@ async fn headline(
 
 fn waiting_reason(page: &Page, reason: &WaitingReason) -> Markup {
     // The text contains the due time in whole seconds. The page replaces it, to show the time zone of the user.
-    let text = shorten(&reason.text, 1000);
+    let text = shorten(&reason.text, TEXT_LENGTH);
     let due = reason
         .until
         .and_then(|due| Some((due, text.split_once(&Time(due.0 / SECOND * SECOND).to_string())?)));
@@ -234,7 +261,11 @@ fn known_events(page: &Page, instance: &Instance, events: &[String]) -> Markup {
 }
 
 fn instance_panel(page: &Page, instance: &Instance, run: &Execution) -> Markup {
-    let whole = |field| page.links.payload(&instance.instance_id, field);
+    let whole = |field| {
+        page.links
+            .payload(&instance.instance_id, field)
+            .with("execution", page.query.get("execution"))
+    };
     let [input, output, status] = instance.sizes;
     html! {
         h2 { "Instance" }
@@ -262,18 +293,23 @@ fn time_fact(label: &str, time: Option<Time>) -> Markup {
 async fn step_panel(page: &Page, hub: &HubView) -> Result<Markup, Status> {
     // The step can belong to a descendant.
     let id = page.query.optional("of").unwrap_or_else(|| page.path.get("id"));
-    let run = hub.execution_with_leases(id).await?;
+    let execution = if page.query.has("of") { "" } else { page.query.get("execution") };
+    let run = hub.execution_with_leases(id, execution).await?;
     let StepDetails { step, input, output, failure: error } =
         hub.step(&run, page.query.number("step")?).await?;
-    let whole = |field| page.links.payload(id, field).with("step", step.number);
+    let whole = |field| {
+        page.links.payload(id, field).with("step", step.number).with("execution", execution)
+    };
     Ok(html! {
         div.title {
             h2 { (name(&step.name)) }
-            span.muted { (kind_name(step.kind)) ", turn " (step.turn) }
+            span.muted { (kind_name(step.kind)) ", turn " (step.turn) ", step " (step.number) }
             a.end href=(page.here().with("step", "").with("of", "")) data-swap { "Close" }
         }
+        p { (repairs::step_buttons(page, id, &step)) }
+        @if state_name(&step) == UNUSED { p { "The orchestration went on without this result. The step may have run." } }
         dl.facts {
-            dt { "State" } dd { (state_name(&step)) }
+            dt { "State" } dd { (state_name(&step)) " " (repairs::interventions(&step)) }
             @if let Some(worker) = &step.worker { dt { "Worker" } dd { (name(worker)) } }
             @if let Some(target) = &step.instance_id { dt { "Instance" } dd { (instance_link(&page.links, target)) } }
             (time_fact("Began", Some(step.scheduled_at)))
@@ -317,6 +353,9 @@ fn state_name(step: &Step) -> &'static str {
         (StepState::Queued, _) => "in the inbox",
         (StepState::Completed, _) => "completed",
         (StepState::Failed, _) => "failed",
+        (StepState::Unneeded, StepKind::Activity | StepKind::Child | StepKind::EntityCall) => {
+            UNUSED
+        }
         (StepState::Unneeded, _) => "not needed",
     }
 }

@@ -9,7 +9,7 @@ use std::collections::HashMap;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 
-use super::state_class;
+use super::{state_class, state_name};
 use crate::api::model::{Execution, HubView, InstanceStatus, Step, StepKind, StepState, Time};
 use crate::http::dashboard::links::Link;
 use crate::http::dashboard::page::Page;
@@ -51,6 +51,8 @@ pub(super) struct StepRow {
     /// For a group, a step from the first beginning to the last end.
     pub(super) step: Step,
     pub(super) class: &'static str,
+    /// Id of the instance that has the step.
+    pub(super) owner: String,
     /// Selects the step, or opens the group.
     pub(super) link: Link,
     pub(super) is_selected: bool,
@@ -134,6 +136,7 @@ impl Tree<'_> {
         let mut row = StepRow {
             step: step.clone(),
             class: state_class(step),
+            owner: owner.run.instance_id().to_owned(),
             link: self.page.here().with("step", step.number).with("of", of),
             is_selected: query.get("of") == of && query.get("step") == step.number.to_string(),
             toggle: None,
@@ -167,7 +170,7 @@ impl Tree<'_> {
         let has_room = self.rows.len() < ROWS_MAX && self.reads < READS_MAX && depth < DEPTH_MAX;
         if child.is_some()
             && has_room
-            && let Ok(run) = self.hub.execution_with_leases(id).await
+            && let Ok(run) = self.hub.execution_with_leases(id, "").await
         {
             self.reads += 1 + (run.history_bytes / READ_BYTES) as usize;
             return self.add_execution(run, key, depth + 1).await;
@@ -205,7 +208,11 @@ impl Tree<'_> {
         };
 
         steps.sort_by_key(|step| Reverse(time(step)));
-        let counts = [(failed, "failed"), (open, "open"), (unneeded, "not needed")]
+        let unneeded_name = steps
+            .iter()
+            .find(|step| step.state == StepState::Unneeded)
+            .map_or("", |step| state_name(step));
+        let counts = [(failed, "failed"), (open, "open"), (unneeded, unneeded_name)]
             .into_iter()
             .filter(|(count, _)| *count > 0);
         let mut summary: String =
@@ -231,6 +238,7 @@ impl Tree<'_> {
             depth,
             StepRow {
                 step: whole,
+                owner: owner.run.instance_id().to_owned(),
                 class,
                 link,
                 is_selected: false,

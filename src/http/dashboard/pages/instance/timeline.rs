@@ -5,7 +5,7 @@ use tonic::Status;
 
 use super::axis::Axis;
 use super::rows::{self, RowContent, StepRow};
-use super::{kind_name, state_name};
+use super::{kind_name, repairs, state_name};
 use crate::api::model::{Execution, HubView, Step, StepKind, StepState, Time};
 use crate::http::dashboard::page::Page;
 use crate::http::dashboard::parts::symbol;
@@ -131,7 +131,7 @@ fn step_row(page: &Page, row: &StepRow, indent: &Markup, axis: &Axis, now: Time)
                 }
                 (symbol(row.class))
                 a.step href=(row.link) data-swap { (name(&step.name)) } " "
-                small { @if let Some(summary) = &row.summary { (summary) } @else { (note(page, step, end)) } }
+                small { @if let Some(summary) = &row.summary { (summary) } @else { (repairs::interventions(step)) (note(page, step, end)) } }
             }
             td {
                 svg.thin[step.kind == StepKind::Timer] aria-hidden="true" {
@@ -144,7 +144,10 @@ fn step_row(page: &Page, row: &StepRow, indent: &Markup, axis: &Axis, now: Time)
                     }
                 }
             }
-            td.number { @if !is_moment { (duration(end.since(step.scheduled_at))) } }
+            td.number {
+                @if !is_moment { (duration(end.since(step.scheduled_at))) }
+                @if row.summary.is_none() { span.repairs { (repairs::step_buttons(page, &row.owner, step)) } }
+            }
         }
     }
 }

@@ -1,0 +1,128 @@
+//! Finds the children of an orchestration's earlier generations, with the index of children by parent.
+
+use super::inbox::first_event;
+use super::{TreeNodeRef, head};
+use crate::event::time_of;
+use crate::state::keys::Raw;
+use crate::state::tables::{CHILD_INDEX, CHILDREN_BY_PARENT, HISTORY};
+use crate::state::{ChunkEvents, InstanceKey, InstanceRecord};
+use crate::view::View;
+
+/// Maximum number of index rows that one query reads.
+const ROWS: usize = 128;
+
+/// The generations of an orchestration from its start to its current one, without the current one. A restart, or a new
+/// instance with the same id, is another orchestration.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct EarlierGenerations {
+    /// Id of the orchestration.
+    #[prost(string, tag = "1")]
+    pub instance: String,
+    /// The first generation. 0 if an older version has not stored it.
+    #[prost(uint64, tag = "2")]
+    pub first: u64,
+    /// The current generation.
+    #[prost(uint64, tag = "3")]
+    pub current: u64,
+    /// Time of creation, in nanoseconds since the Unix epoch. It replaces an unknown `first`.
+    #[prost(int64, tag = "4")]
+    pub created: i64,
+}
+
+/// Requests the children in one partition that belong to earlier generations of their parent.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct GetChildren {
+    /// Number of the task hub.
+    #[prost(uint32, tag = "1")]
+    pub hub: u32,
+    /// The parent.
+    #[prost(message, required, tag = "2")]
+    pub parent: EarlierGenerations,
+    /// The response begins after this id.
+    #[prost(string, tag = "3")]
+    pub after: String,
+}
+
+/// Response to [`GetChildren`].
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct ChildrenAnswer {
+    /// The children, ordered by id.
+    #[prost(message, repeated, tag = "1")]
+    pub children: Vec<TreeNodeRef>,
+    /// Value of `after` for the next query. It stays the same until the partition has built its index.
+    #[prost(string, optional, tag = "2")]
+    pub next: Option<String>,
+}
+
+impl GetChildren {
+    pub(super) fn answer(&self, view: &dyn View) -> ChildrenAnswer {
+        if !children_are_indexed(view) {
+            return ChildrenAnswer { children: Vec::new(), next: Some(self.after.clone()) };
+        }
+        let EarlierGenerations { instance: parent, first, current, created } = &self.parent;
+        let rows = CHILDREN_BY_PARENT.with((self.hub, parent)).after(Some((
+            self.hub,
+            parent,
+            &self.after,
+        )));
+        let ids = rows.limit(ROWS).keys(view);
+        let next = ids.get(ROWS - 1).map(|(.., id)| id.clone());
+        let children = ids.into_iter().filter_map(|(hub, parent, instance)| {
+            let record = head(view, &InstanceKey::new(hub, &instance))?;
+            let link = record.link.filter(|link| (*first..*current).contains(&link.generation))?;
+            (*first > 0 || record.created >= *created).then_some(TreeNodeRef {
+                instance,
+                parent: Some(parent),
+                link,
+            })
+        });
+        ChildrenAnswer { children: children.collect(), next }
+    }
+}
+
+/// Whether the index contains all children of the partition.
+pub fn children_are_indexed(view: &dyn View) -> bool {
+    CHILD_INDEX.get(view, ()).is_some_and(|index| index.through.is_none())
+}
+
+/// Returns the first generation of an orchestration, for the record of its next generation. `None` until all nodes know
+/// this field.
+pub(crate) fn first_generation(
+    view: &dyn View,
+    at: &InstanceKey,
+    record: &InstanceRecord,
+) -> Option<u64> {
+    record.first_generation.or_else(|| {
+        let is_unchecked = CHILD_INDEX.get(view, ())?.through.is_some_and(|through| *at > through);
+        Some(if is_unchecked && has_earlier_generations(view, at, record) {
+            0
+        } else {
+            record.generation
+        })
+    })
+}
+
+/// Returns `None` if the orchestration is in its first generation.
+pub(crate) fn earlier_generations(
+    view: &dyn View,
+    at: &InstanceKey,
+    record: &InstanceRecord,
+) -> Option<EarlierGenerations> {
+    let first = first_generation(view, at, record).filter(|first| *first != record.generation)?;
+    let (instance, current) = (at.instance.clone(), record.generation);
+    Some(EarlierGenerations { instance, first, current, created: record.created })
+}
+
+/// Whether an older version has rewound an orchestration or continued it as new. Only the first generation begins at
+/// the time of creation.
+pub(crate) fn has_earlier_generations(
+    view: &dyn View,
+    at: &InstanceKey,
+    record: &InstanceRecord,
+) -> bool {
+    let started = match HISTORY.get(view, (at, record.generation, 0u32)) {
+        Some(Raw(row)) => ChunkEvents::of(row).nth(1),
+        None => first_event(view, at),
+    };
+    record.is_rewound() || started.is_some_and(|event| time_of(&event) > record.created)
+}

@@ -1,0 +1,159 @@
+//! Rewind and reset: computes the history with which an orchestration continues (contract section 4.10).
+//!
+//! Every prefix of a history replays. So both repairs keep a prefix, and remove from it only requests that the
+//! orchestrator then makes again. The functions here read no rows. The command `Repair` and the query [`GetRepair`] both
+//! call them, so a preview shows what the command does. The log contains the command, so their results must never change.
+
+mod preview;
+mod reset;
+mod rewind;
+mod steps;
+
+use std::collections::BTreeSet;
+
+use durahub_proto::wire;
+
+use crate::state::{InstanceRecord, SkipReason};
+
+pub use preview::{
+    ChildCheck, GetRepair, Preview, PreviewRefusal, RepairAnswer, StepGroup, StepRef,
+};
+pub use steps::StepKind;
+pub(crate) use steps::{History, Step};
+
+/// The tag of `executionRewound` that marks a reset. Its value is the number of the step.
+pub const RESET_TAG: &str = "durahub.reset";
+
+/// What a repair does to a step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
+#[repr(i32)]
+pub enum StepEffect {
+    /// The step has completed. It runs again if the orchestrator reaches it.
+    RunsAgain = 0,
+    /// The child was purged or terminated, and starts from its beginning.
+    StartsAgain = 1,
+    /// The step has no result, and is sent again.
+    SentAgain = 2,
+    /// The step has failed, and runs again.
+    Repeats = 3,
+    /// The step leaves the history without having completed.
+    Forgotten = 4,
+    /// The orchestration receives the event again.
+    ArrivesAgain = 5,
+    /// The locks of the step are released.
+    ReleasesLocks = 6,
+}
+
+/// What a repaired parent needs from a child.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
+#[repr(i32)]
+pub enum ChildNeed {
+    /// A result. A failed child is rewound, and a terminated child starts from its beginning.
+    NewResult = 0,
+    /// The result that the child has or will have, even a failure.
+    AnyResult = 1,
+    /// Nothing, because the parent forgets the child. The child and its descendants must have ended, because the next
+    /// start may use their ids again.
+    Ended = 2,
+}
+
+/// The changes of a repair. Events are indices in [`History::events`], and steps are indices in [`History::steps`].
+#[derive(Default)]
+pub(crate) struct Rewrite {
+    /// The new history consists of the events before this one, without those in `removed`.
+    pub(crate) end: usize,
+    pub(crate) removed: BTreeSet<usize>,
+    /// Events for the new inbox, in order.
+    pub(crate) inbox: Vec<usize>,
+    pub(crate) children: Vec<(usize, ChildNeed)>,
+    pub(crate) effects: Vec<(usize, StepEffect)>,
+    /// Whether the orchestration only waits for failed children, and so needs no turn (R4.80).
+    pub(crate) only_waits: bool,
+    /// The step before which a reset continues.
+    pub(crate) step: Option<usize>,
+}
+
+/// Why a repair is not safe, and the steps that are the cause.
+pub(crate) type Refusal = (SkipReason, Vec<usize>);
+
+impl Rewrite {
+    /// Computes a reset to `step`, or without `step` a rewind.
+    pub(crate) fn of(
+        history: &History,
+        record: &InstanceRecord,
+        step: Option<&StepRef>,
+    ) -> Result<Rewrite, Refusal> {
+        let mut rewrite = match step {
+            Some(step) => reset::reset(history, record, step)?,
+            None => rewind::rewind(history, record)?,
+        };
+        // These events would stop the replay: a termination, and a suspension without its end.
+        for step in history.steps.iter().filter(|step| step.first < rewrite.end) {
+            let has_ended = step.last.is_some_and(|last| last < rewrite.end);
+            if step.kind == StepKind::Termination
+                || (step.kind == StepKind::Suspension && !has_ended)
+            {
+                rewrite.removed.insert(step.first);
+            }
+        }
+        Ok(rewrite)
+    }
+
+    /// Describes a forgotten child. If its parent starts it again, all its steps run again.
+    pub(crate) fn of_forgotten(history: &History) -> Rewrite {
+        let mut rewrite = Rewrite::default();
+        for (number, step) in history.steps.iter().enumerate() {
+            let has_effects = !matches!(step.kind, StepKind::Timer | StepKind::Lock);
+            if step.kind.is_request() && has_effects && history.failure(step).is_none() {
+                rewrite.effects.push((number, StepEffect::RunsAgain));
+            }
+            rewrite.children.extend(step.child.as_ref().map(|_| (number, ChildNeed::Ended)));
+        }
+        rewrite
+    }
+
+    pub(crate) fn keeps(&self, event: usize) -> bool {
+        event < self.end && !self.removed.contains(&event)
+    }
+
+    /// Handles a step without a result. A timer continues, because the new history still contains it.
+    fn continue_open(&mut self, number: usize, step: &Step, need: ChildNeed) {
+        match step.kind {
+            StepKind::Child if step.child.is_some() => self.children.push((number, need)),
+            StepKind::Activity | StepKind::Child | StepKind::EntityCall | StepKind::Lock => {
+                self.removed.insert(step.first);
+                self.effects.push((number, StepEffect::SentAgain));
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Whether a worker reports with this failure that its code does not fit the history.
+///
+/// The error of a child is wrapped in another type, so it does not count.
+pub fn is_nondeterminism(failure: &wire::TaskFailureDetails) -> bool {
+    const TYPES: [&str; 3] = [
+        // Python and JavaScript
+        "NonDeterminismError",
+        // Java
+        "NonDeterministicOrchestratorException",
+        // .NET
+        "NonDeterministicOrchestrationException",
+    ];
+    // Go has no type for this error.
+    TYPES.contains(&crate::read::short_error_type(&failure.error_type))
+        || (failure.error_type.starts_with('*')
+            && failure.error_message.starts_with("a previous execution called"))
+}
+
+/// Returns the failure with which a turn reports non-determinism.
+pub fn nondeterminism_in(action: &wire::OrchestratorAction) -> Option<&wire::TaskFailureDetails> {
+    use wire::orchestrator_action::OrchestratorActionType::CompleteOrchestration;
+    match action.orchestrator_action_type.as_ref()? {
+        CompleteOrchestration(end) => {
+            end.failure_details.as_ref().filter(|it| is_nondeterminism(it))
+        }
+        _ => None,
+    }
+}

@@ -1,0 +1,92 @@
+//! A reset keeps the history before a step. Later results of the kept steps, and later external events, arrive again.
+
+use std::collections::BTreeMap;
+
+use durahub_proto::Text;
+use durahub_proto::wire::history_event::EventType;
+
+use super::{ChildNeed, History, Refusal, Rewrite, Step, StepEffect, StepKind, StepRef};
+use crate::state::{InstanceRecord, SkipReason};
+
+pub(super) fn reset(
+    history: &History,
+    record: &InstanceRecord,
+    wanted: &StepRef,
+) -> Result<Rewrite, Refusal> {
+    let target = find(history, wanted).ok_or((SkipReason::NoSuchStep, Vec::new()))?;
+    if record.terminating {
+        return Err((SkipReason::Terminating, Vec::new()));
+    }
+    let end = history.steps[target].first;
+    let mut rewrite = Rewrite { end, step: Some(target), ..Default::default() };
+    // The orchestrator sends its events to itself again, so they must not also arrive from the old history.
+    let mut own_events: BTreeMap<_, usize> = BTreeMap::new();
+    for (number, step) in history.steps.iter().enumerate() {
+        if step.kind == StepKind::EntityCall && step.last.is_none() && !record.is_terminal() {
+            return Err((SkipReason::OpenEntityCall, vec![number]));
+        }
+        if number < target {
+            keep(number, step, &mut rewrite)?;
+            continue;
+        }
+        match history.event(step.first) {
+            Some(EventType::EventSent(it)) if it.instance_id == history.instance => {
+                *own_events.entry((&it.name, it.input.as_ref().map(Text::as_str))).or_default() +=
+                    1;
+            }
+            Some(EventType::EventRaised(it)) => {
+                match own_events.get_mut(&(&it.name, it.input.as_ref().map(Text::as_str))) {
+                    Some(count @ 1..) => *count -= 1,
+                    _ => {
+                        rewrite.inbox.push(step.first);
+                        rewrite.effects.push((number, StepEffect::ArrivesAgain));
+                    }
+                }
+            }
+            _ => {}
+        }
+        let effect = match step.kind {
+            kind if !kind.is_request() => continue,
+            StepKind::Lock if step.unlock.is_none() && !record.is_terminal() => {
+                StepEffect::ReleasesLocks
+            }
+            StepKind::EventSent | StepKind::Signal => StepEffect::RunsAgain,
+            _ if step.last.is_some() && history.failure(step).is_none() => StepEffect::RunsAgain,
+            _ => StepEffect::Forgotten,
+        };
+        rewrite.effects.push((number, effect));
+        if step.child.is_some() {
+            // The child may not exist yet, so only its parent knows that it has not ended.
+            if step.last.is_none() && !record.is_terminal() {
+                return Err((SkipReason::RunningChild, vec![number]));
+            }
+            rewrite.children.push((number, ChildNeed::Ended));
+        }
+    }
+    rewrite.inbox.sort_unstable();
+    Ok(rewrite)
+}
+
+/// Handles a step that began before the target of the reset.
+fn keep(number: usize, step: &Step, rewrite: &mut Rewrite) -> Result<(), Refusal> {
+    match step.last {
+        // The replay would rely on locks that the new generation does not own.
+        _ if step.kind == StepKind::Lock && step.unlock.is_none_or(|it| it >= rewrite.end) => {
+            return Err((SkipReason::InCriticalSection, vec![number]));
+        }
+        _ if step.kind == StepKind::Lock || !step.kind.is_request() => {}
+        Some(last) => rewrite.inbox.extend((last >= rewrite.end).then_some(last)),
+        None => rewrite.continue_open(number, step, ChildNeed::AnyResult),
+    }
+    Ok(())
+}
+
+/// Returns the number of a step in the history. A name means the first attempt of the last step with this name.
+fn find(history: &History, wanted: &StepRef) -> Option<usize> {
+    let stored = &history.steps[..history.steps.partition_point(|it| it.first < history.stored)];
+    if let Some(number) = wanted.number {
+        return Some(number as usize).filter(|number| *number < stored.len());
+    }
+    let last = stored.iter().rposition(|step| history.name(step) == wanted.name);
+    std::iter::successors(last, |number| stored[*number].retries).last()
+}

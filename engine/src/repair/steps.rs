@@ -1,0 +1,271 @@
+//! Divides a history into steps. The numbers of the steps are those that users see.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use bytes::Bytes;
+use durahub_proto::Text;
+use durahub_proto::wire::history_event::EventType;
+use durahub_proto::wire::{self, HistoryEvent};
+use prost::Message as _;
+
+use crate::read;
+use crate::state::{ActionKey, ChildRecord, InstanceKey, InstanceRecord};
+use crate::view::View;
+
+/// Kind of a step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
+#[repr(i32)]
+#[allow(missing_docs, reason = "the names say everything")]
+pub enum StepKind {
+    Activity = 0,
+    Child = 1,
+    Timer = 2,
+    EntityCall = 3,
+    Lock = 4,
+    Suspension = 5,
+    EventReceived = 6,
+    EventSent = 7,
+    Signal = 8,
+    Rewind = 9,
+    Termination = 10,
+}
+
+impl StepKind {
+    /// Returns the kind and the name of the step that an event begins.
+    pub fn of(event: &EventType) -> Option<(StepKind, &str)> {
+        Some(match event {
+            EventType::TaskScheduled(it) => (StepKind::Activity, &it.name),
+            EventType::SubOrchestrationInstanceCreated(it) => (StepKind::Child, &it.name),
+            EventType::TimerCreated(_) => (StepKind::Timer, "Timer"),
+            EventType::EntityOperationCalled(it) => (StepKind::EntityCall, &it.operation),
+            EventType::EntityLockRequested(_) => (StepKind::Lock, "Lock"),
+            EventType::ExecutionSuspended(_) => (StepKind::Suspension, "Suspension"),
+            EventType::EventRaised(it) => (StepKind::EventReceived, &it.name),
+            EventType::EventSent(it) => (StepKind::EventSent, &it.name),
+            EventType::EntityOperationSignaled(it) => (StepKind::Signal, &it.operation),
+            EventType::ExecutionRewound(it) if it.tags.contains_key(super::RESET_TAG) => {
+                (StepKind::Rewind, "Reset")
+            }
+            EventType::ExecutionRewound(_) => (StepKind::Rewind, "Rewind"),
+            EventType::ExecutionTerminated(_) => (StepKind::Termination, "Termination"),
+            _ => return None,
+        })
+    }
+
+    /// Whether the orchestrator begins such a step. The other steps come from outside.
+    pub(crate) fn is_request(self) -> bool {
+        use StepKind::{EventReceived, Rewind, Suspension, Termination};
+        !matches!(self, Suspension | EventReceived | Rewind | Termination)
+    }
+}
+
+/// A step. `first` and `last` are indices in [`History::events`].
+pub(crate) struct Step {
+    pub(crate) kind: StepKind,
+    pub(crate) first: usize,
+    /// The result. For a lock, the grant.
+    pub(crate) last: Option<usize>,
+    /// For a lock: the event that has released its last entity.
+    pub(crate) unlock: Option<usize>,
+    /// The failed step that this step retries.
+    pub(crate) retries: Option<usize>,
+    pub(crate) is_retried: bool,
+    /// Whether the step is the timer between two attempts.
+    pub(crate) is_retry_timer: bool,
+    /// Unset if the start of the child was refused.
+    pub(crate) child: Option<(ActionKey, ChildRecord)>,
+}
+
+/// The history of a generation, followed by its inbox.
+pub(crate) struct History {
+    pub(crate) instance: String,
+    pub(crate) encoded: Vec<Bytes>,
+    pub(crate) events: Vec<HistoryEvent>,
+    /// Number of the turn of each event.
+    pub(crate) turns: Vec<u32>,
+    /// Number of the events that are not in the inbox.
+    pub(crate) stored: usize,
+    pub(crate) steps: Vec<Step>,
+}
+
+/// The id with which a result refers to its request.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum RequestId<'a> {
+    Number(i32),
+    Text(&'a str),
+}
+
+impl History {
+    pub(crate) fn read(view: &dyn View, at: &InstanceKey, record: &InstanceRecord) -> History {
+        let mut encoded = read::events(view, at, record.generation, record.history_events);
+        let stored = encoded.len();
+        encoded.extend(read::inbox(view, at, None).into_iter().map(|(_, event)| event));
+        let events: Vec<_> =
+            encoded.iter().map(|it| HistoryEvent::decode(it.clone()).unwrap_or_default()).collect();
+        let turns = events.iter().enumerate().scan(0, |turn, (index, event)| {
+            let begins = matches!(event.event_type, Some(EventType::OrchestratorStarted(_)));
+            *turn += u32::from(begins || index == stored);
+            Some(*turn)
+        });
+        let steps = pair_events(&events, read::children(view, at, record.generation));
+        let (instance, turns) = (at.instance.clone(), turns.collect());
+        let mut history = History { instance, encoded, events, turns, stored, steps };
+        history.link_retries();
+        history
+    }
+
+    pub(crate) fn event(&self, index: usize) -> Option<&EventType> {
+        self.events.get(index)?.event_type.as_ref()
+    }
+
+    pub(crate) fn name(&self, step: &Step) -> &str {
+        self.event(step.first).and_then(StepKind::of).map_or("", |(_, name)| name)
+    }
+
+    /// Returns the error of a step that has failed. The inner `None` is a failure without details.
+    pub(crate) fn failure(&self, step: &Step) -> Option<Option<&wire::TaskFailureDetails>> {
+        match self.event(step.last?)? {
+            EventType::TaskFailed(it) => Some(it.failure_details.as_ref()),
+            EventType::SubOrchestrationInstanceFailed(it) => Some(it.failure_details.as_ref()),
+            EventType::EntityOperationFailed(it) => Some(it.failure_details.as_ref()),
+            _ => None,
+        }
+    }
+
+    /// Returns what all attempts of a step have in common. The ids of children can differ between attempts.
+    fn call(&self, step: &Step) -> Option<(StepKind, &str, &str, &str)> {
+        fn text(text: &Option<Text>) -> &str {
+            text.as_ref().map_or("", Text::as_str)
+        }
+        let (input, target) = match self.event(step.first)? {
+            EventType::TaskScheduled(it) => (&it.input, ""),
+            EventType::SubOrchestrationInstanceCreated(it) => (&it.input, ""),
+            EventType::EntityOperationCalled(it) => (&it.input, text(&it.target_instance_id)),
+            _ => return None,
+        };
+        Some((step.kind, self.name(step), text(input), target))
+    }
+
+    /// Finds the steps that are retries.
+    ///
+    /// Python gives a retry the id of the failed step. The other SDKs repeat the name and the input, either in the turn
+    /// of the failure, or when a timer of that turn fires.
+    fn link_retries(&mut self) {
+        let turn_of = |event: usize| self.turns[event];
+        // The fired timers by the turns of their end and their beginning.
+        let mut timers: BTreeMap<(u32, u32), Vec<usize>> = BTreeMap::new();
+        // The failed steps by their call and the turn of their failure, each with its number of attempts.
+        let mut failed: BTreeMap<_, BTreeSet<(u32, usize)>> = BTreeMap::new();
+        let mut failed_ids = BTreeMap::new();
+        let mut links = Vec::new();
+        for (number, step) in self.steps.iter().enumerate() {
+            let (turn, id) = (turn_of(step.first), (step.kind, self.events[step.first].event_id));
+            if let (StepKind::Timer, Some(last)) = (step.kind, step.last) {
+                timers.entry((turn_of(last), turn)).or_default().push(number);
+            }
+            let Some(call) = self.call(step) else { continue };
+            let with_same_call = || {
+                let fired = timers.range((turn, 0)..=(turn, u32::MAX));
+                let turns =
+                    fired.filter(|(_, left)| !left.is_empty()).map(|((_, began), _)| *began);
+                turns.chain([turn]).find_map(|failed_in| {
+                    Some((call, failed_in, *failed.get(&(call, failed_in))?.first()?))
+                })
+            };
+            let mut attempts = 1;
+            if let Some((call, failed_in, key)) = failed_ids.remove(&id).or_else(with_same_call)
+                && failed.get_mut(&(call, failed_in)).is_some_and(|it| it.remove(&key))
+            {
+                attempts += key.0;
+                links.push((number, key.1, timers.get_mut(&(turn, failed_in)).and_then(Vec::pop)));
+            }
+            if let Some(last) = step.last.filter(|_| self.failure(step).is_some()) {
+                // Of several equal calls, the one with the fewest attempts is the most likely to be retried.
+                failed.entry((call, turn_of(last))).or_default().insert((attempts, number));
+                failed_ids.insert(id, (call, turn_of(last), (attempts, number)));
+            }
+        }
+        for (retry, earlier, timer) in links {
+            self.steps[retry].retries = Some(earlier);
+            self.steps[earlier].is_retried = true;
+            timer.into_iter().for_each(|timer| self.steps[timer].is_retry_timer = true);
+        }
+    }
+}
+
+/// Creates the steps. `children` are the child records, in the order of the history.
+fn pair_events(events: &[HistoryEvent], children: Vec<(ActionKey, ChildRecord)>) -> Vec<Step> {
+    use RequestId::{Number, Text};
+    let mut records: BTreeMap<_, VecDeque<_>> = BTreeMap::new();
+    for (item, child) in children {
+        records
+            .entry((child.task_id, child.instance.clone()))
+            .or_default()
+            .push_back((item, child));
+    }
+    let mut steps: Vec<Step> = Vec::new();
+    // Several requests can have the same id (R3.34).
+    let mut open: BTreeMap<_, VecDeque<usize>> = BTreeMap::new();
+    // The lock that is not released yet, and the number of its entities.
+    let mut section = None;
+    for (index, HistoryEvent { event_id, event_type, .. }) in events.iter().enumerate() {
+        let Some(event) = event_type else { continue };
+        if let Some((kind, _)) = StepKind::of(event) {
+            let (mut id, mut child) = (Number(*event_id), None);
+            match event {
+                EventType::EntityOperationCalled(it) => id = Text(&it.request_id),
+                EventType::ExecutionSuspended(_) => id = Text(""),
+                EventType::EntityLockRequested(it) => {
+                    id = Text(&it.critical_section_id);
+                    let set: BTreeSet<_> = it.lock_set.iter().collect();
+                    section = Some((steps.len(), set.len()));
+                }
+                EventType::SubOrchestrationInstanceCreated(it) => {
+                    let same = records.get_mut(&(*event_id, it.instance_id.clone()));
+                    child = same.and_then(VecDeque::pop_front);
+                }
+                _ => {}
+            }
+            open.entry((kind, id)).or_default().push_back(steps.len());
+            let (last, unlock, retries, is_retried, is_retry_timer) = Default::default();
+            steps.push(Step {
+                kind,
+                first: index,
+                last,
+                unlock,
+                retries,
+                is_retried,
+                is_retry_timer,
+                child,
+            });
+            continue;
+        }
+        let request = match event {
+            EventType::TaskCompleted(it) => (StepKind::Activity, Number(it.task_scheduled_id)),
+            EventType::TaskFailed(it) => (StepKind::Activity, Number(it.task_scheduled_id)),
+            EventType::SubOrchestrationInstanceCompleted(it) => {
+                (StepKind::Child, Number(it.task_scheduled_id))
+            }
+            EventType::SubOrchestrationInstanceFailed(it) => {
+                (StepKind::Child, Number(it.task_scheduled_id))
+            }
+            EventType::TimerFired(it) => (StepKind::Timer, Number(it.timer_id)),
+            EventType::EntityOperationCompleted(it) => (StepKind::EntityCall, Text(&it.request_id)),
+            EventType::EntityOperationFailed(it) => (StepKind::EntityCall, Text(&it.request_id)),
+            EventType::EntityLockGranted(it) => (StepKind::Lock, Text(&it.critical_section_id)),
+            EventType::ExecutionResumed(_) => (StepKind::Suspension, Text("")),
+            EventType::EntityUnlockSent(_) => {
+                section = section.and_then(|(lock, entities): (usize, usize)| {
+                    steps[lock].unlock = (entities <= 1).then_some(index);
+                    (entities > 1).then(|| (lock, entities - 1))
+                });
+                continue;
+            }
+            _ => continue,
+        };
+        if let Some(number) = open.get_mut(&request).and_then(VecDeque::pop_front) {
+            steps[number].last = Some(index);
+        }
+    }
+    steps
+}

@@ -1,0 +1,73 @@
+//! The parts of an instance record that holds and repairs leave behind.
+
+use durahub_proto::wire::{self, OrchestrationStatus};
+
+use super::InstanceRecord;
+use crate::command::StepControl;
+
+/// Maximum number of earlier executions that an orchestration keeps.
+pub const EARLIER_EXECUTIONS_MAX: usize = 20;
+
+/// Maximum number of interventions that a generation remembers.
+pub const INTERVENTIONS_MAX: usize = 100;
+
+/// A generation that a rewind or a reset has replaced.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct EarlierExecution {
+    /// Number of the generation.
+    #[prost(uint64, tag = "1")]
+    pub generation: u64,
+    /// Execution id that clients have seen.
+    #[prost(string, tag = "2")]
+    pub execution_id: String,
+    /// The last status.
+    #[prost(enumeration = "OrchestrationStatus", tag = "3")]
+    pub status: i32,
+    /// Time of the end or of the reset, in nanoseconds since the Unix epoch.
+    #[prost(int64, tag = "4")]
+    pub ended: i64,
+    /// Number of events in the history.
+    #[prost(uint32, tag = "5")]
+    pub history_events: u32,
+    /// Size of the history in bytes.
+    #[prost(uint64, tag = "6")]
+    pub history_bytes: u64,
+}
+
+impl EarlierExecution {
+    pub(crate) fn of(record: &InstanceRecord, now: i64) -> EarlierExecution {
+        EarlierExecution {
+            generation: record.generation,
+            execution_id: record.execution_id.clone(),
+            status: record.status,
+            ended: record.completed.unwrap_or(now),
+            history_events: record.history_events,
+            history_bytes: record.history_bytes,
+        }
+    }
+}
+
+/// The state of an orchestration whose last turn has failed with a non-determinism error.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Hold {
+    /// Time of the first such turn, in nanoseconds since the Unix epoch.
+    #[prost(int64, tag = "1")]
+    pub since: i64,
+    /// The last error.
+    #[prost(message, required, tag = "2")]
+    pub failure: wire::TaskFailureDetails,
+}
+
+/// A change that an operator has made to a step.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct Intervention {
+    /// Number of the step.
+    #[prost(uint32, tag = "1")]
+    pub step: u32,
+    /// The change.
+    #[prost(enumeration = "StepControl", tag = "2")]
+    pub control: i32,
+    /// Time of the change, in nanoseconds since the Unix epoch.
+    #[prost(int64, tag = "3")]
+    pub time: i64,
+}

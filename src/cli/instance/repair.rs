@@ -1,0 +1,248 @@
+//! Commands that show the steps of an instance, and that repair it. They print the JSON of the REST API.
+
+use std::io::IsTerminal as _;
+
+use anyhow::Context as _;
+use clap::{Args, ValueEnum};
+use durahub_proto::own;
+use durahub_proto::own::instance_service_client::InstanceServiceClient;
+use serde_json::{Value, json};
+use tonic::{Response, Status};
+
+use super::parse_json;
+use crate::cli::connect::{Connection, Output};
+use crate::cli::failure::{Failure, Reason};
+use crate::cli::output;
+use crate::telemetry::logs;
+
+#[derive(Args, Debug)]
+pub(in crate::cli) struct ResetArgs {
+    /// Id of the instance.
+    id: String,
+    /// Number or name of the step. A name means the first attempt of the last step with this name.
+    #[arg(long, value_name = "STEP")]
+    to: String,
+    /// Reason that the history records.
+    #[arg(long)]
+    reason: Option<String>,
+    /// Only show what would happen.
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not ask. Without a terminal, the command needs this option.
+    #[arg(long, conflicts_with = "dry_run")]
+    yes: bool,
+}
+
+#[derive(Args, Debug)]
+pub(in crate::cli) struct StepArgs {
+    /// Id of the instance.
+    id: String,
+    /// Number of the step, or its name if no other open step has this name.
+    step: String,
+    /// The change.
+    #[arg(value_enum)]
+    action: StepAction,
+    /// For complete: the result as JSON.
+    #[arg(long, value_name = "JSON", value_parser = parse_json)]
+    result: Option<String>,
+    /// For fail: the error message.
+    #[arg(long, value_name = "TEXT")]
+    error: Option<String>,
+    /// For fail: the retry policy of the activity does not try again.
+    #[arg(long)]
+    no_retry: bool,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum StepAction {
+    /// Send the activity again now. Only the new result counts.
+    Resend,
+    /// Give the activity its result.
+    Complete,
+    /// Fail the activity.
+    Fail,
+    /// Fire the timer now.
+    Fire,
+}
+
+/// A client for the steps and the repairs of instances.
+#[derive(Clone)]
+pub(in crate::cli) struct Repairs {
+    client: InstanceServiceClient<Connection>,
+    output: Output,
+}
+
+fn parse(answer: Result<Response<own::JsonResponse>, Status>) -> anyhow::Result<Value> {
+    serde_json::from_str(&answer.map_err(Failure::from)?.into_inner().json)
+        .context("read the server's answer")
+}
+
+/// Formats a JSON value as the cell of a table.
+fn cell(value: &Value) -> String {
+    match value {
+        Value::Null => String::new(),
+        Value::String(text) => output::escape_controls(text),
+        other => other.to_string(),
+    }
+}
+
+fn items(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
+}
+
+impl Repairs {
+    pub(in crate::cli) fn new(connection: Connection, output: Output) -> Repairs {
+        Repairs { client: InstanceServiceClient::new(connection), output }
+    }
+
+    pub(in crate::cli) async fn read_steps(
+        &mut self,
+        id: &str,
+        execution: &str,
+    ) -> anyhow::Result<Vec<Value>> {
+        let mut steps = Vec::new();
+        loop {
+            let (instance_id, execution_id) = (id.to_owned(), execution.to_owned());
+            let request =
+                own::ListStepsRequest { instance_id, execution_id, from: steps.len() as u32 };
+            let page = parse(self.client.list_steps(request).await)?;
+            steps.extend_from_slice(items(&page["items"]));
+            if page["next"].is_null() {
+                return Ok(steps);
+            }
+        }
+    }
+
+    pub(super) async fn steps(mut self, id: &str, execution: Option<String>) -> anyhow::Result<()> {
+        let steps = self.read_steps(id, &execution.unwrap_or_default()).await?;
+        if self.output == Output::Json {
+            return output::print_json(&json!({ "items": steps, "next": null }));
+        }
+        output::print(&output::list(
+            ["STEP", "KIND", "NAME", "STATE", "BEGAN", "DETAILS"],
+            &steps,
+            |step| {
+                let marks = items(&step["interventions"])
+                    .iter()
+                    .map(|it| format!("{} by an operator", cell(&it["action"])));
+                let details =
+                    ["instanceId", "errorType", "worker", "dueAt"].map(|field| cell(&step[field]));
+                let details: Vec<_> =
+                    details.into_iter().filter(|it| !it.is_empty()).chain(marks).collect();
+                let [number, kind, name, mut state, began] =
+                    ["number", "kind", "name", "state", "scheduledAt"]
+                        .map(|field| cell(&step[field]));
+                if state == "unneeded" && kind != "timer" && kind != "lock" {
+                    state = "result unused".to_owned();
+                }
+                [
+                    number,
+                    kind,
+                    name,
+                    state,
+                    output::time(began.parse().ok().as_ref()),
+                    details.join(", "),
+                ]
+            },
+        ))
+    }
+
+    pub(super) async fn executions(mut self, instance_id: String) -> anyhow::Result<()> {
+        let list =
+            parse(self.client.list_executions(own::ListExecutionsRequest { instance_id }).await)?;
+        if self.output == Output::Json {
+            return output::print_json(&list);
+        }
+        output::print(&output::list(
+            ["EXECUTION", "STATUS", "UNTIL"],
+            items(&list["items"]),
+            |it| {
+                let until = cell(&it["endedAt"]).parse().ok();
+                [cell(&it["executionId"]), cell(&it["status"]), output::time(until.as_ref())]
+            },
+        ))
+    }
+
+    /// Prints what a reset to the step `to` would do, or without `to` a rewind. Fails if the server would refuse it.
+    pub(super) async fn preview(&mut self, id: &str, to: Option<String>) -> anyhow::Result<Value> {
+        let request = own::PreviewRepairRequest { instance_id: id.to_owned(), to };
+        let preview = parse(self.client.preview_repair(request).await)?;
+        let (steps, refusal) = (items(&preview["steps"]), cell(&preview["refusal"]));
+        match self.output {
+            Output::Json => output::print_json(&preview)?,
+            Output::Table if !refusal.is_empty() => {}
+            Output::Table if steps.is_empty() => output::print("No step runs again.\n")?,
+            Output::Table => {
+                output::print(&steps.iter().map(|it| cell(&it["text"]) + "\n").collect::<String>())?
+            }
+        }
+        if refusal.is_empty() {
+            Ok(preview)
+        } else {
+            Err(Failure::new(Reason::Refused, refusal).into())
+        }
+    }
+
+    pub(super) async fn reset(mut self, args: ResetArgs) -> anyhow::Result<()> {
+        let preview = self.preview(&args.id, Some(args.to)).await?;
+        if args.dry_run {
+            return Ok(());
+        }
+        let (id, to) = (output::escape_controls(&args.id), cell(&preview["step"]));
+        if !args.yes && !confirms(&format!("Reset {id} to step {to}?"))? {
+            return Err(Failure::new(
+                Reason::Usage,
+                "nothing has changed; add --yes to confirm the reset",
+            )
+            .into());
+        }
+        let revision = preview["revision"].as_str().map(str::to_owned);
+        let request = own::ResetInstanceRequest {
+            instance_id: args.id,
+            to: to.clone(),
+            reason: args.reason,
+            revision,
+        };
+        self.client.reset_instance(request).await.map_err(Failure::from)?;
+        match self.output {
+            Output::Table => output::print(&format!("{id}: continues before step {to}\n")),
+            Output::Json => Ok(()),
+        }
+    }
+
+    pub(super) async fn control_step(mut self, args: StepArgs) -> anyhow::Result<()> {
+        let StepArgs { id, step, action, result, error, no_retry } = args;
+        let (action, done) = match action {
+            StepAction::Resend => ("resend", "was sent again"),
+            StepAction::Complete => ("complete", "was completed"),
+            StepAction::Fail => ("fail", "has failed"),
+            StepAction::Fire => ("fire", "has fired"),
+        };
+        let request = own::ControlStepRequest {
+            instance_id: id.clone(),
+            step,
+            action: action.to_owned(),
+            result,
+            error,
+            no_retry,
+        };
+        let step =
+            self.client.control_step(request).await.map_err(Failure::from)?.into_inner().step;
+        match self.output {
+            Output::Table => {
+                output::print(&format!("{}: step {step} {done}\n", output::escape_controls(&id)))
+            }
+            Output::Json => output::print_json(&json!({ "instanceId": id, "step": step })),
+        }
+    }
+}
+
+/// Asks a person at a terminal. Without a terminal, the answer is no.
+fn confirms(question: &str) -> anyhow::Result<bool> {
+    let mut answer = String::new();
+    if std::io::stdin().is_terminal() {
+        logs::print_error(&format!("{question} [y/N] "));
+        std::io::stdin().read_line(&mut answer).context("read the answer")?;
+    }
+    Ok(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"))
+}

@@ -1,0 +1,195 @@
+//! `durahub replay`: lets a new worker replay stored histories before it is deployed.
+//!
+//! The command only reads from the server. It is the worker's scheduler itself ([`scheduler`]), sends it nothing but
+//! turns, and only judges its answers ([`verdict`]).
+
+mod scheduler;
+mod verdict;
+
+use std::io::IsTerminal as _;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::time::Duration;
+
+use anyhow::Context as _;
+use clap::Args;
+use durahub_proto::own::instance_service_client::InstanceServiceClient;
+use durahub_proto::{own, wire};
+use futures::{StreamExt as _, stream};
+use serde_json::json;
+use tokio::net::TcpListener;
+use tokio::time::Instant;
+
+use self::scheduler::Scheduler;
+use self::verdict::{Replay, Verdict, judge_termination};
+use super::connect::{Connection, HubArg, Output, ServerArgs, durable_task_client};
+use super::failure::{Failure, Reason};
+use super::instance::Repairs;
+use super::output;
+use crate::telemetry::logs;
+
+/// Number of histories that the command reads and sends at the same time.
+const AT_ONCE: usize = 16;
+
+/// Time between two lines about the progress, if the output is no terminal.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+
+#[derive(Args, Debug)]
+pub(super) struct ReplayArgs {
+    /// Filter as in durahub instance list, such as 'name:OrderFlow'. Without the word status:, the command checks the
+    /// running and the suspended instances.
+    #[arg(value_name = "FILTER")]
+    words: Vec<String>,
+    /// Port on 127.0.0.1 to which the new worker connects. 0 selects a free port.
+    #[arg(long, value_name = "PORT", default_value_t = 8090)]
+    port: u16,
+    /// The command ends if no worker has answered for this time. The remaining histories are then unchecked.
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration, default_value = "2m")]
+    timeout: Duration,
+    #[command(flatten)]
+    server: ServerArgs,
+    #[command(flatten)]
+    hub: HubArg,
+}
+
+pub(super) async fn run(args: ReplayArgs) -> anyhow::Result<()> {
+    let task_hub = args.server.task_hub(&args.hub);
+    let connection = args.server.connect(Some(&task_hub)).await?;
+    let instances = list(connection.clone(), &args.words.join(" ")).await?;
+    if instances.is_empty() {
+        output::note(&format!("no instance of task hub {task_hub} matches, so nothing is checked"));
+        return report(args.server.output, &[], &[]);
+    }
+    let address = SocketAddr::from((Ipv4Addr::LOCALHOST, args.port));
+    let listener = TcpListener::bind(address).await;
+    let listener =
+        listener.with_context(|| format!("listen on {address}; choose another --port"))?;
+    logs::print_error(&format!(
+        "{} histories to check. Connect the new worker to:\nEndpoint=http://{};TaskHub={task_hub};Authentication=None\n",
+        instances.len(),
+        listener.local_addr()?
+    ));
+    let (scheduler, _server) = Scheduler::start(listener);
+
+    let mut verdicts =
+        vec![Verdict::Unchecked("no worker has answered".to_owned()); instances.len()];
+    let checks = instances.iter().enumerate().map(|(index, instance)| {
+        let check = check(connection.clone(), &scheduler, instance);
+        async move { (index, check.await) }
+    });
+    let mut checks = stream::iter(checks).buffer_unordered(AT_ONCE).enumerate();
+    let (is_terminal, mut reported) = (std::io::stderr().is_terminal(), Instant::now());
+    while let Ok(Some((done, (index, verdict)))) =
+        tokio::time::timeout(args.timeout, checks.next()).await
+    {
+        verdicts[index] = verdict.unwrap_or_else(|error| Verdict::Unchecked(format!("{error:#}")));
+        let is_last = done + 1 == instances.len();
+        if is_terminal || is_last || reported.elapsed() >= PROGRESS_INTERVAL {
+            let end = if is_terminal && !is_last { '\r' } else { '\n' };
+            logs::print_error(&format!("{} of {} histories{end}", done + 1, instances.len()));
+            reported = Instant::now();
+        }
+    }
+    report(args.server.output, &instances, &verdicts)
+}
+
+async fn list(connection: Connection, query: &str) -> Result<Vec<own::Instance>, Failure> {
+    use own::InstanceStatus::{Running, Suspended};
+    let has_status = query
+        .split_whitespace()
+        .any(|word| ["status:", "ended:", "error:"].iter().any(|it| word.starts_with(it)));
+    let statuses = if has_status { Vec::new() } else { vec![Running.into(), Suspended.into()] };
+    let filter = own::InstanceFilter { statuses, query: query.to_owned(), ..Default::default() };
+    let mut request =
+        own::ListInstancesRequest { filter: Some(filter), page_size: 1000, ..Default::default() };
+    let (mut client, mut instances) = (InstanceServiceClient::new(connection), Vec::new());
+    loop {
+        let page = client.list_instances(request.clone()).await?.into_inner();
+        instances.extend(page.instances);
+        if page.next_after.is_empty() {
+            return Ok(instances);
+        }
+        request.after = page.next_after;
+    }
+}
+
+async fn check(
+    connection: Connection,
+    scheduler: &Scheduler,
+    instance: &own::Instance,
+) -> anyhow::Result<Verdict> {
+    let request = wire::StreamInstanceHistoryRequest {
+        instance_id: instance.instance_id.clone(),
+        ..Default::default()
+    };
+    let chunks = durable_task_client(connection.clone()).stream_instance_history(request).await;
+    let (mut chunks, mut events) = (chunks.map_err(Failure::from)?.into_inner(), Vec::new());
+    while let Some(chunk) = chunks.message().await.map_err(Failure::from)? {
+        events.extend(chunk.events);
+    }
+    let Some(replay) = Replay::of(events) else { return Ok(Verdict::Fits) };
+    let unchecked = |reason: &str| Verdict::Unchecked(reason.to_owned());
+    let mut verdict = scheduler
+        .answer(instance, &replay)
+        .await
+        .map_or_else(unchecked, |actions| replay.judge(&actions));
+    if let Some(probe) = replay.with_termination().filter(|_| verdict == Verdict::Fits) {
+        verdict = scheduler
+            .answer(instance, &probe)
+            .await
+            .map_or_else(unchecked, |actions| judge_termination(&actions));
+    }
+    // Until the first turn after a repair, the history lacks the steps that the repair repeats.
+    if matches!(verdict, Verdict::Differs(_))
+        && let Ok(steps) =
+            Repairs::new(connection, Output::Json).read_steps(&instance.instance_id, "").await
+        && steps.iter().any(|step| step["kind"] == "rewind" && step["state"] == "queued")
+    {
+        return Ok(Verdict::Unchecked("no worker has run it since its rewind or reset".to_owned()));
+    }
+    Ok(verdict)
+}
+
+fn report(format: Output, instances: &[own::Instance], verdicts: &[Verdict]) -> anyhow::Result<()> {
+    let (mut broken, mut unchecked) = (Vec::new(), Vec::new());
+    for (instance, verdict) in instances.iter().zip(verdicts) {
+        match verdict {
+            Verdict::Fits => {}
+            Verdict::Fails(reason) | Verdict::Differs(reason) => broken.push((instance, reason)),
+            Verdict::Unchecked(reason) => unchecked.push((instance, reason)),
+        }
+    }
+    let fitting = instances.len() - broken.len() - unchecked.len();
+    let lists = [("BREAKS", &broken), ("UNCHECKED", &unchecked)];
+    if format == Output::Json {
+        let [broken, unchecked] = lists.map(|(_, list)| {
+            let entries = list.iter().map(|(it, reason)| json!({ "instanceId": it.instance_id, "name": it.name, "reason": reason }));
+            entries.collect::<Vec<_>>()
+        });
+        output::print_json(
+            &json!({ "fitting": fitting, "broken": broken, "unchecked": unchecked }),
+        )?;
+    } else {
+        let rows = lists.into_iter().flat_map(|(label, list)| {
+            list.iter().map(move |(it, reason)| {
+                [label, &it.instance_id, &it.name, reason].map(output::escape_controls)
+            })
+        });
+        output::print(&output::table(&rows.collect::<Vec<_>>()))?;
+        output::print(&format!(
+            "{fitting} fit, {} break, {} unchecked\n",
+            broken.len(),
+            unchecked.len()
+        ))?;
+    }
+    match (broken.len(), unchecked.len()) {
+        (0, 0) => Ok(()),
+        (0, count) => {
+            Err(Failure::new(Reason::TimedOut, format!("{count} histories are unchecked")).into())
+        }
+        (count, _) => Err(Failure::new(
+            Reason::Other,
+            format!("the worker would break {count} orchestrations"),
+        )
+        .into()),
+    }
+}

@@ -1,0 +1,83 @@
+//! The parts of an instance's page that offer repairs, and that show earlier ones.
+
+use maud::{Markup, html};
+
+use crate::api::model::{Execution, Step, StepAction, StepKind, StepState};
+use crate::http::dashboard::page::Page;
+use crate::http::dashboard::parts::text::relative_time;
+use crate::http::dashboard::parts::{form_button, status_badge};
+
+/// The buttons of a step. `id` is the instance that has the step.
+pub(super) fn step_buttons(page: &Page, id: &str, step: &Step) -> Markup {
+    let form = |name: &str| page.links.page(name).with("id", id);
+    let control = match (step.state, step.kind) {
+        (StepState::Open, StepKind::Activity) => Some("Change…"),
+        (StepState::Open, StepKind::Timer) => Some("Fire…"),
+        _ => None,
+    };
+    html! {
+        @if !page.query.has("execution") {
+            @if let Some(label) = control.filter(|_| page.may("ControlStep")) {
+                (form_button(&form("step").with("step", step.number), label)) " "
+            }
+            @if step.state != StepState::Queued && page.may("ResetInstance") {
+                (form_button(&form("reset").with("to", step.number), "Reset here…"))
+            }
+        }
+    }
+}
+
+/// Says what operators have done to a step.
+pub(super) fn interventions(step: &Step) -> Markup {
+    html! {
+        @for it in &step.interventions {
+            span.mark {
+                @match it.action {
+                    StepAction::Resend => "sent again",
+                    StepAction::Complete => "completed",
+                    StepAction::Fail => "failed",
+                    StepAction::Fire => "fired",
+                }
+                " by an operator " (relative_time(it.at))
+            } " "
+        }
+    }
+}
+
+/// Links to the other stored executions.
+pub(super) fn executions(page: &Page, run: &Execution) -> Markup {
+    let link = page.links.instance(run.instance_id());
+    html! {
+        @if page.query.has("execution") {
+            p.muted { "A repair has replaced this execution. " a href=(link) { "Current execution ›" } }
+        } @else if run.executions.len() > 1 {
+            p.muted {
+                "Before the repair: "
+                @for it in run.executions.iter().filter(|it| !it.is_current) {
+                    a href=(link.clone().with("execution", &it.execution_id)) {
+                        (status_badge(it.status)) @if let Some(at) = it.ended_at { " until " (relative_time(at)) }
+                    } " "
+                }
+            }
+        }
+    }
+}
+
+/// The advice for an instance whose code does not fit its history.
+pub(super) fn nondeterminism_advice(page: &Page, id: &str, is_held: bool) -> Markup {
+    html! {
+        @if is_held {
+            p {
+                "If the instance stays held after the rollback, it has run steps of the faulty version. Reset it to the "
+                "first of these steps. "
+                @if page.may("ResetInstance") { (form_button(&page.links.page("reset").with("id", id), "Reset…")) }
+            }
+        } @else {
+            p {
+                "The worker's code does not fit the history. Roll the deploy back, and then rewind the instance. "
+                "Consider " code { "durahub hub set " (page.links.hub) " --on-nondeterminism hold" } ": such instances "
+                "then wait for the rollback."
+            }
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! Operations that repair orchestrations.
+
+use axum::Json;
+use axum::http::StatusCode;
+use utoipa_axum::routes;
+
+use super::request::ApiRequest;
+use super::{Answer, Problem, Routes};
+use crate::api::model::{Action, ExecutionInfo, Items, RepairPreview, ResetRequest, StepRequest};
+use crate::http::changes::{ActionOptions, Change};
+
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .routes(routes!(preview_repair))
+        .routes(routes!(reset_orchestration))
+        .routes(routes!(control_step))
+        .routes(routes!(list_executions))
+}
+
+/// Shows what a rewind or a reset would do.
+///
+/// With `to`, the preview is that of a reset. The request changes nothing.
+#[utoipa::path(get, path = "/hubs/{hub}/orchestrations/{id}/preview", tag = "Orchestrations",
+    params(("to", Query)), responses((status = 200, body = RepairPreview)))]
+async fn preview_repair(request: ApiRequest) -> Answer<RepairPreview> {
+    Ok(Json(request.hub().await?.preview(&request.id(), request.query.optional("to")).await?))
+}
+
+/// Continues an orchestration from just before a step.
+///
+/// Later steps run again, even if they have completed. Read the preview first.
+#[utoipa::path(post, path = "/hubs/{hub}/orchestrations/{id}/reset", tag = "Orchestrations",
+    request_body = ResetRequest, responses((status = 204)))]
+async fn reset_orchestration(request: ApiRequest) -> Result<StatusCode, Problem> {
+    let ResetRequest { to, reason, revision } = request.json()?;
+    let options = ActionOptions { step: to, payload: reason, revision, ..Default::default() };
+    request
+        .apply_without_answer(Change::Instance { id: request.id(), action: Action::Reset, options })
+        .await
+}
+
+/// Sends an open activity again, completes it or fails it, or fires a timer.
+#[utoipa::path(post, path = "/hubs/{hub}/orchestrations/{id}/steps/{step}/control", tag = "Orchestrations",
+    request_body = StepRequest, responses((status = 204)))]
+async fn control_step(request: ApiRequest) -> Result<StatusCode, Problem> {
+    let change = Change::Step {
+        id: request.id(),
+        step: request.path.number("step")?,
+        request: request.json()?,
+    };
+    request.apply_without_answer(change).await
+}
+
+/// Lists the executions that rewinds and resets have replaced, and then the current one.
+#[utoipa::path(get, path = "/hubs/{hub}/orchestrations/{id}/executions", tag = "Orchestrations",
+    responses((status = 200, body = Items<ExecutionInfo>)))]
+async fn list_executions(request: ApiRequest) -> Answer<Items<ExecutionInfo>> {
+    Ok(Json(request.hub().await?.executions(&request.id()).await?.into()))
+}
