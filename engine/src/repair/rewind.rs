@@ -22,7 +22,7 @@ pub(super) fn rewind(history: &History, record: &InstanceRecord) -> Result<Rewri
     let is_in_last_turn = |event: usize| history.turns[event] == history.turns[end];
     let steps = || history.steps.iter().enumerate();
     // Python releases its locks in the turn in which the orchestrator fails.
-    let is_held = |step: &Step| step.unlock.map_or(step.last.is_some(), is_in_last_turn);
+    let is_held = |step: &Step| step.unlock.map_or_else(|| step.last.is_some(), is_in_last_turn);
     if let Some((lock, _)) = steps().find(|(_, step)| step.kind == StepKind::Lock && is_held(step))
     {
         return Err((SkipReason::LocksLost, vec![lock]));
@@ -101,7 +101,8 @@ fn repeat_failures(
             let failure = history.failure(&history.steps[*number]).flatten();
             failure.is_some_and(|it| quotes(error, it))
         };
-        let cause = failed.iter().rfind(|(_, number)| is_named(number)).or(failed.last_key_value());
+        let cause =
+            failed.iter().rfind(|(_, number)| is_named(number)).or_else(|| failed.last_key_value());
         let later = cause.into_iter().flat_map(|(failure, _)| new_steps.range(failure..));
         let later: BTreeSet<usize> = later.map(|(_, number)| *number).collect();
         if let Some((_, cause)) = cause.filter(|_| !later.is_empty()) {

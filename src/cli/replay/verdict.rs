@@ -97,8 +97,9 @@ impl Replay {
                 }
                 _ => "controls another orchestration".to_owned(),
             };
-            difference
-                .get_or_insert(format!("the new code {new}, which the history does not contain"));
+            difference.get_or_insert_with(|| {
+                format!("the new code {new}, which the history does not contain")
+            });
         }
         match (difference, ends, self.has_completed) {
             (Some(difference), ..) => Verdict::Differs(difference),

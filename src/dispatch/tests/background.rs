@@ -24,7 +24,7 @@ use crate::wait::until;
 /// Starts an instance and completes its first turn with the given actions.
 async fn run(dispatch: &Dispatch, actions: Vec<Action>) {
     start(dispatch).await;
-    let mut stream = open_stream(&dispatch);
+    let mut stream = open_stream(dispatch);
     let completion_token = next(&mut stream).await.completion_token;
     let action =
         |(id, action)| wire::OrchestratorAction { id, orchestrator_action_type: Some(action) };

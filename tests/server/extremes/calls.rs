@@ -16,9 +16,15 @@ use harness::{Client, TestServer};
 /// Deadline of calls that wait for an event which does not happen.
 const WAIT: &str = "50m";
 
-/// Methods that refuse all of these calls: only a failed instance can be rewound, and this server keeps its data.
-const ALWAYS_REFUSED: &[&str] =
-    &["TaskHubSidecarService.RewindInstance", "durahub.v1.TimeService.AdvanceTime"];
+/// Methods that refuse all of these calls: only a failed instance can be rewound, and this server keeps its data. The
+/// other three need the name of an existing step or setting.
+const ALWAYS_REFUSED: [&str; 5] = [
+    "TaskHubSidecarService.RewindInstance",
+    "durahub.v1.InstanceService.ControlStep",
+    "durahub.v1.InstanceService.ResetInstance",
+    "durahub.v1.TaskHubService.SetSettings",
+    "durahub.v1.TimeService.AdvanceTime",
+];
 
 /// The methods of all services whose names begin with `service`.
 fn methods(sets: &[&[u8]], service: &str) -> Vec<MethodDescriptor> {

@@ -119,7 +119,9 @@ pageTest("New instances do not move the list until the user asks for them.", asy
 });
 
 pageTest("Back restores the filter, the page and the scroll position of the list.", async (page, hub) => {
-  const ids = await startMany(hub, "row", 95, "Echo");
+  // Work without a worker would add a banner after ten seconds, and the browser would adjust the position to it.
+  await hub.instance("first", "POST", "/terminate");
+  const ids = await startMany(hub, "row", 95, "Echo", undefined, { scheduledStartAt: "2100-01-01T00:00:00Z" });
   await page.goto(`${hub.url}/orchestrations?q=name:Echo`);
   await follow(link(page, "Older ›"));
   await page.evaluate("scrollTo(0, 300)");

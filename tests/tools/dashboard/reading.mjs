@@ -26,8 +26,8 @@ export const loading = (page, action) => Promise.all([page.waitForEvent("load"),
 export const follow = (target) => loading(target.page(), () => target.click());
 
 /** Starts instances one after the other, with the ids `PREFIX-0` and so on. Returns the ids, the newest first. */
-export async function startMany(hub, prefix, count, name, input) {
+export async function startMany(hub, prefix, count, name, input, more) {
   const ids = Array.from({ length: count }, (_, index) => `${prefix}-${index}`);
-  for (const id of ids) await hub.start(id, name, input);
+  for (const id of ids) await hub.start(id, name, input, more);
   return ids.reverse();
 }

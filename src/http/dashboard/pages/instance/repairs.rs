@@ -55,7 +55,7 @@ pub(super) fn executions(page: &Page, run: &Execution) -> Markup {
                 "Before the repair: "
                 @for it in run.executions.iter().filter(|it| !it.is_current) {
                     a href=(link.clone().with("execution", &it.execution_id)) {
-                        (status_badge(it.status)) @if let Some(at) = it.ended_at { " until " (relative_time(at)) }
+                        (status_badge(it.status)) @if let Some(at) = it.ended_at { ", " (relative_time(at)) }
                     } " "
                 }
             }
