@@ -81,6 +81,15 @@ pub(crate) async fn wait_until_stable() -> Result<(), String> {
     .await
 }
 
+/// Lets each node ask the others for their versions. A node refuses leases and changes of schedules until it knows them.
+/// The real program asks regularly in the check of its readiness, which simulated nodes do not run.
+pub(crate) async fn exchange_versions() {
+    for machine in machines() {
+        let ask = machine.node().unwrap().cluster.reachability();
+        machine.process().unwrap().spawn(ask()).await.unwrap();
+    }
+}
+
 /// Ends the leader of partition 1, and measures the time until another node has accepted a command (L2).
 pub(crate) async fn lost_leader_is_replaced(load: &Load) -> Result<(), String> {
     if machines().len() < 3 || !one_in(4) {

@@ -7,7 +7,7 @@ use durahub_proto::own::task_hub_service_client::TaskHubServiceClient;
 use durahub_proto::{own, wire};
 use tokio::time::{sleep, timeout};
 
-use crate::checks::LIMIT;
+use crate::checks::{LIMIT, exchange_versions, wait_until_stable};
 use crate::live_worker::in_own_hub;
 use crate::load::Load;
 use harness::history_checker::calls::{Client, within};
@@ -55,6 +55,8 @@ pub(crate) async fn begin(load: &Load) {
 
 /// Checks that no permit is left, and that each planned time has exactly one run.
 pub(crate) async fn check(load: &Load) -> Result<(), String> {
+    wait_until_stable().await?;
+    exchange_versions().await;
     let mut schedules = ScheduleServiceClient::new(load.any_channel());
     let name = || in_own_hub(own::ScheduleName { name: SCHEDULE.into() });
     let has_runs = repeat(async || {
@@ -62,8 +64,8 @@ pub(crate) async fn check(load: &Load) -> Result<(), String> {
         schedule.runs.first().map(drop).ok_or(())?;
         schedules.pause_schedule(name()).await.map_err(drop)
     });
-    let schedule =
-        timeout(LIMIT, has_runs).await.map_err(|_| "the schedule has no run")?.into_inner();
+    let failure = "the schedule has no run, or cannot be paused";
+    let schedule = timeout(LIMIT, has_runs).await.map_err(|_| failure)?.into_inner();
     let last = &schedule.runs[0];
     let planned = (last.planned - schedule.created) as u64 / 1_000_000_000 + 1;
     if last.number != planned || schedule.omitted.is_some_and(|it| it != Default::default()) {

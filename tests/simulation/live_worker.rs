@@ -19,10 +19,10 @@ use wire::operation_result::ResultType;
 use wire::orchestrator_action::OrchestratorActionType as Action;
 use wire::work_item::Request as Item;
 
-use crate::checks::{LIMIT, wait_until_stable};
+use crate::checks::{LIMIT, exchange_versions, wait_until_stable};
 use crate::faults::Fault;
 use crate::load::Load;
-use crate::world::{Millis, between, machines, now, one_in, random, violation};
+use crate::world::{Millis, between, now, one_in, random, violation};
 use harness::history_checker::calls::{Client, within};
 
 /// The task hub of this worker, and of the schedule.
@@ -44,12 +44,7 @@ pub(crate) fn in_own_hub<T>(message: T) -> Request<T> {
 
 pub(crate) async fn check(load: &Arc<Load>) -> Result<(), String> {
     wait_until_stable().await?;
-    // A node refuses leases until it knows the versions of all members. In the real program, the check of its readiness
-    // asks for them regularly.
-    for machine in machines() {
-        let ask = machine.node().unwrap().cluster.reachability();
-        machine.process().unwrap().spawn(ask()).await.unwrap();
-    }
+    exchange_versions().await;
     let mut worker = JoinSet::new();
     worker.spawn(run_worker(Arc::clone(load)));
     let result = timeout(LIMIT, run_client(load)).await;
