@@ -67,7 +67,8 @@ pub(crate) async fn check(load: &Load) -> Result<(), String> {
     let failure = "the schedule has no run, or cannot be paused";
     let schedule = timeout(LIMIT, has_runs).await.map_err(|_| failure)?.into_inner();
     let last = &schedule.runs[0];
-    let planned = (last.planned - schedule.created) as u64 / 1_000_000_000 + 1;
+    // The planned times are the full seconds after the creation, which can itself fall on a full second.
+    let planned = ((last.planned - schedule.created) as u64).div_ceil(1_000_000_000);
     if last.number != planned || schedule.omitted.is_some_and(|it| it != Default::default()) {
         return Err(format!(
             "the schedule has not started one run for each of {planned} times: {schedule:?}"
