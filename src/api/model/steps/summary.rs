@@ -32,20 +32,19 @@ pub(crate) enum StepKind {
 
 impl From<repair::StepKind> for StepKind {
     fn from(kind: repair::StepKind) -> StepKind {
-        use StepKind::*;
-        [
-            Activity,
-            Child,
-            Timer,
-            EntityCall,
-            Lock,
-            Suspension,
-            EventReceived,
-            EventSent,
-            Signal,
-            Rewind,
-            Termination,
-        ][kind as usize]
+        match kind {
+            repair::StepKind::Activity => StepKind::Activity,
+            repair::StepKind::Child => StepKind::Child,
+            repair::StepKind::Timer => StepKind::Timer,
+            repair::StepKind::EntityCall => StepKind::EntityCall,
+            repair::StepKind::Lock => StepKind::Lock,
+            repair::StepKind::Suspension => StepKind::Suspension,
+            repair::StepKind::EventReceived => StepKind::EventReceived,
+            repair::StepKind::EventSent => StepKind::EventSent,
+            repair::StepKind::Signal => StepKind::Signal,
+            repair::StepKind::Rewind => StepKind::Rewind,
+            repair::StepKind::Termination => StepKind::Termination,
+        }
     }
 }
 
