@@ -7,13 +7,14 @@
 
 use std::collections::VecDeque;
 
-use bytes::Bytes;
 use durahub_proto::{Text, wire};
 use futures::stream::{self, Stream};
-use tonic::{Response, Status};
+use prost::Message as _;
+use tonic::Status;
 
 use super::{Api, open_partition, read_partition, status};
 use crate::admission::throttle::{RequestReservation, ResponseReservation};
+use crate::dispatch::history_cache::HistoryCache;
 use crate::engine::read::{GetHead, GetHistoryPart};
 use crate::engine::{HubId, InstanceKey};
 use crate::partition::state_machine::Partition;
@@ -28,7 +29,11 @@ const START_ATTEMPTS: usize = 20;
 /// Number of bytes that the encoding adds to an event.
 const FRAMING: usize = 8;
 
-type ChunkResult = Result<wire::HistoryChunk, Status>;
+/// This many events are read on the current thread. A turn usually needs only the events of the previous turn.
+const INLINE_EVENTS: u32 = 16;
+
+/// An encoded [`wire::HistoryChunk`].
+type Chunk = Vec<u8>;
 
 /// Reads the history of an orchestration chunk by chunk.
 struct HistoryReader {
@@ -49,7 +54,7 @@ struct HistoryReader {
     /// Whether a worker needs the history for a turn. It will then need it again soon.
     is_for_turn: bool,
     /// Chunks that were read but not sent yet.
-    chunks: VecDeque<wire::HistoryChunk>,
+    chunks: VecDeque<Chunk>,
 }
 
 impl Api {
@@ -61,7 +66,7 @@ impl Api {
         hub: HubId,
         request: wire::StreamInstanceHistoryRequest,
         reservation: &RequestReservation,
-    ) -> Result<Response<impl Stream<Item = ChunkResult> + Send + use<>>, Status> {
+    ) -> Result<impl Stream<Item = Result<Chunk, Status>> + Send + use<>, Status> {
         let mut reader = self.open_history(hub, &request, reservation).await?;
         // If the orchestration restarts or continues as new before its first event is read, the stream contains the new
         // history.
@@ -71,9 +76,9 @@ impl Api {
             }
             reader = self.open_history(hub, &request, reservation).await?;
         }
-        Ok(Response::new(stream::try_unfold(reader, async |mut reader| {
+        Ok(stream::try_unfold(reader, async |mut reader| {
             Ok(reader.next_chunk().await?.map(|chunk| (chunk, reader)))
-        })))
+        }))
     }
 
     /// Finds the generation of an orchestration and the range of events that its history stream contains.
@@ -126,7 +131,7 @@ impl Api {
 
 impl HistoryReader {
     /// Returns the next chunk of the history, or `None` after the last event.
-    async fn next_chunk(&mut self) -> Result<Option<wire::HistoryChunk>, Status> {
+    async fn next_chunk(&mut self) -> Result<Option<Chunk>, Status> {
         while self.chunks.is_empty() && self.next < self.end {
             if !self.read_chunks().await? {
                 return Err(Status::aborted(
@@ -137,34 +142,35 @@ impl HistoryReader {
         }
         let chunk = self.chunks.pop_front();
         if let (Some(chunk), Some(reserved)) = (&chunk, &mut self.reserved) {
-            reserved.pass_on(size_of(&chunk.events));
+            reserved.pass_on(chunk.len());
         }
         Ok(chunk)
     }
 
     /// Reads the next events of the history and divides them into chunks. Returns `false` if this generation of the
-    /// orchestration no longer exists.
+    /// orchestration is neither cached nor stored.
     async fn read_chunks(&mut self) -> Result<bool, Status> {
-        let reader = open_partition(&self.partition).await?;
         // The events of the previous read are no longer needed: the stream has sent or omitted each of them. Therefore
         // their memory reservations are released.
         self.reserved = None;
+        if self.read_cached_chunk().await? {
+            return Ok(true);
+        }
+        let reader = open_partition(&self.partition).await?;
         let mut reserved = self.api.reserve_response(&self.reservation).await?;
         let (at, generation, from, end) = (&self.at, self.generation, self.next, self.end);
-        let cache = self.is_for_turn.then_some(&self.api.0.dispatch.dispatcher.histories);
-        let mut events =
-            cache.map(|it| it.get(at, generation, from..end, CHUNK)).unwrap_or_default();
-        if events.is_empty() {
-            let query =
-                GetHistoryPart { at: at.clone(), generation, from, end, bytes: CHUNK as u32 };
-            let part = reader.read(query).await.map_err(status::from_cluster_error)?.part;
-            let Some(part) = part else { return Ok(false) };
-            events = part.events;
-            cache.inspect(|it| it.append(at, generation, from, &events));
-        }
+        let query = GetHistoryPart { at: at.clone(), generation, from, end, bytes: CHUNK as u32 };
+        let answer = match self.is_for_turn && end - from <= INLINE_EVENTS {
+            true => reader.read_inline(query).await,
+            false => reader.read(query).await,
+        };
+        let Some(part) = answer.map_err(status::from_cluster_error)?.part else { return Ok(false) };
+        let events = part.events;
+        self.cache().inspect(|it| it.append(at, generation, from, &events));
         let next = from + events.len() as u32;
-        reserved.shrink_to(size_of(&events));
+        reserved.shrink_to(events.iter().map(|event| event.len() + FRAMING).sum());
         self.reserved = Some(reserved);
+        let mut chunks: Vec<wire::HistoryChunk> = Vec::new();
         let (mut bytes, limit) = (0, self.api.0.settings.send_bytes);
         for (number, event) in (self.next..).zip(events) {
             if self.hidden.contains(&number) {
@@ -178,20 +184,37 @@ impl HistoryReader {
                 )));
             }
             bytes += event.len();
-            match self.chunks.back_mut().filter(|_| bytes <= CHUNK) {
+            match chunks.last_mut().filter(|_| bytes <= CHUNK) {
                 Some(chunk) => chunk.events.push(event),
                 None => {
                     bytes = event.len();
-                    self.chunks.push_back(wire::HistoryChunk { events: vec![event] });
+                    chunks.push(wire::HistoryChunk { events: vec![event] });
                 }
             }
         }
+        self.chunks.extend(chunks.iter().map(wire::HistoryChunk::encode_to_vec));
         self.next = next;
         Ok(true)
     }
-}
 
-/// Returns the encoded size of events in a message, in bytes.
-fn size_of(events: &[Bytes]) -> usize {
-    events.iter().map(|event| event.len() + FRAMING).sum()
+    /// Takes the next chunk from the cache. Returns `false` if the cache cannot supply it.
+    async fn read_cached_chunk(&mut self) -> Result<bool, Status> {
+        let Some(cache) = self.cache() else { return Ok(false) };
+        let mut reserved = self.api.reserve_response(&self.reservation).await?;
+        let (chunk, events) = cache.chunk(&self.at, self.generation, self.next..self.end, CHUNK);
+        // The caller reports an event that is too large.
+        if events == 0 || chunk.len() > self.api.0.settings.send_bytes {
+            return Ok(false);
+        }
+        reserved.shrink_to(chunk.len());
+        self.reserved = Some(reserved);
+        self.chunks.push_back(chunk);
+        self.next += events;
+        Ok(true)
+    }
+
+    fn cache(&self) -> Option<&HistoryCache> {
+        let is_cached = self.is_for_turn && self.hidden.is_empty();
+        is_cached.then_some(&self.api.0.dispatch.dispatcher.histories)
+    }
 }

@@ -13,13 +13,15 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::collections::HashMap;
-use crate::dispatch::outgoing_item::{decode_events, encode_events, encoded_events_len};
+use crate::dispatch::outgoing_item::{encode_events, encoded_events_len, split_events};
 use crate::engine::{InstanceKey, InstanceRecord, View, read};
 
 /// A shorter history is read from its rows.
 const MIN_BYTES: u64 = 8 << 10;
 /// New events join the last block of a history until it has this size. The block is copied for that.
 const BLOCK_BYTES: usize = 16 << 10;
+/// The encoded key of the field `HistoryChunk.events`: its number times 8, plus the wire type.
+const CHUNK_EVENT_KEY: u8 = 8 + 2;
 
 /// The beginnings of long histories.
 pub(crate) struct HistoryCache {
@@ -82,32 +84,49 @@ impl HistoryCache {
         Some((history.blocks.iter().map(|(_, block)| block.clone()).collect(), history.events))
     }
 
-    /// Returns the first events with these indices, as far as they are cached. Stops when they have `bytes` bytes.
-    pub(crate) fn get(
+    /// Encodes the first events with these indices as a `HistoryChunk`, as far as they are cached. Also returns their
+    /// number. The chunk has at most `bytes` bytes, unless it has one event.
+    pub(crate) fn chunk(
         &self,
         at: &InstanceKey,
         generation: u64,
         indices: Range<u32>,
         bytes: usize,
-    ) -> Vec<Bytes> {
-        let mut state = self.state.lock();
-        let Some(history) = state.histories.get_mut(at).filter(|it| it.generation == generation)
-        else {
-            return Vec::new();
-        };
-        history.is_used = true;
-        let start = history.blocks.partition_point(|(first, _)| *first <= indices.start);
-        let blocks = history.blocks[start.saturating_sub(1)..].iter();
-        let cached = blocks.flat_map(|(first, block)| (*first..).zip(decode_events(block.clone())));
-        let (mut events, mut size) = (Vec::new(), 0);
+    ) -> (Vec<u8>, u32) {
+        let blocks = self.blocks_from(at, generation, indices.start, bytes).unwrap_or_default();
+        let mut chunk = Vec::with_capacity(blocks.iter().map(|(_, block)| block.len()).sum());
+        let cached = blocks.iter().flat_map(|(first, block)| (*first..).zip(split_events(block)));
+        let mut count = 0;
         for (index, event) in cached.skip_while(|(index, _)| *index < indices.start) {
-            if index >= indices.end || size >= bytes {
+            if index >= indices.end || (count > 0 && chunk.len() + 1 + event.len() > bytes) {
                 break;
             }
-            size += event.len();
-            events.push(event);
+            chunk.push(CHUNK_EVENT_KEY);
+            chunk.extend_from_slice(event);
+            count += 1;
         }
-        events
+        (chunk, count)
+    }
+
+    /// Returns the block with the event `index`, and the next blocks up to about `bytes` bytes.
+    fn blocks_from(
+        &self,
+        at: &InstanceKey,
+        generation: u64,
+        index: u32,
+        bytes: usize,
+    ) -> Option<Vec<(u32, Bytes)>> {
+        let mut state = self.state.lock();
+        let history = state.histories.get_mut(at).filter(|it| it.generation == generation)?;
+        history.is_used = true;
+        let start = history.blocks.partition_point(|(first, _)| *first <= index).checked_sub(1)?;
+        let mut size = 0;
+        let has_room = |(_, block): &&(u32, Bytes)| {
+            size += block.len();
+            size == block.len() || size <= bytes
+        };
+        (index < history.events)
+            .then(|| history.blocks[start..].iter().take_while(has_room).cloned().collect())
     }
 
     /// Adds events that begin at the index `from`, if they continue the cached history and fit into the cache.
@@ -175,6 +194,9 @@ impl State {
 
 #[cfg(test)]
 mod tests {
+    use durahub_proto::wire;
+    use prost::Message as _;
+
     use super::*;
 
     /// Three events fill a block.
@@ -184,7 +206,7 @@ mod tests {
 
     fn cached(cache: &HistoryCache, at: &InstanceKey, generation: u64) -> Vec<Bytes> {
         let (blocks, count) = cache.blocks(at, generation, u32::MAX).unwrap_or_default();
-        let events = decode_events(blocks.concat().into());
+        let events = wire::OrchestratorRequest::decode(&*blocks.concat()).unwrap().past_events;
         assert_eq!(events.len(), count as usize);
         events
     }
@@ -202,10 +224,16 @@ mod tests {
         assert_eq!(cache.blocks(&at, 5, 5).map(|(blocks, _)| blocks.len()), Some(2));
         assert_eq!(cache.blocks(&at, 5, 4), None, "a reader of older rows gets no later event");
         for from in 0..7 {
-            let get = |end: u32, bytes| cache.get(&at, 5, u32::from(from)..end, bytes);
+            let get = |end: u32, bytes| {
+                let (chunk, count) = cache.chunk(&at, 5, u32::from(from)..end, bytes);
+                let events = wire::HistoryChunk::decode(&*chunk).unwrap().events;
+                assert_eq!(events.len(), count as usize);
+                events
+            };
             assert_eq!(get(99, usize::MAX), events(from..5));
             assert_eq!(get(4, usize::MAX), events(from..4));
-            assert_eq!(get(99, BLOCK_BYTES / 2), events(from..5.min(from + 2)));
+            assert_eq!(get(99, BLOCK_BYTES / 2), events(from..5.min(from + 1)));
+            assert_eq!(get(99, 1), events(from..5.min(from + 1)), "one event may be larger");
         }
 
         cache.append(&at, 4, 5, &events(5..6));

@@ -47,7 +47,7 @@
 pub(crate) mod completion;
 pub(crate) mod deadlines;
 pub(crate) mod dispatcher;
-mod history_cache;
+pub(crate) mod history_cache;
 pub(crate) mod idle;
 pub(crate) mod leader_terms;
 mod lease_copies;

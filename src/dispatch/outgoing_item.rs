@@ -26,9 +26,15 @@ pub(super) fn encode_events(events: &[Bytes], block: &mut Vec<u8>) {
     encoding::bytes::encode_repeated(PAST_EVENTS_FIELD, events, block);
 }
 
-/// Returns the events of a block. They share its memory.
-pub(super) fn decode_events(block: Bytes) -> Vec<Bytes> {
-    wire::OrchestratorRequest::decode(block).expect("a block is valid").past_events
+/// Returns each event of a block with its length prefix, but without the key of its field.
+pub(super) fn split_events(mut block: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || {
+        let (_key, field) = block.split_first()?;
+        let length = prost::decode_length_delimiter(field).expect("a block is valid");
+        let (event, rest) = field.split_at(prost::length_delimiter_len(length) + length);
+        block = rest;
+        Some(event)
+    })
 }
 
 /// The number of bytes that [`encode_events`] writes.

@@ -7,13 +7,16 @@
 //! - [`sidecar`]: the service that the SDKs call;
 //! - [`completions`]: a short path for the most frequent calls of that service;
 //! - [`work_items`]: the stream of that service from which a worker receives its work;
+//! - [`encoded_streams`], [`joined_frames`]: send long histories with few copies and few writes;
 //! - [`own_services`], [`jobs`]: Durahub's own services for the command line;
 //! - [`operators`]: the requests of `durahub cluster`;
 //! - [`scaler`]: the service that KEDA calls to scale workers;
 //! - [`layers`]: metrics, authorization, deadline and limits of every call.
 
 mod completions;
+mod encoded_streams;
 mod jobs;
+mod joined_frames;
 mod layers;
 mod operators;
 mod own_services;

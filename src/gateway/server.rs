@@ -22,6 +22,7 @@ use tonic::transport::server::Connected as _;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
+use super::joined_frames::JoinedFrames;
 use super::layers::{GuardedConnection, GuardedRoutes};
 use super::services::Services;
 use crate::admission::throttle::{self, Throttle};
@@ -133,7 +134,8 @@ async fn serve_connection(
         has_call.store(true, Ordering::Relaxed);
         client.clone().call(request.map(Body::new)).never_error()
     });
-    let mut serving = pin!(http2.serve_connection(TokioIo::new(connection), service));
+    let mut serving =
+        pin!(http2.serve_connection(TokioIo::new(JoinedFrames::new(connection)), service));
 
     // tokio runs a woken task first, so the connection would write each response alone. After a yield, one write carries
     // many responses. On an idle node, the yield delays nothing.

@@ -23,8 +23,8 @@ use tonic::service::Routes;
 use super::operators::OperatorRequests;
 use super::own_services::OwnServices;
 use super::scaler::ScalerService;
-use super::sidecar::SidecarService;
-use super::work_items;
+use super::sidecar::{SidecarService, stream_history};
+use super::{encoded_streams, work_items};
 use crate::api::Api;
 use crate::auth::CallRule;
 use crate::auth::call_authorization::hub;
@@ -118,7 +118,12 @@ pub(crate) fn routes(api: Api) -> Routes {
         .add_service(schedules)
         .add_service(time)
         .add_service(scaler);
-    let router = routes.into_axum_router().route(work_items::PATH, work_items::route(api));
+    let items = encoded_streams::route(api.clone(), |api, it| Box::pin(work_items::open(api, it)));
+    let history = encoded_streams::route(api, |api, it| Box::pin(stream_history(api, it)));
+    let router = routes
+        .into_axum_router()
+        .route("/TaskHubSidecarService/GetWorkItems", items)
+        .route("/TaskHubSidecarService/StreamInstanceHistory", history);
     Routes::from(router).prepare()
 }
 

@@ -1,15 +1,14 @@
 //! `TaskHubSidecarService`, the gRPC service of the SDKs. Each method finds the task hub of the call and calls a method
 //! of [`Api`].
 
-use std::pin::Pin;
-
 use durahub_proto::wire;
 use durahub_proto::wire::task_hub_sidecar_service_server::TaskHubSidecarService;
-use futures::Stream;
+use futures::StreamExt as _;
 use futures::stream::Empty;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
+use super::encoded_streams::Messages;
 use super::{RpcResult, empty_response, hub_name, open_call, resolve_hub};
 use crate::api::{Api, WaitCondition, WorkKind, call_spans};
 use crate::auth::AuditSubject;
@@ -49,6 +48,15 @@ async fn wait_for_instance(
         }
         None => Ok(response),
     }
+}
+
+/// Answers `StreamInstanceHistory` with encoded chunks.
+pub(super) async fn stream_history(
+    api: Api,
+    request: Request<wire::StreamInstanceHistoryRequest>,
+) -> RpcResult<Messages<Vec<u8>>> {
+    let (hub, request, reservation) = open_call(&api, request).await?;
+    Ok(Response::new(api.history(hub, request, &reservation).await?.boxed()))
 }
 
 #[tonic::async_trait]
@@ -128,16 +136,14 @@ impl TaskHubSidecarService for SidecarService {
         self.0.resume(hub, request.into_inner()).await.map(empty_response)
     }
 
-    type StreamInstanceHistoryStream =
-        Pin<Box<dyn Stream<Item = Result<wire::HistoryChunk, Status>> + Send>>;
+    type StreamInstanceHistoryStream = Empty<Result<wire::HistoryChunk, Status>>;
 
+    /// The router sends this call to [`stream_history`].
     async fn stream_instance_history(
         &self,
-        request: Request<wire::StreamInstanceHistoryRequest>,
+        _: Request<wire::StreamInstanceHistoryRequest>,
     ) -> RpcResult<Self::StreamInstanceHistoryStream> {
-        let (hub, request, reservation) = open_call(&self.0, request).await?;
-        let chunks = self.0.history(hub, request, &reservation).await?;
-        Ok(chunks.map(|chunks| Box::pin(chunks) as Self::StreamInstanceHistoryStream))
+        Err(Status::internal("the route of StreamInstanceHistory is missing"))
     }
 
     type GetWorkItemsStream = Empty<Result<wire::WorkItem, Status>>;

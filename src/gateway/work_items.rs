@@ -1,26 +1,20 @@
-//! `GetWorkItems`, the stream from which a worker receives its work. It has its own route, because the generated service
-//! cannot send a history that is already encoded.
+//! `GetWorkItems`, the stream from which a worker receives its work.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use axum::routing::{MethodRouter, any};
 use durahub_proto::wire;
-use futures::future::{BoxFuture, OptionFuture};
-use futures::stream::{BoxStream, poll_fn};
+use futures::future::OptionFuture;
+use futures::stream::poll_fn;
 use futures::{StreamExt as _, TryStreamExt as _};
-use tonic::codec::{BufferSettings, Codec, EncodeBuf, Encoder};
-use tonic::server::{Grpc, ServerStreamingService};
 use tonic::{Code, Request, Response, Status};
-use tonic_prost::ProstDecoder;
 
+use super::encoded_streams::Messages;
 use super::{RpcResult, resolve_hub};
 use crate::api::{Api, NodeStopping, OutgoingItem, WorkerInfo};
 use crate::auth::{Identity, StreamAccess};
 use crate::tls::ConnectionInfo;
-
-pub(super) const PATH: &str = "/TaskHubSidecarService/GetWorkItems";
 
 /// Delay before the server refuses a worker stream, if it has already refused one on the same connection.
 const REFUSAL_DELAY: Duration = Duration::from_secs(1);
@@ -29,29 +23,10 @@ const WORKER_TEXT_MAX: usize = 200;
 /// A gRPC proxy usually adds one of these headers.
 const PROXY_HEADERS: [&str; 4] = ["forwarded", "via", "x-forwarded-for", "x-forwarded-proto"];
 
-type Items = BoxStream<'static, Result<OutgoingItem, Status>>;
-
-pub(super) fn route(api: Api) -> MethodRouter {
-    any(async move |request: axum::extract::Request| {
-        // The throttle limits the size of the request, and the leader that of each item.
-        let mut grpc = Grpc::new(ItemCodec).max_decoding_message_size(usize::MAX);
-        grpc.server_streaming(Service(api), request).await
-    })
-}
-
-struct Service(Api);
-
-impl ServerStreamingService<wire::GetWorkItemsRequest> for Service {
-    type Response = OutgoingItem;
-    type ResponseStream = Items;
-    type Future = BoxFuture<'static, RpcResult<Items>>;
-
-    fn call(&mut self, request: Request<wire::GetWorkItemsRequest>) -> Self::Future {
-        Box::pin(open(self.0.clone(), request))
-    }
-}
-
-async fn open(api: Api, request: Request<wire::GetWorkItemsRequest>) -> RpcResult<Items> {
+pub(super) async fn open(
+    api: Api,
+    request: Request<wire::GetWorkItemsRequest>,
+) -> RpcResult<Messages<OutgoingItem>> {
     let hub = match resolve_hub(&api, request.metadata()).await {
         Err(refusal) if refusal.code() == Code::NotFound => {
             delay_repeated_refusal(&request, &refusal).await;
@@ -131,32 +106,4 @@ fn worker_lost(
             }
         }
     })
-}
-
-struct ItemCodec;
-
-impl Codec for ItemCodec {
-    type Encode = OutgoingItem;
-    type Decode = wire::GetWorkItemsRequest;
-    type Encoder = ItemCodec;
-    type Decoder = ProstDecoder<wire::GetWorkItemsRequest>;
-
-    fn encoder(&mut self) -> Self::Encoder {
-        ItemCodec
-    }
-
-    fn decoder(&mut self) -> Self::Decoder {
-        ProstDecoder::new(BufferSettings::default())
-    }
-}
-
-impl Encoder for ItemCodec {
-    type Item = OutgoingItem;
-    type Error = Status;
-
-    fn encode(&mut self, item: OutgoingItem, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        buffer.reserve(item.encoded_len());
-        item.encode(buffer);
-        Ok(())
-    }
 }
