@@ -17,6 +17,8 @@ pub struct ExpectedEvent {
     pub time: i64,
     /// The class of the turn.
     pub class: WorkClass,
+    /// Size of the history that the turn contains.
+    pub history_bytes: u64,
     pub(super) event: Bytes,
     generation: u64,
     history_events: u32,
@@ -37,6 +39,7 @@ impl ExpectedEvent {
             event: command.event(task(view, &item)?.task_id, time),
             generation: record.generation,
             history_events: record.history_events,
+            history_bytes: record.history_bytes,
             class: WorkClass::of_turn(&record),
         })
     }

@@ -17,8 +17,11 @@ use crate::engine::command::{CompleteActivity, Feature};
 use crate::engine::read::ExpectedEvent;
 use crate::partition::state_machine::{EngineView, Partition, VersionGate as _};
 
-/// Maximum time for which the result of an activity waits for the completion of the speculative turn.
+/// The result of an activity waits this long for the completion of a speculative turn with a short history.
 const LINGER: Duration = Duration::from_millis(2);
+/// A worker replays the whole history, so the result waits this many nanoseconds longer for each byte.
+const LINGER_PER_BYTE: u64 = 16;
+const MAX_LINGER: Duration = Duration::from_millis(50);
 
 /// A speculative turn that has a lease and is not sent yet.
 #[must_use]
@@ -58,7 +61,9 @@ pub(super) async fn propose_and_send(
     result: Bytes,
     turn: Box<SpeculativeTurn>,
 ) -> Result<Bytes, Error> {
+    let replay = Duration::from_nanos(turn.expected.history_bytes.saturating_mul(LINGER_PER_BYTE));
+    let linger = MAX_LINGER.min(LINGER + replay);
     let send = async move { dispatcher.send_item(turn.hub, turn.assignment, Some(&turn.expected)) };
     // `join` polls the proposal first, so the completion of the turn follows the result in the log.
-    futures::future::join(partition.propose_lingering(result, LINGER), send).await.0
+    futures::future::join(partition.propose_lingering(result, linger), send).await.0
 }

@@ -30,7 +30,9 @@ async fn each_turn_has_the_stored_history_of_its_generation() {
             let stored = client.history("loop").await;
             assert!(turn.history.past == stored, "{generation}{step}");
             assert!(streamed_for_turn(&client).await == stored, "{generation}{step}");
-            let text = format!("{generation}{step}").repeat(4000);
+            // One event is larger than a chunk.
+            let repetitions = if step == 15 { 100_000 } else { 4000 };
+            let text = format!("{generation}{step}").repeat(repetitions);
             worker.complete_turn(&turn, vec![schedule_task(step, "Step", &text)]).await;
             let activity = worker.next_activity().await;
             worker.complete_activity(&activity, &text).await;
@@ -61,5 +63,21 @@ async fn results_of_a_wide_fan_out_gather_before_the_next_turn() {
         });
         assert!(sent >= result + Duration::from_millis(64), "{:?}", sent.duration_since(result));
         worker.complete_turn(&turn, Vec::new()).await;
+    }
+}
+
+#[tokio::test]
+async fn a_result_waits_longer_for_the_turn_of_a_long_history() {
+    let server = TestServer::start().await;
+    let client = server.client();
+    let mut worker = Worker::connect(&client, WorkerOptions::default()).await;
+    client.start("loop", "Loop", &"x".repeat(900_000)).await;
+    for step in 1..=5 {
+        let turn = worker.next_turn().await;
+        worker.complete_turn(&turn, vec![schedule_task(step, "Step", "")]).await;
+        let activity = worker.next_activity().await;
+        let began = std::time::Instant::now();
+        worker.complete_activity(&activity, "").await;
+        assert!(began.elapsed() >= Duration::from_millis(16), "{:?}", began.elapsed());
     }
 }
