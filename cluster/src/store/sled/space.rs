@@ -23,6 +23,8 @@ const DELETION_FRACTION: u64 = 128;
 const CLEANER_TIME: Duration = Duration::from_millis(500);
 /// Pause after a failed copy of a shard.
 const FAILURE_PAUSE: Duration = Duration::from_secs(30);
+/// A purge counts as ended if the rows have not become smaller for this time.
+const PURGE_PAUSE: Duration = Duration::from_secs(3);
 
 pub(super) struct SpaceState {
     /// The stored rows of each group, and the history of each shard.
@@ -35,6 +37,8 @@ pub(super) struct SpaceState {
     last_shared_write: Mutex<Option<(Instant, u64)>>,
     /// True if the shared database may be split.
     may_split: AtomicBool,
+    /// The lowest estimate for the bytes of a split, and since when it holds.
+    smallest_split: Mutex<Option<(u64, Instant)>>,
     /// For each shard: the time when a copy has failed.
     failures: Mutex<Vec<Option<Instant>>>,
 }
@@ -48,8 +52,20 @@ impl SpaceState {
             writes: Mutex::default(),
             last_shared_write: Mutex::default(),
             may_split: AtomicBool::new(false),
+            smallest_split: Mutex::default(),
             failures: Mutex::new(vec![None; shard_count(groups)]),
         }
+    }
+
+    /// Whether a split should wait for the end of a purge. Deletions enlarge the copy beyond its estimate, and a split
+    /// that fails keeps its finished shards. Then too little space could remain for the rest of the purge.
+    fn should_delay_split(&self, needed: u64, available: u64, now: Instant) -> bool {
+        let mut smallest = self.smallest_split.lock();
+        let (bytes, since) = smallest.get_or_insert((needed, now));
+        if needed < *bytes {
+            (*bytes, *since) = (needed, now);
+        }
+        needed > available / 2 && now - *since < PURGE_PAUSE
     }
 
     fn has_just_failed(&self, shard: usize) -> bool {
@@ -90,6 +106,14 @@ impl SledEngine {
     fn deletion_floor(&self, disk: Disk) -> Option<u64> {
         let shared_bytes = self.has_shared_database().then(|| self.shared_bytes())??;
         Some((shared_bytes / DELETION_FRACTION).max(disk.margin() / 4))
+    }
+
+    /// Returns the bytes that the split of the shared database needs, and the bytes that it may use.
+    fn split_space(&self, disk: Disk) -> (u64, u64) {
+        let shared = self.usages(Sharing::AllShards);
+        let needed = shared.iter().map(|(_, usage)| split_bytes(usage.rows)).sum();
+        // Only the split can free this disk, so it may use the margin.
+        (needed, (disk.free + self.reserve.bytes()).saturating_sub(disk.last_bytes()))
     }
 
     /// Bytes that writes may use, so that a copy stays possible.
@@ -243,9 +267,18 @@ impl DiskSpace for SledEngine {
                 self.compact_own(&mut self.folders.lock(), shard, is_slow).map(|()| true)
             }
             None if has_failed || self.shared_bytes().is_none() || self.obstacle().is_some() => {
+                *self.space.smallest_split.lock() = None;
                 Ok(false)
             }
-            None => self.split(&mut self.folders.lock(), is_slow),
+            None => {
+                let (needed, available) = self.split_space(disk);
+                let may_purge = Some(disk.free) >= self.deletion_floor(disk);
+                match may_purge && self.space.should_delay_split(needed, available, Instant::now())
+                {
+                    true => Ok(false),
+                    false => self.split(&mut self.folders.lock(), is_slow),
+                }
+            }
         }
     }
 
@@ -278,11 +311,7 @@ impl DiskSpace for SledEngine {
                 self.usages(Sharing::OneShard).iter().map(|it| it.1.needed_bytes()).max()?,
                 self.available_bytes(disk),
             ),
-            // Only the split can free this disk, so it may use the margin.
-            false => (
-                shared.iter().map(|(_, usage)| split_bytes(usage.rows)).sum(),
-                (disk.free + self.reserve.bytes()).saturating_sub(disk.last_bytes()),
-            ),
+            false => self.split_space(disk),
         };
         (needed > available).then(|| {
             format!(
@@ -309,5 +338,21 @@ impl DiskSpace for SledEngine {
 
     fn stop(&self) {
         self.is_stopping.store(true, Ordering::Release);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_split_that_barely_fits_waits_until_the_rows_stop_shrinking() {
+        let (space, start) = (SpaceState::new(1), Instant::now());
+        let waits = |(second, needed)| {
+            space.should_delay_split(needed, 100, start + Duration::from_secs(second))
+        };
+        assert_eq!([(0, 100), (2, 90), (4, 80), (6, 80)].map(waits), [true; 4]);
+        assert_eq!([(7, 80), (8, 90), (9, 85)].map(waits), [false; 3], "the purge has ended");
+        assert_eq!([(10, 70), (11, 50)].map(waits), [true, false], "the space is ample");
     }
 }
