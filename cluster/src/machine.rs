@@ -111,6 +111,11 @@ pub trait StateMachine: Send + Sync + 'static {
     ///
     /// The group waits until the function returns. So the function must pass the effects on quickly and never block.
     fn committed(&self, group: GroupId, effects: Vec<Self::Effect>);
+
+    /// Whether a caller on a follower may be waiting for this effect. Followers then learn of the commit sooner.
+    fn is_awaited(_effect: &Self::Effect) -> bool {
+        false
+    }
 }
 
 /// A [`StateMachine`] without its type. With it, the code of this package and of openraft is not generic, and is compiled
@@ -128,6 +133,9 @@ pub(crate) trait AnyMachine: Send + Sync {
 pub(crate) trait AppliedCommands {
     /// Returns the changed rows and the reply.
     fn apply(&mut self, rows: &dyn Rows, stamp: Stamp, command: &Bytes) -> (Changes, Bytes);
+
+    /// See [`StateMachine::is_awaited`].
+    fn is_awaited(&self) -> bool;
 
     fn committed(self: Box<Self>, group: GroupId);
 }
@@ -151,6 +159,10 @@ impl<M: StateMachine> AppliedCommands for (&M, Vec<M::Effect>) {
         let ApplyOutcome { changes, reply, effects } = self.0.apply(rows, stamp, command);
         self.1.extend(effects);
         (changes, reply)
+    }
+
+    fn is_awaited(&self) -> bool {
+        self.1.iter().any(M::is_awaited)
     }
 
     fn committed(self: Box<Self>, group: GroupId) {

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use durahub_cluster::{ApplyOutcome, GroupId, Rows, Stamp, StateMachine};
 
 use crate::engine::command::Feature;
+use crate::engine::state::is_terminal;
 use crate::engine::{self, Effect, View};
 
 /// Access of this node to one partition.
@@ -66,6 +67,10 @@ impl StateMachine for EngineStateMachine {
         if !effects.is_empty() {
             (self.listener)(group, effects);
         }
+    }
+
+    fn is_awaited(effect: &Effect) -> bool {
+        matches!(effect, Effect::InstanceChanged { status, .. } if is_terminal(*status))
     }
 }
 

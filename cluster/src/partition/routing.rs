@@ -231,7 +231,12 @@ impl<M: 'static> Partition<M> {
         // The log index comes from a linearizable read. The metrics of openraft also contain a log index, but this
         // index may lag behind commands that were already answered.
         let point = match self.linearize().await {
-            Ok(index) => Point::Index(index),
+            Ok(index) => {
+                if let Ok(group) = self.group() {
+                    group.shared_state().awaited_commit.raise(index);
+                }
+                Point::Index(index)
+            }
             Err(error) => read_failure(error, Point::NotLeader, Point::Unavailable),
         };
         Bytes::from(ReadPoint { point: Some(point) }.encode_to_vec())

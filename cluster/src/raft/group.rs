@@ -156,7 +156,8 @@ impl Group {
         .await?;
         log.check_complete(state.applied_state().await?.0)?;
         let transport = Arc::clone(&context.transport);
-        let network = Network { node: context.node, group: id, transport };
+        let awaited_commit = Arc::clone(&shared.awaited_commit);
+        let network = Network { node: context.node, group: id, awaited_commit, transport };
         let has_caught_up = record.stage() == ReplicaState::Active;
         // A replica whose last vote names itself has promised nothing to another node.
         let has_old_promise = log.voted_for().is_some_and(|node| node != context.node);

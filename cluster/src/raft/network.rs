@@ -20,11 +20,12 @@ use openraft::{BasicNode, OptionalSend, Raft, RaftNetworkFactory, RaftNetworkV2}
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::codec;
+use super::commit_coalescing::{AwaitedCommit, coalesce_commits};
 use super::lost_entries::LostEntryCheck;
 use super::snapshots::SnapshotStore;
 use super::state_machine::ReplicatedState;
 use super::types::{Snapshot, SnapshotMeta, TypeConfig, Vote};
-use super::{codec, commit_coalescing};
 use crate::machine::GroupId;
 use crate::peer::{Call, Method, Peer, PeerError, SnapshotCall, Transport};
 use crate::store::state::snapshot::SnapshotBody;
@@ -38,6 +39,7 @@ const APPEND_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) struct Network {
     pub(crate) node: u64,
     pub(crate) group: GroupId,
+    pub(crate) awaited_commit: Arc<AwaitedCommit>,
     pub(crate) transport: Arc<dyn Transport>,
 }
 
@@ -104,7 +106,8 @@ impl RaftNetworkV2<TypeConfig> for Connection {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
-        stream_append_sequential(self, commit_coalescing::coalesce_commits(input), option)
+        let requests = coalesce_commits(input, &self.network.awaited_commit);
+        stream_append_sequential(self, requests, option)
     }
 
     async fn append_entries(

@@ -20,6 +20,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 use super::codec::{self, AppliedState};
+use super::commit_coalescing::AwaitedCommit;
 use super::deduplication::SessionTable;
 use super::log_purge::PURGE_STEP_BYTES;
 use super::snapshots::{CompactionPointBuilder, SnapshotStore};
@@ -66,6 +67,7 @@ pub(crate) struct SharedGroupState {
     pub(crate) needs_shorter_log: Notify,
     /// Notified after a command of the cluster itself was applied, and after a snapshot was installed.
     pub(crate) cluster_command_applied: Notify,
+    pub(crate) awaited_commit: Arc<AwaitedCommit>,
     /// Hashes of the replica's state at several log indexes, for the comparison with other replicas. Each pair is a log
     /// index and its hash. The oldest hash is first.
     pub(crate) state_hashes: Mutex<Vec<(u64, u64)>>,
@@ -156,6 +158,14 @@ impl ReplicatedState {
             Ok::<_, io::Error>(changes)
         })?;
         rows.write(changes, codec::encode(&self.applied)?);
+        // Only a leader has answers.
+        if !answers.is_empty() {
+            let awaited = &self.shared.awaited_commit;
+            awaited.record_commands(answers.iter().map(|(_, replies)| replies.len()).sum());
+            if commands.is_awaited() {
+                awaited.raise(self.applied.last.as_ref().map_or(0, LogId::index));
+            }
+        }
         for (responder, replies) in answers {
             responder.send(replies);
         }
