@@ -53,16 +53,6 @@ pub(crate) enum Urgency {
     Full,
 }
 
-/// When the chunks of deleted rows leave the database. sled moves the neighbours of a deleted key to new space.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ChunkDeletion {
-    AtOnce,
-    /// No compaction can return the new space. After the end of a purge, fewer chunks have live neighbours.
-    AfterPurge,
-    /// The deletion would fill the disk.
-    Never,
-}
-
 /// The right to write one batch. The writer drops it after the write.
 pub(crate) type WriteSlot = Arc<()>;
 
@@ -76,7 +66,8 @@ pub(crate) trait DiskSpace: Send + Sync {
     /// Returns `None` if a write must wait.
     fn try_begin_write(&self) -> Option<WriteSlot>;
 
-    fn chunk_deletion(&self) -> ChunkDeletion;
+    /// Returns false if the deletion of surplus chunks would fill the disk.
+    fn may_delete_chunks(&self) -> bool;
 
     /// Adapts the reserve to the rows. See [`Reserve::resize`](super::reserve::Reserve::resize).
     fn resize_reserve(&self, kept_free: &dyn Fn(u64) -> u64, is_short: bool) -> io::Result<()>;

@@ -235,10 +235,19 @@ async fn folder_that_the_previous_version_has_filled_can_be_purged() {
     let server = &mut nodes.servers[0];
     server.set_options(ServerOptions { program: None, ..server.options().clone() });
     server.restart().await;
-    server.wait_for_log("cannot split its database into shards yet").await;
-    for (hub, _) in HUBS {
-        nodes.delete(hub, Deletion::Purge);
-    }
+    server.wait_for_log("prepared the database for a purge on a full disk").await;
+    let rows = server.metric("durahub_store_row_bytes").await;
+    let before = nodes.disks[0].used_bytes("data/sled");
+    nodes.delete("tenth", Deletion::Purge);
+    nodes.delete("to-half", Deletion::Purge);
+    nodes.wait_for_rows(rows * 0.6).await;
+    let after = nodes.disks[0].used_bytes("data/sled");
+    assert!(after <= before + before / 100, "{before} bytes before the purge, {after} after it");
+
+    nodes.servers[0].kill9();
+    nodes.servers[0].restart().await;
+    nodes.wait_for_rows(rows * 0.6).await;
+    nodes.delete("rest", Deletion::Purge);
     nodes.wait_until_empty().await;
     assert!(!Path::new(&nodes.disks[0].outside_path("data/sled/current")).exists());
     nodes.wait_until_all_accept_work().await;

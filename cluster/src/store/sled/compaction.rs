@@ -6,15 +6,13 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use parking_lot::RwLockWriteGuard;
-use sled::IVec;
 
-use super::database::{Database, to_io};
+use super::database::Database;
 use super::folders::Folders;
 use super::{Shard, SledEngine, close_if_unused};
 use crate::store::{KeySpace, closed};
@@ -125,18 +123,17 @@ impl<'a> Compaction<'a, '_> {
     }
 
     fn copy_all(&mut self, space: KeySpace) -> io::Result<()> {
-        let (from, to) = (self.old.tree(space)?, self.new.tree(space)?);
-        let mut start = Bound::Unbounded;
+        let (from, to) = (self.old.table(space)?, self.new.table(space)?);
+        let mut start = Vec::new();
         loop {
             let (started, mut last) = (Instant::now(), None);
-            // A batch would block all reads of the process, because sled has one lock for all its databases.
-            for row in from.range::<IVec, _>((start, Bound::Unbounded)).take(ROWS_PER_STEP) {
-                let (key, value) = row.map_err(to_io)?;
-                to.insert(&key, value).map_err(to_io)?;
+            for row in from.rows(&start, None).take(ROWS_PER_STEP) {
+                let (key, value) = row?;
+                to.set(&key, Some(value))?;
                 last = Some(key);
             }
             let Some(last) = last else { return Ok(()) };
-            start = Bound::Excluded(last);
+            start = [&last[..], &[0]].concat();
             self.check_space()?;
             if self.shard.changed.lock().as_ref().map_or(0, BTreeSet::len) > CHANGED_KEYS_LIMIT {
                 self.copy_changed()?;
@@ -154,11 +151,7 @@ impl<'a> Compaction<'a, '_> {
             if count % ROWS_PER_STEP == 0 {
                 self.check_space()?;
             }
-            let to = self.new.tree(*space)?;
-            match self.old.tree(*space)?.get(key).map_err(to_io)? {
-                Some(value) => to.insert(&key[..], value).map_err(to_io)?,
-                None => to.remove(key).map_err(to_io)?,
-            };
+            self.new.table(*space)?.set(key, self.old.table(*space)?.get(key)?)?;
         }
         self.new.count_write();
         self.new.sync()?;

@@ -9,12 +9,15 @@ use std::fs::{self, File};
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use sled::{Db, Tree};
+use sled::Db;
 
 use super::folders::ROWS;
+use super::table::Table;
+use super::tree::to_io;
 use crate::store::files::sync_dir;
 use crate::store::{KeySpace, damaged, with_remedy};
 
@@ -33,7 +36,7 @@ pub(super) enum Sharing {
 
 pub(super) struct Database {
     db: Db,
-    trees: BTreeMap<KeySpace, Tree>,
+    tables: BTreeMap<KeySpace, Arc<Table>>,
     folder: PathBuf,
     file: File,
     pub(super) sharing: Sharing,
@@ -66,22 +69,37 @@ impl Database {
             }
             opened => opened?,
         };
-        let open_tree = |space| Ok((space, db.open_tree(tree_name(space)).map_err(to_io)?));
-        let trees = spaces.map(open_tree).collect::<io::Result<_>>()?;
+        let open_table = |space| Ok((space, Arc::new(Table::open(&db, space)?)));
+        let tables = spaces.map(open_table).collect::<io::Result<_>>()?;
         db.flush().map_err(to_io)?;
         file.sync_all()?;
         sync_dir(folder)?;
         folder.parent().map_or(Ok(()), sync_dir)?;
         let (writes, synced) = (AtomicU64::new(0), Mutex::new(Ok(0)));
-        Ok(Self { db, trees, folder: folder.to_owned(), file, sharing, writes, synced })
+        Ok(Self { db, tables, folder: folder.to_owned(), file, sharing, writes, synced })
     }
 
-    pub(super) fn tree(&self, space: KeySpace) -> io::Result<&Tree> {
-        let tree = self.trees.get(&space);
-        tree.ok_or_else(|| io::Error::other(format!("{space:?} does not exist in this database")))
+    pub(super) fn table(&self, space: KeySpace) -> io::Result<&Arc<Table>> {
+        let table = self.tables.get(&space);
+        table.ok_or_else(|| io::Error::other(format!("{space:?} does not exist in this database")))
     }
 
-    /// Must be called after each write to a tree. Otherwise the next sync may do nothing.
+    /// Freezes a table, unless a write interferes. The result of `block_writes` must exclude all writes to the table.
+    pub(super) fn try_freeze<Guard>(
+        &self,
+        table: &Table,
+        block_writes: impl FnOnce() -> Guard,
+    ) -> io::Result<()> {
+        let writes = self.writes.load(Ordering::Acquire);
+        let blocks = table.read_blocks()?;
+        let _blocked = block_writes();
+        if self.writes.load(Ordering::Acquire) == writes {
+            table.freeze(&self.db, blocks)?;
+        }
+        Ok(())
+    }
+
+    /// Must be called after each write to a table. Otherwise the next sync may do nothing.
     pub(super) fn count_write(&self) {
         self.writes.fetch_add(1, Ordering::Release);
     }
@@ -116,21 +134,13 @@ impl Database {
 
     /// Closes the database. When this method returns, the folder can be opened again.
     pub(super) fn close(self) {
-        let Self { db, trees, file, .. } = self;
-        drop((db, trees));
+        let Self { db, tables, file, .. } = self;
+        drop((db, tables));
         // Scans and background jobs of sled can keep the database and its file lock for a short time. Therefore this
         // method waits for the file lock. Otherwise the next process that opens the folder would fail.
         if let Err(error) = file.lock() {
             tracing::warn!(%error, "cannot check whether sled has released the database file");
         }
-    }
-}
-
-fn tree_name(space: KeySpace) -> String {
-    match space {
-        // Formats 1 and 2 store the Raft logs in this tree.
-        KeySpace::Log => "raft".to_owned(),
-        KeySpace::State(group) => format!("sm/{group}"),
     }
 }
 
@@ -158,14 +168,6 @@ fn remove_derived_files(folder: &Path) -> io::Result<()> {
     Ok(())
 }
 
-pub(super) fn to_io(error: sled::Error) -> io::Error {
-    match error {
-        sled::Error::Io(error) => with_remedy(error),
-        sled::Error::Corruption { .. } => damaged("a page of the database is corrupt"),
-        other => io::Error::other(other.to_string()),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -177,7 +179,7 @@ mod tests {
     }
 
     fn put(database: &Database, key: u32) {
-        database.tree(STATE).unwrap().insert(key.to_be_bytes(), vec![7; 4096]).unwrap();
+        database.table(STATE).unwrap().set(&key.to_be_bytes(), Some(vec![7; 4096].into())).unwrap();
         database.count_write();
     }
 
@@ -223,6 +225,6 @@ mod tests {
         database.sync().unwrap();
         database.close();
         fs::write(dir.path().join("snap.0000000000000FFF.generating"), b"half").unwrap();
-        assert_eq!(open(dir.path()).tree(STATE).unwrap().len(), 1);
+        assert_eq!(open(dir.path()).table(STATE).unwrap().rows(&[], None).count(), 1);
     }
 }

@@ -5,6 +5,9 @@
 //! space for one shard only. Data folders of format 3 and older have one shared database, which the node splits.
 //!
 //! - [`database`]: one open sled database;
+//! - [`table`]: the rows of one key space in a database;
+//! - [`frozen`]: lets a table delete rows with almost no disk space;
+//! - [`tree`]: reads a sled tree;
 //! - [`folders`]: the folders of the databases, and which of them are current;
 //! - [`usage`]: decides when a shard is compacted;
 //! - [`compaction`]: copies the rows of a shard into a new database;
@@ -13,9 +16,12 @@
 mod compaction;
 mod database;
 pub(crate) mod folders;
+mod frozen;
 mod space;
+mod table;
 #[cfg(test)]
 mod tests;
+mod tree;
 mod usage;
 
 use std::collections::BTreeSet;
@@ -27,7 +33,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 
-use self::database::{Database, Sharing, to_io};
+use self::database::{Database, Sharing};
 use self::folders::{Folders, shard_count, shard_of};
 pub(crate) use self::folders::{LOG_ENDS, STARTS, missing_file};
 use self::space::SpaceState;
@@ -130,7 +136,7 @@ impl KeySpace {
 impl KeyValueEngine for SledEngine {
     fn get(&self, space: KeySpace, key: &[u8]) -> io::Result<Option<Bytes>> {
         self.shard(space)?.with_database(|database| {
-            let value = database.tree(space)?.get(key).map_err(to_io)?;
+            let value = database.table(space)?.get(key)?;
             Ok(value.map(|value| Bytes::copy_from_slice(&value)))
         })
     }
@@ -146,9 +152,9 @@ impl KeyValueEngine for SledEngine {
             return Ok(());
         }
         // The function `visit` may read from the engine, so the lock is released before the scan.
-        let tree = self.shard(space)?.with_database(|database| database.tree(space).cloned())?;
-        for item in tree.range(from..to) {
-            let (key, value) = item.map_err(to_io)?;
+        let table = self.shard(space)?.with_database(|database| database.table(space).cloned())?;
+        for row in table.rows(from, Some(to)) {
+            let (key, value) = row?;
             if visit(&key, &value)?.is_break() {
                 break;
             }
@@ -158,16 +164,9 @@ impl KeyValueEngine for SledEngine {
 
     fn write(&self, space: KeySpace, batch: WriteBatch) -> io::Result<()> {
         check_limits(&batch)?;
-        let mut writes = sled::Batch::default();
-        for (key, value) in &batch {
-            match value {
-                Some(value) => writes.insert(&key[..], &value[..]),
-                None => writes.remove(&key[..]),
-            }
-        }
         let shard = self.shard(space)?;
         shard.with_database(|database| {
-            database.tree(space)?.apply_batch(writes).map_err(to_io)?;
+            database.table(space)?.write(&batch)?;
             database.count_write();
             free_replaced_pages(batch.len());
             // The keys are recorded after the write. So when a running compaction copies a recorded key, it reads the

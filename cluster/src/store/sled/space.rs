@@ -12,8 +12,9 @@ use super::compaction::CopyOptions;
 use super::database::Sharing;
 use super::folders::{Folders, shard_count, shard_of};
 use super::usage::{History, Usage, split_bytes};
+use crate::store::closed;
 use crate::store::reserve::Disk;
-use crate::store::space::{ChunkDeletion, DiskSpace, RowTotals, StoreSizes, Urgency, WriteSlot};
+use crate::store::space::{DiskSpace, RowTotals, StoreSizes, Urgency, WriteSlot};
 
 /// A start writes the page table of a database, which needs up to this fraction of its file.
 const PAGE_TABLE_FRACTION: u64 = 16;
@@ -37,6 +38,8 @@ pub(super) struct SpaceState {
     last_shared_write: Mutex<Option<(Instant, u64)>>,
     /// True if the shared database may be split.
     may_split: AtomicBool,
+    /// True while the tables of the shared database are being frozen. A write would restart this work.
+    is_freezing: AtomicBool,
     /// The lowest estimate for the bytes of a split, and since when it holds.
     smallest_split: Mutex<Option<(u64, Instant)>>,
     /// For each shard: the time when a copy has failed.
@@ -52,6 +55,7 @@ impl SpaceState {
             writes: Mutex::default(),
             last_shared_write: Mutex::default(),
             may_split: AtomicBool::new(false),
+            is_freezing: AtomicBool::new(false),
             smallest_split: Mutex::default(),
             failures: Mutex::new(vec![None; shard_count(groups)]),
         }
@@ -181,6 +185,33 @@ impl SledEngine {
         Ok(true)
     }
 
+    /// Freezes the tables of the shared database, so that deletions need almost no space.
+    pub(super) fn freeze(&self) -> io::Result<()> {
+        // Keeps the database open.
+        let _folders = self.folders.lock();
+        let started = Instant::now();
+        let frozen = self.freeze_tables();
+        if self.space.is_freezing.swap(false, Ordering::AcqRel) {
+            tracing::info!(took = ?started.elapsed(), "prepared the database for a purge on a full disk");
+        }
+        frozen
+    }
+
+    fn freeze_tables(&self) -> io::Result<()> {
+        for (number, _) in self.usages(Sharing::AllShards) {
+            let shard = &self.shards[number];
+            let database = shard.database.read().clone().ok_or_else(closed)?;
+            for space in &shard.spaces {
+                let table = database.table(*space)?;
+                while !table.is_frozen() && !self.is_stopping.load(Ordering::Acquire) {
+                    self.space.is_freezing.store(true, Ordering::Release);
+                    database.try_freeze(table, || shard.database.write())?;
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Whether a write must wait although no other write runs.
     fn must_wait(&self, disk: Disk) -> bool {
         if self.is_stopping.load(Ordering::Acquire) {
@@ -231,15 +262,13 @@ impl DiskSpace for SledEngine {
             0 => self.must_wait(disk),
             _ => self.writable_bytes(disk) < disk.margin() * (running + 1),
         });
+        let must_wait = must_wait || self.space.is_freezing.load(Ordering::Acquire);
         (!must_wait).then(|| Arc::clone(&writes))
     }
 
-    fn chunk_deletion(&self) -> ChunkDeletion {
-        match self.has_shared_database().then(|| self.reserve.disk()) {
-            Some(Ok(disk)) if Some(disk.free) < self.deletion_floor(disk) => ChunkDeletion::Never,
-            Some(Ok(disk)) if disk.free < disk.margin() * 16 => ChunkDeletion::AfterPurge,
-            _ => ChunkDeletion::AtOnce,
-        }
+    fn may_delete_chunks(&self) -> bool {
+        let disk = self.has_shared_database().then(|| self.reserve.disk().ok()).flatten();
+        disk.is_none_or(|disk| Some(disk.free) >= self.deletion_floor(disk))
     }
 
     fn resize_reserve(&self, kept_free: &dyn Fn(u64) -> u64, is_short: bool) -> io::Result<()> {
@@ -260,14 +289,18 @@ impl DiskSpace for SledEngine {
         let Ok(disk) = self.reserve.disk() else { return Ok(false) };
         let urgency =
             if self.writable_bytes(disk) < disk.margin() { Urgency::Full } else { urgency };
-        let is_slow = matches!(urgency, Urgency::Busy | Urgency::Idle);
+        let is_short = matches!(urgency, Urgency::Short | Urgency::Full);
         let has_failed = (0..self.shards.len()).any(|shard| self.space.has_just_failed(shard));
         match self.best_shard(urgency, disk) {
             Some(shard) => {
-                self.compact_own(&mut self.folders.lock(), shard, is_slow).map(|()| true)
+                self.compact_own(&mut self.folders.lock(), shard, !is_short).map(|()| true)
             }
             None if has_failed || self.shared_bytes().is_none() || self.obstacle().is_some() => {
                 *self.space.smallest_split.lock() = None;
+                // An older version would not find the changes of a frozen table.
+                if is_short && self.space.may_split.load(Ordering::Acquire) {
+                    self.freeze()?;
+                }
                 Ok(false)
             }
             None => {
@@ -276,7 +309,7 @@ impl DiskSpace for SledEngine {
                 match may_purge && self.space.should_delay_split(needed, available, Instant::now())
                 {
                     true => Ok(false),
-                    false => self.split(&mut self.folders.lock(), is_slow),
+                    false => self.split(&mut self.folders.lock(), !is_short),
                 }
             }
         }

@@ -116,6 +116,114 @@ fn shared_database_is_split_only_when_that_is_allowed() {
     });
 }
 
+fn is_frozen(engine: &SledEngine) -> bool {
+    engine.shards[1].with_database(|it| Ok(it.table(STATE)?.is_frozen())).unwrap()
+}
+
+#[test]
+fn shared_database_is_frozen_only_on_a_full_disk_and_after_the_upgrade() {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::create_dir_all(dir.path().join("sled/1")).unwrap();
+    let engine = engine_with_few_live_rows(dir.path());
+    let is_frozen_at = |urgency| !engine.compact(urgency).unwrap() && is_frozen(&engine);
+    // No disk has space for a copy of these rows.
+    engine.set_rows(1, RowTotals { keys: 400, bytes: 1 << 60 });
+    assert!(!is_frozen_at(Urgency::Short), "a rollback is still possible");
+    engine.allow_split();
+    assert!(!is_frozen_at(Urgency::Idle));
+    compact_while_rows_change(dir.path(), &engine, || {
+        assert!(is_frozen_at(Urgency::Short));
+        assert!(engine.try_begin_write().is_some());
+        engine.set_rows(1, RowTotals { keys: 400, bytes: 400 * 1004 });
+        assert!(engine.compact(Urgency::Short).unwrap());
+        assert!(!engine.has_shared_database());
+    });
+}
+
+#[test]
+fn table_is_not_frozen_with_the_positions_from_before_a_write() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path());
+    let write = || engine.write(STATE, vec![(vec![1], Some(vec![1]))]).unwrap();
+    let database = engine.shards[1].database.read().clone().unwrap();
+    database.try_freeze(database.table(STATE).unwrap(), write).unwrap();
+    assert!(!is_frozen(&engine));
+}
+
+#[test]
+fn frozen_table_has_the_rows_of_a_map_after_random_writes_and_restarts() {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::create_dir_all(dir.path().join("sled/1")).unwrap();
+    let (mut engine, mut random) = (open(dir.path()), fastrand::Rng::with_seed(1));
+    // Some keys are the beginning of others.
+    let key = |number: u32| number.to_string().into_bytes();
+    let mut expected: Rows =
+        (0..3000).filter(|it| it % 4 > 0).map(|it| (key(it), key(it))).collect();
+    let batch = expected.iter().map(|(key, value)| (key.clone(), Some(value.clone())));
+    engine.write(STATE, batch.collect()).unwrap();
+    engine.freeze().unwrap();
+    for round in 0..40 {
+        let count = if round % 10 == 9 { 1500 } else { 50 };
+        let change = |_| (key(random.u32(..3100)), (random.u8(..4) == 0).then(|| vec![round]));
+        let batch: WriteBatch = (0..count).map(change).collect();
+        for (key, value) in batch.clone() {
+            match value {
+                Some(value) => expected.insert(key, value),
+                None => expected.remove(&key),
+            };
+        }
+        engine.write(STATE, batch).unwrap();
+        if round % 3 == 0 {
+            engine.sync().unwrap();
+            engine.close();
+            engine = open(dir.path());
+        }
+        assert!(is_frozen(&engine));
+        assert_eq!(rows(&engine, STATE), expected, "round {round}");
+        for _ in 0..50 {
+            let (from, to) = (key(random.u32(..3100)), key(random.u32(..3100)));
+            assert_eq!(
+                engine.get(STATE, &from).unwrap().map(Vec::from).as_ref(),
+                expected.get(&from)
+            );
+            let keys = expected.keys().filter(|key| (&from..&to).contains(key)).take(80).cloned();
+            assert_eq!(
+                engine.keys(STATE, &(from.clone()..to.clone()), 80).unwrap(),
+                Vec::from_iter(keys)
+            );
+        }
+    }
+}
+
+#[test]
+fn deletions_from_a_frozen_table_need_only_a_few_bytes_each() {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::create_dir_all(dir.path().join("sled/1")).unwrap();
+    let engine = open(dir.path());
+    let mut keys: Vec<_> = (0..20_000_u32).map(|it| it.to_be_bytes().to_vec()).collect();
+    fastrand::Rng::with_seed(1).shuffle(&mut keys);
+    let write_all = |value: Option<Vec<u8>>| {
+        for keys in keys.chunks(1000) {
+            engine
+                .write(STATE, keys.iter().map(|key| (key.clone(), value.clone())).collect())
+                .unwrap();
+        }
+        engine.sync().unwrap();
+    };
+    write_all(Some(vec![7; 10]));
+    engine.freeze().unwrap();
+    write_all(None);
+    assert_eq!(rows(&engine, STATE), Rows::new());
+    engine.close();
+    // The size of the file would also count the pages that sled's own thread moves.
+    let db = sled::open(dir.path().join("sled/1")).unwrap();
+    assert_eq!(db.open_tree("sm/1").unwrap().len(), keys.len());
+    let changes = db.open_tree("changes/sm/1").unwrap();
+    let bytes: usize =
+        changes.iter().map(Result::unwrap).map(|(key, value)| key.len() + value.len()).sum();
+    assert!(bytes <= 2 * keys.len(), "{bytes} bytes");
+}
+
 #[test]
 fn compaction_is_abandoned_when_the_node_stops() {
     let dir = tempfile::tempdir().unwrap();

@@ -9,14 +9,12 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::{ControlFlow, Range};
-use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message as _;
-use tokio::time::Instant;
 
 use super::checksum::Checksum;
-use crate::store::space::{ChunkDeletion, DiskSpace, RowTotals};
+use crate::store::space::{DiskSpace, RowTotals};
 use crate::store::{
     KeySpace, KeyValueEngine, VALUE_LIMIT, WriteBatch, corrupt, damaged, keys, push_chunks,
     read_chunks,
@@ -41,9 +39,6 @@ pub(crate) const INLINE_LIMIT: usize = VALUE_LIMIT - 1;
 
 /// Maximum number of surplus chunks that one batch deletes.
 const DELETED_CHUNKS: usize = 1024;
-/// A purge counts as ended after this time without a new surplus chunk, or with this many rows in memory.
-const PURGE_PAUSE: Duration = Duration::from_secs(3);
-const PURGE_ROWS: usize = 50_000;
 
 /// What a replica knows about its stored rows and their chunks.
 pub(super) struct StoredRows {
@@ -53,8 +48,6 @@ pub(super) struct StoredRows {
     bytes: u64,
     /// The numbers of the surplus chunks of each row. They follow the chunks of the row without a gap.
     surplus: BTreeMap<Vec<u8>, Range<u32>>,
-    /// When a row has last left surplus chunks.
-    last_surplus: Option<Instant>,
     /// The next batch.
     batch: WriteBatch,
 }
@@ -62,7 +55,7 @@ pub(super) struct StoredRows {
 impl StoredRows {
     pub(super) fn empty(group: u32) -> Self {
         let (checksum, surplus) = Default::default();
-        Self { group, checksum, bytes: 0, surplus, last_surplus: None, batch: WriteBatch::new() }
+        Self { group, checksum, bytes: 0, surplus, batch: WriteBatch::new() }
     }
 
     /// Reads all stored rows. See [`StateRows::verify`](super::rows::StateRows::verify).
@@ -121,13 +114,7 @@ impl StoredRows {
 
     /// Whether the next batch deletes surplus chunks.
     pub(super) fn has_surplus(&self, engine: &dyn KeyValueEngine) -> bool {
-        let is_purging = || self.last_surplus.is_some_and(|it| it.elapsed() < PURGE_PAUSE);
-        !self.surplus.is_empty()
-            && match engine.disk_space().map_or(ChunkDeletion::AtOnce, DiskSpace::chunk_deletion) {
-                ChunkDeletion::AtOnce => true,
-                ChunkDeletion::AfterPurge => !is_purging() || self.surplus.len() > PURGE_ROWS,
-                ChunkDeletion::Never => false,
-            }
+        !self.surplus.is_empty() && engine.disk_space().is_none_or(DiskSpace::may_delete_chunks)
     }
 
     /// Adds the change of one row to the next batch. `old` is the value under the key of the row.
@@ -159,7 +146,6 @@ impl StoredRows {
         }
         if chunks < old_chunks {
             self.surplus.insert(key.to_vec(), chunks..old_chunks);
-            self.last_surplus = Some(Instant::now());
         }
         Ok(())
     }
