@@ -1,4 +1,4 @@
-//! A sled tree that no longer changes, and a second tree with the changes.
+//! A read-only sled tree, and a second tree with the new rows and the deletions.
 //!
 //! Each deletion enlarges a sled file, and a full disk has no space to copy a shared database. But the rows of a frozen
 //! tree have fixed positions, so a deletion stores only a position of one or two bytes. A purge can then continue until

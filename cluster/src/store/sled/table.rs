@@ -37,7 +37,8 @@ impl Table {
         read_blocks(&self.tree)
     }
 
-    /// Freezes the tree for ever. No write may run, and none may have run since the `blocks` were read.
+    /// Makes the tree read-only, also after a restart. No write may run, and none may have run since the
+    /// `blocks` were read.
     pub(super) fn freeze(&self, db: &Db, blocks: Vec<Block>) -> io::Result<()> {
         let changes = db.open_tree(self.name_of_changes()).map_err(to_io)?;
         let frozen = FrozenTree::open(self.tree.clone(), blocks, changes)?;
