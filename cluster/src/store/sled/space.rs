@@ -191,7 +191,7 @@ impl SledEngine {
         let _folders = self.folders.lock();
         let started = Instant::now();
         let frozen = self.freeze_tables();
-        if self.space.is_freezing.swap(false, Ordering::AcqRel) {
+        if self.space.is_freezing.swap(false, Ordering::AcqRel) && frozen.is_ok() {
             tracing::info!(took = ?started.elapsed(), "prepared the database for a purge on a full disk");
         }
         frozen
@@ -204,7 +204,9 @@ impl SledEngine {
             for space in &shard.spaces {
                 let table = database.table(*space)?;
                 while !table.is_frozen() && !self.is_stopping.load(Ordering::Acquire) {
-                    self.space.is_freezing.store(true, Ordering::Release);
+                    if !self.space.is_freezing.swap(true, Ordering::AcqRel) {
+                        tracing::info!("preparing the database for a purge; writes wait meanwhile");
+                    }
                     database.try_freeze(table, || shard.database.write())?;
                 }
             }
@@ -255,6 +257,9 @@ impl DiskSpace for SledEngine {
     }
 
     fn try_begin_write(&self) -> Option<WriteSlot> {
+        if self.space.is_freezing.load(Ordering::Acquire) {
+            return None;
+        }
         let writes = self.space.writes.lock();
         let running = Arc::strong_count(&writes) as u64 - 1;
         // If the disk cannot be measured, the write finds out whether it works.
@@ -262,7 +267,6 @@ impl DiskSpace for SledEngine {
             0 => self.must_wait(disk),
             _ => self.writable_bytes(disk) < disk.margin() * (running + 1),
         });
-        let must_wait = must_wait || self.space.is_freezing.load(Ordering::Acquire);
         (!must_wait).then(|| Arc::clone(&writes))
     }
 
@@ -298,7 +302,8 @@ impl DiskSpace for SledEngine {
             None if has_failed || self.shared_bytes().is_none() || self.obstacle().is_some() => {
                 *self.space.smallest_split.lock() = None;
                 // An older version would not find the changes of a frozen table.
-                if is_short && self.space.may_split.load(Ordering::Acquire) {
+                let may_freeze = self.space.may_split.load(Ordering::Acquire);
+                if is_short && may_freeze && self.has_shared_database() {
                     self.freeze()?;
                 }
                 Ok(false)

@@ -141,6 +141,28 @@ fn shared_database_is_frozen_only_on_a_full_disk_and_after_the_upgrade() {
 }
 
 #[test]
+fn writes_wait_while_the_tables_are_being_frozen() {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::create_dir_all(dir.path().join("sled/1")).unwrap();
+    let engine = open(dir.path());
+    let database = &engine.shards[1].database;
+    std::thread::scope(|scope| {
+        // The freeze cannot end while this reader exists.
+        let reader = database.read();
+        scope.spawn(|| engine.freeze().unwrap());
+        while !database.is_locked_exclusive() {
+            std::thread::yield_now();
+        }
+        let (answer, answers) = std::sync::mpsc::channel();
+        let engine = &engine;
+        scope.spawn(move || answer.send(engine.try_begin_write().is_some()));
+        assert_eq!(answers.recv_timeout(std::time::Duration::from_secs(30)), Ok(false));
+        drop(reader);
+    });
+    assert!(is_frozen(&engine) && engine.try_begin_write().is_some());
+}
+
+#[test]
 fn table_is_not_frozen_with_the_positions_from_before_a_write() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(dir.path());
