@@ -7,7 +7,9 @@
 //!   field. The encoding is the same, and the server can store and forward histories without decoding them.
 //!
 //! In the generated code, a `google.protobuf.StringValue` is a `Text`, which shares the buffer of the received message.
-//! The other protocols are generated without changes.
+//! The messages of the other protocols are generated without changes.
+//!
+//! In all protocols, the generated unary calls are changed to use `src/unary.rs`.
 
 use std::path::PathBuf;
 
@@ -57,7 +59,29 @@ fn generate(folder: &str, files: &[&str], builder: Builder) -> Result<(), Failur
     std::fs::write(code.with_extension("bin"), descriptors.encode_to_vec())?;
     std::fs::create_dir_all(&code)?;
     let builder = builder.out_dir(&code).include_file("mod.rs");
-    Ok(builder.compile_fds(without_event_types(descriptors))?)
+    builder.compile_fds(without_event_types(descriptors))?;
+    for file in std::fs::read_dir(code)? {
+        let path = file?.path();
+        std::fs::write(&path, with_untyped_unary_calls(std::fs::read_to_string(&path)?)?)?;
+    }
+    Ok(())
+}
+
+/// Replaces each unary call of the generated clients and servers, and the codec that the code creates before it.
+fn with_untyped_unary_calls(mut code: String) -> Result<String, Failure> {
+    let calls = [
+        ("self.inner.unary(", "crate::unary::call(&mut self.inner, "),
+        ("grpc.unary(method", "grpc.unary(crate::unary::UntypedMethod::new(method)"),
+    ];
+    for (typed, untyped) in calls {
+        while let Some(call) = code.find(typed) {
+            code.replace_range(call..call + typed.len(), untyped);
+            let start = code[..call].rfind("let codec =").ok_or("a unary call has no codec")?;
+            let end = start + code[start..].find(';').ok_or("a statement has no end")?;
+            code.replace_range(start..end, "let codec = crate::unary::UntypedCodec");
+        }
+    }
+    Ok(code)
 }
 
 /// Changes the descriptors for the code generator: lists of history events become lists of bytes.

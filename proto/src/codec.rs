@@ -1,4 +1,4 @@
-//! The protobuf codec of the SDK services.
+//! The protobuf codec for the streams of the SDK services. Unary calls use [`unary`](crate::unary).
 
 use std::marker::PhantomData;
 
@@ -12,6 +12,16 @@ const BUFFER_BYTES: usize = 512;
 
 /// A stream passes its messages to the connection when they have this size. This is tonic's default.
 const YIELD_BYTES: usize = 32 << 10;
+
+pub(crate) fn buffer_settings() -> BufferSettings {
+    BufferSettings::new(BUFFER_BYTES, YIELD_BYTES)
+}
+
+/// Enlarges the buffer once for each message. With tonic's encoder, the buffer doubles and is copied many times.
+pub(crate) fn write(message: &impl Message, buffer: &mut EncodeBuf<'_>) {
+    buffer.reserve(message.encoded_len());
+    message.encode_raw(buffer);
+}
 
 /// tonic's protobuf codec with small initial buffers.
 pub(crate) struct SmallBufferCodec<T, U>(PhantomData<(T, U)>);
@@ -35,11 +45,10 @@ impl<T: Message + Send + 'static, U: Message + Default + Send + 'static> Codec
     }
 
     fn decoder(&mut self) -> Self::Decoder {
-        ProstCodec::<T, U>::raw_decoder(BufferSettings::new(BUFFER_BYTES, YIELD_BYTES))
+        ProstCodec::<T, U>::raw_decoder(buffer_settings())
     }
 }
 
-/// Enlarges the buffer once for each message. With tonic's encoder, the buffer doubles and is copied many times.
 pub(crate) struct ReservingEncoder<T>(PhantomData<T>);
 
 impl<T: Message> Encoder for ReservingEncoder<T> {
@@ -47,12 +56,11 @@ impl<T: Message> Encoder for ReservingEncoder<T> {
     type Error = Status;
 
     fn encode(&mut self, message: T, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        buffer.reserve(message.encoded_len());
-        message.encode_raw(buffer);
+        write(&message, buffer);
         Ok(())
     }
 
     fn buffer_settings(&self) -> BufferSettings {
-        BufferSettings::new(BUFFER_BYTES, YIELD_BYTES)
+        buffer_settings()
     }
 }

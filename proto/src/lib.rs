@@ -18,6 +18,7 @@ pub mod mistakes;
 mod schedule;
 mod text;
 mod turn;
+mod unary;
 
 /// The protocol of the Durable Task SDKs, with the service `TaskHubSidecarService`.
 pub mod wire {
