@@ -32,7 +32,6 @@ jobs:
         with:
           path: |
             ~/.cache/durahub
-            ~/.cargo/bin/cargo-deny
             ~/.cargo/registry
           key: checks-${{ hashFiles('Cargo.lock', 'rust-toolchain.toml', 'tests/build-previous') }}
           restore-keys: checks-
