@@ -6,6 +6,7 @@ use std::ops::ControlFlow;
 use super::compaction::CopyOptions;
 use super::*;
 use crate::store::space::{RowTotals, Urgency};
+use crate::wait::{blocking, received, until};
 
 const STATE: KeySpace = KeySpace::State(1);
 const UNBOUNDED: CopyOptions = CopyOptions { max_bytes: u64::MAX, is_slow: false };
@@ -150,13 +151,11 @@ fn writes_wait_while_the_tables_are_being_frozen() {
         // The freeze cannot end while this reader exists.
         let reader = database.read();
         scope.spawn(|| engine.freeze().unwrap());
-        while !database.is_locked_exclusive() {
-            std::thread::yield_now();
-        }
+        blocking(until("the freeze waits for the reader", async || database.is_locked_exclusive()));
         let (answer, answers) = std::sync::mpsc::channel();
         let engine = &engine;
         scope.spawn(move || answer.send(engine.try_begin_write().is_some()));
-        assert_eq!(answers.recv_timeout(std::time::Duration::from_secs(30)), Ok(false));
+        assert!(!received("the write is refused", &answers));
         drop(reader);
     });
     assert!(is_frozen(&engine) && engine.try_begin_write().is_some());
