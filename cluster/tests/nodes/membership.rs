@@ -127,7 +127,8 @@ async fn invalid_admin_requests_are_refused_with_a_reason() {
     admin.drain(to, false).await.unwrap();
     let drained = async || {
         let status = admin.status().await.unwrap();
-        status.nodes.into_iter().find(|node| node.node == to && node.leads == 0)
+        let node = status.nodes.iter().find(|node| node.node == to && node.leads == 0);
+        node.cloned().ok_or_else(|| format!("{status:?}"))
     };
     let drained = until("the draining node leads no group", drained).await;
     assert_eq!(drained.votes_in, 3);

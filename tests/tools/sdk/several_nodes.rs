@@ -10,6 +10,7 @@ use std::sync::mpsc;
 
 use super::suite::start_cluster;
 use crate::sdks::{Sdk, skipped};
+use harness::nodes::Cluster;
 use harness::ports;
 use harness::wait::{blocking, received, until};
 
@@ -75,6 +76,11 @@ fn serve_dns(addresses: [Ipv4Addr; 3]) -> SocketAddr {
     own_address
 }
 
+/// The number of times that a worker has connected to each node.
+fn worker_connections(cluster: &Cluster) -> Vec<usize> {
+    (1..=3).map(|id| cluster.log_text(id).matches("\"worker connected\"").count()).collect()
+}
+
 #[test]
 fn client_and_worker_continue_when_their_node_is_killed() {
     if skipped() {
@@ -101,12 +107,13 @@ fn client_and_worker_continue_when_their_node_is_killed() {
     applications.iter_mut().for_each(|application| application.run("before the failure"));
 
     let node_in_use = || {
-        let counts: Vec<_> = (1..=3)
-            .map(|id| cluster.log_text(id).matches("\"worker connected\"").count())
-            .collect();
+        let counts = worker_connections(&cluster);
         std::future::ready(counts.iter().position(|count| *count == 2).ok_or(counts))
     };
     let index = blocking(until("both workers use the same node", node_in_use));
     cluster.kill9(index as u64 + 1);
+    // The Python client does not repeat a call that it has sent before its process noticed the closed connections.
+    let have_moved = async || worker_connections(&cluster).iter().sum::<usize>() >= 4;
+    blocking(until("both workers connect to another node", have_moved));
     applications.iter_mut().for_each(|application| application.run("after the failure"));
 }
