@@ -49,6 +49,7 @@ pub(crate) struct ReportCollector {
     data_format: u32,
     pub(crate) store: Mutex<StoreReport>,
     is_draining: AtomicBool,
+    is_registered: AtomicBool,
     /// Leader and members of each partition, according to the last reports.
     leads: Mutex<Vec<Lead>>,
     command_sets: CommandSets,
@@ -72,6 +73,7 @@ impl ReportCollector {
             data_format,
             store: Mutex::default(),
             is_draining: AtomicBool::new(false),
+            is_registered: AtomicBool::new(false),
             leads: Mutex::default(),
             command_sets,
             clock_skew: ClockSkew::default(),
@@ -81,6 +83,11 @@ impl ReportCollector {
     /// Marks this node as draining in its reports. The controller then transfers no leadership to this node.
     pub(crate) fn set_draining(&self) {
         self.is_draining.store(true, Ordering::Release);
+    }
+
+    /// Notes that the cluster has registered this start of the node.
+    pub(crate) fn set_registered(&self) {
+        self.is_registered.store(true, Ordering::Release);
     }
 
     /// Creates the report of this node about its replicas.
@@ -97,6 +104,7 @@ impl ReportCollector {
             compaction_obstacle: store.obstacle,
             groups: self.groups.iter().filter_map(group_report).collect(),
             draining: self.is_draining.load(Ordering::Acquire),
+            registering: !self.is_registered.load(Ordering::Acquire),
             short: (self.admit)(AdmissionClass::Growth).is_err(),
             parts: true,
             clock: self.now(),

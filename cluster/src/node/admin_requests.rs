@@ -26,6 +26,8 @@ use crate::peer::{Call, Method};
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause between two attempts to transfer the leadership of a Raft group.
 pub(crate) const TRANSFER_RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// Maximum time that a drain waits for the registration of its node.
+const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often a status request collects the reports again if a leader reports no quorum. The cause may be just one late
 /// heartbeat.
 const QUORUM_RETRIES: usize = 2;
@@ -40,6 +42,22 @@ impl NodeServices {
     async fn set_state(&self, node: u64, state: MemberState) -> Result<(), AdminError> {
         let state = state.into();
         self.propose(MetadataCommand::SetState(SetState { node, state })).await.map(drop)
+    }
+
+    /// Waits while a node registers its start, because the registration would end an earlier drain.
+    async fn wait_for_registration(&self, node: u64) -> Result<(), AdminError> {
+        let deadline = Instant::now() + REGISTRATION_TIMEOUT;
+        loop {
+            let reports = self.reports.collect(&self.metadata.read_stale_or_initial()).await;
+            if !reports.get(&node).is_some_and(|report| report.registering) {
+                return Ok(());
+            }
+            if Instant::now() >= deadline {
+                let text = format!("node {node} is still starting: try again when it is ready");
+                return Err(AdminError::Unavailable(text));
+            }
+            tokio::time::sleep(TRANSFER_RETRY_PAUSE).await;
+        }
     }
 
     async fn current_status(&self) -> Result<StatusResponse, AdminError> {
@@ -186,8 +204,13 @@ impl AdminService for NodeServices {
     }
 
     fn drain(&self, node: u64, undo: bool) -> BoxFuture<'_, Result<(), AdminError>> {
-        let state = if undo { MemberState::Active } else { MemberState::Draining };
-        Box::pin(self.set_state(node, state))
+        Box::pin(async move {
+            if undo {
+                return self.set_state(node, MemberState::Active).await;
+            }
+            self.wait_for_registration(node).await?;
+            self.set_state(node, MemberState::Draining).await
+        })
     }
 
     fn backup(&self, without_quorum: bool) -> BoxFuture<'_, Result<BackupStream, AdminError>> {

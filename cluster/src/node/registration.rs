@@ -38,7 +38,9 @@ pub(crate) struct Registration {
 impl Registration {
     /// Registers this node. Returns whether the cluster accepts the node.
     pub(crate) async fn register(&self) -> bool {
-        self.propose(MetadataCommand::RegisterNode(self.record.clone())).await
+        let is_accepted = self.propose(MetadataCommand::RegisterNode(self.record.clone())).await;
+        self.reports.set_registered();
+        is_accepted
     }
 
     /// Records the start of a registered node.
