@@ -11,8 +11,8 @@
 //!
 //! The highest level of all resources applies. [`disk`] measures the file system of the data folder. [`memory`]
 //! measures the memory of this process. A lack of memory causes at most the level `Low`, because at `Critical` the node
-//! would also stop the work that frees memory when it ends. [`monitor`] measures disk and memory once a second, and the
-//! disk more often while it fills quickly ([`poll_interval`]).
+//! would also stop the work that frees memory when it ends. [`monitor`] measures disk and memory once a second, and more
+//! often while little disk space is left ([`poll_interval`]).
 //!
 //! Only the leader of a partition checks the level of its node, before it appends a command to the log
 //! ([`Pressure::admit`]). Every replica applies the commands in the log, whatever its level is. If a node has the level

@@ -1,15 +1,12 @@
-//! Measures free disk space and memory once a second, and the disk more often while it fills quickly. A measurement can
+//! Measures free disk space and memory once a second, and more often while little disk space is left. A measurement can
 //! block, so it does not run on the threads that execute async code.
 
 use std::io;
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use super::poll_interval::PollInterval;
+use super::poll_interval::{MAX_PAUSE, pause};
 use super::{Capacity, Pressure, ResourceKind, disk, memory};
-
-/// Pause between two measurements, unless the disk fills quickly.
-const PAUSE: Duration = Duration::from_secs(1);
 
 /// Measures the free disk space and memory of a node periodically.
 pub struct ResourceMonitor {
@@ -18,9 +15,7 @@ pub struct ResourceMonitor {
     folder: Option<PathBuf>,
     /// Resources whose last measurement failed. Only the first failure in a row is logged.
     has_failed: [bool; ResourceKind::COUNT],
-    /// Computes the pause until the next measurement. The faster the disk fills, the shorter is the pause.
-    poll_interval: PollInterval,
-    last_measured: Instant,
+    /// Time until the next measurement.
     pause: Duration,
 }
 
@@ -32,9 +27,7 @@ impl ResourceMonitor {
             pressure,
             folder,
             has_failed: [false; ResourceKind::COUNT],
-            poll_interval: PollInterval::default(),
-            last_measured: Instant::now(),
-            pause: PAUSE,
+            pause: MAX_PAUSE,
         };
         monitor.measure().await;
         monitor
@@ -57,12 +50,10 @@ impl ResourceMonitor {
             [disk, memory]
         });
         let Ok(measured) = measurement.await else { return };
-        let elapsed = self.last_measured.elapsed();
-        (self.last_measured, self.pause) = (Instant::now(), PAUSE);
-        if let Some((source, Ok(capacity))) = &measured[0] {
-            let watermarks = self.pressure.watermarks(*source);
-            self.pause = self.poll_interval.pause(*capacity, elapsed, &watermarks);
-        }
+        self.pause = match &measured[0] {
+            Some((source, Ok(disk))) => pause(*disk, &self.pressure.watermarks(*source)),
+            _ => MAX_PAUSE,
+        };
         for (source, capacity) in measured.into_iter().flatten() {
             self.record(source, capacity);
         }

@@ -199,6 +199,26 @@ async fn purge_of_large_instances_frees_a_full_disk() {
     fill_and_delete(1, 400, 1_000_000, Deletion::Purge).await;
 }
 
+/// The node has seen no growth before these starts, and they can fill its disk within a second.
+#[tokio::test(flavor = "multi_thread")]
+async fn idle_node_with_little_space_refuses_a_burst_of_starts_in_time() {
+    let Some(nodes) = Nodes::start(1, 200, ServerOptions::default()).await else { return };
+    let (server, request) = (&nodes.servers[0], start(1_000_000));
+    nodes.leave_free(26);
+    let is_measured = async || server.metric("durahub_disk_free_bytes").await < 30e6;
+    until_time(RECOVERY_LIMIT, "the node has measured its disk", is_measured).await;
+    // The next measurement finds no growth.
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    let refused = loop {
+        if let Err(refused) = server.client_in("rest").rpc().start_instance(request.clone()).await {
+            break refused;
+        }
+    };
+    assert_eq!(refused.code(), Code::ResourceExhausted, "{refused:?}");
+    nodes.delete("rest", Deletion::TaskHub);
+    nodes.wait_for_rows(100_000.0).await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn retention_frees_a_full_disk() {
     fill_and_delete(1, 160, 5000, Deletion::Retention).await;
