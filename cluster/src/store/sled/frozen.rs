@@ -94,16 +94,24 @@ impl FrozenTree {
     ) -> impl Iterator<Item = io::Result<Row>> + 'a {
         let changed = range(&self.changes, &row_key(from), to.map(row_key).as_deref());
         let changed = changed.map(|row| row.map(|(key, value)| (IVec::from(&key[1..]), value)));
-        let frozen = self.live_rows(from, to).map(|found| found.map(|(_, row)| row));
-        let (mut changed, mut frozen) = (changed.peekable(), frozen.peekable());
-        iter::from_fn(move || match (changed.peek(), frozen.peek()) {
-            (None, _) | (_, Some(Err(_))) => frozen.next(),
-            (Some(Ok((new, _))), Some(Ok((old, _)))) if old < new => frozen.next(),
-            (Some(Ok((new, _))), Some(Ok((old, _)))) if old == new => {
-                frozen.next();
-                changed.next()
+        let (mut changed, mut frozen) = (changed.peekable(), self.live_rows(from, to).peekable());
+        iter::from_fn(move || {
+            loop {
+                match (changed.peek(), frozen.peek()) {
+                    (None, _) | (_, Some(Err(_))) => {}
+                    (Some(Ok((new, _))), Some(Ok((_, (old, _))))) if old < new => {}
+                    (Some(Ok((new, _))), Some(Ok((_, (old, _))))) if old == new => {
+                        frozen.next();
+                        return changed.next();
+                    }
+                    _ => return changed.next(),
+                }
+                // A deletion during this scan may have removed the change that hid the frozen row.
+                match frozen.next()? {
+                    Ok((position, _)) if !self.is_live(position) => {}
+                    found => return Some(found.map(|(_, row)| row)),
+                }
             }
-            _ => changed.next(),
         })
     }
 
@@ -139,6 +147,10 @@ impl FrozenTree {
         if let Some(block) = self.blocks.get(position / BLOCK_ROWS) {
             block.live.fetch_and(!bit(position), Ordering::SeqCst);
         }
+    }
+
+    fn is_live(&self, position: usize) -> bool {
+        self.blocks[position / BLOCK_ROWS].live.load(Ordering::SeqCst) & bit(position) != 0
     }
 
     fn find(&self, key: &[u8]) -> io::Result<Option<(usize, Row)>> {

@@ -217,6 +217,25 @@ fn frozen_table_has_the_rows_of_a_map_after_random_writes_and_restarts() {
 }
 
 #[test]
+fn scan_of_a_frozen_table_returns_no_replaced_value_of_a_row_that_is_deleted_meanwhile() {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::create_dir_all(dir.path().join("sled/1")).unwrap();
+    let engine = open(dir.path());
+    let write = |keys: std::ops::Range<u8>, value: Option<Vec<u8>>| {
+        engine.write(STATE, keys.map(|key| (vec![key], value.clone())).collect()).unwrap();
+    };
+    write(0..32, Some(b"replaced".to_vec()));
+    engine.freeze().unwrap();
+    write(0..32, Some(b"current".to_vec()));
+    let database = engine.shards[1].database.read().clone().unwrap();
+    let table = database.table(STATE).unwrap();
+    let mut scan = table.rows(&[], None).map(Result::unwrap);
+    assert_eq!(scan.next().unwrap().1, b"current");
+    write(0..32, None);
+    assert_eq!(scan.find(|(_, value)| value != b"current"), None);
+}
+
+#[test]
 fn deletions_from_a_frozen_table_need_only_a_few_bytes_each() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::create_dir_all(dir.path().join("sled/1")).unwrap();
