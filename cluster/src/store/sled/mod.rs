@@ -89,14 +89,16 @@ impl SledEngine {
             }
             Ok(shard)
         };
-        // sled reads everything that was written since the previous start.
+        // The first database initializes sled's global state, for which other threads would wait in a busy loop.
+        let first = open_shard(0)?;
+        // The others open side by side, because sled reads everything that was written since the previous start.
         let shards = std::thread::scope(|scope| {
             let open_shard = &open_shard;
             let threads: Vec<_> =
-                (0..count).map(|it| scope.spawn(move || open_shard(it))).collect();
+                (1..count).map(|it| scope.spawn(move || open_shard(it))).collect();
             let panicked = |_| Err(io::Error::other("sled panicked while it opened the database"));
             let opened = threads.into_iter().map(|thread| thread.join().unwrap_or_else(panicked));
-            opened.collect::<io::Result<Vec<_>>>()
+            std::iter::once(Ok(first)).chain(opened).collect::<io::Result<Vec<_>>>()
         })?;
         folders.remove_unused()?;
         Ok(Self {
