@@ -11,11 +11,11 @@ use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
 
 use crate::support::{Counters, config, number, propose};
-use crate::wait::within;
+use crate::wait::{received, within};
 use durahub_cluster::{GroupId, Node, Storage};
 
 const PARTITIONS: u32 = 3;
@@ -114,6 +114,12 @@ fn rows_are_stored_before_their_log_is_purged() {
     });
 }
 
+/// Returns the client and the value from a line of [`node_process`].
+fn parse_reply(line: String) -> Option<(u32, u64)> {
+    let (client, value) = line.strip_prefix("ack ")?.split_once(' ')?;
+    Some((client.parse().ok()?, value.parse().ok()?))
+}
+
 #[test]
 fn killed_node_applies_each_command_once() {
     let dir = tempfile::tempdir().unwrap();
@@ -123,27 +129,18 @@ fn killed_node_applies_each_command_once() {
     let mut answers = 0;
     for round in 0..ROUNDS {
         let mut process = spawn("node_process", &folder);
-        let mut lines = BufReader::new(process.stdout.take().unwrap()).lines();
-        // The delay differs in each round. So the test kills the process sometimes during its start and sometimes
-        // during normal work.
-        let deadline = Instant::now() + Duration::from_millis(40 + u64::from(round) * 97 % 500);
-        let reader = std::thread::spawn(move || {
-            let mut seen = Vec::new();
-            while let Some(Ok(line)) = lines.next() {
-                let mut words = line.split(' ');
-                if let (Some("ack"), Some(client), Some(value), None) =
-                    (words.next(), words.next(), words.next(), words.next())
-                    && let (Ok(client), Ok(value)) = (client.parse::<u32>(), value.parse::<u64>())
-                {
-                    seen.push((client, value));
-                }
-            }
-            seen
+        let lines = BufReader::new(process.stdout.take().unwrap()).lines();
+        let (sender, replies) = mpsc::channel();
+        std::thread::spawn(move || {
+            lines.map_while(Result::ok).filter_map(parse_reply).try_for_each(|it| sender.send(it))
         });
-        std::thread::sleep(deadline.saturating_duration_since(Instant::now()));
+        // The test kills the process during normal work in each second round, and often during its start in the others.
+        let awaited = if round % 2 == 1 { 60 } else { 0 };
+        let first: Vec<_> = (0..awaited).map(|_| received("a reply", &replies)).collect();
+        std::thread::sleep(Duration::from_millis(40 + u64::from(round) * 97 % 500));
         process.kill().unwrap();
         process.wait().unwrap();
-        for (client, value) in reader.join().unwrap() {
+        for (client, value) in first.into_iter().chain(replies) {
             let last = answered.entry(client).or_default();
             assert!(value > *last, "client {client} received {value} after {last}");
             *last = value;

@@ -137,6 +137,29 @@ async fn invalid_admin_requests_are_refused_with_a_reason() {
     cluster.stop().await;
 }
 
+/// The registration of a start ends a drain, so it must not follow an acknowledged drain.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn drain_is_refused_until_its_node_has_registered_its_start() {
+    let mut cluster = TcpCluster::start(true, |_| {}).await;
+    cluster.stop_node(3).await;
+    // Node 3 will answer the others, but its own calls will fail.
+    (1..=2).for_each(|to| cluster.cut(3, to, true));
+    cluster.start_node(3).await;
+    let admin = cluster.nodes[&1].node.admin();
+    let third = async || admin.status().await.unwrap().nodes.into_iter().find(|it| it.node == 3);
+    until("node 3 answers", async || third().await.unwrap().reachable).await;
+    let refused = admin.drain(3, false).await;
+    assert!(
+        matches!(&refused, Err(AdminError::Unavailable(text)) if text.contains("is still starting")),
+        "{refused:?}"
+    );
+
+    (1..=2).for_each(|to| cluster.cut(3, to, false));
+    until("the drain is accepted", async || admin.drain(3, false).await).await;
+    assert_eq!(third().await.unwrap().state(), durahub_proto::peer::NodeState::Draining);
+    cluster.stop().await;
+}
+
 /// When an operator stops a whole cluster, all nodes drain at the same time. A leader must not move from one stopping
 /// node to the next.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]

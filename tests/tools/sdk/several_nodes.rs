@@ -24,9 +24,11 @@ impl Application {
     fn start(sdk: &Sdk, args: &[&str]) -> Application {
         let mut command = sdk.command("several_nodes.py");
         let command = command.args(args).env("no_proxy", "*").env("PYTHONDONTWRITEBYTECODE", "1");
-        // The SDK writes its log to standard error.
-        let command = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
+        let command = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut process = command.spawn().expect("python runs");
+        // The test runner shows the log of the SDK only if the test fails.
+        let log = BufReader::new(process.stderr.take().expect("it is piped"));
+        std::thread::spawn(|| log.lines().map_while(Result::ok).for_each(|it| eprintln!("{it}")));
         let output = BufReader::new(process.stdout.take().expect("it is piped"));
         let (sender, completed) = mpsc::channel();
         std::thread::spawn(move || {
