@@ -81,6 +81,9 @@ fn with_untyped_unary_calls(mut code: String) -> Result<String, Failure> {
             code.replace_range(start..end, "let codec = crate::unary::UntypedCodec");
         }
     }
+    if code.matches(".unary(").count() != code.matches(".unary(crate::unary::").count() {
+        return Err("tonic generates an unknown form of unary calls: add it to `calls`".into());
+    }
     Ok(code)
 }
 
