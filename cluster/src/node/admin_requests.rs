@@ -47,9 +47,12 @@ impl NodeServices {
     /// Waits while a node registers its start, because the registration would end an earlier drain.
     async fn wait_for_registration(&self, node: u64) -> Result<(), AdminError> {
         let deadline = Instant::now() + REGISTRATION_TIMEOUT;
+        let mut is_registering = false;
         loop {
             let reports = self.reports.collect(&self.metadata.read_stale_or_initial()).await;
-            if !reports.get(&node).is_some_and(|report| report.registering) {
+            // A report can be late, so only a report ends the wait.
+            is_registering = reports.get(&node).map_or(is_registering, |report| report.registering);
+            if !is_registering {
                 return Ok(());
             }
             if Instant::now() >= deadline {

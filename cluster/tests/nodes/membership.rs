@@ -11,6 +11,7 @@ use crate::wait::until;
 use bytes::Bytes;
 use durahub_cluster::admin::AdminError;
 use durahub_cluster::{GroupId, NodeConfig, StartError, Storage};
+use durahub_proto::peer::NodeState;
 
 const P1: GroupId = GroupId(1);
 
@@ -148,15 +149,23 @@ async fn drain_is_refused_until_its_node_has_registered_its_start() {
     let admin = cluster.nodes[&1].node.admin();
     let third = async || admin.status().await.unwrap().nodes.into_iter().find(|it| it.node == 3);
     until("node 3 answers", async || third().await.unwrap().reachable).await;
-    let refused = admin.drain(3, false).await;
+    let lose_reports = async {
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        cluster.cut(1, 3, true);
+    };
+    let (refused, ()) = tokio::join!(admin.drain(3, false), lose_reports);
     assert!(
         matches!(&refused, Err(AdminError::Unavailable(text)) if text.contains("is still starting")),
         "{refused:?}"
     );
 
+    cluster.cut(1, 3, false);
     (1..=2).for_each(|to| cluster.cut(3, to, false));
+    until("node 3 answers again", async || third().await.unwrap().reachable).await;
     until("the drain is accepted", async || admin.drain(3, false).await).await;
-    assert_eq!(third().await.unwrap().state(), durahub_proto::peer::NodeState::Draining);
+    // The status comes from the replica of node 1, which may apply the drain after the leader.
+    let is_draining = async || third().await.unwrap().state() == NodeState::Draining;
+    until("node 3 drains", is_draining).await;
     cluster.stop().await;
 }
 
