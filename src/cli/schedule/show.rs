@@ -133,6 +133,7 @@ fn to_json(schedule: &Schedule) -> Value {
         "version": spec.version,
         "input": spec.input,
         "tags": spec.tags,
+        "createdAt": utc(schedule.created),
         "nextTimes": schedule.next_times.iter().copied().map(utc).collect::<Vec<_>>(),
         "runs": runs.collect::<Vec<_>>(),
         "waiting": schedule.waiting,

@@ -1,7 +1,7 @@
 //! Schedules and limits under faults: killed leaders, restarts, a node that stays down, and a restore from a backup.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde_json::json;
 
@@ -71,9 +71,12 @@ impl Workload {
 
 /// Creates the schedule `tick`, which starts an orchestration every second. Returns the first planned time.
 fn create_schedule(operator: &Operator, action: &str) -> SystemTime {
-    let create = format!("schedule create tick --every 1s --overlap allow --first 1s {action}");
+    let create = format!("schedule create tick --every 1s --overlap allow {action}");
+    // The first planned time can pass before the reply, and is then missing from `nextTimes`.
     let schedule = operator.json(&create);
-    humantime::parse_rfc3339(schedule["nextTimes"][0].as_str().expect("a time")).expect("a time")
+    let created = schedule["createdAt"].as_str().expect("a time");
+    let created = humantime::parse_rfc3339(created).expect("a time").duration_since(UNIX_EPOCH);
+    UNIX_EPOCH + Duration::from_secs(created.expect("a time after 1970").as_secs() + 1)
 }
 
 /// Gives the schedule `tick` a last time. Returns all its planned times.
