@@ -209,12 +209,15 @@ async fn idle_node_with_little_space_refuses_a_burst_of_starts_in_time() {
     until_time(RECOVERY_LIMIT, "the node has measured its disk", is_measured).await;
     // The next measurement finds no growth.
     tokio::time::sleep(Duration::from_secs(10)).await;
+    let start = async || server.client_in("rest").rpc().start_instance(request.clone()).await;
+    start().await.expect("the node accepts work before the burst");
     let refused = loop {
-        if let Err(refused) = server.client_in("rest").rpc().start_instance(request.clone()).await {
+        if let Err(refused) = start().await {
             break refused;
         }
     };
     assert_eq!(refused.code(), Code::ResourceExhausted, "{refused:?}");
+    assert!(refused.message().contains("disk space"), "{refused:?}");
     nodes.delete("rest", Deletion::TaskHub);
     nodes.wait_for_rows(100_000.0).await;
 }
