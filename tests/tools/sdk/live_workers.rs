@@ -5,18 +5,17 @@ use crate::sdks::{Sdk, skipped};
 use harness::wait::output;
 
 fn run(program: &str) {
+    let args = ["--redelivery-grace=300ms", "--entity-lease=1s", "--max-message-bytes=8MiB"];
+    run_with_args(program, &args);
+}
+
+fn run_with_args(program: &str, args: &[&str]) {
     if skipped() {
         return;
     }
     let sdk = Sdk::python();
     sdk.install();
-    let args = [
-        "--ephemeral",
-        "--redelivery-grace=300ms",
-        "--entity-lease=1s",
-        "--max-message-bytes=8MiB",
-    ];
-    let server = Server::alone(&args);
+    let server = Server::alone(&[&["--ephemeral"], args].concat());
     let mut command = sdk.command("live_workers.py");
     command.args([program, &server.grpc]).env("no_proxy", "*").env("PYTHONDONTWRITEBYTECODE", "1");
     let ended = output(&mut command);
@@ -44,6 +43,12 @@ fn oversized_turn_fails_only_its_orchestration() {
 }
 
 #[test]
-fn slow_durable_agent_answers_once_and_keeps_a_large_conversation() {
-    run("durable_agent");
+fn slow_durable_agent_answers_once() {
+    run("slow_agent");
+}
+
+#[test]
+fn durable_agent_keeps_a_large_conversation() {
+    // The framework needs seconds to serialize a large state, so a short lease would expire.
+    run_with_args("large_conversation", &[]);
 }

@@ -1,6 +1,7 @@
 """Work of a healthy worker runs once, and one bad item fails alone. `tests/tools/sdk/live_workers.rs` runs this program.
 
-The server has a grace period of 0.3 s, an entity lease of 1 s, and accepts messages of 8 MiB.
+The server has a grace period of 0.3 s, an entity lease of 1 s, and accepts messages of 8 MiB. For `large_conversation`,
+it has the default settings.
 """
 
 import sys
@@ -92,12 +93,12 @@ def oversized_turn():
     equal(runs, [1], "runs")
 
 
-def durable_agent():
-    """Each answer takes longer than the entity lease, and the conversation grows beyond the size of a payload."""
+def durable_agent(questions, seconds=0):
+    """Asks a model that takes `seconds` for an answer. The answer counts the messages, and repeats the question."""
     from agent_framework import Agent, BaseChatClient, ChatResponse, ChatResponseUpdate, Content, ResponseStream
     from agent_framework_durabletask import DurableAIAgentClient, DurableAIAgentWorker
 
-    questions = []
+    calls = []
 
     class ScriptedChat(BaseChatClient):
         def _inner_get_response(self, *, messages, stream, **_):
@@ -105,9 +106,9 @@ def durable_agent():
             return ResponseStream(self.answer(messages), finalizer=ChatResponse.from_updates)
 
         async def answer(self, messages):
-            questions.append(messages[-1].text)
-            time.sleep(1.2)
-            text = f"{len(messages)} messages " + "x" * 300_000
+            calls.append(messages[-1].text)
+            time.sleep(seconds)
+            text = f"{len(messages)} messages, {messages[-1].text}"
             yield ChatResponseUpdate(role="assistant", contents=[Content.from_text(text)])
 
     def add_agent(worker):
@@ -118,9 +119,19 @@ def durable_agent():
     with hub.worker(configure=add_agent):
         agent = DurableAIAgentClient(client).get_agent("helper")
         session = agent.create_session()
-        answers = [agent.run(question, session=session).text.rstrip("x") for question in "abcd"]
-    equal(answers, [f"{count} messages " for count in (1, 3, 5, 7)], "answers")
-    equal(questions, list("abcd"), "calls of the model")
+        answers = [agent.run(question, session=session).text for question in questions]
+    equal(answers, [f"{2 * turn + 1} messages, {question}" for turn, question in enumerate(questions)], "answers")
+    equal(calls, questions, "calls of the model")
+
+
+def slow_agent():
+    """Each answer takes longer than the entity lease."""
+    durable_agent(list("abcd"), seconds=1.2)
+
+
+def large_conversation():
+    """The first question and its answer make the state larger than a payload."""
+    durable_agent(["x" * 550_000, "b"])
 
 
 globals()[sys.argv[1]]()
