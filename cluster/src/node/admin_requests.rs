@@ -50,7 +50,7 @@ impl NodeServices {
         let mut is_registering = false;
         loop {
             let reports = self.reports.collect(&self.metadata.read_stale_or_initial()).await;
-            // A report can be late, so only a report ends the wait.
+            // A node that does not answer in time may still be registering, so its last report counts.
             is_registering = reports.get(&node).map_or(is_registering, |report| report.registering);
             if !is_registering {
                 return Ok(());

@@ -149,6 +149,7 @@ async fn drain_is_refused_until_its_node_has_registered_its_start() {
     let admin = cluster.nodes[&1].node.admin();
     let third = async || admin.status().await.unwrap().nodes.into_iter().find(|it| it.node == 3);
     until("node 3 answers", async || third().await.unwrap().reachable).await;
+    // The drain waits up to 5 s, and shows no sign of it. During this wait, node 1 stops receiving the reports of node 3.
     let lose_reports = async {
         tokio::time::sleep(Duration::from_secs(2)).await;
         cluster.cut(1, 3, true);

@@ -72,8 +72,8 @@ impl Workload {
 /// Creates the schedule `tick`, which starts an orchestration every second. Returns the first planned time.
 fn create_schedule(operator: &Operator, action: &str) -> SystemTime {
     let create = format!("schedule create tick --every 1s --overlap allow {action}");
-    // The first planned time can pass before the reply, and is then missing from `nextTimes`.
     let schedule = operator.json(&create);
+    // The first planned time is the next full second. If it passes before the reply, it is missing from `nextTimes`.
     let created = schedule["createdAt"].as_str().expect("a time");
     let created = humantime::parse_rfc3339(created).expect("a time").duration_since(UNIX_EPOCH);
     UNIX_EPOCH + Duration::from_secs(created.expect("a time after 1970").as_secs() + 1)
