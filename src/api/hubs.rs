@@ -176,7 +176,7 @@ impl Api {
         is_visible: impl Fn(&str) -> bool,
     ) -> Result<Response<own::ListTaskHubsResponse>, Status> {
         let count = own_page_size(request.page_size, PAGE_MAX)?;
-        let policy = self.0.settings.rules.get();
+        let policy = self.0.settings.policy.get();
         let metadata = self.0.metadata.clone();
         if !metadata.prepare_read().await.map_err(status::from_cluster_error)? {
             return Err(Status::unavailable("this node is still catching up; repeat the call"));
@@ -215,7 +215,7 @@ impl Api {
         propose(&self.0.metadata, command).await?;
         tracing::info!(hub = name, changes = ?values, "settings of the task hub changed");
         let hub = self.read_hub(name).await?.ok_or_else(not_found)?;
-        Ok(hub_response(name, &hub, &self.0.settings.rules.get()))
+        Ok(hub_response(name, &hub, &self.0.settings.policy.get()))
     }
 
     /// Counts the work items of a task hub in the whole cluster: those that wait, and those that a worker is executing.

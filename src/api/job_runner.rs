@@ -158,7 +158,7 @@ impl Api {
                 );
             }
         }
-        let (visited, policy) = (slice.cursors.len(), self.0.settings.rules.get());
+        let (visited, policy) = (slice.cursors.len(), self.0.settings.policy.get());
         let command = Command::AdvanceJob(AdvanceJob {
             number,
             spec,

@@ -99,7 +99,7 @@ pub struct ApiSettings {
     /// Whether a call creates the task hub that it names, if the task hub does not exist.
     pub dynamic_hubs: bool,
     /// Size limits and retention times of instances.
-    pub rules: PolicyHandle,
+    pub policy: PolicyHandle,
     /// Whether clients may create and delete task hubs (R2.97).
     pub hub_calls: bool,
     /// Records the tracing spans of calls, if a trace collector is configured.
@@ -203,7 +203,7 @@ impl Api {
     }
 
     fn limits(&self) -> MessageSizes {
-        self.0.settings.rules.get().limits
+        self.0.settings.policy.get().limits
     }
 
     fn check_payload(&self, field: &str, payload: Option<&Text>) -> Result<(), Status> {
@@ -217,7 +217,7 @@ impl Api {
 
     /// Returns an error if an id is too long (R2.3). `field` is the name of the request field, for the error text.
     fn check_id(&self, field: &str, id: &str) -> Result<(), Status> {
-        let (length, limit) = (id.chars().count(), self.0.settings.rules.get().instance_id_length);
+        let (length, limit) = (id.chars().count(), self.0.settings.policy.get().instance_id_length);
         if length > limit {
             return Err(Status::invalid_argument(format!(
                 "{field}: its length is {length} characters, the limit is {limit}; choose a shorter id"

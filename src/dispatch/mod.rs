@@ -113,7 +113,7 @@ pub struct DispatchSettings {
     /// Memory for the histories of running orchestrations, in bytes.
     pub history_cache_bytes: usize,
     /// Size limits, maximum number of deliveries, and retention of instances. They can change while the node runs.
-    pub rules: PolicyHandle,
+    pub policy: PolicyHandle,
     /// Records tracing spans of work items if a collector is configured.
     pub spans: SpanRecorder,
 }
@@ -147,7 +147,7 @@ impl Dispatch {
             item_bytes,
             stream_history_above,
             history_cache_bytes,
-            rules,
+            policy,
             spans,
         } = settings;
         let watchers = InstanceWatchers::default();
@@ -156,7 +156,7 @@ impl Dispatch {
         let dispatcher = Arc::new(Dispatcher {
             item_bytes,
             stream_history_above,
-            policy: rules.clone(),
+            policy: policy.clone(),
             clock: clock.clone(),
             partitions: partitions.clone(),
             queues: queues.clone(),
@@ -187,7 +187,7 @@ impl Dispatch {
             Arc::new(LeaseTransfer { dispatcher: dispatcher.clone(), peers: peers.clone() });
         let completions = CompletionHandler {
             dispatcher: dispatcher.clone(),
-            policy: rules,
+            policy,
             unknown_names: UnknownNames {
                 by_hub: Default::default(),
                 clock: clock.clone(),

@@ -1,4 +1,6 @@
-//! The cookies of a login. They contain the token itself, so expiry and revocation work at once on every node.
+//! The cookies of a login. Nodes store no logins, so the cookies contain a token, which every node checks for each request.
+//!
+//! This is the user's own token. After a single sign-on with `session_key_file`, it is a short token that a node has signed.
 
 use axum::http::{HeaderMap, HeaderValue, header};
 use cookie::time::Duration;

@@ -63,7 +63,7 @@ pub(crate) fn cluster_settings(
 
 pub(crate) fn dispatch_settings(
     config: &Config,
-    rules: PolicyHandle,
+    policy: PolicyHandle,
     spans: SpanRecorder,
 ) -> DispatchSettings {
     let limits = &config.limits;
@@ -83,7 +83,7 @@ pub(crate) fn dispatch_settings(
         item_bytes: limits.worker_message_bytes.0 - FRAMING_BYTES,
         stream_history_above: limits.stream_history_above.0,
         history_cache_bytes: (memory_budget(config).unwrap_or(1 << 30) / HISTORY_DIVISOR) as usize,
-        rules,
+        policy,
         spans,
     }
 }
@@ -120,14 +120,14 @@ pub(crate) fn instance_policy(config: &Config, message_bytes: usize) -> Instance
 
 pub(crate) fn api_settings(
     config: &Config,
-    rules: PolicyHandle,
+    policy: PolicyHandle,
     spans: SpanRecorder,
 ) -> ApiSettings {
     ApiSettings {
         message_bytes: config.limits.max_message_bytes.0,
         send_bytes: config.limits.worker_message_bytes.0 - FRAMING_BYTES,
         dynamic_hubs: config.dynamic_task_hubs,
-        rules,
+        policy,
         hub_calls: config.task_hub_calls,
         spans,
     }

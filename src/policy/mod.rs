@@ -34,8 +34,8 @@ pub struct PolicyHandle(Arc<watch::Sender<InstancePolicy>>);
 impl PolicyHandle {
     /// Creates a handle with an initial policy.
     #[must_use]
-    pub fn new(rules: InstancePolicy) -> PolicyHandle {
-        PolicyHandle(Arc::new(watch::Sender::new(rules)))
+    pub fn new(policy: InstancePolicy) -> PolicyHandle {
+        PolicyHandle(Arc::new(watch::Sender::new(policy)))
     }
 
     /// Returns a copy of the current policy. Later changes do not affect the copy.
@@ -45,8 +45,8 @@ impl PolicyHandle {
     }
 
     /// Replaces the policy for all clones of the handle.
-    pub(crate) fn set(&self, rules: InstancePolicy) {
-        self.0.send_replace(rules);
+    pub(crate) fn set(&self, policy: InstancePolicy) {
+        self.0.send_replace(policy);
     }
 
     /// Returns a receiver that is notified of each later change.

@@ -26,7 +26,7 @@ use crate::work_class::inherit_tags;
 use crate::{Effect, Event, WorkClass, read};
 
 /// A completed history up to this size in bytes becomes one row. One row needs fewer writes than one row per turn, and
-/// compresses better. The store compresses only rows up to 4 KiB.
+/// compresses better. The number must not change, because it decides which rows a command in the log writes.
 const MERGED_HISTORY_BYTES: u64 = 3800;
 
 /// Commits a turn.

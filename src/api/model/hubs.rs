@@ -150,7 +150,7 @@ pub(crate) struct FailureGroup {
 impl Api {
     /// Returns the task hubs that this node knows, in the order of their names. Needs no quorum.
     pub(crate) fn known_hubs(&self) -> Vec<TaskHub> {
-        let policy = self.0.settings.rules.get();
+        let policy = self.0.settings.policy.get();
         let hubs = self.0.metadata.read_stale(|rows| read::hubs(&EngineView(rows)));
         hubs.iter().map(|(name, hub)| hub_response(name, hub, &policy).into()).collect()
     }
@@ -167,7 +167,7 @@ impl HubView {
             self.api.0.metadata.read_stale(|rows| read::hub(&EngineView(rows), &self.name));
         let record = record
             .ok_or_else(|| Status::not_found(format!("task hub {} was deleted", self.name)))?;
-        Ok(hub_response(&self.name, &record, &self.api.0.settings.rules.get()).into())
+        Ok(hub_response(&self.name, &record, &self.api.0.settings.policy.get()).into())
     }
 
     pub(crate) async fn counts(&self) -> Result<HubCounts, Status> {

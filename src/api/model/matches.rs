@@ -92,7 +92,7 @@ impl HubView {
         use InstanceStatus::{Completed, Failed, Terminated};
         let new = change_of(&self.name, values).map_err(Status::invalid_argument)?.retention;
         let (current, defaults) =
-            (self.settings()?.retention, self.api.0.settings.rules.get().retention);
+            (self.settings()?.retention, self.api.0.settings.policy.get().retention);
         let mut total = Count::default();
         for (status, new, default) in [
             (Completed, new.completed, defaults.completed),

@@ -160,9 +160,9 @@ impl CompletionHandler {
         if let Some(hold) = self.check_determinism(&turn, &mut response.actions) {
             return self.commit(guard, hold).await;
         }
-        let rules = self.policy.get();
-        rules.limits.shorten_failures(&mut response);
-        if let Err(reason) = rules.limits.check_turn(&response) {
+        let policy = self.policy.get();
+        policy.limits.shorten_failures(&mut response);
+        if let Err(reason) = policy.limits.check_turn(&response) {
             return Box::pin(self.fail_item(guard, reason)).await;
         }
         let command = Command::CompleteTurn(CompleteTurn {
@@ -176,7 +176,7 @@ impl CompletionHandler {
                 .num_events_processed
                 .and_then(|n| u32::try_from(n).ok())
                 .filter(|n| *n > 0),
-            id_length: rules.instance_id_length as u32,
+            id_length: policy.instance_id_length as u32,
             merges_history: partition.supports(Feature::MergedHistory),
             inherits_tags: partition.supports(Feature::InheritedTags),
         });
@@ -261,8 +261,8 @@ impl CompletionHandler {
         if !partition.supports(Feature::EntityStartTags) {
             remove_tags(&mut result.actions);
         }
-        let rules = self.policy.get();
-        let mut limits = rules.limits;
+        let policy = self.policy.get();
+        let mut limits = policy.limits;
         // An older leader would fail every batch of an entity with a larger state.
         if !partition.supports(Feature::LargeEntityStates) {
             limits.entity_state_bytes = limits.entity_state_bytes.min(limits.payload_bytes);
@@ -276,7 +276,7 @@ impl CompletionHandler {
             actions: result.actions,
             state: result.entity_state,
             failure: result.failure_details,
-            id_length: rules.instance_id_length as u32,
+            id_length: policy.instance_id_length as u32,
             records_failed_signals: partition.supports(Feature::FailedSignals),
         });
         self.commit(guard, command).await

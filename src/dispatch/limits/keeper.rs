@@ -162,7 +162,7 @@ impl PermitKeeper {
     }
 
     /// Returns for each request how many items have got a permit.
-    async fn propose(&self, command: UpdatePermits) -> Result<Vec<HubId>, Error> {
+    async fn propose(&self, command: UpdatePermits) -> Result<Vec<u32>, Error> {
         let command = UpdatePermits { partition: self.partition.id().0, ..command };
         let reply = self.metadata.propose(Command::UpdatePermits(command).into_bytes()).await?;
         match decode_answer(reply) {

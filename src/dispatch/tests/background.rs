@@ -227,10 +227,10 @@ async fn retention_waits_until_an_instance_is_due() {
         clock: clock.clone(),
         listener: Arc::new(|_| ()),
     };
-    let mut rules = policy.get();
+    let mut changed = policy.get();
     assert_eq!(retention.run_pass().await, None, "without a retention time no instance is purged");
-    rules.retention = Retention { completed: Some(minute), ..Retention::default() };
-    policy.set(rules);
+    changed.retention = Retention { completed: Some(minute), ..Retention::default() };
+    policy.set(changed);
     assert_eq!(
         retention.run_pass().await,
         Some(minute),
@@ -242,8 +242,8 @@ async fn retention_waits_until_an_instance_is_due() {
     clock.sleep_until(ended + 500_000_000).await;
     let due = retention.run_pass().await.expect("a time");
     assert!(due <= minute - Duration::from_millis(500), "{due:?}");
-    rules.retention.completed = Some(Duration::from_millis(1));
-    policy.set(rules);
+    changed.retention.completed = Some(Duration::from_millis(1));
+    policy.set(changed);
     retention.run_pass().await;
     assert!(read_rows(&dispatch, |view| !read::has_instances(view, 1)), "the instance was purged");
     node.stop().await;

@@ -55,7 +55,7 @@ pub(crate) async fn start_dispatch_with(
         item_bytes: 1 << 20,
         stream_history_above: 1 << 20,
         history_cache_bytes: 1 << 20,
-        rules: PolicyHandle::new(policy()),
+        policy: PolicyHandle::new(policy()),
         spans: SpanRecorder::off(),
     };
     let partitions = Partitions::new([node.group(GroupId(1)).clone()]);
