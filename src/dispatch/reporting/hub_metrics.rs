@@ -291,11 +291,15 @@ mod tests {
         assert_eq!(lookups.load(Ordering::Relaxed), NAMED_HUBS + 3);
     }
 
-    /// The times come from stored records. Even a time in the distant past must not cause a panic.
+    /// The times come from stored records, so the difference to the current time can overflow.
     #[test]
-    fn an_item_may_wait_since_the_distant_past() {
+    fn an_item_from_the_distant_past_has_the_largest_age() {
+        let recorder = metrics_exporter_prometheus::PrometheusBuilder::new().build_recorder();
         let oldest = [Some(i64::MIN); WorkKind::COUNT];
         let load = HubLoad { oldest, streams: 1, ..HubLoad::default() };
-        HubMetrics::default().update_gauges(&[(1, load)], 1);
+        metrics::with_local_recorder(&recorder, || HubMeter::new("orders").set(&load, 1));
+        let page = recorder.handle().render();
+        let series = r#"durahub_oldest_ready_item_seconds{hub="orders",kind="turn"} 9223372036."#;
+        assert!(page.contains(series), "{page}");
     }
 }

@@ -2,20 +2,15 @@
 //!
 //! Tests cite the numbers of the rules that they test, in a comment, in the message of an assertion or in a script.
 //! This test collects the citations of all tests in the project and compares them with the rules marked **[M]** in
-//! `proto/CONTRACT.md`. It fails if a rule has no test, if a test cites an unknown rule, or if a rule with a test is
-//! still in the list of missing tests.
+//! `proto/CONTRACT.md`. It fails if a rule has no test, or if a test cites an unknown rule.
 //!
-//! `cargo test --workspace --test server contract -- --nocapture` prints the number of tested rules in each section.
-//! `target/contract.txt` lists the tests of each rule.
+//! `cargo test --test server contract -- --nocapture` prints the tests of each rule.
 
-mod owed;
 mod shelves;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Write as _;
 use std::path::Path;
 
-use owed::OWED;
 use shelves::{TestText, tests_of};
 
 /// The sections whose rules need tests. Section 9 (BackendService) is not part of this server yet.
@@ -103,50 +98,21 @@ fn tests_by_rule(root: &Path) -> BTreeMap<Rule, Vec<String>> {
 fn every_required_rule_has_a_test() {
     let contract = contract();
     let tests_by_rule = tests_by_rule(&harness::project(""));
-    let owed: BTreeMap<Rule, &str> = OWED
-        .iter()
-        .flat_map(|(rules, why)| cited(rules).into_iter().map(move |rule| (rule, *why)))
-        // A range may include rules that are not required.
-        .filter(|(rule, _)| contract.get(rule) == Some(&true))
-        .collect();
     let mut wrong = Vec::new();
     for (rule, tests) in &tests_by_rule {
         if !contract.contains_key(rule) {
             wrong.push(format!("{} cite {rule}, which is not in the contract", tests.join(", ")));
         }
     }
-    let mut list = String::new();
-    for section in SECTIONS {
-        let required: Vec<Rule> = contract
-            .iter()
-            .filter(|(rule, is_required)| rule.section == section && **is_required)
-            .map(|(rule, _)| *rule)
-            .collect();
-        let (mut tested, mut owing) = (0, 0);
-        for rule in &required {
-            match (tests_by_rule.get(rule), owed.get(rule)) {
-                (Some(tests), None) => {
-                    tested += 1;
-                    writeln!(list, "{rule}: {}", tests.join(", ")).expect("a string");
-                }
-                (None, Some(why)) => {
-                    owing += 1;
-                    writeln!(list, "{rule}: no test: {why}").expect("a string");
-                }
-                (Some(tests), Some(_)) => wrong.push(format!(
-                    "{rule} is tested by {}: remove it from the list in tests/server/contract/owed.rs",
-                    tests.join(", ")
-                )),
-                (None, None) => wrong.push(format!("{rule} has no test")),
+    for (rule, is_required) in &contract {
+        match tests_by_rule.get(rule) {
+            Some(tests) => println!("{rule}: {}", tests.join(", ")),
+            None if *is_required && SECTIONS.contains(&rule.section) => {
+                wrong.push(format!("{rule} has no test"));
             }
+            None => {}
         }
-        println!(
-            "section {section}: {tested} of {} rules have tests, {owing} are in the list of missing tests",
-            required.len()
-        );
     }
-    std::fs::write(harness::project("target/contract.txt"), list)
-        .expect("write target/contract.txt");
     assert!(wrong.is_empty(), "{} problems:\n{}", wrong.len(), wrong.join("\n"));
 }
 
