@@ -50,6 +50,7 @@ use crate::config::{Config, ConfigErrors, Flags, UnlistedFlags};
 use crate::node::panics;
 use crate::node::shutdown::Signals;
 use crate::telemetry::logs::{self, LineFormat};
+use crate::telemetry::{FAST_BUILD_COMMAND, IS_SLOW_BUILD};
 use crate::{auth, node};
 use bench::BenchArgs;
 
@@ -264,9 +265,7 @@ fn run(cli: Cli) -> anyhow::Result<()> {
             print(&String::from_utf8(script).context("write the completion script")?)
         }
         Command::Token(TokenCommand::New { name, grants }) => print(&new_token(&name, &grants)?),
-        // All errors of the benchmark must have the exit code 1. A `Failure` has its own exit code, so only its text is
-        // kept.
-        Command::Bench(args) => bench::run(&args).map_err(|error| anyhow!("{error:#}")),
+        Command::Bench(args) => run_benchmark(&args),
     }
 }
 
@@ -333,6 +332,17 @@ fn runtime() -> anyhow::Result<tokio::runtime::Runtime> {
         .enable_all()
         .build()
         .context("start the async runtime")
+}
+
+fn run_benchmark(args: &BenchArgs) -> anyhow::Result<()> {
+    if IS_SLOW_BUILD {
+        output::note(&format!(
+            "this is a slow build, without optimization; to measure the real speed, install the fast one for the \
+             server and the benchmark: {FAST_BUILD_COMMAND}"
+        ));
+    }
+    // All errors of the benchmark must have the exit code 1. A `Failure` has its own exit code, so only its text is kept.
+    bench::run(args).map_err(|error| anyhow!("{error:#}"))
 }
 
 #[cfg(test)]

@@ -4,6 +4,8 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use crate::telemetry::FAST_BUILD_COMMAND;
+
 /// Values that the startup banner shows.
 #[derive(Clone, Debug)]
 pub struct Banner<'a> {
@@ -42,6 +44,19 @@ impl Banner<'_> {
     /// The text of the banner. Every line ends with a line break.
     #[must_use]
     pub fn text(&self) -> String {
+        self.text_with_program("durahub")
+    }
+
+    /// The text of a build without optimization. Such a program is usually not installed, so the text names it by its path.
+    pub(crate) fn text_of_slow_build(&self, program: &str) -> String {
+        format!(
+            "{}  NOTE        This is a slow build, without optimization. It is enough for a first program.\n              \
+             For the fast one, run: {FAST_BUILD_COMMAND}\n\n",
+            self.text_with_program(program)
+        )
+    }
+
+    fn text_with_program(&self, program: &str) -> String {
         let mut text = format!("\nDurahub {} is ready.\n\n", env!("CARGO_PKG_VERSION"));
         text += &format!("  Connect     {}\n", self.connection_string());
         if self.hubs.len() > 1 {
@@ -60,7 +75,7 @@ impl Banner<'_> {
         };
         let ca = if self.security.grpc_tls { " [--ca-file CA_FILE]" } else { "" };
         let token = if self.security.auth { " --token-file TOKEN_FILE" } else { "" };
-        text += &format!("  Try         durahub bench sequence{endpoint}{ca}{token}\n");
+        text += &format!("  Try         {program} bench sequence{endpoint}{ca}{token}\n");
         text += "  Learn       README.md has a first program for this server\n\n";
         let warnings = self.warning().into_iter();
         for warning in warnings.chain(self.security.certificate_warning().map(str::to_owned)) {

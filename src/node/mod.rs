@@ -62,6 +62,7 @@ use crate::gateway::{self, CallGuards, ChangePolicy, OperatorRequests};
 use crate::leader::EffectRouter;
 use crate::leader::retention::PurgeSummary;
 use crate::partition::state_machine::{EngineStateMachine, Node};
+use crate::telemetry::IS_SLOW_BUILD;
 use crate::telemetry::health::Health;
 use crate::telemetry::logs;
 use crate::telemetry::metrics::{self as names, Metrics};
@@ -513,7 +514,10 @@ fn print_banner(
     if let Some(warning) = security.port_security().certificate_warning() {
         tracing::warn!("{warning}");
     }
-    let text = banner.text();
+    let text = match std::env::args_os().next() {
+        Some(program) if IS_SLOW_BUILD => banner.text_of_slow_build(&program.to_string_lossy()),
+        _ => banner.text(),
+    };
     // A separate thread writes the text, because standard output may block or be closed. The node must continue in
     // both cases.
     let print = move || std::io::stdout().write_all(text.as_bytes());

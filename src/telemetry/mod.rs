@@ -24,6 +24,12 @@ pub mod spans;
 /// The commit from which this program was built. Empty if the build did not know it.
 pub const COMMIT: &str = env!("BUILD_COMMIT");
 
+/// Whether this program was built without optimization, as by `cargo run`.
+pub(crate) const IS_SLOW_BUILD: bool = cfg!(debug_assertions);
+
+/// The command that builds the optimized program.
+pub(crate) const FAST_BUILD_COMMAND: &str = "cargo install --path . --locked";
+
 /// Returns a version as people read it, for example `0.1.0 (4f2e7ca)`. `commit` may be empty.
 #[must_use]
 pub fn version_text(version: &str, commit: &str) -> String {
