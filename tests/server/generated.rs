@@ -1,6 +1,6 @@
 //! Generated files in `deploy/` and `docs/`. The tests fail if such a file is out of date.
 //!
-//! `UPDATE_GOLDENFILES=1 cargo test --workspace --test server generated` writes them again. Review the difference.
+//! `UPDATE_GOLDENFILES=1 cargo test --test server generated` writes them again. Review the difference.
 
 use std::path::PathBuf;
 use std::process::{Command, Output};
@@ -51,7 +51,7 @@ fn check(path: &str, wanted: &str) {
     let line = found.lines().zip(wanted.lines()).position(|(found, wanted)| found != wanted);
     assert!(
         found == wanted,
-        "{} is out of date (from line {}). To update it, run UPDATE_GOLDENFILES=1 cargo test --workspace --test server generated",
+        "{} is out of date (from line {}). To update it, run UPDATE_GOLDENFILES=1 cargo test --test server generated",
         path.display(),
         line.unwrap_or_else(|| found.lines().count().min(wanted.lines().count())) + 1,
     );
@@ -156,21 +156,24 @@ fn image_is_built_with_the_toolchain_of_the_project() {
     assert!(read("deploy/Dockerfile").contains(&format!("FROM rust:{channel}-")), "not {channel}");
 }
 
-/// The settings of `serve` are in the configuration reference. A section that several commands share appears once.
+/// The settings of `serve` are in the configuration reference. Groups of options that several commands share appear once.
 #[test]
 fn command_line_reference_is_up_to_date() {
     let mut page = "# Command line reference\n\nA test generates this page from the help texts. [cli.md](cli.md) explains the command line, and\n\
-                    [durahub.toml](../deploy/durahub.toml) lists the settings of `durahub serve`. Options that several commands share appear\n\
-                    only at the first one.\n".to_owned();
+                    [durahub.toml](../deploy/durahub.toml) lists the settings of `durahub serve`. A group of options that several commands share,\n\
+                    such as those for the connection, appears only at the first one.\n".to_owned();
     let mut shown = std::collections::BTreeSet::new();
     for (command, _) in crate::public_interface::help_texts("").iter().skip(1) {
-        if ["serve", "config check"].contains(&command.as_str()) {
+        if command == "serve" {
             continue;
         }
         let words: Vec<_> = command.split(' ').chain(["-h"]).collect();
         let help = String::from_utf8(durahub(&words).stdout).unwrap();
-        let sections: Vec<_> =
-            help.trim_end().split("\n\n").filter(|it| shown.insert((*it).to_owned())).collect();
+        let mut sections: Vec<_> = help.trim_end().split("\n\n").collect();
+        sections.retain(|section| {
+            let is_own = section.starts_with("Options:") || section.starts_with("Arguments:");
+            is_own || shown.insert((*section).to_owned())
+        });
         let level = "#".repeat(words.len());
         page +=
             &format!("\n{level} durahub {command}\n\n```text\n{}\n```\n", sections.join("\n\n"));

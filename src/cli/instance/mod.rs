@@ -202,8 +202,8 @@ pub(super) struct StartArgs {
     #[arg(long = "tag", value_name = "KEY=VALUE", value_parser = parse_tag)]
     tags: Vec<(String, String)>,
     /// Replace an existing instance with the same id if it has one of these statuses. The history of the old instance is
-    /// deleted. pending, running and suspended include terminated. Without this option, an existing instance is never
-    /// replaced.
+    /// deleted. If you name pending, running or suspended, a terminated instance is replaced too. Without this option, an
+    /// existing instance is never replaced.
     #[arg(long, value_enum, value_name = "STATUS", value_delimiter = ',')]
     replace: Vec<StatusName>,
     #[command(flatten)]
@@ -242,7 +242,8 @@ struct Filter {
     /// duration before now such as 1h.
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     created_from: Option<Timestamp>,
-    /// Select only instances that were created at this time or earlier.
+    /// Select only instances that were created at this time or earlier. A list includes all of a day that you name, but a
+    /// purge stops at its beginning.
     #[arg(long, value_name = "TIME", value_parser = parse_period)]
     created_to: Option<Period>,
 }
