@@ -39,6 +39,7 @@ fn peak_memory_mib() -> u64 {
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn restore_of_many_rows_needs_little_memory() {
     let dir = tempfile::tempdir().unwrap();
     let config = NodeConfig::new(1, Storage::Folder(dir.path().into()), 1, Arc::new(|| (1, 2)));

@@ -1,7 +1,7 @@
 //! Fuzz targets for all bytes that a node reads from outside or from its disk. `tests/fuzz/run` runs them with libFuzzer.
 //!
-//! A target must not panic, hang or allocate much memory. The test of this module runs the inputs in
-//! `tests/fuzz/inputs/`: examples from which the fuzzer begins, and all inputs that have found a defect.
+//! A target must not panic, hang or allocate much memory. `tests/simulation/fuzz_inputs.rs` runs the targets with
+//! the stored inputs.
 
 mod calls;
 mod messages;
@@ -130,33 +130,5 @@ pub fn filter(input: &[u8]) {
     let _ = (parse(&text), parse(&language::with_fixed_times(&text, NOW)));
     if let Ok(filter) = parse(&format!("name:{}", crate::input::words::exactly(&text))) {
         assert_eq!(filter.name, text, "a quoted value keeps its meaning");
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::path::Path;
-
-    use super::*;
-
-    #[test]
-    fn stored_inputs_cause_no_panic() {
-        let targets: [(&str, fn(&[u8])); 8] = [
-            ("backup_files", backup_files),
-            ("configuration", configuration),
-            ("filter", filter),
-            ("grpc", grpc),
-            ("log_records", log_records),
-            ("peer_frames", peer_frames),
-            ("snapshots", snapshots),
-            ("tokens", tokens),
-        ];
-        for (name, target) in targets {
-            let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fuzz/inputs").join(name);
-            for file in std::fs::read_dir(folder).unwrap().map(|file| file.unwrap().path()) {
-                println!("{}", file.display());
-                target(&std::fs::read(file).unwrap());
-            }
-        }
     }
 }

@@ -1,7 +1,7 @@
 //! Helpers for integration tests: a real server process, clients and workers.
 //!
 //! - [`server::TestServer`] runs the real binary with its own data folder, and can kill and restart it;
-//! - [`nodes::Cluster`] does the same for several nodes, and [`links`] cuts their connections;
+//! - [`nodes::Cluster`] makes a cluster of such servers, and [`links`] cuts their connections;
 //! - [`history_checker`] creates a load, and checks the invariants afterwards;
 //! - [`client::Client`] makes the calls of an application, one line for each call;
 //! - [`ports`] finds addresses that no other server uses;
@@ -42,8 +42,9 @@ pub use worker::{Activity, Worker, WorkerOptions};
 /// The program under test. `DURAHUB_TEST_BINARY` names another one, such as a release build.
 pub fn binary() -> std::ffi::OsString {
     std::env::var_os("DURAHUB_TEST_BINARY").unwrap_or_else(|| {
-        // Cargo puts the test programs into the folder `deps` beside the program.
-        std::env::current_exe().unwrap().ancestors().nth(2).unwrap().join("durahub").into()
+        // The program has the name of the test's package. Cargo puts the tests into the folder `deps` beside it.
+        let name = std::env::var("CARGO_PKG_NAME").unwrap_or_else(|_| "durahub".into());
+        std::env::current_exe().unwrap().ancestors().nth(2).unwrap().join(name).into()
     })
 }
 

@@ -8,15 +8,16 @@ use std::fs::File;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::client::Client;
 use super::ports;
-use super::wait::{output_time, until, within};
+use super::wait::{LIMIT, output, output_time, until, until_time, within};
 use super::worker::Worker;
 
-const BUILD_LIMIT: std::time::Duration = std::time::Duration::from_secs(30 * 60);
+const BUILD_LIMIT: Duration = Duration::from_secs(30 * 60);
 /// Number of log lines that a failed test prints.
 const SHOWN_LINES: usize = 60;
 
@@ -34,8 +35,6 @@ pub struct ServerOptions {
     pub within: Vec<String>,
     /// Another program than the one under test.
     pub program: Option<PathBuf>,
-    /// A fixed address of the peer port, for a member of a cluster.
-    pub peer: Option<SocketAddr>,
 }
 
 /// The addresses of a server.
@@ -51,7 +50,7 @@ pub struct Addresses {
 
 impl Addresses {
     /// Three free addresses. No other server has used them.
-    fn free() -> Addresses {
+    pub(crate) fn free() -> Addresses {
         Addresses { grpc: ports::free(), http: ports::free(), peer: ports::free() }
     }
 }
@@ -64,6 +63,8 @@ pub struct TestServer {
     /// The current addresses. A restart may change them.
     pub addresses: Addresses,
     starts: u32,
+    /// The time limit of a start and of a stop.
+    pub(crate) wait_limit: Duration,
 }
 
 impl TestServer {
@@ -80,22 +81,24 @@ impl TestServer {
 
     /// Starts a server and waits until it is ready.
     pub async fn start_with(options: ServerOptions) -> TestServer {
-        let mut server = TestServer::new(options);
-        server.launch(server.addresses).await;
+        let mut server = TestServer::prepare(options);
+        server.restart_same_ports().await;
         server
     }
 
     /// Runs a command line of the test, without waiting. The log is the standard error of the process.
     pub fn spawn(command: &mut Command) -> TestServer {
-        let mut server = TestServer::new(ServerOptions::default());
+        let mut server = TestServer::prepare(ServerOptions::default());
         let log = File::create(server.log_path()).expect("create the log file");
         server.process = Some(command.stderr(log).spawn().expect("start the server"));
         server
     }
 
-    fn new(options: ServerOptions) -> TestServer {
-        let folder = tempfile::tempdir().expect("a temporary folder");
-        TestServer { options, folder, process: None, addresses: Addresses::free(), starts: 0 }
+    /// Creates the folder and the addresses, and starts no process.
+    pub fn prepare(options: ServerOptions) -> TestServer {
+        let (folder, addresses) =
+            (tempfile::tempdir().expect("a temporary folder"), Addresses::free());
+        TestServer { options, folder, process: None, addresses, starts: 0, wait_limit: LIMIT }
     }
 
     /// A client without a task hub header. It does not work after a restart on other ports.
@@ -137,6 +140,11 @@ impl TestServer {
         (0..=self.starts).filter_map(|start| std::fs::read_to_string(path(start)).ok()).collect()
     }
 
+    /// Whether a process was started, and the test has neither killed it nor waited for its end.
+    pub fn has_process(&self) -> bool {
+        self.process.is_some()
+    }
+
     /// The process id.
     pub fn pid(&self) -> u32 {
         self.process.as_ref().expect("the server runs").id()
@@ -162,16 +170,22 @@ impl TestServer {
 
     /// Sends a signal, and waits until the process has ended.
     pub async fn end_by_signal(&mut self, name: &str) -> ExitStatus {
+        self.signal(name);
+        self.end("after the signal").await
+    }
+
+    /// Sends a signal, such as `TERM`.
+    pub fn signal(&self, name: &str) {
         // The standard library can only send SIGKILL, so a shell sends the signal.
         let signal = format!("kill -{name} {}", self.pid());
         let sent = Command::new("sh").args(["-c", &signal]).status().expect("run a shell");
         assert!(sent.success(), "could not signal the server");
-        self.end("after the signal").await
     }
 
     async fn end(&mut self, why: &str) -> ExitStatus {
+        let limit = self.wait_limit;
         let ended = || std::future::ready(self.exit_status());
-        let status = until(format!("the server ends {why}"), ended).await;
+        let status = until_time(limit, format!("the server ends {why}"), ended).await;
         self.process = None;
         status
     }
@@ -184,19 +198,24 @@ impl TestServer {
 
     /// Restarts the server with the same data folder and other ports. Kills the process if it still runs.
     pub async fn restart(&mut self) {
-        self.kill9();
-        self.launch(Addresses::free()).await;
+        self.addresses = Addresses::free();
+        self.restart_same_ports().await;
     }
 
     /// Restarts the server with the same data folder and ports, so that existing clients can reconnect.
     pub async fn restart_same_ports(&mut self) {
         self.kill9();
-        self.launch(self.addresses).await;
+        self.launch();
+        self.wait_until_ready().await;
     }
 
     /// The options of the next start.
     pub fn options(&self) -> &ServerOptions {
         &self.options
+    }
+
+    pub fn options_mut(&mut self) -> &mut ServerOptions {
+        &mut self.options
     }
 
     /// The value of a series on the metrics page. A metric that was never set is not on the page, and counts as 0.
@@ -219,12 +238,9 @@ impl TestServer {
         http_get(self.addresses.http, path).await
     }
 
-    /// The command line of the next start, for a test in which the start fails.
+    /// The command line of the next start.
     pub fn command(&self) -> Command {
-        self.command_on(self.addresses)
-    }
-
-    fn command_on(&self, at: Addresses) -> Command {
+        let at = self.addresses;
         let program = self.options.program.clone().map_or_else(crate::binary, Into::into);
         let mut words = self.options.within.iter().map(Into::into).chain([program]);
         let mut command = Command::new(words.next().expect("a program"));
@@ -235,7 +251,7 @@ impl TestServer {
             .arg(self.data_dir())
             .args(["--grpc-addr", &at.grpc.to_string()])
             .args(["--http-addr", &at.http.to_string()])
-            .args(["--peer-addr", &self.options.peer.unwrap_or(at.peer).to_string()])
+            .args(["--peer-addr", &at.peer.to_string()])
             .args(["--log-format", "json"])
             .current_dir(self.folder.path());
         if !self.options.task_hubs.is_empty() {
@@ -245,28 +261,37 @@ impl TestServer {
         command
     }
 
-    async fn launch(&mut self, at: Addresses) {
+    /// Starts a process, and does not wait.
+    pub fn launch(&mut self) {
+        assert!(!self.has_process(), "the server runs already");
         self.starts += 1;
         let log = File::create(self.log_path()).expect("create the log file");
         let errors = log.try_clone().expect("share the log file");
-        let process = self.command_on(at).stdin(Stdio::null()).stdout(log).stderr(errors).spawn();
+        let process = self.command().stdin(Stdio::null()).stdout(log).stderr(errors).spawn();
         self.process = Some(process.expect("start the server"));
-        self.wait_until_ready().await;
     }
 
     /// Waits until the server is ready, and reads its addresses from the log.
     pub async fn wait_until_ready(&mut self) {
+        let limit = self.wait_limit;
         let listens = || {
             self.assert_runs("listens");
             std::future::ready(self.log().lines().find_map(listening))
         };
-        self.addresses = until("the server listens", listens).await;
+        self.addresses = until_time(limit, "the server listens", listens).await;
         let is_ready = || {
             self.assert_runs("is ready");
             let http = self.addresses.http;
             async move { matches!(http_get(http, "/readyz").await, Ok((200, _))) }
         };
-        until("the server is ready", is_ready).await;
+        until_time(limit, "the server is ready", is_ready).await;
+    }
+
+    /// Unpacks an archive of the project into the folder that contains the data folder.
+    pub fn unpack(&self, archive: &str) {
+        let mut tar = Command::new("tar");
+        let ended = output(tar.arg("-xf").arg(crate::project(archive)).current_dir(&self.folder));
+        assert!(ended.status.success(), "{}", String::from_utf8_lossy(&ended.stderr));
     }
 
     /// Keeps the data folder and the logs after the test. Returns their folder.

@@ -365,6 +365,7 @@ async fn dotnet_worker_streams_a_history_above_the_message_size() {
 /// R3.31: a worker that cannot stream histories gets the whole history with the turn, up to the size limit of a
 /// message.
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn history_of_ten_thousand_events_works_with_and_without_streaming() {
     let server = TestServer::start_with_args(&["--stream-history-above", "64KiB"]).await;
     let client = server.client();
@@ -415,6 +416,7 @@ async fn dotnet_worker_abandons_rejected_versions() {
 
 /// R1.28, R3.5: the server sends pings often enough that the worker does not close an idle stream.
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "depends on speed")]
 async fn dotnet_worker_keeps_an_idle_stream_with_pings() {
     let server = TestServer::start_with_args(&["--health-ping", "1s"]).await;
     let client = server.client();

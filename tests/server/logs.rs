@@ -84,6 +84,7 @@ async fn closed_log_pipe_does_not_stop_the_server() {
 
 /// A pipe holds 64 KiB. At this log level the start alone writes more.
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn unread_log_delays_neither_calls_nor_the_stop() {
     let mut node = Node::start(Stdio::piped(), &["--log-level=debug,durahub=trace"]).await;
     let mut log = node.process.stderr.take().unwrap();

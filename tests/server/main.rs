@@ -1,23 +1,20 @@
-//! Tests with real server processes and clusters, and the checks of the sources. They need only Rust and a C compiler.
+//! Tests with real server processes, and the checks of the sources. They need only Rust and a C compiler.
 //!
-//! `cargo test --workspace --test server cluster::kills` runs a part. The tests with `previous_version` in their names
-//! need a build of that version, so `tests/run-with-tools` runs them.
+//! `cargo test --test server wire` runs a part. Tests that are slow, or that depend on the speed of the machine, need the
+//! feature `slow-tests`. `cargo test --workspace` turns it on. `tests/long/` has the tests of clusters and full disks.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout, clippy::print_stderr)]
 
 mod access;
 mod architecture;
-mod bank;
-mod cluster;
+mod builds;
 mod commands;
 mod contract;
-mod crash;
 mod data_folder;
 mod deadline;
 mod entities;
 mod exchange;
 mod extremes;
-mod full_disk;
 mod generated;
 mod habits;
 mod harness_checks;
@@ -25,9 +22,10 @@ mod links;
 mod logs;
 mod messages;
 mod metrics;
-mod power_failure;
 mod program;
 mod public_interface;
+mod public_paths;
 mod reading;
 mod speculation;
+mod three_nodes;
 mod wire;

@@ -395,6 +395,7 @@ fn answers(history: &History) -> BTreeMap<i32, u32> {
 
 /// S1, S7, S9, L1: parents and children in all partitions, while the server is killed again and again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn each_child_answers_once_across_kill_9() {
     let cycles = std::env::var("DURAHUB_CRASH_CYCLES").map_or(12, |n| n.parse().unwrap());
     let mut server = TestServer::start().await;

@@ -13,7 +13,7 @@ use tempfile::NamedTempFile;
 
 /// A `durahub` command in an empty folder, with free ports and without the environment variables of the caller.
 fn durahub(folder: &Path) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_durahub"));
+    let mut command = Command::new(harness::binary());
     command.current_dir(folder).stdin(Stdio::null());
     for (name, _) in std::env::vars()
         .filter(|(name, _)| name.starts_with("DURAHUB_") || name.starts_with("DTS_"))
@@ -218,6 +218,20 @@ async fn node_prints_only_the_banner_until_it_is_asked_to_stop() {
         assert!(status.success(), "{log}");
         let first = log.lines().next().unwrap();
         assert!(first.contains("the node stops after this signal"), "{start} start: {log}");
+    }
+}
+
+/// After `cargo run`, the program is not in the search path.
+#[tokio::test]
+#[cfg(debug_assertions)]
+async fn banner_of_a_slow_build_names_its_path_and_the_fast_build() {
+    let (folder, printed) = (tempfile::tempdir().unwrap(), NamedTempFile::new().unwrap());
+    let _node = TestServer::spawn(durahub(folder.path()).stdout(printed.reopen().unwrap()));
+    let read = async || std::fs::read_to_string(printed.path()).ok().filter(|it| !it.is_empty());
+    let banner = until("the banner is printed", read).await;
+    let benchmark = format!(" {} bench sequence", harness::binary().display());
+    for part in [&benchmark, "This is a slow build", "run: cargo install --path . --locked\n"] {
+        assert!(banner.contains(part), "{part:?} is missing in:\n{banner}");
     }
 }
 

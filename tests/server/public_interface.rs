@@ -1,7 +1,7 @@
 //! The public interface only grows. `public_interface.txt` lists what releases have offered, and nothing of it may be
 //! missing. `tests/tools/dashboard/api-v1.txt` does the same for the REST API.
 //!
-//! `UPDATE_GOLDENFILES=1 cargo test --workspace --test server public_interface` adds the new entries before a release.
+//! `UPDATE_GOLDENFILES=1 cargo test --test server public_interface` adds the new entries before a release.
 
 use std::collections::BTreeSet;
 use std::fs;

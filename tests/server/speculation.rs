@@ -15,6 +15,7 @@ async fn connect(server: &TestServer) -> Worker {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn turn_with_a_lost_result_changes_nothing() {
     let mut server = TestServer::start_with_args(&["--partitions", "1"]).await;
     let mut worker = connect(&server).await;

@@ -29,6 +29,10 @@ const FAILOVER_LIMIT: Duration = Duration::from_secs(2);
 const ELECTION_TIME: Duration = Duration::from_millis(750);
 /// More elections without a winner are no accident.
 const MAX_SPLIT_VOTES: u64 = 4;
+/// A leader survives a pause of this length.
+const SHORT_PAUSE: Millis = 500;
+/// Longer than the controller needs for its moves of leaders.
+const QUIET_TIME: Duration = Duration::from_secs(10);
 
 /// Waits until `check` succeeds. The error contains the last error of `check`.
 pub(crate) async fn eventually(
@@ -102,6 +106,36 @@ pub(crate) async fn restarted_follower_respects_the_lease() -> Result<(), String
     faults::restart_during_lease(follower, Millis::MAX).await;
     faults::end_all();
     wait_until_stable().await
+}
+
+/// Pauses the leader of partition 1 for less than the election timeout. No other node may replace it.
+pub(crate) async fn short_pause_keeps_the_leader() -> Result<(), String> {
+    if machines().len() < 3 || !one_in(8) {
+        return Ok(());
+    }
+    let leader_and_term = || {
+        let latest = replicas(GroupId(1)).into_values().max_by_key(|it| it.term).unwrap();
+        (latest.leader, latest.term)
+    };
+    // The controller moves leaders until the nodes share them evenly.
+    let mut last_change = (leader_and_term(), Instant::now());
+    eventually("the leader stays", || {
+        if last_change.0 != leader_and_term() {
+            last_change = (leader_and_term(), Instant::now());
+        }
+        if last_change.1.elapsed() > QUIET_TIME { Ok(()) } else { Err("it changes".into()) }
+    })
+    .await?;
+    let before = leader_and_term();
+    let leader = machines().into_iter().find(|machine| Some(machine.id) == before.0).unwrap();
+    leader.process().unwrap().paused_until.store(now() + SHORT_PAUSE, Ordering::Relaxed);
+    sleep(FAILOVER_LIMIT).await;
+    match leader_and_term() {
+        after if after == before => Ok(()),
+        after => {
+            Err(format!("a short pause has changed leader and term from {before:?} to {after:?}"))
+        }
+    }
 }
 
 /// Ends the leader of partition 1, and measures the time until another node has accepted a command (L2).

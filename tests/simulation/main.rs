@@ -1,8 +1,8 @@
 //! Deterministic simulation: a cluster, its clients and its faults run in one thread, and a seed determines everything.
 //!
 //! ```text
-//! DURAHUB_SEED=17 cargo test --workspace --test simulation one_seed -- --ignored --nocapture
-//! DURAHUB_SEEDS=5000 cargo test --workspace --profile simulation --test simulation random_faults
+//! DURAHUB_SEED=17 cargo test -p durahub-simulation --test simulation one_seed -- --ignored --nocapture
+//! DURAHUB_SEEDS=5000 cargo test -p durahub-simulation --profile simulation --test simulation random_faults
 //! ```
 //!
 //! The first command repeats one seed, and the second one runs the seeds 0 to 4999. `DURAHUB_LOG=info` prints the
@@ -91,7 +91,7 @@ fn run_seed(seed: u64, mistake: Option<Mistake>) -> Result<String, String> {
         variables.iter().map(|(name, value)| format!("{name}={value} ")).collect();
     let profile = if cfg!(debug_assertions) { "" } else { " --profile simulation" };
     Err(format!(
-        "seed {seed} fails {violations}Repeat it with:\n  {variables}DURAHUB_LOG=info cargo test --workspace{profile} \
+        "seed {seed} fails {violations}Repeat it with:\n  {variables}DURAHUB_LOG=info cargo test -p durahub-simulation{profile} \
          --test simulation one_seed -- --ignored --nocapture\n"
     ))
 }
@@ -137,20 +137,45 @@ fn a_seed_repeats_its_run_exactly() {
     });
 }
 
+/// A seed that finds a mistake. Most changes of the server change the course of all runs, so it may be outdated.
+fn stored_seed(mistake: Mistake) -> u64 {
+    match mistake {
+        Mistake::AcknowledgeBeforeSync => 0,
+        Mistake::ForgetVote => 0,
+        Mistake::ForgetLease => 0,
+        Mistake::PurgeLogBeforeRowSync => 0,
+        Mistake::SkipFolderSync => 0,
+        Mistake::ApplyProposalTwice => 0,
+        Mistake::ReadStaleRows => 0,
+        Mistake::UseOwnClock => 0,
+        Mistake::AcceptStaleTurn => 0,
+        Mistake::DeliverMessageTwice => 0,
+        Mistake::ReleaseNoLock => 0,
+        Mistake::FireTimerEarly => 0,
+        Mistake::ForgetOpenWork => 0,
+    }
+}
+
+/// Whether a seed fails because of a mistake.
+fn finds(seed: u64, mistake: Mistake) -> bool {
+    let is_found = run_seed(seed, Some(mistake)).is_err();
+    if is_found {
+        run_seed(seed, None).expect("the seed passes without the mistake");
+    }
+    is_found
+}
+
 #[test]
 fn each_known_mistake_is_found() {
-    // One mistake can need more seeds than all others together, so the cores share the seeds of each mistake.
-    for mistake in Mistake::ALL {
+    for mistake in Mistake::ALL.into_iter().filter(|it| !finds(stored_seed(*it), *it)) {
+        // One mistake can need more seeds than all others together, so the cores share the seeds of each mistake.
         let found = OnceLock::new();
         on_all_cores(SEEDS_PER_MISTAKE.take_while(|_| found.get().is_none()), |seed| {
-            if let Err(failure) = run_seed(seed, Some(mistake)) {
-                found.get_or_init(|| {
-                    run_seed(seed, None).expect("the seed passes without the mistake");
-                    failure
-                });
+            if finds(seed, mistake) {
+                found.get_or_init(|| seed);
             }
         });
-        let failure = found.get().unwrap_or_else(|| panic!("no seed finds {mistake:?}"));
-        println!("{mistake:?}: {}", failure.lines().next().unwrap());
+        let seed = found.get().unwrap_or_else(|| panic!("no seed finds {mistake:?}"));
+        println!("to save this search, write into `stored_seed`: Mistake::{mistake:?} => {seed},");
     }
 }

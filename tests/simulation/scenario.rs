@@ -15,6 +15,7 @@ use crate::world::{Millis, between, machines, now, one_in, random, violation, wo
 use crate::{limited_work, live_worker};
 use harness::history_checker::checker;
 use harness::history_checker::client_load::{self, LoadOptions};
+use harness::history_checker::pace::Pace;
 use harness::history_checker::recorded_history::REGISTER;
 use harness::history_checker::register::Registers;
 
@@ -68,9 +69,11 @@ pub(crate) async fn run(process: Arc<Process>) {
     tracing::info!(?layout, "the run begins");
     (0..layout.nodes).for_each(|_| load.add_machine());
     let (gateways, history) = (&load.gateways, &load.history);
-    let registers = Registers::begin(gateways, &[id_in_partition(REGISTER, 1)], 3, REGISTER_PAUSE);
+    let pace = Pace::default();
+    let registers =
+        Registers::begin(gateways, &[id_in_partition(REGISTER, 1)], 3, REGISTER_PAUSE, &pace);
     let clients =
-        client_load::run(Arc::clone(gateways), Arc::clone(history), CLIENTS, random().fork());
+        client_load::run(Arc::clone(gateways), Arc::clone(history), CLIENTS, pace, random().fork());
     let clients = tokio::spawn(clients);
 
     let has_limits = one_in(3);
@@ -123,6 +126,7 @@ pub(crate) async fn run(process: Arc<Process>) {
         } else if one_in(3) {
             live_worker::check(&load).await?;
         }
+        checks::short_pause_keeps_the_leader().await?;
         checks::lost_leader_is_replaced(&load).await?;
         checks::restarted_follower_respects_the_lease().await?;
         checks::purge_leaves_equal_and_small_replicas(&load).await

@@ -136,6 +136,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[cfg_attr(not(feature = "slow-tests"), ignore = "depends on speed")]
     async fn request_that_is_ready_after_the_delay_is_not_lost() {
         let late = stream::once(async {
             tokio::time::sleep(COMMIT_DELAY * 20).await;

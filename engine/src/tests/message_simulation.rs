@@ -8,7 +8,7 @@
 //! - no message or work waits;
 //! - a replay of the log of each partition produces the same rows (S13).
 //!
-//! The environment variable `DURAHUB_MESH_SEED` selects a single seed. `DURAHUB_MESH_CASES` sets the number of seeds.
+//! The environment variable `DURAHUB_MESH_SEED` selects a single seed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +21,7 @@ use super::builders::{
     complete, complete_turn, event_type, key, raise_event, rewind, start, start_request,
 };
 use super::partition::{encoded_history, next_turn};
-use super::seeds::{run_cases, setting};
+use super::seeds::run_cases;
 use super::simulation::Simulation;
 use crate::command::{Purge, PurgeTarget};
 use crate::{Command, Rejection, Reply, read};
@@ -32,7 +32,6 @@ const STEPS: u64 = 150;
 
 #[test]
 fn messages_arrive_once_and_in_order() {
-    let cases = setting("DURAHUB_MESH_CASES").unwrap_or(500);
     let required = [
         ("event", 1000),
         ("child result", 1000),
@@ -42,7 +41,7 @@ fn messages_arrive_once_and_in_order() {
         ("rewind", 100),
         ("continue-as-new", 100),
     ];
-    run_cases("DURAHUB_MESH_SEED", cases, &required, |seed| {
+    run_cases("DURAHUB_MESH_SEED", 500, &required, |seed| {
         let mut simulation = MessageSimulation::with_seed(seed);
         simulation.run();
         simulation.counts

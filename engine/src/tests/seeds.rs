@@ -46,7 +46,9 @@ impl Counts {
 /// Runs `case` once for each seed in `0..cases`. If the environment variable `variable` contains a seed, runs only that
 /// seed.
 ///
-/// `required` checks coverage. For each `(kind, n)`, all cases together must count `kind` more than `n` times.
+/// Only `DURAHUB_CASES_PERCENT` of the cases run. The default is 10, and CI sets 100.
+///
+/// `required` checks coverage if all cases run. For each `(kind, n)`, they must count `kind` more than `n` times together.
 pub(crate) fn run_cases(
     variable: &str,
     cases: u64,
@@ -57,6 +59,8 @@ pub(crate) fn run_cases(
         case(seed);
         return;
     }
+    let percent = setting("DURAHUB_CASES_PERCENT").unwrap_or(10);
+    let cases = cases * percent / 100;
     let mut total = Counts::default();
     for seed in 0..cases {
         match catch_unwind(|| case(seed)) {
@@ -66,6 +70,9 @@ pub(crate) fn run_cases(
                 resume_unwind(panic);
             }
         }
+    }
+    if percent < 100 {
+        return;
     }
     for (kind, number) in required {
         let count = total.0.get(kind).copied().unwrap_or_default();
@@ -78,6 +85,6 @@ pub(crate) fn run_cases(
     clippy::disallowed_methods,
     reason = "the variable selects test cases; no replica reads it"
 )]
-pub(crate) fn setting(variable: &str) -> Option<u64> {
+fn setting(variable: &str) -> Option<u64> {
     std::env::var(variable).ok().map(|value| value.parse().expect("the variable holds a number"))
 }

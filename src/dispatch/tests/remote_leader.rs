@@ -118,6 +118,7 @@ fn is_not_leader(done: Result<(), CompletionError>) -> bool {
 /// Invariant L3: the leader receives every completion and every abandoned item, even if the worker uses a node
 /// that wrongly believes it is the leader.
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "depends on speed")]
 async fn a_follower_rejects_completions_and_abandoned_items() {
     let (leader, other) = start_two_nodes().await;
     start(&leader.dispatch).await;
@@ -261,6 +262,7 @@ async fn transfer_leader_with_lease() -> (Member, Member, WorkerStream, String) 
 /// The next leader has received the lease. The old leader refuses the completion, and the lease remains until the next
 /// leader commits the completion.
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "depends on speed")]
 async fn an_old_leader_does_not_end_the_lease_at_the_next_leader() {
     let (leader, other, _stream, token) = transfer_leader_with_lease().await;
     for token in [token.as_str(), ""] {
@@ -283,6 +285,7 @@ async fn an_old_leader_does_not_end_the_lease_at_the_next_leader() {
 /// The worker abandons the item at the old leader after the lease has moved. The old leader refuses, and the gateway
 /// repeats the request at the next leader.
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "depends on speed")]
 async fn an_item_abandoned_at_the_old_leader_returns_to_the_next_leader() {
     let (leader, other, _stream, token) = transfer_leader_with_lease().await;
     let completions = &leader.dispatch.leader_service.completions;

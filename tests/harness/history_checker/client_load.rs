@@ -18,6 +18,7 @@ use tokio::task::JoinSet;
 use tonic::{Code, Status};
 
 use super::calls::{Client, Gateways, is_broken, within};
+use super::pace::Pace;
 use super::recorded_history::{EVENT, Kind, RecordedHistory, Step};
 use super::transfer_model;
 
@@ -44,6 +45,7 @@ pub async fn run(
     gateways: Arc<Gateways>,
     recorded_history: Arc<RecordedHistory>,
     options: LoadOptions,
+    pace: Pace,
     mut random: fastrand::Rng,
 ) -> anyhow::Result<()> {
     let open = Arc::new(Semaphore::new(options.open));
@@ -55,6 +57,7 @@ pub async fn run(
             Arc::clone(&recorded_history),
             Arc::clone(&open),
             options,
+            pace.clone(),
             random.fork(),
         ));
     }
@@ -62,8 +65,10 @@ pub async fn run(
     for number in 0..transfer_clients {
         let (gateways, recorded_history, random) =
             (Arc::clone(&gateways), Arc::clone(&recorded_history), random.fork());
+        let pace = pace.clone();
         clients.spawn(async move {
-            transfer_model::serve(&gateways, &recorded_history, random, (number, pause)).await;
+            transfer_model::serve(&gateways, &recorded_history, &pace, random, (number, pause))
+                .await;
         });
     }
     while let Some(ended) = clients.join_next().await {
@@ -78,6 +83,7 @@ async fn serve(
     recorded_history: Arc<RecordedHistory>,
     open: Arc<Semaphore>,
     options: LoadOptions,
+    pace: Pace,
     mut random: fastrand::Rng,
 ) {
     let mut running = JoinSet::new();
@@ -114,7 +120,7 @@ async fn serve(
             }
         });
         while running.try_join_next().is_some() {}
-        tokio::time::sleep(Duration::from_millis(options.pause)).await;
+        pace.pause(Duration::from_millis(options.pause)).await;
     }
     running.join_all().await;
 }

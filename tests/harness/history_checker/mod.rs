@@ -6,7 +6,8 @@
 //! Workers run all orchestrations, activities and entities ([`worker`]). All calls are repeated as an SDK does
 //! ([`calls`]). [`recorded_history`] contains every request and every acknowledgement. After the load, [`checker`]
 //! compares it with the state of each server, and [`instance_check`] with the history of each instance. In addition,
-//! [`register`] records writes and reads of single values, and [`linearizability`] checks them.
+//! [`register`] records writes and reads of single values, and [`linearizability`] checks them. [`pace`] makes all
+//! clients slower between faults.
 //!
 //! The checker verifies these invariants of `docs/internals/invariants.md`:
 //!
@@ -37,6 +38,7 @@ pub mod checker;
 pub mod client_load;
 pub mod instance_check;
 pub mod linearizability;
+pub mod pace;
 pub mod recorded_history;
 pub mod register;
 pub mod transfer_model;

@@ -282,16 +282,6 @@ impl RecordedHistory {
         took
     }
 
-    /// Durations of the instances that were acknowledged in this period and whose end was reported, shortest first.
-    pub fn durations_of(&self, begun: std::ops::Range<Instant>) -> Vec<Duration> {
-        let instances = self.instances.lock();
-        let of = |record: &&Record| record.acknowledged.is_some_and(|at| begun.contains(&at));
-        let mut took: Vec<_> =
-            instances.values().filter(of).filter_map(|record| record.took).collect();
-        took.sort_unstable();
-        took
-    }
-
     /// Records a child when its first turn arrives, because no client has started it.
     pub fn record_child(&self, instance: &str) {
         let mut instances = self.instances.lock();

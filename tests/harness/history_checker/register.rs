@@ -18,6 +18,7 @@ use tonic::Code;
 
 use super::calls::{Gateways, within};
 use super::linearizability::{self, Operation, OperationKind};
+use super::pace::Pace;
 use super::recorded_history::REGISTER;
 
 /// Writers of each register.
@@ -69,6 +70,7 @@ impl Registers {
         ids: &[String],
         readers: usize,
         pause: Duration,
+        pace: &Pace,
     ) -> Self {
         let (stop, clock) = (Arc::<AtomicBool>::default(), Arc::<AtomicU64>::default());
         let mut clients = JoinSet::new();
@@ -81,6 +83,7 @@ impl Registers {
                 clock: Arc::clone(&clock),
                 stop: Arc::clone(&stop),
                 pause,
+                pace: pace.clone(),
             };
             for writer in 0..WRITERS {
                 clients.spawn(client(&register).write_repeatedly(writer));
@@ -126,6 +129,7 @@ struct RegisterClient {
     clock: Arc<AtomicU64>,
     stop: Arc<AtomicBool>,
     pause: Duration,
+    pace: Pace,
 }
 
 impl RegisterClient {
@@ -167,7 +171,7 @@ impl RegisterClient {
                 Err(_) => self.record_operation(begin, None, OperationKind::Write(value), through),
             }
             value += WRITERS as u64;
-            tokio::time::sleep(self.pause).await;
+            self.pace.pause(self.pause).await;
         }
     }
 
@@ -189,7 +193,7 @@ impl RegisterClient {
                     through,
                 );
             }
-            tokio::time::sleep(self.pause).await;
+            self.pace.pause(self.pause).await;
         }
     }
 }

@@ -15,6 +15,7 @@ use tonic::{Code, Response, Status};
 use super::accounts::Account;
 use super::calls::{Client, Gateways, within};
 use super::client_load::may_repeat;
+use super::pace::Pace;
 use super::recorded_history::{RecordedHistory, TRANSFER};
 use super::transfer_orchestration;
 
@@ -63,6 +64,7 @@ impl TransferModel {
 pub async fn serve(
     gateways: &Gateways,
     recorded_history: &RecordedHistory,
+    pace: &Pace,
     mut random: fastrand::Rng,
     (number, pause): (usize, u64),
 ) {
@@ -76,7 +78,7 @@ pub async fn serve(
         } else {
             transfer(gateways, recorded_history, &mut random, id).await;
         }
-        tokio::time::sleep(Duration::from_millis(random.u64(..pause))).await;
+        pace.pause(Duration::from_millis(random.u64(..pause))).await;
     }
 }
 

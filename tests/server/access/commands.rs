@@ -84,7 +84,7 @@ async fn commands_refuse_an_untrusted_server_certificate() {
 async fn created_token_is_accepted() {
     let folder = tempfile::tempdir().unwrap();
     let run = |line: &[&str]| {
-        let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_durahub"));
+        let mut command = std::process::Command::new(harness::binary());
         let output = output(command.args(line));
         (output.status.code().unwrap(), String::from_utf8(output.stdout).unwrap())
     };

@@ -108,7 +108,7 @@ async fn silent_connections_do_not_block_any_port() {
     tokio::time::timeout(SOON, hello).await.expect("gRPC is served").unwrap();
     let (status, _) = server.http_get("/livez").await.unwrap();
     assert_eq!(status, 200);
-    let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_durahub"));
+    let mut command = std::process::Command::new(harness::binary());
     let peer = ports.peer.to_string();
     let printed = output(command.args(["cluster", "status", "--endpoint", &peer]));
     assert!(printed.status.success(), "{}", String::from_utf8_lossy(&printed.stderr));
@@ -159,6 +159,7 @@ async fn soft_limit_of_open_files_does_not_limit_the_connections() {
 /// The server closes a connection that sends nothing after the time limit of a handshake. Then the connection no
 /// longer counts against the limits.
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "depends on speed")]
 async fn silent_connections_are_closed() {
     let server = TestServer::start_with_args(&["--connections-per-address=8"]).await;
     let ports = server.addresses;
@@ -202,6 +203,7 @@ async fn connection_limit_can_be_reloaded() {
 /// The server closes a connection that sends its request byte by byte as early as a connection that sends nothing.
 /// This holds for each port.
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn connections_that_send_byte_by_byte_are_closed() {
     let server = TestServer::start_with_args(&["--connections-per-address=8"]).await;
     let ports = server.addresses;

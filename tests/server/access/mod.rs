@@ -134,7 +134,7 @@ impl SecuredServer {
     /// Runs a `durahub` command with these environment variables. Returns exit code, standard output and standard
     /// error.
     pub(crate) fn run(&self, line: &[&str], variables: &[(&str, &str)]) -> (i32, String, String) {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_durahub"));
+        let mut command = Command::new(harness::binary());
         command
             .args(line)
             .env("DURAHUB_CA_FILE", &self.ca_file)

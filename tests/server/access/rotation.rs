@@ -283,7 +283,7 @@ async fn certificate_that_expires_soon_is_reported() {
     let args = args.map(|(name, path)| format!("--peer-tls-{name}-file={}", path.display()));
     let args = args.each_ref().map(String::as_str);
     let check_config = || {
-        let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_durahub"));
+        let mut command = std::process::Command::new(harness::binary());
         String::from_utf8(wait::output(command.args(["config", "check"]).args(args)).stdout)
             .unwrap()
     };

@@ -159,6 +159,7 @@ const MEMORY_LIMITS: [&str; 3] =
     ["--cache-mb=16", "--request-bytes=64MiB", "--connection-request-bytes=8MiB"];
 
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn unfinished_messages_of_one_connection_use_little_memory() {
     let server = TestServer::start_with_args(&MEMORY_LIMITS).await;
     let before = resident_mib(server.pid());
@@ -188,6 +189,7 @@ async fn unfinished_messages_of_one_connection_use_little_memory() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn unfinished_messages_of_many_connections_use_little_memory() {
     let server = TestServer::start_with_args(&MEMORY_LIMITS).await;
     let before = resident_mib(server.pid());
@@ -214,6 +216,7 @@ async fn unfinished_messages_of_many_connections_use_little_memory() {
 /// The request memory is enough for one message. The client stops sending it while another client waits for the
 /// memory.
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "depends on speed")]
 async fn request_that_holds_memory_without_progress_is_ended() {
     let limits = "cache_mb = 16\n[limits]\nrequest_bytes = '4MiB'\n";
     let (server, folder) = with_file(&format!("{limits}request_time = '1h'\n")).await;
@@ -270,6 +273,7 @@ async fn request_that_holds_memory_without_progress_is_ended() {
 
 /// The request memory for large messages is 1 MiB. 25 requests may wait for it.
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn requests_above_the_waiting_limit_are_refused_with_a_retry_hint() {
     let server = TestServer::start_with_args(&["--request-bytes=4MiB"]).await;
     let sender = raw(&server).await;

@@ -54,6 +54,7 @@ async fn until_expired(client: &Client, worker: &mut Worker) {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "depends on speed")]
 async fn stream_with_an_expired_token_gets_no_work_and_ends_after_its_activity() {
     let secured = SecuredServer::start(&["--auth-jwt-clock-skew=1s"]).await;
     let ([short, _], [_, other]) = (short_and_long(&secured), short_and_long(&secured));
@@ -80,6 +81,7 @@ async fn stream_with_an_expired_token_gets_no_work_and_ends_after_its_activity()
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "depends on speed")]
 async fn completion_with_a_fresh_token_renews_the_stream() {
     let secured = SecuredServer::start(&["--auth-jwt-clock-skew=1s"]).await;
     let [short, long] = short_and_long(&secured);
@@ -94,6 +96,7 @@ async fn completion_with_a_fresh_token_renews_the_stream() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "depends on speed")]
 async fn worker_with_an_id_keeps_its_activity_when_it_connects_with_a_new_token() {
     let args = ["--auth-jwt-clock-skew=1s", "--live-worker-grace=0s", "--redelivery-grace=1s"];
     let secured = SecuredServer::start(&args).await;

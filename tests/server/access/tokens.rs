@@ -17,6 +17,7 @@ async fn refusal(secured: &SecuredServer, token: &str) -> (Code, String) {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "depends on speed")]
 async fn invalid_tokens_are_refused_with_a_reason() {
     let secured = SecuredServer::start(&["--auth-jwt-clock-skew=5s"]).await;
     let signer = &secured.signer;

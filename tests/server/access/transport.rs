@@ -91,7 +91,7 @@ async fn refused_to_join(folder: &Path, args: &[String], reason: &str) {
     let file = std::fs::File::create(&log).unwrap();
     let any =
         ["--grpc-addr", "--http-addr", "--peer-addr"].map(|port| format!("{port}=127.0.0.1:0"));
-    let mut joiner = tokio::process::Command::new(env!("CARGO_BIN_EXE_durahub"))
+    let mut joiner = tokio::process::Command::new(harness::binary())
         .kill_on_drop(true)
         .args(["serve", "--log-format=json", "--log-level=debug", "--data-dir"])
         .arg(folder.join(format!("data-{}", unique_name(args))))
@@ -188,7 +188,7 @@ async fn nodes_need_certificates_with_their_names() {
         ("DURAHUB_CERT_FILE", &good.cert),
         ("DURAHUB_KEY_FILE", &good.key),
     ];
-    let mut status = Command::new(env!("CARGO_BIN_EXE_durahub"));
+    let mut status = Command::new(harness::binary());
     status.args(["cluster", "--endpoint", &https, "status", "--output", "json"]).envs(operator);
     let status = output(&mut status);
     assert!(status.status.success(), "{}", String::from_utf8_lossy(&status.stderr));
@@ -238,7 +238,7 @@ async fn node_without_authentication_logs_a_warning() {
     let folder = tempfile::tempdir().unwrap();
     let log = folder.path().join("log");
     let file = std::fs::File::create(&log).unwrap();
-    let mut open = tokio::process::Command::new(env!("CARGO_BIN_EXE_durahub"))
+    let mut open = tokio::process::Command::new(harness::binary())
         .kill_on_drop(true)
         .args(["serve", "--log-format=json", "--ephemeral", "--partitions=1"])
         .args(["--grpc-addr=0.0.0.0:0", "--http-addr=127.0.0.1:0", "--peer-addr=127.0.0.1:0"])

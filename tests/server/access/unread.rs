@@ -111,18 +111,21 @@ async fn leave_unread(server: &TestServer, method: &str, message: &impl Message)
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn unread_states_use_little_memory() {
     let server = server_with_a_large_instance().await;
     leave_unread(&server, "GetInstance", &large("large")).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn unread_answers_of_waiting_calls_use_little_memory() {
     let server = server_with_a_large_instance().await;
     leave_unread(&server, "WaitForInstanceCompletion", &large("large")).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn unread_pages_use_little_memory() {
     let server = server_with_a_large_instance().await;
     let query = wire::InstanceQuery { fetch_inputs_and_outputs: true, ..Default::default() };
@@ -131,6 +134,7 @@ async fn unread_pages_use_little_memory() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn unread_histories_use_little_memory() {
     let server = server_with_a_large_instance().await;
     let history =

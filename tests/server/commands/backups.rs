@@ -1,4 +1,4 @@
-//! `durahub backup`, `durahub restore` and scheduled backups with one node. `tests/server/cluster/backups.rs` uses a cluster.
+//! `durahub backup`, `durahub restore` and scheduled backups with one node. `tests/long/cluster/backups.rs` uses a cluster.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -44,6 +44,16 @@ async fn report_counts_instances_turns_and_activities() {
     assert!(0.0 < ms[0] && ms.is_sorted(), "{ms:?}");
 }
 
+#[tokio::test]
+#[cfg(debug_assertions)]
+async fn slow_build_names_the_fast_one() {
+    let server = TestServer::start().await;
+    let output = run(&server, &line(&endpoint(&server), "sequence --instances 1")).await.code(0);
+    for part in ["this is a slow build", "cargo install --path . --locked"] {
+        assert!(output.err.contains(part), "{output:?}");
+    }
+}
+
 /// The banner of the server suggests this command. A worker that accepts all work must not receive its instances.
 #[tokio::test]
 async fn benchmark_works_beside_the_worker_of_an_application_and_leaves_nothing() {
@@ -78,6 +88,7 @@ async fn all_workloads_complete() {
 
 /// The generator repeats its calls, and the worker opens its stream again.
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn no_instance_is_lost_when_the_server_restarts() {
     let mut server = TestServer::start().await;
     let endpoint = endpoint(&server);

@@ -4,6 +4,7 @@ use super::{greeter, run};
 use harness::TestServer;
 
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn compact_returns_the_space_of_purged_instances_at_once() {
     let server = TestServer::start().await;
     let (client, _worker) = (server.client(), greeter(&server));

@@ -5,10 +5,8 @@ use std::process::{Command, Output, Stdio};
 use harness::TestServer;
 use harness::wait::{output, until};
 
-const BINARY: &str = env!("CARGO_BIN_EXE_durahub");
-
 fn durahub(args: &[&str]) -> Output {
-    let mut command = Command::new(BINARY);
+    let mut command = Command::new(harness::binary());
     for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("DURAHUB_")) {
         command.env_remove(name);
     }
@@ -28,7 +26,7 @@ async fn health_command_reports_the_state_of_a_node() {
     let folder = tempfile::tempdir().unwrap();
     let log = std::fs::File::create(folder.path().join("log")).unwrap();
     let http = harness::ports::free();
-    let mut alone = tokio::process::Command::new(BINARY)
+    let mut alone = tokio::process::Command::new(harness::binary())
         .kill_on_drop(true)
         .current_dir(folder.path())
         .args(["--node-id=1", "--initial-cluster=1=127.0.0.1:1,2=127.0.0.1:2,3=127.0.0.1:3"])

@@ -180,6 +180,7 @@ async fn ordinary_filters_match_and_an_empty_list_names_a_near_match() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn a_count_and_a_download_include_all_pages() {
     let server = TestServer::start_with_args(&["--ephemeral"]).await;
     let client = server.client();

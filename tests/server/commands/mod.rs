@@ -63,7 +63,7 @@ impl CommandOutput {
 
 /// A `durahub` command for this server, not yet started.
 pub(crate) fn command(server: &TestServer, line: &[&str]) -> tokio::process::Command {
-    let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_durahub"));
+    let mut command = tokio::process::Command::new(harness::binary());
     command.args(line).env_remove("DURAHUB_TASK_HUB").env_remove("RUST_BACKTRACE");
     command.env("DURAHUB_ENDPOINT", format!("http://{}", server.addresses.grpc));
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -176,7 +176,7 @@ async fn completion_scripts_contain_all_commands() {
     let script = r#"source <("$0" completions bash) && COMP_WORDS=(durahub instance ter) COMP_CWORD=2 &&
         _durahub durahub ter instance && echo "${COMPREPLY[@]}""#;
     let mut bash = std::process::Command::new("bash");
-    let bash = output(bash.args(["-c", script, env!("CARGO_BIN_EXE_durahub")]));
+    let bash = output(bash.args(["-c", script]).arg(harness::binary()));
     assert_eq!(String::from_utf8(bash.stdout).unwrap(), "terminate\n", "{:?}", bash.stderr);
 }
 
@@ -206,7 +206,7 @@ async fn exit_code_identifies_the_kind_of_failure() {
 
 #[test]
 fn config_check_can_print_only_the_changed_settings() {
-    let mut check = std::process::Command::new(env!("CARGO_BIN_EXE_durahub"));
+    let mut check = std::process::Command::new(harness::binary());
     check.env_clear().args(["config", "check", "--changed", "--partitions=4", "--health-ping=5s"]);
     let printed = String::from_utf8(output(&mut check).stdout).unwrap();
     assert_eq!(printed, "partitions = 4\nlimits.health_ping = \"5s\"\n");

@@ -7,7 +7,7 @@ use durahub_proto::wire::OrchestrationStatus::{Failed, Running, Terminated};
 use harness::actions::{
     complete, continue_as_new, create_timer, fail, failure, schedule_task, start_child,
 };
-use harness::wait::until;
+use harness::wait::{output, until};
 use harness::{TestServer, Worker, WorkerOptions};
 
 use super::line;
@@ -135,6 +135,7 @@ async fn operator_sends_completes_fails_and_fires_single_steps() {
 
 /// R4.27
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "depends on speed")]
 async fn nondeterminism_starts_nothing_and_fails_or_holds() {
     let server = TestServer::start_with_args(&["--on-nondeterminism=hold"]).await;
     let (client, mut worker) = server.client_and_worker().await;
@@ -186,34 +187,36 @@ async fn replay_without_a_worker_leaves_the_histories_unchecked() {
     assert_eq!(report["unchecked"][0]["instanceId"], "a");
 }
 
+fn children() -> impl Iterator<Item = String> {
+    (0..12).map(|number| format!("child-{number}"))
+}
+
 /// Starts `parent`, whose generations leave twelve running children behind.
-async fn leave_children(server: &TestServer) -> Vec<String> {
+async fn leave_children(server: &TestServer) {
     let client = server.client();
     let mut worker =
         Worker::connect(&client, WorkerOptions::default().serving(&["Parent"], &[])).await;
     client.start("parent", "Parent", "").await;
-    let children: Vec<_> = (0..12).map(|number| format!("child-{number}")).collect();
-    for child in &children {
+    for child in children() {
         answer(
             &mut worker,
             "parent",
-            vec![start_child(1, child, "Child", ""), continue_as_new(2, "", Vec::new())],
+            vec![start_child(1, &child, "Child", ""), continue_as_new(2, "", Vec::new())],
         )
         .await;
     }
     answer(&mut worker, "parent", Vec::new()).await;
-    children
 }
 
-async fn expect_recursive_removal(server: &TestServer, children: &[String]) {
+async fn expect_recursive_removal(server: &TestServer) {
     line(server, "instance terminate parent --recursive").await.code(0);
     server.client().wait_status("parent", Terminated).await;
     assert_eq!(
         line(server, "instance purge parent --recursive").await.code(0).out,
         "13 instances purged\n"
     );
-    for child in children {
-        assert_eq!(server.client().get(child).await, None);
+    for child in children() {
+        assert_eq!(server.client().get(&child).await, None);
     }
 }
 
@@ -221,20 +224,29 @@ async fn expect_recursive_removal(server: &TestServer, children: &[String]) {
 #[tokio::test]
 async fn recursive_termination_and_purge_reach_the_children_of_earlier_generations() {
     let server = TestServer::start().await;
-    let children = leave_children(&server).await;
-    expect_recursive_removal(&server, &children).await;
+    leave_children(&server).await;
+    expect_recursive_removal(&server).await;
+}
+
+/// The data folder of commit 4f2e7ca after [`leave_children`]. That version has not recorded the children of earlier
+/// generations.
+const OLD_CHILDREN: &str = "tests/server/data_folder/formats/children-4f2e7ca.tar.gz";
+
+#[tokio::test]
+async fn recursive_termination_reaches_the_children_in_a_folder_of_format_3() {
+    let mut server = TestServer::prepare(Default::default());
+    server.unpack(OLD_CHILDREN);
+    server.restart().await;
+    expect_recursive_removal(&server).await;
 }
 
 #[tokio::test]
-#[ignore = "run it with: tests/run-with-tools previous_version"]
-async fn recursive_termination_reaches_children_that_the_previous_version_has_started() {
-    let program = Some(harness::server::previous_binary());
-    let mut server =
-        TestServer::start_with(harness::server::ServerOptions { program, ..Default::default() })
-            .await;
-    let children = leave_children(&server).await;
+#[ignore = "needs the program of commit 4f2e7ca in DURAHUB_TEST_BINARY"]
+async fn write_old_children() {
+    let mut server = TestServer::start().await;
+    leave_children(&server).await;
     server.terminate().await;
-    server.set_options(Default::default());
-    server.restart().await;
-    expect_recursive_removal(&server, &children).await;
+    let mut tar = std::process::Command::new("tar");
+    tar.arg("-czSf").arg(harness::project(OLD_CHILDREN)).arg("data");
+    assert!(output(tar.current_dir(server.data_dir().parent().unwrap())).status.success());
 }

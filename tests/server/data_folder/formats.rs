@@ -4,12 +4,11 @@
 //! `expected` with that version's answers. After a release, add its files:
 //!
 //! ```text
-//! DURAHUB_TEST_BINARY=PROGRAM DURAHUB_FORMAT=format-4-COMMIT cargo test --workspace --test server data_folder::formats::write_files -- --ignored
+//! DURAHUB_TEST_BINARY=PROGRAM DURAHUB_FORMAT=format-5-COMMIT cargo test --test server data_folder::formats::write_files -- --ignored
 //! ```
 //!
 //! A name that begins with `backup` stores a backup instead of the data folder.
 
-use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
@@ -21,6 +20,7 @@ use durahub_proto::wire::operation_result::ResultType;
 use prost::Message;
 
 use harness::actions::{complete, create_timer, fail, failure, schedule_task, start_child};
+use harness::server::ServerOptions;
 use harness::wait::{output, until};
 use harness::{Client, Program, TestServer, Worker, WorkerOptions};
 
@@ -143,9 +143,8 @@ async fn read_everything(server: &TestServer) -> Vec<(String, Vec<u8>)> {
     lines
 }
 
-fn archive(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join(format!("tests/server/data_folder/formats/{name}.tar.gz"))
+fn archive(name: &str) -> String {
+    format!("tests/server/data_folder/formats/{name}.tar.gz")
 }
 
 #[track_caller]
@@ -154,15 +153,16 @@ fn run(command: &mut Command) {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
-async fn start() -> TestServer {
-    TestServer::start_with_args(&["--partitions=3", &format!("--task-hubs={}", HUBS.join(","))])
-        .await
+fn prepare() -> TestServer {
+    let args = vec!["--partitions=3".into(), format!("--task-hubs={}", HUBS.join(","))];
+    TestServer::prepare(ServerOptions { args, ..Default::default() })
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs DURAHUB_FORMAT and DURAHUB_TEST_BINARY"]
 async fn write_files() {
-    let (name, mut server) = (std::env::var("DURAHUB_FORMAT").unwrap(), start().await);
+    let (name, mut server) = (std::env::var("DURAHUB_FORMAT").unwrap(), prepare());
+    server.restart().await;
     for set in SETS {
         server.terminate().await;
         server.restart().await;
@@ -184,18 +184,16 @@ async fn write_files() {
     }
     server.kill9();
     let mut tar = Command::new("tar");
-    tar.arg("-czSf").arg(archive(&name)).args(["--exclude=reserve", "expected"]);
+    tar.arg("-czSf").arg(harness::project(&archive(&name))).args(["--exclude=reserve", "expected"]);
     run(tar.arg(if is_backup { "backups" } else { "data" }).current_dir(folder));
 }
 
 async fn assert_opens_whole(name: &str) {
-    let mut server = start().await;
-    server.kill9();
+    let mut server = prepare();
     let (data, folder) = (server.data_dir(), server.data_dir().parent().unwrap().to_owned());
-    std::fs::remove_dir_all(&data).unwrap();
-    run(Command::new("tar").arg("-xzf").arg(archive(name)).current_dir(&folder));
+    server.unpack(&archive(name));
     if name.starts_with("backup") {
-        let mut restore = Command::new(env!("CARGO_BIN_EXE_durahub"));
+        let mut restore = Command::new(harness::binary());
         run(restore
             .args(["restore", "--from", "backups", "--data-dir", "data"])
             .current_dir(&folder));
@@ -259,6 +257,16 @@ async fn folder_of_format_3_opens_whole() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn backup_of_a_release_is_restored_whole() {
+async fn folder_of_format_4_opens_whole() {
+    assert_opens_whole("format-4-ca02052").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_of_4f2e7ca_is_restored_whole() {
     assert_opens_whole("backup-4f2e7ca").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_of_ca02052_is_restored_whole() {
+    assert_opens_whole("backup-ca02052").await;
 }

@@ -66,6 +66,7 @@ async fn folder_without_its_database_is_refused_and_not_changed() {
 /// The first start is killed before the database exists. The next start must not treat this folder as one that has
 /// lost its database.
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn killed_first_start_can_be_repeated() {
     let mut server = TestServer::start().await;
     server.terminate().await;
@@ -94,7 +95,7 @@ async fn copy_of_a_single_node_starts_only_without_the_original() {
     server.restart_same_ports().await;
     server.client().start("after", "Greet", "").await;
 
-    let mut second = Command::new(env!("CARGO_BIN_EXE_durahub"));
+    let mut second = Command::new(harness::binary());
     second.arg("serve").arg("--data-dir").arg(&copy);
     for port in ["--grpc-addr", "--http-addr", "--peer-addr"] {
         second.args([port, &ports::free().to_string()]);

@@ -40,6 +40,7 @@ fn kind(file: &Path) -> &str {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn single_node_recovers_from_the_loss_of_any_small_file() {
     let args = ["--partitions=1", "--log-level=info,durahub_cluster::node::registration=debug"];
     let options = ServerOptions { args: args.map(String::from).into(), ..Default::default() };

@@ -65,6 +65,7 @@ async fn restart_instance(client: &Client, id: &str) {
 /// is purged or restarted after its end, is replaced by another instance with its id, ends without a worker, or ends
 /// after a restart of the server.
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "depends on speed")]
 async fn lock_ends_with_its_owner() {
     let mut server = TestServer::start().await;
     let (client, mut worker) = server.client_and_worker().await;
@@ -144,13 +145,14 @@ async fn lock_ends_with_its_owner() {
 /// nothing. Therefore each step depends on one notification. If the server lost a notification, an orchestration and
 /// all others behind it would wait forever.
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn every_waiting_lock_request_is_notified() {
     let server = TestServer::start().await;
     let url = format!("http://{}", server.addresses.grpc);
     let args = ["bench", "entities", "--instances", "1500", "--timeout", "600", "--endpoint", &url];
     // The metrics of a deleted task hub disappear, so the command must not use a task hub of its own.
     let args = args.into_iter().chain(["--task-hub", "default"]);
-    let bench = tokio::process::Command::new(env!("CARGO_BIN_EXE_durahub"))
+    let bench = tokio::process::Command::new(harness::binary())
         .args(args)
         .args(["--output", "json"])
         .stdin(Stdio::null())

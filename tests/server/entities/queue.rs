@@ -23,6 +23,7 @@ fn length() -> usize {
 /// R5.12, R3.42: an entity carries out all waiting operations once and in order, in batches of a limited size. Many
 /// clients send signals at the same time. The order of each client is kept.
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn long_queue_is_processed_in_order() {
     const SENDERS: usize = 40;
     let length = length() / SENDERS * SENDERS;
@@ -169,6 +170,7 @@ async fn all(client: &Client) -> Vec<wire::EntityMetadata> {
 /// batch that a worker holds, locks, and waiting lock requests. A new hub with the same name has none of them.
 /// `engine/src/tests/lock_simulation` checks that no database row remains.
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn deleted_hub_loses_all_data_of_its_entities() {
     let options =
         ServerOptions { task_hubs: vec!["default".into(), "doomed".into()], ..Default::default() };

@@ -133,6 +133,7 @@ async fn try_method(server: &TestServer, channel: &Channel, method: &MethodDescr
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn every_call_of_the_grpc_port_survives_the_extremes_of_each_field() {
     let server = start(&["default", "other"], &[]).await;
     let pid = server.pid();
@@ -197,6 +198,7 @@ async fn every_deadline_is_accepted_or_refused() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn a_movable_clock_survives_the_extremes() {
     let server = start(&[], &["--ephemeral"]).await;
     for method in methods(&[OWN_DESCRIPTORS], "durahub.v1.TimeService") {

@@ -224,6 +224,7 @@ async fn work(client: &Client, cases: &Arc<Cases>, for_ever: bool) {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn completions_survive_the_extremes_of_each_field_and_so_does_the_next_start() {
     // With tracing, the server creates spans from the times of work items. No collector receives them here.
     let mut server = start(&[], &["--tracing-endpoint=http://127.0.0.1:1"]).await;

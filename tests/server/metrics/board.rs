@@ -50,7 +50,7 @@ fn sums(scrape: &Scrape) -> BTreeMap<String, f64> {
 /// Runs `durahub bench`, which has its own clients and workers.
 async fn bench(server: &TestServer, workload: &str, instances: u32) {
     let endpoint = format!("http://{}", server.addresses.grpc);
-    let output = tokio::process::Command::new(env!("CARGO_BIN_EXE_durahub"))
+    let output = tokio::process::Command::new(harness::binary())
         .args(["bench", workload, "--task-hub", workload, "--endpoint", &endpoint])
         .args(["--instances", &instances.to_string(), "--concurrency", "20"])
         .output()
@@ -79,7 +79,7 @@ async fn cause_rare_events(server: &TestServer) {
     worker.complete_turn(&turn, vec![complete(3, "done")]).await;
     client.wait("one").await;
 
-    let mut stop = tokio::process::Command::new(env!("CARGO_BIN_EXE_durahub"));
+    let mut stop = tokio::process::Command::new(harness::binary());
     stop.args(["hub", "limit", "mishaps", "--orchestration", "Stopped", "--concurrent", "0"]);
     let stopped = stop.args(["--endpoint", &format!("http://{}", server.addresses.grpc)]).output();
     assert!(stopped.await.unwrap().status.success());
@@ -92,6 +92,7 @@ async fn cause_rare_events(server: &TestServer) {
 
 /// The server runs several workloads of `durahub bench`, and retention removes the ended instances.
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn every_metric_of_the_dashboard_changes_under_load() {
     let hubs = ["default", "sequence", "fanout", "entities", "mishaps"];
     let server = TestServer::start_with(ServerOptions {

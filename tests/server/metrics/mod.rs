@@ -48,6 +48,7 @@ impl Scrape {
 
 /// One task hub and one worker. Each event that the metrics count happens once.
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "depends on speed")]
 async fn each_metric_counts_its_event() {
     // Only nodes with certificates have a metric for their expiry.
     let (folder, ca) = (tempfile::tempdir().unwrap(), Ca::new("nodes"));
@@ -264,6 +265,7 @@ async fn new_hub_does_not_share_series_with_a_deleted_one() {
 /// Names that clients choose do not create new series: names of instances, orchestrations, tags, entities, task hubs
 /// and calls.
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn names_chosen_by_clients_create_no_series() {
     let server = TestServer::start_with_args(&["--cache-mb=16"]).await;
     let client = server.client();

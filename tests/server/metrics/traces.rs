@@ -190,6 +190,7 @@ async fn start(client: &Client, id: &str, parent: Option<&str>) -> Result<(), St
 
 /// A start, two turns and an activity: the parent of each span is the context that the SDK sent.
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "depends on speed")]
 async fn spans_are_children_of_the_contexts_of_the_sdks() {
     let collector = Collector::start().await;
     let folder = tempfile::tempdir().unwrap();
@@ -311,6 +312,7 @@ async fn executions_without_a_context_have_their_own_trace() {
 
 /// Spans of signals and entity batches, of items that were sent again, and of refused calls.
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "depends on speed")]
 async fn spans_show_entity_batches_and_failed_items() {
     let collector = Collector::start().await;
     let server = TestServer::start_with_args(&[&collector.flag(), "--orchestrator-lease=1s"]).await;
@@ -394,6 +396,7 @@ async fn unreachable_collector_delays_no_call() {
 
 /// The collector accepts connections and never answers. The number of waiting spans is limited, and no call waits.
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn number_of_waiting_spans_is_limited() {
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let flag = format!("--tracing-endpoint=http://{}", silent.local_addr().unwrap());
@@ -414,6 +417,7 @@ async fn number_of_waiting_spans_is_limited() {
 
 /// The remaining spans are sent over TLS when the node stops.
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "depends on speed")]
 async fn last_spans_are_sent_when_the_node_stops() {
     let folder = tempfile::tempdir().unwrap();
     let ca = Ca::new("collectors");

@@ -28,6 +28,7 @@ async fn check_unknown(client: &Client) {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "depends on speed")]
 async fn hubs_can_be_created_and_deleted() {
     let server = TestServer::start().await;
     let client = server.client_in("orders");
@@ -77,6 +78,7 @@ async fn hubs_can_be_created_and_deleted() {
 
 /// The server continues to remove a deleted hub after a restart. Meanwhile a new hub can use the name.
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn deletion_of_a_hub_survives_kill_9() {
     let mut server = TestServer::start().await;
     let client = server.client_in("orders");

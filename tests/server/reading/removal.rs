@@ -222,6 +222,7 @@ async fn recursive_purge_removes_all_descendants() {
 /// R2.89: a recursive termination ends the children after their parent. If a client purges the parent at once, the
 /// purge waits for the children.
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "depends on speed")]
 async fn recursive_purge_waits_for_terminated_descendants() {
     let server = TestServer::start().await;
     let (client, mut worker) = server.client_and_worker().await;

@@ -11,7 +11,7 @@ use harness::{Client, Program, TestServer, WorkerOptions};
 /// Sets the retention of a task hub with the command line, as operators do.
 async fn set(server: &TestServer, hub: &str, times: &[&str]) {
     let endpoint = format!("http://{}", server.addresses.grpc);
-    let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_durahub"));
+    let mut command = std::process::Command::new(harness::binary());
     command.args(["hub", "--endpoint", &endpoint, "retention", hub]).args(times);
     let output = output(&mut command);
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
@@ -51,6 +51,7 @@ fn trees() -> Program {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "depends on speed")]
 async fn retention_removes_instances_by_status_and_age() {
     // The configured retention applies to hubs without their own one. It removes terminated instances.
     let args = ["--retention-terminated", "1s"].map(String::from).into();

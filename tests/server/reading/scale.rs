@@ -16,6 +16,7 @@ const PAGES: usize = 50;
 
 /// R8.1: pages and purges are correct with thousands of ended instances.
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn lists_and_purges_work_with_many_instances() {
     let setting = std::env::var("DURAHUB_SCALE_INSTANCES").ok();
     let many: usize = setting.map_or(5_000, |text| text.parse().expect("a number"));

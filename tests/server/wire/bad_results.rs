@@ -85,6 +85,7 @@ async fn long_or_deep_failure_keeps_its_type_and_its_retries() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn payloads_of_16_mib_work_with_larger_limits() {
     let args = ["--worker-message-bytes=40MiB", "--max-payload-bytes=16MiB"];
     let server = TestServer::start_with_args(&args).await;

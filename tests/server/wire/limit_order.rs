@@ -40,19 +40,14 @@ async fn run_limited(client: &Client, jobs: &[Job<'_>]) -> Vec<String> {
     order
 }
 
-/// Returns the place of the last of 10 urgent activities that have arrived after 48 others.
-pub(crate) async fn last_urgent_place(client: &Client) -> usize {
-    let (low, urgent): (&[_], &[_]) = (&[("durahub.priority", "5")], &[("durahub.priority", "1")]);
-    let mut jobs: Vec<_> = (0..24).map(|it| (it.to_string(), low, 2)).collect();
-    jobs.push(("urgent".into(), urgent, 10));
-    run_limited(client, &jobs).await.iter().rposition(|id| id == "urgent").unwrap() + 1
-}
-
 #[tokio::test]
 async fn urgent_work_overtakes_the_work_of_other_partitions() {
     let server = TestServer::start_with_args(&["--partitions=8"]).await;
-    let place = last_urgent_place(&server.client()).await;
-    assert!(place <= 12, "{place}");
+    let (low, urgent): (&[_], &[_]) = (&[("durahub.priority", "5")], &[("durahub.priority", "1")]);
+    let mut jobs: Vec<_> = (0..24).map(|it| (it.to_string(), low, 2)).collect();
+    jobs.push(("urgent".into(), urgent, 10));
+    let order = run_limited(&server.client(), &jobs).await;
+    assert!(order[12..].iter().all(|id| id != "urgent"), "{order:?}");
 }
 
 #[tokio::test]

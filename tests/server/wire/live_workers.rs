@@ -91,6 +91,7 @@ async fn live_worker_keeps_its_activity_for_a_limited_time_and_its_late_result_w
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "depends on speed")]
 async fn worker_that_comes_back_keeps_its_activity_unless_its_sdk_drops_results() {
     let server = server(&["--proxy-grace=500ms"]).await;
     let (mut worker, activity) = busy_worker(&server, "a", named("w")).await;

@@ -2,7 +2,7 @@
 //! and limits.
 
 mod bad_results;
-pub(crate) mod limit_order;
+mod limit_order;
 mod live_workers;
 mod long_histories;
 mod overdue;
@@ -107,6 +107,7 @@ async fn message_above_the_size_limit_is_refused() {
 
 /// R1.25, S1: a message just below the size limit becomes one log entry, which survives a crash.
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn message_near_the_size_limit_survives_kill_9() {
     let mut server = TestServer::start_with_args(&["--max-payload-bytes", "64MiB"]).await;
     let client = server.client();
@@ -214,6 +215,7 @@ async fn item_above_the_message_size_fails_only_its_instance() {
 
 /// R3.49, R3.61, R3.62, S5: items of a lost stream and abandoned items are sent again with a new token.
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "depends on speed")]
 async fn items_are_sent_again_after_disconnect_and_abandon() {
     let server = TestServer::start().await;
     let (client, mut worker) = server.client_and_worker().await;

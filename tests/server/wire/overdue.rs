@@ -13,7 +13,7 @@ const OVERDUE: &str = r#"durahub_overdue_activities{hub="default"}"#;
 
 /// Runs `durahub hub limit default`, and returns its output or its error.
 fn limit(server: &TestServer, args: &str) -> Result<String, String> {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_durahub"));
+    let mut command = Command::new(harness::binary());
     command.args(["hub", "limit", "default"]).args(args.split(' '));
     let ended = output(command.arg(format!("--endpoint=http://{}", server.addresses.grpc)));
     let text = |bytes| String::from_utf8(bytes).unwrap();

@@ -17,7 +17,7 @@ fn run(name: &str) {
         tools.install();
     }
     let mut command = node.command(format!("{name}.test.mjs"));
-    command.env("TEST_DURAHUB", env!("CARGO_BIN_EXE_durahub"));
+    command.env("TEST_DURAHUB", harness::binary());
     command.env("TEST_TOOLS", node.home().parent().expect("the tools are inside target"));
     for (variable, _) in std::env::vars().filter(|(name, _)| name.starts_with("DURAHUB_")) {
         command.env_remove(variable);

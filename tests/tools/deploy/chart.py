@@ -508,7 +508,7 @@ def upgrade_checks_the_settings():
 
 
 def unready_node_leaves_the_service_within_five_seconds():
-    """tests/server/cluster checks that /readyz fails on a removed node, and on a node without a quorum."""
+    """tests/long/cluster checks that /readyz fails on a removed node, and on a node without a quorum."""
     probe = pod_of(one(render({})[0], "StatefulSet"))["containers"][0]["readinessProbe"]
     assert probe["httpGet"]["path"] == "/readyz" and probe["periodSeconds"] * probe["failureThreshold"] <= 5
 

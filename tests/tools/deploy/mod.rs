@@ -5,8 +5,6 @@
 //! `target/deploy`. The script `deploy/check-image` checks the image. Run it by hand, because it builds a release.
 //! `packages/check.py` builds the packages around the program of the tests, and installs them.
 
-#[cfg(target_os = "linux")]
-mod debug_file;
 mod tools;
 
 use std::collections::BTreeMap;
@@ -14,7 +12,9 @@ use std::path::Path;
 
 use harness::project;
 
-const BINARY: &str = env!("CARGO_BIN_EXE_durahub");
+fn program() -> String {
+    harness::binary().into_string().unwrap()
+}
 
 /// The labels of each metric of the program.
 fn metrics() -> BTreeMap<String, Vec<String>> {
@@ -42,7 +42,7 @@ fn metrics() -> BTreeMap<String, Vec<String>> {
 
 #[test]
 fn rendered_charts_are_valid_for_kubernetes() {
-    tools::run("chart.py", &[project("deploy/helm/durahub").to_str().unwrap(), BINARY]);
+    tools::run("chart.py", &[project("deploy/helm/durahub").to_str().unwrap(), &program()]);
 }
 
 #[test]
@@ -54,20 +54,20 @@ fn dashboard_and_rules_use_existing_metrics() {
 
 #[test]
 fn compose_file_has_valid_node_settings() {
-    tools::run("compose.py", &[project("deploy/compose.yaml").to_str().unwrap(), BINARY]);
+    tools::run("compose.py", &[project("deploy/compose.yaml").to_str().unwrap(), &program()]);
 }
 
 #[test]
 fn installed_packages_run_the_examples_of_the_manual() {
-    tools::run("packages/check.py", &["--program", BINARY]);
+    tools::run("packages/check.py", &["--program", &program()]);
 }
 
 #[test]
 fn backups_work_with_an_s3_bucket() {
-    tools::run("bucket.py", &[BINARY]);
+    tools::run("bucket.py", &[&program()]);
 }
 
 #[test]
 fn backups_work_with_object_lock_and_without_bulk_deletion() {
-    tools::run("strict_bucket.py", &[BINARY]);
+    tools::run("strict_bucket.py", &[&program()]);
 }

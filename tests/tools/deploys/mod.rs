@@ -34,7 +34,7 @@ async fn deploy(workers: &mut Workers, sdk: &Sdk, version: &str, endpoint: &str)
 }
 
 fn durahub(server: &TestServer, line: &str) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_durahub"));
+    let mut command = Command::new(harness::binary());
     command
         .args(line.split(' '))
         .args(["--output=json", &format!("--endpoint=http://{}", server.addresses.grpc)]);

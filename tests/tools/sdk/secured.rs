@@ -79,7 +79,7 @@ mod over_tls_with_a_token {
     fn call_without_a_token_is_refused() {
         let secured = Secured::start();
         let grpc = &secured.server.grpc;
-        let mut command = Command::new(env!("CARGO_BIN_EXE_durahub"));
+        let mut command = Command::new(harness::binary());
         command
             .args(["instance", "list", "--task-hub", "default", "--endpoint"])
             .arg(format!("https://{grpc}"))

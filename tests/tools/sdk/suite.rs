@@ -165,8 +165,7 @@ impl Server {
                 return Arc::new(Server::alone(&[]));
             }
             let cluster = start_cluster(None);
-            let grpc =
-                balance(cluster.nodes.iter().map(|node| node.grpc.clone()).collect()).unwrap();
+            let grpc = balance((1..=3).map(|id| cluster.grpc(id)).collect()).unwrap();
             Arc::new(Server { grpc, nodes: Nodes::Three(Box::new(cluster)) })
         });
         *shared = Arc::downgrade(&server);
@@ -195,13 +194,13 @@ impl Server {
 pub(crate) fn start_cluster(grpc: Option<&[String; 3]>) -> Cluster {
     blocking(async {
         let mut cluster = Cluster::prepare(ClusterOptions::default()).await;
-        for (index, node) in cluster.nodes.iter_mut().enumerate() {
-            node.args.extend(arguments());
-            if let Some(grpc) = grpc {
-                node.grpc.clone_from(&grpc[index]);
-            }
+        for id in 1..=3 {
+            cluster.options_mut(id).args.extend(arguments());
         }
-        cluster.launch_members().await;
+        for (id, address) in (1..).zip(grpc.into_iter().flatten()) {
+            cluster.node_mut(id).addresses.grpc = address.parse().expect("an address");
+        }
+        cluster.start_members_balanced().await;
         cluster
     })
 }

@@ -20,15 +20,13 @@ use processes::Workers;
 
 async fn cluster_with(args: &[&str]) -> Cluster {
     let mut cluster = Cluster::prepare(ClusterOptions::default()).await;
-    for node in &mut cluster.nodes {
-        node.args.extend(args.iter().map(|arg| (*arg).to_owned()));
-    }
-    cluster.launch_members().await;
+    cluster.add_args(args);
+    cluster.start_members_balanced().await;
     cluster
 }
 
 fn nginx_before(cluster: &Cluster) -> Nginx {
-    Nginx::start(cluster.nodes.iter().map(|node| node.grpc.as_str()))
+    Nginx::start((1..=cluster.options.members).map(|id| cluster.grpc(id)))
 }
 
 /// Starts orchestrations with `steps` activities of `seconds` each, one after the other.
@@ -71,7 +69,7 @@ async fn rolling_update(client: &Client, mut workers: Workers) {
 async fn rolling_update_runs_no_activity_twice() {
     if !skipped() {
         let cluster = cluster_with(&[]).await;
-        rolling_update(&cluster.client(1), Workers::new(&cluster.node(2).grpc, None)).await;
+        rolling_update(&cluster.client(1), Workers::new(&cluster.grpc(2), None)).await;
     }
 }
 
@@ -99,7 +97,7 @@ async fn rolling_update_with_short_tokens(is_behind_nginx: bool) {
     let (keys, file) = (folder.path().join("keys.json"), folder.path().join("token"));
     fs::write(&keys, security::key_set(&[&signer])).unwrap();
     let mut cluster = Cluster::prepare(ClusterOptions { members: 1, ..Default::default() }).await;
-    cluster.node_mut(1).args.extend([
+    cluster.options_mut(1).args.extend([
         "--auth-mode=jwt".into(),
         format!("--auth-jwt-jwks-file={}", keys.display()),
         format!("--auth-jwt-issuer={}", security::ISSUER),
@@ -111,9 +109,9 @@ async fn rolling_update_with_short_tokens(is_behind_nginx: bool) {
     cluster.restart(1).await;
     let client = cluster.client(1).with_token(&token(&signer, 3600));
     let nginx = is_behind_nginx.then(|| nginx_before(&cluster));
-    let address = nginx.as_ref().map_or(&cluster.node(1).grpc, |it| &it.address);
+    let address = nginx.as_ref().map_or_else(|| cluster.grpc(1), |it| it.address.clone());
     write_token(&signer, &file);
-    let workers = Workers::new(address, Some(&file));
+    let workers = Workers::new(&address, Some(&file));
     let issuer = tokio::spawn(async move {
         let mut seconds = tokio::time::interval(Duration::from_secs(1));
         loop {

@@ -13,7 +13,7 @@ pub(crate) struct Nginx {
 
 impl Nginx {
     /// Workers repeat their first call until nginx listens.
-    pub(crate) fn start<'a>(nodes: impl Iterator<Item = &'a str>) -> Nginx {
+    pub(crate) fn start(nodes: impl Iterator<Item = String>) -> Nginx {
         let (folder, address) = (tempfile::tempdir().unwrap(), ports::free().to_string());
         let servers: String = nodes.map(|node| format!("server {node};")).collect();
         let paths = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"];

@@ -172,6 +172,7 @@ fn table_is_not_frozen_with_the_positions_from_before_a_write() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn frozen_table_has_the_rows_of_a_map_after_random_writes_and_restarts() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::create_dir_all(dir.path().join("sled/1")).unwrap();
@@ -236,6 +237,7 @@ fn scan_of_a_frozen_table_returns_no_replaced_value_of_a_row_that_is_deleted_mea
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn deletions_from_a_frozen_table_need_only_a_few_bytes_each() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::create_dir_all(dir.path().join("sled/1")).unwrap();

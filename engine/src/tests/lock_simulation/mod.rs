@@ -14,7 +14,7 @@
 //! At the end, no account is locked and no operation waits. The sum of all accounts is the amount that clients have
 //! paid in. A replay of the log of each partition produces the same rows (S13).
 //!
-//! The environment variable `DURAHUB_LOCKS_SEED` selects a single seed. `DURAHUB_LOCKS_CASES` sets the number of seeds.
+//! The environment variable `DURAHUB_LOCKS_SEED` selects a single seed.
 
 mod actions;
 mod ends;
@@ -33,7 +33,7 @@ use super::builders::{
 };
 use super::index_checks::check_entity_index;
 use super::partition::next_turn;
-use super::seeds::{run_cases, setting};
+use super::seeds::run_cases;
 use super::simulation::Simulation;
 use crate::command::{BatchId, FireTimers, SignalEntity};
 use crate::state::{GenerationRef, QueueLane, QueuedRequest};
@@ -46,7 +46,6 @@ const STEPS: u64 = 500;
 /// This test also checks R5.13: no operation is lost or runs twice, and each call has one result.
 #[test]
 fn locks_exclude_each_other_and_end_with_their_owner() {
-    let cases = setting("DURAHUB_LOCKS_CASES").unwrap_or(300);
     let required = [
         "lock granted",
         "transfer",
@@ -68,7 +67,7 @@ fn locks_exclude_each_other_and_end_with_their_owner() {
         "delayed signal",
         "operation of the lock owner",
     ];
-    run_cases("DURAHUB_LOCKS_SEED", cases, &required.map(|kind| (kind, 50)), |seed| {
+    run_cases("DURAHUB_LOCKS_SEED", 300, &required.map(|kind| (kind, 50)), |seed| {
         let mut simulation = LockSimulation::with_seed(seed);
         simulation.run();
         simulation.counts

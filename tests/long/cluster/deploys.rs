@@ -1,0 +1,154 @@
+//! A bad deploy and its rollback on three nodes, and the repairs of an operator beside a node of the previous version.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use durahub_proto::own;
+use durahub_proto::own::instance_service_client::InstanceServiceClient;
+use durahub_proto::own::job_service_client::JobServiceClient;
+use durahub_proto::own::task_hub_service_client::TaskHubServiceClient;
+use durahub_proto::wire::OrchestrationStatus::Suspended;
+use futures::{StreamExt as _, stream};
+use harness::actions::{complete, fail, failure, schedule_task};
+use harness::nodes::{CLUSTER_LIMIT, Cluster, ClusterOptions};
+use harness::server::previous_binary;
+use harness::wait::until_time;
+use harness::{Program, WorkerOptions};
+
+fn good() -> Program {
+    let order =
+        Program::new().orchestrator("Order", |history| match history.raised("go").is_empty() {
+            false if history.result(1).is_some() => vec![complete(2, "done")],
+            _ => vec![schedule_task(1, "validate", "")],
+        });
+    order.activity("validate", |_| Ok(String::new()))
+}
+
+fn bad() -> Program {
+    let misfit = || {
+        vec![schedule_task(7, "check", ""), fail(8, failure("NonDeterminismError", "not validate"))]
+    };
+    Program::new().orchestrator("Order", move |_| misfit()).activity("check", |_| Ok(String::new()))
+}
+
+/// Starts orders with the good version, and returns when all wait for their event.
+async fn start_orders(cluster: &Cluster, ids: &[String]) {
+    let client = cluster.client(1);
+    let worker = good().run(&client, WorkerOptions::default());
+    let begin = async |id: &String| {
+        client.start(id, "Order", "").await;
+        until_time(CLUSTER_LIMIT, format!("{id} is validated"), async || {
+            client.history(id).await.len() >= 5
+        })
+        .await;
+    };
+    stream::iter(ids).for_each_concurrent(64, &begin).await;
+    worker.stop().await;
+}
+
+async fn set_hold(cluster: &Cluster) -> Result<own::TaskHub, tonic::Status> {
+    let request =
+        own::SetSettingsRequest { values: [("on-nondeterminism".into(), "hold".into())].into() };
+    Ok(TaskHubServiceClient::new(cluster.client(1).channel())
+        .set_settings(request)
+        .await?
+        .into_inner())
+}
+
+async fn wait_until_held(cluster: &Cluster, count: usize) {
+    let are_held = async || {
+        let mut held = 0;
+        for node in cluster.running() {
+            let metrics = cluster.metrics(node).await;
+            let series = metrics
+                .lines()
+                .find_map(|it| it.strip_prefix(r#"durahub_held_orchestrations{hub="default"} "#));
+            held += series.map_or(0, |value| value.parse().unwrap());
+        }
+        held == count
+    };
+    until_time(CLUSTER_LIMIT, format!("{count} orchestrations are held"), are_held).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn thousand_held_orchestrations_complete_after_the_rollback_although_a_node_is_killed() {
+    let mut cluster = Cluster::start().await;
+    let (client, ids): (_, Vec<_>) =
+        (cluster.client(1), (0..1000).map(|it| format!("order-{it}")).collect());
+    until_time(CLUSTER_LIMIT, "the task hub holds", async || set_hold(&cluster).await).await;
+    start_orders(&cluster, &ids).await;
+
+    let bad = bad().run(&client, WorkerOptions::default());
+    stream::iter(&ids).for_each_concurrent(64, |id| client.raise(id, "go", "")).await;
+    wait_until_held(&cluster, ids.len()).await;
+    cluster.kill9(3);
+    wait_until_held(&cluster, ids.len()).await;
+    let bad_counts = bad.counts.clone();
+    bad.stop().await;
+
+    let good = good().run(&cluster.client(2), WorkerOptions::default());
+    wait_until_held(&cluster, 0).await;
+    stream::iter(&ids)
+        .for_each_concurrent(64, async |id| assert_eq!(client.output(id).await, "done"))
+        .await;
+    assert_eq!([&bad_counts, &good.counts].map(|it| it.activities.load(Relaxed)), [0, 0]);
+}
+
+/// Starts a cluster whose node 3 runs the previous version, and orders in all its partitions.
+async fn start_mixed_cluster() -> (Cluster, Vec<String>) {
+    let mut cluster = Cluster::prepare(ClusterOptions::default()).await;
+    cluster.options_mut(3).program = Some(previous_binary());
+    cluster.start_members_balanced().await;
+    let ids: Vec<_> = (0..16).map(|it| format!("order-{it}")).collect();
+    start_orders(&cluster, &ids).await;
+    (cluster, ids)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "run it with: tests/run-with-tools previous_version"]
+async fn nodes_hold_and_reset_beside_the_previous_version() {
+    let (cluster, ids) = start_mixed_cluster().await;
+    let client = cluster.client(1);
+    set_hold(&cluster).await.unwrap();
+    let bad = bad().run(&client, WorkerOptions::default());
+    for id in &ids {
+        client.raise(id, "go", "").await;
+    }
+    wait_until_held(&cluster, ids.len()).await;
+    bad.stop().await;
+
+    let mut instances = InstanceServiceClient::new(client.channel());
+    for id in &ids {
+        let (instance_id, to) = (id.clone(), "validate".into());
+        let reset = own::ResetInstanceRequest { instance_id, to, ..Default::default() };
+        instances.reset_instance(reset).await.unwrap();
+    }
+    let good = good().run(&client, WorkerOptions::default());
+    for id in &ids {
+        assert_eq!(cluster.client(3).output(id).await, "done");
+        assert_eq!(cluster.client(3).history(id).await, client.history(id).await);
+    }
+    assert_eq!(good.counts.activities.load(Relaxed), ids.len() as u64);
+    assert_eq!(cluster.log_errors(), [""; 0]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "run it with: tests/run-with-tools previous_version"]
+async fn jobs_and_filters_have_the_same_results_in_the_previous_version() {
+    let (cluster, ids) = start_mixed_cluster().await;
+    let count = async |node: u64, query: &str| {
+        let request = own::CountInstancesRequest { query: query.into(), page: String::new() };
+        let mut instances = InstanceServiceClient::new(cluster.client(node).channel());
+        let json = instances.count_instances(request).await.unwrap().into_inner().json;
+        serde_json::from_str::<serde_json::Value>(&json).unwrap()["count"].as_u64().unwrap()
+    };
+    let job = own::JobRequest { json: r#"{"action": "suspend", "q": "id:*-1*"}"#.into() };
+    JobServiceClient::new(cluster.client(1).channel()).create_job(job).await.unwrap();
+    for id in ids.iter().filter(|id| id.contains("-1")) {
+        cluster.client(3).wait_status(id, Suspended).await;
+    }
+    for node in [1, 3] {
+        assert_eq!(count(node, "name:ord*").await, 16, "through node {node}");
+        assert_eq!(count(node, "job:1 status:suspended").await, 7, "through node {node}");
+    }
+    assert_eq!(cluster.log_errors(), [""; 0]);
+}

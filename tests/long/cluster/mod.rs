@@ -1,0 +1,50 @@
+//! Tests of a cluster of real processes on loopback, under load and with faults.
+//!
+//! - [`kills`]: `kill -9` of any node and of leaders, pauses, a lost majority;
+//! - [`cuts`]: links between nodes that deliver nothing, in one direction or both;
+//! - [`clocks`]: a node with a wrong clock;
+//! - [`copies`]: copied data folders, and nodes at new addresses;
+//! - [`changes`]: rolling restarts, nodes that join, leave and are replaced;
+//! - [`feeds`]: work of all leaders at any gateway;
+//! - [`moves`]: planned changes of leaders while workers hold work items;
+//! - [`lost_nodes`]: running activities after the loss of a node, and with nodes of two versions;
+//! - [`parts`]: five nodes, three of which hold each partition;
+//! - [`quorum`]: the health reports of a node without a quorum;
+//! - [`refusals`]: nodes that may not join;
+//! - [`retention`]: retention while leaders change;
+//! - [`backups`]: backup, restore, and the recovery from a lost majority;
+//! - [`upgrade`]: a rolling upgrade and a rollback;
+//! - [`idle`]: CPU time and memory of an idle cluster (run by hand).
+//!
+//! Most tests record the calls of their load and check them at the end (`tests/harness/history_checker/`, which lists
+//! the invariants). They also fail if a node logs an error, or if two nodes lead a partition in the same term.
+//! They print how long a failover took, but assert no such time, because a machine may be busy. The simulation asserts it.
+//!
+//! `DURAHUB_CLUSTER_KILLS` is the number of kills in the first test (default 4). `DURAHUB_CLUSTER_ROUNDS` is the
+//! number of rounds of cuts and restarts (default 1). `DURAHUB_TEST_BINARY` names another server binary to test.
+
+mod backups;
+mod changes;
+#[cfg(target_os = "linux")]
+mod clocks;
+mod copies;
+mod cuts;
+mod deploys;
+mod feeds;
+mod idle;
+mod kills;
+mod load;
+mod lost_nodes;
+mod moves;
+mod parts;
+mod quorum;
+mod refusals;
+mod retention;
+mod runbook;
+mod upgrade;
+
+/// A number from an environment variable.
+fn setting(name: &str, default: u64) -> u64 {
+    let Ok(text) = std::env::var(name) else { return default };
+    text.parse().unwrap_or_else(|_| panic!("{name}={text} is not a number"))
+}

@@ -1,0 +1,201 @@
+//! Nodes with default settings on small disks, and the steps that fill and free these disks.
+//!
+//! `DURAHUB_DISK_MIB` replaces the sizes of the disks.
+
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use durahub_proto::wire;
+use futures::future::join_all;
+use tonic::Code;
+
+use super::SmallDisk;
+use harness::actions::complete;
+use harness::nodes::{Cluster, ClusterOptions};
+use harness::wait::{output_time, until_time};
+use harness::{Client, Program, TestServer, WorkerOptions};
+
+/// The task hubs, and their tenths of all instances.
+const HUBS: [(&str, usize); 3] = [("tenth", 1), ("to-half", 4), ("rest", 5)];
+/// A node must accept new work within this time after a deletion.
+pub(super) const RECOVERY_LIMIT: Duration = Duration::from_secs(120);
+/// The disk counts as full when the node has refused starts for this time. A compaction can end a shorter refusal.
+const REFUSAL_TIME: Duration = Duration::from_secs(8);
+
+#[derive(Clone, Copy)]
+pub(super) enum Deletion {
+    Purge,
+    Retention,
+    TaskHub,
+}
+
+/// Nodes, each on its own disk. The servers end before their disks.
+pub(super) struct Nodes {
+    pub(super) cluster: Cluster,
+    pub(super) disks: Vec<SmallDisk>,
+    disk_bytes: u64,
+}
+
+impl Nodes {
+    /// Creates the disks, and starts no process.
+    pub(super) async fn prepare(members: u64, disk_mib: u64) -> Nodes {
+        let options = ClusterOptions { members, partitions: 8, ..Default::default() };
+        let mut cluster = Cluster::prepare(options).await;
+        let disks: Vec<_> = (0..members).map(|_| SmallDisk::mount(disk_mib << 20)).collect();
+        for (id, disk) in (1..).zip(&disks) {
+            let options = cluster.options_mut(id);
+            options.within = disk.host();
+            options.task_hubs = HUBS.map(|(hub, _)| hub.to_owned()).into();
+            if members == 1 {
+                options.args.clear();
+            }
+        }
+        Nodes { cluster, disks, disk_bytes: disk_mib << 20 }
+    }
+
+    pub(super) async fn start(members: u64, disk_mib: u64) -> Nodes {
+        let mib = std::env::var("DURAHUB_DISK_MIB").map_or(disk_mib, |text| text.parse().unwrap());
+        let mut nodes = Nodes::prepare(members, mib).await;
+        nodes.cluster.start_nodes(1..=members).await;
+        nodes
+    }
+
+    fn servers(&self) -> impl Iterator<Item = &TestServer> {
+        (1..=self.cluster.options.members).map(|id| self.cluster.node(id))
+    }
+
+    /// The size of the live rows of the first node.
+    pub(super) async fn row_bytes(&self) -> f64 {
+        self.cluster.node(1).metric("durahub_store_row_bytes").await
+    }
+
+    /// Runs instances until each start is refused for lack of disk space.
+    pub(super) async fn fill(&self, payload_bytes: usize) {
+        let client = self.cluster.node(1).client();
+        let program = Program::new().orchestrator("End", |_| vec![complete(1, "")]);
+        let _workers =
+            HUBS.map(|(hub, _)| program.run(&client.in_hub(hub), WorkerOptions::default()));
+        let hubs: Vec<_> = HUBS.iter().flat_map(|(hub, tenths)| vec![*hub; *tenths]).collect();
+        let at_once = (2_000_000 / payload_bytes).min(100);
+        let (mut accepted_at, mut number) = (Instant::now(), 0);
+        while accepted_at.elapsed() < REFUSAL_TIME {
+            let runs = (number..number + at_once)
+                .map(|number| run(client.in_hub(hubs[number % hubs.len()]), payload_bytes));
+            match join_all(runs).await.contains(&true) {
+                true => (accepted_at, number) = (Instant::now(), number + at_once),
+                false => tokio::time::sleep(Duration::from_millis(200)).await,
+            }
+        }
+        eprintln!(
+            "{number} instances of {payload_bytes} bytes fill {} % of the disk",
+            self.percent_used()
+        );
+    }
+
+    /// The largest size of a data folder without its reserve, in percent of the disk.
+    pub(super) fn percent_used(&self) -> u64 {
+        let bytes = |disk: &SmallDisk| disk.used_bytes("data") - disk.used_bytes("data/reserve");
+        self.disks.iter().map(bytes).max().unwrap() * 100 / self.disk_bytes
+    }
+
+    /// Deletes all instances of a task hub.
+    pub(super) fn delete(&self, hub: &str, deletion: Deletion) {
+        self.try_delete(hub, deletion).unwrap();
+    }
+
+    pub(super) fn try_delete(&self, hub: &str, deletion: Deletion) -> Result<(), String> {
+        let arguments: &[&str] = match deletion {
+            Deletion::Purge => &["instance", "purge", "--all", "--task-hub", hub],
+            Deletion::Retention => &["hub", "retention", hub, "--completed", "1s"],
+            Deletion::TaskHub => &["hub", "delete", hub, "--yes"],
+        };
+        let mut command = Command::new(harness::binary());
+        command.args(arguments).args(["--endpoint", &self.cluster.grpc(1)]);
+        let output = output_time(5 * RECOVERY_LIMIT, &mut command).unwrap();
+        match output.status.success() {
+            true => Ok(()),
+            false => Err(String::from_utf8_lossy(&output.stderr).into_owned()),
+        }
+    }
+
+    /// Resizes a file beside the data folder of the first node, so that this many MiB are free.
+    pub(super) fn leave_free(&self, mib: u64) {
+        let (disk, ballast) = (&self.disks[0], self.disks[0].path("ballast"));
+        let bytes = self.disk_bytes - disk.used_bytes("data") - (mib << 20);
+        // The file is never deleted, because the node would use the space at once.
+        assert!(disk.inside(&["truncate", "-s", &bytes.to_string(), &ballast]));
+        assert!(disk.inside(&["fallocate", "-l", &bytes.to_string(), &ballast]));
+    }
+
+    /// Waits until the live rows of each node have at most this size.
+    pub(super) async fn wait_for_rows(&self, bytes: f64) {
+        for server in self.servers() {
+            let are_deleted = async || match server.metric("durahub_store_row_bytes").await {
+                rows if rows <= bytes => Ok(()),
+                rows => Err(rows),
+            };
+            until_time(5 * RECOVERY_LIMIT, format!("at most {bytes} bytes remain"), are_deleted)
+                .await;
+        }
+    }
+
+    pub(super) async fn wait_until_all_accept_work(&self) {
+        let began = Instant::now();
+        for server in self.servers() {
+            let is_normal =
+                async || server.metric(r#"durahub_pressure{source="disk"}"#).await == 0.0;
+            until_time(RECOVERY_LIMIT, "the node has enough disk space", is_normal).await;
+        }
+        let client = self.cluster.node(1).client_in("rest");
+        let accepts = async || client.rpc().start_instance(start(100)).await;
+        until_time(RECOVERY_LIMIT, "the nodes accept work", accepts).await;
+        eprintln!("the nodes accept work after {:?}", began.elapsed());
+    }
+
+    /// Waits until the idle nodes have returned the space, and restarts them.
+    pub(super) async fn wait_until_empty(&mut self) {
+        self.wait_for_rows(100_000.0).await;
+        for (id, disk) in (1..).zip(&self.disks) {
+            let is_small = async || match disk.used_bytes("data/sled") {
+                ..=SMALL_DATABASE => Ok(()),
+                bytes => Err(bytes),
+            };
+            until_time(RECOVERY_LIMIT, "the database is small", is_small).await;
+            assert!(self.cluster.node_mut(id).terminate().await.success());
+            self.cluster.restart(id).await;
+        }
+    }
+
+    pub(super) async fn delete_in_three_steps(&mut self, deletion: Deletion) {
+        let rows = self.row_bytes().await;
+        self.delete("tenth", deletion);
+        self.wait_for_rows(rows * 0.95).await;
+        self.delete("to-half", deletion);
+        self.wait_for_rows(rows * 0.6).await;
+        self.wait_until_all_accept_work().await;
+        self.delete("rest", deletion);
+        self.wait_until_empty().await;
+    }
+}
+
+/// A node leaves up to 2 MiB in each of its nine shards.
+const SMALL_DATABASE: u64 = 18 << 20;
+
+/// The request for an instance whose input the server cannot compress. All inputs of one size are equal, so that an archive of
+/// the data folder is small.
+pub(super) fn start(payload_bytes: usize) -> wire::CreateInstanceRequest {
+    let input = Some(harness::noise("input", payload_bytes).into());
+    wire::CreateInstanceRequest { name: "End".into(), input, ..Default::default() }
+}
+
+/// Runs one instance to its end. Returns false if the node refuses it for lack of disk space.
+pub(super) async fn run(client: Client, payload_bytes: usize) -> bool {
+    match client.rpc().start_instance(start(payload_bytes)).await {
+        Ok(started) => drop(client.wait(&started.into_inner().instance_id).await),
+        Err(refused) => {
+            assert_eq!(refused.code(), Code::ResourceExhausted, "{refused:?}");
+            return false;
+        }
+    }
+    true
+}

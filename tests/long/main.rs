@@ -1,0 +1,15 @@
+//! Long tests with real server processes: clusters with faults, full disks, kills and power failures.
+//!
+//! `cargo test -p durahub-long-tests cluster::kills` runs a part. The tests with `previous_version` in their names need a
+//! build of that version, so `tests/run-with-tools` runs them.
+
+#![allow(clippy::unwrap_used, clippy::print_stdout, clippy::print_stderr)]
+
+mod bank;
+mod cluster;
+mod crash;
+#[cfg(target_os = "linux")]
+mod debug_file;
+#[cfg(target_os = "linux")]
+mod full_disk;
+mod power_failure;

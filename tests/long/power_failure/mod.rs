@@ -1,0 +1,131 @@
+//! The power fails under load, with the real sled. The node must start again, and have every acknowledged call (S1).
+//!
+//! `power_failure/disk.c` drops the unsynced writes. `DURAHUB_POWER_FOLDERS` is the number of data folders (default 6).
+//! Each folder goes through six power failures.
+
+#![cfg(target_os = "linux")]
+
+use std::path::Path;
+use std::process::Command;
+
+use durahub_proto::wire;
+use harness::actions::{complete, schedule_task};
+use harness::server::ServerOptions;
+use harness::wait::output;
+use harness::{Client, Program, TestServer, WorkerOptions};
+
+/// The exit code of a process whose power has failed.
+const POWER_FAILURE: i32 = 99;
+/// Each client starts instances with inputs of its own size, in bytes.
+const INPUT_BYTES: [usize; 8] = [100, 100, 3000, 20_000, 500_000, 500_000, 500_000, 500_000];
+/// Each folder sees these moments and losses. `disk.c` explains them.
+const FAILURES: [(&str, &str); 6] = [
+    ("reuse", "growth"),
+    ("write", "all"),
+    ("reuse", "pages"),
+    ("write", "pages"),
+    ("reuse", "growth"),
+    ("write", "growth"),
+];
+
+fn input(id: &str) -> String {
+    let client: usize = id.split('-').next().unwrap().parse().unwrap();
+    format!("{id} {}", harness::noise(id, INPUT_BYTES[client]))
+}
+
+fn program() -> Program {
+    Program::new()
+        .orchestrator("Echo", |history| match history.result(1) {
+            None => vec![schedule_task(1, "Length", history.input())],
+            Some(length) => vec![complete(2, &length.unwrap())],
+        })
+        .activity("Length", |input| Ok(input.len().to_string()))
+}
+
+/// Runs one instance after the other until a call fails. Returns the ids of the acknowledged starts.
+async fn run_instances(client: Client, prefix: String) -> Vec<String> {
+    let mut acknowledged = Vec::new();
+    for id in (0..).map(|count| format!("{prefix}-{count}")) {
+        let (instance_id, input) = (id.clone(), Some(input(&id).into()));
+        let start = wire::CreateInstanceRequest {
+            instance_id,
+            name: "Echo".into(),
+            input,
+            ..Default::default()
+        };
+        if client.rpc().start_instance(start).await.is_err() {
+            break;
+        }
+        acknowledged.push(id.clone());
+        let wait = wire::GetInstanceRequest { instance_id: id, get_inputs_and_outputs: false };
+        let _ = client.rpc().wait_for_instance_completion(wait).await;
+    }
+    acknowledged
+}
+
+/// Runs the load until the power fails. Returns the ids of the acknowledged starts.
+async fn load_until_the_power_fails(server: &mut TestServer, round: usize) -> Vec<String> {
+    let _worker = program().run(&server.client(), WorkerOptions::default());
+    let clients = (0..INPUT_BYTES.len())
+        .map(|number| run_instances(server.client(), format!("{number}-{round}")));
+    let clients: tokio::task::JoinSet<_> = clients.collect();
+    assert_eq!(server.ended().await.code(), Some(POWER_FAILURE));
+    clients.join_all().await.concat()
+}
+
+async fn check_folder(library: &Path, random: &mut fastrand::Rng) {
+    let args = vec!["--partitions=2".to_owned()];
+    let plain = ServerOptions { args, ..Default::default() };
+    let mut server = TestServer::start_with(plain.clone()).await;
+    let (data, mut acknowledged) = (server.data_dir(), Vec::new());
+    let armed = data.with_file_name("armed");
+    for (round, (moment, loss)) in FAILURES.into_iter().enumerate() {
+        let count = if moment == "reuse" { random.u32(1..12) } else { random.u32(1..80) };
+        let env = [
+            ("LD_PRELOAD", library.display().to_string()),
+            ("POWER_FOLDER", data.display().to_string()),
+            ("POWER_ARMED", armed.display().to_string()),
+            ("POWER_MOMENT", format!("{moment} {count}")),
+            ("POWER_LOSS", loss.to_owned()),
+        ];
+        let env = env.map(|(name, value)| (name.to_owned(), value)).into();
+        server.set_options(ServerOptions { env, ..plain.clone() });
+        server.restart().await;
+        // The power also fails during compactions.
+        let mut compact = tokio::process::Command::new(harness::binary());
+        compact.args(["cluster", "compact", "--endpoint", &server.addresses.grpc.to_string()]);
+        let compaction = (round == 3).then(|| compact.kill_on_drop(true).output());
+        if compaction.is_some() {
+            let copy = async || data.join("sled").read_dir().unwrap().count() > 5;
+            harness::wait::until("a compaction begins", copy).await;
+        }
+        std::fs::write(&armed, "").unwrap();
+        acknowledged.extend(load_until_the_power_fails(&mut server, round).await);
+        std::fs::remove_file(&armed).unwrap();
+    }
+    server.set_options(plain);
+    server.restart().await;
+    let client = server.client();
+    let _worker = program().run(&client, WorkerOptions::default());
+    assert!(acknowledged.len() > FAILURES.len(), "the load has hardly begun");
+    for id in &acknowledged {
+        let state = client.get(id).await.unwrap_or_else(|| panic!("{id} was acknowledged"));
+        assert!(state.input.map(String::from) == Some(input(id)), "{id} has another input");
+        assert_eq!(client.output(id).await, input(id).len().to_string(), "{id}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_starts_with_all_acknowledged_calls_after_each_power_failure() {
+    let folder = tempfile::tempdir().unwrap();
+    let library = folder.path().join("disk.so");
+    let source = harness::project("tests/long/power_failure/disk.c");
+    let mut compile = Command::new("cc");
+    compile.args(["-O1", "-Wall", "-Wextra", "-Werror", "-shared", "-fPIC", "-o"]);
+    let compiled = output(compile.arg(&library).arg(source));
+    assert!(compiled.status.success(), "{}", String::from_utf8_lossy(&compiled.stderr));
+    let folders = std::env::var("DURAHUB_POWER_FOLDERS").map_or(6, |text| text.parse().unwrap());
+    for seed in 0..folders {
+        check_folder(&library, &mut fastrand::Rng::with_seed(seed)).await;
+    }
+}
