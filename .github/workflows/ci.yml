@@ -33,6 +33,8 @@ jobs:
           path: |
             ~/.cache/durahub
             ~/.cargo/registry
-          key: checks-${{ hashFiles('Cargo.lock', 'rust-toolchain.toml', 'tests/build-previous') }}
+          key: checks-${{ hashFiles('Cargo.lock', 'Cargo.toml', 'rust-toolchain.toml', 'tests/previous-commit') }}
           restore-keys: checks-
+      # The tests of full disks mount small file systems in user namespaces.
+      - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       - run: .ci/run
