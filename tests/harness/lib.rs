@@ -39,9 +39,10 @@ pub use program::Program;
 pub use server::TestServer;
 pub use worker::{Activity, Worker, WorkerOptions};
 
-/// The program under test. `DURAHUB_TEST_BINARY` names another one, such as a release build.
+/// The program under test. `DURAHUB_TEST_BINARY` names another one, such as `target/release/durahub`.
 pub fn binary() -> std::ffi::OsString {
-    std::env::var_os("DURAHUB_TEST_BINARY").unwrap_or_else(|| {
+    let other = std::env::var("DURAHUB_TEST_BINARY").ok().map(|path| project(&path).into());
+    other.unwrap_or_else(|| {
         // The program has the name of the test's package. Cargo puts the tests into the folder `deps` beside it.
         let name = std::env::var("CARGO_PKG_NAME").unwrap_or_else(|_| "durahub".into());
         std::env::current_exe().unwrap().ancestors().nth(2).unwrap().join(name).into()

@@ -31,14 +31,14 @@ struct Panic {
 
 /// Runs this test in `program` as a child process that panics.
 fn run_child(program: &Path) -> Panic {
-    let test = "deploy::debug_file::backtraces_of_a_split_program_are_resolved_by_its_debug_file";
+    let test = "debug_file::backtraces_of_a_split_program_are_resolved_by_its_debug_file";
     let mut child = Command::new(program);
     child.args(["--exact", "--nocapture", test]).env(CHILD, "1").env("RUST_BACKTRACE", "1");
     let text = String::from_utf8(output(&mut child).stderr).unwrap();
     let (_, message) = text.split_once(": line ").unwrap();
     let (line, addresses) = message.lines().next().unwrap().split_once(", addresses ").unwrap();
     Panic {
-        place: format!("tests/tools/deploy/debug_file.rs:{line}"),
+        place: format!("tests/long/debug_file.rs:{line}"),
         addresses: addresses.to_owned(),
         text,
     }

@@ -1,4 +1,4 @@
-//! The tests reuse the build of `cargo run`.
+//! The Cargo features of the tests. `cargo test` must reuse the build of `cargo run`.
 //!
 //! Cargo compiles a package again if a dependency of the tests turns on one more feature of it, and then all packages that use
 //! it. One such feature can add several minutes to `cargo test`.
@@ -8,13 +8,18 @@ use std::process::Command;
 
 use harness::wait::output;
 
-/// The packages of a build, each as "NAME VERSION|FEATURES".
-fn packages(selection: &[&str]) -> BTreeSet<String> {
+fn tree(selection: &[&str]) -> Command {
     let mut cargo = Command::new(env!("CARGO"));
-    cargo.args(["tree", "--locked", "--prefix=none", "--format={p}|{f}"]);
-    // The flags of CI turn on a feature on purpose.
-    cargo.env_remove("RUSTFLAGS");
-    let tree = output(cargo.args(selection).current_dir(harness::project("")));
+    cargo
+        .args(["tree", "--locked", "--color=never", "--prefix=none", "--format={p}|{f}"])
+        .args(selection);
+    cargo.env_remove("RUSTFLAGS").current_dir(harness::project(""));
+    cargo
+}
+
+/// The packages of a build, each as "NAME VERSION|FEATURES".
+fn packages(tree: &mut Command) -> BTreeSet<String> {
+    let tree = output(tree);
     assert!(tree.status.success(), "{}", String::from_utf8_lossy(&tree.stderr));
     let text = String::from_utf8(tree.stdout).unwrap();
     // The mark at the end of a line means that the tree has listed the package before.
@@ -26,10 +31,10 @@ fn packages(selection: &[&str]) -> BTreeSet<String> {
 
 #[test]
 fn tests_turn_on_no_further_feature_of_the_servers_dependencies() {
-    let server = packages(&["--edges=normal,build"]);
+    let server = packages(&mut tree(&["--edges=normal,build"]));
     assert!(server.iter().any(|package| package.starts_with("tokio v")), "{server:?}");
     for selection in [&[][..], &["--package=durahub-long-tests"]] {
-        let tests = packages(selection);
+        let tests = packages(&mut tree(selection));
         let changed: Vec<_> = server.difference(&tests).collect();
         assert!(
             changed.is_empty(),
@@ -37,5 +42,15 @@ fn tests_turn_on_no_further_feature_of_the_servers_dependencies() {
              in the [dependencies] of Cargo.toml: {changed:#?}",
             selection.join(" ")
         );
+    }
+}
+
+/// Otherwise CI would ignore the slow tests, and still pass.
+#[test]
+fn flag_of_ci_turns_on_the_slow_tests() {
+    let features = packages(tree(&[]).env("RUSTFLAGS", "--cfg one_test_build"));
+    for name in ["durahub v", "durahub-cluster v", "durahub-engine v"] {
+        let package = features.iter().find(|it| it.starts_with(name)).unwrap();
+        assert!(package.contains("slow-tests"), "{package}");
     }
 }

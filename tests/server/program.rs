@@ -226,10 +226,14 @@ async fn node_prints_only_the_banner_until_it_is_asked_to_stop() {
 #[cfg(debug_assertions)]
 async fn banner_of_a_slow_build_names_its_path_and_the_fast_build() {
     let (folder, printed) = (tempfile::tempdir().unwrap(), NamedTempFile::new().unwrap());
-    let _node = TestServer::spawn(durahub(folder.path()).stdout(printed.reopen().unwrap()));
+    // `DURAHUB_TEST_BINARY` may name a fast build.
+    let program = env!("CARGO_BIN_EXE_durahub");
+    let mut command = Command::new(program);
+    command.args(["grpc", "http", "peer"].map(|port| format!("--{port}-addr=127.0.0.1:0")));
+    let _node = TestServer::spawn(command.current_dir(&folder).stdout(printed.reopen().unwrap()));
     let read = async || std::fs::read_to_string(printed.path()).ok().filter(|it| !it.is_empty());
     let banner = until("the banner is printed", read).await;
-    let benchmark = format!(" {} bench sequence", harness::binary().display());
+    let benchmark = format!(" {program} bench sequence");
     for part in [&benchmark, "This is a slow build", "run: cargo install --path . --locked\n"] {
         assert!(banner.contains(part), "{part:?} is missing in:\n{banner}");
     }

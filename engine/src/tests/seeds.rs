@@ -46,7 +46,7 @@ impl Counts {
 /// Runs `case` once for each seed in `0..cases`. If the environment variable `variable` contains a seed, runs only that
 /// seed.
 ///
-/// Only `DURAHUB_CASES_PERCENT` of the cases run. The default is 10, and CI sets 100.
+/// Only `DURAHUB_CASES_PERCENT` of the cases run. The default is 10, or 100 with the feature `slow-tests`.
 ///
 /// `required` checks coverage if all cases run. For each `(kind, n)`, they must count `kind` more than `n` times together.
 pub(crate) fn run_cases(
@@ -59,7 +59,8 @@ pub(crate) fn run_cases(
         case(seed);
         return;
     }
-    let percent = setting("DURAHUB_CASES_PERCENT").unwrap_or(10);
+    let default = if cfg!(feature = "slow-tests") { 100 } else { 10 };
+    let percent = setting("DURAHUB_CASES_PERCENT").unwrap_or(default);
     let cases = cases * percent / 100;
     let mut total = Counts::default();
     for seed in 0..cases {

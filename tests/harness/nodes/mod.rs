@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 use std::time::Duration;
 
+use durahub_proto::peer::StatusResponse;
+
 use crate::links::Links;
 use crate::server::{Addresses, ServerOptions};
 use crate::{Client, TestServer};
@@ -48,7 +50,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts three nodes, and waits until they are ready. Their leaders may still move for some seconds.
+    /// Starts three nodes, and waits until each partition has a leader. The leaders may still move for some seconds.
     pub async fn start() -> Cluster {
         Cluster::start_with_options(ClusterOptions::default()).await
     }
@@ -56,6 +58,10 @@ impl Cluster {
     pub async fn start_with_options(options: ClusterOptions) -> Cluster {
         let mut cluster = Cluster::prepare(options).await;
         cluster.start_nodes(1..=options.members).await;
+        // A node is ready as soon as one partition has a leader.
+        let all_are_led =
+            |it: &StatusResponse| it.groups.iter().all(|group| group.leader.is_some());
+        cluster.wait_for_status(1, "each partition has a leader", all_are_led).await;
         cluster
     }
 

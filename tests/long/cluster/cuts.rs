@@ -41,6 +41,7 @@ async fn cut_links_cause_no_split_brain() {
             load.wait_for_write_in_every_partition(Instant::now()).await;
             let partitions = 1..=cluster.options.partitions as usize;
             let gaps: Vec<_> = partitions.map(|it| load.longest_gap(it, begun)).collect();
+            load.begin_burst();
             cluster.links.heal();
             let healed = Instant::now();
             load.wait_for_write_in_every_partition(healed).await;
@@ -61,6 +62,8 @@ async fn isolated_nodes_acknowledge_nothing_and_recover() {
         Cluster::start_with_options(ClusterOptions { links: true, ..ClusterOptions::default() })
             .await;
     let load = Load::begin(&cluster).await;
+    load.wait_for_write_in_every_partition(Instant::now()).await;
+    load.begin_burst();
     cluster.links.cut([both(1, 2), both(2, 3), both(1, 3)].concat());
     // The leaders answer reads until their leases end, after less than a second. Afterwards they answer nothing.
     tokio::time::sleep(Duration::from_secs(3)).await;
@@ -70,6 +73,7 @@ async fn isolated_nodes_acknowledge_nothing_and_recover() {
         let last = register.last_acknowledged().unwrap();
         assert!(last < late, "{} was written without a majority", register.id);
     }
+    load.begin_burst();
     cluster.links.heal();
     load.wait_for_write_in_every_partition(Instant::now()).await;
     cluster.wait_until_balanced(3).await;

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! cargo build --release
-//! DURAHUB_TEST_BINARY=$PWD/target/release/durahub \
+//! DURAHUB_TEST_BINARY=target/release/durahub \
 //!   cargo test -p durahub-long-tests cluster::idle -- --ignored --nocapture
 //! ```
 

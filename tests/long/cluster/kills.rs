@@ -60,6 +60,7 @@ async fn paused_leader_is_replaced_and_comes_back_as_a_follower() {
             cluster.wait_for_status(leader % 3 + 1, "another node leads", is_replaced).await;
         }
         tokio::time::sleep(Duration::from_millis(pause).saturating_sub(begun.elapsed())).await;
+        load.begin_burst();
         cluster.signal(leader, "CONT");
         load.wait_for_write_in_every_partition(Instant::now()).await;
         load.burst(20).await;

@@ -105,6 +105,11 @@ impl Load {
         let goal = self.recorded_history.acknowledged_starts() + count;
         let is_there = async || self.recorded_history.acknowledged_starts() > goal;
         until_time(CLUSTER_LIMIT, "the cluster accepts load", is_there).await;
+        self.begin_burst();
+    }
+
+    /// Runs the full load for a short time, and does not wait. Call it before an outdated leader returns.
+    pub(crate) fn begin_burst(&self) {
         self.pace.set_light_after(AFTER_BURST);
     }
 

@@ -46,6 +46,7 @@ fn has_shared_database(nodes: &Nodes) -> bool {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs DURAHUB_TEST_BINARY"]
 async fn write_files() {
+    assert!(std::env::var_os("DURAHUB_TEST_BINARY").is_some(), "this would replace the old data");
     let mut nodes = Nodes::start(1, DISK_MIB).await;
     nodes.fill(20_000).await;
     nodes.cluster.kill9(1);

@@ -56,6 +56,7 @@ async fn until_at_least(server: &TestServer, series: &str, least: f64) {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "depends on speed")]
 async fn flood_of_handshakes_does_not_block_other_addresses() {
     let limits = ["--connections-per-address=50", "--connections=60", "--tls-http=false"];
     let secured = SecuredServer::start(&[&limits[..], &["--auth-open-metrics"]].concat()).await;
@@ -84,6 +85,7 @@ async fn flood_of_handshakes_does_not_block_other_addresses() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "depends on speed")]
 async fn silent_connections_do_not_block_any_port() {
     let limits = ["--connections-per-address=20", "--connections=30"];
     let server = TestServer::start_with_args(&limits).await;
@@ -132,6 +134,7 @@ async fn with_open_files(kind: &str, files: u32) -> TestServer {
 
 /// With 512 open files, connections must not use up all of them. The HTTP port also answers the address that floods it.
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "depends on speed")]
 async fn health_checks_get_an_answer_when_clients_use_up_the_open_files() {
     let server = with_open_files("-n", 512).await;
     let ports = server.addresses;

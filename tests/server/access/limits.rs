@@ -194,6 +194,7 @@ fn hello(server: &TestServer) -> tonic::codegen::http::request::Builder {
 /// CVE-2023-44487: streams that a client opens and resets at once leave no memory in use and do not keep other
 /// clients out.
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "depends on speed")]
 async fn flood_of_stream_resets_leaves_no_memory_in_use() {
     let server = TestServer::start_with_args(&["--cache-mb=16"]).await;
     server.client().rpc().hello(()).await.unwrap();

@@ -51,6 +51,7 @@ async fn plaintext_can_be_disabled() {
 
 /// Silent connections do not keep other clients out.
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "depends on speed")]
 async fn silent_connections_do_not_block_other_clients() {
     let secured = SecuredServer::start(&[]).await;
     let mut held = Vec::new();

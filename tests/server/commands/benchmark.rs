@@ -48,9 +48,14 @@ async fn report_counts_instances_turns_and_activities() {
 #[cfg(debug_assertions)]
 async fn slow_build_names_the_fast_one() {
     let server = TestServer::start().await;
-    let output = run(&server, &line(&endpoint(&server), "sequence --instances 1")).await.code(0);
+    // `DURAHUB_TEST_BINARY` may name a fast build.
+    let mut bench = std::process::Command::new(env!("CARGO_BIN_EXE_durahub"));
+    let ended =
+        harness::wait::output(bench.args(line(&endpoint(&server), "sequence --instances 1")));
+    let errors = String::from_utf8_lossy(&ended.stderr);
+    assert!(ended.status.success(), "{errors}");
     for part in ["this is a slow build", "cargo install --path . --locked"] {
-        assert!(output.err.contains(part), "{output:?}");
+        assert!(errors.contains(part), "{errors}");
     }
 }
 

@@ -243,6 +243,7 @@ async fn recursive_termination_reaches_the_children_in_a_folder_of_format_3() {
 #[tokio::test]
 #[ignore = "needs the program of commit 4f2e7ca in DURAHUB_TEST_BINARY"]
 async fn write_old_children() {
+    assert!(std::env::var_os("DURAHUB_TEST_BINARY").is_some(), "this would replace the old data");
     let mut server = TestServer::start().await;
     leave_children(&server).await;
     server.terminate().await;
