@@ -95,19 +95,13 @@ pub fn output(command: &mut Command) -> Output {
 /// The command cannot be started.
 #[track_caller]
 pub fn output_time(limit: Duration, command: &mut Command) -> std::io::Result<Output> {
-    // Only a command of tokio is killed when its future is dropped, so the command is copied.
-    let mut copy = tokio::process::Command::new(command.get_program());
-    copy.args(command.get_args()).stdin(Stdio::null()).kill_on_drop(true);
-    for (name, value) in command.get_envs() {
-        match value {
-            Some(value) => copy.env(name, value),
-            None => copy.env_remove(name),
-        };
-    }
-    if let Some(folder) = command.get_current_dir() {
-        copy.current_dir(folder);
-    }
-    blocking(within_time(limit, format!("{command:?} ends"), async move { copy.output().await }))
+    let what = format!("{command:?} ends");
+    // Only a command of tokio is killed when its future is dropped. A copy would lose `env_clear`.
+    let mut taken = tokio::process::Command::from(std::mem::replace(command, Command::new("")));
+    taken.stdin(Stdio::null()).kill_on_drop(true);
+    let output = blocking(within_time(limit, what, async { taken.output().await }));
+    *command = taken.into_std();
+    output
 }
 
 /// Receives a value from a channel of the standard library. The test fails if no value arrives within [`LIMIT`].

@@ -37,11 +37,7 @@ fn run_child(program: &Path) -> Panic {
     let text = String::from_utf8(output(&mut child).stderr).unwrap();
     let (_, message) = text.split_once(": line ").unwrap();
     let (line, addresses) = message.lines().next().unwrap().split_once(", addresses ").unwrap();
-    Panic {
-        place: format!("tests/long/debug_file.rs:{line}"),
-        addresses: addresses.to_owned(),
-        text,
-    }
+    Panic { place: format!("/debug_file.rs:{line}"), addresses: addresses.to_owned(), text }
 }
 
 fn output_of(tool: &str, options: &str, file: &Path, more: &str) -> String {

@@ -140,18 +140,18 @@ fn a_seed_repeats_its_run_exactly() {
 /// A seed that finds a mistake. Most changes of the server change the course of all runs, so it may be outdated.
 fn stored_seed(mistake: Mistake) -> u64 {
     match mistake {
-        Mistake::AcknowledgeBeforeSync => 0,
-        Mistake::ForgetVote => 0,
-        Mistake::ForgetLease => 0,
+        Mistake::AcknowledgeBeforeSync => 5,
+        Mistake::ForgetVote => 2,
+        Mistake::ForgetLease => 2,
         Mistake::PurgeLogBeforeRowSync => 0,
-        Mistake::SkipFolderSync => 0,
-        Mistake::ApplyProposalTwice => 0,
-        Mistake::ReadStaleRows => 0,
+        Mistake::SkipFolderSync => 1,
+        Mistake::ApplyProposalTwice => 16,
+        Mistake::ReadStaleRows => 1,
         Mistake::UseOwnClock => 0,
-        Mistake::AcceptStaleTurn => 0,
+        Mistake::AcceptStaleTurn => 11,
         Mistake::DeliverMessageTwice => 0,
         Mistake::ReleaseNoLock => 0,
-        Mistake::FireTimerEarly => 0,
+        Mistake::FireTimerEarly => 25,
         Mistake::ForgetOpenWork => 0,
     }
 }

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use harness::server::listening;
-use harness::wait::{until, until_time, within, within_time};
+use harness::wait::{output, until, until_time, within, within_time};
 
 #[tokio::test]
 async fn wait_returns_the_value_of_its_condition() {
@@ -33,6 +33,12 @@ async fn expired_wait_for_a_future_names_what_did_not_happen() {
 async fn expired_wait_for_a_condition_shows_its_last_error() {
     let check = || async { Err::<(), _>("it is down") };
     until_time(Duration::from_millis(50), "the server starts", check).await;
+}
+
+#[test]
+fn command_without_variables_inherits_none() {
+    let mut env = std::process::Command::new("/usr/bin/env");
+    assert_eq!(output(env.env_clear().env("ONLY", "this")).stdout, b"ONLY=this\n");
 }
 
 #[test]
