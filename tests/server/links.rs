@@ -5,12 +5,15 @@ use std::path::{Path, PathBuf};
 
 use harness::project;
 
+/// Folders with files of tools and servers. The README creates the last two.
+const FOREIGN_FOLDERS: [&str; 5] = ["target", ".git", "node_modules", ".venv", "durahub-data"];
+
 fn text_files(folder: &Path, found: &mut Vec<(PathBuf, String)>) {
     for path in fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()) {
         let name = path.file_name().unwrap().to_str().unwrap();
         if path.is_file() {
             found.extend(fs::read_to_string(&path).ok().map(|text| (path.clone(), text)));
-        } else if path.is_dir() && !["target", ".git", "node_modules"].contains(&name) {
+        } else if path.is_dir() && !FOREIGN_FOLDERS.contains(&name) {
             text_files(&path, found);
         }
     }

@@ -1,1 +1,4 @@
-//! x
+//! The public paths of `durahub_proto`. `tests/list-public-paths` writes this file.
+
+names!(durahub_proto: DESCRIPTORS, OWN_DESCRIPTORS, PEER_DESCRIPTORS, Text, backend, own, peer, sandbox, scaler, wire);
+methods!(durahub_proto::Text: as_str, from_utf8, is_empty, len);
