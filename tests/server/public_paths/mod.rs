@@ -3,7 +3,7 @@
 //! If you move or rename an item, re-export it under its old path. Before a release, `tests/list-public-paths` adds the new
 //! paths. The lists leave out fields, signatures, and methods with type parameters.
 
-#![allow(deprecated, unused_imports, unused_macros)]
+#![allow(deprecated, elided_lifetimes_in_paths, unused_imports, unused_macros)]
 
 /// Imports items from a module, or variants from an enum.
 macro_rules! names {
