@@ -4,6 +4,7 @@
 //! paths. The lists leave out fields, signatures, and methods with type parameters.
 
 #![allow(deprecated, elided_lifetimes_in_paths, unused_imports, unused_macros)]
+#![allow(clippy::unsafe_removed_from_name)]
 
 /// Imports items from a module, or variants from an enum.
 macro_rules! names {
