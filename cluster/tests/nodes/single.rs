@@ -185,28 +185,26 @@ async fn proposal_that_is_refused_at_stop_is_never_committed() {
     for round in 0..20 {
         let (node, _) = start(folder(dir.path()), 1).await;
         let group = node.group(P1).clone();
-        let proposals = join_all((0..400).map(|number| {
-            let (group, key) = (group.clone(), format!("{round}-{number}"));
+        // Each client proposes until the stop, however long the stop takes to begin.
+        let clients = join_all((0..50).map(|client| {
+            let group = group.clone();
             async move {
-                if number >= 100 {
-                    tokio::time::sleep(Duration::from_micros(20 * number)).await;
+                for number in 0_u32.. {
+                    let key = format!("{round}-{client}-{number}");
+                    if group.propose(format!("add {key} 1").into()).await == Err(Error::Stopping) {
+                        return key;
+                    }
+                    tokio::task::yield_now().await;
                 }
-                let answer = group.propose(format!("add {key} 1").into()).await;
-                (key, answer)
+                unreachable!("the node never stopped")
             }
         }));
         let stop = async {
             tokio::time::sleep(Duration::from_micros(300 * round)).await;
             node.stop().await;
         };
-        let (answers, ()) = tokio::join!(proposals, stop);
-        denied.extend(
-            answers
-                .into_iter()
-                .filter_map(|(key, answer)| (answer == Err(Error::Stopping)).then_some(key)),
-        );
+        denied.extend(tokio::join!(clients, stop).0);
     }
-    assert!(!denied.is_empty(), "no proposal was refused");
     let (node, _) = start(folder(dir.path()), 1).await;
     let stored: BTreeSet<String> = rows(node.group(P1)).into_keys().collect();
     let both: Vec<_> = stored.intersection(&denied).collect();
