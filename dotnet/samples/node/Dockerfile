@@ -1,0 +1,24 @@
+# docker build -t greetings .
+# docker run -p 127.0.0.1:7071:80 -e 'DurahubConnection=Endpoint=http://HOST:8080;TaskHub=default' greetings
+# curl -X POST http://localhost:7071/api/greet/Durahub
+#
+# The packages of Durahub are not on nuget.org yet. First put them into the folder `packages` beside this file:
+# run `dotnet pack dotnet --output FOLDER` in a checkout of Durahub.
+
+FROM mcr.microsoft.com/dotnet/sdk:10.0 AS build
+WORKDIR /source
+COPY . .
+ENV RestoreAdditionalProjectSources=/source/packages
+RUN mkdir -p packages && dotnet build extensions.csproj --configuration Release --output bin && rm -r obj packages
+
+FROM mcr.microsoft.com/azure-functions/node:4-node22
+# The host keeps the keys of the functions in files, so it needs no Azure Storage.
+ENV AzureWebJobsScriptRoot=/home/site/wwwroot \
+    AzureWebJobsSecretStorageType=files \
+    AzureFunctionsJobHost__Logging__Console__IsEnabled=true
+WORKDIR /home/site/wwwroot
+COPY package*.json ./
+RUN npm install --omit=dev
+COPY --from=build /source .
+# The start script of some base images does not pass SIGTERM on to the host, which then cannot finish its running work.
+CMD ["/azure-functions-host/Microsoft.Azure.WebJobs.Script.WebHost"]
