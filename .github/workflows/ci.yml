@@ -27,6 +27,12 @@ jobs:
       - uses: actions/setup-node@v5
         with:
           node-version: 22
+      - uses: actions/setup-dotnet@v5
+        with:
+          # The SDK 10 builds everything. The SDK 8 brings the runtimes of .NET and ASP.NET Core that the tests run on.
+          dotnet-version: |
+            8.0.x
+            10.0.x
       - uses: mamba-org/setup-micromamba@v2
       - uses: actions/cache@v4
         with:

@@ -39,10 +39,18 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: "3.12"
+      - uses: actions/setup-dotnet@v5
+        if: matrix.runner == 'ubuntu-24.04'
+        with:
+          dotnet-version: 10.0.x
       - name: Build
+        env:
+          # The NuGet packages are the same for all platforms.
+          WITHOUT: ${{ matrix.runner != 'ubuntu-24.04' && 'nuget' || '' }}
         run: |
           image=ghcr.io/$(echo "$GITHUB_REPOSITORY" | tr '[:upper:]' '[:lower:]')
-          deploy/packages/build --all-platforms --image "$image" --source-url "$GITHUB_SERVER_URL/$GITHUB_REPOSITORY"
+          deploy/packages/build --all-platforms --image "$image" --source-url "$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" \
+            ${WITHOUT:+--without "$WITHOUT"}
       - name: Install the packages, and run the examples of the manual
         run: python3 tests/tools/deploy/packages/check.py --built target/packages
       - name: Keep only one copy of the packages that all platforms share
@@ -60,7 +68,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        destination: [github, pypi, npm, image, chart]
+        destination: [github, pypi, npm, nuget, image, chart]
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     environment: release
@@ -82,6 +90,10 @@ jobs:
         with:
           node-version: 22
           registry-url: https://registry.npmjs.org
+      - uses: actions/setup-dotnet@v5
+        if: matrix.destination == 'nuget'
+        with:
+          dotnet-version: 10.0.x
       - name: Log in to the registry of GitHub
         if: matrix.destination == 'image' || matrix.destination == 'chart'
         env:
@@ -94,6 +106,7 @@ jobs:
           GH_TOKEN: ${{ matrix.destination == 'github' && github.token || '' }}
           NODE_AUTH_TOKEN: ${{ matrix.destination == 'npm' && secrets.NPM_TOKEN || '' }}
           NPM_CONFIG_PROVENANCE: "true"
+          NUGET_API_KEY: ${{ matrix.destination == 'nuget' && secrets.NUGET_API_KEY || '' }}
         run: |
           IMAGE="ghcr.io/${GITHUB_REPOSITORY,,}" CHARTS="oci://ghcr.io/${GITHUB_REPOSITORY_OWNER,,}/charts" \
             deploy/packages/publish "$DESTINATION" target/packages
