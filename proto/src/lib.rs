@@ -11,6 +11,7 @@
 //!   decoding them. `wire::HistoryEvent::decode` decodes an event.
 
 mod codec;
+mod extensions;
 mod instance;
 mod limit;
 #[cfg(feature = "testing")]
@@ -39,6 +40,7 @@ mod own_wire {
     include!(concat!(env!("OUT_DIR"), "/durahub/mod.rs"));
 }
 
+pub use extensions::Extensions;
 /// Durahub's own services. Generated from the files in `durahub/`.
 pub use own_wire::durahub::v1 as own;
 /// The protocol between KEDA and an external scaler. Generated from `durahub/scaler.proto`.

@@ -13,6 +13,9 @@ use prost_types::field_descriptor_proto::{Label, Type};
 use prost_types::{DescriptorProto, FieldDescriptorProto, FileDescriptorProto, FileDescriptorSet};
 use serde_json::{Map, Value, json};
 
+/// Durahub's own fields begin at this number (contract section 10).
+const FIRST_EXTENSION: i32 = 1000;
+
 /// The wire table in the form of `wire.json`, built from what protox compiled.
 fn compiled() -> Value {
     let set = FileDescriptorSet::decode(durahub_proto::DESCRIPTORS).expect("descriptors decode");
@@ -72,7 +75,8 @@ fn message(message: &DescriptorProto) -> Value {
         .filter(|nested| nested.options.as_ref().is_some_and(|o| o.map_entry()))
         .map(|nested| (nested.name(), nested))
         .collect();
-    let fields: Vec<Value> = message.field.iter().map(|f| field(message, f, &maps)).collect();
+    let public = message.field.iter().filter(|field| field.number() < FIRST_EXTENSION);
+    let fields: Vec<Value> = public.map(|f| field(message, f, &maps)).collect();
     let mut out = json!({ "fields": fields });
     if !message.reserved_range.is_empty() {
         out["reserved"] =

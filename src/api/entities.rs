@@ -9,7 +9,7 @@ use tonic::{Response, Status};
 use super::pages::{Slice, SliceQuery, page_size, wrong_token};
 use super::{Api, open_partition, status};
 use crate::admission::throttle::RequestReservation;
-use crate::engine::command::{PurgeEntities, SignalEntity};
+use crate::engine::command::{Feature, PurgeEntities, SignalEntity};
 use crate::engine::read::{EntityListFilter, EntitySlice, GetEntity, ListEntities, ListedEntity};
 use crate::engine::state::entity_id;
 use crate::engine::time::nanos;
@@ -29,6 +29,10 @@ impl Api {
         limits.check_name("name", &request.name).map_err(Status::invalid_argument)?;
         limits.check_name("requestId", &request.request_id).map_err(Status::invalid_argument)?;
         self.check_payload("input", request.input.as_ref())?;
+        if !request.note.is_empty() {
+            self.check_upgraded(Feature::Extensions, "notes of entity operations")?;
+            limits.check_note(&request.note).map_err(Status::invalid_argument)?;
+        }
         let entity = request.instance_id.clone();
         let command = Command::SignalEntity(SignalEntity { hub, request });
         self.propose(hub, &entity, command).await.map(drop)

@@ -9,12 +9,12 @@ use tonic::{Response, Status};
 
 use super::{Api, open_partition, status, stopping_status};
 use crate::admission::throttle::{RequestReservation, ResponseReservation};
-use crate::engine::command::{RaiseEvent, Resume, Start, Suspend, Terminate};
+use crate::engine::command::{Feature, RaiseEvent, Resume, Start, Suspend, Terminate};
 use crate::engine::read::{self, GetHead, GetState, StateAnswer};
 use crate::engine::state::is_entity;
 use crate::engine::{Command, HubId, InstanceKey, Reply};
 use crate::partition::reader;
-use crate::partition::state_machine::EngineView;
+use crate::partition::state_machine::{EngineView, VersionGate as _};
 use crate::partition::watch::WaitCondition;
 
 /// Maximum time that a client's call waits for an instance that does not exist (R2.36).
@@ -53,7 +53,9 @@ impl Api {
         }
         self.limits().check_start(&request).map_err(Status::invalid_argument)?;
         let instance = request.instance_id.clone();
-        let command = Command::Start(Start { hub, request });
+        let is_repeatable =
+            request.execution_id.is_some() && self.0.metadata.supports(Feature::Extensions);
+        let command = Command::Start(Start { hub, request, is_repeatable });
         match self.propose(hub, &instance, command).await? {
             Reply::Started { instance } => {
                 Ok(wire::CreateInstanceResponse { instance_id: instance })

@@ -62,7 +62,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use durahub_cluster::AdmissionClass;
-use durahub_proto::Text;
+use durahub_proto::{Extensions, Text};
 use tokio::sync::watch;
 use tonic::Status;
 
@@ -81,13 +81,11 @@ pub(crate) use crate::dispatch::outgoing_item::OutgoingItem;
 pub use crate::dispatch::{HubBacklog, NodeStopping, WorkKind, WorkerInfo, WorkerStream};
 pub use crate::partition::watch::WaitCondition;
 pub(crate) use crate::policy::hub_settings;
-pub(crate) use crate::policy::message_sizes::{TOO_LARGE, UNREADABLE};
+pub(crate) use crate::policy::message_sizes::{FRAMING_BYTES, TOO_LARGE, UNREADABLE};
 
 /// Maximum size of a page, and default size limit of other messages to a client or worker, in bytes. The SDKs accept
 /// 4 MiB (R1.23).
 pub const SEND_LIMIT: usize = 4 * 1024 * 1024 - FRAMING_BYTES;
-/// Bytes of a message that are reserved for framing.
-pub(crate) const FRAMING_BYTES: usize = 64 * 1024;
 
 /// Settings of the [`Api`].
 #[derive(Clone, Debug)]
@@ -197,6 +195,15 @@ impl Api {
         }
     }
 
+    /// What `Hello` announces (R10.1). `None` while a node does not know the extensions of the protocol.
+    pub(crate) fn extensions(&self) -> Option<Extensions> {
+        let policy = self.0.settings.policy.get();
+        self.0.metadata.supports(Feature::Extensions).then_some(Extensions {
+            payload_bytes: policy.limits.payload_bytes,
+            id_length: policy.instance_id_length,
+        })
+    }
+
     /// Nanoseconds since the Unix epoch.
     fn now(&self) -> i64 {
         self.0.clock.now()
@@ -220,7 +227,8 @@ impl Api {
         let (length, limit) = (id.chars().count(), self.0.settings.policy.get().instance_id_length);
         if length > limit {
             return Err(Status::invalid_argument(format!(
-                "{field}: its length is {length} characters, the limit is {limit}; choose a shorter id"
+                "{field}: its length is {length} characters, the limit is {limit} (limits.max_instance_id_length); \
+                 choose a shorter id"
             )));
         }
         Ok(())

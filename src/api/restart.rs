@@ -18,7 +18,10 @@ impl Api {
         let wire::RestartInstanceRequest { instance_id, restart_with_new_instance_id } = request;
         let (target, command) = if restart_with_new_instance_id {
             let request = self.build_copy_request(hub, &instance_id).await?;
-            (request.instance_id.clone(), Command::Start(Start { hub, request }))
+            (
+                request.instance_id.clone(),
+                Command::Start(Start { hub, request, is_repeatable: false }),
+            )
         } else {
             let instance = instance_id.clone();
             (instance.clone(), Command::Restart(Restart { hub, instance }))

@@ -16,7 +16,7 @@ use crate::dispatch::history_cache::HistoryCache;
 use crate::dispatch::leader_terms::LeaderTerms;
 use crate::dispatch::limits::{LimitedWork, Limiter};
 use crate::dispatch::queue::token::CompletionToken;
-use crate::dispatch::queue::{Assignment, HubQueue, LeaseEnd, WorkKey};
+use crate::dispatch::queue::{Assignment, HubQueue, ItemFormat, LeaseEnd, WorkKey};
 use crate::dispatch::registry::{DispatchedItem, ItemSource, StreamTarget};
 use crate::dispatch::reporting::hub_metrics::{HubMetrics, seconds};
 use crate::dispatch::reporting::item_spans::ItemSpans;
@@ -31,6 +31,7 @@ use crate::partition::Partitions;
 use crate::partition::state_machine::{EngineView, VersionGate as _};
 use crate::partition::watch::InstanceWatchers;
 use crate::policy::PolicyHandle;
+use crate::policy::message_sizes::FRAMING_BYTES;
 
 /// The dispatcher pauses for [`HOLD_BACK_PAUSE`] nanoseconds after it has moved this many items to limit queues. A new limit
 /// can apply to a million waiting items, and other tasks need the thread too.
@@ -260,11 +261,12 @@ impl Dispatcher {
         let now = self.clock.now();
         let options = ItemOptions {
             now,
-            limit: self.item_bytes,
+            limit: self.item_limit(to.format),
+            has_orchestration_tags: to.format.has_orchestration_tags,
             is_single: to.is_single,
             since: to.since,
             histories: &self.histories,
-            stream_history_above: to.streams_history.then_some(self.stream_history_above),
+            stream_history_above: to.format.streams_history.then_some(self.stream_history_above),
             turn: match (expected, &to.turn) {
                 (Some(expected), _) => TurnEvents::Expected(expected),
                 (None, Some(again)) => TurnEvents::Again(again),
@@ -325,6 +327,10 @@ impl Dispatcher {
             }
             Some(ReadItem::TooLarge(TooLargeItem { fits_without_history: true, .. }))
                 if self.queues.with_hub(hub, |hub| hub.require_history_streaming(&to, now)) => {}
+            Some(ReadItem::TooLarge(_))
+                if self.queues.with_hub(hub, |hub| {
+                    hub.require_larger_messages(&to, self.item_bytes + FRAMING_BYTES, now)
+                }) => {}
             Some(ReadItem::TooLarge(TooLargeItem { mut command, reason, .. })) => {
                 if let Command::FailBatch(failure) = &mut *command {
                     failure.records_failed_signals = partition.supports(Feature::FailedSignals);
@@ -357,6 +363,16 @@ impl Dispatcher {
             }
         }
         Ok(())
+    }
+
+    /// Maximum size of a work item for a worker, in bytes. The worker's own limit replaces the setting, up to the size of
+    /// the messages that this node accepts itself (R10.3).
+    fn item_limit(&self, format: ItemFormat) -> usize {
+        if format.receive_bytes == 0 {
+            return self.item_bytes;
+        }
+        let largest = self.policy.get().limits.completion_bytes.saturating_sub(FRAMING_BYTES);
+        format.receive_bytes.saturating_sub(FRAMING_BYTES).min(largest.max(self.item_bytes))
     }
 
     /// Ends the lease of an item that was not sent.

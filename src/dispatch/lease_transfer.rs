@@ -234,6 +234,7 @@ pub(super) fn encode_lease(transferred: TransferredLease, stream: Option<GlobalS
         resumed_left_ms: transferred.remaining_if_resumed.map(millis),
         worker_id: transferred.worker,
         in_doubt: transferred.is_in_doubt,
+        stream_number: transferred.stream_number,
     }
 }
 
@@ -252,6 +253,7 @@ fn decode_lease(
         remaining_if_resumed: resumed.map(nanos),
         age: lease.age_ms.map_or(0, nanos),
         worker: lease.worker_id,
+        stream_number: lease.stream_number,
         is_in_doubt: lease.in_doubt,
     })
 }

@@ -67,6 +67,8 @@ pub(crate) struct ItemOptions<'a> {
     pub(crate) histories: &'a HistoryCache,
     /// Whether an entity batch may contain only one operation.
     pub(crate) is_single: bool,
+    /// Whether an activity comes with the tags of its orchestration (R10.4).
+    pub(crate) has_orchestration_tags: bool,
 }
 
 /// Reads the rows of a work item and builds its message. `None` if the item no longer needs a worker.
@@ -80,7 +82,7 @@ pub(crate) fn read_work_item(
     match *key {
         WorkKey::Turn { .. } => read_turn(&view, at, options),
         WorkKey::Activity { generation, number, .. } => {
-            read_activity(&view, ActionKey { at, generation, number }, options.limit)
+            read_activity(&view, ActionKey { at, generation, number }, options)
         }
         WorkKey::Entity { .. } => read_batch(&view, at, options),
     }
@@ -158,9 +160,18 @@ fn gathering_end(
     (may_wait && (0..time).contains(&waited)).then(|| options.now + pause)
 }
 
-fn read_activity(view: &EngineView<'_>, item: ActionKey, limit: usize) -> Option<ReadItem> {
+fn read_activity(
+    view: &EngineView<'_>,
+    item: ActionKey,
+    options: ItemOptions<'_>,
+) -> Option<ReadItem> {
+    let limit = options.limit;
     let task = read::task(view, &item)?;
     let ActionKey { at, generation, number } = item;
+    // An activity can outlive its orchestration, and another orchestration can have its id by now.
+    let orchestration = options.has_orchestration_tags.then(|| read::head(view, &at)).flatten();
+    let orchestration =
+        orchestration.filter(|it| it.first_generation.unwrap_or(it.generation) <= generation);
     let id = TaskId { hub: at.hub, instance: at.instance.clone(), generation, number };
     let request = wire::ActivityRequest {
         name: task.name,
@@ -173,6 +184,7 @@ fn read_activity(view: &EngineView<'_>, item: ActionKey, limit: usize) -> Option
         task_id: task.task_id,
         parent_trace_context: task.trace,
         tags: task.tags,
+        orchestration_tags: orchestration.map(|it| it.tags).unwrap_or_default(),
     };
     let bytes = request.encoded_len();
     if bytes + TURN_OVERHEAD > limit {

@@ -62,7 +62,11 @@ pub(super) async fn stream_history(
 #[tonic::async_trait]
 impl TaskHubSidecarService for SidecarService {
     async fn hello(&self, _: Request<()>) -> RpcResult<()> {
-        Ok(Response::new(()))
+        let mut response = Response::new(());
+        if let Some(extensions) = self.0.extensions() {
+            extensions.announce(&mut response);
+        }
+        Ok(response)
     }
 
     async fn start_instance(

@@ -20,6 +20,8 @@ use crate::engine;
 pub(crate) const TOO_LARGE: &str = "DurahubTooLarge";
 /// The type of a failure because the server cannot decode a result.
 pub(crate) const UNREADABLE: &str = "DurahubUnreadable";
+/// Bytes of a message that are reserved for framing.
+pub(crate) const FRAMING_BYTES: usize = 64 * 1024;
 /// A message that contains a payload may be this many bytes larger than the payload.
 const AROUND_PAYLOAD: usize = 4 << 10;
 
@@ -70,6 +72,16 @@ impl MessageSizes {
 
     fn check_payload_bytes(&self, field: &str, bytes: usize) -> Result<(), String> {
         check_bytes(field, bytes, self.payload_bytes, "limits.max_payload_bytes")
+    }
+
+    /// Checks the size of the note of a signal. A client's signal then has the same limit as that of a worker.
+    pub(crate) fn check_note(&self, note: &str) -> Result<(), String> {
+        match note.len() {
+            ..=AROUND_PAYLOAD => Ok(()),
+            bytes => Err(format!(
+                "note: takes {bytes} bytes, the limit is {AROUND_PAYLOAD}; put the data into the input"
+            )),
+        }
     }
 
     /// Checks the size of tags.

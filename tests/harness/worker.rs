@@ -34,6 +34,8 @@ pub struct WorkerOptions {
     /// If false, the stream has the header of a proxy. Its end then counts as the loss of the worker, although the test
     /// keeps the connection open.
     pub is_direct: bool,
+    /// The fields of contract section 10. The options above replace its other fields.
+    pub extensions: wire::GetWorkItemsRequest,
 }
 
 impl WorkerOptions {
@@ -71,7 +73,7 @@ impl WorkerOptions {
             max_concurrent_entity_work_items: self.entities,
             capabilities: self.capabilities.iter().map(|it| i32::from(*it)).collect(),
             work_item_filters: self.filters.clone(),
-            worker_instance_id: String::new(),
+            ..self.extensions.clone()
         }
     }
 }

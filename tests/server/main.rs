@@ -14,6 +14,7 @@ mod data_folder;
 mod deadline;
 mod entities;
 mod exchange;
+mod extensions;
 mod extremes;
 mod generated;
 mod habits;

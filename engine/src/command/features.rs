@@ -83,4 +83,8 @@ features! {
     PausedLimits = 7;
     /// The field [`PermitRequest::rank`](super::PermitRequest::rank).
     RankedPermits = 7;
+    /// The extensions of the protocol (contract section 10), with the field [`Start::is_repeatable`](super::Start::is_repeatable).
+    Extensions = 8;
+    /// The field [`CompleteTurn::names_id_setting`].
+    IdSettingInErrors = 8;
 }

@@ -219,6 +219,9 @@ pub struct Start {
     /// The client's request. Its field `instance_id` must be set.
     #[prost(message, required, tag = "2")]
     pub request: wire::CreateInstanceRequest,
+    /// The execution id of the request identifies this start, so a repetition changes nothing (R10.6).
+    #[prost(bool, tag = "3")]
+    pub is_repeatable: bool,
 }
 
 /// Commits an orchestrator turn, unless the history or the inbox has changed since the worker received the turn.
@@ -248,6 +251,9 @@ pub struct CompleteTurn {
     /// Children and the next generation inherit the priority and the fairness key. Older replicas copy no tags.
     #[prost(bool, tag = "14")]
     pub inherits_tags: bool,
+    /// The error for an id that is too long names the setting. Older replicas write a shorter text.
+    #[prost(bool, tag = "15")]
+    pub names_id_setting: bool,
 }
 
 /// Fails an instance because its turn cannot be sent to a worker (R1.27).

@@ -180,6 +180,7 @@ fn execute_action(
                 scheduled_time: action.scheduled_time,
                 input: action.input,
                 target_instance_id: Some(action.instance_id.as_str().into()),
+                note: action.note,
             };
             let operation = signal_operation(signal, plan.stamp.now, None);
             plan.send(hub, target, MessageBody::Operation(OperationMessage { operation, due }));

@@ -19,6 +19,7 @@ use prost_types::Timestamp;
 use super::Plan;
 use super::actions::SortedActions;
 use super::signal_entity::signal_operation;
+use super::sizes::IdLimit;
 use super::turn::TurnCommit;
 use crate::event::{NO_ID, event_type, history};
 use crate::read;
@@ -86,7 +87,7 @@ pub(crate) fn receive_lock_grant(plan: &mut Plan<'_>, at: &InstanceKey, owner: L
 pub(crate) fn check(
     record: &InstanceRecord,
     sorted: SortedActions,
-    id_length: u32,
+    id_limit: IdLimit,
 ) -> Result<SortedActions, String> {
     let mut section = record.critical_section.clone();
     for (id, action) in &sorted.actions {
@@ -102,7 +103,7 @@ pub(crate) fn check(
                 }
             }
             Action::SendEntityMessage(action) => {
-                check_message(&mut section, action, id_length)
+                check_message(&mut section, action, id_limit)
                     .map_err(|problem| format!("action {id}: {problem}"))?;
             }
             _ => {}
@@ -114,11 +115,11 @@ pub(crate) fn check(
 fn check_message(
     section: &mut Option<CriticalSection>,
     action: &wire::SendEntityMessageAction,
-    id_length: u32,
+    id_limit: IdLimit,
 ) -> Result<(), String> {
     let target = |name: &str, id: Option<&Text>| {
         let id = id.map_or("", Text::as_str);
-        check_id(id, id_length).map_err(|problem| format!("{name}: {problem}"))
+        check_id(id, id_limit).map_err(|problem| format!("{name}: {problem}"))
     };
     match &action.entity_message_type {
         Some(Message::EntityOperationSignaled(signal)) => {
@@ -139,7 +140,7 @@ fn check_message(
                 return Err("entityLockRequested: the lockSet is empty".to_owned());
             }
             for entity in &request.lock_set {
-                check_id(entity, id_length).map_err(|it| format!("entityLockRequested: {it}"))?;
+                check_id(entity, id_limit).map_err(|it| format!("entityLockRequested: {it}"))?;
             }
             *section = Some(requested_section(request, 0));
             Ok(())
@@ -152,15 +153,12 @@ fn check_message(
     }
 }
 
-fn check_id(id: &str, limit: u32) -> Result<(), String> {
-    let length = id.chars().count();
+fn check_id(id: &str, limit: IdLimit) -> Result<(), String> {
     if entity_id(id).is_none() {
         return Err(format!("{id:?} does not name an entity; the form is @name@key"));
     }
-    if limit > 0 && length > limit as usize {
-        return Err(format!(
-            "the length of an entity's id is {length} characters, the limit is {limit}; choose a shorter key"
-        ));
+    if let Some(excess) = limit.excess(id) {
+        return Err(format!("the length of an entity's id is {excess}; choose a shorter key"));
     }
     Ok(())
 }

@@ -56,11 +56,9 @@ impl TurnCommit {
     /// Returns the reason why a child cannot have the id `instance`. An invalid id fails only the start of the child,
     /// not the turn (R2.4).
     fn child_id_problem(&self, instance: &str) -> Option<String> {
-        let (length, limit) = (instance.chars().count(), self.id_length as usize);
-        if limit > 0 && length > limit {
+        if let Some(excess) = self.id_limit.excess(instance) {
             return Some(format!(
-                "instanceId: the length of the child's id is {length} characters, the limit is {limit}; \
-                 choose a shorter id"
+                "instanceId: the length of the child's id is {excess}; choose a shorter id"
             ));
         }
         if is_entity(instance) {

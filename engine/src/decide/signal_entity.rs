@@ -27,8 +27,15 @@ const DELETED_REQUEST_IDS: usize = 512;
 const DELETION_PAUSE: i64 = 10_000_000;
 
 pub(crate) fn signal_entity(plan: &mut Plan<'_>, command: SignalEntity) -> CommandResult {
-    let wire::SignalEntityRequest { instance_id, name, input, request_id, scheduled_time, .. } =
-        command.request;
+    let wire::SignalEntityRequest {
+        instance_id,
+        name,
+        input,
+        request_id,
+        scheduled_time,
+        note,
+        ..
+    } = command.request;
     let at = InstanceKey::new(command.hub, instance_id);
     if read::hub_closed(plan.view, at.hub) {
         return Err(Rejection::HubDeleted);
@@ -52,6 +59,7 @@ pub(crate) fn signal_entity(plan: &mut Plan<'_>, command: SignalEntity) -> Comma
         scheduled_time,
         input,
         target_instance_id: Some(at.instance.as_str().into()),
+        note,
     };
     let operation = signal_operation(signal, plan.stamp.now, None);
     match scheduled_time.as_ref().map(nanos).filter(|due| *due > plan.stamp.now) {

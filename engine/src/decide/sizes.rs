@@ -91,3 +91,21 @@ fn event_size(action: &Action) -> usize {
         | Action::RewindOrchestration(_) => 0,
     }
 }
+
+/// The limit for the id of a child or an entity that a turn names.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct IdLimit {
+    /// In characters. 0 means no limit.
+    pub(super) length: u32,
+    pub(super) names_setting: bool,
+}
+
+impl IdLimit {
+    /// Returns the length and the limit as a part of an error, if the id is too long.
+    pub(super) fn excess(self, id: &str) -> Option<String> {
+        let (length, limit) = (id.chars().count(), self.length as usize);
+        let setting = if self.names_setting { " (limits.max_instance_id_length)" } else { "" };
+        (limit > 0 && length > limit)
+            .then(|| format!("{length} characters, the limit is {limit}{setting}"))
+    }
+}

@@ -21,12 +21,22 @@ pub(crate) fn start(plan: &mut Plan<'_>, command: Start) -> CommandResult {
         return Err(Rejection::HubDeleted);
     }
     let existing = read::head(plan.view, &at);
+    let start_id =
+        request.execution_id.clone().filter(|id| command.is_repeatable && !id.is_empty());
+    let start_id = start_id.map(String::from);
+    if start_id.is_some() && existing.as_ref().is_some_and(|it| it.start_id == start_id) {
+        return Ok(Reply::Started { instance: at.instance });
+    }
     match decide_reuse(request.orchestration_id_reuse_policy.as_ref(), existing.as_ref())? {
         ReuseDecision::Keep => return Ok(Reply::Started { instance: at.instance }),
         ReuseDecision::Reject => return Err(Rejection::AlreadyExists { instance: at.instance }),
         ReuseDecision::Create => {}
     }
-    create(plan, &at, existing.as_ref(), request, None);
+    if let Some(old) = &existing {
+        discard_replaced(plan, &at, old);
+    }
+    let record = new_record(plan, &at, request, None);
+    plan.write(&at, InstanceRecord { start_id, ..record });
     Ok(Reply::Started { instance: at.instance })
 }
 
@@ -97,18 +107,22 @@ pub(crate) fn create(
     parent: Option<Parent>,
 ) {
     if let Some(old) = existing {
-        plan.clear_inbox(at);
-        plan.release_locks(at, &mut old.clone());
-        plan.emit(old.hold.is_some().then(|| Effect::HoldEnded { at: at.clone() }));
-        match old.earlier.is_empty() {
-            true => plan.discard(at, old),
-            false => plan.discard_all(at, old),
-        }
-        let run = old.run.as_deref().filter(|_| !old.is_terminal());
-        plan.report_run_end(at.hub, run, Some(OrchestrationStatus::Terminated));
+        discard_replaced(plan, at, old);
     }
     let record = new_record(plan, at, request, parent);
     plan.write(at, record);
+}
+
+fn discard_replaced(plan: &mut Plan<'_>, at: &InstanceKey, old: &InstanceRecord) {
+    plan.clear_inbox(at);
+    plan.release_locks(at, &mut old.clone());
+    plan.emit(old.hold.is_some().then(|| Effect::HoldEnded { at: at.clone() }));
+    match old.earlier.is_empty() {
+        true => plan.discard(at, old),
+        false => plan.discard_all(at, old),
+    }
+    let run = old.run.as_deref().filter(|_| !old.is_terminal());
+    plan.report_run_end(at.hub, run, Some(OrchestrationStatus::Terminated));
 }
 
 /// Fills the inbox of a new orchestration, and returns its record. The caller must write the record.

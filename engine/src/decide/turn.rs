@@ -11,6 +11,7 @@ use durahub_proto::wire::orchestrator_action::OrchestratorActionType as Action;
 use durahub_proto::wire::{self, OrchestrationStatus};
 
 use super::actions::{self, GenerationEnd};
+use super::sizes::IdLimit;
 use super::start::{add_execution_started, new_execution_id};
 use super::{Plan, entity_calls, sizes};
 use crate::command::{CompleteTurn, FailTurn, HoldTurn, TurnId};
@@ -32,7 +33,7 @@ const MERGED_HISTORY_BYTES: u64 = 3800;
 /// Commits a turn.
 pub(crate) fn complete_turn(plan: &mut Plan<'_>, command: CompleteTurn) -> CommandResult {
     let mut turn = TurnCommit::begin(plan, &command.turn, command.processed)?;
-    turn.id_length = command.id_length;
+    turn.id_limit = IdLimit { length: command.id_length, names_setting: command.names_id_setting };
     turn.merges_history = command.merges_history;
     turn.inherits_tags = command.inherits_tags;
     turn.record.custom_status = command.custom_status.filter(|text| !text.is_empty());
@@ -43,7 +44,7 @@ pub(crate) fn complete_turn(plan: &mut Plan<'_>, command: CompleteTurn) -> Comma
         turn.record.span = Some(span);
     }
     let sorted = actions::sort(command.actions)
-        .and_then(|sorted| entity_calls::check(&turn.record, sorted, turn.id_length))
+        .and_then(|sorted| entity_calls::check(&turn.record, sorted, turn.id_limit))
         .and_then(|sorted| sizes::check(&plan.limits, &mut turn.record, &turn.appended, sorted));
     match sorted {
         Ok(sorted) => {
@@ -96,8 +97,7 @@ pub(super) struct TurnCommit {
     pub(super) to_self: Vec<Bytes>,
     /// Whether `to_self` contains a termination.
     pub(super) terminates_self: bool,
-    /// Maximum length of a child's instance id in characters. 0 means no limit.
-    pub(super) id_length: u32,
+    pub(super) id_limit: IdLimit,
     merges_history: bool,
     pub(super) inherits_tags: bool,
     pub(super) now: i64,
@@ -385,6 +385,7 @@ impl TurnCommit {
             run: old.run,
             earlier: old.earlier,
             last_job: old.last_job,
+            start_id: old.start_id,
             first_generation,
             custom_status: old.custom_status,
             span: old.span,

@@ -136,6 +136,9 @@ pub struct InstanceRecord {
     /// Number of the last job that has changed the orchestration, or 0.
     #[prost(uint32, tag = "85")]
     pub last_job: u32,
+    /// The execution id of the start request, if the client has chosen one. It identifies a repeated request (R10.6).
+    #[prost(string, optional, tag = "86")]
+    pub start_id: Option<String>,
 }
 
 /// A termination that also applies to the children. They receive it when their parent has ended.

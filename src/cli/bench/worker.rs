@@ -81,7 +81,7 @@ fn request(concurrency: u32) -> wire::GetWorkItemsRequest {
             activities: vec![wire::ActivityFilter { name: ACTIVITY.into(), ..Default::default() }],
             entities: vec![wire::EntityFilter { name: entities::ENTITY.into() }],
         }),
-        worker_instance_id: String::new(),
+        ..Default::default()
     }
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use durahub_proto::{own, wire};
+use durahub_proto::{Extensions, own, wire};
 use futures::future::{BoxFuture, Ready, ready};
 use futures::{FutureExt as _, stream};
 use parking_lot::Mutex;
@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 use tokio_stream::wrappers::{TcpListenerStream, UnboundedReceiverStream};
 use tonic::body::Body;
 use tonic::codegen::{Service, http};
-use tonic::server::Grpc;
+use tonic::server::{Grpc, UnaryService};
 use tonic::{Request, Response, Status};
 use tonic_prost::ProstCodec;
 
@@ -135,10 +135,13 @@ impl Scheduler {
             grpc.accept_compressed(tonic::codec::CompressionEncoding::Gzip)
         }
         match request.uri().path().strip_prefix("/TaskHubSidecarService/") {
-            Some("Hello") => grpc().unary(Call(|(): ()| ()), request).await,
+            Some("Hello") => grpc().unary(Hello, request).await,
             Some("GetWorkItems") => {
                 let connect = |request| {
                     let (items, receiver) = mpsc::unbounded_channel();
+                    // The first message tells the worker that its stream is open (R1.28).
+                    let ping = Some(wire::work_item::Request::HealthPing(wire::HealthPing {}));
+                    let _ = items.send(Ok(wire::WorkItem { request: ping, ..Default::default() }));
                     self.workers.send_modify(|workers| workers.push(Worker { request, items }));
                     UnboundedReceiverStream::new(receiver)
                 };
@@ -187,6 +190,20 @@ impl Service<http::Request<Body>> for Scheduler {
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         self.clone().route(request).map(Ok).boxed()
+    }
+}
+
+/// Announces the extensions, without which the provider for Durable Functions takes no work. A replay has no limits.
+struct Hello;
+
+impl UnaryService<()> for Hello {
+    type Response = ();
+    type Future = Ready<Result<Response<()>, Status>>;
+
+    fn call(&mut self, _: Request<()>) -> Self::Future {
+        let mut response = Response::new(());
+        Extensions { payload_bytes: usize::MAX, id_length: usize::MAX }.announce(&mut response);
+        ready(Ok(response))
     }
 }
 

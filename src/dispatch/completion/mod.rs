@@ -135,6 +135,7 @@ impl CompletionHandler {
         let LeasedWork::Turn(turn) = &target.work else { return Ok(()) };
         let turn = self.known_fields(hub, turn.clone());
         let partition = self.of(hub, &turn.instance);
+        check_notes(partition, response.actions.iter().any(wire::OrchestratorAction::has_note))?;
         if is_partial(&response) {
             return Box::pin(self.store_turn_part(&target, *response)).await;
         }
@@ -179,6 +180,7 @@ impl CompletionHandler {
             id_length: policy.instance_id_length as u32,
             merges_history: partition.supports(Feature::MergedHistory),
             inherits_tags: partition.supports(Feature::InheritedTags),
+            names_id_setting: partition.supports(Feature::IdSettingInErrors),
         });
         self.commit(guard, command).await
     }
@@ -254,10 +256,11 @@ impl CompletionHandler {
             // together with the state (R3.76).
             return self.return_item(&target, "the worker has lost the entity state").await;
         }
+        let partition = self.of(hub, target.key.instance());
+        check_notes(partition, result.actions.iter().any(wire::OperationAction::has_note))?;
         let guard = self.claim_lease(&target).await?;
         // Older nodes drop the tags of orchestrations that an entity starts. Remove the tags until all nodes are
         // upgraded, so that the replicas do not diverge.
-        let partition = self.of(hub, target.key.instance());
         if !partition.supports(Feature::EntityStartTags) {
             remove_tags(&mut result.actions);
         }
@@ -580,6 +583,18 @@ impl CompletionHandler {
 
 fn answer_in(reply: Bytes) -> CommandResult {
     decode_answer(reply).unwrap_or(Err(Rejection::UnknownCommand))
+}
+
+/// Older replicas would drop a note, and the worker needs it for each replay (R10.2). So the worker must repeat its
+/// completion. It sends notes only after a node has announced them, and this node learns the same a moment later.
+fn check_notes(partition: &Partition, has_notes: bool) -> Result<(), Error> {
+    match has_notes && !partition.supports(Feature::Extensions) {
+        true => Err(Error::Unavailable(
+            "notes of entity operations need a newer version on all nodes; finish the upgrade"
+                .into(),
+        )),
+        false => Ok(()),
+    }
 }
 
 /// Removes the tags of the orchestrations that an entity batch starts.

@@ -37,7 +37,7 @@ impl HubQueue {
         let mut checked = Vec::new();
         let (first, key) = self.streams.with_credit(kind).find_map(|(stream, it)| {
             let last_refusal = refusals.range(..stream).next_back();
-            let filter = (Arc::as_ptr(&it.filter), it.streams_history, last_refusal);
+            let filter = (Arc::as_ptr(&it.filter), it.format, last_refusal);
             if checked.contains(&filter) {
                 return None;
             }
@@ -57,22 +57,13 @@ impl HubQueue {
             }
             _ => first,
         };
-        let streams_history = self.streams.get(stream).is_some_and(|it| it.streams_history);
+        let format = self.streams.get(stream).map(|it| it.format).unwrap_or_default();
         let turn = item.retry_history.as_mut().and_then(|past| past.turn.take());
         let (since, priority) = (item.age.0, item.ready_key.class.priority);
         self.streams.add_lease(stream, &key);
         self.add_lease(key.clone(), item, stream, id, now);
         let is_single = kind == WorkKind::Entity && self.single_operations.contains(key.instance());
-        Some(Assignment {
-            key,
-            stream,
-            lease: id,
-            streams_history,
-            turn,
-            since,
-            priority,
-            is_single,
-        })
+        Some(Assignment { key, stream, lease: id, format, turn, since, priority, is_single })
     }
 
     /// Leases a turn that is not ready yet. Returns `None` if the queue already has this turn, if no worker stream has
@@ -96,7 +87,7 @@ impl HubQueue {
         if self.queues[kind as usize].count_accepted(|older| state.accepts(kind, older)) > 0 {
             return None;
         }
-        let (streams_history, priority) = (state.streams_history, ready_key.class.priority);
+        let (format, priority) = (state.format, ready_key.class.priority);
         let item = QueuedItem { ready_key, age: self.new_age(now), retry_history: None };
         self.streams.add_lease(stream, &key);
         self.add_lease(key.clone(), item, stream, lease, now);
@@ -104,7 +95,7 @@ impl HubQueue {
             key,
             stream,
             lease,
-            streams_history,
+            format,
             turn: None,
             since: now,
             priority,
@@ -208,10 +199,28 @@ impl HubQueue {
     /// Makes a turn ready again, because its history is too large for the worker that leased it. From now on, the turn
     /// is sent only to workers that can request the history separately. Returns false if no such worker is connected.
     pub(crate) fn require_history_streaming(&mut self, to: &Assignment, now: i64) -> bool {
+        self.require(to, now, |ready_key| ready_key.needs_history_streaming = true)
+    }
+
+    /// Like [`HubQueue::require_history_streaming`], for workers that accept larger messages than this one (R10.3).
+    /// `default_bytes` is the limit of workers that state none.
+    pub(crate) fn require_larger_messages(
+        &mut self,
+        to: &Assignment,
+        default_bytes: usize,
+        now: i64,
+    ) -> bool {
+        let Some(needed) = to.format.receive_bytes.max(default_bytes).checked_add(1) else {
+            return false;
+        };
+        self.require(to, now, |ready_key| ready_key.needed_bytes = needed)
+    }
+
+    fn require(&mut self, to: &Assignment, now: i64, need: impl FnOnce(&mut ReadyKey)) -> bool {
         let Assignment { key, lease: id, .. } = to;
         let Some(lease) = lease_mut(&mut self.items, key, *id) else { return false };
-        let ready_key =
-            ReadyKey { needs_history_streaming: true, ..ReadyKey::clone(&lease.item.ready_key) };
+        let mut ready_key = ReadyKey::clone(&lease.item.ready_key);
+        need(&mut ready_key);
         if !self.streams.all().any(|stream| stream.accepts(key.kind(), &ready_key)) {
             return false;
         }

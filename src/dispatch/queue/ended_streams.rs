@@ -21,6 +21,8 @@ pub(crate) struct StreamEnd {
 pub(super) struct EndedStream {
     /// See [`StreamOffer::worker`].
     pub(super) worker: String,
+    /// See [`HeldItems`](super::HeldItems).
+    pub(super) stream_number: u64,
     /// Only a stream with a higher id takes over the leases.
     id: StreamId,
     end: StreamEnd,
@@ -35,9 +37,12 @@ const LOST_GATEWAY: StreamEnd = StreamEnd { is_connected: false, is_complete: tr
 
 impl HubQueue {
     /// Adds a worker stream. It takes over the leases of earlier streams of its worker.
-    pub(crate) fn open_stream(&mut self, id: StreamId, offer: StreamOffer) {
-        self.streams.open(id, offer);
-        self.take_over_leases();
+    pub(crate) fn open_stream(&mut self, id: StreamId, offer: StreamOffer, now: i64) {
+        if self.end_earlier_streams(&offer, now) {
+            self.streams.open(id, offer);
+            self.take_over_leases(now);
+            self.restore_held_activities(id, now);
+        }
     }
 
     /// Removes a worker stream whose gateway is lost. Results may be lost too, so its leases are in doubt.
@@ -58,7 +63,7 @@ impl HubQueue {
     pub(super) fn import_to_stream(
         &mut self,
         key: &WorkKey,
-        (stream, worker): (Option<StreamId>, &str),
+        (stream, worker, stream_number): (Option<StreamId>, &str, u64),
         unused_id: StreamId,
     ) -> (StreamId, bool) {
         let stream = stream.unwrap_or(NO_STREAM);
@@ -76,11 +81,13 @@ impl HubQueue {
         if worker.is_empty() {
             return (NO_STREAM, false);
         }
-        let waiting =
-            self.ended_streams.iter().find(|(_, it)| it.id == NO_STREAM && it.worker == worker);
+        let waiting = self.ended_streams.iter().find(|(_, it)| {
+            it.id == NO_STREAM && it.worker == worker && it.stream_number == stream_number
+        });
         let id = waiting.map_or(unused_id, |(id, _)| *id);
         let ended = self.ended_streams.entry(id).or_insert_with(|| EndedStream {
             worker: worker.to_owned(),
+            stream_number,
             id: NO_STREAM,
             end: LOST_GATEWAY,
             kept_until: i64::MAX,
@@ -98,6 +105,7 @@ impl HubQueue {
             (Some(ended), _) => ended,
             (None, Some(stream)) => EndedStream {
                 worker: stream.worker.clone(),
+                stream_number: stream.held.stream_number,
                 id,
                 end,
                 kept_until: now.saturating_add(nanos(self.times.live_worker.max(grace))),
@@ -115,12 +123,16 @@ impl HubQueue {
             self.set_grace(key, Some(until));
         }
         self.ended_streams.insert(id, ended);
-        self.take_over_leases();
+        self.take_over_leases(now);
     }
 
     /// Removes an open stream. Returns the items that its worker may keep, and limits the leases of the others.
     fn remove_stream(&mut self, id: StreamId, now: i64) -> Vec<WorkKey> {
-        let accepted = self.streams.get(id).map_or(0, |stream| stream.accepted);
+        // The gateway reports late which items have arrived. If the worker lists its items, this list decides.
+        let accepted = self.streams.get(id).map_or(0, |stream| match stream.held.stream_number {
+            0 => stream.accepted,
+            _ => u64::MAX,
+        });
         let mut kept = Vec::new();
         for key in self.streams.close(id) {
             let until = now.saturating_add(nanos(self.times.grace_of(key.kind())));
@@ -137,20 +149,24 @@ impl HubQueue {
     }
 
     /// Moves leases to the newer streams of their workers, and forgets ended streams that can have no leases any more.
-    fn take_over_leases(&mut self) {
+    fn take_over_leases(&mut self, now: i64) {
         for (id, mut ended) in std::mem::take(&mut self.ended_streams) {
             ended.leases.retain(|key| self.lease_of_stream(key, id).is_some());
             let newer =
                 (!ended.leases.is_empty()).then(|| self.streams.newer_of(&ended.worker, ended.id));
             if let Some(newer) = newer.flatten() {
                 for key in std::mem::take(&mut ended.leases) {
+                    let is_held = self.is_held(&key, newer, ended.stream_number);
                     if let Some(lease) = self.lease_of_stream(&key, id) {
                         (lease.stream, lease.delivery_number) = (newer, 0);
+                        lease.is_in_doubt &= is_held.is_none();
                     }
                     self.streams.take_over_lease(newer, &key);
                     self.set_grace(&key, None);
-                    if !ended.end.is_complete {
-                        self.limit_lease(&key, ended.kept_until);
+                    match is_held {
+                        Some(false) => self.limit_lease(&key, now),
+                        None if !ended.end.is_complete => self.limit_lease(&key, ended.kept_until),
+                        _ => {}
                     }
                 }
             }

@@ -67,8 +67,8 @@ impl HubQueue {
     pub(crate) fn unclaimed(&self, limit: usize) -> Vec<UnclaimedGroup> {
         // Worker streams with the same filter accept the same items, so each filter is checked once.
         let mut streams: Vec<&StreamState> = self.streams.all().collect();
-        streams.sort_by_key(|stream| (Arc::as_ptr(&stream.filter), stream.streams_history));
-        streams.dedup_by_key(|stream| (Arc::as_ptr(&stream.filter), stream.streams_history));
+        streams.sort_by_key(|stream| (Arc::as_ptr(&stream.filter), stream.format));
+        streams.dedup_by_key(|stream| (Arc::as_ptr(&stream.filter), stream.format));
         let mut unclaimed = Vec::new();
         for kind in WorkKind::ALL {
             for (key, waiting, (&(since, _), oldest)) in self.queues[kind as usize].groups() {

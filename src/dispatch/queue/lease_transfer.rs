@@ -36,6 +36,8 @@ pub(crate) struct TransferredLease {
     pub(crate) age: i64,
     /// See [`StreamOffer::worker`](super::StreamOffer::worker).
     pub(crate) worker: String,
+    /// See [`HeldItems`](super::HeldItems).
+    pub(crate) stream_number: u64,
     pub(crate) is_in_doubt: bool,
 }
 
@@ -126,8 +128,10 @@ impl HubQueue {
         run: u64,
         now: i64,
     ) -> Option<TransferredLease> {
-        let open = self.streams.get(lease.stream).map(|it| &it.worker);
-        let worker = open.or_else(|| self.ended_streams.get(&lease.stream).map(|it| &it.worker));
+        let open = self.streams.get(lease.stream).map(|it| (&it.worker, it.held.stream_number));
+        let ended =
+            || self.ended_streams.get(&lease.stream).map(|it| (&it.worker, it.stream_number));
+        let (worker, stream_number) = open.or_else(ended).unzip();
         let remaining = |end: i64| end.saturating_sub(now).max(0);
         // An older leader knows no doubt, and would keep the lease for ever.
         let doubt = lease.is_in_doubt.then(|| self.end_of_doubt(key, lease));
@@ -139,6 +143,7 @@ impl HubQueue {
             remaining_if_resumed: lease.latest_end.map(remaining),
             age: now.saturating_sub(lease.begun).max(0),
             worker: worker.cloned().unwrap_or_default(),
+            stream_number: stream_number.unwrap_or_default(),
             is_in_doubt: lease.is_in_doubt,
         })
     }
@@ -163,8 +168,8 @@ impl HubQueue {
     ) {
         let (age, ready_key) = (self.new_age(since), Arc::new(ReadyKey::new(class)));
         let item = QueuedItem { ready_key, age, retry_history: None };
-        let (stream, is_connected) =
-            self.import_to_stream(&key, (transferred.stream, &transferred.worker), id);
+        let owner = (transferred.stream, transferred.worker.as_str(), transferred.stream_number);
+        let (stream, is_connected) = self.import_to_stream(&key, owner, id);
         let is_same_stream = transferred.stream == Some(stream);
         self.add_lease(key.clone(), item, stream, id, now.saturating_sub(transferred.age));
         if let LeasedWork::Activity(activity) = &transferred.work {
@@ -176,6 +181,9 @@ impl HubQueue {
             (lease.work, lease.original) = (Some(transferred.work), Some(transferred.original));
             // The worker may have lost the item with its earlier stream.
             lease.is_in_doubt = transferred.is_in_doubt || !is_same_stream;
+        }
+        if self.is_held(&key, stream, transferred.stream_number) == Some(false) {
+            self.limit_lease(&key, now);
         }
         if let Some(remaining) = transferred.remaining_if_resumed {
             self.limit_lease(&key, now.saturating_add(remaining));

@@ -36,7 +36,8 @@
 //! - [`token`]: completion tokens, which name a lease and its work;
 //! - [`completion`]: completions of workers; [`completion_parts`]: completions that arrive in several parts;
 //! - [`credit`]: credit that this leader requests from gateways and returns to them;
-//! - [`ended_streams`]: leases that outlive their worker stream; [`single_operations`]: entities with small batches;
+//! - [`ended_streams`]: leases that outlive their worker stream; [`held_items`]: workers that list their items;
+//! - [`single_operations`]: entities with small batches;
 //! - [`lease_transfer`]: leases that move to the next leader;
 //! - [`overdue`], [`run_times`]: items that run far longer than others of their name;
 //! - [`limited`]: items that wait for a limit of the task hub;
@@ -48,6 +49,7 @@ pub(crate) mod completion_parts;
 pub(crate) mod credit;
 mod ended_streams;
 pub(crate) mod filter;
+mod held_items;
 mod inspect;
 mod item;
 mod lease;
@@ -67,13 +69,14 @@ use std::time::Duration;
 pub(crate) use self::completion_parts::{CompletionParts, StoreResult, index_of, is_partial};
 pub(crate) use self::credit::{CreditChange, CreditNotice};
 pub(crate) use self::ended_streams::StreamEnd;
+pub(crate) use self::held_items::HeldItems;
 pub(crate) use self::item::WorkKey;
 pub use self::item::WorkKind;
 pub use self::lease::LeaseTimes;
 pub(crate) use self::lease::{ClaimResult, LeaseEnd, LeaseId};
 pub(crate) use self::lease_transfer::TransferredLease;
 pub(crate) use self::limited::LimitQueueKey;
-pub(crate) use self::stream::{StreamId, StreamOffer};
+pub(crate) use self::stream::{ItemFormat, StreamId, StreamOffer};
 
 use self::ended_streams::EndedStream;
 use self::item::{Delayed, ItemState, QueuedItem};
@@ -96,8 +99,7 @@ pub(crate) struct Assignment {
     pub(crate) key: WorkKey,
     pub(crate) stream: StreamId,
     pub(crate) lease: LeaseId,
-    /// Whether the worker can request the history separately.
-    pub(crate) streams_history: bool,
+    pub(crate) format: ItemFormat,
     /// The turn that must be sent again without changes. `None` if a new turn can be created.
     pub(crate) turn: Option<TurnId>,
     /// Time at which the item became ready, in nanoseconds since the Unix epoch.

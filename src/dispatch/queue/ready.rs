@@ -31,6 +31,8 @@ pub(crate) struct ReadyKey {
     pub(crate) class: WorkClass,
     /// Whether the history is so large that the worker must request it separately (R3.30).
     pub(crate) needs_history_streaming: bool,
+    /// The worker must have stated that it accepts messages of this size (R10.3). 0 for most items.
+    pub(crate) needed_bytes: usize,
     /// Streams with ids up to this one cannot receive the item during its retry delay. They were already open when a
     /// worker abandoned the item. 0 if there is no restriction.
     pub(crate) refused_up_to: StreamId,
@@ -44,7 +46,13 @@ impl ReadyKey {
         if class.name.chars().any(char::is_uppercase) {
             class.name = class.name.to_lowercase();
         }
-        ReadyKey { class, needs_history_streaming: false, refused_up_to: 0, limit_queue: None }
+        ReadyKey {
+            class,
+            needs_history_streaming: false,
+            needed_bytes: 0,
+            refused_up_to: 0,
+            limit_queue: None,
+        }
     }
 }
 
@@ -52,9 +60,10 @@ impl ReadyKey {
 struct GroupKey(Arc<ReadyKey>);
 
 impl GroupKey {
-    fn fields(&self) -> (&str, &str, u8, bool, StreamId) {
-        let ReadyKey { class, needs_history_streaming, refused_up_to, .. } = &*self.0;
-        (&class.name, &class.version, class.priority, *needs_history_streaming, *refused_up_to)
+    fn fields(&self) -> (&str, &str, u8, (bool, usize), StreamId) {
+        let ReadyKey { class, needs_history_streaming, needed_bytes, refused_up_to, .. } = &*self.0;
+        let needs = (*needs_history_streaming, *needed_bytes);
+        (&class.name, &class.version, class.priority, needs, *refused_up_to)
     }
 }
 

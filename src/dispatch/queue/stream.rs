@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::held_items::HeldItems;
 use super::item::{WorkKey, WorkKind};
 use crate::collections::HashSet;
 use crate::dispatch::queue::filter::WorkItemFilter;
@@ -30,18 +31,30 @@ pub(crate) struct StreamOffer {
     pub(crate) credit: [usize; WorkKind::COUNT],
     /// Whether the worker is connected to another node.
     pub(crate) is_remote: bool,
-    /// Whether the worker can request a history separately (R3.30).
-    pub(crate) streams_history: bool,
+    pub(crate) format: ItemFormat,
     /// Identifies a worker that continues its items after it has opened a new stream. Empty for other workers.
     pub(crate) worker: String,
+    pub(crate) held: HeldItems,
+}
+
+/// How a worker wants to receive its items.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ItemFormat {
+    /// Whether the worker can request a history separately (R3.30).
+    pub(crate) streams_history: bool,
+    /// The size of the largest message that the worker accepts, in bytes. 0 if it has stated none (R10.3).
+    pub(crate) receive_bytes: usize,
+    /// Whether an activity comes with the tags of its orchestration (R10.4).
+    pub(crate) has_orchestration_tags: bool,
 }
 
 pub(crate) struct StreamState {
-    id: StreamId,
+    pub(super) id: StreamId,
     pub(super) worker: String,
     /// Work items that the worker accepts. Worker streams with equal filters share one copy of the filter.
     pub(crate) filter: Arc<WorkItemFilter>,
-    pub(crate) streams_history: bool,
+    pub(crate) format: ItemFormat,
+    pub(super) held: HeldItems,
     is_remote: bool,
     credit: [Credit; WorkKind::COUNT],
     leases: [HashSet<WorkKey>; WorkKind::COUNT],
@@ -68,7 +81,8 @@ impl StreamState {
 
     /// Whether the worker's filter and capabilities match an item. Ignores the item's retry delay.
     pub(crate) fn handles(&self, kind: WorkKind, ready_key: &ReadyKey) -> bool {
-        (self.streams_history || !ready_key.needs_history_streaming)
+        (self.format.streams_history || !ready_key.needs_history_streaming)
+            && self.format.receive_bytes >= ready_key.needed_bytes
             && self.filter.accepts(kind, &ready_key.class)
     }
 
@@ -157,7 +171,8 @@ impl StreamTable {
             id,
             worker: offer.worker,
             filter,
-            streams_history: offer.streams_history,
+            format: offer.format,
+            held: offer.held,
             is_remote: offer.is_remote,
             credit: offer.credit.map(|granted| Credit { granted, ..Credit::default() }),
             leases: Default::default(),

@@ -120,7 +120,7 @@ impl GatewaySession {
             };
             self.close(number, None, Vec::new());
             self.streams.insert(number, (open.hub, id));
-            let sender = self.sender.clone();
+            let (sender, now) = (self.sender.clone(), dispatcher.clock.now());
             dispatcher.queues.with_hub(open.hub, |hub| {
                 dispatcher.queues.stream_registry.lock().add_remote(
                     id,
@@ -128,7 +128,7 @@ impl GatewaySession {
                     (open.run, number),
                     open.worker,
                 );
-                hub.open_stream(id, offer);
+                hub.open_stream(id, offer, now);
             });
             return dispatcher.dispatch_ready(open.hub);
         }

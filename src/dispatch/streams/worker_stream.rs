@@ -23,7 +23,7 @@ use super::WorkerStreams;
 use super::stream_end::{LocalStreamHandle, UnsentItems};
 use crate::dispatch::outgoing_item::OutgoingItem;
 use crate::dispatch::queue::filter::WorkItemFilter;
-use crate::dispatch::queue::{StreamOffer, WorkKind};
+use crate::dispatch::queue::{HeldItems, ItemFormat, StreamOffer, WorkKind};
 use crate::dispatch::registry::{DispatchedItem, ItemSource, WorkerCapacity, WorkerInfo};
 use crate::dispatch::worker_sdk::{WorkerSdk, worker_id};
 use crate::engine::HubId;
@@ -89,7 +89,8 @@ impl WorkerStreams {
         let StreamRequest { hub, request, user_agent, worker } = options;
         let sdk = WorkerSdk::detect(&user_agent, &request);
         let worker_id = worker_id(&user_agent, &worker);
-        let worker = (worker, worker_id.clone(), self.dispatcher.clock.now());
+        let now = self.dispatcher.clock.now();
+        let worker = (worker, worker_id.clone(), now);
         let capacity = |stated: i32| match usize::try_from(stated) {
             Ok(stated @ 1..) => stated,
             _ => DEFAULT_CAPACITY,
@@ -119,7 +120,7 @@ impl WorkerStreams {
         queues.with_hub(hub, |tables| {
             offer.credit =
                 queues.stream_registry.lock().open(id, hub, worker, encoded, capacity, sender);
-            tables.open_stream(id, offer);
+            tables.open_stream(id, offer, now);
         });
         self.dispatcher.dispatch_ready(hub);
         WorkerStream {
@@ -140,11 +141,17 @@ impl WorkerStreams {
 
 /// Converts the request of a worker to the properties of its stream. These properties do not contain any credit yet.
 pub(crate) fn stream_offer(request: wire::GetWorkItemsRequest) -> StreamOffer {
-    StreamOffer {
+    let format = ItemFormat {
         // Unknown capabilities are ignored (R3.5).
         streams_history: request
             .capabilities()
             .any(|capability| capability == wire::WorkerCapability::HistoryStreaming),
+        receive_bytes: usize::try_from(request.max_receive_bytes).unwrap_or(usize::MAX),
+        has_orchestration_tags: request.wants_orchestration_tags,
+    };
+    StreamOffer {
+        format,
+        held: HeldItems::new(request.stream_number, &request.held_tokens),
         filter: WorkItemFilter::new(request.work_item_filters),
         ..Default::default()
     }

@@ -7,7 +7,7 @@ const CONNECTED: StreamEnd = StreamEnd { is_connected: true, is_complete: false 
 
 fn open(hub: &mut HubQueue, id: u64, worker: &str) {
     let credit = [10; WorkKind::COUNT];
-    hub.open_stream(id, StreamOffer { credit, worker: worker.into(), ..Default::default() });
+    hub.open_stream(id, StreamOffer { credit, worker: worker.into(), ..Default::default() }, 0);
 }
 
 /// A queue whose stream 1 of the worker "w" has received an activity.

@@ -213,6 +213,7 @@ fn an_imported_lease_lasts_no_longer_than_the_old_one() {
         remaining_if_resumed: Some(left * SECOND),
         age: 0,
         worker: String::new(),
+        stream_number: 0,
         is_in_doubt: false,
     };
     for (left, ends) in [(30, 30), (900, 300)] {
@@ -388,8 +389,10 @@ async fn a_lease_that_arrives_during_a_rejected_commit_ends() {
         }),
         ..Default::default()
     };
-    let mut replace =
-        Box::pin(partition.propose(Command::Start(Start { hub: 1, request }).into_bytes()));
+    let mut replace = Box::pin(
+        partition
+            .propose(Command::Start(Start { hub: 1, request, is_repeatable: false }).into_bytes()),
+    );
     let mut complete = Box::pin(dispatch.leader_client.complete_turn(1, response(&item), ()));
     assert!(
         futures::poll!(&mut replace).is_pending() && futures::poll!(&mut complete).is_pending()

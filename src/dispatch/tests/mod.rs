@@ -12,6 +12,7 @@
 
 mod background;
 mod ended_streams;
+mod held_items;
 mod inspect;
 mod lease_transfer;
 mod remote_leader;

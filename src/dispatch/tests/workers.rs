@@ -2,6 +2,7 @@
 
 use durahub_proto::wire;
 
+use super::super::queue::ItemFormat;
 use super::*;
 use crate::dispatch::queue::StoreResult;
 use crate::dispatch::queue::filter::WorkItemFilter;
@@ -267,17 +268,18 @@ fn a_turn_with_a_large_history_waits_for_a_worker_that_can_stream_it() {
     stream(&mut hub, 1, 10);
     hub.mark_ready(turn("a"), class(), 0);
     let to = hub.assign(0, 1).expect("the item is sent");
-    assert!(!to.streams_history);
+    assert!(!to.format.streams_history);
     assert!(
         !hub.require_history_streaming(&to, 0),
         "no worker can stream the history, so the turn must fail (R3.31)"
     );
     let credit = [5; WorkKind::COUNT];
-    hub.streams.open(2, StreamOffer { streams_history: true, credit, ..Default::default() });
+    let format = ItemFormat { streams_history: true, ..Default::default() };
+    hub.streams.open(2, StreamOffer { format, credit, ..Default::default() });
     assert!(hub.require_history_streaming(&to, 0));
     let to = hub.assign(0, 2).expect("the item is sent again");
     assert_eq!(
-        (to.stream, to.streams_history),
+        (to.stream, to.format.streams_history),
         (2, true),
         "stream 1 has more credit but cannot stream histories"
     );

@@ -6,12 +6,16 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
+use durahub_proto::wire;
+use tonic::Code;
+
 use crate::cluster::load::Load;
 use crate::cluster::runbook::{printed, runbook_in};
-use harness::binary;
+use harness::actions::{complete, start_child};
 use harness::nodes::{CLUSTER_LIMIT, Cluster, ClusterOptions};
 use harness::server::previous_binary;
 use harness::wait::until_time;
+use harness::{Worker, WorkerOptions, binary};
 
 /// Replaces systemd: asks the test for a restart, and waits until the test has started the new process.
 const SYSTEMCTL: &str = "#!/bin/sh
@@ -86,4 +90,52 @@ async fn upgrade_from_the_previous_version_and_rollback_fail_no_call() {
     load.burst(30).await;
     let figures = load.end(&cluster, "upgrade").await;
     assert!(figures.failed.is_empty(), "calls failed: {:#?}", figures.failed);
+}
+
+/// R10.1. The previous version ignores the fields of the extensions, so its replicas would get other rows.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "run it with: tests/run-with-tools previous_version"]
+async fn extensions_begin_when_no_node_has_the_previous_version() {
+    let mut cluster = Cluster::prepare(ClusterOptions::default()).await;
+    cluster.options_mut(3).program = Some(previous_binary());
+    cluster.start_members_balanced().await;
+    let client = cluster.client(1);
+    let is_announced = async || {
+        client.rpc().hello(()).await.unwrap().metadata().contains_key("durahub-extensions")
+    };
+    let start = |id: &str| wire::CreateInstanceRequest {
+        instance_id: id.into(),
+        name: "O".into(),
+        execution_id: Some("first".into()),
+        ..Default::default()
+    };
+    let (instance_id, name, note) = ("@a@1".into(), "Add".into(), "note".into());
+    let signal = wire::SignalEntityRequest { instance_id, name, note, ..Default::default() };
+
+    assert!(!is_announced().await);
+    let refusal = client.rpc().signal_entity(signal.clone()).await.unwrap_err();
+    assert_eq!(refusal.code(), Code::FailedPrecondition, "{refusal}");
+    let mut worker = Worker::connect(&client, WorkerOptions::default()).await;
+    for id in (0..16).map(|number| format!("order-{number}")) {
+        client.start_with(start(&id)).await;
+        let refusal = client.rpc().start_instance(start(&id)).await.unwrap_err();
+        assert_eq!(refusal.code(), Code::AlreadyExists, "{refusal}");
+
+        let turn = worker.next_turn_of(&id).await;
+        worker.complete_turn(&turn, vec![start_child(1, &"i".repeat(101), "C", "")]).await;
+        let turn = worker.next_turn_of(&id).await;
+        worker.complete_turn(&turn, vec![complete(2, "")]).await;
+        let history = format!("{:?}", cluster.client(3).history(&id).await);
+        assert!(history.contains("the limit is 100; choose"), "{history}");
+        assert_eq!(history, format!("{:?}", client.history(&id).await));
+    }
+
+    cluster.options_mut(3).program = None;
+    cluster.terminate(3).await;
+    cluster.restart(3).await;
+    until_time(CLUSTER_LIMIT, "the extensions are announced", is_announced).await;
+    client.rpc().signal_entity(signal).await.unwrap();
+    client.start_with(start("new")).await;
+    client.start_with(start("new")).await;
+    assert_eq!(cluster.log_errors(), [""; 0]);
 }

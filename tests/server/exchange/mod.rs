@@ -207,6 +207,7 @@ async fn activity_has_all_fields_for_workers() {
         task_id: 7,
         parent_trace_context: Some(trace),
         tags: [("k".to_owned(), "v".to_owned())].into(),
+        ..Default::default()
     };
     assert_eq!(activity, expected);
 }

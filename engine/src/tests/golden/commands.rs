@@ -65,8 +65,12 @@ pub(crate) fn table() -> Vec<Entry> {
         command(Command::Start, Start {
             hub: HUB,
             request: wire::CreateInstanceRequest { instance_id: instance(), name: "Hello".into(), input: Some("in".into()), ..Default::default() },
+            is_repeatable: true,
             ..Default::default()
-        }, &["08011215 0807 12110a026f31120548656c6c6f22040a02696e"]),
+        }, &[
+            "08011215 0807 12110a026f31120548656c6c6f22040a02696e",
+            "08011217 0807 12110a026f31120548656c6c6f22040a02696e 1801",
+        ]),
         command(Command::CompleteTurn, CompleteTurn {
             turn: turn(),
             actions: vec![wire::OrchestratorAction { id: 1, ..Default::default() }],
@@ -76,6 +80,7 @@ pub(crate) fn table() -> Vec<Entry> {
             id_length: 100,
             merges_history: true,
             inherits_tags: true,
+            names_id_setting: true,
             ..Default::default()
         }, &[
             "08011a3f 0a25080712026f311880808080802020ac0228808080808040300238959a97ece39fe7cb174003 \
@@ -86,6 +91,8 @@ pub(crate) fn table() -> Vec<Entry> {
              12020801 1a060a0468616c66 22080a060a047370616e 2802 6064 6801",
             "08011a45 0a25080712026f311880808080802020ac0228808080808040300238959a97ece39fe7cb174003 \
              12020801 1a060a0468616c66 22080a060a047370616e 2802 6064 6801 7001",
+            "08011a47 0a25080712026f311880808080802020ac0228808080808040300238959a97ece39fe7cb174003 \
+             12020801 1a060a0468616c66 22080a060a047370616e 2802 6064 6801 7001 7801",
         ]),
         command(Command::FailTurn, FailTurn { turn: turn(), reason: "too large".into(), ..Default::default() }, &[
             "08012232 0a25080712026f311880808080802020ac0228808080808040300238959a97ece39fe7cb174003 \

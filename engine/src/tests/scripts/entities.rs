@@ -168,6 +168,7 @@ pub(crate) fn parse_entity_action(
             input: next().map(Into::into),
             scheduled_time: next().map(|at| parse_time(&at)).transpose()?,
             request_id: "00000000-0000-4000-8000-000000000001".into(),
+            ..Default::default()
         }),
         "lock" => Message::EntityLockRequested(wire::EntityLockRequestedEvent {
             critical_section_id: next().ok_or("no section")?,

@@ -1,0 +1,91 @@
+//! Workers that list the items which they hold when they open a stream (R10.5).
+//!
+//! The end of a stream leaves open which of its last items have arrived. The list answers this: the worker keeps the listed
+//! items without a time limit, and the others are ready again at once.
+//!
+//! A gateway announces a stream again after it has lost its channel to this node, and the list is then outdated. So each
+//! stream of such a worker has a number, and a list applies only to the leases of streams with lower numbers.
+
+use super::item::ItemState;
+use super::lease::Lease;
+use super::token::CompletionToken;
+use super::{
+    HubQueue, LeaseId, LeasedWork, StreamEnd, StreamId, StreamOffer, WorkKey, WorkKind, lease_mut,
+};
+use crate::collections::HashMap;
+
+/// The items that a worker held when it opened a stream. The default is a worker that lists nothing.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct HeldItems {
+    /// Grows with each stream of the worker. 0 if the worker lists nothing.
+    pub(super) stream_number: u64,
+    /// The `run` and the work of each token, by the item and the `lease` of the token.
+    tokens: HashMap<(WorkKey, LeaseId), (u64, LeasedWork)>,
+}
+
+impl HeldItems {
+    /// Ignores texts that are no completion tokens.
+    pub(crate) fn new(stream_number: u64, tokens: &[String]) -> HeldItems {
+        let tokens = tokens.iter().filter(|_| stream_number > 0).filter_map(|text| {
+            let CompletionToken { run, lease, work } = CompletionToken::from_text(text)?;
+            work.map(|work| ((work.key(), lease), (run, work)))
+        });
+        HeldItems { stream_number, tokens: tokens.collect() }
+    }
+}
+
+impl HubQueue {
+    /// Ends the earlier streams of a worker, whose connections may be broken without a sign. Returns false if the offered
+    /// stream is itself an earlier one.
+    pub(super) fn end_earlier_streams(&mut self, offer: &StreamOffer, now: i64) -> bool {
+        let number = offer.held.stream_number;
+        if number == 0 || offer.worker.is_empty() {
+            return true;
+        }
+        let own = self.streams.all().filter(|it| it.worker == offer.worker);
+        let own: Vec<_> = own.map(|it| (it.id, it.held.stream_number)).collect();
+        for (id, _) in own.iter().filter(|(_, other)| *other < number) {
+            self.end_stream(*id, StreamEnd::default(), now);
+        }
+        own.iter().all(|(_, other)| *other <= number)
+    }
+
+    /// Whether the worker of the stream `newer` holds an item of its stream with the number `earlier`. `None` if the worker
+    /// has not said this.
+    pub(super) fn is_held(&self, key: &WorkKey, newer: StreamId, earlier: u64) -> Option<bool> {
+        let held = &self.streams.get(newer)?.held;
+        let Some(ItemState::Leased(lease)) = self.items.get(key) else { return None };
+        (earlier > 0 && held.stream_number > earlier)
+            .then(|| held.tokens.contains_key(&(key.clone(), lease.id_in_token())))
+    }
+
+    /// Leases the listed activities that wait for a worker to the stream `id`. Their leases have ended during a long outage,
+    /// or with a restart, but the worker still runs them.
+    pub(super) fn restore_held_activities(&mut self, id: StreamId, now: i64) {
+        let tokens = self.streams.get(id).map(|it| it.held.tokens.clone()).unwrap_or_default();
+        for ((key, lease_id), (run, work)) in tokens {
+            let Some(ItemState::Ready(item)) = self.items.get(&key) else { continue };
+            let is_returned = item.retry_history.as_ref().is_some_and(|it| it.abandoned > 0);
+            if key.kind() != WorkKind::Activity || is_returned {
+                continue;
+            }
+            let Some(item) = self.take_ready(&key) else { continue };
+            self.streams.take_over_lease(id, &key);
+            self.add_lease(key.clone(), item, id, lease_id, now);
+            if let LeasedWork::Activity(activity) = &work {
+                self.outstanding_activities.add(&key, activity.task_id);
+            }
+            if let Some(lease) = lease_mut(&mut self.items, &key, lease_id) {
+                (lease.work, lease.original) = (Some(work), Some((run, lease_id)));
+                // The worker may have abandoned the item since it made the list.
+                lease.is_in_doubt = true;
+            }
+        }
+    }
+}
+
+impl Lease {
+    fn id_in_token(&self) -> LeaseId {
+        self.original.map_or(self.id, |(_, id)| id)
+    }
+}

@@ -1,0 +1,95 @@
+//! Workers that list the items which they hold (R10.5).
+
+use super::super::queue::token::CompletionToken;
+use super::super::queue::{HeldItems, StreamEnd, TransferredLease};
+use super::workers::work;
+use super::*;
+
+/// The token of the activity `number` in [`busy_hub`].
+fn token(number: u64) -> String {
+    let work = Some(work(&activity(number), number as i32));
+    CompletionToken { run: 42, lease: 10 + number, work }.to_text()
+}
+
+fn open(hub: &mut HubQueue, id: u64, stream_number: u64, held: &[u64]) {
+    let tokens: Vec<_> = held.iter().copied().map(token).collect();
+    let (credit, held) = ([10; WorkKind::COUNT], HeldItems::new(stream_number, &tokens));
+    hub.open_stream(id, StreamOffer { credit, worker: "w".into(), held, ..Default::default() }, 0);
+}
+
+/// A queue that has sent the activities 1 and 2 on the first stream of a worker.
+fn busy_hub() -> HubQueue {
+    let mut hub = hub();
+    open(&mut hub, 1, 1, &[]);
+    for number in [1, 2] {
+        hub.mark_ready(activity(number), class(), 0);
+        lease_next_item(&mut hub, 0, 10 + number, number as i32);
+    }
+    hub.streams.items_received(1, 2, 0);
+    hub
+}
+
+#[test]
+fn a_listed_item_stays_without_a_limit_and_another_is_free_at_once() {
+    for end in ["unnoticed", "closed", "gateway lost"] {
+        let mut hub = busy_hub();
+        match end {
+            "closed" => hub.end_stream(1, StreamEnd::default(), 0),
+            "gateway lost" => hub.close_stream(1, 0),
+            _ => {}
+        }
+        open(&mut hub, 2, 2, &[1]);
+        assert_eq!(hub.process_deadlines(0), [activity(2)], "{end}");
+        assert_eq!(assign(&mut hub, 0, 20), Some((activity(2), 2)), "{end}");
+        hub.expire_overdue(false, 5000 * SECOND);
+        assert_eq!(hub.next_deadline(), None, "{end}");
+    }
+}
+
+#[test]
+fn a_stream_that_is_announced_again_frees_nothing() {
+    let mut hub = busy_hub();
+    hub.close_stream(1, 0);
+    open(&mut hub, 2, 1, &[]);
+    assert_eq!(hub.process_deadlines(0), []);
+}
+
+#[test]
+fn an_earlier_stream_that_is_announced_late_gets_no_work() {
+    let mut hub = hub();
+    open(&mut hub, 1, 2, &[]);
+    open(&mut hub, 2, 1, &[]);
+    for number in [1, 2] {
+        hub.mark_ready(activity(number), class(), 0);
+        assert_eq!(assign(&mut hub, 0, number), Some((activity(number), 1)));
+    }
+}
+
+#[test]
+fn the_list_applies_to_the_leases_of_a_lost_leader_in_either_order() {
+    for opens_first in [false, true] {
+        let mut next = hub();
+        if opens_first {
+            open(&mut next, 1, 2, &[1]);
+        }
+        for (id, copy) in (100..).zip(busy_hub().copy_leases(42, 0)) {
+            let (key, copy) = (copy.work.key(), TransferredLease { stream: None, ..copy });
+            next.import_lease(id, (key, class(), 0), copy, 0);
+        }
+        if !opens_first {
+            open(&mut next, 200, 2, &[1]);
+        }
+        assert_eq!(next.process_deadlines(0), [activity(2)]);
+    }
+}
+
+#[test]
+fn a_listed_activity_gets_its_lease_back_after_a_long_outage() {
+    let mut hub = busy_hub();
+    hub.end_stream(1, StreamEnd::default(), 0);
+    assert_eq!(hub.process_deadlines(30 * SECOND).len(), 2);
+    open(&mut hub, 2, 2, &[1]);
+    assert_eq!(assign(&mut hub, 0, 20), Some((activity(2), 2)));
+    assert_eq!(assign(&mut hub, 0, 21), None);
+    assert_eq!(hub.claim(&activity(1), 11), ClaimResult::Current);
+}
