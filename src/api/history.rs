@@ -53,6 +53,8 @@ struct HistoryReader {
     hidden: Vec<u32>,
     /// Whether a worker needs the history for a turn. It will then need it again soon.
     is_for_turn: bool,
+    /// Maximum size of one event, in bytes.
+    event_bytes: usize,
     /// Chunks that were read but not sent yet.
     chunks: VecDeque<Chunk>,
 }
@@ -124,6 +126,10 @@ impl Api {
             end,
             hidden,
             is_for_turn: request.for_work_item_processing,
+            event_bytes: self.limits().send_limit(
+                usize::try_from(request.max_receive_bytes).unwrap_or(usize::MAX),
+                self.0.settings.send_bytes,
+            ),
             chunks: VecDeque::new(),
         })
     }
@@ -171,7 +177,7 @@ impl HistoryReader {
         reserved.shrink_to(events.iter().map(|event| event.len() + FRAMING).sum());
         self.reserved = Some(reserved);
         let mut chunks: Vec<wire::HistoryChunk> = Vec::new();
-        let (mut bytes, limit) = (0, self.api.0.settings.send_bytes);
+        let (mut bytes, limit) = (0, self.event_bytes);
         for (number, event) in (self.next..).zip(events) {
             if self.hidden.contains(&number) {
                 continue;

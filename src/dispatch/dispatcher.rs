@@ -16,7 +16,7 @@ use crate::dispatch::history_cache::HistoryCache;
 use crate::dispatch::leader_terms::LeaderTerms;
 use crate::dispatch::limits::{LimitedWork, Limiter};
 use crate::dispatch::queue::token::CompletionToken;
-use crate::dispatch::queue::{Assignment, HubQueue, ItemFormat, LeaseEnd, WorkKey};
+use crate::dispatch::queue::{Assignment, HubQueue, LeaseEnd, WorkKey};
 use crate::dispatch::registry::{DispatchedItem, ItemSource, StreamTarget};
 use crate::dispatch::reporting::hub_metrics::{HubMetrics, seconds};
 use crate::dispatch::reporting::item_spans::ItemSpans;
@@ -261,7 +261,7 @@ impl Dispatcher {
         let now = self.clock.now();
         let options = ItemOptions {
             now,
-            limit: self.item_limit(to.format),
+            limit: self.policy.get().limits.send_limit(to.format.receive_bytes, self.item_bytes),
             has_orchestration_tags: to.format.has_orchestration_tags,
             is_single: to.is_single,
             since: to.since,
@@ -363,16 +363,6 @@ impl Dispatcher {
             }
         }
         Ok(())
-    }
-
-    /// Maximum size of a work item for a worker, in bytes. The worker's own limit replaces the setting, up to the size of
-    /// the messages that this node accepts itself (R10.3).
-    fn item_limit(&self, format: ItemFormat) -> usize {
-        if format.receive_bytes == 0 {
-            return self.item_bytes;
-        }
-        let largest = self.policy.get().limits.completion_bytes.saturating_sub(FRAMING_BYTES);
-        format.receive_bytes.saturating_sub(FRAMING_BYTES).min(largest.max(self.item_bytes))
     }
 
     /// Ends the lease of an item that was not sent.

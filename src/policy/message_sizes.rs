@@ -74,6 +74,13 @@ impl MessageSizes {
         check_bytes(field, bytes, self.payload_bytes, "limits.max_payload_bytes")
     }
 
+    /// Maximum size of a message for a worker, in bytes. A limit that the worker has `stated` replaces the `default`, up to
+    /// the size of the messages that this node accepts itself (R10.3). 0 means that it has stated none.
+    pub(crate) fn send_limit(&self, stated: usize, default: usize) -> usize {
+        let largest = self.completion_bytes.saturating_sub(FRAMING_BYTES).max(default);
+        if stated == 0 { default } else { stated.saturating_sub(FRAMING_BYTES).min(largest) }
+    }
+
     /// Checks the size of the note of a signal. A client's signal then has the same limit as that of a worker.
     pub(crate) fn check_note(&self, note: &str) -> Result<(), String> {
         match note.len() {

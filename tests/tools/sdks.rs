@@ -110,6 +110,20 @@ impl Sdk {
         }
     }
 
+    pub(crate) fn dotnet() -> Sdk {
+        Sdk {
+            name: "dotnet",
+            folder: "sdk/dotnet",
+            pins: &["Programs.csproj", "Hub.cs", "Programs.cs"],
+            programs: Programs::Executable("built/Programs"),
+            interpreter: "dotnet",
+            options: &["run", "--disable-build-servers", "--property:NoWarn=NU1603", "--file"],
+            check: &["--version"],
+            remedy: "install the .NET SDK 10 and the runtime 8 (tests/run-with-tools does this)",
+            setup: set_up_dotnet,
+        }
+    }
+
     /// The tools of `tests/tools/dashboard` for the same interpreter. They get their own installation with this name.
     pub(crate) fn dashboard_tools(self, name: &'static str) -> Sdk {
         Sdk { name, folder: "dashboard", ..self }
@@ -215,6 +229,13 @@ fn set_up_go(sdk: &Sdk, home: &Path) {
     step(download.current_dir(home), "the module proxy must be reachable through go");
     let mut build = Command::new("go");
     step(build.args(["build", "-buildvcs=false", GO_FLAGS]).current_dir(home), sdk.remedy);
+}
+
+fn set_up_dotnet(sdk: &Sdk, home: &Path) {
+    sdk.copy_pins(home);
+    let mut build = Command::new("dotnet");
+    build.args(["build", "--disable-build-servers", "--output", "built"]);
+    step(build.current_dir(home), "NuGet must be reachable through dotnet");
 }
 
 /// Runs one step of an installation. Returns its output, or fails with the advice in `remedy`.

@@ -182,6 +182,7 @@ async fn long_history(
         instance_id: request.instance_id.clone(),
         execution_id: request.execution_id.clone(),
         for_work_item_processing: true,
+        ..Default::default()
     };
     let mut chunks = client.rpc.clone().stream_instance_history(request).await?.into_inner();
     let mut events = Vec::new();

@@ -123,6 +123,7 @@ impl DotNet {
             instance_id: request.instance_id.clone(),
             execution_id: request.execution_id.clone(),
             for_work_item_processing: true,
+            ..Default::default()
         };
         let answer = self.rpc.clone().stream_instance_history(request).await;
         let mut chunks = answer.expect("a history").into_inner();

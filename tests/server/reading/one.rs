@@ -50,6 +50,7 @@ async fn long_history_is_sent_in_chunks() {
         instance_id: "long".into(),
         execution_id: execution.map(Into::into),
         for_work_item_processing: working,
+        ..Default::default()
     };
     let chunks = async |request| {
         let mut stream = expect_ok("history", client.rpc().stream_instance_history(request).await);
@@ -141,6 +142,7 @@ async fn worker_reads_the_history_before_its_turn() {
         instance_id: "a".into(),
         execution_id: None,
         for_work_item_processing: true,
+        ..Default::default()
     };
     let mut stream = expect_ok("history", client.rpc().stream_instance_history(request).await);
     let mut past = Vec::new();

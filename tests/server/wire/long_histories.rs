@@ -13,6 +13,7 @@ async fn streamed_for_turn(client: &Client) -> Vec<wire::HistoryEvent> {
         instance_id,
         execution_id: None,
         for_work_item_processing: true,
+        ..Default::default()
     };
     let chunks = client.rpc().stream_instance_history(request).await.unwrap().into_inner();
     chunks.map_ok(|chunk| history::decode(&chunk.events)).try_concat().await.unwrap()

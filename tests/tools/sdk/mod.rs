@@ -1,10 +1,10 @@
 //! Programs with the public SDKs, run against the real server.
 //!
-//! The programs are in the folders `python`, `javascript`, `java` and `go` of `tests/tools/sdk`, and `tests/tools/sdk/suite.rs`
+//! The programs are in the folders `python`, `javascript`, `java`, `go` and `dotnet` of `tests/tools/sdk`, and `tests/tools/sdk/suite.rs`
 //! lists them. The SDKs are installed into `target/sdk`, in the versions of `requirements.txt`, `package-lock.json`,
-//! `pom.xml` and `go.mod`. They are installed again only if these files or the compiled programs change.
+//! `pom.xml`, `go.mod` and `Programs.csproj`. They are installed again only if these files or the compiled programs change.
 //!
-//! Without python3, node, a JDK, mvn or go these tests fail. `DURAHUB_SKIP_SDK=1` skips them.
+//! Without python3, node, a JDK, mvn, go or dotnet these tests fail. `DURAHUB_SKIP_SDK=1` skips them.
 //!
 //! Some programs run a second time over TLS, with a token from a credential of the SDK.
 //!

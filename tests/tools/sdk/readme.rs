@@ -30,13 +30,19 @@ fn go() {
     run(&Sdk::go(), "hello.go", r#""Hello, Tokyo!""#);
 }
 
+#[test]
+fn dotnet() {
+    run(&Sdk::dotnet(), "hello.cs", r#""Hello, Tokyo!""#);
+}
+
 /// Runs the first code block in the language of the SDK.
 fn run(sdk: &Sdk, file: &str, expected: &str) {
     if skipped() {
         return;
     }
     sdk.install();
-    let (_, rest) = PAGES.split_once(&format!("```{}\n", sdk.name)).expect("a code block");
+    let language = sdk.name.replace("dotnet", "csharp");
+    let (_, rest) = PAGES.split_once(&format!("```{language}\n")).expect("a code block");
     let (program, _) = rest.split_once("```").expect("the end of the code block");
     let server = Server::alone(&[]);
     let (_, port) = server.grpc.rsplit_once(':').expect("an address with a port");

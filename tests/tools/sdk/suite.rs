@@ -82,6 +82,10 @@ programs! {
         chain fan_out retry event_or_timer sub_orchestrations terminate
         continue_as_new suspend_resume worker_killed
     }
+    dotnet {
+        chain retry event_or_timer sub_orchestrations terminate continue_as_new entity_locks
+        split_completion streamed_history rejected_version worker_killed
+    }
 }
 
 fn hub(sdk: &str, program: &str) -> String {

@@ -1,0 +1,114 @@
+using Microsoft.Azure.WebJobs.Extensions.DurableTask;
+using Microsoft.Extensions.Logging;
+using Microsoft.Extensions.Options;
+
+namespace Durahub.DurableTask.AzureFunctions;
+
+/// <summary>
+/// Creates one provider for each pair of connection and task hub. The host also creates the factories of providers that
+/// the app does not use, so the constructor must not read any setting.
+/// </summary>
+internal sealed class ProviderFactory(
+    IOptions<DurableTaskOptions> hostOptions,
+    IConnectionInfoResolver connections,
+    ILoggerFactory loggerFactory,
+    IEnumerable<IConfigureOptions<DurahubOptions>> appChanges) : IDurabilityProviderFactory, IDisposable
+{
+    public const string ProviderName = "durahub";
+
+    // The Functions host passes only a few categories on to the app's logs.
+    private readonly ILogger logger = loggerFactory.CreateLogger("Host.Triggers.DurableTask.Durahub");
+    private readonly Dictionary<(string Connection, string TaskHub), Provider> providers = [];
+
+    // The extension announces its gRPC mode, but not its classic mode.
+    private bool isClassic = true;
+
+    public string Name => ProviderName;
+
+    public DurabilityProvider GetDurabilityProvider()
+    {
+        if (hostOptions.Value.ExtendedSessionsEnabled)
+        {
+            logger.NoExtendedSessions();
+        }
+
+        return Get(connectionName: null, taskHub: null);
+    }
+
+    public DurabilityProvider GetDurabilityProvider(DurableClientAttribute attribute) =>
+        Get(attribute.ConnectionName, attribute.TaskHub);
+
+    public void SetUseSeparateQueueForEntityWorkItems(bool newValue)
+    {
+        lock (providers)
+        {
+            isClassic = !newValue;
+            foreach (Provider provider in providers.Values)
+            {
+                provider.SetUseSeparateQueueForEntityWorkItems(newValue);
+            }
+        }
+    }
+
+    public void Dispose()
+    {
+        lock (providers)
+        {
+            foreach (Provider provider in providers.Values)
+            {
+                provider.Service.Dispose();
+            }
+        }
+    }
+
+    private Provider Get(string? connectionName, string? taskHub)
+    {
+        DurableTaskOptions host = hostOptions.Value;
+        connectionName = string.IsNullOrEmpty(connectionName) ? host.ConnectionName() : connectionName;
+
+        // The gRPC mode asks for the provider with each call of a client, and most calls name neither.
+        (string, string) requested = (connectionName, taskHub ?? "");
+        lock (providers)
+        {
+            if (!providers.TryGetValue(requested, out Provider? provider))
+            {
+                DurahubOptions options = ReadOptions(connectionName, taskHub);
+                provider = providers.Values.FirstOrDefault(it => it.ConnectionName == connectionName && it.TaskHub == options.TaskHub)
+                    ?? new Provider(
+                        new DurahubOrchestrationService(options, logger) { IsClassic = isClassic, AppVersion = host.DefaultVersion },
+                        options,
+                        connectionName);
+                providers[requested] = provider;
+            }
+
+            return provider;
+        }
+    }
+
+    private DurahubOptions ReadOptions(string connectionName, string? taskHub)
+    {
+        if (connectionName.Contains('=', StringComparison.Ordinal))
+        {
+            throw new ArgumentException(
+                "Durahub: storageProvider.connectionStringName must be the name of a setting. Put the connection string into this setting.");
+        }
+
+        string connectionString = connections.Resolve(connectionName)?.Value ?? throw new ArgumentException(
+            $"Durahub: the setting {connectionName} is missing. Set it to a connection string such as "
+            + "Endpoint=http://localhost:8080;TaskHub=default, in local.settings.json or as an environment variable.");
+        var options = DurahubOptions.FromConnectionString(connectionString);
+        options.TaskHub = hostOptions.Value.TaskHub(taskHub, options.TaskHub);
+        hostOptions.Value.CopyTo(options);
+        foreach (IConfigureOptions<DurahubOptions> change in appChanges)
+        {
+            change.Configure(options);
+        }
+
+        if (options.Entra is { } entra)
+        {
+            options.TokenProvider ??= EntraCredentials.TokenProvider(EntraCredentials.Create(entra));
+        }
+
+        return options;
+    }
+}

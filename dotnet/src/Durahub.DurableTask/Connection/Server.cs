@@ -1,0 +1,172 @@
+using System.Diagnostics;
+using System.Globalization;
+using DurableTask.Core.Exceptions;
+using Google.Protobuf.WellKnownTypes;
+using Grpc.Core;
+using Grpc.Net.Client;
+
+namespace Durahub.DurableTask.Connection;
+
+/// <summary>The limits that the server announces (R10.1).</summary>
+internal sealed record ServerLimits(long PayloadBytes, long IdLength);
+
+/// <summary>Whether a call may be sent again if nobody knows whether the server has executed it.</summary>
+internal enum Repeat
+{
+    /// <summary>A repetition changes nothing.</summary>
+    Always,
+
+    /// <summary>A repetition would count twice.</summary>
+    IfNotExecuted,
+}
+
+/// <summary>One task hub of a server. Repeats calls, and turns their errors into exceptions that say what to do.</summary>
+internal sealed class Server : IDisposable
+{
+    /// <summary>The channel has no limit of its own (R10.3).</summary>
+    public const ulong ReceiveBytes = int.MaxValue;
+
+    private readonly GrpcChannel channel;
+    private readonly TimeSpan retryTimeout;
+    private volatile ServerLimits? limits;
+
+    public Server(DurahubOptions options)
+    {
+        channel = DurahubChannel.Create(options);
+        retryTimeout = options.RetryTimeout;
+        Rpc = new P.TaskHubSidecarService.TaskHubSidecarServiceClient(channel);
+        string endpoints = string.Join(", ", options.Endpoints.Select(it => it.GetLeftPart(UriPartial.Authority)));
+        Name = $"Durahub at {endpoints}, task hub {options.TaskHub ?? "default"}";
+    }
+
+    public P.TaskHubSidecarService.TaskHubSidecarServiceClient Rpc { get; }
+
+    public string Name { get; }
+
+    /// <summary>The limits of the last greeting. A worker has greeted the server before it gets work.</summary>
+    public ServerLimits Limits => limits ?? throw new InvalidOperationException("The server has not been greeted.");
+
+    /// <summary>Whether a call can succeed later, without any change by an operator.</summary>
+    public static bool IsTransient(RpcException error) => error.StatusCode
+        is StatusCode.Unavailable or StatusCode.Unknown or StatusCode.DeadlineExceeded or StatusCode.Cancelled
+        || (error.StatusCode == StatusCode.Internal && error.Status.DebugException is not null);
+
+    /// <summary>A missing task hub has the same code as a missing instance (R1.9).</summary>
+    public static bool IsMissingInstance(RpcException error) => error.StatusCode == StatusCode.NotFound
+        && !error.Status.Detail.Contains("task hub", StringComparison.OrdinalIgnoreCase);
+
+    /// <summary>The options of one attempt. Its deadline frees the caller from a node that hangs.</summary>
+    public static CallOptions Attempt(CancellationToken cancellation) =>
+        new(deadline: DateTime.UtcNow.AddMinutes(1), cancellationToken: cancellation);
+
+    /// <summary>Checks that the server knows the extensions of the protocol. An older one would ignore them.</summary>
+    public async Task GreetAsync(CancellationToken cancellation)
+    {
+        using AsyncUnaryCall<Empty> call = Rpc.HelloAsync(new Empty(), Attempt(cancellation));
+        await call.ConfigureAwait(false);
+        Metadata headers = await call.ResponseHeadersAsync.ConfigureAwait(false);
+        if (headers.GetValue("durahub-extensions") is null)
+        {
+            // The nodes of a new cluster need a moment to learn each other's versions.
+            throw new RpcException(new Status(
+                StatusCode.Unavailable, "the server is too old for this package. Upgrade all its nodes first."));
+        }
+
+        long Limit(string name) =>
+            long.TryParse(headers.GetValue(name), CultureInfo.InvariantCulture, out long limit) ? limit : long.MaxValue;
+        limits = new ServerLimits(Limit("durahub-max-payload-bytes"), Limit("durahub-max-instance-id-length"));
+    }
+
+    /// <summary>Greets the server unless an earlier call has done this.</summary>
+    public Task EnsureGreetedAsync(CancellationToken cancellation) => CallAsync(
+        Repeat.Always, _ => Task.FromResult(true), cancellation);
+
+    /// <summary>Makes a client call, and repeats it for a limited time while the server is unavailable.</summary>
+    /// <param name="repeat">Whether the call may count twice.</param>
+    /// <param name="call">Makes one attempt.</param>
+    /// <param name="cancellation">Ends the call.</param>
+    public async Task<T> CallAsync<T>(Repeat repeat, Func<CallOptions, Task<T>> call, CancellationToken cancellation)
+    {
+        long start = Stopwatch.GetTimestamp();
+        var backoff = new Backoff();
+        while (true)
+        {
+            bool isSent = false;
+            try
+            {
+                if (limits is null)
+                {
+                    await GreetAsync(cancellation).ConfigureAwait(false);
+                }
+
+                isSent = true;
+                return await call(Attempt(cancellation)).ConfigureAwait(false);
+            }
+            catch (RpcException error)
+            {
+                cancellation.ThrowIfCancellationRequested();
+                if (IsTransient(error) && isSent && repeat == Repeat.IfNotExecuted && !IsNotExecuted(error))
+                {
+                    throw new DurahubException($"{Describe(error)} The call may have been executed.", error);
+                }
+
+                if (!IsTransient(error) || Stopwatch.GetElapsedTime(start) >= retryTimeout)
+                {
+                    throw ToException(error);
+                }
+            }
+
+            await backoff.WaitAsync(cancellation).ConfigureAwait(false);
+        }
+    }
+
+    /// <summary>Reads a whole history. After a broken stream it begins again, because a rewind may have changed the history.</summary>
+    public Task<List<P.HistoryEvent>> ReadHistoryAsync(P.StreamInstanceHistoryRequest request, CancellationToken cancellation) =>
+        CallAsync(Repeat.Always, async options =>
+        {
+            request.MaxReceiveBytes = ReceiveBytes;
+            var events = new List<P.HistoryEvent>();
+            using AsyncServerStreamingCall<P.HistoryChunk> call = Rpc.StreamInstanceHistory(request, options);
+            while (await call.ResponseStream.MoveNext().ConfigureAwait(false))
+            {
+                events.AddRange(call.ResponseStream.Current.Events);
+            }
+
+            return events;
+        }, cancellation);
+
+    /// <summary>Durable Functions chooses the status code of its own response by the type of the exception.</summary>
+    public Exception ToException(RpcException error) => error.StatusCode switch
+    {
+        StatusCode.AlreadyExists => new OrchestrationAlreadyExistsException(error.Status.Detail, error),
+        StatusCode.InvalidArgument => new ArgumentException(error.Status.Detail, error),
+        StatusCode.NotFound when IsMissingInstance(error) => new ArgumentException(error.Status.Detail, error),
+        StatusCode.FailedPrecondition => new InvalidOperationException(error.Status.Detail, error),
+        _ => new DurahubException(Describe(error), error),
+    };
+
+    /// <summary>Returns the problem and its remedy.</summary>
+    public string Describe(RpcException error)
+    {
+        string detail = error.Status.Detail.TrimEnd('.');
+        return $"{Name}: " + error.Status switch
+        {
+            { DebugException: NotSentException notSent } => notSent.Message,
+            { DebugException: { } broken } =>
+                $"the connection has failed: {broken.GetBaseException().Message.TrimEnd('.')}. If this is the first "
+                + "connection, check that Endpoint names the gRPC port, and that https:// is right.",
+            { StatusCode: StatusCode.Unauthenticated } =>
+                $"the server has refused the credentials: {detail}. Check Token, TokenFile or CertFile.",
+            { StatusCode: StatusCode.PermissionDenied } =>
+                $"{detail}. A worker needs the role worker, and a client needs the role contributor.",
+            _ => detail + ".",
+        };
+    }
+
+    public void Dispose() => channel.Dispose();
+
+    /// <summary>The server itself answers <c>UNAVAILABLE</c> only if it has committed nothing (R1.32).</summary>
+    private static bool IsNotExecuted(RpcException error) => error.Status
+        is { DebugException: NotSentException }
+        or { StatusCode: StatusCode.Unavailable, DebugException: null };
+}

@@ -1,0 +1,153 @@
+using DurableTask.Core;
+using DurableTask.Core.History;
+using Durahub.DurableTask.Connection;
+using Durahub.DurableTask.Conversion;
+using Grpc.Core;
+
+namespace Durahub.DurableTask;
+
+// The calls that start and change instances.
+public sealed partial class DurahubOrchestrationService : IOrchestrationServiceClient
+{
+    private static readonly OrchestrationStatus[] VisibleStatuses =
+    [
+        OrchestrationStatus.Pending, OrchestrationStatus.Running, OrchestrationStatus.Suspended,
+        OrchestrationStatus.Completed, OrchestrationStatus.Failed, OrchestrationStatus.Terminated,
+    ];
+
+    /// <summary>Starts an orchestration again, with its name, version, input and tags.</summary>
+    /// <param name="instanceId">The id of the orchestration.</param>
+    /// <param name="withNewInstanceId">Whether the new run gets another id. Otherwise it replaces the ended one.</param>
+    /// <param name="cancellationToken">Ends the call.</param>
+    /// <returns>The id of the new run.</returns>
+    /// <exception cref="ArgumentException">The orchestration does not exist.</exception>
+    /// <exception cref="InvalidOperationException">The orchestration would be replaced, but has not ended.</exception>
+    public async Task<string> RestartAsync(string instanceId, bool withNewInstanceId = false, CancellationToken cancellationToken = default)
+    {
+        var request = new P.RestartInstanceRequest { InstanceId = instanceId, RestartWithNewInstanceId = withNewInstanceId };
+        P.RestartInstanceResponse response = await server.CallAsync(
+            Repeat.IfNotExecuted, call => server.Rpc.RestartInstanceAsync(request, call).ResponseAsync, cancellationToken).ConfigureAwait(false);
+        return response.InstanceId;
+    }
+
+    /// <summary>Continues a failed orchestration. Its failed steps run again, and the other results stay.</summary>
+    /// <param name="instanceId">The id of the orchestration.</param>
+    /// <param name="reason">A text for the history.</param>
+    /// <param name="cancellationToken">Ends the call.</param>
+    /// <returns>A task that completes when the orchestration is running again.</returns>
+    /// <exception cref="ArgumentException">The orchestration does not exist.</exception>
+    /// <exception cref="InvalidOperationException">The orchestration cannot be rewound. The message says why.</exception>
+    public Task RewindAsync(string instanceId, string? reason = null, CancellationToken cancellationToken = default) =>
+        server.CallAsync(
+            Repeat.IfNotExecuted,
+            call => server.Rpc.RewindInstanceAsync(new() { InstanceId = instanceId, Reason = reason }, call).ResponseAsync,
+            cancellationToken);
+
+    /// <inheritdoc/>
+    public Task CreateTaskOrchestrationAsync(TaskMessage creationMessage) =>
+        StartInstanceAsync(creationMessage, null, CancellationToken.None);
+
+    /// <inheritdoc/>
+    public Task CreateTaskOrchestrationAsync(TaskMessage creationMessage, OrchestrationStatus[]? dedupeStatuses) =>
+        StartInstanceAsync(creationMessage, dedupeStatuses, CancellationToken.None);
+
+    /// <summary>Sends an event, a signal, or a command. A message for an orchestration that does not exist is dropped.</summary>
+    /// <inheritdoc/>
+    public Task SendTaskOrchestrationMessageAsync(TaskMessage message)
+    {
+        ArgumentNullException.ThrowIfNull(message);
+        string id = message.OrchestrationInstance.InstanceId;
+        return message.Event switch
+        {
+            EventRaisedEvent raised when EntityMessages.IsEntity(id) => SignalAsync(id, raised),
+            EventRaisedEvent raised => DeliverAsync(message, Repeat.IfNotExecuted, call =>
+                server.Rpc.RaiseEventAsync(new() { InstanceId = id, Name = raised.Name, Input = raised.Input }, call).ResponseAsync),
+            ExecutionSuspendedEvent suspended => DeliverAsync(message, Repeat.Always, call =>
+                server.Rpc.SuspendInstanceAsync(new() { InstanceId = id, Reason = suspended.Reason }, call).ResponseAsync),
+            ExecutionResumedEvent resumed => DeliverAsync(message, Repeat.Always, call =>
+                server.Rpc.ResumeInstanceAsync(new() { InstanceId = id, Reason = resumed.Reason }, call).ResponseAsync),
+            ExecutionTerminatedEvent terminated => ForceTerminateTaskOrchestrationAsync(id, terminated.Input),
+            ExecutionRewoundEvent rewound => RewindAsync(id, rewound.Reason),
+            ExecutionStartedEvent => CreateTaskOrchestrationAsync(message),
+            _ => throw new NotSupportedException($"A client cannot send the event {message.Event.EventType} to Durahub."),
+        };
+    }
+
+    /// <summary>Sends the messages one after the other. After an error, the earlier ones have been sent.</summary>
+    /// <inheritdoc/>
+    public async Task SendTaskOrchestrationMessageBatchAsync(params TaskMessage[] messages)
+    {
+        ArgumentNullException.ThrowIfNull(messages);
+        foreach (TaskMessage message in messages)
+        {
+            await SendTaskOrchestrationMessageAsync(message).ConfigureAwait(false);
+        }
+    }
+
+    /// <summary>Terminates an orchestration. Its children keep running.</summary>
+    /// <inheritdoc/>
+    public Task ForceTerminateTaskOrchestrationAsync(string instanceId, string? reason) => server.CallAsync(
+        Repeat.Always,
+        call => server.Rpc.TerminateInstanceAsync(new() { InstanceId = instanceId, Output = reason }, call).ResponseAsync,
+        CancellationToken.None);
+
+    /// <summary>Without a list of statuses, the start replaces only an orchestration that has ended.</summary>
+    internal Task StartInstanceAsync(TaskMessage message, OrchestrationStatus[]? dedupeStatuses, CancellationToken cancellation)
+    {
+        ArgumentNullException.ThrowIfNull(message);
+        var started = (ExecutionStartedEvent)message.Event;
+        var request = new P.CreateInstanceRequest
+        {
+            InstanceId = message.OrchestrationInstance.InstanceId,
+
+            // The server recognizes a repeated start by this id (R10.6).
+            ExecutionId = message.OrchestrationInstance.ExecutionId is { Length: > 0 } id ? id : Guid.NewGuid().ToString("N"),
+            Name = started.Name ?? "",
+            Version = started.Version,
+            Input = started.Input,
+            ScheduledStartTimestamp = started.ScheduledStartTime?.ToProto(),
+            Tags = { started.Tags.ToProto() },
+            ParentTraceContext = started.ParentTraceContext.ToProto(),
+            OrchestrationIdReusePolicy = dedupeStatuses is null
+                ? null
+                : new() { ReplaceableStatus = { VisibleStatuses.Except(dedupeStatuses).Select(it => it.ToProto()) } },
+        };
+        return server.CallAsync(Repeat.Always, call => server.Rpc.StartInstanceAsync(request, call).ResponseAsync, cancellation);
+    }
+
+    private Task SignalAsync(string id, EventRaisedEvent raised)
+    {
+        P.EntityOperationSignaledEvent signal = EntityMessages.ToProto(id, raised)?.EntityOperationSignaled
+            ?? throw new NotSupportedException($"{id} is the id of an entity, and a client can send only signals to it.");
+        var request = new P.SignalEntityRequest
+        {
+            InstanceId = id,
+            RequestId = signal.RequestId,
+            Name = signal.Operation,
+            Input = signal.Input,
+            ScheduledTime = signal.ScheduledTime,
+            Note = signal.Note,
+        };
+
+        // The server recognizes a repeated signal by its request id (R5.14).
+        return server.CallAsync(Repeat.Always, call => server.Rpc.SignalEntityAsync(request, call).ResponseAsync, CancellationToken.None);
+    }
+
+    private async Task DeliverAsync<T>(TaskMessage message, Repeat repeat, Func<CallOptions, Task<T>> send)
+    {
+        try
+        {
+            await server.CallAsync(repeat, send, CancellationToken.None).ConfigureAwait(false);
+        }
+        catch (ArgumentException error) when (error.InnerException is RpcException refusal)
+        {
+            // Durable Functions takes an ArgumentException for a missing instance, and may then report success.
+            if (!Server.IsMissingInstance(refusal))
+            {
+                throw new DurahubException(server.Describe(refusal), refusal);
+            }
+
+            logger.DroppedMessage(message.Event.EventType.ToString(), message.OrchestrationInstance.InstanceId);
+        }
+    }
+}

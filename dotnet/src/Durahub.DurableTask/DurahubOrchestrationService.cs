@@ -1,0 +1,204 @@
+using DurableTask.Core;
+using DurableTask.Core.Entities;
+using Durahub.DurableTask.Connection;
+using Durahub.DurableTask.Conversion;
+using Durahub.DurableTask.Work;
+using Grpc.Core;
+using Microsoft.Extensions.Logging;
+using Microsoft.Extensions.Logging.Abstractions;
+
+namespace Durahub.DurableTask;
+
+/// <summary>
+/// A task hub of Durahub for the Durable Task Framework. Pass it to a <see cref="TaskHubWorker"/>, to a
+/// <see cref="TaskHubClient"/>, or to both. It is safe for several threads, and connects at its first call.
+/// </summary>
+public sealed partial class DurahubOrchestrationService : IEntityOrchestrationService, IDisposable
+{
+    private readonly DurahubOptions options;
+    private readonly Server server;
+    private readonly ILogger logger;
+    private Worker? worker;
+
+    /// <summary>Creates a service with default options.</summary>
+    /// <param name="connectionString">See <see cref="DurahubOptions.FromConnectionString"/>.</param>
+    /// <exception cref="ArgumentException">The connection string is not valid.</exception>
+    public DurahubOrchestrationService(string connectionString)
+        : this(DurahubOptions.FromConnectionString(connectionString))
+    {
+    }
+
+    /// <summary>Creates a service.</summary>
+    /// <param name="options">The options. Later changes have no effect.</param>
+    /// <exception cref="ArgumentException">An option is not valid.</exception>
+    public DurahubOrchestrationService(DurahubOptions options)
+        : this(options, options?.LoggerFactory?.CreateLogger("Durahub.DurableTask") ?? NullLogger.Instance)
+    {
+    }
+
+    internal DurahubOrchestrationService(DurahubOptions? options, ILogger logger)
+    {
+        ArgumentNullException.ThrowIfNull(options);
+        this.options = options.Validated();
+        this.logger = logger;
+        server = new Server(this.options);
+    }
+
+    int IOrchestrationService.TaskOrchestrationDispatcherCount => 1;
+
+    int IOrchestrationService.TaskActivityDispatcherCount => 1;
+
+    int IOrchestrationService.MaxConcurrentTaskOrchestrationWorkItems =>
+        (int)Math.Min(int.MaxValue, (long)options.MaxConcurrentOrchestrations + (IsClassic ? options.MaxConcurrentEntities : 0));
+
+    int IOrchestrationService.MaxConcurrentTaskActivityWorkItems => options.MaxConcurrentActivities;
+
+    BehaviorOnContinueAsNew IOrchestrationService.EventBehaviourForContinueAsNew => BehaviorOnContinueAsNew.Carryover;
+
+    /// <inheritdoc/>
+    public EntityBackendProperties EntityBackendProperties => new()
+    {
+        // The server delivers operations once and in order, at any time in the future.
+        EntityMessageReorderWindow = TimeSpan.Zero,
+        MaximumSignalDelayTime = TimeSpan.MaxValue,
+        SupportsImplicitEntityDeletion = true,
+        MaxConcurrentTaskEntityWorkItems = options.MaxConcurrentEntities,
+        MaxEntityOperationBatchSize = options.MaxEntityOperationBatchSize,
+        UseSeparateQueueForEntityWorkItems = !IsClassic,
+    };
+
+    /// <inheritdoc/>
+    public EntityBackendQueries EntityBackendQueries => new EntityQueries(server);
+
+    /// <summary>
+    /// Whether Durable Functions is in its classic mode, which serves in-process .NET, Python, Node and PowerShell. It then
+    /// runs entities as orchestrations.
+    /// </summary>
+    internal bool IsClassic { get; set; }
+
+    /// <summary>The <c>defaultVersion</c> of a Functions app.</summary>
+    internal string? AppVersion { get; init; }
+
+    private Worker RunningWorker => worker ?? throw new InvalidOperationException("The worker has not been started.");
+
+    /// <summary>Creates the task hub unless it exists. Does nothing if only an administrator may create it.</summary>
+    /// <inheritdoc/>
+    public Task CreateIfNotExistsAsync() => server.CallAsync(Repeat.Always, async call =>
+    {
+        try
+        {
+            return await server.Rpc.CreateTaskHubAsync(new(), call).ConfigureAwait(false);
+        }
+        catch (RpcException error) when (error.StatusCode is StatusCode.PermissionDenied or StatusCode.Unimplemented)
+        {
+            // The next call reports a missing task hub. `durahub replay` has no task hubs.
+            return null;
+        }
+    }, CancellationToken.None);
+
+    /// <summary>Creates the task hub unless it exists. Unlike in some other providers, this call deletes nothing.</summary>
+    /// <inheritdoc/>
+    public Task CreateAsync() => CreateAsync(recreateInstanceStore: false);
+
+    /// <summary>Creates the task hub. This needs the role admin.</summary>
+    /// <param name="recreateInstanceStore">Whether to delete all instances of an existing task hub.</param>
+    /// <inheritdoc/>
+    public Task CreateAsync(bool recreateInstanceStore) => server.CallAsync(
+        recreateInstanceStore ? Repeat.IfNotExecuted : Repeat.Always,
+        call => server.Rpc.CreateTaskHubAsync(new() { RecreateIfExists = recreateInstanceStore }, call).ResponseAsync,
+        CancellationToken.None);
+
+    /// <summary>Deletes the task hub with all its instances. This needs the role admin.</summary>
+    /// <inheritdoc/>
+    public Task DeleteAsync() => server.CallAsync(
+        Repeat.IfNotExecuted, call => server.Rpc.DeleteTaskHubAsync(new(), call).ResponseAsync, CancellationToken.None);
+
+    Task IOrchestrationService.DeleteAsync(bool deleteInstanceStore) => deleteInstanceStore
+        ? DeleteAsync()
+        : throw new NotSupportedException("Durahub cannot delete a task hub and keep its instances.");
+
+    /// <summary>Returns the endpoints and the task hub, without secrets.</summary>
+    /// <inheritdoc/>
+    public override string ToString() => server.Name;
+
+    /// <summary>Closes the connections. Stop the worker first, so that its running work can end.</summary>
+    public void Dispose()
+    {
+        worker?.Dispose();
+        server.Dispose();
+    }
+
+    async Task IOrchestrationService.StartAsync()
+    {
+        worker?.Dispose();
+        worker = new Worker(server, options, logger, IsClassic);
+        await worker.StartAsync().ConfigureAwait(false);
+    }
+
+    Task IOrchestrationService.StopAsync() => worker?.StopAsync() ?? Task.CompletedTask;
+
+    // Durable Functions stops by force unless the app opts out. Without a drain, each deploy would repeat activities.
+    Task IOrchestrationService.StopAsync(bool isForced) => worker?.StopAsync() ?? Task.CompletedTask;
+
+    bool IOrchestrationService.IsMaxMessageCountExceeded(int currentMessageCount, OrchestrationRuntimeState runtimeState) => false;
+
+    // A pause would delay all instances. The server delays only the one whose item has failed (R3.62).
+    int IOrchestrationService.GetDelayInSecondsAfterOnProcessException(Exception exception) => 0;
+
+    int IOrchestrationService.GetDelayInSecondsAfterOnFetchException(Exception exception) => 1;
+
+    Task<TaskOrchestrationWorkItem> IOrchestrationService.LockNextTaskOrchestrationWorkItemAsync(
+        TimeSpan receiveTimeout, CancellationToken cancellationToken) =>
+        RunningWorker.TakeAsync(RunningWorker.Turns, ToInstanceItem, receiveTimeout, cancellationToken)!;
+
+    Task<TaskOrchestrationWorkItem> IEntityOrchestrationService.LockNextOrchestrationWorkItemAsync(
+        TimeSpan receiveTimeout, CancellationToken cancellationToken) =>
+        RunningWorker.TakeAsync(RunningWorker.Turns, ToInstanceItem, receiveTimeout, cancellationToken)!;
+
+    Task<TaskOrchestrationWorkItem> IEntityOrchestrationService.LockNextEntityWorkItemAsync(
+        TimeSpan receiveTimeout, CancellationToken cancellationToken) =>
+        RunningWorker.TakeAsync(RunningWorker.Batches, ToInstanceItem, receiveTimeout, cancellationToken)!;
+
+    Task<TaskActivityWorkItem> IOrchestrationService.LockNextTaskActivityWorkItem(
+        TimeSpan receiveTimeout, CancellationToken cancellationToken) =>
+        RunningWorker.TakeAsync<TaskActivityWorkItem>(
+            RunningWorker.Activities, lease => new ActivityItem(lease), receiveTimeout, cancellationToken)!;
+
+    Task IOrchestrationService.RenewTaskOrchestrationWorkItemLockAsync(TaskOrchestrationWorkItem workItem) => Task.CompletedTask;
+
+    Task<TaskActivityWorkItem> IOrchestrationService.RenewTaskActivityWorkItemLockAsync(TaskActivityWorkItem workItem) =>
+        Task.FromResult(workItem);
+
+    Task IOrchestrationService.CompleteTaskOrchestrationWorkItemAsync(
+        TaskOrchestrationWorkItem workItem,
+        OrchestrationRuntimeState newOrchestrationRuntimeState,
+        IList<TaskMessage> outboundMessages,
+        IList<TaskMessage> orchestratorMessages,
+        IList<TaskMessage> timerMessages,
+        TaskMessage continuedAsNewMessage,
+        OrchestrationState orchestrationState) =>
+        ((InstanceItem)workItem).CompleteAsync(new TurnOutcome(
+            workItem.OrchestrationRuntimeState, newOrchestrationRuntimeState, outboundMessages, orchestratorMessages));
+
+    Task IOrchestrationService.CompleteTaskActivityWorkItemAsync(TaskActivityWorkItem workItem, TaskMessage responseMessage)
+    {
+        var item = (ActivityItem)workItem;
+        P.ActivityResponse response = item.ToResponse(responseMessage.Event, server.Limits.PayloadBytes);
+        return item.Lease.Worker.CompleteAsync(item.Lease, (rpc, call) => rpc.CompleteActivityTaskAsync(response, call).ResponseAsync);
+    }
+
+    Task IOrchestrationService.AbandonTaskOrchestrationWorkItemAsync(TaskOrchestrationWorkItem workItem) =>
+        AbandonAsync(((InstanceItem)workItem).Lease);
+
+    Task IOrchestrationService.ReleaseTaskOrchestrationWorkItemAsync(TaskOrchestrationWorkItem workItem) =>
+        AbandonAsync(((InstanceItem)workItem).Lease);
+
+    Task IOrchestrationService.AbandonTaskActivityWorkItemAsync(TaskActivityWorkItem workItem) =>
+        AbandonAsync(((ActivityItem)workItem).Lease);
+
+    private static Task AbandonAsync(Lease lease) => lease.Worker.AbandonAsync(lease);
+
+    private TaskOrchestrationWorkItem ToInstanceItem(Lease lease) => lease.Item.OrchestratorRequest is null
+        ? new BatchItem(lease, IsClassic, AppVersion)
+        : new TurnItem(lease, IsClassic);
+}

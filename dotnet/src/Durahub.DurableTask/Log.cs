@@ -1,0 +1,43 @@
+using Microsoft.Extensions.Logging;
+
+namespace Durahub.DurableTask;
+
+/// <summary>All messages of the provider.</summary>
+internal static partial class Log
+{
+    [LoggerMessage(1, LogLevel.Information, "Connected to {Server} as worker {WorkerId}.")]
+    public static partial void Connected(this ILogger logger, string server, string workerId);
+
+    [LoggerMessage(2, LogLevel.Information, "The stream of work has ended, so the worker connects again. {Problem}")]
+    public static partial void StreamEnded(this ILogger logger, string problem);
+
+    [LoggerMessage(3, LogLevel.Error, "The worker gets no work, and keeps trying. {Problem}")]
+    public static partial void CannotConnect(this ILogger logger, string problem);
+
+    [LoggerMessage(4, LogLevel.Warning, "The answer for a work item of {InstanceId} has not arrived yet, so the worker repeats it. {Problem}")]
+    public static partial void RepeatingAnswer(this ILogger logger, string instanceId, string problem);
+
+    [LoggerMessage(5, LogLevel.Error, "The answer for a work item of {InstanceId} is lost, so the item may run again. {Problem}")]
+    public static partial void LostAnswer(this ILogger logger, string instanceId, string problem);
+
+    [LoggerMessage(6, LogLevel.Information, "The worker stops, and waits up to {Timeout} for {Count} work items.")]
+    public static partial void Draining(this ILogger logger, int count, TimeSpan timeout);
+
+    [LoggerMessage(7, LogLevel.Warning, "{Count} work items have not ended within DrainTimeout. Other workers will run them again.")]
+    public static partial void DrainTimedOut(this ILogger logger, int count);
+
+    [LoggerMessage(8, LogLevel.Warning, "{EventType} for {InstanceId} is dropped, because the instance does not exist.")]
+    public static partial void DroppedMessage(this ILogger logger, string eventType, string instanceId);
+
+    [LoggerMessage(9, LogLevel.Error, "Entity {InstanceId} has sent a signal or a start to an id of {Length} characters. The limit is {Limit} (limits.max_instance_id_length), so the server drops it.")]
+    public static partial void IdTooLong(this ILogger logger, string instanceId, int length, long limit);
+
+    [LoggerMessage(10, LogLevel.Error, "A work item of {InstanceId} cannot be converted: {ErrorType}.")]
+    public static partial void CannotConvert(this ILogger logger, string instanceId, string errorType);
+
+    [LoggerMessage(11, LogLevel.Warning, "The history of {InstanceId} cannot be loaded, so its turn runs later. {Problem}")]
+    public static partial void CannotLoadHistory(this ILogger logger, string instanceId, string problem);
+
+    [LoggerMessage(12, LogLevel.Warning, "Durahub does not support extended sessions, so extendedSessionsEnabled has no effect.")]
+    public static partial void NoExtendedSessions(this ILogger logger);
+}

@@ -1,0 +1,21 @@
+namespace Durahub.DurableTask.Work;
+
+/// <summary>A work item that this worker has received, and for which the server has not confirmed an answer.</summary>
+internal sealed class Lease(Worker worker, P.WorkItem item)
+{
+    private int isAnswered;
+
+    /// <summary>The service can be stopped and started again while DTFx still runs an item of the earlier worker.</summary>
+    public Worker Worker { get; } = worker;
+
+    public P.WorkItem Item { get; } = item;
+
+    public string Token => Item.CompletionToken;
+
+    public string InstanceId => Item.OrchestratorRequest?.InstanceId
+        ?? Item.ActivityRequest?.OrchestrationInstance.InstanceId
+        ?? Item.EntityRequestV2.InstanceId;
+
+    /// <summary>Records that a completion or an abandon has begun. Returns false if one had begun before.</summary>
+    public bool BeginAnswer() => Interlocked.Exchange(ref isAnswered, 1) == 0;
+}

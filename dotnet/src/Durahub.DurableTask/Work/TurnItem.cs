@@ -1,0 +1,99 @@
+using System.Collections.ObjectModel;
+using System.Diagnostics;
+using DurableTask.Core;
+using DurableTask.Core.History;
+using DurableTask.Core.Tracing;
+using Durahub.DurableTask.Conversion;
+using Google.Protobuf.WellKnownTypes;
+
+namespace Durahub.DurableTask.Work;
+
+/// <summary>A turn of an orchestration, as DTFx runs it.</summary>
+internal sealed class TurnItem : InstanceItem
+{
+    private readonly DateTime clock;
+
+    public TurnItem(Lease lease, bool isClassic)
+        : base(lease)
+    {
+        P.OrchestratorRequest request = lease.Item.OrchestratorRequest;
+        var instance = new OrchestrationInstance { InstanceId = request.InstanceId, ExecutionId = request.ExecutionId };
+        List<HistoryEvent> past = [.. request.PastEvents.Select(it => it.ToPlayed(instance, isClassic))];
+        List<HistoryEvent> news = [.. request.NewEvents.Select(it => it.ToCore(instance, isClassic))];
+
+        // DTFx adds its own event for the beginning of the turn.
+        clock = news.OfType<OrchestratorStartedEvent>().First().Timestamp;
+        news.RemoveAll(it => it is OrchestratorStartedEvent);
+        RestoreSpan(past.Concat(news).OfType<ExecutionStartedEvent>().First().ParentTraceContext, request.OrchestrationTraceContext);
+        OrchestrationRuntimeState = new OrchestrationRuntimeState(past);
+        NewMessages = new ClockSettingMessages(
+            [.. news.Select(it => new TaskMessage { OrchestrationInstance = instance, Event = it })], this);
+    }
+
+    public override Task CompleteAsync(TurnOutcome outcome)
+    {
+        if (outcome.First.NewEvents[0].Timestamp != clock)
+        {
+            throw new NotSupportedException(
+                "This version of DTFx has not used the time of Durahub, so a replay of the turn would differ. Upgrade the "
+                + "package Durahub.DurableTask, or use the version of Microsoft.Azure.DurableTask.Core that it depends on.");
+        }
+
+        var response = new P.OrchestratorResponse
+        {
+            InstanceId = InstanceId,
+            CompletionToken = Lease.Token,
+            CustomStatus = outcome.First.Status,
+        };
+        if (outcome.First.ExecutionStartedEvent?.ParentTraceContext is { SpanId: { } spanId, ActivityStartTime: { } start })
+        {
+            response.OrchestrationTraceContext = new() { SpanID = spanId, SpanStartTime = Timestamp.FromDateTimeOffset(start) };
+        }
+
+        try
+        {
+            response.Actions.Add(TurnActions.From(outcome, Lease.Worker.Server.Limits.PayloadBytes));
+        }
+        catch (Exception error)
+        {
+            // Another attempt would fail in the same way.
+            P.TaskFailureDetails failure = Failure.Unconvertible("the actions of the orchestration", error);
+            response.Actions.Add(new P.OrchestratorAction
+            {
+                CompleteOrchestration = new() { OrchestrationStatus = P.OrchestrationStatus.Failed, FailureDetails = failure },
+            });
+        }
+
+        return Lease.Worker.CompleteAsync(Lease, (rpc, options) => rpc.CompleteOrchestratorTaskAsync(response, options).ResponseAsync);
+    }
+
+    /// <summary>DTFx keeps the span of an orchestration in its start event, which the server never changes (R6.5).</summary>
+    private static void RestoreSpan(DistributedTraceContext? trace, P.OrchestrationTraceContext? span)
+    {
+        if (trace is not null && span?.SpanID is not null && ActivityContext.TryParse(trace.TraceParent, null, out ActivityContext parent))
+        {
+            trace.SpanId = span.SpanID;
+            trace.Id = $"00-{parent.TraceId}-{span.SpanID}-{(int)parent.TraceFlags:x2}";
+            trace.ActivityStartTime = span.SpanStartTime?.ToDateTimeOffset();
+        }
+    }
+
+    /// <summary>
+    /// DTFx begins a turn with the worker's time, but the history gets the server's. Generated GUIDs depend on this time,
+    /// so a replay would wait for other request ids. DTFx has no hook for the time. However, it enumerates the messages
+    /// after it has created the first event of the turn, and before it runs the orchestrator.
+    /// </summary>
+    private sealed class ClockSettingMessages(IList<TaskMessage> messages, TurnItem item)
+        : Collection<TaskMessage>(messages), IEnumerable<TaskMessage>
+    {
+        IEnumerator<TaskMessage> IEnumerable<TaskMessage>.GetEnumerator()
+        {
+            if (item.OrchestrationRuntimeState.NewEvents is [OrchestratorStartedEvent started])
+            {
+                started.Timestamp = item.clock;
+            }
+
+            return GetEnumerator();
+        }
+    }
+}

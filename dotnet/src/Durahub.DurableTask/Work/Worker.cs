@@ -1,0 +1,318 @@
+using System.Collections.Concurrent;
+using System.Threading.Channels;
+using Durahub.DurableTask.Connection;
+using Grpc.Core;
+using Microsoft.Extensions.Logging;
+using Rpc = Durahub.DurableTask.Protocol.TaskHubSidecarService.TaskHubSidecarServiceClient;
+
+namespace Durahub.DurableTask.Work;
+
+/// <summary>
+/// One run of a worker, from its start to its stop. It holds each work item from its arrival until the server has confirmed
+/// a completion or an abandon.
+/// </summary>
+internal sealed class Worker : IDisposable
+{
+    /// <summary>
+    /// A program can turn on <c>IncludeDetails</c> only after the worker has started, and Durable Functions does so. The
+    /// failure of an earlier item would lack its exception.
+    /// </summary>
+    private static readonly TimeSpan FirstItemDelay = TimeSpan.FromMilliseconds(500);
+
+    /// <summary>How long a stop tries to hand back its items. The server frees them itself when the connection ends.</summary>
+    private static readonly TimeSpan HandBackTimeout = TimeSpan.FromSeconds(5);
+
+    private readonly DurahubOptions options;
+    private readonly WorkStream stream;
+    private readonly ConcurrentDictionary<Lease, bool> held = new();
+    private readonly CancellationTokenSource draining = new();
+    private readonly CancellationTokenSource stopped = new();
+    private readonly TaskCompletionSource drained = new(TaskCreationOptions.RunContinuationsAsynchronously);
+    private Task receiving = Task.CompletedTask;
+    private Task firstItemDelay = Task.CompletedTask;
+
+    /// <summary>Creates a worker. <paramref name="isClassic"/> means that entities share the queue of the orchestrations.</summary>
+    public Worker(Server server, DurahubOptions options, ILogger logger, bool isClassic)
+    {
+        (Server, this.options, Logger) = (server, options, logger);
+        Batches = isClassic ? Turns : Channel.CreateUnbounded<Lease>();
+        stream = new WorkStream(server, logger, CreateRequest, Receive);
+    }
+
+    public Server Server { get; }
+
+    public ILogger Logger { get; }
+
+    // The server bounds these queues, because it sends only as many items as the request allows.
+    public Channel<Lease> Turns { get; } = Channel.CreateUnbounded<Lease>();
+
+    public Channel<Lease> Batches { get; }
+
+    public Channel<Lease> Activities { get; } = Channel.CreateUnbounded<Lease>();
+
+    /// <summary>Returns when the first stream is open.</summary>
+    public async Task StartAsync()
+    {
+        var opened = new TaskCompletionSource(TaskCreationOptions.RunContinuationsAsynchronously);
+
+        // The stream outlives the caller, so it must not continue the caller's trace.
+        using (ExecutionContext.SuppressFlow())
+        {
+            receiving = Task.Run(() => stream.RunAsync(opened, options.RetryTimeout, draining.Token));
+        }
+
+        await opened.Task.ConfigureAwait(false);
+        firstItemDelay = Task.Delay(FirstItemDelay);
+    }
+
+    /// <summary>Returns the next item of a queue, or null after the timeout or the cancellation.</summary>
+    public async Task<T?> TakeAsync<T>(Channel<Lease> queue, Func<Lease, T> convert, TimeSpan timeout, CancellationToken cancellation)
+        where T : class
+    {
+        await firstItemDelay.ConfigureAwait(false);
+
+        // DTFx drops an activity that it gets during its stop, so an item stays in the queue after the cancellation.
+        Lease? lease = null;
+        while (!cancellation.IsCancellationRequested && !queue.Reader.TryRead(out lease))
+        {
+            if (!await WaitAsync(queue, timeout, cancellation).ConfigureAwait(false))
+            {
+                return null;
+            }
+        }
+
+        try
+        {
+            return lease is null ? null : convert(lease);
+        }
+        catch (Exception error)
+        {
+            // A newer worker may be able to read the item. The message of the error could contain a payload.
+            Logger.CannotConvert(lease!.InstanceId, error.GetType().Name);
+            _ = AbandonAsync(lease);
+            return null;
+        }
+    }
+
+    /// <summary>Sends a result. It also counts after an abandon, if no other worker has been faster.</summary>
+    public async Task CompleteAsync(Lease lease, Func<Rpc, CallOptions, Task> complete)
+    {
+        lease.BeginAnswer();
+        if (!await SendAsync(lease, complete).ConfigureAwait(false))
+        {
+            await SendAbandonAsync(lease).ConfigureAwait(false);
+        }
+
+        Forget(lease);
+    }
+
+    /// <summary>Hands an item back, unless it already has an answer.</summary>
+    public async Task AbandonAsync(Lease lease)
+    {
+        if (lease.BeginAnswer())
+        {
+            await SendAbandonAsync(lease).ConfigureAwait(false);
+            Forget(lease);
+        }
+    }
+
+    /// <summary>Takes no more work, and waits for the running items. DTFx itself waits only for a few seconds.</summary>
+    public async Task StopAsync()
+    {
+        if (stopped.IsCancellationRequested)
+        {
+            return;
+        }
+
+        await draining.CancelAsync().ConfigureAwait(false);
+        await receiving.ConfigureAwait(false);
+
+        // A stream that accepts nothing frees the items that were on their way. It also keeps the leases of the running
+        // items, even behind a proxy or across a broken connection.
+        var opened = new TaskCompletionSource(TaskCreationOptions.RunContinuationsAsynchronously);
+        Task keeping = KeepLeasesAsync(opened);
+        foreach (Channel<Lease> queue in new[] { Turns, Batches, Activities })
+        {
+            queue.Writer.TryComplete();
+            while (queue.Reader.TryRead(out Lease? waiting))
+            {
+                _ = AbandonAsync(waiting);
+            }
+        }
+
+        if (!held.IsEmpty)
+        {
+            Logger.Draining(held.Count, options.DrainTimeout);
+            if (!await EndsWithinAsync(drained.Task, options.DrainTimeout).ConfigureAwait(false))
+            {
+                Logger.DrainTimedOut(held.Count);
+            }
+        }
+
+        await EndsWithinAsync(Task.WhenAll([opened.Task, .. held.Keys.Select(AbandonAsync)]), HandBackTimeout).ConfigureAwait(false);
+        await stopped.CancelAsync().ConfigureAwait(false);
+        await keeping.ConfigureAwait(false);
+    }
+
+    /// <summary>Ends the worker without a drain. The sources stay usable, because DTFx may still answer an item.</summary>
+    public void Dispose()
+    {
+        draining.Cancel();
+        stopped.Cancel();
+    }
+
+    private static async Task<bool> EndsWithinAsync(Task task, TimeSpan timeout)
+    {
+        await task.WaitAsync(timeout).ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
+        return task.IsCompleted;
+    }
+
+    private static async Task<bool> WaitAsync(Channel<Lease> queue, TimeSpan timeout, CancellationToken cancellation)
+    {
+        using var limit = CancellationTokenSource.CreateLinkedTokenSource(cancellation);
+        limit.CancelAfter(timeout);
+        try
+        {
+            return await queue.Reader.WaitToReadAsync(limit.Token).ConfigureAwait(false);
+        }
+        catch (OperationCanceledException)
+        {
+            return false;
+        }
+    }
+
+    private async Task KeepLeasesAsync(TaskCompletionSource opened)
+    {
+        // If the first attempt fails, the stop need not wait for it. But running items still need a stream.
+        await stream.RunAsync(opened, TimeSpan.Zero, stopped.Token).ConfigureAwait(false);
+        await opened.Task.ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
+        await stream.RunAsync(null, TimeSpan.Zero, stopped.Token).ConfigureAwait(false);
+    }
+
+    private P.GetWorkItemsRequest CreateRequest() => new()
+    {
+        MaxConcurrentOrchestrationWorkItems = options.MaxConcurrentOrchestrations,
+        MaxConcurrentActivityWorkItems = options.MaxConcurrentActivities,
+        MaxConcurrentEntityWorkItems = options.MaxConcurrentEntities,
+        Capabilities = { P.WorkerCapability.HistoryStreaming },
+        MaxReceiveBytes = Server.ReceiveBytes,
+        WantsOrchestrationTags = true,
+        HeldTokens = { held.Keys.Where(it => it.Item.OrchestratorRequest is null).Select(it => it.Token) },
+
+        // Empty filters would accept everything (R3.8). Operators see this name in the list of workers.
+        WorkItemFilters = draining.IsCancellationRequested ? new() { Orchestrations = { new P.OrchestrationFilter { Name = "(stopping)" } } } : null,
+    };
+
+    private void Receive(P.WorkItem item)
+    {
+        Channel<Lease>? queue = item.RequestCase switch
+        {
+            P.WorkItem.RequestOneofCase.OrchestratorRequest => Turns,
+            P.WorkItem.RequestOneofCase.ActivityRequest => Activities,
+            P.WorkItem.RequestOneofCase.EntityRequestV2 => Batches,
+            _ => null,
+        };
+        if (queue is not null)
+        {
+            var lease = new Lease(this, item);
+            held[lease] = true;
+            _ = EnqueueAsync(queue, lease);
+        }
+    }
+
+    private async Task EnqueueAsync(Channel<Lease> queue, Lease lease)
+    {
+        bool isWhole = lease.Item.OrchestratorRequest is not { RequiresHistoryStreaming: true } turn
+            || await TryLoadHistoryAsync(turn).ConfigureAwait(false);
+        if (!isWhole || !queue.Writer.TryWrite(lease))
+        {
+            await AbandonAsync(lease).ConfigureAwait(false);
+        }
+    }
+
+    /// <summary>A turn must never run with a part of its history, because the orchestration would fail for good.</summary>
+    private async Task<bool> TryLoadHistoryAsync(P.OrchestratorRequest turn)
+    {
+        var request = new P.StreamInstanceHistoryRequest
+        {
+            InstanceId = turn.InstanceId,
+            ExecutionId = turn.ExecutionId,
+            ForWorkItemProcessing = true,
+        };
+        try
+        {
+            turn.PastEvents.Add(await Server.ReadHistoryAsync(request, draining.Token).ConfigureAwait(false));
+
+            // The history is empty if the orchestration has been replaced or purged in the meantime (R2.95).
+            return turn.PastEvents.Count > 0;
+        }
+        catch (Exception error)
+        {
+            if (!draining.IsCancellationRequested)
+            {
+                Logger.CannotLoadHistory(turn.InstanceId, error.Message);
+            }
+
+            return false;
+        }
+    }
+
+    private Task<bool> SendAbandonAsync(Lease lease) => SendAsync(lease, (rpc, call) => lease.Item.RequestCase switch
+    {
+        P.WorkItem.RequestOneofCase.OrchestratorRequest =>
+            rpc.AbandonTaskOrchestratorWorkItemAsync(new() { CompletionToken = lease.Token }, call).ResponseAsync,
+        P.WorkItem.RequestOneofCase.ActivityRequest =>
+            rpc.AbandonTaskActivityWorkItemAsync(new() { CompletionToken = lease.Token }, call).ResponseAsync,
+        _ => (Task)rpc.AbandonTaskEntityWorkItemAsync(new() { CompletionToken = lease.Token }, call).ResponseAsync,
+    });
+
+    /// <summary>
+    /// Repeats an answer until the server has confirmed it. A repetition changes nothing (R3.54). Returns false if the
+    /// server will never accept the answer, or if the worker has stopped.
+    /// </summary>
+    private async Task<bool> SendAsync(Lease lease, Func<Rpc, CallOptions, Task> send)
+    {
+        var backoff = new Backoff();
+        for (int attempt = 1; ; attempt++)
+        {
+            try
+            {
+                await send(Server.Rpc, Server.Attempt(CancellationToken.None)).ConfigureAwait(false);
+                return true;
+            }
+            catch (ObjectDisposedException)
+            {
+                Logger.LostAnswer(lease.InstanceId, "The service has been disposed.");
+                return false;
+            }
+            catch (RpcException error)
+            {
+                // A token may be renewed, a role restored, and a full disk freed.
+                bool canSucceed = Server.IsTransient(error)
+                    || error.StatusCode is StatusCode.Unauthenticated or StatusCode.PermissionDenied or StatusCode.ResourceExhausted;
+                if (!canSucceed || stopped.IsCancellationRequested)
+                {
+                    Logger.LostAnswer(lease.InstanceId, Server.Describe(error));
+                    return false;
+                }
+
+                // A change of the leader needs a few attempts, and no message.
+                if (attempt == 8)
+                {
+                    Logger.RepeatingAnswer(lease.InstanceId, Server.Describe(error));
+                }
+            }
+
+            await backoff.WaitAsync(stopped.Token).ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
+        }
+    }
+
+    private void Forget(Lease lease)
+    {
+        held.TryRemove(lease, out _);
+        if (draining.IsCancellationRequested && receiving.IsCompleted && held.IsEmpty)
+        {
+            drained.TrySetResult();
+        }
+    }
+}

@@ -1,0 +1,48 @@
+using System.Collections.Concurrent;
+using Microsoft.Extensions.Configuration;
+
+namespace Durahub.TestHost;
+
+/// <summary>The input of the orchestrator. Each app has the same scenarios, as far as its library allows.</summary>
+public sealed record Input(string Scenario, string Key = "", int Number = 0);
+
+/// <summary>What the two .NET apps share.</summary>
+public static class App
+{
+    /// <summary>A JSON parser may rewrite a text that looks like a date.</summary>
+    public const string DateLike = "2024-01-02T03:04:05.000Z";
+
+    private static readonly ConcurrentDictionary<string, int> Attempts = new();
+
+    public static IConfiguration Settings { get; set; } = null!;
+
+    /// <summary>The JSON that the function Client has produced.</summary>
+    public static string? ClientResult { get; set; }
+
+    /// <summary>Whether this host runs a deploy whose code does not fit the old histories.</summary>
+    public static bool IsChanged => Settings.GetValue("changed", false);
+
+    /// <summary>Fails as often as the input says, and then returns the number of the attempt.</summary>
+    public static int Flaky(Input input)
+    {
+        int attempt = Attempts.AddOrUpdate(input.Key, 1, (_, last) => last + 1);
+        return attempt > input.Number ? attempt : throw new TimeoutException("no answer from the bank");
+    }
+
+    /// <summary>Records a side effect in a file. Then waits while a file with the name of the key exists.</summary>
+    public static async Task<string> WorkAsync(string key)
+    {
+        string folder = Settings["folder"]!;
+        lock (Attempts)
+        {
+            File.AppendAllLines(Path.Combine(folder, $"runs-{Environment.ProcessId}"), [key]);
+        }
+
+        while (File.Exists(Path.Combine(folder, key)))
+        {
+            await Task.Delay(20);
+        }
+
+        return key;
+    }
+}

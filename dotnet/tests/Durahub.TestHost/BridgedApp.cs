@@ -1,0 +1,36 @@
+using Microsoft.Azure.WebJobs;
+using Microsoft.Azure.WebJobs.Extensions.DurableTask;
+using Newtonsoft.Json;
+using Newtonsoft.Json.Linq;
+
+namespace Durahub.TestHost;
+
+/// <summary>One stub for each function of the Python or Node app, as the Functions host generates them.</summary>
+public static class BridgedApp
+{
+    public static Bridge Bridge { get; set; } = null!;
+
+    [NoAutomaticTrigger]
+    public static async Task Client([DurableClient] string binding) => App.ClientResult = await Bridge.CallAsync(nameof(Client), binding);
+
+    // The stub must block, because it runs on the thread of DTFx. `.Result` would wrap the error, which contains the actions.
+    [FunctionName(nameof(Scenario))]
+    public static string Scenario([OrchestrationTrigger] string history) =>
+        Bridge.CallAsync(nameof(Scenario), history).GetAwaiter().GetResult();
+
+    [FunctionName(nameof(Counter))]
+    public static async Task<JObject> Counter([EntityTrigger] string batch) => (JObject)await CallAsync(nameof(Counter), batch);
+
+    [FunctionName(nameof(Echo))]
+    public static Task<JToken> Echo([ActivityTrigger] string input) => CallAsync(nameof(Echo), input);
+
+    [FunctionName(nameof(Flaky))]
+    public static Task<JToken> Flaky([ActivityTrigger] string input) => CallAsync(nameof(Flaky), input);
+
+    private static async Task<JToken> CallAsync(string name, string? input)
+    {
+        using var reader = new JsonTextReader(new StringReader(await Bridge.CallAsync(name, input ?? "null")));
+        reader.DateParseHandling = DateParseHandling.None;
+        return await JToken.LoadAsync(reader);
+    }
+}

@@ -1,0 +1,148 @@
+// The real Durable extension in a console host, with one of four apps.
+//
+//   Durahub.TestHost --app in-process|isolated|python|node [--bridge:0 PROGRAM --bridge:1 FILE] [--SETTING VALUE]…
+//
+// It prints the address of its HTTP port, and stops gracefully when its standard input ends.
+using System.Collections.Concurrent;
+using System.Diagnostics;
+using Durahub.DurableTask.AzureFunctions;
+using Durahub.TestHost;
+using Microsoft.AspNetCore.Builder;
+using Microsoft.AspNetCore.Http;
+using Microsoft.AspNetCore.Http.Extensions;
+using Microsoft.Azure.WebJobs;
+using Microsoft.Azure.WebJobs.Extensions.DurableTask;
+using Microsoft.Azure.WebJobs.Extensions.DurableTask.ContextImplementations;
+using Microsoft.Azure.WebJobs.Extensions.DurableTask.Options;
+using Microsoft.Azure.WebJobs.Host.Config;
+using Microsoft.Extensions.Configuration;
+using Microsoft.Extensions.DependencyInjection;
+using Microsoft.Extensions.Hosting;
+using Microsoft.Extensions.Logging;
+using Newtonsoft.Json;
+
+IConfiguration settings = new ConfigurationBuilder().AddCommandLine(args).Build();
+App.Settings = settings;
+(string runtime, Type functions) = settings["app"] switch
+{
+    "in-process" => ("dotnet", typeof(InProcessApp)),
+    "isolated" => ("dotnet-isolated", typeof(IsolatedApp)),
+    var language => (language!, typeof(BridgedApp)),
+};
+Environment.SetEnvironmentVariable("FUNCTIONS_WORKER_RUNTIME", runtime);
+
+// With this variable, the extension prints each event for Azure's collector.
+Environment.SetEnvironmentVariable("CONTAINER_NAME", null);
+
+// The bridged orchestrators block their threads.
+ThreadPool.SetMinThreads(64, 64);
+
+var spans = new ConcurrentQueue<Activity>();
+using var listener = new ActivityListener
+{
+    ShouldListenTo = source => source.Name.Contains("DurableTask", StringComparison.Ordinal),
+    Sample = (ref ActivityCreationOptions<ActivityContext> _) => ActivitySamplingResult.AllDataAndRecorded,
+    ActivityStopped = spans.Enqueue,
+};
+ActivitySource.AddActivityListener(listener);
+
+WebApplicationBuilder webBuilder = WebApplication.CreateSlimBuilder();
+webBuilder.Logging.ClearProviders();
+WebApplication web = webBuilder.Build();
+web.Urls.Add("http://127.0.0.1:0");
+IHost host = null!;
+web.MapGet("/hello", () => "Hello over HTTP");
+web.MapGet("/spans/{trace}", (string trace) => spans
+    .Where(span => span.TraceId.ToString() == trace)
+    .Select(span => new { Name = $"{span.Kind} {span.OperationName}", Id = span.SpanId.ToString(), Parent = span.ParentSpanId.ToString() }));
+web.MapGet("/client", async () =>
+{
+    Task call = host.Services.GetRequiredService<IJobHost>().CallAsync("Client");
+    await call.ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
+    return call.Exception?.GetBaseException().Message.ReplaceLineEndings(" ") ?? App.ClientResult;
+});
+web.MapGet("/factory/{hub}/{id}", async (string hub, string id) =>
+{
+    IDurableClient client = host.Services.GetRequiredService<IDurableClientFactory>().CreateClient(new DurableClientOptions { TaskHub = hub });
+    return (await client.GetStatusAsync(id)).RuntimeStatus.ToString();
+});
+web.Map("/runtime/{**path}", ForwardToExtensionAsync);
+await web.StartAsync();
+string address = web.Urls.Single();
+
+// Without this variable, Node's library puts localhost:7071 into status URLs.
+Environment.SetEnvironmentVariable("WEBSITE_HOSTNAME", new Uri(address).Authority);
+using Bridge? bridge = functions == typeof(BridgedApp) ? new Bridge(settings.GetSection("bridge").Get<string[]>()!) : null;
+BridgedApp.Bridge = bridge!;
+
+host = new HostBuilder()
+    .ConfigureAppConfiguration(configuration => configuration.AddConfiguration(settings))
+    .ConfigureWebJobs(builder =>
+    {
+        // The order is that of extensions.json.
+        new DurahubStartup().Configure(builder);
+        builder.AddDurableTask();
+#pragma warning disable CS0618 // The Functions host still implements this interface.
+        builder.Services.AddSingleton<IWebHookProvider>(new WebHook(address));
+        builder.Services.AddSingleton<ITypeLocator>(new OnlyType(functions));
+        if (settings.GetValue("typeNames", false))
+        {
+            builder.Services.AddSingleton<IMessageSerializerSettingsFactory, TypeNames>();
+        }
+    })
+    .ConfigureLogging(logging => logging
+        .AddSimpleConsole(console => console.SingleLine = true)
+        .SetMinimumLevel(settings.GetValue("logLevel", LogLevel.Warning))
+        .AddFilter("Host.Triggers.DurableTask.Durahub", LogLevel.Information))
+    .Build();
+using (host)
+{
+    await host.StartAsync();
+    Console.WriteLine($"listening on {address}");
+    await Console.OpenStandardInput().CopyToAsync(Stream.Null);
+    host.Services.GetRequiredService<IHostApplicationLifetime>().StopApplication();
+    await host.StopAsync();
+}
+
+async Task ForwardToExtensionAsync(HttpContext http)
+{
+    // A start must continue the trace of its header, and not the activity of this web server.
+    Activity.Current = null;
+    using var body = new StreamReader(http.Request.Body);
+    using var request = new HttpRequestMessage(new HttpMethod(http.Request.Method), http.Request.GetEncodedUrl());
+    request.Content = new StringContent(await body.ReadToEndAsync(), null, "application/json");
+    request.Headers.TryAddWithoutValidation("traceparent", [.. http.Request.Headers.TraceParent]);
+    request.Headers.TryAddWithoutValidation("x-ms-continuation-token", [.. http.Request.Headers["x-ms-continuation-token"]]);
+    IAsyncConverter<HttpRequestMessage, HttpResponseMessage> extension =
+        host.Services.GetServices<IExtensionConfigProvider>().OfType<DurableTaskExtension>().Single();
+    using HttpResponseMessage response = await extension.ConvertAsync(request, http.RequestAborted);
+    http.Response.StatusCode = (int)response.StatusCode;
+    http.Response.ContentType = response.Content.Headers.ContentType?.ToString();
+    foreach ((string name, IEnumerable<string> values) in response.Headers)
+    {
+        http.Response.Headers[name] = values.ToArray();
+    }
+
+    await response.Content.CopyToAsync(http.Response.Body);
+}
+
+internal sealed class WebHook(string address) : IWebHookProvider
+{
+    public Uri GetUrl(IExtensionConfigProvider extension) => new(address + "/runtime/webhooks/durabletask?code=key");
+}
+
+internal sealed class OnlyType(Type functions) : ITypeLocator
+{
+    public IReadOnlyList<Type> GetTypes() => [functions];
+}
+
+/// <summary>An app's own serializer also writes the messages of entities.</summary>
+internal sealed class TypeNames : IMessageSerializerSettingsFactory
+{
+    public JsonSerializerSettings CreateJsonSerializerSettings() => new()
+    {
+        TypeNameHandling = TypeNameHandling.All,
+        DateFormatHandling = DateFormatHandling.MicrosoftDateFormat,
+        DateParseHandling = DateParseHandling.None,
+    };
+}

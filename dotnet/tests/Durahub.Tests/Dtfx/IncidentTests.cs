@@ -1,0 +1,154 @@
+using System.Collections.Concurrent;
+using DurableTask.Core;
+using Durahub.DurableTask;
+
+namespace Durahub.Tests.Dtfx;
+
+/// <summary>Broken connections, restarts and stops. Without the worker's care, each would repeat an activity or stall.</summary>
+public sealed class IncidentTests : IAsyncLifetime
+{
+    private readonly ConcurrentQueue<int> runs = new();
+    private readonly TaskCompletionSource<int> release = new(TaskCreationOptions.RunContinuationsAsynchronously);
+    private Node node = null!;
+
+    public async Task InitializeAsync() => node = await Node.StartAsync();
+
+    public Task DisposeAsync()
+    {
+        release.TrySetResult(0);
+        node.Dispose();
+        return Task.CompletedTask;
+    }
+
+    [Fact]
+    public async Task After_a_cut_a_lost_activity_runs_at_once_and_a_running_one_stays()
+    {
+        using var wire = new Wire(node);
+        await using DtfxApp app = await StartAsync(wire.Endpoint);
+        await node.AskAsync("hub", "limit", "default", "--activity", "Echo", "--pause");
+        app.Orchestration("Lost", _ => Task.FromResult(2));
+        await app.BeginAsync("Lost");
+        await BlockAsync(app);
+        await app.UntilAsync("Lost", state => state.OrchestrationStatus == OrchestrationStatus.Running);
+
+        // The server sends the activity of "Lost", and the worker never gets it.
+        wire.DropResponses();
+        await node.AskAsync("hub", "limit", "default", "--activity", "Echo", "--resume");
+        await Wait.UntilAsync(() => wire.DroppedBytes > 100);
+        wire.Cut();
+        Assert.Equal("2", await app.OutputAsync("Lost"));
+        await FinishAsync(app);
+    }
+
+    [Fact]
+    public async Task A_running_activity_survives_a_restart_of_the_server()
+    {
+        await using DtfxApp app = await StartAsync(node.Endpoint);
+        await BlockAsync(app);
+        node.Kill();
+        await node.RestartAsync();
+        await app.RunAsync("Later", _ => Task.FromResult(0));
+        await FinishAsync(app);
+    }
+
+    [Fact]
+    public async Task A_result_is_repeated_until_the_server_is_back()
+    {
+        var logs = new Logs();
+        await using DtfxApp app = await StartAsync(node.Endpoint, options => options.LoggerFactory = logs);
+        await BlockAsync(app);
+        Task<string> output = app.OutputAsync("Blocked");
+        node.Kill();
+        release.SetResult(7);
+        await Wait.UntilAsync(() => logs.Count("so the worker repeats it") == 1);
+        await node.RestartAsync();
+        Assert.Equal(("7", 1), (await output, runs.Count));
+        Assert.Single(logs.Lines, line => line.StartsWith("Error", StringComparison.Ordinal) && line.Contains("Check that the server runs"));
+    }
+
+    [Fact]
+    public async Task A_start_whose_answer_is_lost_counts_once_and_an_event_is_not_repeated()
+    {
+        using var wire = new Wire(node);
+        await using DtfxApp worker = await StartAsync(node.Endpoint);
+        await using DtfxApp client = DtfxApp.On(wire.Endpoint, options => options.TaskHub = "default");
+        await client.Client.GetOrchestrationStateAsync("connects");
+        release.SetResult(7);
+
+        wire.DropResponses();
+        Task<OrchestrationInstance> start = client.BeginAsync("Blocked");
+        await worker.OutputAsync("Blocked");
+        wire.Cut();
+        await start;
+        Assert.Equal(("7", 1), (await worker.OutputAsync("Blocked"), runs.Count));
+
+        worker.Orchestration("Waits", flow => flow.EventAsync("Go"));
+        OrchestrationInstance waits = await client.BeginAsync("Waits");
+        wire.DropResponses();
+        Task raise = client.Client.RaiseEventAsync(waits, "Go", 1);
+        await worker.OutputAsync("Waits");
+        wire.Cut();
+        Assert.EndsWith("The call may have been executed.", (await Assert.ThrowsAsync<DurahubException>(() => raise)).Message);
+    }
+
+    [Fact]
+    public async Task A_forced_stop_waits_for_its_activity_even_across_a_cut_and_takes_no_more_work()
+    {
+        var logs = new Logs();
+        using var wire = new Wire(node);
+        await using DtfxApp stopping = await StartAsync(wire.Endpoint, options => options.LoggerFactory = logs);
+        await BlockAsync(stopping);
+        await using DtfxApp other = await StartAsync(node.Endpoint);
+        Task stop = stopping.Worker.StopAsync(isForced: true);
+        await Wait.UntilAsync(() => logs.Count("Connected to") == 2);
+        wire.Cut();
+
+        // The server frees the items of a lost worker after five seconds.
+        await other.RunAsync("Later", flow => flow.Context.CreateTimer(flow.Context.CurrentUtcDateTime.AddSeconds(6), 0));
+        Assert.False(stop.IsCompleted);
+        await FinishAsync(other);
+        await stop.WaitAsync(Wait.Limit);
+    }
+
+    [Fact]
+    public async Task After_the_drain_timeout_another_worker_gets_the_activity()
+    {
+        await using DtfxApp stopping = await StartAsync(node.Endpoint, options => options.DrainTimeout = TimeSpan.Zero);
+        await BlockAsync(stopping);
+        await stopping.Worker.StopAsync(isForced: true);
+
+        // The client keeps the connection open, so the server cannot tell that the worker has left.
+        await using DtfxApp other = await StartAsync(node.Endpoint);
+        await Wait.UntilAsync(() => runs.Count == 2);
+        release.SetResult(7);
+        Assert.Equal("7", await stopping.OutputAsync("Blocked"));
+    }
+
+    private async Task<DtfxApp> StartAsync(string endpoint, Action<DurahubOptions>? change = null)
+    {
+        var app = DtfxApp.On(endpoint, options =>
+        {
+            options.TaskHub = "default";
+            change?.Invoke(options);
+        });
+        app.Activity("Blocks", (int number) =>
+        {
+            runs.Enqueue(number);
+            return release.Task;
+        });
+        app.Exactly("Blocked", async flow => await flow.CallAsync<int>("Blocks", 1));
+        return await app.StartAsync();
+    }
+
+    private async Task BlockAsync(DtfxApp app)
+    {
+        await app.BeginAsync("Blocked");
+        await Wait.UntilAsync(() => !runs.IsEmpty);
+    }
+
+    private async Task FinishAsync(DtfxApp app)
+    {
+        release.SetResult(7);
+        Assert.Equal(("7", 1), (await app.OutputAsync("Blocked"), runs.Count));
+    }
+}

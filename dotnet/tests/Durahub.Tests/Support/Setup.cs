@@ -1,0 +1,27 @@
+using System.Runtime.CompilerServices;
+
+namespace Durahub.Tests.Support;
+
+/// <summary>What the script <c>dotnet/tests/run</c> has prepared.</summary>
+public static class Setup
+{
+    /// <summary>The folder <c>dotnet/tests</c>.</summary>
+    public static string Sources { get; } = Path.GetFullPath(Path.Combine(ThisFile(), "../../.."));
+
+    public static string Durahub => Required("TEST_DURAHUB");
+
+    /// <summary>The folder with the libraries of the Python and Node apps.</summary>
+    public static string Libraries => Required("TEST_LIBRARIES");
+
+    /// <summary>The connection string of Azurite, if the tests run on Microsoft's provider instead of Durahub.</summary>
+    public static string? Reference => Environment.GetEnvironmentVariable("TEST_AZURITE");
+
+    /// <summary>The folder of this assembly is <c>bin/Durahub.Tests/CONFIGURATION</c>.</summary>
+    public static string TestHost { get; } = Path.Combine(
+        AppContext.BaseDirectory, "../../Durahub.TestHost", new DirectoryInfo(AppContext.BaseDirectory).Name, "Durahub.TestHost.dll");
+
+    private static string Required(string name) =>
+        Environment.GetEnvironmentVariable(name) ?? throw new InvalidOperationException($"{name} is not set. Use dotnet/tests/run.");
+
+    private static string ThisFile([CallerFilePath] string path = "") => path;
+}
