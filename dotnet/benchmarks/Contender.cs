@@ -1,7 +1,6 @@
 using DurableTask.Core;
 using Durahub.DurableTask;
 using Grpc.Net.Client;
-using Microsoft.DurableTask;
 using Microsoft.DurableTask.Client;
 using Microsoft.DurableTask.Worker;
 using Microsoft.Extensions.DependencyInjection;

@@ -156,8 +156,8 @@ impl LeaseTransfer {
         }
     }
 
-    /// Adds the previous leader's leases to the queues, skipping those of finished work. Returns the items of `open`
-    /// that still need a worker.
+    /// Adds the previous leader's leases to the queues, and those that workers have listed. Skips the leases of finished
+    /// work. Returns the items of `open` that still need a worker.
     pub(crate) fn install_leases(
         &self,
         partition: &Partition,
@@ -165,23 +165,22 @@ impl LeaseTransfer {
         mut open: Vec<OpenItem>,
     ) -> Vec<OpenItem> {
         let Dispatcher { queues, partitions, clock, .. } = &*self.dispatcher;
+        let mut leases: HashMap<(HubId, WorkKey), TransferredLease> = HashMap::default();
         for hub in queues.hub_ids() {
             let is_affected = partitions.instance_filter(partition, hub);
-            queues.with_hub(hub, |tables| {
+            let listed = queues.with_hub(hub, |tables| {
                 tables.release_retained_credit(|_, instance| is_affected(instance));
+                tables.listed_leases(clock.now())
             });
-        }
-        if received.is_empty() {
-            return open;
+            let own = listed.into_iter().filter(|lease| lease.work.hub() == hub);
+            leases.extend(own.map(|lease| ((hub, lease.work.key()), lease)));
         }
         let streams = queues.stream_registry.lock().by_global_id();
-        let mut leases: HashMap<(HubId, WorkKey), TransferredLease> = received
-            .into_iter()
-            .filter_map(|lease| {
-                let lease = decode_lease(lease, &streams)?;
-                Some(((lease.work.hub(), lease.work.key()), lease))
-            })
-            .collect();
+        let received = received.into_iter().filter_map(|lease| decode_lease(lease, &streams));
+        leases.extend(received.map(|lease| ((lease.work.hub(), lease.work.key()), lease)));
+        if leases.is_empty() {
+            return open;
+        }
         let mut changed_hubs = BTreeSet::new();
         open.retain(|open| {
             let Some((hub, key, class)) = work_key(open.effect.clone()) else { return true };

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use durahub_proto::wire;
+use durahub_proto::own::task_hub_service_client::TaskHubServiceClient;
 use durahub_proto::wire::history_event::EventType;
 use durahub_proto::wire::operation_action::OperationActionType;
 use durahub_proto::wire::orchestrator_action::OrchestratorActionType as Action;
 use durahub_proto::wire::send_entity_message_action::EntityMessageType as Message;
+use durahub_proto::{own, wire};
 use harness::actions::{action, complete, continue_as_new, schedule_task, start_child};
 use harness::client::expect_ok;
 use harness::worker::Entity;
@@ -160,6 +161,35 @@ async fn new_stream_gets_only_the_items_that_its_worker_does_not_hold() {
     second.expect_nothing(Duration::from_millis(300)).await;
     second.complete_activity(&held, "done").await;
     assert_eq!(second.next_turn().await.request.instance_id, "o1");
+}
+
+/// R10.5
+#[tokio::test]
+async fn listed_activity_keeps_its_lease_and_its_permit_after_a_restart() {
+    let mut server = TestServer::start().await;
+    let limit = own::Limit {
+        kind: own::WorkKind::Activity.into(),
+        name: "A".into(),
+        concurrent: Some(1),
+        grace_milliseconds: Some(3000),
+        ..Default::default()
+    };
+    TaskHubServiceClient::new(server.client().channel()).set_limit(limit).await.unwrap();
+    let (client, mut first) = server.client_and_worker().await;
+    client.start("o1", "O", "").await;
+    let turn = first.next_turn().await;
+    first.complete_turn(&turn, vec![schedule_task(1, "A", ""), schedule_task(2, "A", "")]).await;
+    let held = first.next_activity().await;
+    server.kill9();
+    server.restart().await;
+
+    let held_tokens = vec![held.token.clone()];
+    let stream = wire::GetWorkItemsRequest { stream_number: 2, held_tokens, ..Default::default() };
+    let mut second = connect(&server.client(), stream).await;
+    second.expect_nothing(Duration::from_secs(4)).await;
+    second.complete_activity(&held, "done").await;
+    let next = [second.next().await, second.next().await].map(|it| it.request);
+    assert!(next.iter().any(|it| matches!(it, Some(wire::work_item::Request::ActivityRequest(_)))));
 }
 
 /// R10.6

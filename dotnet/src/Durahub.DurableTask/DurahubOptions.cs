@@ -75,8 +75,8 @@ public sealed class DurahubOptions
             Endpoints.All(it => it is { IsAbsoluteUri: true, Scheme: "http" or "https", UserInfo: "" }),
             "Endpoint must begin with http:// or https://, and must not contain a user name.");
         Require(
-            TaskHub is null || (TaskHub.Length > 0 && TaskHub.All(it => it is > ' ' and <= '~')),
-            "TaskHub must consist of ASCII characters without spaces. `durahub hub list` shows the task hubs.");
+            TaskHub is null || (TaskHub.Length > 0 && TaskHub.All(it => it is > ' ' and <= '~' and not '=')),
+            "TaskHub must consist of ASCII characters without spaces, and a semicolon must follow it. `durahub hub list` shows the task hubs.");
         Require(
             new object?[] { Token, TokenFile, TokenProvider }.Count(it => it is not null) <= 1,
             "Set only one of Token, TokenFile and TokenProvider.");

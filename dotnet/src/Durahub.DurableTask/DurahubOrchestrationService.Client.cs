@@ -110,10 +110,16 @@ public sealed partial class DurahubOrchestrationService : IOrchestrationServiceC
             ParentTraceContext = started.ParentTraceContext.ToProto(),
             OrchestrationIdReusePolicy = dedupeStatuses is null
                 ? null
-                : new() { ReplaceableStatus = { VisibleStatuses.Except(dedupeStatuses).Select(it => it.ToProto()) } },
+                : new() { ReplaceableStatus = { Replaceable(dedupeStatuses) } },
         };
         return server.CallAsync(Repeat.Always, call => server.Rpc.StartInstanceAsync(request, call).ResponseAsync, cancellation);
     }
+
+    /// <summary>Lists from before DTFx could suspend lack that status. Whoever protects a running instance means it too.</summary>
+    private static IEnumerable<P.OrchestrationStatus> Replaceable(OrchestrationStatus[] dedupeStatuses) => VisibleStatuses
+        .Except(dedupeStatuses)
+        .Where(it => it != OrchestrationStatus.Suspended || !dedupeStatuses.Contains(OrchestrationStatus.Running))
+        .Select(it => it.ToProto());
 
     private Task SignalAsync(string id, EventRaisedEvent raised)
     {

@@ -36,6 +36,7 @@ public sealed class ConnectionTests(ConnectionTests.Secured server) : IClassFixt
     [InlineData("Endpoint=http://a;Authentication=secret", "Authentication must be None")]
     [InlineData("Endpoint=http://a;Authentication=DefaultAzure", "Set DurahubOptions.TokenProvider")]
     [InlineData("Endpoint=http://a;Token=secret;TokenFile=b", "only one of")]
+    [InlineData("Endpoint=http://a;TaskHub=orders,Token=secret", "a semicolon must follow")]
     [InlineData("Endpoint=http://a;CaFile=b", "need TLS")]
     [InlineData("Endpoint=https://a;CaFile=/missing.pem", "CaFile must be readable")]
     public void A_wrong_connection_string_gets_a_remedy_and_is_not_repeated(string text, string remedy)
@@ -51,7 +52,7 @@ public sealed class ConnectionTests(ConnectionTests.Secured server) : IClassFixt
     [InlineData("Endpoint=https://localhost:{port};CaFile={other-ca};Token={worker}", "is not valid for CaFile")]
     [InlineData("Endpoint=https://127.0.0.1:{port};CaFile={ca};Token={worker}", "does not contain the host")]
     [InlineData("{tls};Token=durahub_wrong", "Check Token")]
-    [InlineData("{tls};TokenFile=/missing.token", "there is no token")]
+    [InlineData("{tls};TokenFile={worker}", "TokenFile must be the path")]
     [InlineData("{tls};Token={worker};TaskHub=typo", "Task hub not found: typo")]
     [InlineData("{tls};Token={reader}", "A worker needs the role worker")]
     public async Task A_worker_with_a_wrong_connection_says_why_it_cannot_start(string text, string remedy)
@@ -91,7 +92,7 @@ public sealed class ConnectionTests(ConnectionTests.Secured server) : IClassFixt
         await Assert.ThrowsAsync<DurahubException>(() => app.Client.GetOrchestrationStateAsync("any"));
 
         // Windows saves a text with a byte order mark and this line end.
-        await File.WriteAllTextAsync(file, server.Expand("\uFEFF{reader}\r\n"));
+        await File.WriteAllTextAsync(file, server.Expand("\uFEFFBearer {reader}\r\n"));
         Assert.Null(await app.Client.GetOrchestrationStateAsync("any"));
     }
 

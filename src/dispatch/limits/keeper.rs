@@ -292,7 +292,14 @@ impl PermitKeeper {
         let mut busy_queues = BTreeSet::new();
         watched.extend(changed.drain(changed.len().saturating_sub(BATCH)..));
         watched.retain(|item| {
-            let Some(permit) = permits.get(item) else { return false };
+            let Some(permit) = permits.get_mut(item) else { return false };
+            // The worker of a lost activity can get its lease back (R10.5).
+            if matches!(permit.state, PermitState::Lost(_))
+                && item.1.kind() == WorkKind::Activity
+                && self.limiter.queues.with_hub(item.0, |it| it.attach_permit(&item.1, None))
+            {
+                permit.state = PermitState::InUse;
+            }
             if !self.is_needed(item, permit, now) {
                 self.must_unpark = true;
                 self.releases.extend(permits.remove(item).map(|permit| permit.key));

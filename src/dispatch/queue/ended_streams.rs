@@ -37,7 +37,8 @@ const LOST_GATEWAY: StreamEnd = StreamEnd { is_connected: false, is_complete: tr
 
 impl HubQueue {
     /// Adds a worker stream. It takes over the leases of earlier streams of its worker.
-    pub(crate) fn open_stream(&mut self, id: StreamId, offer: StreamOffer, now: i64) {
+    pub(crate) fn open_stream(&mut self, id: StreamId, mut offer: StreamOffer, now: i64) {
+        offer.held.received = now;
         if self.end_earlier_streams(&offer, now) {
             self.streams.open(id, offer);
             self.take_over_leases(now);

@@ -6,19 +6,27 @@
 //! A gateway announces a stream again after it has lost its channel to this node, and the list is then outdated. So each
 //! stream of such a worker has a number, and a list applies only to the leases of streams with lower numbers.
 
+use std::time::Duration;
+
 use super::item::ItemState;
 use super::lease::Lease;
 use super::token::CompletionToken;
 use super::{
-    HubQueue, LeaseId, LeasedWork, StreamEnd, StreamId, StreamOffer, WorkKey, WorkKind, lease_mut,
+    HubQueue, LeaseId, LeasedWork, StreamEnd, StreamId, StreamOffer, TransferredLease, WorkKey,
+    WorkKind, lease_mut, nanos,
 };
 use crate::collections::HashMap;
+
+/// How long a new leader believes a list. A worker often reconnects before the election.
+const LIST_LIFETIME: Duration = Duration::from_secs(30);
 
 /// The items that a worker held when it opened a stream. The default is a worker that lists nothing.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct HeldItems {
     /// Grows with each stream of the worker. 0 if the worker lists nothing.
     pub(super) stream_number: u64,
+    /// When the stream was opened, in nanoseconds since the Unix epoch.
+    pub(super) received: i64,
     /// The `run` and the work of each token, by the item and the `lease` of the token.
     tokens: HashMap<(WorkKey, LeaseId), (u64, LeasedWork)>,
 }
@@ -30,7 +38,7 @@ impl HeldItems {
             let CompletionToken { run, lease, work } = CompletionToken::from_text(text)?;
             work.map(|work| ((work.key(), lease), (run, work)))
         });
-        HeldItems { stream_number, tokens: tokens.collect() }
+        HeldItems { stream_number, received: 0, tokens: tokens.collect() }
     }
 }
 
@@ -65,7 +73,8 @@ impl HubQueue {
         let tokens = self.streams.get(id).map(|it| it.held.tokens.clone()).unwrap_or_default();
         for ((key, lease_id), (run, work)) in tokens {
             let Some(ItemState::Ready(item)) = self.items.get(&key) else { continue };
-            let is_returned = item.retry_history.as_ref().is_some_and(|it| it.abandoned > 0);
+            let past = item.retry_history.as_ref();
+            let is_returned = past.is_some_and(|it| it.abandoned > 0 && it.expired_lease.is_none());
             if key.kind() != WorkKind::Activity || is_returned {
                 continue;
             }
@@ -81,6 +90,29 @@ impl HubQueue {
                 lease.is_in_doubt = true;
             }
         }
+    }
+
+    /// Returns a lease for each activity in a recent list. A new leader needs them, because the previous one has not
+    /// reported its last leases.
+    pub(crate) fn listed_leases(&self, now: i64) -> Vec<TransferredLease> {
+        let recent = self.streams.all().filter(|it| now - it.held.received < nanos(LIST_LIFETIME));
+        let mut leases = Vec::new();
+        for stream in recent {
+            let tokens = stream.held.tokens.iter();
+            let activities = tokens.filter(|((key, _), _)| key.kind() == WorkKind::Activity);
+            leases.extend(activities.map(|((_, id), (run, work))| TransferredLease {
+                work: work.clone(),
+                original: (*run, *id),
+                stream: Some(stream.id),
+                remaining: None,
+                remaining_if_resumed: None,
+                age: 0,
+                worker: stream.worker.clone(),
+                stream_number: stream.held.stream_number,
+                is_in_doubt: true,
+            }));
+        }
+        leases
     }
 }
 

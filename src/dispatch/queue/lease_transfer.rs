@@ -182,7 +182,11 @@ impl HubQueue {
             // The worker may have lost the item with its earlier stream.
             lease.is_in_doubt = transferred.is_in_doubt || !is_same_stream;
         }
-        if self.is_held(&key, stream, transferred.stream_number) == Some(false) {
+        let is_held = self.is_held(&key, stream, transferred.stream_number);
+        if let Some(lease) = lease_mut(&mut self.items, &key, id) {
+            lease.is_in_doubt &= is_held.is_none();
+        }
+        if is_held == Some(false) {
             self.limit_lease(&key, now);
         }
         if let Some(remaining) = transferred.remaining_if_resumed {

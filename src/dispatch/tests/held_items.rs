@@ -80,6 +80,8 @@ fn the_list_applies_to_the_leases_of_a_lost_leader_in_either_order() {
             open(&mut next, 200, 2, &[1]);
         }
         assert_eq!(next.process_deadlines(0), [activity(2)]);
+        next.expire_overdue(false, 5000 * SECOND);
+        assert_eq!(next.next_deadline(), None, "{opens_first}");
     }
 }
 
@@ -92,4 +94,31 @@ fn a_listed_activity_gets_its_lease_back_after_a_long_outage() {
     assert_eq!(assign(&mut hub, 0, 20), Some((activity(2), 2)));
     assert_eq!(assign(&mut hub, 0, 21), None);
     assert_eq!(hub.claim(&activity(1), 11), ClaimResult::Current);
+}
+
+#[test]
+fn a_new_leader_gives_a_recently_listed_activity_its_lease() {
+    let mut next = hub();
+    open(&mut next, 1, 2, &[1]);
+    assert!(next.listed_leases(30 * SECOND).is_empty());
+    for lease in next.listed_leases(SECOND) {
+        next.import_lease(100, (activity(1), class(), 0), lease, SECOND);
+    }
+    assert_eq!(next.imported_lease(&activity(1), (42, 11)), Some(100));
+    assert_eq!(next.process_deadlines(30 * SECOND), []);
+}
+
+#[test]
+fn an_abandon_prevents_only_the_return_of_its_own_lease() {
+    for is_last_end in [true, false] {
+        let mut hub = busy_hub();
+        hub.end_lease(&activity(1), 11, LeaseEnd::Abandoned, 0);
+        if !is_last_end {
+            hub.process_deadlines(30 * SECOND);
+            lease_next_item(&mut hub, 30 * SECOND, 11, 1);
+            hub.end_lease(&activity(1), 11, LeaseEnd::Expired, 30 * SECOND);
+        }
+        open(&mut hub, 2, 2, &[1, 2]);
+        assert_eq!(assign(&mut hub, 30 * SECOND, 20).is_some(), is_last_end);
+    }
 }

@@ -126,7 +126,11 @@ impl GuardedConnection {
                 deadline::end_after(time, pin!(throttle.limit(rule, request, respond))).await
             })
         };
-        let response = authorizer.authorize_call(rule, request, limited).await;
+        let mut response = authorizer.authorize_call(rule, request, limited).await;
+        // A proxy also answers `UNAVAILABLE` if the node has executed the call (R10.7).
+        if response.headers().get("grpc-status").is_some_and(|code| code == "14") {
+            response.headers_mut().insert("durahub-not-executed", HeaderValue::from_static("1"));
+        }
         meter.count(&response, began);
         if let Some(client) = rejected_client(rule, hub, self.info.remote.ip(), &response)
             && !is_command_line

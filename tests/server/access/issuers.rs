@@ -117,4 +117,5 @@ async fn keys_are_requested_through_the_proxy_and_without_keys_a_call_can_be_rep
         status.code() == Code::Unavailable && status.message().contains("could not download"),
         "{status}"
     );
+    assert!(status.metadata().contains_key("durahub-not-executed"), "R10.7");
 }

@@ -14,7 +14,7 @@ use std::path::Path;
 use shelves::{TestText, tests_of};
 
 /// The sections whose rules need tests. Section 9 (BackendService) is not part of this server yet.
-const SECTIONS: [u32; 8] = [1, 2, 3, 4, 5, 6, 7, 8];
+const SECTIONS: [u32; 9] = [1, 2, 3, 4, 5, 6, 7, 8, 10];
 
 /// A rule: `R3.58`, or `R1.13a` with its letter.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

@@ -81,7 +81,7 @@ internal sealed class Server : IDisposable
     public Task EnsureGreetedAsync(CancellationToken cancellation) => CallAsync(
         Repeat.Always, _ => Task.FromResult(true), cancellation);
 
-    /// <summary>Makes a client call, and repeats it for a limited time while the server is unavailable.</summary>
+    /// <summary>Makes a client call, and repeats it for a limited time while the server is unavailable or busy.</summary>
     /// <param name="repeat">Whether the call may count twice.</param>
     /// <param name="call">Makes one attempt.</param>
     /// <param name="cancellation">Ends the call.</param>
@@ -110,10 +110,13 @@ internal sealed class Server : IDisposable
                     throw new DurahubException($"{Describe(error)} The call may have been executed.", error);
                 }
 
-                if (!IsTransient(error) || Stopwatch.GetElapsedTime(start) >= retryTimeout)
+                TimeSpan? pause = IsTransient(error) ? TimeSpan.Zero : Pushback(error);
+                if (pause is null || Stopwatch.GetElapsedTime(start) + pause >= retryTimeout)
                 {
                     throw ToException(error);
                 }
+
+                await Task.Delay(pause.Value, cancellation).ConfigureAwait(false);
             }
 
             await backoff.WaitAsync(cancellation).ConfigureAwait(false);
@@ -165,8 +168,13 @@ internal sealed class Server : IDisposable
 
     public void Dispose() => channel.Dispose();
 
-    /// <summary>The server itself answers <c>UNAVAILABLE</c> only if it has committed nothing (R1.32).</summary>
-    private static bool IsNotExecuted(RpcException error) => error.Status
-        is { DebugException: NotSentException }
-        or { StatusCode: StatusCode.Unavailable, DebugException: null };
+    /// <summary>The code alone does not tell, because it may come from a proxy (R10.7).</summary>
+    private static bool IsNotExecuted(RpcException error) =>
+        error.Status.DebugException is NotSentException || error.Trailers.Get("durahub-not-executed") is not null;
+
+    /// <summary>The pause that a busy server asks for. It has not executed the call.</summary>
+    private static TimeSpan? Pushback(RpcException error) => error.StatusCode == StatusCode.ResourceExhausted
+        && uint.TryParse(error.Trailers.GetValue("grpc-retry-pushback-ms"), CultureInfo.InvariantCulture, out uint pause)
+            ? TimeSpan.FromMilliseconds(pause)
+            : null;
 }

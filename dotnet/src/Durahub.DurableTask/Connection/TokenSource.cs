@@ -13,9 +13,7 @@ internal sealed class TokenSource(Func<CancellationToken, ValueTask<DurahubToken
     public static TokenSource? From(DurahubOptions options) => options switch
     {
         { Token: { } token } => new(_ => ValueTask.FromResult(new DurahubToken(token, DateTimeOffset.MaxValue))),
-        { TokenFile: { } file } => new(async cancellation => new DurahubToken(
-            await File.ReadAllTextAsync(file, cancellation).ConfigureAwait(false),
-            DateTimeOffset.UtcNow + FileLifetime)),
+        { TokenFile: { } file } => new(cancellation => ReadAsync(file, cancellation)),
         { TokenProvider: { } provider } => new(provider),
         _ => null,
     };
@@ -45,6 +43,19 @@ internal sealed class TokenSource(Func<CancellationToken, ValueTask<DurahubToken
 
     public void Dispose() => fetching.Dispose();
 
+    private static async ValueTask<DurahubToken> ReadAsync(string file, CancellationToken cancellation)
+    {
+        try
+        {
+            return new(await File.ReadAllTextAsync(file, cancellation).ConfigureAwait(false), DateTimeOffset.UtcNow + FileLifetime);
+        }
+        catch (Exception error) when (error is IOException or UnauthorizedAccessException)
+        {
+            // The message has the path, which may be the token itself by mistake.
+            throw new IOException($"TokenFile must be the path of a readable file ({error.GetType().Name}).");
+        }
+    }
+
     private async Task<CachedToken> FetchAsync(CancellationToken cancellation)
     {
         DurahubToken token;
@@ -61,6 +72,7 @@ internal sealed class TokenSource(Func<CancellationToken, ValueTask<DurahubToken
         }
 
         string value = token.Value.Trim();
+        value = value.StartsWith("Bearer ", StringComparison.OrdinalIgnoreCase) ? value["Bearer ".Length..].TrimStart() : value;
         if (value.Length == 0 || !value.All(it => it is > ' ' and <= '~'))
         {
             throw new NotSentException("the token must be one word of ASCII characters; pass only the secret itself.");

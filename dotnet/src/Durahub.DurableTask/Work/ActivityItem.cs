@@ -17,7 +17,7 @@ internal sealed class ActivityItem : TaskActivityWorkItem
         {
             OrchestrationInstance = request.OrchestrationInstance.ToCore(),
             OrchestrationExecutionContext = ExecutionContext(new Dictionary<string, string>(request.OrchestrationTags)),
-            Event = new TaskScheduledEvent(request.TaskId, request.Name, request.Version, request.Input)
+            Event = new ScheduledEvent(lease, request)
             {
                 Tags = request.Tags.ToCore(),
                 ParentTraceContext = request.ParentTraceContext.ToCore(),
@@ -61,5 +61,19 @@ internal sealed class ActivityItem : TaskActivityWorkItem
         var context = new OrchestrationExecutionContext();
         typeof(OrchestrationExecutionContext).GetProperty(nameof(context.OrchestrationTags))!.SetValue(context, tags);
         return context;
+    }
+
+    /// <summary>DTFx does not report that it begins an activity. But its first step is to check the type of the event.</summary>
+    private sealed class ScheduledEvent(Lease lease, P.ActivityRequest request)
+        : TaskScheduledEvent(request.TaskId, request.Name, request.Version, request.Input)
+    {
+        public override EventType EventType
+        {
+            get
+            {
+                lease.HasBegun = true;
+                return base.EventType;
+            }
+        }
     }
 }

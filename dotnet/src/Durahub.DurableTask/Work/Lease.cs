@@ -16,6 +16,9 @@ internal sealed class Lease(Worker worker, P.WorkItem item)
         ?? Item.ActivityRequest?.OrchestrationInstance.InstanceId
         ?? Item.EntityRequestV2.InstanceId;
 
+    /// <summary>Whether DTFx has begun to run the activity.</summary>
+    public bool HasBegun { get; set; }
+
     /// <summary>Records that a completion or an abandon has begun. Returns false if one had begun before.</summary>
     public bool BeginAnswer() => Interlocked.Exchange(ref isAnswered, 1) == 0;
 }

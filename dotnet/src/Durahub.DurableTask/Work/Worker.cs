@@ -1,5 +1,4 @@
 using System.Collections.Concurrent;
-using System.Threading.Channels;
 using Durahub.DurableTask.Connection;
 using Grpc.Core;
 using Microsoft.Extensions.Logging;
@@ -22,6 +21,9 @@ internal sealed class Worker : IDisposable
     /// <summary>How long a stop tries to hand back its items. The server frees them itself when the connection ends.</summary>
     private static readonly TimeSpan HandBackTimeout = TimeSpan.FromSeconds(5);
 
+    /// <summary>DTFx drops an activity that it gets during its stop. An activity that has not begun after this time is such a one.</summary>
+    private static readonly TimeSpan BeginTimeout = TimeSpan.FromSeconds(5);
+
     private readonly DurahubOptions options;
     private readonly WorkStream stream;
     private readonly ConcurrentDictionary<Lease, bool> held = new();
@@ -35,7 +37,9 @@ internal sealed class Worker : IDisposable
     public Worker(Server server, DurahubOptions options, ILogger logger, bool isClassic)
     {
         (Server, this.options, Logger) = (server, options, logger);
-        Batches = isClassic ? Turns : Channel.CreateUnbounded<Lease>();
+        Turns = new LeaseQueue(Forget);
+        Batches = isClassic ? Turns : new LeaseQueue(Forget);
+        Activities = new LeaseQueue(Forget);
         stream = new WorkStream(server, logger, CreateRequest, Receive);
     }
 
@@ -43,12 +47,11 @@ internal sealed class Worker : IDisposable
 
     public ILogger Logger { get; }
 
-    // The server bounds these queues, because it sends only as many items as the request allows.
-    public Channel<Lease> Turns { get; } = Channel.CreateUnbounded<Lease>();
+    public LeaseQueue Turns { get; }
 
-    public Channel<Lease> Batches { get; }
+    public LeaseQueue Batches { get; }
 
-    public Channel<Lease> Activities { get; } = Channel.CreateUnbounded<Lease>();
+    public LeaseQueue Activities { get; }
 
     /// <summary>Returns when the first stream is open.</summary>
     public async Task StartAsync()
@@ -66,21 +69,12 @@ internal sealed class Worker : IDisposable
     }
 
     /// <summary>Returns the next item of a queue, or null after the timeout or the cancellation.</summary>
-    public async Task<T?> TakeAsync<T>(Channel<Lease> queue, Func<Lease, T> convert, TimeSpan timeout, CancellationToken cancellation)
+    public async Task<T?> TakeAsync<T>(LeaseQueue queue, Func<Lease, T> convert, TimeSpan timeout, CancellationToken cancellation)
         where T : class
     {
         await firstItemDelay.ConfigureAwait(false);
 
-        // DTFx drops an activity that it gets during its stop, so an item stays in the queue after the cancellation.
-        Lease? lease = null;
-        while (!cancellation.IsCancellationRequested && !queue.Reader.TryRead(out lease))
-        {
-            if (!await WaitAsync(queue, timeout, cancellation).ConfigureAwait(false))
-            {
-                return null;
-            }
-        }
-
+        Lease? lease = await queue.TakeAsync(timeout, cancellation).ConfigureAwait(false);
         try
         {
             return lease is null ? null : convert(lease);
@@ -131,15 +125,8 @@ internal sealed class Worker : IDisposable
         // items, even behind a proxy or across a broken connection.
         var opened = new TaskCompletionSource(TaskCreationOptions.RunContinuationsAsynchronously);
         Task keeping = KeepLeasesAsync(opened);
-        foreach (Channel<Lease> queue in new[] { Turns, Batches, Activities })
-        {
-            queue.Writer.TryComplete();
-            while (queue.Reader.TryRead(out Lease? waiting))
-            {
-                _ = AbandonAsync(waiting);
-            }
-        }
-
+        _ = AbandonWaitingAsync();
+        _ = AbandonDroppedAsync();
         if (!held.IsEmpty)
         {
             Logger.Draining(held.Count, options.DrainTimeout);
@@ -149,7 +136,10 @@ internal sealed class Worker : IDisposable
             }
         }
 
-        await EndsWithinAsync(Task.WhenAll([opened.Task, .. held.Keys.Select(AbandonAsync)]), HandBackTimeout).ConfigureAwait(false);
+        // Completions may be on their way too.
+        _ = Task.WhenAll(held.Keys.Select(AbandonAsync));
+        Task answered = held.IsEmpty ? Task.CompletedTask : drained.Task;
+        await EndsWithinAsync(Task.WhenAll(opened.Task, answered), HandBackTimeout).ConfigureAwait(false);
         await stopped.CancelAsync().ConfigureAwait(false);
         await keeping.ConfigureAwait(false);
     }
@@ -159,6 +149,8 @@ internal sealed class Worker : IDisposable
     {
         draining.Cancel();
         stopped.Cancel();
+        _ = AbandonWaitingAsync();
+        drained.TrySetResult();
     }
 
     private static async Task<bool> EndsWithinAsync(Task task, TimeSpan timeout)
@@ -167,18 +159,13 @@ internal sealed class Worker : IDisposable
         return task.IsCompleted;
     }
 
-    private static async Task<bool> WaitAsync(Channel<Lease> queue, TimeSpan timeout, CancellationToken cancellation)
+    private Task AbandonWaitingAsync() =>
+        Task.WhenAll(new[] { Turns, Batches, Activities }.SelectMany(queue => queue.Close()).Select(AbandonAsync));
+
+    private async Task AbandonDroppedAsync()
     {
-        using var limit = CancellationTokenSource.CreateLinkedTokenSource(cancellation);
-        limit.CancelAfter(timeout);
-        try
-        {
-            return await queue.Reader.WaitToReadAsync(limit.Token).ConfigureAwait(false);
-        }
-        catch (OperationCanceledException)
-        {
-            return false;
-        }
+        await Task.Delay(BeginTimeout, stopped.Token).ConfigureAwait(false);
+        await Task.WhenAll(held.Keys.Where(it => it is { Item.ActivityRequest: not null, HasBegun: false }).Select(AbandonAsync)).ConfigureAwait(false);
     }
 
     private async Task KeepLeasesAsync(TaskCompletionSource opened)
@@ -205,7 +192,7 @@ internal sealed class Worker : IDisposable
 
     private void Receive(P.WorkItem item)
     {
-        Channel<Lease>? queue = item.RequestCase switch
+        LeaseQueue? queue = item.RequestCase switch
         {
             P.WorkItem.RequestOneofCase.OrchestratorRequest => Turns,
             P.WorkItem.RequestOneofCase.ActivityRequest => Activities,
@@ -220,11 +207,11 @@ internal sealed class Worker : IDisposable
         }
     }
 
-    private async Task EnqueueAsync(Channel<Lease> queue, Lease lease)
+    private async Task EnqueueAsync(LeaseQueue queue, Lease lease)
     {
         bool isWhole = lease.Item.OrchestratorRequest is not { RequiresHistoryStreaming: true } turn
             || await TryLoadHistoryAsync(turn).ConfigureAwait(false);
-        if (!isWhole || !queue.Writer.TryWrite(lease))
+        if (!isWhole || !queue.TryAdd(lease))
         {
             await AbandonAsync(lease).ConfigureAwait(false);
         }

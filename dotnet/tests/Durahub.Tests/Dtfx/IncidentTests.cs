@@ -1,6 +1,8 @@
 using System.Collections.Concurrent;
 using DurableTask.Core;
+using DurableTask.Core.Exceptions;
 using Durahub.DurableTask;
+using Durahub.DurableTask.Work;
 
 namespace Durahub.Tests.Dtfx;
 
@@ -122,6 +124,73 @@ public sealed class IncidentTests : IAsyncLifetime
         await Wait.UntilAsync(() => runs.Count == 2);
         release.SetResult(7);
         Assert.Equal("7", await stopping.OutputAsync("Blocked"));
+    }
+
+    [Fact]
+    public async Task A_stop_hands_back_an_activity_that_DTFx_has_dropped()
+    {
+        using var service = new DurahubOrchestrationService(node.ConnectionString());
+        IOrchestrationService dropping = service;
+        await node.AskAsync("hub", "limit", "default", "--activity", "Blocks", "--pause");
+        await using DtfxApp first = await StartAsync(node.Endpoint);
+        await first.BeginAsync("Blocked");
+        await first.UntilAsync("Blocked", state => state.OrchestrationStatus == OrchestrationStatus.Running);
+        await first.Worker.StopAsync(isForced: true);
+        await dropping.StartAsync();
+        await node.AskAsync("hub", "limit", "default", "--activity", "Blocks", "--resume");
+        Assert.NotNull(await dropping.LockNextTaskActivityWorkItem(Wait.Limit, CancellationToken.None));
+
+        await dropping.StopAsync().WaitAsync(Wait.Limit);
+        await using DtfxApp other = await StartAsync(node.Endpoint);
+        await FinishAsync(other);
+    }
+
+    [Fact]
+    public async Task Dispose_ends_a_drain()
+    {
+        var logs = new Logs();
+        await using DtfxApp app = await StartAsync(node.Endpoint, options => options.LoggerFactory = logs);
+        await BlockAsync(app);
+        Task stop = app.Worker.StopAsync(isForced: true);
+        await Wait.UntilAsync(() => logs.Count("The worker stops") == 1);
+        ((IDisposable)app.Worker.orchestrationService).Dispose();
+        await stop.WaitAsync(Wait.Limit);
+    }
+
+    [Fact]
+    public async Task A_waiting_turn_is_replaced_when_the_server_sends_it_again()
+    {
+        var forgotten = new List<Lease>();
+        var queue = new LeaseQueue(forgotten.Add);
+        Lease[] turns = [.. "aba".Select(id => new Lease(null!, new() { OrchestratorRequest = new() { InstanceId = $"{id}" } }))];
+        Assert.All(turns, turn => Assert.True(queue.TryAdd(turn)));
+        Assert.Same(turns[2], await queue.TakeAsync(Wait.Limit, CancellationToken.None));
+        Assert.Equal([turns[1]], queue.Close());
+        Assert.Equal([turns[0]], forgotten);
+    }
+
+    [Fact]
+    public async Task A_throttled_call_waits_for_its_turn()
+    {
+        node.Kill();
+        await node.RunAsync("--hub-calls-per-second", "2");
+        await using DtfxApp app = DtfxApp.On(node.Endpoint, options => options.TaskHub = "default");
+        await Task.WhenAll(Enumerable.Range(0, 8).Select(it => app.BeginAsync($"Call{it}")));
+        Assert.NotNull(await app.Client.GetOrchestrationStateAsync("Call7"));
+    }
+
+    [Fact]
+    public async Task A_list_of_statuses_without_Suspended_protects_an_instance()
+    {
+        OrchestrationStatus[] statuses =
+        [
+            OrchestrationStatus.Pending, OrchestrationStatus.Running, OrchestrationStatus.Completed,
+            OrchestrationStatus.Failed, OrchestrationStatus.Terminated,
+        ];
+        await using DtfxApp app = DtfxApp.On(node.Endpoint, options => options.TaskHub = "default");
+        Task StartOnceAsync() => app.Client.CreateOrchestrationInstanceAsync("Any", "", "once", null, null, statuses);
+        await StartOnceAsync();
+        await Assert.ThrowsAsync<OrchestrationAlreadyExistsException>(StartOnceAsync);
     }
 
     private async Task<DtfxApp> StartAsync(string endpoint, Action<DurahubOptions>? change = null)
