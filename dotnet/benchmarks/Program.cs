@@ -10,7 +10,7 @@ if (args is not [var endpoint, var azurite])
     throw new ArgumentException("usage: Durahub.Benchmarks DURAHUB_ENDPOINT AZURITE_CONNECTION_STRING");
 }
 
-const int Count = 3000;
+const int Count = 2000;
 const int Pairs = 5;
 using var service = new DurahubOrchestrationService($"Endpoint={endpoint};TaskHub=dtfx");
 Contender dtfx = await Contender.DtfxAsync(service);
@@ -20,11 +20,11 @@ Contender portable = await Contender.PortableAsync($"Endpoint={endpoint};TaskHub
 var ratios = new List<double>();
 for (int pair = 0; pair <= Pairs; pair++)
 {
-    (double ofDtfx, double ofPortable) = (await RateAsync(dtfx, Count), await RateAsync(portable, Count));
+    (Result ofDtfx, Result ofPortable) = (await MeasureAsync(dtfx, Count), await MeasureAsync(portable, Count));
     if (pair > 0)
     {
-        ratios.Add(ofDtfx / ofPortable);
-        Console.WriteLine($"orchestrations per second: DTFx {ofDtfx:F0}, portable SDK {ofPortable:F0}, ratio {ratios[^1]:F2}");
+        ratios.Add(ofDtfx.Rate / ofPortable.Rate);
+        Console.WriteLine($"DTFx: {ofDtfx}; portable SDK: {ofPortable}; ratio of the rates: {ratios[^1]:F2}");
     }
 }
 
@@ -47,12 +47,14 @@ Contender storage = await Contender.DtfxAsync(new AzureStorageOrchestrationServi
     MaxQueuePollingInterval = TimeSpan.FromMilliseconds(200),
 }));
 await storage.RunManyAsync(16);
-Console.WriteLine($"orchestrations per second: DTFx on Azurite, an emulator of Azure Storage, {await RateAsync(storage, 128):F1}");
+Console.WriteLine($"DTFx on Azurite, an emulator of Azure Storage: {await MeasureAsync(storage, 128)}");
 await storage.StopAsync();
 
-static async Task<double> RateAsync(Contender contender, int count)
+static async Task<Result> MeasureAsync(Contender contender, int count)
 {
-    long start = Stopwatch.GetTimestamp();
+    using var process = Process.GetCurrentProcess();
+    (long start, TimeSpan cpuBefore) = (Stopwatch.GetTimestamp(), process.TotalProcessorTime);
     await contender.RunManyAsync(count);
-    return count / Stopwatch.GetElapsedTime(start).TotalSeconds;
+    process.Refresh();
+    return new Result(count / Stopwatch.GetElapsedTime(start).TotalSeconds, (process.TotalProcessorTime - cpuBefore) / count);
 }
