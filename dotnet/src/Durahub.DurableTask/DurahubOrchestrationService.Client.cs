@@ -115,7 +115,7 @@ public sealed partial class DurahubOrchestrationService : IOrchestrationServiceC
         return server.CallAsync(Repeat.Always, call => server.Rpc.StartInstanceAsync(request, call).ResponseAsync, cancellation);
     }
 
-    /// <summary>Lists from before DTFx could suspend lack that status. Whoever protects a running instance means it too.</summary>
+    /// <summary>The lists of older programs lack the status Suspended. So a list with Running also protects a suspended instance.</summary>
     private static IEnumerable<P.OrchestrationStatus> Replaceable(OrchestrationStatus[] dedupeStatuses) => VisibleStatuses
         .Except(dedupeStatuses)
         .Where(it => it != OrchestrationStatus.Suspended || !dedupeStatuses.Contains(OrchestrationStatus.Running))
