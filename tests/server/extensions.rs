@@ -165,8 +165,29 @@ async fn new_stream_gets_only_the_items_that_its_worker_does_not_hold() {
 
 /// R10.5
 #[tokio::test]
-async fn listed_activity_keeps_its_lease_and_its_permit_after_a_restart() {
-    let mut server = TestServer::start().await;
+#[cfg_attr(not(feature = "slow-tests"), ignore = "depends on speed")]
+async fn listed_activity_gets_its_lease_and_its_permit_back_after_a_restart() {
+    expect_lease_and_permit_after(async |server, _| {
+        server.kill9();
+        server.restart().await;
+    })
+    .await;
+}
+
+/// R10.5
+#[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "depends on speed")]
+async fn listed_activity_gets_its_lease_and_its_permit_back_after_they_have_expired() {
+    expect_lease_and_permit_after(async |server, worker| {
+        worker.drop_stream();
+        server.wait_for_log("lease expired").await;
+    })
+    .await;
+}
+
+async fn expect_lease_and_permit_after(outage: impl AsyncFnOnce(&mut TestServer, &mut Worker)) {
+    let mut server =
+        TestServer::start_with_args(&["--redelivery-grace=1s", "--live-worker-grace=0s"]).await;
     let limit = own::Limit {
         kind: own::WorkKind::Activity.into(),
         name: "A".into(),
@@ -180,8 +201,7 @@ async fn listed_activity_keeps_its_lease_and_its_permit_after_a_restart() {
     let turn = first.next_turn().await;
     first.complete_turn(&turn, vec![schedule_task(1, "A", ""), schedule_task(2, "A", "")]).await;
     let held = first.next_activity().await;
-    server.kill9();
-    server.restart().await;
+    outage(&mut server, &mut first).await;
 
     let held_tokens = vec![held.token.clone()];
     let stream = wire::GetWorkItemsRequest { stream_number: 2, held_tokens, ..Default::default() };
