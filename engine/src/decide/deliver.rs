@@ -7,7 +7,7 @@
 use prost::Message as _;
 
 use super::{
-    Plan, children, descendants, entity_calls, entity_queue, raise_event, repair, rewind,
+    Plan, children, descendants, entity_calls, entity_queue, legacy, raise_event, repair,
     schedules, start, terminate,
 };
 use crate::apply::Applied;
@@ -86,7 +86,7 @@ fn apply_message(plan: &mut Plan<'_>, message: MessageRecord) {
         Some(MessageBody::Rewind(message)) if message.need.is_some() => {
             repair::repair_by_parent(plan, &at, message)
         }
-        Some(MessageBody::Rewind(message)) => rewind::rewind_by_parent(plan, &at, message),
+        Some(MessageBody::Rewind(message)) => legacy::rewind_by_parent(plan, &at, message),
         Some(MessageBody::Operation(message)) => {
             entity_queue::receive_operation(plan, &at, message)
         }

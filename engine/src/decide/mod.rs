@@ -14,14 +14,14 @@ mod entity_calls;
 mod entity_queue;
 mod hubs;
 mod jobs;
+mod legacy;
+mod new_history;
 mod outgoing;
 mod permits;
 mod plan;
 mod purge;
 mod raise_event;
 mod repair;
-mod rewind;
-mod rewrite;
 mod schedules;
 mod signal_entity;
 mod sizes;
@@ -54,7 +54,7 @@ pub(super) fn decide(plan: &mut Plan<'_>, command: Command) -> CommandResult {
         // This arm is never reached, because `apply` calls `deliver` for these commands.
         Command::Deliver(_) => Ok(Reply::Done),
         Command::TruncateOutbox(command) => deliver::truncate_outbox(plan, &command),
-        Command::Rewind(command) => rewind::rewind(plan, command),
+        Command::Rewind(command) => legacy::rewind(plan, command),
         Command::Restart(command) => start::restart(plan, command),
         Command::SignalEntity(command) => signal_entity::signal_entity(plan, command),
         Command::CompleteBatch(command) => entity_batch::complete_batch(plan, command),

@@ -8,9 +8,8 @@ use durahub_proto::wire::history_event::EventType;
 use durahub_proto::wire::{self, OrchestrationStatus};
 
 use super::Plan;
+use super::new_history::{ExecutionIds, append_all, replace_execution_ids};
 use super::outgoing::start_child;
-use super::rewind::append_all;
-use super::rewrite::{ExecutionIds, replace_execution_ids};
 use super::start::{create, new_execution_id, start_by_message};
 use super::turn::reserve_suspension;
 use crate::command::{Repair, Revision};

@@ -4,6 +4,7 @@
 //! orchestrator then makes again. The functions here read no rows. The command `Repair` and the query [`GetRepair`] both
 //! call them, so a preview shows what the command does. The log contains the command, so their results must never change.
 
+mod pairing;
 mod preview;
 mod reset;
 mod rewind;
@@ -15,10 +16,10 @@ use durahub_proto::wire;
 
 use crate::state::{InstanceRecord, SkipReason};
 
+pub use pairing::{Pairing, StepChange, StepKind};
 pub use preview::{
     ChildCheck, GetRepair, Preview, PreviewRefusal, RepairAnswer, StepGroup, StepRef,
 };
-pub use steps::StepKind;
 pub(crate) use steps::{History, Step};
 
 /// The tag of `executionRewound` that marks a reset. Its value is the number of the step.

@@ -1,4 +1,4 @@
-//! Divides a history into steps. The numbers of the steps are those that users see.
+//! A history with its steps, their children and their retries. The numbers of the steps are those that users see.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -8,56 +8,10 @@ use durahub_proto::wire::history_event::EventType;
 use durahub_proto::wire::{self, HistoryEvent};
 use prost::Message as _;
 
+use super::{Pairing, StepChange, StepKind};
 use crate::read;
 use crate::state::{ActionKey, ChildRecord, InstanceKey, InstanceRecord};
 use crate::view::View;
-
-/// Kind of a step.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
-#[repr(i32)]
-#[allow(missing_docs, reason = "the names say everything")]
-pub enum StepKind {
-    Activity = 0,
-    Child = 1,
-    Timer = 2,
-    EntityCall = 3,
-    Lock = 4,
-    Suspension = 5,
-    EventReceived = 6,
-    EventSent = 7,
-    Signal = 8,
-    Rewind = 9,
-    Termination = 10,
-}
-
-impl StepKind {
-    /// Returns the kind and the name of the step that an event begins.
-    pub fn of(event: &EventType) -> Option<(StepKind, &str)> {
-        Some(match event {
-            EventType::TaskScheduled(it) => (StepKind::Activity, &it.name),
-            EventType::SubOrchestrationInstanceCreated(it) => (StepKind::Child, &it.name),
-            EventType::TimerCreated(_) => (StepKind::Timer, "Timer"),
-            EventType::EntityOperationCalled(it) => (StepKind::EntityCall, &it.operation),
-            EventType::EntityLockRequested(_) => (StepKind::Lock, "Lock"),
-            EventType::ExecutionSuspended(_) => (StepKind::Suspension, "Suspension"),
-            EventType::EventRaised(it) => (StepKind::EventReceived, &it.name),
-            EventType::EventSent(it) => (StepKind::EventSent, &it.name),
-            EventType::EntityOperationSignaled(it) => (StepKind::Signal, &it.operation),
-            EventType::ExecutionRewound(it) if it.tags.contains_key(super::RESET_TAG) => {
-                (StepKind::Rewind, "Reset")
-            }
-            EventType::ExecutionRewound(_) => (StepKind::Rewind, "Rewind"),
-            EventType::ExecutionTerminated(_) => (StepKind::Termination, "Termination"),
-            _ => return None,
-        })
-    }
-
-    /// Whether the orchestrator begins such a step. The other steps come from outside.
-    pub(crate) fn is_request(self) -> bool {
-        use StepKind::{EventReceived, Rewind, Suspension, Termination};
-        !matches!(self, Suspension | EventReceived | Rewind | Termination)
-    }
-}
 
 /// A step. `first` and `last` are indices in [`History::events`].
 pub(crate) struct Step {
@@ -86,13 +40,6 @@ pub(crate) struct History {
     /// Number of the events that are not in the inbox.
     pub(crate) stored: usize,
     pub(crate) steps: Vec<Step>,
-}
-
-/// The id with which a result refers to its request.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum RequestId<'a> {
-    Number(i32),
-    Text(&'a str),
 }
 
 impl History {
@@ -195,7 +142,6 @@ impl History {
 
 /// Creates the steps. `children` are the child records, in the order of the history.
 fn pair_events(events: &[HistoryEvent], children: Vec<(ActionKey, ChildRecord)>) -> Vec<Step> {
-    use RequestId::{Number, Text};
     let mut records: BTreeMap<_, VecDeque<_>> = BTreeMap::new();
     for (item, child) in children {
         records
@@ -203,68 +149,31 @@ fn pair_events(events: &[HistoryEvent], children: Vec<(ActionKey, ChildRecord)>)
             .or_default()
             .push_back((item, child));
     }
-    let mut steps: Vec<Step> = Vec::new();
-    // Several requests can have the same id (R3.34).
-    let mut open: BTreeMap<_, VecDeque<usize>> = BTreeMap::new();
-    // The lock that is not released yet, and the number of its entities.
-    let mut section = None;
+    let (mut steps, mut pairing) = (Vec::<Step>::new(), Pairing::default());
     for (index, HistoryEvent { event_id, event_type, .. }) in events.iter().enumerate() {
         let Some(event) = event_type else { continue };
-        if let Some((kind, _)) = StepKind::of(event) {
-            let (mut id, mut child) = (Number(*event_id), None);
-            match event {
-                EventType::EntityOperationCalled(it) => id = Text(&it.request_id),
-                EventType::ExecutionSuspended(_) => id = Text(""),
-                EventType::EntityLockRequested(it) => {
-                    id = Text(&it.critical_section_id);
-                    let set: BTreeSet<_> = it.lock_set.iter().collect();
-                    section = Some((steps.len(), set.len()));
-                }
-                EventType::SubOrchestrationInstanceCreated(it) => {
-                    let same = records.get_mut(&(*event_id, it.instance_id.clone()));
-                    child = same.and_then(VecDeque::pop_front);
-                }
-                _ => {}
-            }
-            open.entry((kind, id)).or_default().push_back(steps.len());
-            let (last, unlock, retries, is_retried, is_retry_timer) = Default::default();
-            steps.push(Step {
-                kind,
-                first: index,
-                last,
-                unlock,
-                retries,
-                is_retried,
-                is_retry_timer,
-                child,
-            });
-            continue;
-        }
-        let request = match event {
-            EventType::TaskCompleted(it) => (StepKind::Activity, Number(it.task_scheduled_id)),
-            EventType::TaskFailed(it) => (StepKind::Activity, Number(it.task_scheduled_id)),
-            EventType::SubOrchestrationInstanceCompleted(it) => {
-                (StepKind::Child, Number(it.task_scheduled_id))
-            }
-            EventType::SubOrchestrationInstanceFailed(it) => {
-                (StepKind::Child, Number(it.task_scheduled_id))
-            }
-            EventType::TimerFired(it) => (StepKind::Timer, Number(it.timer_id)),
-            EventType::EntityOperationCompleted(it) => (StepKind::EntityCall, Text(&it.request_id)),
-            EventType::EntityOperationFailed(it) => (StepKind::EntityCall, Text(&it.request_id)),
-            EventType::EntityLockGranted(it) => (StepKind::Lock, Text(&it.critical_section_id)),
-            EventType::ExecutionResumed(_) => (StepKind::Suspension, Text("")),
-            EventType::EntityUnlockSent(_) => {
-                section = section.and_then(|(lock, entities): (usize, usize)| {
-                    steps[lock].unlock = (entities <= 1).then_some(index);
-                    (entities > 1).then(|| (lock, entities - 1))
+        match pairing.add(*event_id, event) {
+            Some(StepChange::Begins { kind, .. }) => {
+                let child = match event {
+                    EventType::SubOrchestrationInstanceCreated(it) => records
+                        .get_mut(&(*event_id, it.instance_id.clone()))
+                        .and_then(VecDeque::pop_front),
+                    _ => None,
+                };
+                steps.push(Step {
+                    kind,
+                    first: index,
+                    last: None,
+                    unlock: None,
+                    retries: None,
+                    is_retried: false,
+                    is_retry_timer: false,
+                    child,
                 });
-                continue;
             }
-            _ => continue,
-        };
-        if let Some(number) = open.get_mut(&request).and_then(VecDeque::pop_front) {
-            steps[number].last = Some(index);
+            Some(StepChange::Answers(number)) => steps[number].last = Some(index),
+            Some(StepChange::Unlocks(number)) => steps[number].unlock = Some(index),
+            None => {}
         }
     }
     steps

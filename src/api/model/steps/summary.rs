@@ -1,7 +1,5 @@
 //! Turns history events into steps. A step joins the event that begins some work with the event that ends it.
 
-use std::collections::{HashMap, VecDeque};
-
 use bytes::Bytes;
 use durahub_proto::Text;
 use durahub_proto::wire::history_event::EventType;
@@ -11,7 +9,8 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use crate::api::model::{StepAction, Time, excerpt};
-use crate::engine::{EventExtension, repair};
+use crate::engine::EventExtension;
+use crate::engine::repair::{self, Pairing, StepChange};
 
 /// Kind of a step.
 #[derive(Clone, Debug, Serialize, ToSchema, Copy, PartialEq, Eq, Hash)]
@@ -105,9 +104,6 @@ pub(crate) struct Step {
     pub(super) last_event: Option<u32>,
 }
 
-/// The kind of a step, and the id with which its last event refers to the step.
-type StepKey = (StepKind, String);
-
 /// The steps of the first `event_count` events of a history.
 #[derive(Clone, Default)]
 pub(super) struct HistorySummary {
@@ -116,8 +112,7 @@ pub(super) struct HistorySummary {
     pub(super) began_at: Time,
     /// Index of the first event of each part. A read of the history can begin only at such an index.
     part_starts: Vec<u32>,
-    /// Numbers of the open steps. Workers can give several steps the same id (R3.34).
-    open: HashMap<StepKey, VecDeque<usize>>,
+    pairing: Pairing,
     turn: u32,
 }
 
@@ -150,138 +145,86 @@ impl HistorySummary {
         let time = Time::from(timestamp.unwrap_or_default());
         let (payload, failure) = contents(&event);
         let bytes = payload.as_ref().map(Text::len);
-        if let Some(Beginning { kind, name, target, id, due }) = beginning(event_id, &event) {
-            let number = self.steps.len();
-            self.steps.push(Step {
-                number,
-                kind,
-                name: excerpt(name).to_owned(),
-                instance_id: target.map(str::to_owned),
-                state: if id.is_some() { StepState::Open } else { state },
-                turn: self.turn,
-                scheduled_at: time,
-                started_at: None,
-                ended_at: id.is_none().then_some(time),
-                due_at: due.map(Time::from),
-                worker: None,
-                waits_for_worker: false,
-                waits_for_limit: false,
-                error_type: None,
-                input_bytes: bytes,
-                output_bytes: None,
-                interventions: Vec::new(),
-                event_id,
-                first_event: index,
-                last_event: None,
-            });
-            if let Some(id) = id {
-                self.open.entry((kind, id)).or_default().push_back(number);
+        match self.pairing.add(event_id, &event) {
+            Some(StepChange::Begins { kind, is_open }) => {
+                let name = repair::StepKind::of(&event).map_or("", |(_, name)| name);
+                let (target, due) = target_and_due_time(&event);
+                self.steps.push(Step {
+                    number: self.steps.len(),
+                    kind: kind.into(),
+                    name: excerpt(name).to_owned(),
+                    instance_id: target.map(str::to_owned),
+                    state: if is_open { StepState::Open } else { state },
+                    turn: self.turn,
+                    scheduled_at: time,
+                    started_at: None,
+                    ended_at: (!is_open).then_some(time),
+                    due_at: due.map(Time::from),
+                    worker: None,
+                    waits_for_worker: false,
+                    waits_for_limit: false,
+                    error_type: None,
+                    input_bytes: bytes,
+                    output_bytes: None,
+                    interventions: Vec::new(),
+                    event_id,
+                    first_event: index,
+                    last_event: None,
+                });
             }
-        } else if let Some(step) = ended_step(&event).and_then(|key| self.close(&key)) {
-            step.state = if failure.is_some() { StepState::Failed } else { StepState::Completed };
-            step.error_type = failure.map(|failure| excerpt(&failure.error_type).to_owned());
-            (step.ended_at, step.output_bytes, step.last_event) = (Some(time), bytes, Some(index));
-            if let Ok(EventExtension { run_micros: Some(micros) }) =
-                EventExtension::decode(&encoded[..])
-            {
-                let started = Time(time.0.saturating_sub_unsigned(micros.saturating_mul(1000)));
-                step.started_at = Some(started.max(step.scheduled_at));
+            // A lock stays open from its grant to its release.
+            Some(StepChange::Answers(number)) if self.steps[number].kind == StepKind::Lock => {
+                self.steps[number].started_at = Some(time);
             }
+            Some(StepChange::Answers(number) | StepChange::Unlocks(number)) => {
+                let step = &mut self.steps[number];
+                step.state =
+                    if failure.is_some() { StepState::Failed } else { StepState::Completed };
+                step.error_type = failure.map(|failure| excerpt(&failure.error_type).to_owned());
+                (step.ended_at, step.output_bytes) = (Some(time), bytes);
+                step.last_event = Some(index);
+                if let Ok(EventExtension { run_micros: Some(micros) }) =
+                    EventExtension::decode(&encoded[..])
+                {
+                    let started = Time(time.0.saturating_sub_unsigned(micros.saturating_mul(1000)));
+                    step.started_at = Some(started.max(step.scheduled_at));
+                }
+            }
+            None => {}
         }
         match event {
             EventType::ExecutionStarted(_) => self.began_at = time,
             EventType::OrchestratorStarted(_) => self.turn += 1,
-            EventType::EntityLockGranted(grant) => {
-                if let Some(number) = self
-                    .open
-                    .get(&(StepKind::Lock, grant.critical_section_id))
-                    .and_then(VecDeque::front)
-                {
-                    self.steps[*number].started_at = Some(time);
-                }
-            }
-            EventType::ExecutionCompleted(_) => {
-                self.end(time);
-            }
+            EventType::ExecutionCompleted(_) => self.end(time),
             _ => {}
         }
     }
 
     /// Ends the steps that are open at the end of the execution.
     pub(super) fn end(&mut self, time: Time) {
-        for number in std::mem::take(&mut self.open).into_values().flatten() {
-            let step = &mut self.steps[number];
+        for step in self.steps.iter_mut().filter(|step| step.state == StepState::Open) {
             // The end of an orchestration releases the lock that it holds.
             step.state =
                 if step.started_at.is_some() { StepState::Completed } else { StepState::Unneeded };
             step.ended_at = Some(time);
         }
     }
-
-    /// Removes the oldest step with this key from the open steps, and returns the step.
-    fn close(&mut self, key: &StepKey) -> Option<&mut Step> {
-        let numbers = self.open.get_mut(key)?;
-        let number = numbers.pop_front()?;
-        if numbers.is_empty() {
-            self.open.remove(key);
-        }
-        self.steps.get_mut(number)
-    }
 }
 
-/// The first event of a step.
-struct Beginning<'a> {
-    kind: StepKind,
-    name: &'a str,
-    target: Option<&'a str>,
-    /// Id with which the last event refers to the step. `None` if the step has no further event.
-    id: Option<String>,
-    due: Option<prost_types::Timestamp>,
-}
-
-fn beginning(event_id: i32, event: &EventType) -> Option<Beginning<'_>> {
-    let (kind, name) = repair::StepKind::of(event)?;
-    let (action, text) = (Some(event_id.to_string()), Text::as_str);
-    let (target, id, due) = match event {
-        EventType::TaskScheduled(_) => (None, action, None),
-        EventType::SubOrchestrationInstanceCreated(it) => {
-            (Some(it.instance_id.as_str()), action, None)
-        }
-        EventType::TimerCreated(it) => (None, action, it.fire_at),
-        EventType::EntityOperationCalled(it) => {
-            (it.target_instance_id.as_ref().map(text), Some(it.request_id.clone()), None)
-        }
-        EventType::EntityLockRequested(it) => {
-            (it.lock_set.first().map(String::as_str), Some(it.critical_section_id.clone()), None)
-        }
-        EventType::ExecutionSuspended(_) => (None, Some(String::new()), None),
-        EventType::EventSent(it) => (Some(it.instance_id.as_str()), None, None),
+/// Returns the instance to which the first event of a step goes, and the time at which the step is due.
+fn target_and_due_time(event: &EventType) -> (Option<&str>, Option<prost_types::Timestamp>) {
+    let text = Text::as_str;
+    match event {
+        EventType::SubOrchestrationInstanceCreated(it) => (Some(&it.instance_id), None),
+        EventType::TimerCreated(it) => (None, it.fire_at),
+        EventType::EntityOperationCalled(it) => (it.target_instance_id.as_ref().map(text), None),
+        EventType::EntityLockRequested(it) => (it.lock_set.first().map(String::as_str), None),
+        EventType::EventSent(it) => (Some(&it.instance_id), None),
         EventType::EntityOperationSignaled(it) => {
-            (it.target_instance_id.as_ref().map(text), None, it.scheduled_time)
+            (it.target_instance_id.as_ref().map(text), it.scheduled_time)
         }
-        _ => (None, None, None),
-    };
-    Some(Beginning { kind: kind.into(), name, target, id, due })
-}
-
-/// Returns the key of the step that an event ends.
-fn ended_step(event: &EventType) -> Option<StepKey> {
-    Some(match event {
-        EventType::TaskCompleted(it) => (StepKind::Activity, it.task_scheduled_id.to_string()),
-        EventType::TaskFailed(it) => (StepKind::Activity, it.task_scheduled_id.to_string()),
-        EventType::SubOrchestrationInstanceCompleted(it) => {
-            (StepKind::Child, it.task_scheduled_id.to_string())
-        }
-        EventType::SubOrchestrationInstanceFailed(it) => {
-            (StepKind::Child, it.task_scheduled_id.to_string())
-        }
-        EventType::TimerFired(it) => (StepKind::Timer, it.timer_id.to_string()),
-        EventType::EntityOperationCompleted(it) => (StepKind::EntityCall, it.request_id.clone()),
-        EventType::EntityOperationFailed(it) => (StepKind::EntityCall, it.request_id.clone()),
-        EventType::EntityUnlockSent(it) => (StepKind::Lock, it.critical_section_id.clone()),
-        EventType::ExecutionResumed(_) => (StepKind::Suspension, String::new()),
-        _ => return None,
-    })
+        _ => (None, None),
+    }
 }
 
 /// Returns the payload and the error of an event that begins or ends a step.

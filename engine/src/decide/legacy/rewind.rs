@@ -1,16 +1,16 @@
 //! `Rewind` is the rewind of older versions. Their logs contain the command, and a cluster uses it until all its nodes
 //! know `Repair`. It removes handled failures too, so the replay can fail.
 
-use bytes::Bytes;
 use durahub_proto::Text;
 use durahub_proto::wire::history_event::EventType;
 use durahub_proto::wire::{self, OrchestrationStatus};
 
-use super::outgoing::start_child;
-use super::rewrite::{ExecutionIds, Rewritten, rewrite};
-use super::start::{create, new_execution_id, start_by_message};
-use super::{Plan, entity_calls};
+use super::rewrite::{Rewritten, rewrite};
 use crate::command::Rewind;
+use crate::decide::new_history::{ExecutionIds, append_all};
+use crate::decide::outgoing::start_child;
+use crate::decide::start::{create, new_execution_id, start_by_message};
+use crate::decide::{Plan, entity_calls};
 use crate::event::{NO_ID, history};
 use crate::reply::{CommandResult, Rejection, Reply};
 use crate::state::message::{ChildRef, MessageBody, Parent, RewindMessage};
@@ -19,9 +19,6 @@ use crate::state::{
 };
 use crate::time::nanos;
 use crate::{Event, read};
-
-/// Approximate size of each row of a rewritten history, in bytes.
-const ROW_BYTES: usize = 256 * 1024;
 
 pub(crate) fn rewind(plan: &mut Plan<'_>, command: Rewind) -> CommandResult {
     let wire::RewindInstanceRequest { instance_id, reason } = command.request;
@@ -152,27 +149,6 @@ fn begin_rewound_generation(
         plan.append(at, &mut record, vec![rewound]);
     }
     plan.write(at, record);
-}
-
-/// Appends a whole history in rows of about [`ROW_BYTES`].
-pub(super) fn append_all(
-    plan: &mut Plan<'_>,
-    at: &InstanceKey,
-    record: &mut InstanceRecord,
-    events: Vec<Bytes>,
-) {
-    let (mut row, mut bytes) = (Vec::new(), 0);
-    for event in events {
-        bytes += event.len();
-        row.push(event);
-        if bytes >= ROW_BYTES {
-            plan.append(at, record, std::mem::take(&mut row));
-            bytes = 0;
-        }
-    }
-    if !row.is_empty() {
-        plan.append(at, record, row);
-    }
 }
 
 /// Moves the record of a child to the new generation of its parent. If the parent needs a new result, this function

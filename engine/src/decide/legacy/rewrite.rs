@@ -14,10 +14,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use durahub_proto::wire::history_event::EventType;
-use durahub_proto::wire::{self, HistoryEvent, SubOrchestrationInstanceCreatedEvent};
+use durahub_proto::wire::{HistoryEvent, SubOrchestrationInstanceCreatedEvent};
 use prost::Message as _;
 use prost_types::Timestamp;
 
+use crate::decide::new_history::{ExecutionIds, replace_execution_ids};
 use crate::state::{ActionKey, ChildRecord};
 
 /// The data with which the new generation begins.
@@ -34,14 +35,6 @@ pub(crate) struct Rewritten {
     pub(crate) timers: Vec<(i32, Option<Timestamp>)>,
     /// Whether the orchestration needs a turn now (R4.80). Otherwise it only waits for its children.
     pub(crate) is_due: bool,
-}
-
-/// Execution ids of the new generations after a rewind.
-pub(crate) struct ExecutionIds<'a> {
-    /// Execution id of the orchestration.
-    pub(crate) execution: &'a str,
-    /// Execution id of the parent, if the parent was rewound too.
-    pub(crate) parent: Option<&'a str>,
 }
 
 /// Rewrites the history of a failed generation. `children` are the child records of this generation.
@@ -119,24 +112,6 @@ pub(crate) fn rewrite(
         });
     }
     rewritten
-}
-
-/// Returns `executionStarted` with the execution ids of the new generations (R4.76).
-pub(super) fn replace_execution_ids(
-    event_id: i32,
-    timestamp: Option<Timestamp>,
-    mut started: wire::ExecutionStartedEvent,
-    execution_ids: &ExecutionIds<'_>,
-) -> Bytes {
-    if let Some(own) = &mut started.orchestration_instance {
-        own.execution_id = Some(execution_ids.execution.into());
-    }
-    let parent = started.parent_instance.as_mut().and_then(|it| it.orchestration_instance.as_mut());
-    if let (Some(parent), Some(execution)) = (parent, execution_ids.parent) {
-        parent.execution_id = Some(execution.into());
-    }
-    let event_type = Some(EventType::ExecutionStarted(started));
-    HistoryEvent { event_id, timestamp, event_type }.encode_to_vec().into()
 }
 
 /// Pairs each request in a history with its result. A request is an event that starts a step, such as `taskScheduled`.
@@ -246,6 +221,8 @@ impl EventPairs {
 
 #[cfg(test)]
 mod tests {
+    use durahub_proto::wire;
+
     use super::*;
     use crate::event::history;
     use crate::state::InstanceKey;
