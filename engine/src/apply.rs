@@ -25,15 +25,15 @@ pub struct Applied {
 ///
 /// Invalid input must result in a rejection and never in a panic, because every replica would panic.
 pub fn apply(view: &dyn View, stamp: Stamp, command: &Bytes) -> Applied {
-    let Some((command, limits)) = Command::from_bytes(command) else {
+    let Some((command, rules)) = Command::from_bytes(command) else {
         return finish(Plan::new(view, stamp), &Err(Rejection::UnknownCommand));
     };
     let is_result = matches!(command, Command::CompleteActivity(_));
     let mut applied = match command {
-        Command::Deliver(command) => deliver(view, stamp, command),
+        Command::Deliver(command) => deliver(view, stamp, rules.command_set, command),
         command => {
             let mut plan = Plan::new(view, stamp);
-            plan.limits = limits;
+            (plan.limits, plan.command_set) = (rules.limits, rules.command_set);
             let answer = decide(&mut plan, command);
             finish(plan, &answer)
         }

@@ -37,6 +37,11 @@ pub enum Effect {
         /// The activity.
         item: ActionKey,
     },
+    /// An operator has sent an activity again, or has given it a result. Its worker may never answer.
+    ActivityGivenUp {
+        /// The activity.
+        item: ActionKey,
+    },
     /// An entity has operations that a worker can execute.
     EntityReady {
         /// The entity.

@@ -103,6 +103,15 @@ pub enum Event {
         /// Position of the event in the inbox.
         position: Position,
     },
+    /// An ended orchestration keeps an event for a repair.
+    EventKept {
+        /// The orchestration.
+        at: InstanceKey,
+        /// Number of the event among the kept ones.
+        number: u32,
+        /// The encoded history event.
+        event: Bytes,
+    },
     /// Events were appended to the history of an orchestration.
     HistoryAppended {
         /// The orchestration.
@@ -330,6 +339,14 @@ pub struct EventExtension {
     /// For the result of an activity: the time for which the worker had the activity, in microseconds.
     #[prost(uint64, optional, tag = "50000")]
     pub run_micros: Option<u64>,
+}
+
+/// A field of `eventRaised` that only the server reads. Workers ignore it.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct SenderExtension {
+    /// Id of the orchestration that has sent the event. Empty for the event of a client.
+    #[prost(string, tag = "50001")]
+    pub(crate) sender: String,
 }
 
 /// Encodes the result of an activity as a history event.

@@ -14,6 +14,7 @@ use tonic::Status;
 
 use super::admission::admission_class;
 use super::model::SECOND;
+use super::repair::CheckedRepair;
 use super::{Api, propose, propose_admitted, read_partition};
 use crate::clock::Clock;
 use crate::engine::command::{AdvanceJob, Feature, SetJobState};
@@ -122,7 +123,7 @@ impl Api {
         partition: &Partition,
         job: &JobRecord,
     ) -> Result<(usize, bool), Status> {
-        let (spec, number, hub) = (job.spec.clone(), job.number, job.spec.filter.hub);
+        let (mut spec, number, hub) = (job.spec.clone(), job.number, job.spec.filter.hub);
         let mut stored = read_partition(partition, GetJobs { hub, number: Some(number) }).await?;
         let progress = stored.progress.remove(&number).unwrap_or_default();
         if progress.finished {
@@ -150,13 +151,23 @@ impl Api {
             (is_reset || (spec.action() == JobAction::Rewind && self.knows_repairs()), Vec::new());
         if repairs {
             let targets = slice.cursors.iter().map(|it| it.instance.clone()).collect();
+            let mut options =
+                self.complete_options(hub, spec.options.take().unwrap_or_default()).await?;
+            let step = is_reset.then_some(spec.step.as_str());
             for (instance, checked) in
-                self.check_repairs(hub, targets, is_reset.then_some(&spec.step)).await?
+                self.check_repairs(hub, targets, step, options.as_ref()).await?
             {
-                refused.extend(
-                    checked.err().map(|reason| SkippedInstance { instance, reason: reason.into() }),
-                );
+                match (checked, &mut options) {
+                    (Err(reason), _) => {
+                        refused.push(SkippedInstance { instance, reason: reason.into() })
+                    }
+                    (Ok(CheckedRepair { options: Some(own), .. }), Some(all)) => {
+                        all.forgotten_senders.extend(own.forgotten_senders)
+                    }
+                    _ => {}
+                }
             }
+            spec.options = options;
         }
         let (visited, policy) = (slice.cursors.len(), self.0.settings.policy.get());
         let command = Command::AdvanceJob(AdvanceJob {
@@ -172,12 +183,9 @@ impl Api {
             id_length: policy.instance_id_length as u32,
         });
         let class = admission_class(&command);
-        let reply = propose_admitted(
-            partition,
-            command.into_bytes_with_limits(&policy.limits.engine),
-            class,
-        )
-        .await?;
+        let reply =
+            propose_admitted(partition, partition.encode(command, &policy.limits.engine), class)
+                .await?;
         Ok((visited, reply == Reply::Progress { done: true }))
     }
 

@@ -34,6 +34,23 @@ impl Api {
         hub_name: &str,
         mut limit: own::Limit,
     ) -> Result<own::ListLimitsResponse, Status> {
+        // A limit that is set to 0 is paused too, so a later resume must not remove its number.
+        if limit.is_paused()
+            && limit.resumes_with.is_none()
+            && self.0.metadata.supports(Feature::PausedLimits)
+        {
+            let old = self.stored_limit(self.view(hub_name, false).await?.id, &limit).await?;
+            limit.resumes_with = old.and_then(|old| old.with_pause(true).resumes_with);
+        }
+        self.store_limit(hub_name, limit).await
+    }
+
+    /// Like [`Api::set_limit`], but takes nothing from the old limit.
+    pub(super) async fn store_limit(
+        &self,
+        hub_name: &str,
+        mut limit: own::Limit,
+    ) -> Result<own::ListLimitsResponse, Status> {
         self.check_limit(&limit).map_err(Status::invalid_argument)?;
         self.check_upgraded(Feature::Limits, "limits")?;
         if limit.lease().is_some() {
@@ -43,21 +60,17 @@ impl Api {
             self.check_upgraded(Feature::PausedLimits, "pauses that keep the number of a limit")?;
         }
         let hub = self.view(hub_name, false).await?.id;
-        // A limit that is set to 0 is paused too, so a later resume must not remove its number.
-        let old = self.stored_limit(hub, &limit).await?;
-        let keeps_number = limit.is_paused() && self.0.metadata.supports(Feature::PausedLimits);
-        limit.resumes_with =
-            old.filter(|_| keeps_number).and_then(|old| old.with_pause(true).resumes_with);
+        limit.resumes_with = limit.resumes_with.filter(|count| *count > 0 && limit.is_paused());
         let command = SetLimit { hub_name: hub_name.to_owned(), limit: limit.clone() };
         propose(&self.0.metadata, Command::SetLimit(command)).await?;
         tracing::info!(hub = hub_name, kind = limit.kind_name(), %limit, lease_ms = limit.lease_milliseconds, "a limit of the task hub changed");
         self.stored_limits(hub).await?;
         // This node obeys the limit before it answers. The other nodes follow when they apply the command.
         self.0.dispatch.dispatcher.limiter.read_limits(&self.0.metadata);
-        self.list_limits(hub_name).await
+        self.describe_limits(hub_name, Some(&limit)).await
     }
 
-    async fn stored_limits(&self, hub: HubId) -> Result<Vec<WorkLimit>, Status> {
+    pub(super) async fn stored_limits(&self, hub: HubId) -> Result<Vec<WorkLimit>, Status> {
         let stored =
             self.0.metadata.read(|rows| read::work_limits(&EngineView(rows)).remove(&hub)).await;
         Ok(stored.map_err(status::from_cluster_error)?.unwrap_or_default().limits)
@@ -76,6 +89,15 @@ impl Api {
     pub(crate) async fn list_limits(
         &self,
         hub_name: &str,
+    ) -> Result<own::ListLimitsResponse, Status> {
+        self.describe_limits(hub_name, None).await
+    }
+
+    /// `changed` is the limit that the caller has just set.
+    async fn describe_limits(
+        &self,
+        hub_name: &str,
+        changed: Option<&own::Limit>,
     ) -> Result<own::ListLimitsResponse, Status> {
         let (view, metadata) = (self.view(hub_name, false).await?, &self.0.metadata);
         let (hub, mut stored, mut limits) =
@@ -105,11 +127,13 @@ impl Api {
             let waiting =
                 report.as_ref().and_then(|it| it.limited.get(&limit.id).copied()).unwrap_or(0);
             let known = match limit.settings.kind() {
-                _ if running + waiting > 0 => &[][..],
-                own::WorkKind::Orchestrator => &orchestrators,
+                own::WorkKind::Orchestrator => &orchestrators[..],
                 _ => report.as_ref().map_or(&[][..], |it| &it.known_names),
             };
-            let warning = misspelling(&limit.settings.name, known).unwrap_or_default();
+            let is_changed = changed.is_some_and(|it| it.has_same_target(&limit.settings));
+            let warning = unknown_name(&limit.settings.name, known, is_changed)
+                .filter(|_| running + waiting == 0);
+            let warning = warning.unwrap_or_default();
             limits.push(own::LimitStatus {
                 limit: Some(limit.settings),
                 running,
@@ -146,11 +170,21 @@ impl Api {
     }
 }
 
-/// Returns a warning if the name of a limit matches no known name, but is similar to one.
-fn misspelling(name: &str, known: &[String]) -> Option<String> {
+/// Returns a warning if the name of a limit matches no known name. Rare work can have a limit too, so without a sign of a
+/// mistake, only the user who has changed the limit gets the warning.
+fn unknown_name(name: &str, known: &[String], is_changed: bool) -> Option<String> {
     let pattern =
         TextPattern { parts: name.split('*').map(Into::into).collect(), ignores_case: false };
-    let similar = most_similar(name, known.iter().map(String::as_str))?;
-    let is_known = known.iter().any(|it| pattern.matches(&it.to_lowercase()));
-    (!is_known).then(|| format!("no recent work has the name {name}; did you mean {similar}?"))
+    if known.iter().any(|it| pattern.matches(&it.to_lowercase())) {
+        return None;
+    }
+    let advice = match most_similar(name, known.iter().map(String::as_str)) {
+        _ if name.contains(',') => {
+            "a limit has one name or pattern, so set one limit for each name".to_owned()
+        }
+        Some(similar) => format!("did you mean {similar}?"),
+        None if is_changed => "check its spelling".to_owned(),
+        None => return None,
+    };
+    Some(format!("no recent work has the name {name}; {advice}"))
 }

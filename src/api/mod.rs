@@ -50,7 +50,9 @@ pub(crate) mod model;
 mod pages;
 mod purge;
 mod repair;
+mod repair_advice;
 pub(crate) mod restart;
+mod retention;
 mod schedules;
 mod status;
 mod time;
@@ -162,8 +164,8 @@ impl Api {
     /// instances.
     async fn propose(&self, hub: HubId, instance: &str, command: Command) -> Result<Reply, Status> {
         let class = admission::admission_class(&command);
-        let command = command.into_bytes_with_limits(&self.limits().engine);
-        propose_admitted(self.0.partitions.of(hub, instance), command, class).await
+        let partition = self.0.partitions.of(hub, instance);
+        propose_admitted(partition, partition.encode(command, &self.limits().engine), class).await
     }
 
     /// Changes an instance at the request of a client, and logs the change.
@@ -281,7 +283,12 @@ pub(crate) fn stopping_status() -> Status {
 /// Proposes a command that does not depend on the size limits of instances.
 async fn propose(partition: &Partition, command: Command) -> Result<Reply, Status> {
     let class = admission::admission_class(&command);
-    propose_admitted(partition, command.into_bytes(), class).await
+    propose_admitted(
+        partition,
+        partition.encode(command, &crate::engine::InstanceSizes::DEFAULT),
+        class,
+    )
+    .await
 }
 
 /// Proposes an encoded command and returns the engine's reply.

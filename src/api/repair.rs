@@ -3,23 +3,37 @@
 //! A repair can reach descendants in other partitions. So the node first asks all of them, and proposes the command only
 //! if each can follow. The command applies only to the history that the node has checked.
 
-use durahub_proto::{Text, wire};
+use durahub_proto::wire::OrchestrationStatus;
+use durahub_proto::{Text, own, wire};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use tonic::Status;
 
-use super::status::from_rejection;
-use super::{Api, read_partition};
-use crate::engine::command::{ControlStep, Feature, Repair, Revision, Rewind};
-use crate::engine::repair::{GetRepair, Preview, PreviewRefusal, StepGroup, StepRef};
+use super::status::{from_cluster_error, from_rejection};
+use super::{Api, read_partition, repair_advice};
+use crate::engine::command::{
+    ControlStep, Feature, Repair, RepairOptions, Revision, Rewind, StepResult,
+};
+use crate::engine::repair::{GetRepair, Preview, StepRef};
 use crate::engine::state::SkipReason;
+use crate::engine::state::message::ParentRef;
 use crate::engine::{Command, HubId, InstanceKey, Rejection};
+use crate::partition::reader;
 use crate::partition::state_machine::VersionGate as _;
 
 /// Number of children that a preview reads at the same time.
 const READS_AT_ONCE: usize = 16;
 
-/// Maximum number of steps that a refusal names.
-const NAMED_STEPS: usize = 5;
+/// A rewind or a reset, as its user has requested it.
+#[derive(Clone, Default)]
+pub(super) struct RepairRequest {
+    /// The step of a reset. `None` for a rewind.
+    pub(super) step: Option<StepRef>,
+    pub(super) options: RepairOptions,
+    pub(super) reason: Option<Text>,
+    /// The token of an earlier preview.
+    pub(super) token: Option<String>,
+    pub(super) completes: Option<StepResult>,
+}
 
 /// What a repair would do at one moment.
 pub(super) struct CheckedRepair {
@@ -29,55 +43,83 @@ pub(super) struct CheckedRepair {
     /// Number of the step of a reset.
     pub(super) step: Option<u32>,
     pub(super) preview: Preview,
+    /// The options of the command. `None` during an upgrade.
+    pub(super) options: Option<RepairOptions>,
+    parent: Option<ParentRef>,
 }
 
 impl Api {
+    /// Returns the warnings of the rewind's preview.
     pub(crate) async fn rewind(
         &self,
         hub: HubId,
         request: wire::RewindInstanceRequest,
-    ) -> Result<(), Status> {
-        if self.knows_repairs() {
-            return self.repair(hub, request.instance_id, None, request.reason, None).await;
+    ) -> Result<Vec<String>, Status> {
+        let wire::RewindInstanceRequest { repeat_failed, shift_timers, .. } = request;
+        if self.knows_repairs() || repeat_failed || shift_timers {
+            let options = RepairOptions {
+                repeats_failed: repeat_failed,
+                shifts_timers: shift_timers,
+                ..Default::default()
+            };
+            let repair = RepairRequest { options, reason: request.reason, ..Default::default() };
+            return self.repair(hub, request.instance_id, repair).await;
         }
         self.check_payload("reason", request.reason.as_ref())?;
         let instance = request.instance_id.clone();
         let command = Command::Rewind(Rewind { hub, request });
-        self.change(hub, &instance, command, "instance rewound").await
+        self.change(hub, &instance, command, "instance rewound").await.map(|()| Vec::new())
     }
 
     pub(super) fn knows_repairs(&self) -> bool {
         self.0.metadata.supports(Feature::Repairs)
     }
 
-    /// Resets an orchestration to `step`, or without `step` rewinds it. `token` is that of an earlier preview.
+    /// Resets or rewinds an orchestration. Returns the warnings of the preview.
     pub(super) async fn repair(
         &self,
         hub: HubId,
         instance: String,
-        step: Option<StepRef>,
-        reason: Option<Text>,
-        token: Option<&str>,
-    ) -> Result<(), Status> {
+        request: RepairRequest,
+    ) -> Result<Vec<String>, Status> {
+        let RepairRequest { step, options, reason, token, completes } = request;
         self.check_payload("reason", reason.as_ref())?;
-        let checked = Box::pin(self.check_repair(hub, &instance, step.clone())).await?;
+        let options = self.complete_options(hub, options).await?;
+        let checked = Box::pin(self.check_repair(hub, &instance, step.as_ref(), options)).await?;
         if token.is_some_and(|token| token != checked.token) {
             return Err(Status::failed_precondition(format!(
                 "{instance} has changed since the preview; look at the new preview, and suspend the instance if it keeps changing"
             )));
         }
-        if let Some(refusal) = &checked.preview.refusal {
-            return Err(Status::failed_precondition(self.explain_refusal(
-                hub,
-                &instance,
-                step.as_ref(),
-                refusal,
-            )));
+        let hub_name = self.0.dispatch.metrics.hub_name(hub);
+        if let Some(refusal) =
+            repair_advice::refusal(&hub_name, &instance, step.as_ref(), &checked.preview)
+        {
+            return Err(Status::failed_precondition(refusal));
         }
+        let warnings = self.repair_warnings(hub, &instance, &checked).await;
         let done = if step.is_some() { "instance reset" } else { "instance rewound" };
+        let CheckedRepair { revision, options, .. } = checked;
         let repair =
-            Repair { hub, instance: instance.clone(), step, reason, revision: checked.revision };
-        self.change(hub, &instance, Command::Repair(repair), done).await
+            Repair { hub, instance: instance.clone(), step, reason, revision, options, completes };
+        self.change(hub, &instance, Command::Repair(repair), done).await.map(|()| warnings)
+    }
+
+    /// Adds the options that the server chooses. Returns `None` while a node does not know options.
+    pub(super) async fn complete_options(
+        &self,
+        hub: HubId,
+        options: RepairOptions,
+    ) -> Result<Option<RepairOptions>, Status> {
+        if options == RepairOptions::default() && !self.0.metadata.supports(Feature::RepairOptions)
+        {
+            return Ok(None);
+        }
+        self.check_upgraded(Feature::RepairOptions, "the options of rewinds and resets")?;
+        let limits = self.stored_limits(hub).await?;
+        let defers_children =
+            limits.iter().any(|it| it.settings.kind() == own::WorkKind::Orchestrator);
+        Ok(Some(RepairOptions { defers_children, ..options }))
     }
 
     /// Asks an orchestration and its affected descendants what a repair would do.
@@ -85,22 +127,38 @@ impl Api {
         &self,
         hub: HubId,
         instance: &str,
-        step: Option<StepRef>,
+        step: Option<&StepRef>,
+        options: Option<RepairOptions>,
     ) -> Result<CheckedRepair, Status> {
         self.check_upgraded(Feature::Repairs, "resets and previews")?;
+        let (at, now) = (InstanceKey::new(hub, instance), self.0.clock.now());
+        let mut query = GetRepair { at, step: step.cloned(), options, now, ..Default::default() };
+        let checked = self.ask_family(query.clone()).await?;
+        // Only the descendants' answers show whose events a reset must drop.
+        match (&mut query.options, checked.preview.forgotten_senders()) {
+            (Some(options), senders) if !senders.is_empty() => options.forgotten_senders = senders,
+            _ => return Ok(checked),
+        }
+        self.ask_family(query).await
+    }
+
+    async fn ask_family(&self, query: GetRepair) -> Result<CheckedRepair, Status> {
+        let (InstanceKey { hub, instance }, options) = (query.at.clone(), query.options.clone());
         let ask =
             |query: GetRepair| read_partition(self.0.partitions.of(hub, &query.at.instance), query);
-        let answer =
-            ask(GetRepair { at: InstanceKey::new(hub, instance), step, ..Default::default() })
-                .await?;
-        let missing = || from_rejection(Rejection::NotFound { instance: instance.to_owned() });
-        let (revision, step) = (answer.revision.ok_or_else(missing)?, answer.step);
+        let answer = ask(query).await?;
+        let missing = || from_rejection(Rejection::NotFound { instance: instance.clone() });
+        let (revision, step, parent) =
+            (answer.revision.ok_or_else(missing)?, answer.step, answer.parent.clone());
         let token = format!("{}-{}", revision.history_events, answer.execution_id);
-        let mut preview = Preview::new(instance, answer);
+        let mut preview = Preview::new(&instance, answer);
         loop {
+            let search = |parent| reader::find_children(&self.0.partitions, hub, parent);
+            let found = stream::iter(preview.take_searches()).map(search).buffered(READS_AT_ONCE);
+            preview.add_found(hub, found.try_concat().await.map_err(from_cluster_error)?);
             let checks = preview.take_checks();
             if checks.is_empty() {
-                return Ok(CheckedRepair { revision, token, step, preview });
+                return Ok(CheckedRepair { revision, token, step, preview, options, parent });
             }
             let queries: Vec<_> = checks.iter().map(|check| check.query.clone()).collect();
             let answers: Vec<_> =
@@ -109,106 +167,65 @@ impl Api {
         }
     }
 
+    /// Returns what the user of a safe repair should know.
+    pub(super) async fn repair_warnings(
+        &self,
+        hub: HubId,
+        instance: &str,
+        checked: &CheckedRepair,
+    ) -> Vec<String> {
+        let shifts_timers = checked.options.as_ref().is_some_and(|it| it.shifts_timers);
+        let mut warnings = repair_advice::warnings(&checked.preview, shifts_timers);
+        // A parent without a leader must not prevent the repair of its child.
+        if let Some(parent) = checked.parent.as_ref().filter(|_| checked.preview.refusal.is_none())
+            && let Ok(answer) = self.ask_parent(hub, instance, parent).await
+            && answer.has_result
+        {
+            let remedy = if answer.status() == OrchestrationStatus::Failed {
+                "; consider a repair of the parent"
+            } else {
+                ""
+            };
+            warnings.push(format!(
+                "its parent {} has already handled its failure or its result, and will not see the new one{remedy}",
+                parent.instance
+            ));
+        }
+        warnings
+    }
+
     /// Checks the same repair for the targets of a job. Omits instances that no longer exist.
     pub(super) async fn check_repairs(
         &self,
         hub: HubId,
         instances: Vec<String>,
         step: Option<&str>,
-    ) -> Result<Vec<(String, Result<Preview, SkipReason>)>, Status> {
+        options: Option<&RepairOptions>,
+    ) -> Result<Vec<(String, Result<CheckedRepair, SkipReason>)>, Status> {
+        let step = step.map(|name| StepRef { number: None, name: name.to_owned() });
         let mut results = Vec::new();
         for instance in instances {
-            let step = step.map(|name| StepRef { number: None, name: name.to_owned() });
-            let preview = match Box::pin(self.check_repair(hub, &instance, step)).await {
-                Err(status) if status.code() == tonic::Code::NotFound => continue,
-                checked => checked?.preview,
-            };
-            let refusal = preview.refusal.as_ref().map(|it| match it.reason {
-                reason if it.instance == instance || reason == SkipReason::RunningChild => reason,
+            let checked =
+                match Box::pin(self.check_repair(hub, &instance, step.as_ref(), options.cloned()))
+                    .await
+                {
+                    Err(status) if status.code() == tonic::Code::NotFound => continue,
+                    checked => checked?,
+                };
+            let refusal = checked.preview.refusal.as_ref().map(|it| match it.reason {
+                reason @ (SkipReason::RunningChild | SkipReason::ChildReplaced) => reason,
+                reason if it.instance == instance => reason,
                 _ => SkipReason::UnsafeDescendant,
             });
-            results.push((instance, refusal.map_or(Ok(preview), Err)));
+            results.push((instance, refusal.map_or(Ok(checked), Err)));
         }
         Ok(results)
     }
 
-    /// Says why the repair of `root` is not safe, and what to do instead.
-    pub(super) fn explain_refusal(
-        &self,
-        hub: HubId,
-        root: &str,
-        step: Option<&StepRef>,
-        refusal: &PreviewRefusal,
-    ) -> String {
-        let PreviewRefusal { instance, reason, steps } = refusal;
-        let hub = self.0.dispatch.metrics.hub_name(hub);
-        let first = steps.first().cloned().unwrap_or_default();
-        let (cause, number) = (step_name(&first), first.number);
-        let reset = format!("durahub instance reset {instance} --to {number} --task-hub {hub}");
-        let subject =
-            if instance == root { "it".to_owned() } else { format!("its descendant {instance}") };
-        let problem = match reason {
-            SkipReason::NewSteps => {
-                let named: Vec<_> = steps.iter().skip(1).take(NAMED_STEPS).map(step_name).collect();
-                let more = if steps.len() > NAMED_STEPS + 1 { " and more" } else { "" };
-                format!(
-                    "after the failure of {cause}, {subject} has begun {}{more}; to forget these steps and continue before \
-                     the failed one, run: {reset}",
-                    named.join(", ")
-                )
-            }
-            SkipReason::LocksLost => format!(
-                "{subject} failed inside a critical section, and its locks were released; restart it instead, or let it \
-                 lock again with: {reset}"
-            ),
-            SkipReason::NoSuchStep => {
-                let wanted =
-                    step.map(|it| it.number.map_or_else(|| it.name.clone(), |it| it.to_string()));
-                format!(
-                    "its history has no step {:.200}; see: durahub instance steps {instance} --task-hub {hub}",
-                    wanted.unwrap_or_default()
-                )
-            }
-            SkipReason::InCriticalSection => {
-                format!(
-                    "the step is inside a critical section; continue before its lock with: {reset}"
-                )
-            }
-            SkipReason::OpenEntityCall => {
-                format!(
-                    "an entity has not answered {cause} yet, and would execute it twice; wait for the answer"
-                )
-            }
-            SkipReason::Terminating => "its termination was requested; wait for its end".to_owned(),
-            SkipReason::RunningChild if instance == root => {
-                format!(
-                    "it would forget its child {cause}, which is still running; wait for the child, or terminate it"
-                )
-            }
-            SkipReason::RunningChild => {
-                format!(
-                    "it would forget {subject}, which is still running; wait for that instance, or terminate it"
-                )
-            }
-            _ => return Rejection::NotFailed { instance: instance.clone() }.to_string(),
-        };
-        let verb = if step.is_some() { "reset" } else { "rewound" };
-        format!("orchestration instance cannot be {verb}: {root}; {problem}")
-    }
-
     pub(super) async fn control_step(&self, command: ControlStep) -> Result<(), Status> {
         self.check_upgraded(Feature::Repairs, "changes of single steps")?;
-        self.check_payload("result", command.result.as_ref())?;
         let (hub, instance) = (command.hub, command.instance.clone());
         self.change(hub, &instance, Command::ControlStep(command), "step changed by an operator")
             .await
-    }
-}
-
-/// Returns a text such as `pay (step 3)`, or `ship (2 times, from step 4)`.
-pub(super) fn step_name(group: &StepGroup) -> String {
-    match group.count {
-        1 => format!("{} (step {})", group.name, group.number),
-        count => format!("{} ({count} times, from step {})", group.name, group.number),
     }
 }

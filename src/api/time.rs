@@ -22,11 +22,14 @@ const STEPS_TIMEOUT: Duration = Duration::from_secs(30);
 const LAST_TIME: i64 = 7_258_118_400 * SECOND;
 
 impl Api {
-    /// Moves the clock to the next timer whenever the node is idle, until the future is dropped.
-    pub(crate) async fn skip_time(self) {
+    /// Moves the clock to the next timer whenever the node is idle, until the future is dropped. With `needs_waiter`, a client must
+    /// also be waiting for the end of an orchestration.
+    pub(crate) async fn skip_time(self, needs_waiter: bool) {
+        let may_skip =
+            || self.is_alone() && (!needs_waiter || self.0.dispatch.watchers.awaits_an_end());
         loop {
             match self.wait_until_idle().await {
-                Some(time) if time <= LAST_TIME && self.is_alone() => self.0.clock.advance_to(time),
+                Some(time) if time <= LAST_TIME && may_skip() => self.0.clock.advance_to(time),
                 _ => tokio::time::sleep(TIMER_POLL).await,
             }
         }
@@ -52,24 +55,29 @@ impl Api {
             ));
         }
         // The time counts from the end of the running work, so it includes the timers that this work creates.
-        let mut next = self.wait_for_work().await;
+        let mut has_left_work_running = false;
+        let mut next = self.wait_for_work(&mut has_left_work_running).await;
         let (end, began) = (clock.now().saturating_add(nanos), Instant::now());
         while let Some(time) = next
             && time < end
             && began.elapsed() < STEPS_TIMEOUT
         {
             clock.advance_to(time);
-            next = self.wait_for_work().await;
+            next = self.wait_for_work(&mut has_left_work_running).await;
         }
         clock.advance_to(end);
-        self.wait_for_work().await;
+        self.wait_for_work(&mut false).await;
         tracing::info!(by = %humantime::format_duration(Duration::from_millis(request.milliseconds)), "the clock has moved forward");
-        Ok(own::AdvanceTimeResponse { now: clock.now() })
+        Ok(own::AdvanceTimeResponse {
+            now: clock.now(),
+            has_left_work_running: has_left_work_running && nanos > 0,
+        })
     }
 
-    /// Like [`Api::wait_until_idle`], but waits at most [`WORK_TIMEOUT`].
-    async fn wait_for_work(&self) -> Option<i64> {
+    /// Like [`Api::wait_until_idle`], but waits at most [`WORK_TIMEOUT`]. Sets `is_late` if the work takes longer.
+    async fn wait_for_work(&self, is_late: &mut bool) -> Option<i64> {
         let next = timeout(WORK_TIMEOUT, self.wait_until_idle()).await;
+        *is_late |= next.is_err();
         next.unwrap_or_else(|_| idle::next_event(&self.0.dispatch.dispatcher))
     }
 

@@ -44,12 +44,19 @@ impl Api {
     pub(crate) async fn waiting_reasons(
         &self,
         hub: HubId,
-        instance: &str,
+        request: &own::GetWaitingReasonsRequest,
         reservation: &RequestReservation,
     ) -> Result<Response<own::GetWaitingReasonsResponse>, Status> {
+        let instance = &request.instance_id;
         let reserved = self.reserve_response(reservation).await?;
         let reasons = self.explain_wait(hub, instance, true).await?;
-        Ok(reserved.respond(own::GetWaitingReasonsResponse { reasons }))
+        let mut response = own::GetWaitingReasonsResponse { reasons, ..Default::default() };
+        if response.reasons.is_empty() {
+            response.retention = self.explain_retention(hub, instance).await?.unwrap_or_default();
+            response.has_running_descendant =
+                request.checks_descendants && self.terminates_descendants(hub, instance).await?;
+        }
+        Ok(reserved.respond(response))
     }
 
     /// Like [`Api::waiting_reasons`]. Without `payloads`, the texts contain no error message and no reason of a

@@ -42,7 +42,7 @@ const STREAM_WINDOW: u32 = 1 << 20;
 const CONNECTION_WINDOW: u32 = 8 << 20;
 /// Maximum size of a message in bytes. Servers must not send messages above 4 MiB (R1.23), but the command line also
 /// accepts larger ones.
-const MAX_MESSAGE: usize = 64 << 20;
+pub(super) const MAX_MESSAGE: usize = 64 << 20;
 
 /// Arguments for the connection to a server and for the output.
 #[derive(Args, Clone, Debug)]

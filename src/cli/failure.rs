@@ -7,6 +7,8 @@ use std::fmt;
 
 use tonic::{Code, Status};
 
+use crate::input::controls::escape_controls;
+
 /// Explains the exit codes in the help of the commands.
 pub(super) const EXIT_CODES: &str = "Exit codes:
   0  the command succeeded
@@ -91,7 +93,7 @@ impl From<Status> for Failure {
         };
         let mut message = match status.message() {
             "" => status.code().description().to_owned(),
-            text => text.to_owned(),
+            text => escape_controls(text),
         };
         // If the connection breaks, the message of the gRPC status is very general. Its source errors contain the real
         // cause.

@@ -17,6 +17,7 @@ use super::json::{cell, items, parse, time};
 use super::values::{filter_text, parse_time};
 use super::{confirm, output};
 use crate::api::model::Action;
+use crate::input::words::{clean, words};
 use crate::telemetry::logs;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -103,6 +104,15 @@ pub(super) struct CreateArgs {
     /// For reset: name of the step.
     #[arg(long, value_name = "STEP")]
     to: Option<String>,
+    /// For rewind: repeat the last failed steps even if the orchestrator has ended with an error of its own.
+    #[arg(long)]
+    repeat_failed: bool,
+    /// For rewind and reset: move the open timers by the time since the end of each instance.
+    #[arg(long)]
+    shift_timers: bool,
+    /// For reset: do not deliver the external events with this name again. Can be repeated.
+    #[arg(long, value_name = "NAME")]
+    drop_event: Vec<String>,
     /// Reason that the history records.
     #[arg(long, conflicts_with_all = ["input", "input_file"])]
     reason: Option<String>,
@@ -129,6 +139,9 @@ impl CreateArgs {
             ("--event", self.event.is_some(), &["raise"]),
             ("--input", input.is_some(), &["raise", "terminate"]),
             ("--to", self.to.is_some(), &["reset"]),
+            ("--repeat-failed", self.repeat_failed, &["rewind"]),
+            ("--shift-timers", self.shift_timers, &["rewind", "reset"]),
+            ("--drop-event", !self.drop_event.is_empty(), &["reset"]),
             (
                 "--reason",
                 self.reason.is_some(),
@@ -146,10 +159,30 @@ impl CreateArgs {
             .reason
             .clone()
             .map(|it| if action == "terminate" { json!(it).to_string() } else { it });
-        Ok(json!({
-            "action": action, "q": filter_text(&self.words), "asOf": self.as_of.map(|it| it.to_string()), "rate": self.rate,
+        let filter = filter_text(&self.words);
+        // A script with an unset variable must not select everything.
+        if !self.all && words(&clean(&filter)).is_empty() {
+            return Err(Failure::new(
+                Reason::Usage,
+                "the filter is empty; to select all instances of the task hub, use --all",
+            )
+            .into());
+        }
+        let mut request = json!({
+            "action": action, "q": filter, "asOf": self.as_of.map(|it| it.to_string()), "rate": self.rate,
             "recursive": self.recursive, "newId": self.new_id, "event": self.event, "step": self.to, "payload": input.or(reason),
-        }))
+        });
+        // An older server refuses these fields.
+        for (field, is_set, value) in [
+            ("repeatFailed", self.repeat_failed, json!(true)),
+            ("shiftTimers", self.shift_timers, json!(true)),
+            ("dropEvents", !self.drop_event.is_empty(), json!(self.drop_event)),
+        ] {
+            if is_set {
+                request[field] = value;
+            }
+        }
+        Ok(request)
     }
 }
 

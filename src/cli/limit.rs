@@ -60,8 +60,9 @@ pub(super) struct LimitArgs {
     /// Remove the limit.
     #[arg(long, conflicts_with_all = ["concurrent", "per_second", "grace", "lease"])]
     lift: bool,
-    /// Start no further work with this name. Running work continues.
-    #[arg(long, conflicts_with_all = ["concurrent", "lift"])]
+    /// Start no further work with this name. Running work continues. With --concurrent, that number applies after the
+    /// resume. Without --pause, --concurrent ends a pause.
+    #[arg(long, conflicts_with = "lift")]
     pause: bool,
     /// Let the work start again, with the numbers from before the pause.
     #[arg(long, conflicts_with_all = ["concurrent", "lift", "pause"])]
@@ -117,6 +118,13 @@ impl LimitArgs {
         if self.pause || self.resume {
             limit = limit.with_pause(self.pause);
         }
+        if old.is_some_and(own::Limit::is_paused) && self.concurrent.is_some() && !limit.is_paused()
+        {
+            let name = &limit.name;
+            output::note(&format!(
+                "the pause of {name} ends, so its work starts again; add --pause to keep a pause"
+            ));
+        }
         if old.is_none() && !limit.is_set() {
             let text = format!(
                 "task hub {0} has no such limit, so nothing has changed; `durahub hub limit {0}` lists its limits",
@@ -132,7 +140,12 @@ impl LimitArgs {
 pub(super) async fn run(server: &ServerArgs, args: LimitArgs) -> anyhow::Result<()> {
     let mut rpc = TaskHubServiceClient::new(server.connect(Some(&args.hub)).await?);
     let mut answer = rpc.list_limits(own::ListLimitsRequest {}).await.map_err(Failure::from)?;
-    if let Some(limit) = args.change(&answer.get_ref().limits, server.idempotent)? {
+    let removes_number = args.pause && args.concurrent.is_some_and(|it| it.0.is_none());
+    if let Some(mut limit) = args.change(&answer.get_ref().limits, server.idempotent)? {
+        if removes_number {
+            // Without a number, the server would keep the old one.
+            limit.resumes_with = Some(0);
+        }
         answer = rpc.set_limit(limit.clone()).await.map_err(Failure::from)?;
         let mut stored = answer.get_ref().limits.iter().flat_map(|it| &it.limit);
         if limit.lease().is_some()

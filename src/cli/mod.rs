@@ -203,7 +203,9 @@ pub fn main() -> ExitCode {
             ExitCode::SUCCESS
         }
         Err(error) => {
-            logs::print_error(&format!("error: {error:#}\n"));
+            let lines: Vec<_> =
+                format!("error: {error:#}").lines().map(output::escape_controls).collect();
+            logs::print_error(&(lines.join("\n") + "\n"));
             exit_code(&error)
         }
     }

@@ -40,10 +40,15 @@ pub(super) async fn run(args: TimeArgs) -> anyhow::Result<()> {
     let request =
         AdvanceTimeRequest { milliseconds: duration.as_millis().try_into().unwrap_or(u64::MAX) };
     let mut rpc = TimeServiceClient::new(args.server.connect(None).await?);
-    let now = rpc.advance_time(request).await.map_err(Failure::from)?.into_inner().now;
-    let now = output::time(Some(&output::nanos_to_timestamp(now)));
+    let answer = rpc.advance_time(request).await.map_err(Failure::from)?.into_inner();
+    let now = output::time(Some(&output::nanos_to_timestamp(answer.now)));
+    let warning = answer.has_left_work_running.then_some(
+        "work was still running after two seconds, so the clock has moved on without it, and its later timers have not fired; \
+         wait for that work before you move the clock",
+    );
+    warning.inspect(|warning| output::note(warning));
     match args.server.output {
         Output::Table => output::print(&format!("the server's time is {now}\n")),
-        Output::Json => output::print_json(&json!({ "now": now })),
+        Output::Json => output::print_json(&json!({ "now": now, "warning": warning })),
     }
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::{Arg, Command};
+use jiff::tz::TimeZone;
 use prost_types::Timestamp;
 
 use super::output::{self, nanos_to_timestamp};
@@ -65,11 +66,60 @@ pub(super) fn parse_future_time(text: &str) -> Result<Timestamp, &'static str> {
     read_period(text, Direction::Future).map(|period| period.first)
 }
 
+/// The beginning or the end of a schedule's period, as the user has typed it.
+#[derive(Clone, Debug)]
+pub(super) struct Boundary {
+    pub(super) time: Timestamp,
+    text: String,
+}
+
+impl Boundary {
+    pub(super) fn parse_past(text: &str) -> Result<Boundary, &'static str> {
+        Ok(Boundary { time: parse_time(text)?, text: text.to_owned() })
+    }
+
+    pub(super) fn parse_future(text: &str) -> Result<Boundary, &'static str> {
+        Ok(Boundary { time: parse_future_time(text)?, text: text.to_owned() })
+    }
+
+    /// Warns if the user probably means another time: one in the schedule's zone, or the end of the last day.
+    pub(super) fn warn(&self, flag: &str, is_end: bool, zone_name: &str) {
+        let zone = TimeZone::get(zone_name).unwrap_or(TimeZone::UTC);
+        let Some(period) = (TimeReader { now: clock::now(), zone }).absolute(&self.text) else {
+            return;
+        };
+        let (meant, what) = match (period.is_empty(), is_end) {
+            (false, true) => {
+                (period.end.saturating_sub(1_000_000_000), "to include that whole day")
+            }
+            (false, false) => (period.start, "for the beginning of that day"),
+            (true, _) => (period.start, "for that time"),
+        };
+        let meant = nanos_to_timestamp(meant);
+        if meant != self.time && !self.text.trim().eq_ignore_ascii_case("now") {
+            let (text, time) = (&self.text, self.time);
+            output::note(&format!(
+                "{flag} {text} means {time}; {what} in {zone_name}, write {flag} {meant}"
+            ));
+        }
+    }
+}
+
 /// Checks that a payload is JSON, which the SDKs require. The error shows how to quote the payload for the shell.
 pub(super) fn parse_json(text: &str) -> Result<String, String> {
     let text = text.trim_start_matches('\u{feff}');
     if payload::is_json(text) {
         return Ok(text.to_owned());
+    }
+    // As a text, each of these words would count as true in most languages.
+    for (words, json) in
+        [(["true", "yes"], "true"), (["false", "no"], "false"), (["null", "none"], "null")]
+    {
+        if words.iter().any(|word| text.trim().eq_ignore_ascii_case(word)) {
+            return Err(format!(
+                "this is not JSON; write {json}, or put a text into double quotes"
+            ));
+        }
     }
     let with_double_quotes = text.replace('\'', "\"");
     let json = match text.chars().next() {
@@ -140,6 +190,7 @@ mod tests {
         assert_eq!(hint("['Tokyo']"), "this is not JSON; write '[\"Tokyo\"]'");
         assert!(hint("{name: Ann}").ends_with("such as '{\"name\": \"Ann\"}'"));
         assert!(hint("@order.json").ends_with("use --input-file order.json"));
+        assert!(hint("False").contains("write false,") && hint("no").contains("write false,"));
         assert_eq!(hint(""), "this is not JSON; write '\"\"'");
     }
 

@@ -50,6 +50,9 @@ settings! {
         /// Moves the clock to the next timer whenever no work can run. Use it to test orchestrations that wait for days.
         /// Needs the setting ephemeral.
         skip_time: bool = false, any();
+        /// Like skip_time, but only while a client waits for the end of an orchestration. So a test can raise an event before
+        /// a deadline. Needs the setting ephemeral.
+        skip_time_while_waiting: bool = false, any();
         /// Address for SDK clients and workers (gRPC). Change it to accept connections from other machines. Port 0
         /// selects a free port.
         grpc_addr: SocketAddr = loopback(8080), any();

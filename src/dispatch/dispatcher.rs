@@ -26,7 +26,9 @@ use crate::dispatch::work_queues::WorkQueues;
 use crate::engine::command::Feature;
 use crate::engine::read::{ExpectedEvent, TurnEvents};
 use crate::engine::state::is_terminal;
-use crate::engine::{ActionKey, Command, Effect, HubId, InstanceKey, WorkClass, read};
+use crate::engine::{
+    ActionKey, Command, Effect, HubId, InstanceKey, InstanceSizes, WorkClass, read,
+};
 use crate::partition::Partitions;
 use crate::partition::state_machine::{EngineView, VersionGate as _};
 use crate::partition::watch::InstanceWatchers;
@@ -147,6 +149,11 @@ impl Dispatcher {
             Effect::ActivityGone { item: ActionKey { at, generation, number } } => {
                 let key = WorkKey::Activity { instance: at.instance.into(), generation, number };
                 self.queues.with_hub(at.hub, |hub| hub.remove_obsolete(key, since));
+            }
+            Effect::ActivityGivenUp { item: ActionKey { at, generation, number } } => {
+                let key = WorkKey::Activity { instance: at.instance.into(), generation, number };
+                self.queues.with_hub(at.hub, |hub| hub.give_up(&key, since));
+                return Some(at.hub);
             }
             Effect::HoldEnded { at } => {
                 // The same command queues the new turn.
@@ -344,7 +351,10 @@ impl Dispatcher {
                 );
                 let (dispatcher, partition) = (self.clone(), partition.clone());
                 tokio::spawn(async move {
-                    let end = match partition.propose(command.into_bytes()).await {
+                    let end = match partition
+                        .propose(partition.encode(*command, &InstanceSizes::DEFAULT))
+                        .await
+                    {
                         Ok(_) => LeaseEnd::Done,
                         Err(error) => {
                             tracing::warn!(

@@ -134,7 +134,7 @@ impl InstanceService for OwnServices {
         request: Request<own::GetWaitingReasonsRequest>,
     ) -> RpcResult<own::GetWaitingReasonsResponse> {
         let (hub, request, reservation) = open_call(&self.0, request).await?;
-        self.0.waiting_reasons(hub, &request.instance_id, &reservation).await
+        self.0.waiting_reasons(hub, &request, &reservation).await
     }
 
     async fn list_workers(
@@ -172,9 +172,10 @@ impl InstanceService for OwnServices {
         request: Request<own::PreviewRepairRequest>,
     ) -> RpcResult<own::JsonResponse> {
         let (hub, request, reservation) = self.view(request).await?;
+        let options = request.options.unwrap_or_default().into();
         self.respond_with_json(
             &reservation,
-            hub.preview(&request.instance_id, request.to.as_deref()),
+            hub.preview(&request.instance_id, request.to.as_deref(), &options),
         )
         .await
     }
@@ -184,9 +185,11 @@ impl InstanceService for OwnServices {
         request: Request<own::ResetInstanceRequest>,
     ) -> RpcResult<own::ResetInstanceResponse> {
         audit_subject(&request, |it| &it.instance_id);
-        let (hub, own::ResetInstanceRequest { instance_id, to, reason, revision }, _reservation) =
-            self.view(request).await?;
-        hub.reset(instance_id, ResetRequest { to, reason, revision }).await.map(empty_response)
+        let (hub, request, _reservation) = self.view(request).await?;
+        let own::ResetInstanceRequest { instance_id, to, reason, revision, options } = request;
+        let own::RepairOptions { shift_timers, drop_events, .. } = options.unwrap_or_default();
+        let request = ResetRequest { to, reason, revision, shift_timers, drop_events };
+        hub.reset(instance_id, request).await.map(drop).map(empty_response)
     }
 
     async fn control_step(
@@ -201,8 +204,7 @@ impl InstanceService for OwnServices {
             request;
         let action = StepAction::from_name(&action)?;
         let request = StepRequest { action, result, error, no_retry, execution_id: None };
-        let step = hub.control_step(&instance_id, &step, request).await?;
-        Ok(Response::new(own::ControlStepResponse { step: step as u32 }))
+        Box::pin(hub.control_step(&instance_id, &step, request)).await.map(Response::new)
     }
 }
 

@@ -223,7 +223,7 @@ impl TaskHubSidecarService for SidecarService {
     ) -> RpcResult<wire::RewindInstanceResponse> {
         audit_subject(&request, |request| &request.instance_id);
         let hub = resolve_hub(&self.0, request.metadata()).await?;
-        self.0.rewind(hub, request.into_inner()).await.map(empty_response)
+        self.0.rewind(hub, request.into_inner()).await.map(drop).map(empty_response)
     }
 
     async fn restart_instance(

@@ -16,8 +16,8 @@ use crate::api::effect::no_effect;
 use crate::api::filter;
 use crate::api::model::{
     Action, AddedRuns, ClusterChange, HubView, InstanceStatus, JobRequest, JobState, LimitChange,
-    LimitTarget, ResetRequest, SCHEDULE_PREFIX, ScheduleChange, ServerScheduleChange, StepRequest,
-    Time,
+    LimitTarget, RepairOptions, ResetRequest, SCHEDULE_PREFIX, ScheduleChange,
+    ServerScheduleChange, StepRequest, Time,
 };
 use crate::input::{duration, payload};
 
@@ -88,6 +88,7 @@ pub(super) struct ActionOptions {
     pub(super) step: String,
     /// The revision of the preview of a reset.
     pub(super) revision: Option<String>,
+    pub(super) repair: RepairOptions,
 }
 
 /// The result of a change. Each change sets some of the fields.
@@ -103,6 +104,8 @@ pub(super) struct Outcome {
     pub(super) runs: AddedRuns,
     /// A sentence that says why the change has changed nothing.
     pub(super) no_effect: Option<String>,
+    /// Sentences about effects that the user may not expect.
+    pub(super) warnings: Vec<String>,
 }
 
 /// A request to start an orchestration.
@@ -113,6 +116,7 @@ pub(super) struct StartRequest {
     #[schema(example = "OrderFlow", min_length = 1)]
     pub(super) name: String,
     /// The input as text. The SDKs expect JSON in this text.
+    #[serde(default, deserialize_with = "payload::text_or_json")]
     pub(super) input: Option<String>,
     pub(super) version: Option<String>,
     /// The orchestration does not run before this time.
@@ -129,6 +133,7 @@ pub(super) struct StartRequest {
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(super) struct SignalRequest {
     /// The input as text. The SDKs expect JSON in this text.
+    #[serde(default, deserialize_with = "payload::text_or_json")]
     pub(super) input: Option<String>,
     /// The operation does not run before this time.
     pub(super) scheduled_at: Option<Time>,
@@ -231,7 +236,13 @@ impl Change {
                 return act(&view().await?, id, action, options).await;
             }
             Change::Step { id, step, request } => {
-                view().await?.control_step(&id, &step.to_string(), request).await?;
+                let warnings = view()
+                    .await?
+                    .control_step(&id, &step.to_string(), request)
+                    .boxed()
+                    .await?
+                    .notes;
+                return Ok(Outcome { warnings, ..Default::default() });
             }
             Change::Signal { id, operation, request, request_id } => {
                 let (input, scheduled_time) =
@@ -274,7 +285,8 @@ impl Change {
                 view().await?.set_job_state(number, state).await?
             }
             Change::Limit { target, change } => {
-                view().await?.change_limit(target, change).boxed().await?
+                let warnings = view().await?.change_limit(target, change).boxed().await?;
+                return Ok(Outcome { warnings, ..Default::default() });
             }
             Change::CreateHub => api.create_task_hub(hub, &Default::default()).await?,
             Change::DeleteHub => api.delete_task_hub(hub).await?,
@@ -326,16 +338,23 @@ async fn act(
     action: Action,
     options: ActionOptions,
 ) -> Result<Outcome, Status> {
-    let ActionOptions { event, payload, recursive, new_id, step, revision } = options;
+    let ActionOptions { event, payload, recursive, new_id, step, revision, repair } = options;
+    let RepairOptions { repeat_failed, shift_timers, drop_events } = repair;
     let status =
         hub.find_instance(&instance_id).await?.ok_or_else(|| hub.no_instance(&instance_id))?.status;
+    let reaches_children = action == Action::Terminate
+        && recursive
+        && status.has_ended()
+        && hub.api.terminates_descendants(hub.id, &instance_id).await?;
     let no_effect = no_effect(action, status)
+        .filter(|_| !reaches_children)
         .map(|it| format!("nothing has changed: instance {instance_id} {}", it.reason));
     // Version 1 of the REST API answers the other actions with success.
     if let (Some(text), Action::Raise | Action::Purge) = (&no_effect, action) {
         return Err(Status::failed_precondition(text));
     }
     let (api, reason) = (&hub.api, payload.as_deref().map(Text::from));
+    let mut warnings = Vec::new();
     match action {
         Action::Raise => {
             api.raise(hub.id, wire::RaiseEventRequest { instance_id, name: event, input: reason })
@@ -350,10 +369,14 @@ async fn act(
                 .await?
         }
         Action::Rewind => {
-            api.rewind(hub.id, wire::RewindInstanceRequest { instance_id, reason }).await?
+            let request =
+                wire::RewindInstanceRequest { instance_id, reason, repeat_failed, shift_timers };
+            warnings = api.rewind(hub.id, request).await?;
         }
         Action::Reset => {
-            hub.reset(instance_id, ResetRequest { to: step, reason: payload, revision }).await?
+            let request =
+                ResetRequest { to: step, reason: payload, revision, shift_timers, drop_events };
+            warnings = hub.reset(instance_id, request).await?;
         }
         Action::Purge => purge(hub, instance_id, recursive).await?,
         Action::Restart => {
@@ -365,7 +388,7 @@ async fn act(
             });
         }
     }
-    Ok(Outcome { no_effect, ..Default::default() })
+    Ok(Outcome { no_effect, warnings, ..Default::default() })
 }
 
 async fn purge(hub: &HubView, id: String, recursive: bool) -> Result<(), Status> {

@@ -52,6 +52,12 @@ impl Parameters {
         self.optional(name).unwrap_or_default()
     }
 
+    /// Returns the entries of a value that commas separate.
+    pub(super) fn list(&self, name: &str) -> Vec<String> {
+        let entries = self.get(name).split(',').map(str::trim);
+        entries.filter(|entry| !entry.is_empty()).map(str::to_owned).collect()
+    }
+
     pub(super) fn has(&self, name: &str) -> bool {
         self.optional(name).is_some()
     }

@@ -11,6 +11,7 @@ pub(crate) mod duration;
 pub(crate) mod endpoint;
 pub(crate) mod file;
 pub(crate) mod payload;
+pub(crate) mod shell;
 pub(crate) mod size;
 pub(crate) mod time;
 pub(crate) mod words;

@@ -23,9 +23,9 @@ use tokio::sync::Notify;
 
 use crate::engine::command::{Deliver, Delivery, TruncateOutbox};
 use crate::engine::state::Position;
-use crate::engine::{Command, read};
+use crate::engine::{Command, InstanceSizes, read};
 use crate::partition::Partitions;
-use crate::partition::state_machine::{EngineView, Partition};
+use crate::partition::state_machine::{EngineView, Partition, VersionGate as _};
 
 /// Maximum number of messages whose positions are read from the outbox at once. The partition applies no commands
 /// during such a read.
@@ -183,7 +183,7 @@ fn take_messages(
 /// Proposes a command, and repeats the proposal until the command is committed. The reply is ignored, because the
 /// engine never rejects `Deliver` or `TruncateOutbox`.
 async fn commit(from: GroupId, to: Partition, command: Command) {
-    let command = command.into_bytes();
+    let command = to.encode(command, &InstanceSizes::DEFAULT);
     let mut pause = PAUSE_FIRST;
     while let Err(error) = to.propose(command.clone()).await {
         let to = to.id();

@@ -9,8 +9,8 @@
 //! was restarted in the meantime remains. To leave time for other work, a pass pauses three times as long as it works,
 //! but at most half a second at a time.
 //!
-//! An instance is purged according to its own status and time, regardless of its parent. It stays as long as one of its
-//! descendants is running. Descendants that have ended are purged according to their own status and time.
+//! Each instance is purged according to its own status and time. It stays as long as one of its descendants is running,
+//! and as long as a rewind of its parent may need it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,10 +24,10 @@ use tokio::time::Instant;
 
 use crate::clock::Clock;
 use crate::dispatch::reporting::hub_metrics::HubMetrics;
-use crate::engine::command::{Purge, PurgeTarget};
-use crate::engine::read::{self, ListFilter, ListOrder, TreeNode, TreeNodeRef};
-use crate::engine::{Command, HubId, ListCursor, Reply, View, decode_answer};
-use crate::partition::state_machine::{EngineView, Partition};
+use crate::engine::command::{Feature, Purge, PurgeTarget};
+use crate::engine::read::{self, GetParent, ListFilter, ListOrder, TreeNode, TreeNodeRef};
+use crate::engine::{Command, HubId, InstanceKey, ListCursor, Reply, View, decode_answer};
+use crate::partition::state_machine::{EngineView, Partition, VersionGate as _};
 use crate::partition::{Partitions, leads, reader, run_blocking};
 use crate::policy::PolicyHandle;
 
@@ -207,8 +207,11 @@ impl RetentionTask {
                 (nodes.collect::<Vec<_>>(), slice.reached)
             })
             .await;
+            let needed = expired.iter().map(|node| self.parent_needs(hub, node, status));
+            let needed = futures::future::try_join_all(needed).await?;
             let mut targets = Vec::new();
-            for mut node in expired {
+            for (mut node, _) in expired.into_iter().zip(needed).filter(|(_, is_needed)| !is_needed)
+            {
                 reader::add_earlier_children(&self.partitions, hub, &mut node).await?;
                 if !self.has_running_descendant(hub, &node).await? {
                     targets.push(node.target);
@@ -265,6 +268,19 @@ impl RetentionTask {
                 Ok(0)
             }
         }
+    }
+
+    async fn parent_needs(
+        &self,
+        hub: HubId,
+        node: &TreeNode,
+        status: OrchestrationStatus,
+    ) -> Result<bool, Error> {
+        let parent = node.parent.clone().filter(|_| self.metadata.supports(Feature::RepairOptions));
+        let Some(parent) = parent else { return Ok(false) };
+        let partition = self.partitions.of(hub, &parent.instance);
+        let child = InstanceKey::new(hub, &node.target.instance);
+        Ok(reader::read(partition, GetParent { child, parent }).await?.may_need(status))
     }
 
     /// Whether a descendant of the instance has not ended.

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use crate::clock::Clock;
 use crate::engine::command::Feature;
-use crate::engine::{Command, Effect, InstanceKey, decode_answer, read};
+use crate::engine::{Command, Effect, InstanceKey, InstanceSizes, decode_answer, read};
 use crate::partition::state_machine::{EngineView, Partition, VersionGate as _};
 
 /// Time in which a worker can end an orchestration after its termination was requested.
@@ -59,7 +59,7 @@ async fn end_instance(partition: &Partition, clock: &Clock, at: &InstanceKey) {
         {
             force.generation = None;
         }
-        match partition.propose_as_leader(end.into_bytes()).await {
+        match partition.propose_as_leader(partition.encode(end, &InstanceSizes::DEFAULT)).await {
             Ok(reply) => {
                 if decode_answer(reply).is_some_and(|answer| answer.is_ok()) {
                     tracing::info!(

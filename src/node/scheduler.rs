@@ -88,8 +88,8 @@ impl Scheduler {
         let settings = api_settings(config, policy.clone(), spans);
         let api = Api::new(settings, metadata, dispatch.clone(), entropy, port);
         tasks.spawn(api.clone().run_jobs(clock, changes));
-        if config.skip_time {
-            tasks.spawn(api.clone().skip_time());
+        if config.skip_time || config.skip_time_while_waiting {
+            tasks.spawn(api.clone().skip_time(config.skip_time_while_waiting));
         }
         Scheduler { dispatch, api, policy, tasks }
     }

@@ -15,7 +15,7 @@ use durahub_cluster::{Error, GroupId, Leadership};
 use super::{Partitions, run_blocking};
 use crate::engine::HubId;
 use crate::engine::read::{
-    GetChildren, GetTreeNodes, Query, TreeNode, TreeNodeRef, TreeNodesAnswer,
+    EarlierGenerations, GetChildren, GetTreeNodes, Query, TreeNode, TreeNodeRef, TreeNodesAnswer,
 };
 use crate::partition::state_machine::{EngineView, Partition};
 
@@ -103,7 +103,22 @@ pub(crate) async fn add_earlier_children(
     hub: HubId,
     node: &mut TreeNode,
 ) -> Result<(), Error> {
-    let Some(parent) = node.earlier.take() else { return Ok(()) };
+    if let Some(parent) = node.earlier.take() {
+        node.children.extend(find_children(partitions, hub, parent).await?);
+    }
+    Ok(())
+}
+
+/// Asks all partitions for the children of some generations of an orchestration.
+///
+/// # Errors
+/// If a partition has no leader with a quorum.
+pub(crate) async fn find_children(
+    partitions: &Partitions,
+    hub: HubId,
+    parent: EarlierGenerations,
+) -> Result<Vec<TreeNodeRef>, Error> {
+    let mut children = Vec::new();
     for partition in partitions.all() {
         let mut next = Some(String::new());
         while let Some(after) = next {
@@ -113,11 +128,11 @@ pub(crate) async fn add_earlier_children(
             if answer.next == Some(after) {
                 tokio::time::sleep(INDEX_PAUSE).await;
             }
-            node.children.extend(answer.children);
+            children.extend(answer.children);
             next = answer.next;
         }
     }
-    Ok(())
+    Ok(children)
 }
 
 /// Reads instances of one partition, and the children of their current generations.

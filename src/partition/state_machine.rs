@@ -11,7 +11,7 @@ use durahub_cluster::{ApplyOutcome, GroupId, Rows, Stamp, StateMachine};
 
 use crate::engine::command::Feature;
 use crate::engine::state::is_terminal;
-use crate::engine::{self, Effect, View};
+use crate::engine::{self, Command, Effect, InstanceSizes, View};
 
 /// Access of this node to one partition.
 pub type Partition = durahub_cluster::Partition<EngineStateMachine>;
@@ -22,11 +22,20 @@ pub type Node = durahub_cluster::Node<EngineStateMachine>;
 pub(crate) trait VersionGate {
     /// Whether all nodes of the cluster know the feature.
     fn supports(&self, feature: Feature) -> bool;
+
+    /// Encodes a command with the newest behaviour that all nodes know.
+    fn encode(&self, command: Command, limits: &InstanceSizes) -> Bytes;
 }
 
 impl VersionGate for Partition {
     fn supports(&self, feature: Feature) -> bool {
         self.all_nodes_know(feature.command_set())
+    }
+
+    fn encode(&self, command: Command, limits: &InstanceSizes) -> Bytes {
+        let mut sets =
+            (Feature::StatedCommandSet.command_set()..=engine::command::COMMAND_SET).rev();
+        command.into_bytes_for(sets.find(|set| self.all_nodes_know(*set)).unwrap_or(0), limits)
     }
 }
 
@@ -103,6 +112,19 @@ impl View for EngineView<'_> {
 
     fn scan(&self, from: &[u8], to: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>) {
         self.0.scan(from, to, visit);
+    }
+}
+
+/// This node's rows of a group. The group can apply commands between two reads.
+pub(crate) struct LocalRows<'a>(pub(crate) &'a Partition);
+
+impl View for LocalRows<'_> {
+    fn get(&self, key: &[u8]) -> Option<Bytes> {
+        self.0.try_read_stale(|rows| rows.get(key))?
+    }
+
+    fn scan(&self, from: &[u8], to: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>) {
+        self.0.try_read_stale(|rows| rows.scan(from, to, visit));
     }
 }
 

@@ -47,6 +47,15 @@ impl InstanceWatchers {
         InstanceWatch { all: self.clone(), at: at.clone(), receiver }
     }
 
+    /// Whether a call waits for the end of any instance.
+    pub(crate) fn awaits_an_end(&self) -> bool {
+        self.0
+            .lock()
+            .values()
+            .flatten()
+            .any(|(condition, _)| *condition == WaitCondition::Completed)
+    }
+
     /// Returns the number of calls that wait for an instance.
     #[cfg(test)]
     pub(crate) fn count(&self, at: &InstanceKey) -> usize {

@@ -285,8 +285,11 @@ async fn rewind_and_restart_repeat_failed_work() {
         });
     let _running = program.run(&client, WorkerOptions::default());
     let rewind = async |id: &str| {
-        let request =
-            wire::RewindInstanceRequest { instance_id: id.into(), reason: Some("mended".into()) };
+        let request = wire::RewindInstanceRequest {
+            instance_id: id.into(),
+            reason: Some("mended".into()),
+            ..Default::default()
+        };
         client.rpc().rewind_instance(request).await
     };
     let restart = async |id: &str, new: bool| {

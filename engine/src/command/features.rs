@@ -87,4 +87,17 @@ features! {
     Extensions = 8;
     /// The field [`CompleteTurn::names_id_setting`].
     IdSettingInErrors = 8;
+    /// A command carries the command set that all nodes know ([`Command::into_bytes_for`](super::Command::into_bytes_for)).
+    StatedCommandSet = 9;
+    /// The turn of a termination starts nothing, and no failure replaces a termination.
+    FinalTerminations = 9;
+    /// An ended orchestration keeps the events and results that a repair can use.
+    KeptEvents = 9;
+    /// A replaced child tells its parent, an event names its sender, a child keeps its history if its repaired parent starts
+    /// it again, and a recursive termination passes through an ended orchestration.
+    Families = 9;
+    /// The type [`RepairOptions`](super::RepairOptions), and the query for the parent of a child.
+    RepairOptions = 9;
+    /// The filter for retrying orchestrations, and the control of a step between two attempts.
+    Retries = 9;
 }

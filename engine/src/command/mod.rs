@@ -23,7 +23,9 @@ pub use hubs::{
 };
 pub use jobs::{AdvanceJob, CreateJob, SetJobState};
 pub use permits::{PermitRequest, SetLimit, UpdatePermits};
-pub use repairs::{ControlStep, HoldTurn, Repair, Revision, StepControl};
+pub use repairs::{
+    ControlStep, HoldTurn, Repair, RepairOptions, Revision, StepControl, StepResult,
+};
 pub use schedules::{AddRuns, AdvanceSchedule, DeleteSchedule, PauseSchedule, PutSchedule};
 
 /// Format version that this build stores with each command.
@@ -54,6 +56,9 @@ struct Envelope {
     /// Instance limits for this command. Unset means [`InstanceSizes::DEFAULT`].
     #[prost(message, optional, tag = "30")]
     limits: Option<InstanceSizes>,
+    /// The command set that all nodes knew when the command was proposed. 0 before [`Feature::StatedCommandSet`].
+    #[prost(uint32, tag = "31")]
+    command_set: u32,
 }
 
 /// A command for one partition. Commands that create, change or delete a task hub go to the metadata group, which
@@ -198,16 +203,32 @@ impl Command {
 
     /// Encodes the command for the log, together with the instance limits that apply to it.
     pub fn into_bytes_with_limits(self, limits: &InstanceSizes) -> Bytes {
+        self.into_bytes_for(0, limits)
+    }
+
+    /// Like [`Command::into_bytes_with_limits`], for a cluster whose nodes all know `command_set`. The engine applies the
+    /// command with the behaviour of this command set, also in later versions.
+    pub fn into_bytes_for(self, command_set: u32, limits: &InstanceSizes) -> Bytes {
         let limits = Some(*limits).filter(|limits| *limits != InstanceSizes::DEFAULT);
-        Envelope { version: VERSION, command: Some(self), limits }.encode_to_vec().into()
+        Envelope { version: VERSION, command: Some(self), limits, command_set }
+            .encode_to_vec()
+            .into()
     }
 
     /// Decodes a command from the log. Returns `None` if this version does not know the command.
-    pub(crate) fn from_bytes(bytes: &Bytes) -> Option<(Command, InstanceSizes)> {
-        let envelope = Envelope::decode(bytes.clone()).ok()?;
-        let command = envelope.command.filter(|_| envelope.version == VERSION)?;
-        Some((command, envelope.limits.unwrap_or(InstanceSizes::DEFAULT)))
+    pub(crate) fn from_bytes(bytes: &Bytes) -> Option<(Command, CommandRules)> {
+        let Envelope { version, command, limits, command_set } =
+            Envelope::decode(bytes.clone()).ok()?;
+        let limits = limits.unwrap_or(InstanceSizes::DEFAULT);
+        Some((command.filter(|_| version == VERSION)?, CommandRules { limits, command_set }))
     }
+}
+
+/// The settings with which the engine applies one command.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct CommandRules {
+    pub(crate) limits: InstanceSizes,
+    pub(crate) command_set: u32,
 }
 
 /// Starts an orchestration (contract section 2.1).

@@ -24,6 +24,50 @@ pub struct Repair {
     /// The state for which the caller has checked the descendants. The engine rejects the command in another state.
     #[prost(message, required, tag = "5")]
     pub revision: Revision,
+    /// Unset until all nodes know the options. The repair then works as in older versions.
+    #[prost(message, optional, tag = "6")]
+    pub options: Option<RepairOptions>,
+    /// For a rewind: a failed activity that gets this result instead of a further run.
+    #[prost(message, optional, tag = "7")]
+    pub completes: Option<StepResult>,
+}
+
+/// The options of a rewind or a reset. They also apply to the descendants that the repair rewinds.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct RepairOptions {
+    /// A rewind repeats the last failed steps even if the orchestrator has ended with an error of its own.
+    #[prost(bool, tag = "1")]
+    pub repeats_failed: bool,
+    /// The open timers move by the time since the end of the orchestration.
+    #[prost(bool, tag = "2")]
+    pub shifts_timers: bool,
+    /// The external events that do not arrive again after a reset. A name means all events with this name.
+    #[prost(message, repeated, tag = "3")]
+    pub dropped_events: Vec<StepRef>,
+    /// The descendants that a reset forgets. Their events do not arrive again, because they will send new ones.
+    #[prost(string, repeated, tag = "4")]
+    pub forgotten_senders: Vec<String>,
+    /// The children continue only after the first turn, so that a limit can hold back the whole orchestration.
+    #[prost(bool, tag = "5")]
+    pub defers_children: bool,
+}
+
+impl RepairOptions {
+    /// Returns the options without those that refer to the parent's history.
+    pub(crate) fn of_child(&self) -> RepairOptions {
+        RepairOptions { dropped_events: Vec::new(), forgotten_senders: Vec::new(), ..*self }
+    }
+}
+
+/// The result that an operator gives to an activity.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct StepResult {
+    /// Number of the step, from 0.
+    #[prost(uint32, tag = "1")]
+    pub step: u32,
+    /// The result.
+    #[prost(message, optional, tag = "2")]
+    pub result: Option<Text>,
 }
 
 /// Identifies the history of an orchestration at one moment.
@@ -44,7 +88,7 @@ impl Revision {
     }
 }
 
-/// Changes one open activity or timer.
+/// Changes one open activity or timer, or the next attempt of an activity that waits for its retry.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ControlStep {
     /// Number of the task hub.

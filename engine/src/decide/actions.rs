@@ -7,11 +7,22 @@ use durahub_proto::wire::{self, OrchestrationStatus};
 use crate::event::event_type;
 
 /// The actions of a turn, in the order of execution.
+#[derive(Default)]
 pub(crate) struct SortedActions {
     /// All actions except those that end the generation.
     pub(crate) actions: Vec<(i32, Action)>,
     /// How the turn ends the generation. `None` if the generation continues.
     pub(crate) outcome: Option<GenerationEnd>,
+}
+
+impl SortedActions {
+    /// The status with which the turn ends the orchestration.
+    pub(super) fn status(&self) -> Option<OrchestrationStatus> {
+        match self.outcome.as_ref()? {
+            GenerationEnd::End { action, .. } => Some(action.orchestration_status()),
+            GenerationEnd::ContinueAsNew { .. } => None,
+        }
+    }
 }
 
 /// How a generation of an orchestration ends.

@@ -18,10 +18,9 @@ pub(crate) fn complete_activity(plan: &mut Plan<'_>, command: CompleteActivity) 
     let (at, generation) = (item.at.clone(), item.generation);
     plan.push(Event::TaskClosed { item });
 
-    // The result of an activity can arrive after the end of the generation that scheduled the activity. In this case
-    // the result is dropped (R4.29).
-    if let Some(mut record) = read::active(plan.view, &at, generation) {
-        plan.add_to_inbox(&at, &mut record, command.event(task.task_id, plan.stamp.now));
+    // The result of an activity can arrive after the end of the generation that scheduled the activity (R4.29).
+    if let Some(record) = read::head(plan.view, &at).filter(|it| it.generation == generation) {
+        plan.receive_result(&at, record, command.event(task.task_id, plan.stamp.now));
     }
     Ok(Reply::Done)
 }

@@ -20,7 +20,12 @@ use crate::{Event, Stamp, evolve, read};
 
 /// Applies the messages that this partition has not applied yet, one after the other. Each message sees the row changes
 /// of the previous messages.
-pub(crate) fn deliver(view: &dyn View, stamp: Stamp, command: Deliver) -> Applied {
+pub(crate) fn deliver(
+    view: &dyn View,
+    stamp: Stamp,
+    command_set: u32,
+    command: Deliver,
+) -> Applied {
     let before = read::delivered(view, command.from);
     #[cfg(feature = "testing")]
     let before = before.filter(|_| !durahub_proto::mistakes::Mistake::DeliverMessageTwice.is_on());
@@ -35,7 +40,7 @@ pub(crate) fn deliver(view: &dyn View, stamp: Stamp, command: Deliver) -> Applie
         // The engine derives ids from the seed, so each message needs a different seed.
         let seed = stamp.seed.wrapping_add(index.wrapping_mul(0xd1b5_4a32_d192_ed03));
         let mut plan = Plan::new(&rows, Stamp { seed, ..stamp });
-        plan.positions = positions;
+        (plan.positions, plan.command_set) = (positions, command_set);
         // An invalid message is dropped, so that it does not block later messages.
         if let Ok(message) = MessageRecord::decode(delivery.message) {
             apply_message(&mut plan, message);
@@ -76,7 +81,9 @@ fn apply_message(plan: &mut Plan<'_>, message: MessageRecord) {
     match message.body {
         Some(MessageBody::Start(message)) => start::start_by_message(plan, &at, message),
         Some(MessageBody::ChildEnded(ended)) => children::receive_child_result(plan, &at, ended),
-        Some(MessageBody::Raise(raised)) => raise_event::raise_by_message(plan, &at, raised),
+        Some(MessageBody::Raise(raised)) => {
+            raise_event::raise_by_message(plan, &at, raised, message.sender)
+        }
         Some(MessageBody::Terminate(message)) => {
             terminate::terminate_by_message(plan, &at, message)
         }

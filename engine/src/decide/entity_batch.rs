@@ -204,7 +204,11 @@ fn execute_action(
             };
             // The entity does not wait for the end of the orchestration that it starts (R5.24). If the instance id is
             // in use, the start has no effect (R5.25).
-            plan.send(hub, instance, MessageBody::Start(StartMessage { request, parent: None }));
+            plan.send(
+                hub,
+                instance,
+                MessageBody::Start(StartMessage { request, ..Default::default() }),
+            );
         }
     }
 }

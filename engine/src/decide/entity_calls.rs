@@ -32,16 +32,20 @@ use crate::state::{
 };
 use crate::time::nanos;
 
-/// Puts the result of an entity operation into the inbox of its caller. The result is dropped if the caller's
-/// generation has ended (R5.18).
+/// Puts the result of an entity operation into the inbox of its caller. The result is dropped if another generation
+/// has begun (R5.18), unless a repair has left the call open.
 pub(crate) fn receive_operation_result(
     plan: &mut Plan<'_>,
     at: &InstanceKey,
     ended: OperationResultMessage,
 ) {
     let OperationResultMessage { generation, request_id, output, failure } = ended;
-    if let Some(mut record) = read::active(plan.view, at, generation) {
-        plan.add_event(at, &mut record, result_event(request_id, output, failure));
+    let waits = |record: &InstanceRecord| {
+        (record.calls_since.unwrap_or(record.generation)..=record.generation).contains(&generation)
+    };
+    if let Some(record) = read::head(plan.view, at).filter(waits) {
+        let event = history(NO_ID, plan.stamp.now, result_event(request_id, output, failure));
+        plan.receive_result(at, record, event);
     }
 }
 

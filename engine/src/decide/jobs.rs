@@ -3,7 +3,8 @@
 
 use durahub_proto::{Text, wire};
 
-use super::{Plan, decide, repair, start};
+use super::repair::{self, RepairRequest};
+use super::{Plan, decide, start};
 use crate::command::{
     AdvanceJob, CreateJob, RaiseEvent, Restart, Resume, Rewind, SetJobState, Suspend, Terminate,
 };
@@ -143,12 +144,14 @@ fn apply_action(
             }
             let to = (action == JobAction::Reset)
                 .then(|| StepRef { number: None, name: step.spec.step.clone() });
-            return repair::apply(plan, at, record.clone(), to.as_ref(), reason);
+            let options = step.spec.options.as_ref();
+            let request = RepairRequest { step: to.as_ref(), reason, options, completes: None };
+            return repair::apply(plan, at, record.clone(), request);
         }
         JobAction::Reset => return Err(SkipReason::WrongStatus),
         JobAction::Rewind => Command::Rewind(Rewind {
             hub,
-            request: wire::RewindInstanceRequest { instance_id, reason },
+            request: wire::RewindInstanceRequest { instance_id, reason, ..Default::default() },
         }),
         JobAction::Restart => Command::Restart(Restart { hub, instance: instance_id }),
         JobAction::RestartWithNewId => {
@@ -180,5 +183,5 @@ fn start_copy(plan: &mut Plan<'_>, step: &AdvanceJob, at: &InstanceKey, record: 
         instance_id: id.clone(),
         ..start::restart_request(plan, at, record)
     };
-    plan.send(at.hub, id, MessageBody::Start(StartMessage { request, parent: None }));
+    plan.send(at.hub, id, MessageBody::Start(StartMessage { request, ..Default::default() }));
 }

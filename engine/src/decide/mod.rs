@@ -6,6 +6,7 @@
 mod actions;
 mod activity;
 mod children;
+mod continue_as_new;
 mod counts;
 mod deliver;
 mod descendants;
@@ -14,6 +15,7 @@ mod entity_calls;
 mod entity_queue;
 mod hubs;
 mod jobs;
+mod kept;
 mod legacy;
 mod new_history;
 mod outgoing;

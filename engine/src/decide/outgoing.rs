@@ -10,9 +10,10 @@ use super::Plan;
 use super::children::answer;
 use super::start::orchestration_instance;
 use super::turn::TurnCommit;
+use crate::command::Feature;
 use crate::event::{NO_ID, failure, history};
 use crate::state::message::{ChildRef, MessageBody, Parent, StartMessage, TerminateMessage};
-use crate::state::{ChildRecord, FORMAT, InstanceKey, InstanceRecord, is_entity};
+use crate::state::{ChildRecord, FORMAT, InstanceKey, InstanceRecord, MessageRecord, is_entity};
 use crate::work_class::inherit_tags;
 
 impl TurnCommit {
@@ -43,11 +44,11 @@ impl TurnCommit {
         self.appended.push(history(id, self.now, event));
         if let Some(problem) = self.child_id_problem(&instance) {
             let details = failure("DurahubInvalidInstanceId", problem);
-            self.refused.push(history(NO_ID, self.now, answer(id, None, Some(details))));
+            self.results.push(history(NO_ID, self.now, answer(id, None, Some(details))));
             return;
         }
         let item = self.record.next_key(&self.at);
-        let start = start_child(&self.at, &self.record, id, ChildRef::of(&item), created);
+        let start = start_child(plan, &self.at, &self.record, id, ChildRef::of(&item), created);
         plan.send(self.at.hub, instance.clone(), MessageBody::Start(start));
         let child = ChildRecord { format: FORMAT, instance, task_id: id, ..Default::default() };
         self.children.push((item, child));
@@ -89,7 +90,10 @@ impl TurnCommit {
         if instance == self.at.instance {
             self.to_self.push(history(NO_ID, self.now, EventType::EventRaised(raised)));
         } else {
-            plan.send(self.at.hub, instance, MessageBody::Raise(raised));
+            let (hub, body) = (self.at.hub, Some(MessageBody::Raise(raised)));
+            let sender =
+                if plan.has(Feature::Families) { &*self.at.instance } else { "" }.to_owned();
+            plan.post(MessageRecord { hub, instance, body, sender, ..Default::default() });
         }
     }
 
@@ -113,6 +117,7 @@ impl TurnCommit {
 /// Creates the message that starts a child, including the details of its parent (R4.34). `at`, `record` and the history
 /// event `created` all belong to the parent.
 pub(super) fn start_child(
+    plan: &Plan<'_>,
     at: &InstanceKey,
     record: &InstanceRecord,
     task_id: i32,
@@ -133,5 +138,7 @@ pub(super) fn start_child(
         version: record.version.clone(),
         orchestration_instance: Some(orchestration_instance(at, record)),
     };
-    StartMessage { request, parent: Some(Parent { info, link }) }
+    let repaired = record.earlier.iter().filter(|_| plan.has(Feature::Families));
+    let repaired_generations = repaired.map(|it| it.generation).collect();
+    StartMessage { request, parent: Some(Parent { info, link }), repaired_generations }
 }

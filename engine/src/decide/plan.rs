@@ -4,6 +4,7 @@ use bytes::Bytes;
 use durahub_proto::wire::history_event::EventType;
 
 use super::purge::DeletionBudget;
+use crate::command::Feature;
 use crate::event::{EventCategory, NO_ID, history, orchestrator_started};
 use crate::reply::Rejection;
 use crate::sizes::InstanceSizes;
@@ -20,6 +21,8 @@ pub(crate) struct Plan<'a> {
     pub(crate) view: &'a dyn View,
     pub(crate) stamp: Stamp,
     pub(crate) limits: InstanceSizes,
+    /// The command set that the command states.
+    pub(crate) command_set: u32,
     pub(super) events: Vec<Event>,
     effects: Vec<Effect>,
     /// Number of inbox, queue and outbox positions that this command has assigned.
@@ -34,6 +37,7 @@ impl<'a> Plan<'a> {
             view,
             stamp,
             limits: InstanceSizes::DEFAULT,
+            command_set: 0,
             events: Vec::with_capacity(8),
             effects: Vec::new(),
             positions: 0,
@@ -46,6 +50,11 @@ impl<'a> Plan<'a> {
             self.effects.push(Effect::MessageSent);
         }
         (self.events, self.effects)
+    }
+
+    /// Whether the command has this behaviour. Only for [`Feature::StatedCommandSet`] and later features.
+    pub(super) fn has(&self, feature: Feature) -> bool {
+        self.command_set >= feature.command_set()
     }
 
     /// Returns the record of an orchestration, or a rejection if the orchestration does not exist.
@@ -72,28 +81,18 @@ impl<'a> Plan<'a> {
 
     /// Puts a message to an instance of the same task hub into the outbox.
     pub(crate) fn send(&mut self, hub: u32, instance: impl Into<String>, body: MessageBody) {
-        self.post(MessageRecord {
-            format: FORMAT,
-            hub,
-            instance: instance.into(),
-            body: Some(body),
-            partition: 0,
-        });
+        let (instance, body) = (instance.into(), Some(body));
+        self.post(MessageRecord { hub, instance, body, ..Default::default() });
     }
 
     /// Puts a message to a whole partition into the outbox.
     pub(crate) fn send_to_partition(&mut self, hub: u32, partition: u32, body: MessageBody) {
-        self.post(MessageRecord {
-            format: FORMAT,
-            hub,
-            instance: String::new(),
-            body: Some(body),
-            partition,
-        });
+        self.post(MessageRecord { hub, body: Some(body), partition, ..Default::default() });
     }
 
-    fn post(&mut self, message: MessageRecord) {
-        let position = self.next_position();
+    pub(super) fn post(&mut self, message: MessageRecord) {
+        let (position, message) =
+            (self.next_position(), MessageRecord { format: FORMAT, ..message });
         self.push(Event::MessageSent { position, message: Box::new(message) });
     }
 

@@ -2,13 +2,18 @@
 
 use durahub_proto::wire::history_event::EventType;
 use durahub_proto::wire::{self};
+use prost::Message as _;
 
 use super::Plan;
 use crate::command::RaiseEvent;
+use crate::event::{NO_ID, SenderExtension, history};
 use crate::reply::{CommandResult, Rejection, Reply};
 use crate::sizes::InstanceSizes;
 use crate::state::InstanceKey;
 use crate::{Event, read};
+
+/// An ended orchestration with this many kept events drops the further events of other orchestrations.
+const KEPT_MAX: u32 = 1000;
 
 pub(crate) fn raise_event(plan: &mut Plan<'_>, command: RaiseEvent) -> CommandResult {
     let wire::RaiseEventRequest { instance_id, name, input } = command.request;
@@ -28,17 +33,23 @@ pub(crate) fn raise_event(plan: &mut Plan<'_>, command: RaiseEvent) -> CommandRe
     Ok(Reply::Done)
 }
 
-/// Puts an external event from another orchestration into an inbox. The event is dropped if the receiver does not exist
-/// or has ended (R4.24).
+/// Puts an external event from the orchestration `sender` into an inbox. The event is dropped if the receiver does not
+/// exist, or has ended and keeps no results (R4.24).
 pub(crate) fn raise_by_message(
     plan: &mut Plan<'_>,
     at: &InstanceKey,
     raised: wire::EventRaisedEvent,
+    sender: String,
 ) {
-    if let Some(mut record) = read::head(plan.view, at).filter(|record| !record.is_terminal()) {
+    let Some(mut record) = read::head(plan.view, at) else { return };
+    let event = history(NO_ID, plan.stamp.now, EventType::EventRaised(raised));
+    let event = [&event[..], &SenderExtension { sender }.encode_to_vec()].concat().into();
+    if !record.is_terminal() {
         // The limit for waiting external events applies only to events from clients. A client can repeat a rejected
         // event later, but an orchestration cannot.
-        plan.add_event(at, &mut record, EventType::EventRaised(raised));
+        plan.add_to_inbox(at, &mut record, event);
         plan.push(Event::InstanceWritten { at: at.clone(), record: Box::new(record) });
+    } else if record.kept_events < KEPT_MAX {
+        plan.receive_result(at, record, event);
     }
 }

@@ -3,32 +3,47 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use durahub_proto::Text;
 use durahub_proto::wire::history_event::EventType;
 use durahub_proto::wire::{self, OrchestrationStatus};
+use prost::Message as _;
 
 use super::Plan;
+use super::continue_as_new::reserve_suspension;
 use super::new_history::{ExecutionIds, append_all, replace_execution_ids};
 use super::outgoing::start_child;
-use super::start::{create, new_execution_id, start_by_message};
-use super::turn::reserve_suspension;
-use crate::command::{Repair, Revision};
-use crate::event::{EventCategory, NO_ID, history};
-use crate::repair::{ChildNeed, History, RESET_TAG, Rewrite, StepRef};
+use super::start::{new_execution_id, start_by_message};
+use super::step_control::next_attempt;
+use crate::command::{Repair, RepairOptions, Revision, StepResult};
+use crate::event::{EventCategory, EventExtension, NO_ID, history};
+use crate::repair::{ChildNeed, History, RESET_TAG, Rewrite, StepKind, StepRef, timer_shift};
 use crate::reply::{CommandResult, Rejection, Reply};
 use crate::state::message::{ChildRef, MessageBody, Parent, RewindMessage};
 use crate::state::{
-    ActionKey, ChildRecord, EARLIER_EXECUTIONS_MAX, EarlierExecution, FORMAT, InstanceKey,
-    InstanceRecord, SkipReason, TimerKind, TimerRecord,
+    ActionKey, ChildRecord, FORMAT, InstanceKey, InstanceRecord, NextAttempt, SkipReason,
+    TimerKind, TimerRecord,
 };
-use crate::time::nanos;
+use crate::time::{nanos, timestamp};
 use crate::{Effect, Event, read};
 
+/// The parts of a repair that its command, its job or its parent chooses.
+#[derive(Default)]
+pub(super) struct RepairRequest<'a> {
+    /// The step of a reset. `None` for a rewind.
+    pub(super) step: Option<&'a StepRef>,
+    pub(super) reason: Option<Text>,
+    pub(super) options: Option<&'a RepairOptions>,
+    pub(super) completes: Option<StepResult>,
+}
+
 pub(super) fn repair(plan: &mut Plan<'_>, command: Repair) -> CommandResult {
-    let at = InstanceKey::new(command.hub, command.instance);
+    let Repair { hub, instance, step, reason, revision, options, completes } = command;
+    let at = InstanceKey::new(hub, instance);
     let record = plan.existing(&at)?;
-    let is_done = Revision::of(&record) == command.revision
-        && apply(plan, &at, record, command.step.as_ref(), command.reason).is_ok();
+    let request =
+        RepairRequest { step: step.as_ref(), reason, options: options.as_ref(), completes };
+    let is_done = Revision::of(&record) == revision && apply(plan, &at, record, request).is_ok();
     is_done.then_some(Reply::Done).ok_or(Rejection::InstanceChanged { instance: at.instance })
 }
 
@@ -36,7 +51,7 @@ pub(super) fn repair(plan: &mut Plan<'_>, command: Repair) -> CommandResult {
 pub(super) fn repair_by_parent(plan: &mut Plan<'_>, at: &InstanceKey, message: RewindMessage) {
     use OrchestrationStatus::{Canceled, Failed, Terminated};
     let is_repeated = message.need() == ChildNeed::NewResult;
-    let RewindMessage { start, previous_link, reason, .. } = message;
+    let RewindMessage { start, previous_link, reason, options, .. } = message;
     let Some(Parent { info, link }) = start.parent.clone() else { return };
     let parent = start.parent.as_ref().map_or("", Parent::instance);
     let Some(old) = read::head(plan.view, at).filter(|it| it.is_child(parent, previous_link))
@@ -44,13 +59,12 @@ pub(super) fn repair_by_parent(plan: &mut Plan<'_>, at: &InstanceKey, message: R
         return start_by_message(plan, at, start);
     };
     if is_repeated && matches!(old.status(), Terminated | Canceled) {
-        return create(plan, at, Some(&old), start.request, start.parent);
+        return start_by_message(plan, at, start);
     }
     let record = InstanceRecord { parent: Some(info), link: Some(link), ..old };
     // A child can fail after its parent was checked. If its rewind is not safe, the parent gets the failure.
-    if is_repeated
-        && record.status() == Failed
-        && apply(plan, at, record.clone(), None, reason).is_ok()
+    let request = RepairRequest { reason, options: options.as_ref(), ..Default::default() };
+    if is_repeated && record.status() == Failed && apply(plan, at, record.clone(), request).is_ok()
     {
         return;
     }
@@ -60,17 +74,28 @@ pub(super) fn repair_by_parent(plan: &mut Plan<'_>, at: &InstanceKey, message: R
     plan.write(at, record);
 }
 
-/// Resets an orchestration to `step`, or without `step` rewinds it. A refusal adds nothing to `plan`.
+/// Resets or rewinds an orchestration. A refusal adds nothing to `plan`.
 pub(super) fn apply(
     plan: &mut Plan<'_>,
     at: &InstanceKey,
     old: InstanceRecord,
-    step: Option<&StepRef>,
-    reason: Option<Text>,
+    request: RepairRequest<'_>,
 ) -> Result<(), SkipReason> {
-    let past = History::read(plan.view, at, &old);
-    let rewrite = Rewrite::of(&past, &old, step).map_err(|(reason, _)| reason)?;
+    let mut past = History::read(plan.view, at, &old);
+    let rewrite =
+        Rewrite::of(&past, &old, request.step, request.options).map_err(|(reason, _)| reason)?;
+    move_timers(&mut past, timer_shift(&old, request.options, plan.stamp.now));
+    renumber(&mut past, &rewrite);
+    let has_open_call =
+        past.steps.iter().any(|it| it.kind == StepKind::EntityCall && it.last.is_none());
+    let calls_since = old.calls_since.unwrap_or(old.generation);
     let mut record = next_generation(plan, at, old);
+    record.calls_since = (rewrite.keeps_calls && has_open_call).then_some(calls_since);
+    if let Some(StepResult { step, result }) = request.completes.clone()
+        && let Some(attempt) = past.steps.get(step as usize).and_then(|it| next_attempt(&past, it))
+    {
+        record.next_attempts.push(NextAttempt { result, ..attempt });
+    }
     let parent = record.parent.as_ref().and_then(|it| it.orchestration_instance.as_ref());
     let parent_execution = parent.and_then(|it| it.execution_id.clone());
     let ids = ExecutionIds {
@@ -91,10 +116,10 @@ pub(super) fn apply(
         });
     }
     append_all(plan, at, &mut record, events);
-    continue_steps(plan, at, &mut record, &past, &rewrite, reason.as_ref());
+    continue_steps(plan, at, &mut record, &past, &rewrite, &request);
 
     let rewound = wire::ExecutionRewoundEvent {
-        reason,
+        reason: request.reason,
         parent_execution_id: parent_execution,
         instance_id: Some(at.instance.as_str().into()),
         tags: rewrite.step.iter().map(|step| (RESET_TAG.to_owned(), step.to_string())).collect(),
@@ -120,23 +145,51 @@ pub(super) fn apply(
     Ok(())
 }
 
+/// Adds `shift` nanoseconds to the due times of the open timers. The history shows the new times, so they also hold after a
+/// further repair.
+fn move_timers(past: &mut History, shift: i64) {
+    for step in past.steps.iter().filter(|step| shift > 0 && step.last.is_none()) {
+        let event = &mut past.events[step.first];
+        if let Some(EventType::TimerCreated(wire::TimerCreatedEvent { fire_at: Some(due) })) =
+            &mut event.event_type
+        {
+            *due = timestamp(nanos(due).saturating_add(shift));
+            past.encoded[step.first] = event.encode_to_vec().into();
+        }
+    }
+}
+
+/// Gives the requests and their results the ids that the orchestrator will use ([`Rewrite::unused_ids`]).
+fn renumber(past: &mut History, rewrite: &Rewrite) {
+    for (event, encoded) in past.events.iter_mut().zip(&mut past.encoded) {
+        let id = match &mut event.event_type {
+            Some(EventType::TaskCompleted(it)) => &mut it.task_scheduled_id,
+            Some(EventType::TaskFailed(it)) => &mut it.task_scheduled_id,
+            Some(EventType::SubOrchestrationInstanceCompleted(it)) => &mut it.task_scheduled_id,
+            Some(EventType::SubOrchestrationInstanceFailed(it)) => &mut it.task_scheduled_id,
+            Some(EventType::TimerFired(it)) => &mut it.timer_id,
+            _ => &mut event.event_id,
+        };
+        if rewrite.new_id(*id) != *id {
+            *id = rewrite.new_id(*id);
+            let extension = EventExtension::decode(&encoded[..]).unwrap_or_default();
+            *encoded = Bytes::from([event.encode_to_vec(), extension.encode_to_vec()].concat());
+        }
+    }
+}
+
 /// Ends the current generation, and returns the record of a new one with an empty history.
 fn next_generation(
     plan: &mut Plan<'_>,
     at: &InstanceKey,
     mut old: InstanceRecord,
 ) -> InstanceRecord {
-    plan.clear_inbox(at);
+    plan.clear_events(at, &old);
     plan.release_locks(at, &mut old);
     plan.emit(old.hold.is_some().then(|| Effect::HoldEnded { at: at.clone() }));
     // The sweeper skips the histories in `earlier`.
     plan.discard_all(at, &old);
-    let ended = EarlierExecution::of(&old, plan.stamp.now);
-    if old.earlier.len() >= EARLIER_EXECUTIONS_MAX {
-        // The first execution contains the original error.
-        old.earlier.remove(1);
-    }
-    old.earlier.push(ended);
+    old.remember_execution(plan.stamp.now);
     InstanceRecord {
         status: OrchestrationStatus::Running.into(),
         updated: plan.stamp.now,
@@ -155,6 +208,10 @@ fn next_generation(
         pending: 0,
         hold: None,
         interventions: Vec::new(),
+        kept_events: 0,
+        keeps_results: false,
+        has_deferred_children: false,
+        next_attempts: Vec::new(),
         ..old
     }
 }
@@ -166,7 +223,7 @@ fn continue_steps(
     record: &mut InstanceRecord,
     past: &History,
     rewrite: &Rewrite,
-    reason: Option<&Text>,
+    request: &RepairRequest<'_>,
 ) {
     let needs: BTreeMap<_, _> = rewrite.children.iter().copied().collect();
     for (number, step) in past.steps.iter().enumerate().filter(|(_, it)| rewrite.keeps(it.first)) {
@@ -185,29 +242,59 @@ fn continue_steps(
             }
             (Some(EventType::SubOrchestrationInstanceCreated(created)), Some((old, child))) => {
                 let item = ActionKey { generation: record.generation, ..old.clone() };
-                let (need, previous_link) = (needs.get(&number), child.link(old));
-                if let Some(need) = need {
-                    let message = RewindMessage {
-                        start: start_child(
-                            at,
-                            record,
-                            child.task_id,
-                            ChildRef::of(&item),
-                            created.clone(),
-                        ),
-                        previous_link,
-                        reason: reason.cloned(),
-                        need: Some((*need).into()),
-                    };
-                    plan.send(at.hub, child.instance.clone(), MessageBody::Rewind(message));
-                    record.pending += 1;
+                let task_id = past.events[step.first].event_id;
+                let message = needs.get(&number).map(|need| RewindMessage {
+                    start: start_child(
+                        plan,
+                        at,
+                        record,
+                        task_id,
+                        ChildRef::of(&item),
+                        created.clone(),
+                    ),
+                    previous_link: child.link(old),
+                    reason: request.reason.clone(),
+                    need: Some(child.need(*need).into()),
+                    options: request.options.map(RepairOptions::of_child),
+                });
+                record.pending += u32::from(message.is_some());
+                let child = ChildRecord {
+                    task_id,
+                    has_result: message.is_none(),
+                    previous_link: Some(child.link(old)),
+                    deferred: message.map(Box::new),
+                    ..child.clone()
+                };
+                if child.deferred.is_some() && request.options.is_some_and(|it| it.defers_children)
+                {
+                    record.has_deferred_children = true;
+                    plan.push(Event::ChildWritten { item, child });
+                } else {
+                    plan.continue_child(item, child);
                 }
-                let previous_link = need.is_none().then_some(previous_link);
-                let child =
-                    ChildRecord { has_result: need.is_none(), previous_link, ..child.clone() };
-                plan.push(Event::ChildWritten { item, child });
             }
             _ => {}
+        }
+    }
+}
+
+impl Plan<'_> {
+    /// Stores the record of a child, and sends its deferred message. The message gives the child its new reference.
+    fn continue_child(&mut self, item: ActionKey, mut child: ChildRecord) {
+        if let Some(message) = child.deferred.take() {
+            self.send(item.at.hub, child.instance.clone(), MessageBody::Rewind(*message));
+            child.previous_link = None;
+        }
+        self.push(Event::ChildWritten { item, child });
+    }
+
+    /// Lets the children continue that have waited for the first turn after a repair.
+    pub(super) fn send_deferred_messages(&mut self, at: &InstanceKey, record: &mut InstanceRecord) {
+        if std::mem::take(&mut record.has_deferred_children) {
+            let children = read::children(self.view, at, record.generation).into_iter();
+            for (item, child) in children.filter(|(_, child)| child.deferred.is_some()) {
+                self.continue_child(item, child);
+            }
         }
     }
 }

@@ -6,7 +6,7 @@ use durahub_proto::wire::history_event::EventType;
 use durahub_proto::wire::{self, OrchestrationStatus};
 
 use super::Plan;
-use crate::command::{Restart, Start};
+use crate::command::{Feature, Restart, Start};
 use crate::event::{START_ID, failure, history};
 use crate::reply::{CommandResult, Rejection, Reply};
 use crate::state::message::{Parent, StartMessage, StartRunMessage};
@@ -71,7 +71,7 @@ pub(super) fn restart_request(
 /// active orchestration has the same id, the parent receives a failure (R4.38). An ended orchestration is replaced
 /// (R4.37).
 pub(crate) fn start_by_message(plan: &mut Plan<'_>, at: &InstanceKey, message: StartMessage) {
-    let StartMessage { request, parent } = message;
+    let StartMessage { request, parent, repaired_generations } = message;
     let existing = read::head(plan.view, at);
     if existing.as_ref().is_some_and(|existing| !existing.is_terminal()) {
         if let Some(parent) = parent {
@@ -86,7 +86,20 @@ pub(crate) fn start_by_message(plan: &mut Plan<'_>, at: &InstanceKey, message: S
         }
         return;
     }
-    create(plan, at, existing.as_ref(), request, parent);
+    let is_repeated = |old: &InstanceRecord| {
+        old.parent_instance() == parent.as_ref().map(Parent::instance)
+            && old.link.is_some_and(|link| repaired_generations.contains(&link.generation))
+    };
+    match existing {
+        // The old history says why the parent needed a repair.
+        Some(mut old) if is_repeated(&old) => {
+            old.remember_execution(plan.stamp.now);
+            discard_replaced(plan, at, &old);
+            let record = new_record(plan, at, request, parent);
+            plan.write(at, InstanceRecord { earlier: old.earlier, ..record });
+        }
+        existing => create(plan, at, existing.as_ref(), request, parent),
+    }
 }
 
 /// Starts the orchestration of a schedule's run. The run replaces no instance, so that a planned time runs only once.
@@ -114,7 +127,7 @@ pub(crate) fn create(
 }
 
 fn discard_replaced(plan: &mut Plan<'_>, at: &InstanceKey, old: &InstanceRecord) {
-    plan.clear_inbox(at);
+    plan.clear_events(at, old);
     plan.release_locks(at, &mut old.clone());
     plan.emit(old.hold.is_some().then(|| Effect::HoldEnded { at: at.clone() }));
     match old.earlier.is_empty() {
@@ -123,6 +136,12 @@ fn discard_replaced(plan: &mut Plan<'_>, at: &InstanceKey, old: &InstanceRecord)
     }
     let run = old.run.as_deref().filter(|_| !old.is_terminal());
     plan.report_run_end(at.hub, run, Some(OrchestrationStatus::Terminated));
+    // The new orchestration has no parent, so the parent would wait for ever (R4.44).
+    if let Some(parent) = old.parent().filter(|_| !old.is_terminal() && plan.has(Feature::Families))
+    {
+        let text = format!("sub-orchestration {} was replaced by a new start", at.instance);
+        plan.answer(at.hub, &parent, None, Some(failure("SubOrchestrationTerminated", text)));
+    }
 }
 
 /// Fills the inbox of a new orchestration, and returns its record. The caller must write the record.

@@ -3,13 +3,20 @@
 //!
 //! If user code of the orchestration has already run, a worker receives the termination in the next turn and ends the
 //! orchestration. Otherwise, and if the orchestration is held, `Terminate` ends it immediately (R2.48a).
+//!
+//! Whatever the worker answers, that turn starts nothing, and ends the orchestration as terminated (R2.53).
 
+use bytes::Bytes;
 use durahub_proto::wire::history_event::EventType;
-use durahub_proto::wire::{self};
+use durahub_proto::wire::orchestrator_action::OrchestratorActionType as Action;
+use durahub_proto::wire::send_entity_message_action::EntityMessageType;
+use durahub_proto::wire::{self, OrchestrationStatus};
 
 use super::Plan;
+use super::actions::{GenerationEnd, SortedActions};
 use super::turn::TurnCommit;
-use crate::command::{ForceTerminate, Terminate};
+use crate::command::{Feature, ForceTerminate, Terminate};
+use crate::event::{NO_ID, event_type};
 use crate::read;
 use crate::reply::{CommandResult, Reply};
 use crate::state::message::TerminateMessage;
@@ -18,14 +25,7 @@ use crate::state::{InstanceKey, InstanceRecord, TerminationCascade};
 pub(crate) fn terminate(plan: &mut Plan<'_>, command: Terminate) -> CommandResult {
     let wire::TerminateRequest { instance_id, output, recursive } = command.request;
     let at = InstanceKey::new(command.hub, instance_id);
-    if let Some(record) = read::head(plan.view, &at).filter(|record| !record.is_terminal()) {
-        request_termination(
-            plan,
-            &at,
-            record,
-            wire::ExecutionTerminatedEvent { input: output, recurse: recursive },
-        );
-    }
+    terminate_by_message(plan, &at, TerminateMessage { output, recurse: recursive, from: None });
     Ok(Reply::Done)
 }
 
@@ -53,7 +53,7 @@ pub(crate) fn force_terminate(plan: &mut Plan<'_>, command: ForceTerminate) -> C
 }
 
 /// Handles a message that terminates an orchestration. If the sender is a parent, the message applies only to its own
-/// child. If this child has already ended, a recursive termination still reaches the children of the child (R2.51).
+/// child. If the orchestration has already ended, a recursive termination still reaches its children (R2.51).
 pub(crate) fn terminate_by_message(
     plan: &mut Plan<'_>,
     at: &InstanceKey,
@@ -71,7 +71,7 @@ pub(crate) fn terminate_by_message(
             record,
             wire::ExecutionTerminatedEvent { input: output, recurse },
         );
-    } else if from.is_some() && recurse {
+    } else if recurse && (from.is_some() || plan.has(Feature::Families)) {
         let children = read::children(plan.view, at, record.generation);
         plan.terminate_children(at, &record, &children, &TerminationCascade { output });
     }
@@ -101,4 +101,66 @@ fn request_termination(
     }
     plan.add_event(at, &mut record, EventType::ExecutionTerminated(event));
     plan.write(at, record);
+}
+
+impl TurnCommit {
+    /// Returns the answer that the engine commits instead of `answer`, if a termination decides the turn.
+    ///
+    /// A termination decides the turn that carries it. It also decides a failing turn during which it has arrived, because a
+    /// rewind could otherwise continue the orchestration.
+    pub(super) fn apply_termination(
+        &mut self,
+        plan: &Plan<'_>,
+        answer: Result<SortedActions, String>,
+    ) -> Result<SortedActions, String> {
+        if !self.record.terminating || !plan.has(Feature::FinalTerminations) {
+            return answer;
+        }
+        let status =
+            answer.as_ref().map_or(Some(OrchestrationStatus::Failed), SortedActions::status);
+        let mut termination = self.appended.iter().find_map(termination_in);
+        if termination.is_none() && status == Some(OrchestrationStatus::Failed) {
+            let mut later = read::inbox(plan.view, &self.at, self.processed).into_iter();
+            let event = later.find(|(_, event)| termination_in(event).is_some());
+            termination = event.as_ref().and_then(|(_, event)| termination_in(event));
+            self.appended.extend(event.map(|(_, event)| event));
+        }
+        let Some(termination) = termination else { return answer };
+        let SortedActions { mut actions, mut outcome } = answer.unwrap_or_default();
+        actions.retain(|(_, action)| only_ends_work(action));
+        if status != Some(OrchestrationStatus::Terminated) {
+            let action = wire::CompleteOrchestrationAction {
+                orchestration_status: OrchestrationStatus::Terminated.into(),
+                result: termination.input,
+                ..Default::default()
+            };
+            outcome = Some(GenerationEnd::End { id: NO_ID, action });
+        }
+        Ok(SortedActions { actions, outcome })
+    }
+}
+
+fn termination_in(event: &Bytes) -> Option<wire::ExecutionTerminatedEvent> {
+    match event_type(event)? {
+        EventType::ExecutionTerminated(termination) => Some(termination),
+        _ => None,
+    }
+}
+
+/// Returns the cascade of the first recursive termination among some events.
+pub(super) fn cascade_in<'a>(
+    events: impl IntoIterator<Item = &'a Bytes>,
+) -> Option<TerminationCascade> {
+    let termination = events.into_iter().filter_map(termination_in).find(|it| it.recurse)?;
+    Some(TerminationCascade { output: termination.input })
+}
+
+/// Whether an action is an unlock or a termination.
+fn only_ends_work(action: &Action) -> bool {
+    match action {
+        Action::SendEntityMessage(it) => {
+            matches!(it.entity_message_type, Some(EntityMessageType::EntityUnlockSent(_)))
+        }
+        action => matches!(action, Action::TerminateOrchestration(_)),
+    }
 }

@@ -10,20 +10,19 @@ use durahub_proto::wire::history_event::EventType;
 use durahub_proto::wire::orchestrator_action::OrchestratorActionType as Action;
 use durahub_proto::wire::{self, OrchestrationStatus};
 
-use super::actions::{self, GenerationEnd};
+use super::actions::{self, GenerationEnd, SortedActions};
 use super::sizes::IdLimit;
-use super::start::{add_execution_started, new_execution_id};
+use super::terminate::cascade_in;
 use super::{Plan, entity_calls, sizes};
-use crate::command::{CompleteTurn, FailTurn, HoldTurn, TurnId};
-use crate::event::{NO_ID, event_type, failure, history, orchestrator_started};
+use crate::command::{CompleteTurn, FailTurn, Feature, HoldTurn, TurnId};
+use crate::event::{NO_ID, failure, history, orchestrator_started};
 use crate::reply::{CommandResult, Rejection, Reply};
 use crate::state::tables::{TASKS, TIMERS};
 use crate::state::{
-    ActionKey, ChildRecord, FORMAT, Hold, InstanceKey, InstanceRecord, Position, Suspension,
-    TaskRecord, TerminationCascade, TimerKind, TimerRecord,
+    ActionKey, ChildRecord, FORMAT, Hold, InstanceKey, InstanceRecord, NextAttempt, Position,
+    TaskRecord, TimerKind, TimerRecord,
 };
 use crate::time::nanos;
-use crate::work_class::inherit_tags;
 use crate::{Effect, Event, WorkClass, read};
 
 /// A completed history up to this size in bytes becomes one row. One row needs fewer writes than one row per turn, and
@@ -46,23 +45,14 @@ pub(crate) fn complete_turn(plan: &mut Plan<'_>, command: CompleteTurn) -> Comma
     let sorted = actions::sort(command.actions)
         .and_then(|sorted| entity_calls::check(&turn.record, sorted, turn.id_limit))
         .and_then(|sorted| sizes::check(&plan.limits, &mut turn.record, &turn.appended, sorted));
-    match sorted {
-        Ok(sorted) => {
-            let ends = sorted.outcome.is_some();
-            for (id, action) in sorted.actions {
-                turn.apply_action(plan, id, action, ends);
-            }
-            turn.commit(plan, sorted.outcome);
-        }
-        Err(problem) => turn.fail(plan, problem),
-    }
+    turn.execute(plan, sorted);
     Ok(Reply::Done)
 }
 
 /// Fails an orchestration whose turn cannot be sent to a worker.
 pub(crate) fn fail_turn(plan: &mut Plan<'_>, command: FailTurn) -> CommandResult {
     let turn = TurnCommit::begin(plan, &command.turn, None)?;
-    turn.fail(plan, command.reason);
+    turn.execute(plan, Err(command.reason));
     Ok(Reply::Done)
 }
 
@@ -84,15 +74,17 @@ pub(super) struct TurnCommit {
     pub(super) at: InstanceKey,
     pub(super) record: InstanceRecord,
     /// Position of the last inbox event that the turn processes.
-    processed: Option<Position>,
+    pub(super) processed: Option<Position>,
     /// Events to append to the history.
     pub(super) appended: Vec<Bytes>,
     /// Timers that the turn has created. They are stored only if the generation continues.
     timers: Vec<(ActionKey, TimerRecord)>,
     /// Children that the turn has started. Their records are stored unless the orchestration continues as new.
     pub(super) children: Vec<(ActionKey, ChildRecord)>,
-    /// Failures of children that could not be started. They are stored only if the generation continues.
-    pub(super) refused: Vec<Bytes>,
+    /// The results that are known at once: failures of children that cannot start, and results from operators.
+    pub(super) results: Vec<Bytes>,
+    /// The results that operators have given to the attempts that this turn may begin.
+    pub(super) due_attempts: Vec<NextAttempt>,
     /// Messages that the turn sends to its own instance.
     pub(super) to_self: Vec<Bytes>,
     /// Whether `to_self` contains a termination.
@@ -133,13 +125,7 @@ impl TurnCommit {
         if record.terminating {
             // If the termination also applies to the children, they are terminated when this orchestration ends
             // (R2.51).
-            let cascade = appended.iter().find_map(|event| match event_type(event) {
-                Some(EventType::ExecutionTerminated(event)) if event.recurse => {
-                    Some(TerminationCascade { output: event.input })
-                }
-                _ => None,
-            });
-            record.termination_cascade = cascade.or(record.termination_cascade);
+            record.termination_cascade = cascade_in(&appended).or(record.termination_cascade);
         }
         let now = plan.stamp.now.max(id.clock);
         record.clock = id.clock;
@@ -178,6 +164,21 @@ impl TurnCommit {
         turn.end(plan, NO_ID, end);
     }
 
+    /// Executes the actions of a worker. An error says why they cannot be executed, and fails the orchestration.
+    fn execute(mut self, plan: &mut Plan<'_>, answer: Result<SortedActions, String>) {
+        self.take_due_attempts();
+        match self.apply_termination(plan, answer) {
+            Ok(sorted) => {
+                let ends = sorted.outcome.is_some();
+                for (id, action) in sorted.actions {
+                    self.apply_action(plan, id, action, ends);
+                }
+                self.commit(plan, sorted.outcome);
+            }
+            Err(problem) => self.fail(plan, problem),
+        }
+    }
+
     /// Executes an action that does not end the generation.
     fn apply_action(&mut self, plan: &mut Plan<'_>, id: i32, action: Action, ends: bool) {
         match action {
@@ -198,7 +199,8 @@ impl TurnCommit {
         id: i32,
         action: wire::ScheduleTaskAction,
     ) {
-        let trace = action.parent_trace_context.or_else(|| self.record.parent_trace.clone());
+        let trace =
+            action.parent_trace_context.as_ref().or(self.record.parent_trace.as_ref()).cloned();
         let item = self.record.next_key(&self.at);
         let filter_version = match &action.version {
             Some(version) => version.as_str(),
@@ -213,6 +215,9 @@ impl TurnCommit {
             tags: action.tags.clone(),
         };
         self.appended.push(history(id, self.now, EventType::TaskScheduled(scheduled)));
+        if self.answer_attempt(plan, id, &action) {
+            return;
+        }
         let task = TaskRecord {
             format: FORMAT,
             task_id: id,
@@ -287,6 +292,7 @@ impl TurnCommit {
         for (item, child) in std::mem::take(&mut self.children) {
             plan.push(Event::ChildWritten { item, child });
         }
+        plan.send_deferred_messages(&self.at, &mut self.record);
         let remaining = read::first_position(plan.view, &self.at, self.processed);
         if self.record.suspension.is_none() {
             self.record.status = OrchestrationStatus::Running.into();
@@ -296,14 +302,14 @@ impl TurnCommit {
             plan.emit(Effect::turn_ready(&self.at, &self.record));
         }
         self.record.terminating |= self.terminates_self;
-        for event in self.refused.into_iter().chain(self.to_self) {
+        for event in self.results.into_iter().chain(self.to_self) {
             plan.add_to_inbox(&self.at, &mut self.record, event);
         }
         plan.write(&self.at, self.record);
     }
 
-    /// Ends the orchestration. Its inbox, timers and unfinished activities are deleted (R4.52). Activities that this
-    /// turn has scheduled are still executed (R4.26).
+    /// Ends the orchestration. Its timers and unfinished activities are deleted. Activities that this turn has scheduled are
+    /// still executed (R4.26).
     fn end(mut self, plan: &mut Plan<'_>, id: i32, end: wire::ExecutionCompletedEvent) {
         let status = end.orchestration_status();
         self.appended.push(history(id, self.now, EventType::ExecutionCompleted(end.clone())));
@@ -321,7 +327,7 @@ impl TurnCommit {
                 generation: self.record.generation,
             });
         }
-        plan.clear_inbox(&self.at);
+        self.close_inbox(plan, status);
         plan.close_items(&self.at, self.record.generation);
         self.record.status = status.into();
         self.record.completed = Some(self.now);
@@ -348,122 +354,27 @@ impl TurnCommit {
         plan.write(&self.at, self.record);
     }
 
-    /// Starts a new generation with an empty history (contract section 4.8). Its inbox contains `executionStarted`,
-    /// the carried-over events, and the events that arrived during the turn. Results that belong to the old
-    /// generation are dropped.
-    fn continue_as_new(
-        self,
-        plan: &mut Plan<'_>,
-        mut action: wire::CompleteOrchestrationAction,
-        carried: Vec<Bytes>,
-    ) {
-        if self.inherits_tags && !action.tags.is_empty() {
-            inherit_tags(&mut action.tags, &self.record.tags);
+    /// Empties the inbox of an orchestration that ends, and keeps the events that a repair can use (R4.52).
+    fn close_inbox(&mut self, plan: &mut Plan<'_>, status: OrchestrationStatus) {
+        if !plan.has(Feature::KeptEvents) {
+            return plan.clear_inbox(&self.at);
         }
-        let TurnCommit { at, record: mut old, processed, to_self, terminates_self, now, .. } = self;
-        plan.release_locks(&at, &mut old);
-        let remaining = read::inbox(plan.view, &at, processed);
-        plan.clear_inbox(&at);
-        plan.discard(&at, &old);
-
-        let first_generation = read::first_generation(plan.view, &at, &old);
-        let version = action.new_version.or(old.version);
-        let tags = if action.tags.is_empty() { old.tags } else { action.tags };
-        let mut record = InstanceRecord {
-            format: FORMAT,
-            name: old.name,
-            version,
-            status: OrchestrationStatus::Running.into(),
-            created: old.created,
-            updated: now,
-            execution_id: new_execution_id(plan.stamp.seed),
-            generation: plan.stamp.sequence,
-            scheduled_start: old.scheduled_start,
-            tags,
-            parent: old.parent,
-            link: old.link,
-            run: old.run,
-            earlier: old.earlier,
-            last_job: old.last_job,
-            start_id: old.start_id,
-            first_generation,
-            custom_status: old.custom_status,
-            span: old.span,
-            parent_trace: old.parent_trace,
-            suspension: old.suspension,
-            clock: old.clock,
-            has_run: true,
-            ..Default::default()
-        };
-        if record.suspension.is_some() {
-            record.status = OrchestrationStatus::Suspended.into();
+        let mut unprocessed = Vec::new();
+        for (position, event) in read::inbox(plan.view, &self.at, self.processed) {
+            plan.push(Event::EventTaken { at: self.at.clone(), position });
+            unprocessed.push(event);
         }
-        add_execution_started(plan, &at, &mut record, now, action.result);
-        for event in carried {
-            plan.add_to_inbox(&at, &mut record, event);
+        if self.record.terminating && self.record.termination_cascade.is_none() {
+            self.record.termination_cascade = cascade_in(&unprocessed);
         }
-        record.terminating |= terminates_self;
-        for event in to_self {
-            plan.add_to_inbox(&at, &mut record, event);
+        for event in
+            unprocessed.into_iter().chain(self.results.drain(..)).chain(self.to_self.drain(..))
+        {
+            plan.keep_event(&self.at, &mut self.record, event);
         }
-        carry_over(plan, &at, &mut record, remaining);
-        plan.write(&at, record);
+        self.record.keeps_results = status != OrchestrationStatus::Completed;
+        self.record.next_attempts.clear();
     }
-}
-
-/// Moves events that arrived during the turn into the inbox of the new generation, in the same order. If the
-/// orchestration is suspended, the suspension keeps its position among these events. The history of the new generation
-/// will contain `executionSuspended` too.
-fn carry_over(
-    plan: &mut Plan<'_>,
-    at: &InstanceKey,
-    record: &mut InstanceRecord,
-    remaining: Vec<(Position, Bytes)>,
-) {
-    let mut suspension_position = record.suspension.as_ref().map(Suspension::position);
-    for (position, event) in remaining {
-        if let Some(old) = suspension_position.filter(|suspended| *suspended <= position) {
-            suspension_position = None;
-            let new = reserve_suspension(plan, record, old == position);
-            if old == position {
-                plan.insert_into_inbox(at, record, new, event);
-                continue;
-            }
-        }
-        match event_type(&event) {
-            None
-            | Some(
-                EventType::TaskCompleted(_)
-                | EventType::TaskFailed(_)
-                | EventType::TimerFired(_)
-                | EventType::SubOrchestrationInstanceCompleted(_)
-                | EventType::SubOrchestrationInstanceFailed(_)
-                | EventType::EntityOperationCompleted(_)
-                | EventType::EntityOperationFailed(_)
-                | EventType::EntityLockGranted(_),
-            ) => continue,
-            Some(EventType::ExecutionTerminated(_)) => record.terminating = true,
-            Some(_) => {}
-        }
-        plan.add_to_inbox(at, record, event);
-    }
-    if suspension_position.is_some() {
-        reserve_suspension(plan, record, false);
-    }
-}
-
-/// Reserves two inbox positions in the new generation: one for `executionSuspended` and one for `executionResumed`.
-pub(super) fn reserve_suspension(
-    plan: &mut Plan<'_>,
-    record: &mut InstanceRecord,
-    recorded: bool,
-) -> Position {
-    let (position, _for_the_resumption) = (plan.next_position(), plan.next_position());
-    if let Some(suspension) = &mut record.suspension {
-        (suspension.sequence, suspension.sub) = (position.sequence, position.sub);
-        suspension.recorded = recorded;
-    }
-    position
 }
 
 impl Plan<'_> {

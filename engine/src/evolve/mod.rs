@@ -13,9 +13,9 @@ use super::Event;
 use super::state::tables::{
     CHILD_INDEX, CHILDREN, CHILDREN_BY_PARENT, CLOSED_HUBS, COUNT_CURSOR, COUNTER_CURSOR,
     DELETED_HUBS, DELIVERED, DUE_SCHEDULES, DUE_TIMERS, ENTITY_QUEUES, ENTITY_STATES, HISTORY,
-    HUBS, INBOX, INSTANCES, JOB_PROGRESS, JOBS, LAST_HUB, LIMIT_COUNTERS, LOCK_REQUEST,
-    LOCK_REQUESTS, OUTBOX, PERMIT_OWNERS, PERMITS, REQUEST_IDS, RUNNING_JOBS, SCHEDULES, TASKS,
-    TIMERS, TOMBSTONES, WORK_LIMITS,
+    HUBS, INBOX, INSTANCES, JOB_PROGRESS, JOBS, KEPT_EVENTS, LAST_HUB, LIMIT_COUNTERS,
+    LOCK_REQUEST, LOCK_REQUESTS, OUTBOX, PERMIT_OWNERS, PERMITS, REQUEST_IDS, RUNNING_JOBS,
+    SCHEDULES, TASKS, TIMERS, TOMBSTONES, WORK_LIMITS,
 };
 use super::state::{
     DeliveredRecord, FORMAT, InstanceKey, InstanceRecord, JobState, QueueRecord, QueuedRequest,
@@ -54,6 +54,9 @@ pub(crate) fn evolve(view: &dyn View, event: &Event, changes: &mut Changes) {
             INBOX.put_raw(changes, (at, position), event.clone());
         }
         Event::EventTaken { at, position } => INBOX.delete(changes, (at, position)),
+        Event::EventKept { at, number, event } => {
+            KEPT_EVENTS.put_raw(changes, (at, number), event.clone());
+        }
         Event::HistoryAppended { at, generation, first, events } => {
             HISTORY.put_raw(changes, (at, generation, first), encode_chunk(events));
         }

@@ -5,7 +5,7 @@ use durahub_proto::wire;
 
 use super::{entity, head, metadata};
 use crate::state::keys::Raw;
-use crate::state::tables::{ENTITY_QUEUES, INBOX, TIMERS};
+use crate::state::tables::{ENTITY_QUEUES, INBOX, KEPT_EVENTS, TIMERS};
 use crate::state::{FailedSignals, InstanceKey, InstanceRecord, QueueLane, QueuedRequest};
 use crate::view::{View, continue_if};
 
@@ -63,6 +63,7 @@ impl GetDetails {
         if !at.is_entity() {
             let mut rows_left = EVENTS_MAX;
             INBOX.with(at).visit(view, |_, Raw(event)| add(Some(event), &mut rows_left));
+            KEPT_EVENTS.with(at).visit(view, |_, Raw(event)| add(Some(event), &mut rows_left));
             return DetailsAnswer { record: head(view, at), waiting, ..Default::default() };
         }
         for lane in [QueueLane::Priority, QueueLane::Main] {

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 
 use crate::state::keys::{Raw, Rows};
-use crate::state::tables::INBOX;
-use crate::state::{InstanceKey, Position};
+use crate::state::tables::{INBOX, KEPT_EVENTS};
+use crate::state::{InstanceKey, InstanceRecord, Position};
 use crate::view::View;
 
 /// Events of an inbox, in order.
@@ -13,6 +13,18 @@ pub(crate) type InboxEvents = Vec<(Position, Bytes)>;
 /// Returns the events of an inbox after the position `after`.
 pub(crate) fn inbox(view: &dyn View, at: &InstanceKey, after: Option<Position>) -> InboxEvents {
     events(view, &rows_after(at, after))
+}
+
+/// Returns the inbox of an active orchestration, or the kept events of an ended one.
+pub(crate) fn unprocessed_events(
+    view: &dyn View,
+    at: &InstanceKey,
+    record: &InstanceRecord,
+) -> Vec<Bytes> {
+    match record.kept_events {
+        0 => inbox(view, at, None).into_iter().map(|(_, event)| event).collect(),
+        _ => KEPT_EVENTS.with(at).values(view).into_iter().map(|Raw(event)| event).collect(),
+    }
 }
 
 /// Returns the events of an inbox up to the position `through`, including it.

@@ -117,15 +117,6 @@ pub fn excerpt(text: &str) -> &str {
     text.char_indices().nth(EXCERPT_LENGTH).map_or(text, |(end, _)| &text[..end])
 }
 
-/// Returns the cause of an orchestration's failure: the last error of [`failure_chain`].
-pub(super) fn failure_excerpt(
-    view: &dyn View,
-    at: &InstanceKey,
-    record: &InstanceRecord,
-) -> Option<wire::TaskFailureDetails> {
-    failure_chain(view, at, record).pop()
-}
-
 /// Returns the error of a failed orchestration, followed by the errors that it wraps. Each has only the beginning of its
 /// type and of its message.
 ///
@@ -143,7 +134,7 @@ pub(super) fn failure_chain(
         return Vec::new();
     };
     let events: Vec<_> = ChunkEvents::of(row).collect();
-    let mut failures =
+    let failures =
         events.iter().rev().take(CAUSE_EVENTS).filter_map(|event| match event_type(event)? {
             EventType::ExecutionCompleted(it) => Some(it.failure_details.unwrap_or_default()),
             EventType::TaskFailed(it) => it.failure_details,
@@ -151,6 +142,13 @@ pub(super) fn failure_chain(
             EventType::EntityOperationFailed(it) => it.failure_details,
             _ => None,
         });
+    cause_chain(failures)
+}
+
+/// Returns the beginnings of the first failure, and of its causes. The further failures stand in for a missing cause.
+pub(super) fn cause_chain(
+    mut failures: impl Iterator<Item = wire::TaskFailureDetails>,
+) -> Vec<wire::TaskFailureDetails> {
     let (mut chain, mut next) = (Vec::new(), failures.next());
     while let Some(failure) = next {
         chain.push(wire::TaskFailureDetails {

@@ -16,8 +16,10 @@ mod list;
 mod open_steps;
 mod open_work;
 mod outbox;
+mod parent;
 mod permits;
 pub(crate) mod query;
+mod retrying;
 mod schedules;
 mod speculation;
 pub(crate) mod tombstones;
@@ -40,7 +42,7 @@ pub use entity_locks::{EntityLock, LockParty};
 pub use history::{HistoryPart, events, events_in};
 pub(crate) use hubs::hub_closed;
 pub use hubs::{deleted_hubs, has_instances, hub, hubs};
-pub(crate) use inbox::{first_event, first_position, inbox, inbox_positions};
+pub(crate) use inbox::{first_event, first_position, inbox, inbox_positions, unprocessed_events};
 pub(crate) use instance::{active, completion, input};
 pub use instance::{excerpt, head, short_error_type, state, wraps_step_error};
 pub use jobs::{GetJobs, JobsAnswer, running_jobs};
@@ -52,6 +54,7 @@ pub use list::{
 pub use open_steps::{OpenActivity, OpenCall, OpenSteps, RepeatedFailure};
 pub use open_work::{OpenItem, OpenWorkScan, open_work};
 pub use outbox::{delivered, message, outbox_after, outbox_receivers};
+pub use parent::{GetParent, ParentAnswer};
 pub use permits::{permits, running_counts, work_limits};
 pub use query::{
     GetEntity, GetHead, GetHistoryPart, GetHubUsage, GetListedStates, GetState, GetTreeNodes,
@@ -60,6 +63,7 @@ pub use query::{
 };
 pub use schedules::{GetSchedules, due_schedules, next_schedule_due};
 pub use speculation::ExpectedEvent;
+pub(crate) use speculation::hash_event;
 pub use tombstones::sweep_due;
 pub(crate) use tombstones::{
     deletable_rows, entity_ranges, generation_ranges, tombstone_rows, tombstones,

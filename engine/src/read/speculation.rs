@@ -51,7 +51,7 @@ impl ExpectedEvent {
 }
 
 /// Commands contain this hash, so the function must never change.
-pub(super) fn hash_event(event: &[u8]) -> u64 {
+pub(crate) fn hash_event(event: &[u8]) -> u64 {
     let (words, rest) = event.as_chunks();
     let words =
         words.iter().copied().map(u64::from_le_bytes).chain(rest.iter().copied().map(u64::from));

@@ -10,7 +10,7 @@ use super::{EarlierGenerations, earlier_generations, head};
 use crate::command::PurgeTarget;
 use crate::event::event_type;
 use crate::state::keys::Raw;
-use crate::state::message::ChildRef;
+use crate::state::message::{ChildRef, ParentRef};
 use crate::state::tables::{CHILDREN, HISTORY};
 use crate::state::{ChunkEvents, InstanceKey, InstanceRecord};
 use crate::view::View;
@@ -59,6 +59,9 @@ pub struct TreeNode {
     /// Set if the orchestration has had earlier generations. [`GetChildren`](super::GetChildren) finds their children.
     #[prost(message, optional, tag = "6")]
     pub earlier: Option<EarlierGenerations>,
+    /// The parent of the orchestration. Older versions never set this field.
+    #[prost(message, optional, tag = "7")]
+    pub parent: Option<ParentRef>,
 }
 
 /// Returns an orchestration and its children, beginning with the child number `from`. The list of children ends when it
@@ -84,8 +87,15 @@ pub fn tree_node(
     let terminating =
         if ended { was_terminated_recursively(view, &at, &record) } else { record.terminating };
     let earlier = earlier_generations(view, &at, &record);
-    let mut seen =
-        TreeNode { target, ended, children: Vec::new(), more: None, terminating, earlier };
+    let mut seen = TreeNode {
+        target,
+        ended,
+        children: Vec::new(),
+        more: None,
+        terminating,
+        earlier,
+        parent: record.parent_ref(),
+    };
     let mut size = 0;
     let children = CHILDREN.with((&at, generation)).from((&at, generation, from));
     children.visit(view, |item, child| {

@@ -3,7 +3,13 @@
 //! Every prefix of a history replays. So both repairs keep a prefix, and remove from it only requests that the
 //! orchestrator then makes again. The functions here read no rows. The command `Repair` and the query [`GetRepair`] both
 //! call them, so a preview shows what the command does. The log contains the command, so their results must never change.
+//!
+//! A repair without [`RepairOptions`] is that of older versions.
 
+mod failures;
+mod family;
+mod last_turn;
+mod next_attempts;
 mod pairing;
 mod preview;
 mod reset;
@@ -12,14 +18,15 @@ mod steps;
 
 use std::collections::BTreeSet;
 
-use durahub_proto::wire;
-
+use crate::command::RepairOptions;
 use crate::state::{InstanceRecord, SkipReason};
 
+pub use failures::{is_nondeterminism, nondeterminism_in};
+pub use family::{Preview, PreviewRefusal};
+pub use last_turn::check_last_turn;
+pub use next_attempts::{GetNextAttempts, NextAttemptsAnswer};
 pub use pairing::{Pairing, StepChange, StepKind};
-pub use preview::{
-    ChildCheck, GetRepair, Preview, PreviewRefusal, RepairAnswer, StepGroup, StepRef,
-};
+pub use preview::{ChildCheck, Compensation, GetRepair, RepairAnswer, StepGroup, StepRef};
 pub(crate) use steps::{History, Step};
 
 /// The tag of `executionRewound` that marks a reset. Its value is the number of the step.
@@ -43,6 +50,12 @@ pub enum StepEffect {
     ArrivesAgain = 5,
     /// The locks of the step are released.
     ReleasesLocks = 6,
+    /// The event does not arrive again.
+    Dropped = 7,
+    /// The timer is overdue.
+    FiresAtOnce = 8,
+    /// The step keeps its failure. [`RepairOptions::repeats_failed`] would repeat it.
+    StaysFailed = 9,
 }
 
 /// What a repaired parent needs from a child.
@@ -72,6 +85,10 @@ pub(crate) struct Rewrite {
     pub(crate) only_waits: bool,
     /// The step before which a reset continues.
     pub(crate) step: Option<usize>,
+    /// Whether the entity calls without a result stay open. Otherwise they are sent again.
+    pub(crate) keeps_calls: bool,
+    /// The ids of removed timers that the orchestrator does not create again, in ascending order. Later ids move down.
+    pub(crate) unused_ids: Vec<i32>,
 }
 
 /// Why a repair is not safe, and the steps that are the cause.
@@ -83,10 +100,14 @@ impl Rewrite {
         history: &History,
         record: &InstanceRecord,
         step: Option<&StepRef>,
+        options: Option<&RepairOptions>,
     ) -> Result<Rewrite, Refusal> {
+        // The sender of the command may not have noticed the end of the upgrade yet. An older repair would lose the events.
+        let default = (record.kept_events > 0).then(RepairOptions::default);
+        let options = options.or(default.as_ref());
         let mut rewrite = match step {
-            Some(step) => reset::reset(history, record, step)?,
-            None => rewind::rewind(history, record)?,
+            Some(step) => reset::reset(history, record, step, options)?,
+            None => rewind::rewind(history, record, options)?,
         };
         // These events would stop the replay: a termination, and a suspension without its end.
         for step in history.steps.iter().filter(|step| step.first < rewrite.end) {
@@ -104,8 +125,7 @@ impl Rewrite {
     pub(crate) fn of_forgotten(history: &History) -> Rewrite {
         let mut rewrite = Rewrite::default();
         for (number, step) in history.steps.iter().enumerate() {
-            let has_effects = !matches!(step.kind, StepKind::Timer | StepKind::Lock);
-            if step.kind.is_request() && has_effects && history.failure(step).is_none() {
+            if step.kind.has_side_effects() && history.failure(step).is_none() {
                 rewrite.effects.push((number, StepEffect::RunsAgain));
             }
             rewrite.children.extend(step.child.as_ref().map(|_| (number, ChildNeed::Ended)));
@@ -117,10 +137,16 @@ impl Rewrite {
         event < self.end && !self.removed.contains(&event)
     }
 
+    /// Returns the id that a request and its result have in the new history.
+    pub(crate) fn new_id(&self, id: i32) -> i32 {
+        id - self.unused_ids.partition_point(|unused| *unused < id) as i32
+    }
+
     /// Handles a step without a result. A timer continues, because the new history still contains it.
     fn continue_open(&mut self, number: usize, step: &Step, need: ChildNeed) {
         match step.kind {
             StepKind::Child if step.child.is_some() => self.children.push((number, need)),
+            StepKind::EntityCall if self.keeps_calls => {}
             StepKind::Activity | StepKind::Child | StepKind::EntityCall | StepKind::Lock => {
                 self.removed.insert(step.first);
                 self.effects.push((number, StepEffect::SentAgain));
@@ -130,31 +156,17 @@ impl Rewrite {
     }
 }
 
-/// Whether a worker reports with this failure that its code does not fit the history.
-///
-/// The error of a child is wrapped in another type, so it does not count.
-pub fn is_nondeterminism(failure: &wire::TaskFailureDetails) -> bool {
-    const TYPES: [&str; 3] = [
-        // Python and JavaScript
-        "NonDeterminismError",
-        // Java
-        "NonDeterministicOrchestratorException",
-        // .NET
-        "NonDeterministicOrchestrationException",
-    ];
-    // Go has no type for this error.
-    TYPES.contains(&crate::read::short_error_type(&failure.error_type))
-        || (failure.error_type.starts_with('*')
-            && failure.error_message.starts_with("a previous execution called"))
+/// Whether each entity call without a result will still get one. Otherwise the end may have dropped the result.
+fn knows_open_calls(record: &InstanceRecord, options: Option<&RepairOptions>) -> bool {
+    options.is_some() && (!record.is_terminal() || record.keeps_results)
 }
 
-/// Returns the failure with which a turn reports non-determinism.
-pub fn nondeterminism_in(action: &wire::OrchestratorAction) -> Option<&wire::TaskFailureDetails> {
-    use wire::orchestrator_action::OrchestratorActionType::CompleteOrchestration;
-    match action.orchestrator_action_type.as_ref()? {
-        CompleteOrchestration(end) => {
-            end.failure_details.as_ref().filter(|it| is_nondeterminism(it))
-        }
-        _ => None,
-    }
+/// Returns the time by which a repair moves the open timers, in nanoseconds.
+pub(crate) fn timer_shift(
+    record: &InstanceRecord,
+    options: Option<&RepairOptions>,
+    now: i64,
+) -> i64 {
+    let ended = record.completed.filter(|_| options.is_some_and(|it| it.shifts_timers));
+    ended.map_or(0, |ended| now.saturating_sub(ended).max(0))
 }

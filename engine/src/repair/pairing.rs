@@ -51,6 +51,11 @@ impl StepKind {
         use StepKind::{EventReceived, Rewind, Suspension, Termination};
         !matches!(self, Suspension | EventReceived | Rewind | Termination)
     }
+
+    /// Whether such a step runs code of the user, or sends something.
+    pub(crate) fn has_side_effects(self) -> bool {
+        self.is_request() && !matches!(self, StepKind::Timer | StepKind::Lock)
+    }
 }
 
 /// What an event does to a step. The steps are numbered from 0.
@@ -87,6 +92,11 @@ pub struct Pairing {
 }
 
 impl Pairing {
+    /// Number of the steps that have begun.
+    pub fn steps(&self) -> usize {
+        self.steps
+    }
+
     /// Reads the next event. Returns `None` if it belongs to no step.
     pub fn add(&mut self, event_id: i32, event: &EventType) -> Option<StepChange> {
         if let Some((kind, _)) = StepKind::of(event) {

@@ -1,14 +1,15 @@
-//! Shows what a repair would do to an orchestration and its descendants. Each of them can be in another partition.
+//! Shows what a repair would do to one orchestration. [`Preview`](super::Preview) collects the answers of a family.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use durahub_proto::wire::OrchestrationStatus;
 
-use super::{ChildNeed, History, Rewrite, StepEffect, StepKind};
-use crate::command::Revision;
-use crate::read::{self, excerpt};
+use super::{ChildNeed, History, Rewrite, Step, StepEffect, StepKind, timer_shift};
+use crate::command::{RepairOptions, Revision};
+use crate::event::time_of;
+use crate::read::{self, EarlierGenerations, excerpt};
 use crate::state::message::ParentRef;
-use crate::state::{InstanceKey, SkipReason};
+use crate::state::{InstanceKey, InstanceRecord, SkipReason};
 use crate::view::View;
 
 /// Identifies the step of a reset.
@@ -37,6 +38,18 @@ pub struct GetRepair {
     /// What the parent needs.
     #[prost(enumeration = "ChildNeed", tag = "4")]
     pub need: i32,
+    /// The options of the repair.
+    #[prost(message, optional, tag = "5")]
+    pub options: Option<RepairOptions>,
+    /// The current time, in nanoseconds since the Unix epoch.
+    #[prost(int64, tag = "6")]
+    pub now: i64,
+    /// Time at which the parent has begun the step of this child.
+    #[prost(int64, tag = "7")]
+    pub since: i64,
+    /// Whether the parent's outbox has a message to this child, which may be its start.
+    #[prost(bool, tag = "8")]
+    pub has_message: bool,
 }
 
 /// Response to [`GetRepair`].
@@ -63,6 +76,29 @@ pub struct RepairAnswer {
     /// Execution id of the orchestration.
     #[prost(string, tag = "7")]
     pub execution_id: String,
+    /// Set if this child may have further children, which only the index by parent finds. They must have ended.
+    #[prost(message, optional, tag = "8")]
+    pub further_children: Option<EarlierGenerations>,
+    /// The orchestrations whose events would arrive again.
+    #[prost(string, repeated, tag = "9")]
+    pub senders: Vec<String>,
+    /// The parent of the repaired orchestration.
+    #[prost(message, optional, tag = "10")]
+    pub parent: Option<ParentRef>,
+    /// Set if later steps may have undone steps that the repair takes as done.
+    #[prost(message, optional, tag = "11")]
+    pub compensation: Option<Compensation>,
+}
+
+/// The steps around a failure after which the orchestrator has begun new steps.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct Compensation {
+    /// The completed steps that would not run again, such as a charge.
+    #[prost(message, repeated, tag = "1")]
+    pub before: Vec<StepGroup>,
+    /// The steps after the failure, such as a refund. No repair undoes them.
+    #[prost(message, repeated, tag = "2")]
+    pub after: Vec<StepGroup>,
 }
 
 /// Steps with the same kind and name, on which a repair has the same effect.
@@ -86,6 +122,9 @@ pub struct StepGroup {
     /// Number of that step.
     #[prost(uint32, tag = "6")]
     pub number: u32,
+    /// Number of further orchestrations that have such steps.
+    #[prost(uint32, tag = "7")]
+    pub further_instances: u32,
 }
 
 /// A child whose state decides what the repair of its parent does.
@@ -102,145 +141,197 @@ pub struct ChildCheck {
 impl GetRepair {
     pub(crate) fn answer(&self, view: &dyn View) -> RepairAnswer {
         use OrchestrationStatus::{Canceled, Failed, Terminated};
-        let record = read::head(view, &self.at).filter(|record| {
+        let is_meant = |record: &InstanceRecord| {
             self.parent.as_ref().is_none_or(|it| record.is_child(&it.instance, it.link))
-        });
+        };
+        let record = match read::head(view, &self.at) {
+            Some(record) if is_meant(&record) => record,
+            other => return self.answer_without_child(other.as_ref()),
+        };
         let mut answer =
-            RepairAnswer { revision: record.as_ref().map(Revision::of), ..Default::default() };
-        let Some(record) = record else {
-            return RepairAnswer { starts_again: self.need() != ChildNeed::Ended, ..answer };
-        };
-        match (self.need(), record.status()) {
-            _ if self.parent.is_none() => {}
-            (ChildNeed::NewResult, Failed) => {}
-            (ChildNeed::NewResult, Terminated | Canceled) => {
-                return RepairAnswer { starts_again: true, ..answer };
-            }
-            (ChildNeed::Ended, _) if !record.is_terminal() => {
-                return RepairAnswer { refusal: Some(SkipReason::RunningChild.into()), ..answer };
-            }
-            (ChildNeed::Ended, _) => {}
+            RepairAnswer { revision: Some(Revision::of(&record)), ..Default::default() };
+        let is_forgotten = match (self.need(), record.status()) {
+            _ if self.parent.is_none() => false,
+            (ChildNeed::NewResult, Failed) => false,
+            (ChildNeed::NewResult, Terminated | Canceled) => true,
+            (ChildNeed::Ended, _) if record.is_terminal() => true,
+            (ChildNeed::Ended, _) => return refusal(SkipReason::RunningChild),
             _ => return answer,
-        }
+        };
         answer.execution_id.clone_from(&record.execution_id);
+        answer.parent = record.parent_ref();
         let history = History::read(view, &self.at, &record);
-        let group = |(number, effect): (usize, StepEffect)| StepGroup {
-            effect: effect.into(),
-            kind: history.steps[number].kind.into(),
-            name: excerpt(history.name(&history.steps[number])).to_owned(),
-            count: 1,
-            instance: self.at.instance.clone(),
-            number: number as u32,
+        let rewrite = if is_forgotten {
+            answer.starts_again = self.need() == ChildNeed::NewResult;
+            answer.further_children = read::earlier_generations(view, &self.at, &record);
+            Ok(Rewrite::of_forgotten(&history))
+        } else {
+            Rewrite::of(&history, &record, self.step.as_ref(), self.options.as_ref())
         };
-        let rewrite = match self.need() {
-            ChildNeed::Ended => Ok(Rewrite::of_forgotten(&history)),
-            _ => Rewrite::of(&history, &record, self.step.as_ref()),
-        };
+        let groups =
+            |steps: &[(usize, StepEffect)]| merge(steps.iter().map(|it| group(&history, *it)));
         match rewrite {
             Err((reason, steps)) => {
                 answer.refusal = Some(reason.into());
-                let mut steps =
-                    steps.into_iter().map(|number| group((number, StepEffect::Forgotten)));
+                let steps: Vec<_> =
+                    steps.into_iter().map(|it| (it, StepEffect::Forgotten)).collect();
                 // The first step has another meaning than the others.
-                answer.steps = steps.next().into_iter().chain(merge(steps)).collect();
+                let (first, others) = steps.split_at(steps.len().min(1));
+                answer.steps = [groups(first), groups(others)].concat();
+                if reason == SkipReason::NewSteps {
+                    answer.compensation = compensation(&history, steps[0].0);
+                }
             }
             Ok(rewrite) => {
+                let timers = self.overdue_timers(&history, &record, &rewrite);
+                answer.steps = groups(&rewrite.effects);
+                answer
+                    .steps
+                    .extend(timers.map(|it| group(&history, (it, StepEffect::FiresAtOnce))));
                 answer.step = rewrite.step.map(|step| step as u32);
-                answer.steps = merge(rewrite.effects.into_iter().map(group));
-                let checks = rewrite.children.into_iter().filter_map(|(number, need)| {
-                    let (item, child) = history.steps[number].child.as_ref()?;
-                    let query = GetRepair {
-                        at: InstanceKey::new(self.at.hub, child.instance.clone()),
-                        step: None,
-                        parent: Some(ParentRef {
-                            instance: self.at.instance.clone(),
-                            link: child.link(item),
-                        }),
-                        need: need.into(),
-                    };
-                    Some(ChildCheck { query, step: group((number, StepEffect::StartsAgain)) })
-                });
-                answer.children = checks.collect();
+                answer.compensation = rewrite.step.and_then(|step| compensation(&history, step));
+                answer.children = self.child_checks(view, &history, &rewrite);
+                let arriving =
+                    rewrite.effects.iter().filter(|(_, it)| *it == StepEffect::ArrivesAgain);
+                let senders: BTreeSet<_> =
+                    arriving.map(|(it, _)| history.sender(&history.steps[*it])).collect();
+                answer.senders = senders.into_iter().collect();
             }
         }
         answer
     }
+
+    /// Answers for a child that was purged or replaced, or that has not started yet. `other` has its id now.
+    fn answer_without_child(&self, other: Option<&InstanceRecord>) -> RepairAnswer {
+        let starts_again = self.need() != ChildNeed::Ended;
+        let is_replaced = other.is_some_and(|it| it.parent.is_none() && it.created >= self.since);
+        if self.has_message {
+            return if starts_again {
+                RepairAnswer::default()
+            } else {
+                refusal(SkipReason::RunningChild)
+            };
+        }
+        if starts_again && is_replaced && self.options.is_some() {
+            return refusal(SkipReason::ChildReplaced);
+        }
+        let first_of_other =
+            other.map(|it| it.first_generation.filter(|first| *first > 0).unwrap_or(it.generation));
+        let further_children = Some(EarlierGenerations {
+            instance: self.at.instance.clone(),
+            first: 0,
+            current: first_of_other.unwrap_or(u64::MAX),
+            created: self.since,
+        });
+        RepairAnswer { starts_again, further_children, ..Default::default() }
+    }
+
+    /// Returns the timers that fire at once after the repair.
+    fn overdue_timers(
+        &self,
+        history: &History,
+        record: &InstanceRecord,
+        rewrite: &Rewrite,
+    ) -> impl Iterator<Item = usize> {
+        let shift = timer_shift(record, self.options.as_ref(), self.now);
+        let is_overdue = move |step: &Step| {
+            let Some(due) = history.due(step) else { return false };
+            if !rewrite.keeps(step.first) {
+                // In the turn of a reset's step, the orchestrator creates its timers again with their old times.
+                return rewrite.step.is_some()
+                    && history.turns[step.first] == history.turns[rewrite.end]
+                    && due <= self.now;
+            }
+            match step.last {
+                Some(fired) => rewrite.inbox.binary_search(&fired).is_ok(),
+                None => due.saturating_add(shift) <= self.now,
+            }
+        };
+        (0..history.steps.len()).filter(move |number| is_overdue(&history.steps[*number]))
+    }
+
+    fn child_checks(
+        &self,
+        view: &dyn View,
+        history: &History,
+        rewrite: &Rewrite,
+    ) -> Vec<ChildCheck> {
+        let has_open_child =
+            rewrite.children.iter().any(|(it, _)| history.steps[*it].last.is_none());
+        let outbox =
+            if has_open_child { read::outbox_after(view, None, usize::MAX) } else { Vec::new() };
+        let receivers: BTreeSet<_> = outbox.into_iter().map(|(_, receiver)| receiver).collect();
+        let check = |(number, need): &(usize, ChildNeed)| {
+            let step = &history.steps[*number];
+            let (item, child) = step.child.as_ref()?;
+            let at = InstanceKey::new(self.at.hub, child.instance.clone());
+            let query = GetRepair {
+                has_message: step.last.is_none() && receivers.contains(&at),
+                at,
+                step: None,
+                parent: Some(ParentRef {
+                    instance: self.at.instance.clone(),
+                    link: child.link(item),
+                }),
+                need: child.need(*need).into(),
+                options: self.options.as_ref().map(RepairOptions::of_child),
+                now: self.now,
+                since: time_of(&history.encoded[step.first]),
+            };
+            Some(ChildCheck { query, step: group(history, (*number, StepEffect::StartsAgain)) })
+        };
+        rewrite.children.iter().filter_map(check).collect()
+    }
+}
+
+fn refusal(reason: SkipReason) -> RepairAnswer {
+    RepairAnswer { refusal: Some(reason.into()), ..Default::default() }
+}
+
+fn group(history: &History, (number, effect): (usize, StepEffect)) -> StepGroup {
+    StepGroup {
+        effect: effect.into(),
+        kind: history.steps[number].kind.into(),
+        name: excerpt(history.name(&history.steps[number])).to_owned(),
+        count: 1,
+        instance: history.instance.clone(),
+        number: number as u32,
+        further_instances: 0,
+    }
+}
+
+/// Returns `None` unless the step `target` or a later one has failed, and further work has followed this failure.
+fn compensation(history: &History, target: usize) -> Option<Compensation> {
+    let failed =
+        history.steps[target..].iter().filter(|it| !it.is_retried && history.failure(it).is_some());
+    let failure = failed.filter_map(|step| step.last).min()?;
+    let work = |is_wanted: &dyn Fn(usize, &Step) -> bool| {
+        let steps = history.steps.iter().enumerate().filter(|(number, step)| {
+            step.kind.has_side_effects()
+                && history.failure(step).is_none()
+                && is_wanted(*number, step)
+        });
+        merge(steps.map(|(number, _)| group(history, (number, StepEffect::RunsAgain))))
+    };
+    let before = work(&|number, _| number < target);
+    let after = work(&|_, step| step.first > failure && step.retries.is_none());
+    (!before.is_empty() && !after.is_empty()).then_some(Compensation { before, after })
 }
 
 /// Joins the groups with the same effect, kind and name. The order is that of their first steps.
-fn merge(groups: impl IntoIterator<Item = StepGroup>) -> Vec<StepGroup> {
+pub(super) fn merge(groups: impl IntoIterator<Item = StepGroup>) -> Vec<StepGroup> {
     let (mut merged, mut places) = (Vec::<StepGroup>::new(), BTreeMap::new());
     for group in groups {
         let place =
             *places.entry((group.effect, group.kind, group.name.clone())).or_insert(merged.len());
         match merged.get_mut(place) {
-            Some(known) => known.count += group.count,
+            Some(known) => {
+                known.count += group.count;
+                known.further_instances +=
+                    group.further_instances + u32::from(group.instance != known.instance);
+            }
             None => merged.push(group),
         }
     }
     merged
-}
-
-/// Why a repair is refused.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PreviewRefusal {
-    /// The orchestration that is the cause: the repaired one, or a descendant.
-    pub instance: String,
-    /// The reason.
-    pub reason: SkipReason,
-    /// The steps that are the cause. For [`SkipReason::NewSteps`], the failed step and then the new steps.
-    pub steps: Vec<StepGroup>,
-}
-
-/// Collects the answers of an orchestration and of its descendants. The caller runs the queries of
-/// [`Preview::take_checks`], until there are none.
-#[derive(Clone, Debug, Default)]
-pub struct Preview {
-    steps: Vec<StepGroup>,
-    checks: Vec<ChildCheck>,
-    /// Set if the repair is not safe.
-    pub refusal: Option<PreviewRefusal>,
-}
-
-impl Preview {
-    /// Begins with the answer for the repaired orchestration.
-    pub fn new(instance: &str, answer: RepairAnswer) -> Preview {
-        let mut preview = Preview::default();
-        preview.add_answer(instance, answer);
-        preview
-    }
-
-    /// Returns the children that are not examined yet. After a refusal there are none.
-    pub fn take_checks(&mut self) -> Vec<ChildCheck> {
-        let checks = std::mem::take(&mut self.checks);
-        if self.refusal.is_some() { Vec::new() } else { checks }
-    }
-
-    /// Adds the answer for a child.
-    pub fn add(&mut self, check: ChildCheck, answer: RepairAnswer) {
-        self.steps.extend(answer.starts_again.then_some(check.step));
-        self.add_answer(&check.query.at.instance, answer);
-    }
-
-    fn add_answer(&mut self, instance: &str, answer: RepairAnswer) {
-        if answer.refusal.is_some() {
-            let (instance, reason) = (instance.to_owned(), answer.refusal());
-            self.refusal.get_or_insert(PreviewRefusal { instance, reason, steps: answer.steps });
-        } else {
-            self.steps.extend(answer.steps);
-            self.checks.extend(answer.children);
-        }
-    }
-
-    /// Adds the steps of the same repair of another orchestration.
-    pub fn include(&mut self, other: &Preview) {
-        self.steps.extend(other.steps());
-    }
-
-    /// Returns the affected steps. Those that can repeat a side effect come first.
-    pub fn steps(&self) -> Vec<StepGroup> {
-        let mut steps = merge(self.steps.iter().filter(|_| self.refusal.is_none()).cloned());
-        steps.sort_by_key(|group| group.effect);
-        steps
-    }
 }

@@ -1,28 +1,37 @@
 //! A reset keeps the history before a step. Later results of the kept steps, and later external events, arrive again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use durahub_proto::Text;
 use durahub_proto::wire::history_event::EventType;
 
-use super::{ChildNeed, History, Refusal, Rewrite, Step, StepEffect, StepKind, StepRef};
+use super::{
+    ChildNeed, History, Refusal, Rewrite, Step, StepEffect, StepKind, StepRef, knows_open_calls,
+};
+use crate::command::RepairOptions;
 use crate::state::{InstanceRecord, SkipReason};
 
 pub(super) fn reset(
     history: &History,
     record: &InstanceRecord,
     wanted: &StepRef,
+    options: Option<&RepairOptions>,
 ) -> Result<Rewrite, Refusal> {
     let target = find(history, wanted).ok_or((SkipReason::NoSuchStep, Vec::new()))?;
     if record.terminating {
         return Err((SkipReason::Terminating, Vec::new()));
     }
     let end = history.steps[target].first;
-    let mut rewrite = Rewrite { end, step: Some(target), ..Default::default() };
+    let is_open_call = |step: &Step| step.kind == StepKind::EntityCall && step.last.is_none();
+    // A forgotten call and its repetition have the same request id, so their results could not be told apart.
+    let keeps_calls =
+        knows_open_calls(record, options) && !history.steps[target..].iter().any(is_open_call);
+    let mut rewrite = Rewrite { end, step: Some(target), keeps_calls, ..Default::default() };
+    let dropped = dropped_events(history, target, options.unwrap_or(&RepairOptions::default()))?;
     // The orchestrator sends its events to itself again, so they must not also arrive from the old history.
     let mut own_events: BTreeMap<_, usize> = BTreeMap::new();
     for (number, step) in history.steps.iter().enumerate() {
-        if step.kind == StepKind::EntityCall && step.last.is_none() && !record.is_terminal() {
+        if is_open_call(step) && !keeps_calls && !record.is_terminal() {
             return Err((SkipReason::OpenEntityCall, vec![number]));
         }
         if number < target {
@@ -37,6 +46,9 @@ pub(super) fn reset(
             Some(EventType::EventRaised(it)) => {
                 match own_events.get_mut(&(&it.name, it.input.as_ref().map(Text::as_str))) {
                     Some(count @ 1..) => *count -= 1,
+                    _ if dropped.contains(&number) => {
+                        rewrite.effects.push((number, StepEffect::Dropped))
+                    }
                     _ => {
                         rewrite.inbox.push(step.first);
                         rewrite.effects.push((number, StepEffect::ArrivesAgain));
@@ -65,6 +77,32 @@ pub(super) fn reset(
     }
     rewrite.inbox.sort_unstable();
     Ok(rewrite)
+}
+
+/// Returns the external events from the step `target` on that must not arrive again.
+fn dropped_events(
+    history: &History,
+    target: usize,
+    options: &RepairOptions,
+) -> Result<BTreeSet<usize>, Refusal> {
+    let steps = || history.steps.iter().enumerate().skip(target);
+    let events = || steps().filter(|(_, step)| step.kind == StepKind::EventReceived);
+    let senders: BTreeSet<_> = options.forgotten_senders.iter().collect();
+    let forgotten = events().filter(|(_, step)| senders.contains(&history.sender(step)));
+    let mut dropped: BTreeSet<_> = forgotten.map(|(number, _)| number).collect();
+    for wanted in &options.dropped_events {
+        let matching = events().filter(|(number, step)| match wanted.number {
+            Some(wanted) => wanted as usize == *number,
+            // The SDKs ignore the case of event names.
+            None => history.name(step).eq_ignore_ascii_case(&wanted.name),
+        });
+        let matching: Vec<_> = matching.map(|(number, _)| number).collect();
+        if matching.is_empty() {
+            return Err((SkipReason::NoSuchEvent, Vec::new()));
+        }
+        dropped.extend(matching);
+    }
+    Ok(dropped)
 }
 
 /// Handles a step that began before the target of the reset.

@@ -9,8 +9,10 @@ use durahub_proto::wire::{self, HistoryEvent};
 use prost::Message as _;
 
 use super::{Pairing, StepChange, StepKind};
+use crate::event::SenderExtension;
 use crate::read;
 use crate::state::{ActionKey, ChildRecord, InstanceKey, InstanceRecord};
+use crate::time::nanos;
 use crate::view::View;
 
 /// A step. `first` and `last` are indices in [`History::events`].
@@ -30,14 +32,14 @@ pub(crate) struct Step {
     pub(crate) child: Option<(ActionKey, ChildRecord)>,
 }
 
-/// The history of a generation, followed by its inbox.
+/// The history of a generation, followed by its inbox or its kept events.
 pub(crate) struct History {
     pub(crate) instance: String,
     pub(crate) encoded: Vec<Bytes>,
     pub(crate) events: Vec<HistoryEvent>,
     /// Number of the turn of each event.
     pub(crate) turns: Vec<u32>,
-    /// Number of the events that are not in the inbox.
+    /// Number of the events that are in the history.
     pub(crate) stored: usize,
     pub(crate) steps: Vec<Step>,
 }
@@ -46,7 +48,17 @@ impl History {
     pub(crate) fn read(view: &dyn View, at: &InstanceKey, record: &InstanceRecord) -> History {
         let mut encoded = read::events(view, at, record.generation, record.history_events);
         let stored = encoded.len();
-        encoded.extend(read::inbox(view, at, None).into_iter().map(|(_, event)| event));
+        encoded.extend(read::unprocessed_events(view, at, record));
+        History::of(at, encoded, stored, read::children(view, at, record.generation))
+    }
+
+    /// The first `stored` events are those of the history.
+    pub(crate) fn of(
+        at: &InstanceKey,
+        encoded: Vec<Bytes>,
+        stored: usize,
+        children: Vec<(ActionKey, ChildRecord)>,
+    ) -> History {
         let events: Vec<_> =
             encoded.iter().map(|it| HistoryEvent::decode(it.clone()).unwrap_or_default()).collect();
         let turns = events.iter().enumerate().scan(0, |turn, (index, event)| {
@@ -54,7 +66,7 @@ impl History {
             *turn += u32::from(begins || index == stored);
             Some(*turn)
         });
-        let steps = pair_events(&events, read::children(view, at, record.generation));
+        let steps = pair_events(&events, children);
         let (instance, turns) = (at.instance.clone(), turns.collect());
         let mut history = History { instance, encoded, events, turns, stored, steps };
         history.link_retries();
@@ -77,6 +89,55 @@ impl History {
             EventType::EntityOperationFailed(it) => Some(it.failure_details.as_ref()),
             _ => None,
         }
+    }
+
+    /// Whether the history itself has no answer to a step.
+    pub(crate) fn is_unanswered(&self, step: &Step) -> bool {
+        step.last.is_none_or(|last| last >= self.stored)
+    }
+
+    /// Returns the time at which a timer is due, in nanoseconds since the Unix epoch. `None` for other steps.
+    pub(crate) fn due(&self, step: &Step) -> Option<i64> {
+        match self.event(step.first)? {
+            EventType::TimerCreated(it) => Some(it.fire_at.as_ref().map_or(0, nanos)),
+            _ => None,
+        }
+    }
+
+    /// Returns the orchestration that has sent an external event. Empty if it is unknown, or if a client has sent it.
+    pub(crate) fn sender(&self, step: &Step) -> String {
+        SenderExtension::decode(&self.encoded[step.first][..]).unwrap_or_default().sender
+    }
+
+    /// Returns the failed steps that wait for their next attempt, each with its timer.
+    ///
+    /// The history does not mark such a timer. It counts as one if its turn has begun a timer for each failure, and no new
+    /// step. Jobs replicate the result, so it must never change.
+    pub(crate) fn waiting_retries(&self) -> BTreeMap<usize, usize> {
+        let mut failures: BTreeMap<u32, BTreeSet<(usize, usize)>> = BTreeMap::new();
+        let mut timers: BTreeMap<u32, Vec<usize>> = BTreeMap::new();
+        let mut turns_with_new_steps = BTreeSet::new();
+        for (number, step) in self.steps.iter().enumerate() {
+            if let Some(last) = step.last.filter(|_| self.failure(step).is_some()) {
+                failures.entry(self.turns[last]).or_default().insert((last, number));
+            }
+            if step.kind == StepKind::Timer {
+                timers.entry(self.turns[step.first]).or_default().push(number);
+            } else if step.kind.is_request() && step.retries.is_none() {
+                turns_with_new_steps.insert(self.turns[step.first]);
+            }
+        }
+        let mut waiting = BTreeMap::new();
+        for (turn, failures) in failures {
+            let timers = timers.remove(&turn).unwrap_or_default();
+            if failures.len() == timers.len() && !turns_with_new_steps.contains(&turn) {
+                waiting.extend(failures.into_iter().map(|(_, step)| step).zip(timers));
+            }
+        }
+        waiting.retain(|step, timer| {
+            !self.steps[*step].is_retried && self.steps[*timer].last.is_none()
+        });
+        waiting
     }
 
     /// Returns what all attempts of a step have in common. The ids of children can differ between attempts.

@@ -7,8 +7,9 @@
 //! The instance id of the child may later belong to another orchestration.
 //! [`InstanceRecord::is_child`](super::InstanceRecord::is_child) detects this.
 
-use super::message::ChildRef;
+use super::message::{ChildRef, RewindMessage};
 use super::{ActionKey, InstanceKey};
+use crate::repair::ChildNeed;
 
 /// A child that a generation of an orchestration has started.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -29,12 +30,23 @@ pub struct ChildRecord {
     /// rewind of the parent moves the record to a new key without notifying the child.
     #[prost(message, optional, tag = "5")]
     pub previous_link: Option<ChildRef>,
+    /// The message that the child receives after the first turn of its repaired parent.
+    #[prost(message, optional, boxed, tag = "6")]
+    pub deferred: Option<Box<RewindMessage>>,
 }
 
 impl ChildRecord {
     /// Returns the reference that the child stores. `item` is the current key of this record.
     pub fn link(&self, item: &ActionKey) -> ChildRef {
         self.previous_link.unwrap_or_else(|| ChildRef::of(item))
+    }
+
+    /// Returns what a repair needs from the child. A rewind whose message is still deferred counts too.
+    pub(crate) fn need(&self, need: ChildNeed) -> ChildNeed {
+        match &self.deferred {
+            Some(message) if need == ChildNeed::AnyResult => message.need(),
+            _ => need,
+        }
     }
 }
 

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use durahub_proto::Text;
 use durahub_proto::wire::{self, OrchestrationStatus};
 
-use super::message::{ChildRef, Parent};
+use super::message::{ChildRef, Parent, ParentRef};
 use super::{
-    ActionKey, CriticalSection, EarlierExecution, Hold, InstanceKey, Intervention, Position, RunRef,
+    ActionKey, CriticalSection, EarlierExecution, Hold, InstanceKey, Intervention, NextAttempt,
+    Position, RunRef,
 };
 
 /// Record of an orchestration. Every turn writes it again.
@@ -139,6 +140,21 @@ pub struct InstanceRecord {
     /// The execution id of the start request, if the client has chosen one. It identifies a repeated request (R10.6).
     #[prost(string, optional, tag = "86")]
     pub start_id: Option<String>,
+    /// Number of the events that an ended orchestration keeps for a repair.
+    #[prost(uint32, tag = "87")]
+    pub kept_events: u32,
+    /// Whether the orchestration has failed or was terminated, and keeps the results that arrive after its end.
+    #[prost(bool, tag = "88")]
+    pub keeps_results: bool,
+    /// Set if repairs have left entity calls open: the first generation whose calls this generation still waits for.
+    #[prost(uint64, optional, tag = "89")]
+    pub calls_since: Option<u64>,
+    /// Whether a child has a [`deferred`](super::ChildRecord::deferred) message.
+    #[prost(bool, tag = "90")]
+    pub has_deferred_children: bool,
+    /// The results that operators have given to attempts that have not begun.
+    #[prost(message, repeated, tag = "91")]
+    pub next_attempts: Vec<NextAttempt>,
 }
 
 /// A termination that also applies to the children. They receive it when their parent has ended.
@@ -199,6 +215,11 @@ impl InstanceRecord {
     /// The parent that waits for the result of this orchestration, if there is one.
     pub fn parent(&self) -> Option<Parent> {
         Some(Parent { info: self.parent.clone()?, link: self.link? })
+    }
+
+    /// Like [`InstanceRecord::parent`], with only what identifies the parent and this child.
+    pub fn parent_ref(&self) -> Option<ParentRef> {
+        Some(ParentRef { instance: self.parent_instance()?.to_owned(), link: self.link? })
     }
 
     /// Instance id of the parent, if an orchestration started this one.

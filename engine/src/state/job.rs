@@ -7,6 +7,7 @@ use durahub_proto::Text;
 use durahub_proto::wire::OrchestrationStatus;
 
 use super::ListCursor;
+use crate::command::RepairOptions;
 use crate::read::ListFilter;
 
 /// Number of jobs that a task hub keeps. A new job replaces the oldest one.
@@ -71,6 +72,9 @@ pub struct JobSpec {
     /// Name of the step for a reset.
     #[prost(string, tag = "6")]
     pub step: String,
+    /// The options of a rewind or a reset. Unset until all nodes know them.
+    #[prost(message, optional, tag = "7")]
+    pub options: Option<RepairOptions>,
 }
 
 /// Action of a job.
@@ -202,4 +206,10 @@ pub enum SkipReason {
     RunningChild = 10,
     /// The rewind of a failed descendant is not safe.
     UnsafeDescendant = 11,
+    /// An older version has recorded a failure, although the orchestration was terminated.
+    Terminated = 12,
+    /// A client has started another orchestration under the id of a child that the repair needs.
+    ChildReplaced = 13,
+    /// The reset would deliver no such event as it should drop.
+    NoSuchEvent = 14,
 }

@@ -8,6 +8,7 @@
 use durahub_proto::{Text, wire};
 
 use super::{ActionKey, InstanceKey, LockOwner, LockRequest, Operation, Position, RunRef};
+use crate::command::RepairOptions;
 use crate::read::GetChildren;
 use crate::repair::ChildNeed;
 
@@ -30,6 +31,9 @@ pub struct MessageRecord {
     /// Number of the receiving partition, if the receiver is not one instance. Otherwise 0.
     #[prost(uint32, tag = "40")]
     pub partition: u32,
+    /// Id of the orchestration that sends an event. Empty for other messages, and in older versions.
+    #[prost(string, tag = "41")]
+    pub sender: String,
 }
 
 impl MessageRecord {
@@ -92,6 +96,10 @@ pub struct StartMessage {
     /// The parent that waits for the result, if there is one.
     #[prost(message, optional, tag = "2")]
     pub parent: Option<Parent>,
+    /// The generations of the parent that repairs have replaced. If one of them has started the ended orchestration with
+    /// this id, its history stays readable.
+    #[prost(uint64, repeated, tag = "3")]
+    pub repaired_generations: Vec<u64>,
 }
 
 /// Starts the orchestration of a schedule's run.
@@ -200,7 +208,7 @@ pub struct TerminateChildrenMessage {
 }
 
 /// A parent that sends a message to its child.
-#[derive(Clone, PartialEq, prost::Message)]
+#[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct ParentRef {
     /// Instance id of the parent.
     #[prost(string, tag = "1")]
@@ -226,6 +234,9 @@ pub struct RewindMessage {
     /// What the parent needs. Unset if the command `Rewind` has sent the message.
     #[prost(enumeration = "ChildNeed", optional, tag = "4")]
     pub need: Option<i32>,
+    /// The options of the parent's repair.
+    #[prost(message, optional, tag = "5")]
+    pub options: Option<RepairOptions>,
 }
 
 /// Sends an operation to an entity.

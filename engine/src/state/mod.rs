@@ -42,7 +42,9 @@ pub use permit::{
     CounterKey, LIMITS_MAX, LimitCounter, PermitKey, PermitRank, PermitRecord, PermitWaiter,
     WorkLimit, WorkLimits,
 };
-pub use repair::{EARLIER_EXECUTIONS_MAX, EarlierExecution, Hold, INTERVENTIONS_MAX, Intervention};
+pub use repair::{
+    EARLIER_EXECUTIONS_MAX, EarlierExecution, Hold, INTERVENTIONS_MAX, Intervention, NextAttempt,
+};
 pub use schedule::{PlannedRun, RunRef, ScheduleRecord, WAITING_RUNS_MAX};
 pub use task::TaskRecord;
 pub use timer::{TimerKind, TimerRecord};

@@ -1,5 +1,6 @@
 //! The parts of an instance record that holds and repairs leave behind.
 
+use durahub_proto::Text;
 use durahub_proto::wire::{self, OrchestrationStatus};
 
 use super::InstanceRecord;
@@ -35,7 +36,7 @@ pub struct EarlierExecution {
 }
 
 impl EarlierExecution {
-    pub(crate) fn of(record: &InstanceRecord, now: i64) -> EarlierExecution {
+    fn of(record: &InstanceRecord, now: i64) -> EarlierExecution {
         EarlierExecution {
             generation: record.generation,
             execution_id: record.execution_id.clone(),
@@ -47,7 +48,7 @@ impl EarlierExecution {
     }
 }
 
-/// The state of an orchestration whose last turn has failed with a non-determinism error.
+/// The state of an orchestration whose last turn has failed during the replay of its history.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Hold {
     /// Time of the first such turn, in nanoseconds since the Unix epoch.
@@ -70,4 +71,42 @@ pub struct Intervention {
     /// Time of the change, in nanoseconds since the Unix epoch.
     #[prost(int64, tag = "3")]
     pub time: i64,
+}
+
+/// The result of an activity's next attempt. When the orchestrator requests this attempt, no worker runs it.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct NextAttempt {
+    /// Name of the activity.
+    #[prost(string, tag = "1")]
+    pub name: String,
+    /// Hash of its input.
+    #[prost(fixed64, tag = "2")]
+    pub input_hash: u64,
+    /// The result.
+    #[prost(message, optional, tag = "3")]
+    pub result: Option<Text>,
+    /// Set if the attempt fails.
+    #[prost(message, optional, tag = "4")]
+    pub failure: Option<wire::TaskFailureDetails>,
+    /// Id of the timer of the retry. Only the turn in which it fires can use the result. Without a timer, only the next turn.
+    #[prost(int32, optional, tag = "5")]
+    pub timer_id: Option<i32>,
+}
+
+impl InstanceRecord {
+    /// Lists the current generation among the earlier executions.
+    pub(crate) fn remember_execution(&mut self, now: i64) {
+        if self.earlier.len() >= EARLIER_EXECUTIONS_MAX {
+            // The first execution contains the original error.
+            self.earlier.remove(1);
+        }
+        self.earlier.push(EarlierExecution::of(self, now));
+    }
+
+    pub(crate) fn remember_intervention(&mut self, intervention: Intervention) {
+        if self.interventions.len() >= INTERVENTIONS_MAX {
+            self.interventions.remove(0);
+        }
+        self.interventions.push(intervention);
+    }
 }

@@ -102,6 +102,9 @@ pub(crate) static CHILD_INDEX: Table<(), ChildIndex> = Table::new(&[0x26]);
 pub(crate) static CHILDREN_BY_PARENT: Table<(u32, String, String), ()> = Table::new(&[0x27]);
 /// Numbers of held orchestrations by task hub.
 pub(crate) static HELD_COUNTS: Table<u32, u64> = Table::new(&[0x28]);
+/// The encoded events that ended orchestrations keep for a repair, numbered from 0. They are not in [`INBOX`], because a new
+/// leader reads all inboxes.
+pub(crate) static KEPT_EVENTS: Table<(InstanceKey, u32), Raw> = Table::new(&[0x29]);
 
 /// Index for lists of orchestrations: task hub, number of the status, and position in the list. A list of several
 /// statuses merges the rows of these statuses. Entities are in other indexes.

@@ -45,7 +45,8 @@ pub(crate) fn terminate(instance: &str, output: Option<Text>, recursive: bool) -
 }
 
 pub(crate) fn rewind(instance: &str, reason: Option<Text>) -> Command {
-    let request = wire::RewindInstanceRequest { instance_id: instance.into(), reason };
+    let request =
+        wire::RewindInstanceRequest { instance_id: instance.into(), reason, ..Default::default() };
     Command::Rewind(command::Rewind { hub: HUB, request })
 }
 

@@ -88,7 +88,8 @@ impl CountingPartition {
 /// call needs a larger number than the previous one.
 pub(crate) fn deliver_message(rows: &mut Rows, number: u64, to: &str, body: MessageBody) {
     let (hub, instance) = (super::HUB, to.to_owned());
-    let message = MessageRecord { partition: 0, format: FORMAT, hub, instance, body: Some(body) };
+    let message =
+        MessageRecord { format: FORMAT, hub, instance, body: Some(body), ..Default::default() };
     let position = Position { sequence: number, sub: 0 };
     let message = Delivery::new(position, message.encode_to_vec().into());
     let deliver = Command::Deliver(Deliver { from: 9, messages: vec![message] });

@@ -102,18 +102,20 @@ pub(crate) struct TestPartition {
     pub(crate) now: i64,
     /// Instance limits that the test adds to the next command.
     pub(crate) limits: InstanceSizes,
+    /// The command set that the next command states. With 0, the engine behaves as for a command of an older version.
+    pub(crate) command_set: u32,
 }
 
 impl Default for TestPartition {
     fn default() -> TestPartition {
         let limits = InstanceSizes::DEFAULT;
-        TestPartition { rows: Rows::new(), log: Vec::new(), now: SECOND, limits }
+        TestPartition { rows: Rows::new(), log: Vec::new(), now: SECOND, limits, command_set: 0 }
     }
 }
 
 impl TestPartition {
     pub(crate) fn propose(&mut self, command: Command) -> Outcome {
-        self.apply(command.into_bytes_with_limits(&self.limits), None)
+        self.apply(command.into_bytes_for(self.command_set, &self.limits), None)
     }
 
     /// Applies an encoded command. If `seed` is `None`, the sequence number of the command serves as the seed.

@@ -81,6 +81,11 @@ pub(crate) fn run_cases(
     }
 }
 
+/// Every second case has the newest command set. The others have that of older versions.
+pub(crate) fn command_set_of(seed: u64) -> u32 {
+    if seed.is_multiple_of(2) { crate::command::COMMAND_SET } else { 0 }
+}
+
 /// Reads a number from an environment variable.
 #[allow(
     clippy::disallowed_methods,

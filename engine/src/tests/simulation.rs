@@ -11,7 +11,7 @@ use durahub_proto::wire::orchestrator_action::OrchestratorActionType as Action;
 use super::builders::action;
 use super::index_checks::check_index;
 use super::partition::{Rows, TestPartition, outbox};
-use super::seeds::{Counts, Random};
+use super::seeds::{Counts, Random, command_set_of};
 use crate::command::{Deliver, Delivery, TruncateOutbox};
 use crate::state::Position;
 use crate::{Command, CommandResult, read};
@@ -38,6 +38,8 @@ pub(crate) struct Simulation<S> {
     pub(crate) next_number: i32,
     /// Whether the simulation is near its end. In this phase instances start no new work, so that all work can finish.
     pub(crate) is_draining: bool,
+    /// The command set of all commands.
+    pub(crate) command_set: u32,
     /// Function that checks a partition after each command.
     check: fn(&Simulation<S>, u32),
 }
@@ -57,6 +59,7 @@ impl<S> Simulation<S> {
             now: 0,
             next_number: 1,
             is_draining: false,
+            command_set: command_set_of(seed),
             check,
         }
     }
@@ -91,7 +94,10 @@ impl<S> Simulation<S> {
         self.now += 1_000_000;
         let this = &mut self.senders[partition as usize].partition;
         this.now = self.now;
-        let outcome = this.apply(command.into_bytes(), Some(self.random.next()));
+        let outcome = this.apply(
+            command.into_bytes_for(self.command_set, &this.limits),
+            Some(self.random.next()),
+        );
         (self.check)(self, partition);
         outcome.result
     }

@@ -26,7 +26,7 @@ const ALTERNATIVES_MAX: usize = 250;
 const DAY: i64 = 86_400 * SECOND;
 
 /// Each kind of word, with an example value and its meaning.
-pub(crate) const KEYS: [(&str, &str, &str); 14] = [
+pub(crate) const KEYS: [(&str, &str, &str); 15] = [
     ("status", "failed,terminated", "pending, running, suspended, completed, failed or terminated"),
     ("name", "Order*", "name of the orchestrator, in any case"),
     ("error", "TimeoutError", "type of the instance's error or of its cause, in any case"),
@@ -40,6 +40,7 @@ pub(crate) const KEYS: [(&str, &str, &str); 14] = [
     ("parent", "order-7", "children of this instance"),
     ("idle", "10m", "has not run for this time; without status:, only active instances"),
     ("held", "yes", "waits for a worker whose code fits its history"),
+    ("retrying", "yes", "a failed step is being retried; error: and message: then test its error"),
     ("job", "3", "this job was the last one that has changed the instance"),
 ];
 
@@ -97,6 +98,9 @@ impl super::Api {
         }
         if !list.texts.is_empty() {
             self.check_upgraded(Feature::FilterPatterns, "filters with message:")?;
+        }
+        if list.is_retrying.is_some() {
+            self.check_upgraded(Feature::Retries, "filters with retrying:")?;
         }
         if !list.jobs.is_empty() {
             self.check_upgraded(Feature::JobMarks, "filters with job:")?;
@@ -269,6 +273,10 @@ impl Conditions {
             "held" => {
                 self.only_active |= switch()? == Some(true);
                 set_once(&mut list.is_held, switch()?)
+            }
+            "retrying" => {
+                self.only_active |= switch()? == Some(true);
+                set_once(&mut list.is_retrying, switch()?)
             }
             "job" => {
                 let numbers =

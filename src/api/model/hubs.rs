@@ -212,10 +212,12 @@ impl HubView {
         let mut list = self.parse_filter(&format!("{query}{since}"), Time::now())?;
         let bad =
             [InstanceStatus::Failed, InstanceStatus::Terminated].map(|it| i32::from(it.wire()));
-        list.statuses = bad
-            .into_iter()
-            .filter(|it| list.statuses.is_empty() || list.statuses.contains(it))
-            .collect();
+        if list.is_retrying != Some(true) {
+            list.statuses = bad
+                .into_iter()
+                .filter(|it| list.statuses.is_empty() || list.statuses.contains(it))
+                .collect();
+        }
         if list.statuses.is_empty() {
             return Ok(Failures { groups: Vec::new(), is_complete: true });
         }
@@ -231,8 +233,10 @@ impl HubView {
                 let (count, last) =
                     groups.entry(key).or_insert((0, (Time(i64::MIN), String::new())));
                 *count += 1;
-                *last = std::mem::take(last)
-                    .max((instance.completed_at.unwrap_or_default(), instance.instance_id));
+                *last = std::mem::take(last).max((
+                    instance.completed_at.unwrap_or(instance.last_updated_at),
+                    instance.instance_id,
+                ));
             }
             after = page.next;
             if after.is_none() {

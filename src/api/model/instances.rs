@@ -314,6 +314,11 @@ impl HubView {
         Ok(reasons.collect())
     }
 
+    /// Says why retention keeps an ended orchestration for its parent.
+    pub(crate) async fn retention_note(&self, id: &str) -> Option<String> {
+        self.api.explain_retention(self.id, id).await.ok()?
+    }
+
     /// Returns the names of events that an instance, and the last completed instances of its orchestrator, have
     /// received. The protocol does not say for which event an orchestration waits, so these names are the best guess.
     pub(crate) async fn event_names(&self, instance: &Instance) -> Result<Vec<String>, Status> {

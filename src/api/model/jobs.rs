@@ -7,17 +7,18 @@ use tonic::Status;
 use utoipa::ToSchema;
 
 use super::repairs::affected_steps;
-use super::{AffectedSteps, HubView, Instance, InstanceStatus, StatusCounts, Time};
+use super::{AffectedSteps, HubView, Instance, InstanceStatus, RepairOptions, StatusCounts, Time};
 use crate::api::job_runner::UNDO_TIME;
 use crate::api::list::StateDetail;
 use crate::api::pages::PAGE_MAX;
-use crate::api::{filter, propose, read_partition};
-use crate::engine::command::{CreateJob, Feature, SetJobState};
+use crate::api::{filter, propose, read_partition, repair_advice};
+use crate::engine::command::{self, CreateJob, Feature, SetJobState};
 use crate::engine::read::{GetJobs, ListFilter};
 use crate::engine::repair::Preview;
 use crate::engine::state::{JobAction, JobProgress, JobRecord, JobSpec, SKIPPED_KEPT, SkipReason};
 use crate::engine::{Command, Reply};
 use crate::input::choice::deserialize_by_name;
+use crate::input::payload;
 use crate::partition::state_machine::VersionGate as _;
 
 pub(crate) use crate::engine::state::JobState;
@@ -120,10 +121,29 @@ pub(crate) struct JobRequest {
     /// For `reset`: name of the step. Each instance continues before the first attempt of its last step with this name.
     pub(crate) step: Option<String>,
     /// Data of the event, output of a termination, or reason of another action. At most 16 KiB.
+    #[serde(default, deserialize_with = "payload::text_or_json")]
     pub(crate) payload: Option<String>,
+    /// For `rewind`: repeats the last failed steps even if the orchestrator has ended with an error of its own.
+    #[serde(default)]
+    pub(crate) repeat_failed: bool,
+    /// For `rewind` and `reset`: moves the open timers by the time since the end of each instance.
+    #[serde(default)]
+    pub(crate) shift_timers: bool,
+    /// For `reset`: names of the external events that do not arrive again. The job skips an instance without such an event.
+    #[serde(default)]
+    pub(crate) drop_events: Vec<String>,
 }
 
 impl JobRequest {
+    pub(crate) fn repair_options(&self) -> RepairOptions {
+        let JobRequest { repeat_failed, shift_timers, .. } = *self;
+        RepairOptions { repeat_failed, shift_timers, drop_events: self.drop_events.clone() }
+    }
+
+    fn stored_options(&self) -> Result<command::RepairOptions, Status> {
+        self.repair_options().stored(self.action == Action::Reset)
+    }
+
     /// The subject of the audit line.
     pub(crate) fn subject(&self) -> String {
         format!("{} {}", self.action.name(), self.q)
@@ -153,7 +173,8 @@ pub(crate) struct DryRun {
     pub(crate) steps: Vec<AffectedSteps>,
     /// The first ten matches.
     pub(crate) examples: Vec<Instance>,
-    /// Sentences for people about the words of the filter. Without matches, they name near matches.
+    /// Sentences for people about the words of the filter. Without matches, they name near matches. They also warn of
+    /// harm that a repair can do.
     pub(crate) notes: Vec<String>,
 }
 
@@ -219,10 +240,13 @@ impl HubView {
             request.step.as_deref().filter(|_| request.action == Action::Reset),
             Preview::default(),
         );
-        for (instance_id, preview) in self.api.check_repairs(self.id, targets, step).await? {
+        let options = self.api.complete_options(self.id, request.stored_options()?).await?;
+        for (instance_id, checked) in
+            self.api.check_repairs(self.id, targets, step, options.as_ref()).await?
+        {
             found.checked += 1;
-            match preview {
-                Ok(preview) => all.include(&preview),
+            match checked {
+                Ok(checked) => all.include(&checked.preview),
                 Err(reason) => {
                     (found.refused, found.affected) = (found.refused + 1, found.affected - 1);
                     found
@@ -232,7 +256,8 @@ impl HubView {
             }
         }
         found.refused_instances.truncate(EXAMPLES);
-        let notes = self.filter_notes(&request.q, found.matches.total() == 0).await;
+        let mut notes = self.filter_notes(&request.q, found.matches.total() == 0).await;
+        notes.extend(repair_advice::warnings(&all, request.shift_timers));
         Ok(DryRun { steps: affected_steps("", all.steps()), notes, ..found })
     }
 
@@ -333,6 +358,10 @@ impl HubView {
         if request.action == Action::Reset {
             self.api.check_upgraded(Feature::Repairs, "resets")?;
         }
+        let options = Some(request.stored_options()?).filter(|it| *it != Default::default());
+        if options.is_some() {
+            self.api.check_upgraded(Feature::RepairOptions, "the options of rewinds and resets")?;
+        }
         let (found, _) = self.count_matches(&request).await?;
         let job = JobRecord {
             spec: JobSpec {
@@ -343,6 +372,7 @@ impl HubView {
                 event: request.event.unwrap_or_default(),
                 step: request.step.filter(|_| request.action == Action::Reset).unwrap_or_default(),
                 payload: request.payload.map(Text::from),
+                options,
             },
             query: filter::with_fixed_times(&request.q, found.as_of.0),
             creator: creator.to_owned(),
@@ -469,7 +499,16 @@ fn skip_text(reason: SkipReason) -> &'static str {
         SkipReason::InCriticalSection => "The step is inside a critical section.",
         SkipReason::OpenEntityCall => "An entity has not answered a call of the instance yet.",
         SkipReason::Terminating => "The termination of the instance was requested.",
-        SkipReason::RunningChild => "The instance would forget a child that is still running.",
+        SkipReason::RunningChild => {
+            "A child would start from its beginning while it or its descendant is still running."
+        }
+        SkipReason::Terminated => "The instance was terminated, although its status is Failed.",
+        SkipReason::ChildReplaced => {
+            "A new start has replaced a child, and the repair would overwrite that instance."
+        }
+        SkipReason::NoSuchEvent => {
+            "An event to drop is not among the external events from the step on."
+        }
         SkipReason::UnsafeDescendant => "A failed descendant cannot be rewound safely.",
     }
 }

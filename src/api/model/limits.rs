@@ -57,6 +57,13 @@ pub(crate) struct LimitSettings {
     pub(crate) lease_milliseconds: Option<u64>,
 }
 
+impl LimitSettings {
+    fn of(self, target: own::Limit) -> own::Limit {
+        let LimitSettings { concurrent, per_second, grace_milliseconds, lease_milliseconds } = self;
+        own::Limit { concurrent, per_second, grace_milliseconds, lease_milliseconds, ..target }
+    }
+}
+
 /// A limit for the work with certain names, in the whole cluster.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
@@ -112,7 +119,10 @@ impl From<own::LimitStatus> for Limit {
 /// A change of a limit.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum LimitChange {
+    /// Ends a pause, unless `concurrent` is 0.
     Set(LimitSettings),
+    /// Sets the numbers that apply after the next resume.
+    SetPaused(LimitSettings),
     /// Creates the limit if it does not exist.
     Pause,
     Resume,
@@ -129,28 +139,18 @@ impl HubView {
         Ok(all.find(|it| it.limit.iter().any(|it| it.has_same_target(&target.0))).map(Limit::from))
     }
 
+    /// Returns warnings about effects that the user may not expect.
     pub(crate) async fn change_limit(
         &self,
         LimitTarget(target): LimitTarget,
         change: LimitChange,
-    ) -> Result<(), Status> {
-        let limit = match (change, self.api.stored_limit(self.id, &target).await?) {
-            (
-                LimitChange::Set(LimitSettings {
-                    concurrent,
-                    per_second,
-                    grace_milliseconds,
-                    lease_milliseconds,
-                }),
-                _,
-            ) => {
-                let limit = own::Limit {
-                    concurrent,
-                    per_second,
-                    grace_milliseconds,
-                    lease_milliseconds,
-                    ..target
-                };
+    ) -> Result<Vec<String>, Status> {
+        let old = self.api.stored_limit(self.id, &target).await?;
+        let was_paused = old.as_ref().is_some_and(own::Limit::is_paused);
+        let limit = match (change, old) {
+            (LimitChange::SetPaused(settings), _) => settings.of(target).with_pause(true),
+            (LimitChange::Set(settings), _) => {
+                let limit = settings.of(target);
                 let remedy = "concurrent: a limit needs this number, perSecond or a lease; to remove a limit, lift it";
                 Some(limit)
                     .filter(own::Limit::is_set)
@@ -167,6 +167,20 @@ impl HubView {
                 )));
             }
         };
-        self.api.set_limit(&self.name, limit).await.map(drop)
+        let ends_pause = was_paused && !limit.is_paused() && matches!(change, LimitChange::Set(_));
+        let mut warnings = Vec::from_iter(ends_pause.then(|| {
+            format!(
+                "the pause of {} has ended, so its work starts again; paused=true keeps a pause",
+                excerpt(&limit.name)
+            )
+        }));
+        let all = match change {
+            LimitChange::SetPaused(_) => self.api.store_limit(&self.name, limit.clone()).await?,
+            _ => self.api.set_limit(&self.name, limit.clone()).await?,
+        };
+        let changed =
+            all.limits.into_iter().find(|it| it.limit.iter().any(|it| it.has_same_target(&limit)));
+        warnings.extend(changed.and_then(|it| Limit::from(it).warning));
+        Ok(warnings)
     }
 }

@@ -122,6 +122,23 @@ impl HubView {
                 format!("did you mean {better} instead of {}?", excerpt(&word))
             }),
         );
+        let has_word = |key: &str| {
+            words(query)
+                .into_iter()
+                .filter_map(key_and_value)
+                .any(|(it, _)| it.eq_ignore_ascii_case(key))
+        };
+        if (has_word("error") || has_word("message"))
+            && !has_word("retrying")
+            && self
+                .count_pages(&format!("{query} retrying:yes"), "", 1)
+                .await
+                .is_ok_and(|it| it.count > 0)
+        {
+            notes.push(
+                "some instances are retrying a step with this error; add retrying:yes".to_owned(),
+            );
+        }
         if !self.api.knows_patterns() && query.contains([',', '*']) {
             notes.push("until all nodes are upgraded, commas work only in status: and id:, and * only at the end of id:".to_owned());
         }

@@ -16,6 +16,7 @@ mod repairs;
 mod schedules;
 mod series;
 mod server_schedules;
+mod step_control;
 mod steps;
 mod workers;
 
@@ -51,6 +52,7 @@ pub(crate) use repairs::*;
 pub(crate) use schedules::*;
 pub(crate) use series::*;
 pub(crate) use server_schedules::*;
+pub(crate) use step_control::*;
 pub(crate) use steps::*;
 pub(crate) use workers::*;
 

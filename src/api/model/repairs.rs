@@ -1,21 +1,23 @@
-//! Repairs as callers see them: the preview of a rewind or a reset, the reset, and the control of one step.
+//! Repairs as callers see them: the preview of a rewind or a reset, their options, and the reset.
 
-use durahub_proto::{Text, wire};
+use durahub_proto::{Text, own};
 use serde::{Deserialize, Serialize};
 use tonic::Status;
 use utoipa::ToSchema;
 
-use super::{HubView, StepKind, StepState, excerpt};
-use crate::api::repair::step_name;
-use crate::engine::command::{ControlStep, StepControl};
+use super::{HubView, StepKind};
+use crate::api::repair::RepairRequest;
+use crate::api::repair_advice::{self, step_name};
+use crate::engine::command;
 use crate::engine::repair::{self, StepGroup, StepRef};
-use crate::input::choice::{deserialize_by_name, one_of};
+use crate::input::payload;
 
 /// Maximum number of entries in a preview.
 const ENTRIES_MAX: usize = 1000;
 
-/// Maximum size of the message with which an operator fails a step, in bytes.
-const ERROR_BYTES: usize = 4096;
+/// Maximum number of the events to drop, and maximum size of each name in bytes.
+const DROPPED_MAX: usize = 100;
+const NAME_BYTES: usize = 1024;
 
 /// What a rewind or a reset would do.
 #[derive(Clone, Debug, Serialize, ToSchema)]
@@ -29,6 +31,52 @@ pub(crate) struct RepairPreview {
     pub(crate) refusal: Option<String>,
     /// The affected steps, also those of descendants. Those that can repeat a side effect come first. At most 1,000.
     pub(crate) steps: Vec<AffectedSteps>,
+    /// Sentences for people about harm that the repair can do.
+    pub(crate) warnings: Vec<String>,
+}
+
+/// The options of a rewind or a reset.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct RepairOptions {
+    pub(crate) repeat_failed: bool,
+    pub(crate) shift_timers: bool,
+    /// Names or step numbers.
+    pub(crate) drop_events: Vec<String>,
+}
+
+impl From<own::RepairOptions> for RepairOptions {
+    fn from(
+        own::RepairOptions { repeat_failed, shift_timers, drop_events }: own::RepairOptions,
+    ) -> Self {
+        RepairOptions { repeat_failed, shift_timers, drop_events }
+    }
+}
+
+impl RepairOptions {
+    /// Refuses an option that the repair would ignore.
+    pub(super) fn stored(&self, is_reset: bool) -> Result<command::RepairOptions, Status> {
+        let problem = if self.repeat_failed && is_reset {
+            "repeatFailed: only a rewind has this option; a reset repeats all steps from its step on"
+        } else if !self.drop_events.is_empty() && !is_reset {
+            "dropEvents: only a reset can drop events"
+        } else if self.drop_events.len() > DROPPED_MAX
+            || self.drop_events.iter().any(|it| it.len() > NAME_BYTES)
+        {
+            "dropEvents: the limit is 100 entries of 1,024 bytes; a name drops all events with this name"
+        } else {
+            return Ok(command::RepairOptions {
+                repeats_failed: self.repeat_failed,
+                shifts_timers: self.shift_timers,
+                dropped_events: self
+                    .drop_events
+                    .iter()
+                    .map(|it| step_ref("dropEvents", it))
+                    .collect::<Result<_, _>>()?,
+                ..Default::default()
+            });
+        };
+        Err(Status::invalid_argument(problem))
+    }
 }
 
 /// Steps with the same name, on which a repair has the same effect.
@@ -50,6 +98,8 @@ pub(crate) struct AffectedSteps {
 /// `runsAgain`: a completed step runs again if the orchestrator reaches it. `startsAgain`: a purged or terminated child
 /// starts from its beginning. `sentAgain`: the step has no result. `repeats`: the step has failed. `forgotten`: the step
 /// leaves the history without having completed. `arrivesAgain`: an external event. `releasesLocks`: a lock.
+/// `dropped`: an external event does not arrive again. `firesAtOnce`: a timer is overdue. `staysFailed`: only the option
+/// `repeatFailed` repeats this step.
 #[derive(Clone, Copy, Debug, Serialize, ToSchema, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub(crate) enum StepEffect {
@@ -60,6 +110,9 @@ pub(crate) enum StepEffect {
     Forgotten,
     ArrivesAgain,
     ReleasesLocks,
+    Dropped,
+    FiresAtOnce,
+    StaysFailed,
 }
 
 /// A request to continue an orchestration from just before a step.
@@ -68,66 +121,22 @@ pub(crate) enum StepEffect {
 pub(crate) struct ResetRequest {
     /// Number of the step, or a name. A name means the first attempt of the last step with this name.
     #[schema(example = "0", min_length = 1)]
+    #[serde(deserialize_with = "payload::text_or_number")]
     pub(crate) to: String,
     /// The history stores this text.
     pub(crate) reason: Option<String>,
     /// The field `revision` of the preview.
     pub(crate) revision: Option<String>,
-}
-
-/// A change of an open step. `resend`, `complete` and `fail` are for activities, and `fire` is for timers.
-#[derive(Clone, Copy, Debug, Serialize, ToSchema, PartialEq, Eq)]
-#[serde(rename_all = "camelCase")]
-pub(crate) enum StepAction {
-    Resend,
-    Complete,
-    Fail,
-    Fire,
-}
-
-deserialize_by_name!(StepAction);
-
-impl StepAction {
-    pub(crate) const ALL: [Self; 4] = [Self::Resend, Self::Complete, Self::Fail, Self::Fire];
-
-    pub(crate) fn name(self) -> &'static str {
-        ["resend", "complete", "fail", "fire"][self as usize]
-    }
-
-    pub(crate) fn from_name(name: &str) -> Result<Self, Status> {
-        one_of(name, &Self::ALL, Self::name)
-            .map_err(|remedy| Status::invalid_argument(format!("action: {remedy}")))
-    }
-
-    /// The kind of the steps to which the action applies.
-    pub(crate) fn kind(self) -> StepKind {
-        if self == Self::Fire { StepKind::Timer } else { StepKind::Activity }
-    }
-
-    pub(super) fn stored(self) -> StepControl {
-        [StepControl::Resend, StepControl::Complete, StepControl::Fail, StepControl::Fire]
-            [self as usize]
-    }
-}
-
-/// A request to change an open activity or timer.
-#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub(crate) struct StepRequest {
-    pub(crate) action: StepAction,
-    /// For `complete`: the result as text. The SDKs expect JSON in this text.
-    pub(crate) result: Option<String>,
-    /// For `fail`: the error message. At most 4 KiB.
-    pub(crate) error: Option<String>,
-    /// For `fail`: tells the retry policy of the activity not to try again.
+    /// Moves the open timers by the time since the end of the instance.
     #[serde(default)]
-    pub(crate) no_retry: bool,
-    /// The request fails if the instance has another execution, in which the number may mean another step.
-    pub(crate) execution_id: Option<String>,
+    pub(crate) shift_timers: bool,
+    /// Names or step numbers of the external events that do not arrive again.
+    #[serde(default)]
+    pub(crate) drop_events: Vec<String>,
 }
 
 /// Reads the number or the name of a step.
-fn step_ref(field: &str, text: &str) -> Result<StepRef, Status> {
+pub(super) fn step_ref(field: &str, text: &str) -> Result<StepRef, Status> {
     match text.trim().parse() {
         _ if text.is_empty() => Err(Status::invalid_argument(format!(
             "{field}: is empty; set it to the number or the name of a step"
@@ -160,11 +169,21 @@ pub(super) fn affected_steps(root: &str, groups: Vec<StepGroup>) -> Vec<Affected
             ),
             Stored::ArrivesAgain => (StepEffect::ArrivesAgain, "arrives again"),
             Stored::ReleasesLocks => (StepEffect::ReleasesLocks, "is released"),
+            Stored::Dropped => (StepEffect::Dropped, "is dropped, and does not arrive again"),
+            Stored::FiresAtOnce => (StepEffect::FiresAtOnce, "is overdue, and fires at once"),
+            Stored::StaysFailed => (StepEffect::StaysFailed, "has failed, and keeps its failure"),
         };
-        let owner =
-            if group.instance == root { String::new() } else { format!(" of {}", group.instance) };
+        let StepGroup { name, number, instance, .. } = &group;
+        let steps = match group.further_instances {
+            0 if instance == root => step_name(&group),
+            0 => format!("{} of {instance}", step_name(&group)),
+            further => format!(
+                "{name} (in {} instances, such as step {number} of {instance})",
+                further + 1
+            ),
+        };
         AffectedSteps {
-            text: format!("{}{owner} {words}.", step_name(&group)),
+            text: format!("{steps} {words}."),
             effect,
             kind: group.kind().into(),
             name: group.name,
@@ -182,82 +201,35 @@ impl HubView {
         &self,
         id: &str,
         to: Option<&str>,
+        options: &RepairOptions,
     ) -> Result<RepairPreview, Status> {
         let step = to.map(|to| step_ref("to", to)).transpose()?;
-        let checked = Box::pin(self.api.check_repair(self.id, id, step.clone())).await?;
-        let refusal = checked.preview.refusal.as_ref();
+        let stored = self.api.complete_options(self.id, options.stored(step.is_some())?).await?;
+        let checked = Box::pin(self.api.check_repair(self.id, id, step.as_ref(), stored)).await?;
         Ok(RepairPreview {
-            refusal: refusal.map(|it| self.api.explain_refusal(self.id, id, step.as_ref(), it)),
+            refusal: repair_advice::refusal(&self.name, id, step.as_ref(), &checked.preview),
             steps: affected_steps(id, checked.preview.steps()),
+            warnings: self.api.repair_warnings(self.id, id, &checked).await,
             revision: checked.token,
             step: checked.step,
         })
     }
 
-    pub(crate) async fn reset(&self, id: String, request: ResetRequest) -> Result<(), Status> {
-        let (step, reason) = (step_ref("to", &request.to)?, request.reason.map(Text::from));
-        self.api.repair(self.id, id, Some(step), reason, request.revision.as_deref()).await
-    }
-
-    /// Changes an open step, and returns its number. `step` is a number, or a name that only one open step has.
-    pub(crate) async fn control_step(
+    /// Returns the warnings of the reset's preview.
+    pub(crate) async fn reset(
         &self,
-        id: &str,
-        step: &str,
-        request: StepRequest,
-    ) -> Result<usize, Status> {
-        let StepRequest { action, result, error, no_retry, execution_id } = request;
-        let invalid = match (&result, &error) {
-            (Some(_), _) if action != StepAction::Complete => {
-                "result: only the action complete has a result"
-            }
-            (_, Some(_)) if action != StepAction::Fail => {
-                "error: only the action fail has an error"
-            }
-            (_, Some(error)) if error.len() > ERROR_BYTES => {
-                "error: has more than 4096 bytes; write less"
-            }
-            _ => "",
+        id: String,
+        request: ResetRequest,
+    ) -> Result<Vec<String>, Status> {
+        let ResetRequest { to, reason, revision, shift_timers, drop_events } = request;
+        let request = RepairRequest {
+            step: Some(step_ref("to", &to)?),
+            options: RepairOptions { repeat_failed: false, shift_timers, drop_events }
+                .stored(true)?,
+            reason: reason.map(Text::from),
+            token: revision,
+            completes: None,
         };
-        if !invalid.is_empty() {
-            return Err(Status::invalid_argument(invalid));
-        }
-        let (wanted, run) = (step_ref("step", step)?, self.execution(id).await?);
-        let is_meant = |it: &&super::Step| match wanted.number {
-            Some(number) => it.number == number as usize,
-            None => it.name == excerpt(&wanted.name),
-        };
-        let mut open = run.steps().iter().filter(is_meant).filter(|it| it.state == StepState::Open);
-        let kind = if action == StepAction::Fire { "timer" } else { "activity" };
-        let number = match (open.next(), open.next()) {
-            _ if execution_id.is_some_and(|it| it != run.execution_id) => {
-                Err("has begun another execution".to_owned())
-            }
-            (Some(step), None) if step.kind == action.kind() => Ok(step.number),
-            (Some(a), Some(b)) => Err(format!(
-                "has several open steps with this name, such as {} and {}; pass a number",
-                a.number, b.number
-            )),
-            _ => Err(format!("has no open {kind} as its step {}; list its steps", excerpt(step))),
-        };
-        let number =
-            number.map_err(|problem| Status::failed_precondition(format!("{id} {problem}")))?;
-        let failure = (action == StepAction::Fail).then(|| wire::TaskFailureDetails {
-            error_type: "DurahubFailedByOperator".to_owned(),
-            error_message: error
-                .unwrap_or_else(|| "an operator has failed this activity".to_owned()),
-            is_non_retriable: no_retry,
-            ..Default::default()
-        });
-        let command = ControlStep {
-            hub: self.id,
-            instance: id.to_owned(),
-            generation: run.generation,
-            step: number as u32,
-            control: action.stored().into(),
-            result: result.map(Text::from),
-            failure,
-        };
-        self.api.control_step(command).await.map(|()| number)
+        self.api.repair(self.id, id, request).await
     }
 }

@@ -10,7 +10,7 @@ use utoipa::ToSchema;
 use super::{HubView, InstanceStatus, Items, Time};
 use crate::engine::calendar::Calendar;
 use crate::input::choice::deserialize_by_name;
-use crate::input::cron;
+use crate::input::{cron, payload};
 
 /// Number of times in a preview.
 const PREVIEWED_TIMES: usize = 5;
@@ -43,6 +43,7 @@ pub(crate) struct ScheduleSettings {
     pub(crate) orchestration: String,
     pub(crate) version: Option<String>,
     /// The input as text. Lists omit it.
+    #[serde(default, deserialize_with = "payload::text_or_json")]
     pub(crate) input: Option<String>,
     /// Tags of each run. Lists omit them.
     #[serde(default)]

@@ -4,7 +4,8 @@ use std::io::Read as _;
 use std::path::Path;
 
 use anyhow::{Context as _, anyhow};
-use durahub_proto::own::Instance;
+use durahub_proto::own::instance_service_client::InstanceServiceClient;
+use durahub_proto::own::{self, Instance};
 use durahub_proto::{Text, wire};
 use serde_json::json;
 use tonic::{Code, Status};
@@ -12,10 +13,13 @@ use tonic::{Code, Status};
 use super::{Input, StartArgs, StatusName, Until, read, statuses};
 use crate::api::effect::{NoEffect, no_effect};
 use crate::api::model::Action;
-use crate::cli::connect::{Connection, Output, Rpc, ServerArgs, durable_task_client};
+use crate::cli::connect::{Connection, MAX_MESSAGE, Output, Rpc, ServerArgs, durable_task_client};
 use crate::cli::failure::{Failure, Reason};
 use crate::cli::output;
 use crate::input::{file, payload};
+
+/// The rest of a message is for the other fields of the request.
+const PAYLOAD_BYTES: usize = MAX_MESSAGE - (64 << 10);
 
 impl Input {
     /// Reads the payload. Returns `None` if the arguments contain no payload.
@@ -30,6 +34,15 @@ impl Input {
             file::read(&path)
         };
         let text = text.map_err(|problem| anyhow!("{name} {problem}"))?;
+        // The server would end the connection before it could name its limit.
+        if text.len() > PAYLOAD_BYTES {
+            let text = format!(
+                "{name}: takes {} bytes, the limit of this command is {PAYLOAD_BYTES}, and that of the server is usually lower \
+                 (limits.max_payload_bytes); send less, or keep the data elsewhere and send a reference",
+                text.len()
+            );
+            return Err(Failure::new(Reason::Refused, text).into());
+        }
         payload::warning(&name, &text).inspect(|warning| output::note(warning));
         Ok(Some(text.into()))
     }
@@ -116,6 +129,14 @@ async fn accept_existing(
     Err(Failure::new(Reason::Refused, text))
 }
 
+/// An older server, which cannot terminate these descendants, answers no.
+async fn has_running_descendant(connection: Connection, id: &str) -> Result<bool, Failure> {
+    let request =
+        own::GetWaitingReasonsRequest { instance_id: id.to_owned(), checks_descendants: true };
+    let answer = InstanceServiceClient::new(connection).get_waiting_reasons(request).await?;
+    Ok(answer.into_inner().has_running_descendant)
+}
+
 /// Prints only the id, so that scripts can use the output: `id=$(durahub instance start Hello)`.
 fn print_id(output: Output, id: &str) -> anyhow::Result<()> {
     match output {
@@ -143,10 +164,18 @@ impl Target {
 
     pub(super) async fn terminate(
         mut self,
+        connection: Connection,
         output: Option<Text>,
         recursive: bool,
     ) -> anyhow::Result<()> {
         let request = wire::TerminateRequest { instance_id: self.id.clone(), output, recursive };
+        if recursive
+            && read::has_ended(&read::get_state(&mut self.rpc, &self.id, false).await?)
+            && has_running_descendant(connection, &self.id).await?
+        {
+            self.rpc.terminate_instance(request).await.map_err(Failure::from)?;
+            return self.print_done("has ended; termination of its descendants requested");
+        }
         if !self.needs(Action::Terminate).await? {
             return self.print_done("has ended");
         }
@@ -179,12 +208,6 @@ impl Target {
         };
         let answer = self.rpc.restart_instance(request).await.map_err(Failure::from)?;
         print_id(self.output, &answer.into_inner().instance_id)
-    }
-
-    pub(super) async fn rewind(mut self, reason: Option<Text>) -> anyhow::Result<()> {
-        let request = wire::RewindInstanceRequest { instance_id: self.id.clone(), reason };
-        self.rpc.rewind_instance(request).await.map_err(Failure::from)?;
-        self.print_done("the failed activities and child orchestrations run again")
     }
 
     /// Whether the instance needs the action. If not, this is an error, unless `--idempotent` accepts its state.

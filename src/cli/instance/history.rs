@@ -15,6 +15,7 @@ use super::read;
 use crate::cli::connect::{Output, Rpc};
 use crate::cli::failure::Failure;
 use crate::cli::output;
+use crate::engine::repair::{Pairing, StepChange};
 
 /// Event fields that the table shows, in this order.
 const DETAIL_FIELDS: &[&str] = &[
@@ -66,15 +67,20 @@ pub(super) async fn show(mut rpc: Rpc, output: Output, args: HistoryArgs) -> any
         if args.follow && execution != state.execution_id {
             (execution, printed) = (state.execution_id.clone(), 0);
         }
-        let events = read_events(&mut rpc, &args.id, execution.clone()).await?;
+        let (events, steps) = read_events(&mut rpc, &args.id, execution.clone()).await?;
         let new = events.iter().enumerate().skip(printed);
         match output {
             Output::Table => {
                 let mut rows: Vec<_> =
-                    new.map(|(index, event)| row(index, event, max_chars)).collect();
-                rows.retain(|[.., event, _]| args.full || !TURN_EVENTS.contains(&event.as_str()));
+                    new.map(|(index, event)| row(index, steps[index], event, max_chars)).collect();
+                rows.retain(|[.., event, _, _]| {
+                    args.full || !TURN_EVENTS.contains(&event.as_str())
+                });
                 if !std::mem::replace(&mut has_head, true) {
-                    rows.insert(0, ["#", "TIME", "ID", "EVENT", "DETAILS"].map(str::to_owned));
+                    rows.insert(
+                        0,
+                        ["#", "TIME", "ID", "EVENT", "STEP", "DETAILS"].map(str::to_owned),
+                    );
                 }
                 output::print(&output::table(&rows))?;
             }
@@ -95,12 +101,12 @@ pub(super) async fn show(mut rpc: Rpc, output: Output, args: HistoryArgs) -> any
     }
 }
 
-/// Reads all events of a history as JSON.
+/// Reads all events of a history as JSON. Also returns the number of each event's step, which repairs use.
 async fn read_events(
     rpc: &mut Rpc,
     id: &str,
     execution: Option<String>,
-) -> anyhow::Result<Vec<Value>> {
+) -> anyhow::Result<(Vec<Value>, Vec<Option<usize>>)> {
     let pool = DescriptorPool::decode(durahub_proto::DESCRIPTORS)
         .context("read the protobuf descriptors")?;
     let kind = pool.get_message_by_name("HistoryEvent").context("read the protobuf descriptors")?;
@@ -111,13 +117,21 @@ async fn read_events(
     };
     let mut chunks =
         rpc.stream_instance_history(request).await.map_err(Failure::from)?.into_inner();
-    let mut events = Vec::new();
+    let (mut events, mut steps, mut pairing) = (Vec::new(), Vec::new(), Pairing::default());
     while let Some(chunk) = chunks.message().await.map_err(Failure::from)? {
         for event in chunk.events {
+            let wire::HistoryEvent { event_id, event_type, .. } =
+                prost::Message::decode(event.clone()).unwrap_or_default();
+            steps.push(event_type.and_then(|it| pairing.add(event_id, &it)).map(|change| {
+                match change {
+                    StepChange::Begins { .. } => pairing.steps() - 1,
+                    StepChange::Answers(step) | StepChange::Unlocks(step) => step,
+                }
+            }));
             events.push(as_json(&kind, event)?);
         }
     }
-    Ok(events)
+    Ok((events, steps))
 }
 
 fn as_json(kind: &MessageDescriptor, event: bytes::Bytes) -> anyhow::Result<Value> {
@@ -126,7 +140,7 @@ fn as_json(kind: &MessageDescriptor, event: bytes::Bytes) -> anyhow::Result<Valu
 }
 
 /// Formats an event as a row of the table. `max_chars` limits the length of each value.
-fn row(index: usize, event: &Value, max_chars: Option<usize>) -> [String; 5] {
+fn row(index: usize, step: Option<usize>, event: &Value, max_chars: Option<usize>) -> [String; 6] {
     let (name, body) = event
         .as_object()
         .and_then(|fields| fields.iter().find(|(_, value)| value.is_object()))
@@ -150,6 +164,7 @@ fn row(index: usize, event: &Value, max_chars: Option<usize>) -> [String; 5] {
             id => id.to_string(),
         },
         name.to_owned(),
+        step.map_or_else(|| "-".to_owned(), |step| step.to_string()),
         details.join(" "),
     ]
 }
@@ -185,7 +200,7 @@ mod tests {
     use super::*;
 
     /// Returns the row of an event in the table.
-    fn row_of(event: EventType, max_chars: Option<usize>) -> [String; 5] {
+    fn row_of(event: EventType, max_chars: Option<usize>) -> [String; 6] {
         let pool = DescriptorPool::decode(durahub_proto::DESCRIPTORS).unwrap();
         let kind = pool.get_message_by_name("HistoryEvent").unwrap();
         let event = wire::HistoryEvent {
@@ -194,7 +209,7 @@ mod tests {
             event_type: Some(event),
         };
         let json = as_json(&kind, event.encode_to_vec().into()).unwrap();
-        row(0, &json, max_chars)
+        row(0, Some(2), &json, max_chars)
     }
 
     #[test]
@@ -206,9 +221,9 @@ mod tests {
         };
         let event = EventType::TaskScheduled(scheduled);
         let line = row_of(event.clone(), Some(60));
-        assert_eq!(line[..4], ["1", "2030-01-31T08:00:00Z", "3", "taskScheduled"]);
-        assert_eq!(line[4], format!("name=Hel\\u{{7}}lo input={}…", "x".repeat(60)));
-        assert!(row_of(event, None)[4].ends_with(&"x".repeat(100)), "the complete text");
+        assert_eq!(line[..5], ["1", "2030-01-31T08:00:00Z", "3", "taskScheduled", "2"]);
+        assert_eq!(line[5], format!("name=Hel\\u{{7}}lo input={}…", "x".repeat(60)));
+        assert!(row_of(event, None)[5].ends_with(&"x".repeat(100)), "the complete text");
     }
 
     #[test]
@@ -220,13 +235,13 @@ mod tests {
             ..Default::default()
         };
         let called = row_of(EventType::EntityOperationCalled(called), None);
-        assert!(called[4].starts_with("targetInstanceId=@counter@a operation=add "), "{called:?}");
+        assert!(called[5].starts_with("targetInstanceId=@counter@a operation=add "), "{called:?}");
         let requested = wire::EntityLockRequestedEvent {
             lock_set: vec!["@a@1".into(), "@b@2".into()],
             ..Default::default()
         };
         let requested = row_of(EventType::EntityLockRequested(requested), None);
-        assert_eq!(requested[4], "lockSet=@a@1,@b@2");
+        assert_eq!(requested[5], "lockSet=@a@1,@b@2");
         let details = wire::TaskFailureDetails {
             error_type: "KeyError".into(),
             error_message: "'items'".into(),
@@ -234,6 +249,6 @@ mod tests {
         };
         let failed = wire::TaskFailedEvent { task_scheduled_id: 1, failure_details: Some(details) };
         let failed = row_of(EventType::TaskFailed(failed), None);
-        assert_eq!(failed[4], "taskScheduledId=1 failure=KeyError: 'items'");
+        assert_eq!(failed[5], "taskScheduledId=1 failure=KeyError: 'items'");
     }
 }

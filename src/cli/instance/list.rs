@@ -74,7 +74,7 @@ pub(in crate::cli) struct ListArgs {
     /// Print only the number of matches.
     #[arg(long, conflicts_with_all = ["watch", "payloads", "limit"])]
     count: bool,
-    /// Group the failed and terminated matches by error type and name.
+    /// Group the failed and terminated matches by error type and name. With retrying:yes, group the retrying ones.
     #[arg(long, value_name = "FIELD", value_parser = ["error"], conflicts_with_all = ["watch", "payloads", "limit", "count"])]
     group_by: Option<String>,
 }

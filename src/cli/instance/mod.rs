@@ -2,11 +2,11 @@
 //! SDKs.
 //!
 //! - this file defines the arguments;
-//! - [`change`]: start, raise, terminate, suspend, resume, restart, rewind;
+//! - [`change`]: start, raise, terminate, suspend, resume, restart;
 //! - [`purge`]: the deletion of instances;
 //! - [`list`]: the list of instances, their number, and their errors;
 //! - [`read`]: get, wait;
-//! - [`repair`]: steps, executions, reset, step, and the preview of a rewind;
+//! - [`repair`]: steps, executions, rewind, reset, step;
 //! - [`history`]: the events of an instance.
 //!
 //! The SDKs read payloads as JSON, so a text needs quotation marks: `--input '"Ann"'`, not `--input Ann`. The command
@@ -101,7 +101,7 @@ pub(super) enum InstanceCommand {
         /// Reason, which becomes the output as a JSON text.
         #[arg(long, conflicts_with = "output_payload")]
         reason: Option<String>,
-        /// Terminate the child orchestrations too.
+        /// Terminate the child orchestrations too, even if the instance itself has ended.
         #[arg(long)]
         recursive: bool,
     },
@@ -131,22 +131,16 @@ pub(super) enum InstanceCommand {
     },
     /// Rewind a failed instance, so that its failed activities and child orchestrations run again.
     ///
-    /// The server refuses if new steps, such as a refund, have followed the failure. Its message names the reset to use.
-    Rewind {
-        /// Id of the instance.
-        id: String,
-        /// Reason that the history records.
-        #[arg(long)]
-        reason: Option<String>,
-        /// Only show what would happen.
-        #[arg(long)]
-        dry_run: bool,
-    },
+    /// The server refuses if new steps, such as a refund, have followed the failure.
+    Rewind(repair::RewindArgs),
     /// Continue an instance from just before a step.
     ///
     /// The command first shows which steps run again. Events that were raised after the step arrive again.
     Reset(repair::ResetArgs),
     /// Send an open activity again, complete it or fail it, or fire a timer.
+    ///
+    /// For an activity that waits for its retry, complete and fail apply to the next attempt. For the failed
+    /// activity of a failed instance, complete also rewinds the instance.
     Step(repair::StepArgs),
     /// Delete ended instances and print their number.
     Purge(PurgeArgs),
@@ -313,7 +307,8 @@ impl ChangesData for InstanceCommand {
             Get { .. } | List(_) | Wait { .. } | History(_) | Steps { .. } | Executions { .. } => {
                 false
             }
-            Rewind { dry_run, .. } | Reset(repair::ResetArgs { dry_run, .. }) => !dry_run,
+            Rewind(repair::RewindArgs { dry_run, .. })
+            | Reset(repair::ResetArgs { dry_run, .. }) => !dry_run,
             _ => true,
         }
     }
@@ -327,7 +322,7 @@ pub(super) async fn run(
 ) -> anyhow::Result<()> {
     use InstanceCommand::{Restart, Resume, Rewind, Suspend, Terminate};
     let has_filter = matches!(&command,
-        Rewind { id, .. } | Restart { id, .. } | Terminate { id, .. } | Suspend { id, .. } | Resume { id, .. }
+        Rewind(repair::RewindArgs { id, .. }) | Restart { id, .. } | Terminate { id, .. } | Suspend { id, .. } | Resume { id, .. }
         if key_and_value(id).is_some_and(|(key, _)| ["status", "name", "error", "tag", "ended", "created"].contains(&key)));
     execute(command, server, task_hub).await.map_err(|error| {
         match error.downcast_ref::<Failure>() {
@@ -350,7 +345,7 @@ async fn execute(
     let connection = server.connect(Some(task_hub)).await?;
     let rpc = durable_task_client(connection.clone());
     let target = |id| change::Target { rpc: rpc.clone(), output, id, is_idempotent };
-    let mut repairs = Repairs::new(connection.clone(), output);
+    let repairs = Repairs::new(connection.clone(), output);
     let text = |text: Option<String>| text.map(Into::into);
     match command {
         InstanceCommand::Start(start) => change::start(connection, server, start).await,
@@ -371,7 +366,7 @@ async fn execute(
         InstanceCommand::Raise { id, name, data } => target(id).raise(name, data).await,
         InstanceCommand::Terminate { id, output_payload, reason, recursive } => {
             let reason = reason.map(|reason| serde_json::json!(reason).to_string());
-            target(id).terminate(text(output_payload.or(reason)), recursive).await
+            target(id).terminate(connection, text(output_payload.or(reason)), recursive).await
         }
         InstanceCommand::Suspend { id, reason } => target(id).suspend(text(reason)).await,
         InstanceCommand::Resume { id, reason } => target(id).resume(text(reason)).await,
@@ -380,10 +375,7 @@ async fn execute(
         InstanceCommand::Executions { id } => repairs.executions(id).await,
         InstanceCommand::Reset(args) => repairs.reset(args).await,
         InstanceCommand::Step(args) => repairs.control_step(args).await,
-        InstanceCommand::Rewind { id, dry_run: true, .. } => {
-            repairs.preview(&id, None).await.map(drop)
-        }
-        InstanceCommand::Rewind { id, reason, .. } => target(id).rewind(text(reason)).await,
+        InstanceCommand::Rewind(args) => repairs.rewind(rpc.clone(), args).await,
         InstanceCommand::Purge(purge) => purge::run(connection, server, task_hub, purge).await,
     }
 }

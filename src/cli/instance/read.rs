@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use durahub_proto::own::instance_service_client::InstanceServiceClient;
-use durahub_proto::own::{self, Instance, InstanceStatus, WaitingReason};
+use durahub_proto::own::{
+    self, GetWaitingReasonsResponse as Notes, Instance, InstanceStatus, WaitingReason,
+};
 use durahub_proto::wire;
 use serde_json::Value;
 use tokio::time::Instant;
@@ -33,8 +35,10 @@ pub(super) async fn get(
     let mut rpc = durable_task_client(connection.clone());
     let mut state = get_state(&mut rpc, id, payloads).await?;
     add_failure(&mut rpc, &mut state).await;
-    let waiting = waiting_reasons(connection, &state).await;
-    print_instance(output, &state, &waiting)
+    // An ended child can have a note about its retention.
+    let has_notes = !has_ended(&state) || state.parent_instance_id.is_some();
+    let notes = if has_notes { explain(connection, &state).await } else { Notes::default() };
+    print_instance(output, &state, &notes)
 }
 
 /// Adds the failure details to a failed instance. This needs a second call, because the server sends the details only
@@ -46,14 +50,22 @@ async fn add_failure(rpc: &mut Rpc, state: &mut Instance) {
     }
 }
 
-fn print_instance(
-    output: Output,
-    state: &Instance,
-    waiting: &[WaitingReason],
-) -> anyhow::Result<()> {
+fn print_instance(output: Output, state: &Instance, notes: &Notes) -> anyhow::Result<()> {
+    let retention = Some(&notes.retention).filter(|text| !text.is_empty());
     match output {
-        Output::Table => output::print(&output::instance(state, waiting)),
-        Output::Json => output::print_json(&instance_json(state, waiting)),
+        Output::Table => {
+            let retention = retention.map(|text| format!("\n{}\n", output::escape_controls(text)));
+            output::print(
+                &(output::instance(state, &notes.reasons) + &retention.unwrap_or_default()),
+            )
+        }
+        Output::Json => {
+            let mut json = instance_json(state, &notes.reasons);
+            if let Some(text) = retention {
+                json["retention"] = text.as_str().into();
+            }
+            output::print_json(&json)
+        }
     }
 }
 
@@ -67,12 +79,16 @@ fn instance_json(state: &Instance, waiting: &[WaitingReason]) -> Value {
 
 /// Returns what an instance waits for. The result is empty if the instance has ended, or if the server cannot say it.
 async fn waiting_reasons(connection: Connection, state: &Instance) -> Vec<WaitingReason> {
-    if has_ended(state) {
-        return Vec::new();
-    }
-    let request = own::GetWaitingReasonsRequest { instance_id: state.instance_id.clone() };
+    if has_ended(state) { Vec::new() } else { explain(connection, state).await.reasons }
+}
+
+async fn explain(connection: Connection, state: &Instance) -> Notes {
+    let request = own::GetWaitingReasonsRequest {
+        instance_id: state.instance_id.clone(),
+        checks_descendants: false,
+    };
     let response = InstanceServiceClient::new(connection).get_waiting_reasons(request).await;
-    response.map(|response| response.into_inner().reasons).unwrap_or_default()
+    response.map(tonic::Response::into_inner).unwrap_or_default()
 }
 
 pub(super) async fn get_state(
@@ -159,7 +175,7 @@ pub(super) async fn wait(
             tokio::time::timeout(time, call).await.map_err(|_| timed_out(id, until, time))??
         }
     };
-    print_instance(output, &state, &[])?;
+    print_instance(output, &state, &Notes::default())?;
     check_completed(&state, until)
 }
 

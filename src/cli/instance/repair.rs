@@ -1,15 +1,33 @@
 //! Commands that show the steps of an instance, and that repair it. They print the JSON of the REST API.
 
 use clap::{Args, ValueEnum};
-use durahub_proto::own;
 use durahub_proto::own::instance_service_client::InstanceServiceClient;
+use durahub_proto::{own, wire};
 use serde_json::{Value, json};
 
-use crate::cli::connect::{Connection, Output};
+use crate::cli::connect::{Connection, Output, Rpc};
 use crate::cli::failure::{Failure, Reason};
 use crate::cli::json::{cell, items, parse};
 use crate::cli::values::parse_json;
 use crate::cli::{confirm, output};
+
+#[derive(Args, Debug)]
+pub(in crate::cli) struct RewindArgs {
+    /// Id of the instance.
+    pub(super) id: String,
+    /// Reason that the history records.
+    #[arg(long)]
+    reason: Option<String>,
+    /// Repeat the last failed steps even if the orchestrator has ended with an error of its own.
+    #[arg(long)]
+    repeat_failed: bool,
+    /// Move the open timers by the time since the failure, so that a deadline does not fire at once.
+    #[arg(long)]
+    shift_timers: bool,
+    /// Only show what would happen.
+    #[arg(long)]
+    pub(super) dry_run: bool,
+}
 
 #[derive(Args, Debug)]
 pub(in crate::cli) struct ResetArgs {
@@ -21,6 +39,13 @@ pub(in crate::cli) struct ResetArgs {
     /// Reason that the history records.
     #[arg(long)]
     reason: Option<String>,
+    /// Do not deliver this external event again. A name means all events with this name from the step on, and a step number
+    /// means one event. Can be repeated.
+    #[arg(long, value_name = "EVENT")]
+    drop_event: Vec<String>,
+    /// Move the open timers by the time since the end of the instance.
+    #[arg(long)]
+    shift_timers: bool,
     /// Only show what would happen.
     #[arg(long)]
     pub(super) dry_run: bool,
@@ -141,28 +166,87 @@ impl Repairs {
         ))
     }
 
-    /// Prints what a reset to the step `to` would do, or without `to` a rewind. Fails if the server would refuse it.
-    pub(super) async fn preview(&mut self, id: &str, to: Option<String>) -> anyhow::Result<Value> {
-        let request = own::PreviewRepairRequest { instance_id: id.to_owned(), to };
+    /// Reads what a reset to the step `to` would do, or without `to` a rewind.
+    async fn read_preview(
+        &mut self,
+        id: &str,
+        to: Option<String>,
+        options: &own::RepairOptions,
+    ) -> anyhow::Result<Value> {
+        let request = own::PreviewRepairRequest {
+            instance_id: id.to_owned(),
+            to,
+            options: Some(options.clone()),
+        };
         let preview = parse(self.client.preview_repair(request).await)?;
+        if preview["warnings"].is_null() && *options != own::RepairOptions::default() {
+            let text = "this server is too old for --repeat-failed, --shift-timers and --drop-event; upgrade the server";
+            return Err(Failure::new(Reason::Refused, text).into());
+        }
+        Ok(preview)
+    }
+
+    /// Prints a preview. Fails if the server would refuse the repair.
+    fn print_preview(&self, preview: &Value) -> anyhow::Result<()> {
         let (steps, refusal) = (items(&preview["steps"]), cell(&preview["refusal"]));
         match self.output {
-            Output::Json => output::print_json(&preview)?,
+            Output::Json => output::print_json(preview)?,
             Output::Table if !refusal.is_empty() => {}
             Output::Table if steps.is_empty() => output::print("No step runs again.\n")?,
             Output::Table => {
                 output::print(&steps.iter().map(|it| cell(&it["text"]) + "\n").collect::<String>())?
             }
         }
-        if refusal.is_empty() {
-            Ok(preview)
-        } else {
-            Err(Failure::new(Reason::Refused, refusal).into())
+        if self.output == Output::Table {
+            output::print(
+                &items(&preview["warnings"])
+                    .iter()
+                    .map(|it| format!("Warning: {}.\n", cell(it)))
+                    .collect::<String>(),
+            )?;
+        }
+        if refusal.is_empty() { Ok(()) } else { Err(Failure::new(Reason::Refused, refusal).into()) }
+    }
+
+    pub(super) async fn rewind(mut self, mut rpc: Rpc, args: RewindArgs) -> anyhow::Result<()> {
+        let RewindArgs { id, reason, repeat_failed, shift_timers, dry_run } = args;
+        let options = own::RepairOptions { repeat_failed, shift_timers, drop_events: Vec::new() };
+        let preview = self.read_preview(&id, None, &options).await;
+        if dry_run {
+            return self.print_preview(&preview?);
+        }
+        // A plain rewind also works with a server that has no preview.
+        let preview =
+            if repeat_failed || shift_timers { preview? } else { preview.unwrap_or_default() };
+        let request = wire::RewindInstanceRequest {
+            instance_id: id.clone(),
+            reason: reason.map(Into::into),
+            repeat_failed,
+            shift_timers,
+        };
+        rpc.rewind_instance(request).await.map_err(Failure::from)?;
+        items(&preview["warnings"]).iter().for_each(|warning| output::note(&cell(warning)));
+        match self.output {
+            Output::Table => {
+                let steps = items(&preview["steps"]).iter().map(|it| cell(&it["text"]) + "\n");
+                output::print(&format!(
+                    "{}{}: rewound\n",
+                    steps.collect::<String>(),
+                    output::escape_controls(&id)
+                ))
+            }
+            Output::Json => output::print_json(&json!({ "instanceId": id })),
         }
     }
 
     pub(super) async fn reset(mut self, args: ResetArgs) -> anyhow::Result<()> {
-        let preview = self.preview(&args.id, Some(args.to)).await?;
+        let options = own::RepairOptions {
+            repeat_failed: false,
+            shift_timers: args.shift_timers,
+            drop_events: args.drop_event,
+        };
+        let preview = self.read_preview(&args.id, Some(args.to), &options).await?;
+        self.print_preview(&preview)?;
         if args.dry_run {
             return Ok(());
         }
@@ -176,6 +260,7 @@ impl Repairs {
             to: to.clone(),
             reason: args.reason,
             revision,
+            options: Some(options),
         };
         self.client.reset_instance(request).await.map_err(Failure::from)?;
         match self.output {
@@ -200,8 +285,9 @@ impl Repairs {
             error,
             no_retry,
         };
-        let step =
-            self.client.control_step(request).await.map_err(Failure::from)?.into_inner().step;
+        let own::ControlStepResponse { step, notes } =
+            self.client.control_step(request).await.map_err(Failure::from)?.into_inner();
+        notes.iter().for_each(|note| output::note(note));
         match self.output {
             Output::Table => {
                 output::print(&format!("{}: step {step} {done}\n", output::escape_controls(&id)))

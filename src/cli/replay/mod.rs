@@ -1,9 +1,10 @@
 //! `durahub replay`: lets a new worker replay stored histories before it is deployed.
 //!
 //! The command only reads from the server. It is the worker's scheduler itself ([`scheduler`]), sends it nothing but
-//! turns, and only judges its answers ([`verdict`]).
+//! turns, and only judges its answers ([`verdict`], [`steps`]).
 
 mod scheduler;
+mod steps;
 mod verdict;
 
 use std::io::IsTerminal as _;
@@ -46,6 +47,9 @@ pub(super) struct ReplayArgs {
     /// The command ends if no worker has answered for this time. The remaining histories are then unchecked.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "2m")]
     timeout: Duration,
+    /// Fail with the exit code 3 if no instance matches, for example because of a mistake in the filter.
+    #[arg(long)]
+    fail_if_empty: bool,
     #[command(flatten)]
     server: ServerArgs,
     #[command(flatten)]
@@ -57,7 +61,11 @@ pub(super) async fn run(args: ReplayArgs) -> anyhow::Result<()> {
     let connection = args.server.connect(Some(&task_hub)).await?;
     let instances = list(connection.clone(), &filter_text(&args.words)).await?;
     if instances.is_empty() {
-        output::note(&format!("no instance of task hub {task_hub} matches, so nothing is checked"));
+        let text = format!("no instance of task hub {task_hub} matches, so nothing is checked");
+        if args.fail_if_empty {
+            return Err(Failure::new(Reason::NotFound, text).into());
+        }
+        output::note(&format!("{text}; --fail-if-empty makes this an error"));
         return report(args.server.output, &[], &[]);
     }
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, args.port));
@@ -134,11 +142,18 @@ async fn check(
         .answer(instance, &replay)
         .await
         .map_or_else(unchecked, |actions| replay.judge(&actions));
-    if let Some(probe) = replay.with_termination().filter(|_| verdict == Verdict::Fits) {
+    if let Some(probe) = replay.clone().with_termination().filter(|_| verdict == Verdict::Fits) {
         verdict = scheduler
             .answer(instance, &probe)
             .await
             .map_or_else(unchecked, |actions| judge_termination(&actions));
+    }
+    for turn in steps::turn_checks(&replay.past_events) {
+        if verdict != Verdict::Fits {
+            break;
+        }
+        let answer = scheduler.answer(instance, &turn.replay(&replay.past_events)).await;
+        verdict = answer.map_or_else(unchecked, |actions| turn.judge(&actions));
     }
     // Until the first turn after a repair, the history lacks the steps that the repair repeats.
     if matches!(verdict, Verdict::Differs(_))

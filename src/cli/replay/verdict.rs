@@ -24,6 +24,7 @@ pub(super) enum Verdict {
 }
 
 /// A turn without news: the worker must answer it with no action, except for the end that the history already has.
+#[derive(Clone)]
 pub(super) struct Replay {
     pub(super) past_events: Vec<Bytes>,
     pub(super) new_events: Vec<Bytes>,
@@ -53,6 +54,11 @@ impl Replay {
         }
         let new_events = vec![event_now(EventType::OrchestratorStarted(Default::default()))];
         (!past_events.is_empty()).then_some(Replay { past_events, new_events, has_completed })
+    }
+
+    /// Returns a turn as a worker has once received it.
+    pub(super) fn of_turn(past_events: Vec<Bytes>, new_events: Vec<Bytes>) -> Replay {
+        Replay { past_events, new_events, has_completed: false }
     }
 
     /// Returns a turn with a termination, unless the history has ended. The worker must answer it with an end.

@@ -6,7 +6,6 @@ mod show;
 use clap::{Args, Subcommand};
 use durahub_proto::own::schedule_service_client::ScheduleServiceClient;
 use durahub_proto::own::{self, Overlap};
-use prost_types::Timestamp;
 use serde_json::json;
 use tonic::Code;
 
@@ -14,7 +13,7 @@ use self::settings::{Settings, overlap_parser, to_nanos};
 use super::connect::{ChangesData, Output, ServerArgs};
 use super::failure::{Failure, Reason};
 use super::output;
-use super::values::parse_time;
+use super::values::Boundary;
 use crate::input::cron;
 
 const EXAMPLES: &str = r#"Examples:
@@ -73,11 +72,11 @@ pub(super) enum ScheduleCommand {
         /// Name of the schedule.
         name: String,
         /// Beginning of the period: a time such as 2030-01-31T08:00:00Z, or a duration before now such as 7d.
-        #[arg(long, value_name = "TIME", value_parser = parse_time)]
-        from: Timestamp,
+        #[arg(long, value_name = "TIME", value_parser = Boundary::parse_past)]
+        from: Boundary,
         /// End of the period.
-        #[arg(long, value_name = "TIME", value_parser = parse_time, default_value = "0s")]
-        to: Timestamp,
+        #[arg(long, value_name = "TIME", value_parser = Boundary::parse_past, default_value = "0s")]
+        to: Boundary,
         /// Start all runs at the same time.
         #[arg(long)]
         at_once: bool,
@@ -169,10 +168,14 @@ pub(super) async fn run(
             return print_runs(format, &runs, &format!("{} {text}", runs.instance_id), unchanged);
         }
         ScheduleCommand::Backfill { name, from, to, at_once } => {
+            let schedule = rpc.get_schedule(own::ScheduleName { name: name.clone() }).await;
+            let spec = schedule.map_err(Failure::from)?.into_inner().spec.unwrap_or_default();
+            from.warn("--from", false, spec.zone_name());
+            to.warn("--to", true, spec.zone_name());
             let request = own::BackfillScheduleRequest {
                 name,
-                from: to_nanos(from),
-                to: to_nanos(to),
+                from: to_nanos(from.time),
+                to: to_nanos(to.time),
                 at_once,
             };
             let runs = rpc.backfill_schedule(request).await.map_err(Failure::from)?.into_inner();

@@ -6,8 +6,8 @@ use durahub_proto::own::{Overlap, ScheduleSpec};
 use prost_types::Timestamp;
 
 use crate::cli::instance::Input;
-use crate::cli::values::{parse_future_time, parse_seconds, parse_tag};
-use crate::input::duration;
+use crate::cli::values::{Boundary, parse_seconds, parse_tag};
+use crate::input::{cron, duration};
 
 /// The settings that `--unset` can remove.
 pub(super) const OPTIONAL: [&str; 5] = ["first", "last", "input", "version-name", "tag"];
@@ -53,32 +53,37 @@ pub(in crate::cli) struct Settings {
     #[arg(long, value_name = "DURATION", value_parser = parse_seconds)]
     jitter: Option<u32>,
     /// Plan no time before this one: a time such as 2030-01-31T08:00:00Z, or a duration after now such as 1h.
-    #[arg(long, value_name = "TIME", value_parser = parse_future_time)]
-    first: Option<Timestamp>,
+    #[arg(long, value_name = "TIME", value_parser = Boundary::parse_future)]
+    first: Option<Boundary>,
     /// Plan no time after this one.
-    #[arg(long, value_name = "TIME", value_parser = parse_future_time)]
-    last: Option<Timestamp>,
+    #[arg(long, value_name = "TIME", value_parser = Boundary::parse_future)]
+    last: Option<Boundary>,
 }
 
 impl Settings {
     pub(super) fn apply(self, old: ScheduleSpec) -> anyhow::Result<ScheduleSpec> {
         let has_times = !self.cron.is_empty() || !self.every.is_empty();
         // Intervals count from the first time, and a fraction of a second would appear in each instance id.
-        let in_seconds = |time: Timestamp| to_nanos(Timestamp { nanos: 0, ..time });
-        Ok(ScheduleSpec {
+        let in_seconds = |it: &Boundary| to_nanos(Timestamp { nanos: 0, ..it.time });
+        let spec = ScheduleSpec {
             cron: if has_times { self.cron } else { old.cron },
             every_seconds: if has_times { self.every } else { old.every_seconds },
             zone: self.zone.unwrap_or(old.zone),
             jitter_seconds: self.jitter.unwrap_or(old.jitter_seconds),
-            first: self.first.map(in_seconds).or(old.first),
-            last: self.last.map(in_seconds).or(old.last),
+            first: self.first.as_ref().map(in_seconds).or(old.first),
+            last: self.last.as_ref().map(in_seconds).or(old.last),
             overlap: self.overlap.map_or(old.overlap, Into::into),
             catch_up_seconds: self.catch_up.or(old.catch_up_seconds),
             orchestration: self.start.unwrap_or(old.orchestration),
             version: self.version_name.or(old.version),
             input: self.input.payload()?.map(String::from).or(old.input),
             tags: if self.tag.is_empty() { old.tags } else { self.tag.into_iter().collect() },
-        })
+        };
+        if let Ok(normal) = cron::normalize(spec.clone()) {
+            self.first.inspect(|it| it.warn("--first", false, normal.zone_name()));
+            self.last.inspect(|it| it.warn("--last", true, normal.zone_name()));
+        }
+        Ok(spec)
     }
 }
 

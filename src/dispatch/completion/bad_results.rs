@@ -50,7 +50,7 @@ impl CompletionHandler {
                 Command::CompleteActivity(result)
             }
         };
-        let command = command.into_bytes_with_limits(&self.policy.get().limits.engine);
+        let command = partition.encode(command, &self.policy.get().limits.engine);
         let reply = partition.propose_as_leader(command).await;
         self.end_commit(guard, partition, arrived, reply.map(super::answer_in))
     }

@@ -509,7 +509,7 @@ impl CompletionHandler {
             }
             _ => None,
         };
-        let command = command.into_bytes_with_limits(&self.policy.get().limits.engine);
+        let command = partition.encode(command, &self.policy.get().limits.engine);
         async move {
             let reply = match next_turn {
                 Some(turn) => {

@@ -34,21 +34,19 @@ impl LimitedWork {
             .find(|it| it.settings.kind() == kind && it.settings.needs_permits())?;
         let key = current_permit_key(view, hub, item)?;
         let at = InstanceKey::new(hub, &**item.instance());
-        let (name, tags, is_rewound) = match *item {
+        let (name, tags) = match *item {
             WorkKey::Turn { .. } => {
-                // An orchestration needs its permit for the first turn, and again after a rewind.
-                let record = read::head(view, &at).filter(|it| !it.has_run || it.is_rewound())?;
-                (record.name, record.tags, record.has_run)
+                // An orchestration needs its permit for the first turn, and for the first turn after a repair.
+                let record = read::head(view, &at).filter(|it| !it.has_run || it.rewinding)?;
+                (record.name, record.tags)
             }
             WorkKey::Activity { generation, number, .. } => {
                 let mut tags = read::head(view, &at).unwrap_or_default().tags;
                 let task = read::task(view, &ActionKey { at, generation, number })?;
                 tags.extend(task.tags);
-                (task.name, tags, false)
+                (task.name, tags)
             }
-            WorkKey::Entity { .. } => {
-                (entity_name(&at.instance)?.to_owned(), BTreeMap::new(), false)
-            }
+            WorkKey::Entity { .. } => (entity_name(&at.instance)?.to_owned(), BTreeMap::new()),
         };
         let name = name.to_lowercase();
         let counter = |limit: &WorkLimit| {
@@ -56,10 +54,7 @@ impl LimitedWork {
             let value = tag.and_then(|tag| tags.get(tag)).cloned().unwrap_or_default();
             CounterKey { limit: limit.id, value }
         };
-        // A rate alone leaves no permit behind, so it would delay every turn of a rewound orchestration.
-        let matching = limits.matching(kind, &name);
-        let matching = matching.filter(|it| !is_rewound || it.settings.concurrent.is_some());
-        let counters: Vec<_> = matching.map(counter).collect();
+        let counters: Vec<_> = limits.matching(kind, &name).map(counter).collect();
         (!counters.is_empty()).then_some(LimitedWork {
             key,
             name,

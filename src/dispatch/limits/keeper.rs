@@ -4,12 +4,10 @@
 //! command with an unknown outcome. So no late command can change the permits without the knowledge of the task.
 
 use std::collections::BTreeSet;
-use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bytes::Bytes;
 use durahub_cluster::Error;
 
 use super::gate::{current_permit_key, item_of};
@@ -18,8 +16,8 @@ use super::{ItemKey, Limiter, PartitionPermits, Permit, PermitState, PermitTable
 use crate::dispatch::queue::{HubQueue, LimitQueueKey, WorkKind};
 use crate::engine::command::{Feature, PermitRequest, UpdatePermits};
 use crate::engine::state::{PermitKey, PermitRank, PermitRecord};
-use crate::engine::{Command, HubId, InstanceKey, PermitLedger, Reply, View, decode_answer, read};
-use crate::partition::state_machine::{EngineView, Partition, VersionGate as _};
+use crate::engine::{Command, HubId, InstanceKey, PermitLedger, Reply, decode_answer, read};
+use crate::partition::state_machine::{EngineView, LocalRows, Partition, VersionGate as _};
 
 /// Pause after an error, and after a command that has changed no permit.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(20);
@@ -338,7 +336,10 @@ impl PermitKeeper {
         let is_left_behind = || {
             let at = InstanceKey::new(key.hub, &*key.instance);
             let record = self.partition.read_stale(|rows| read::head(&EngineView(rows), &at));
-            record.is_none_or(|it| it.is_terminal() || it.generation != key.generation)
+            // The record does not say which activity an operator has sent again or has answered.
+            record.is_none_or(|it| {
+                it.is_terminal() || it.generation != key.generation || !it.interventions.is_empty()
+            })
         };
         self.current_key(item).as_ref() == Some(key)
             || item.1.kind() == WorkKind::Activity && is_left_behind()
@@ -437,18 +438,5 @@ impl PermitKeeper {
                 round.request(key, Some(permit), ledger.rank);
             }
         }
-    }
-}
-
-/// This node's rows of the metadata group. The group can apply commands between two reads.
-struct LocalRows<'a>(&'a Partition);
-
-impl View for LocalRows<'_> {
-    fn get(&self, key: &[u8]) -> Option<Bytes> {
-        self.0.try_read_stale(|rows| rows.get(key))?
-    }
-
-    fn scan(&self, from: &[u8], to: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>) {
-        self.0.try_read_stale(|rows| rows.scan(from, to, visit));
     }
 }

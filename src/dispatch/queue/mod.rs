@@ -406,6 +406,20 @@ impl HubQueue {
         }
     }
 
+    /// Ends the lease of an activity whose worker may never answer, if the lease has a permit. As after an expired lease, the
+    /// permit counts until the result arrives, or until the grace period of its limits is over.
+    pub(crate) fn give_up(&mut self, key: &WorkKey, now: i64) {
+        if let Some(ItemState::Leased(lease)) = self.items.get_mut(key)
+            && lease.has_permit
+            && !lease.completing
+        {
+            lease.is_obsolete = true;
+            let id = lease.id;
+            self.expired_spans.extend(lease.span.take().map(|span| *span));
+            self.end_lease(key, id, LeaseEnd::Expired, now);
+        }
+    }
+
     fn remove_item(&mut self, key: WorkKey, now: i64) {
         if let Some(mut item) = self.take_ready(&key) {
             return self.end_retry_delay(&key, &mut item);

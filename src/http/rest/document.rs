@@ -120,6 +120,13 @@ fn describe(name: &str, is_in_path: bool) -> (Value, &'static str) {
         ),
         "range" => (one_of(&["1h", "24h"]), "Default: `1h`."),
         "recursive" => (json!({ "type": "boolean" }), "Includes all descendants."),
+        "repeatFailed" => (json!({ "type": "boolean" }), "The option of a rewind."),
+        "shiftTimers" => (json!({ "type": "boolean" }), "The option of a rewind or a reset."),
+        "dropEvents" => (text, "The option of a reset, with commas between its entries."),
+        "paused" => (
+            json!({ "type": "boolean" }),
+            "The limit is paused, and gets its numbers at the next resume.",
+        ),
         "Idempotency-Key" => (text, "A repeated request with the same key has no further effect."),
         // `tests/tools/dashboard` fails on a parameter without a description.
         _ => (text, ""),

@@ -11,12 +11,12 @@ use utoipa_axum::routes;
 use super::request::{ApiRequest, invalid};
 use super::{Answer, Problem, Routes};
 use crate::api::model::{
-    Action, Count, HistoryEvent, Instance, InstancePage, Items, Step, StepDetails, StepKind,
-    WaitingReason,
+    Action, Count, HistoryEvent, Instance, InstancePage, Items, RepairOptions, Step, StepDetails,
+    StepKind, WaitingReason,
 };
 use crate::http::changes::{ActionOptions, Change, StartRequest};
 use crate::http::{download, export};
-use crate::input::choice;
+use crate::input::payload;
 
 pub(super) fn routes() -> Routes {
     Routes::new()
@@ -50,6 +50,7 @@ struct Started {
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct EventRequest {
     /// The data as text. The SDKs expect JSON in this text.
+    #[serde(default, deserialize_with = "payload::text_or_json")]
     input: Option<String>,
 }
 
@@ -61,11 +62,26 @@ struct ReasonRequest {
     reason: Option<String>,
 }
 
+/// Options of a rewind.
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+struct RewindRequest {
+    /// The history stores this text.
+    reason: Option<String>,
+    /// Repeats the last failed steps even if the orchestrator has ended with an error of its own.
+    #[serde(default)]
+    repeat_failed: bool,
+    /// Moves the open timers by the time since the failure.
+    #[serde(default)]
+    shift_timers: bool,
+}
+
 /// Options of a termination.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct TerminateRequest {
     /// Output of the terminated orchestration.
+    #[serde(default, deserialize_with = "payload::text_or_json")]
     output: Option<String>,
     /// Also terminates all descendants.
     #[serde(default)]
@@ -246,9 +262,12 @@ async fn resume_orchestration(request: ApiRequest) -> Result<StatusCode, Problem
 ///
 /// The request fails if new steps have followed the failure. The preview shows this beforehand.
 #[utoipa::path(post, path = "/hubs/{hub}/orchestrations/{id}/rewind", tag = "Orchestrations",
-    request_body = ReasonRequest, responses((status = 204)))]
+    request_body = RewindRequest, responses((status = 204)))]
 async fn rewind_orchestration(request: ApiRequest) -> Result<StatusCode, Problem> {
-    act_with_reason(&request, Action::Rewind).await
+    let RewindRequest { reason, repeat_failed, shift_timers } = request.json()?;
+    let repair = RepairOptions { repeat_failed, shift_timers, drop_events: Vec::new() };
+    act(&request, Action::Rewind, ActionOptions { payload: reason, repair, ..Default::default() })
+        .await
 }
 
 /// Requests the termination of an orchestration. The status changes a moment later.
@@ -280,8 +299,7 @@ async fn restart_orchestration(request: ApiRequest) -> Answer<Started> {
 #[utoipa::path(delete, path = "/hubs/{hub}/orchestrations/{id}", tag = "Orchestrations",
     params(("recursive", Query)), responses((status = 204)))]
 async fn purge_orchestration(request: ApiRequest) -> Result<StatusCode, Problem> {
-    let recursive = request.query.optional("recursive").map_or(Ok(false), choice::switch);
-    let recursive = recursive.map_err(|_| invalid("recursive", "must be true or false"))?;
+    let recursive = request.switch("recursive")?;
     act(&request, Action::Purge, ActionOptions { recursive, ..Default::default() }).await
 }
 

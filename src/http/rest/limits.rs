@@ -24,10 +24,13 @@ async fn list_limits(request: ApiRequest) -> Answer<Items<Limit>> {
 }
 
 /// Creates a limit, or replaces all its numbers.
+///
+/// This ends a pause, unless the query has `paused=true`.
 #[utoipa::path(put, path = "/hubs/{hub}/limits/{kind}/{name}", tag = "Limits",
-    params(("perTag", Query)), request_body = LimitSettings, responses((status = 204)))]
+    params(("perTag", Query), ("paused", Query)), request_body = LimitSettings, responses((status = 204)))]
 async fn put_limit(request: ApiRequest) -> Result<StatusCode, Problem> {
-    change(&request, LimitChange::Set(request.json()?)).await
+    let set = if request.switch("paused")? { LimitChange::SetPaused } else { LimitChange::Set };
+    change(&request, set(request.json()?)).await
 }
 
 /// Lifts a limit.

@@ -6,7 +6,9 @@ use utoipa_axum::routes;
 
 use super::request::ApiRequest;
 use super::{Answer, Problem, Routes};
-use crate::api::model::{Action, ExecutionInfo, Items, RepairPreview, ResetRequest, StepRequest};
+use crate::api::model::{
+    Action, ExecutionInfo, Items, RepairOptions, RepairPreview, ResetRequest, StepRequest,
+};
 use crate::http::changes::{ActionOptions, Change};
 
 pub(super) fn routes() -> Routes {
@@ -21,9 +23,17 @@ pub(super) fn routes() -> Routes {
 ///
 /// With `to`, the preview is that of a reset. The request changes nothing.
 #[utoipa::path(get, path = "/hubs/{hub}/orchestrations/{id}/preview", tag = "Orchestrations",
-    params(("to", Query)), responses((status = 200, body = RepairPreview)))]
+    params(("to", Query), ("repeatFailed", Query), ("shiftTimers", Query), ("dropEvents", Query)),
+    responses((status = 200, body = RepairPreview)))]
 async fn preview_repair(request: ApiRequest) -> Answer<RepairPreview> {
-    Ok(Json(request.hub().await?.preview(&request.id(), request.query.optional("to")).await?))
+    let options = RepairOptions {
+        repeat_failed: request.switch("repeatFailed")?,
+        shift_timers: request.switch("shiftTimers")?,
+        drop_events: request.query.list("dropEvents"),
+    };
+    Ok(Json(
+        request.hub().await?.preview(&request.id(), request.query.optional("to"), &options).await?,
+    ))
 }
 
 /// Continues an orchestration from just before a step.
@@ -32,14 +42,19 @@ async fn preview_repair(request: ApiRequest) -> Answer<RepairPreview> {
 #[utoipa::path(post, path = "/hubs/{hub}/orchestrations/{id}/reset", tag = "Orchestrations",
     request_body = ResetRequest, responses((status = 204)))]
 async fn reset_orchestration(request: ApiRequest) -> Result<StatusCode, Problem> {
-    let ResetRequest { to, reason, revision } = request.json()?;
-    let options = ActionOptions { step: to, payload: reason, revision, ..Default::default() };
+    let ResetRequest { to, reason, revision, shift_timers, drop_events } = request.json()?;
+    let repair = RepairOptions { repeat_failed: false, shift_timers, drop_events };
+    let options =
+        ActionOptions { step: to, payload: reason, revision, repair, ..Default::default() };
     request
         .apply_without_answer(Change::Instance { id: request.id(), action: Action::Reset, options })
         .await
 }
 
 /// Sends an open activity again, completes it or fails it, or fires a timer.
+///
+/// For an activity that waits for its retry, the action applies to the next attempt. `complete` for the failed step of a failed
+/// orchestration also rewinds the orchestration.
 #[utoipa::path(post, path = "/hubs/{hub}/orchestrations/{id}/steps/{step}/control", tag = "Orchestrations",
     request_body = StepRequest, responses((status = 204)))]
 async fn control_step(request: ApiRequest) -> Result<StatusCode, Problem> {

@@ -18,7 +18,7 @@ use crate::http::HttpState;
 use crate::http::caller::{Caller, VIEW};
 use crate::http::changes::{Change, Outcome};
 use crate::http::parameters::Parameters;
-use crate::input::file;
+use crate::input::{choice, file};
 
 /// Default and maximum number of items on a page.
 pub(super) const DEFAULT_LIMIT: usize = 50;
@@ -129,6 +129,12 @@ impl ApiRequest {
         }
     }
 
+    /// Reads a parameter of the query that is true or false. Default: false.
+    pub(super) fn switch(&self, name: &str) -> Result<bool, Problem> {
+        let value = self.query.optional(name).map_or(Ok(false), choice::switch);
+        value.map_err(|_| invalid(name, "must be true or false"))
+    }
+
     /// Returns an id of 32 hexadecimal digits that depends only on the header `Idempotency-Key`. Empty without a key.
     pub(super) fn id_from_key(&self) -> String {
         let Some(key) = self.headers.get("idempotency-key").filter(|key| !key.is_empty()) else {
@@ -151,12 +157,7 @@ impl ApiRequest {
         let mut json = serde_json::Deserializer::from_slice(body);
         let value = serde_path_to_error::deserialize(&mut json).map_err(|error| {
             let field = Some(error.path().to_string()).filter(|path| path != "." && path != "?");
-            let problem = match field.as_deref() {
-                Some("input" | "output" | "payload" | "result") if error.inner().is_data() => {
-                    r#"must be a string; put the JSON of a payload into a string, such as "{\"n\": 17}""#.to_owned()
-                }
-                _ => error.inner().to_string(),
-            };
+            let problem = error.inner().to_string();
             invalid(excerpt(field.as_deref().unwrap_or("body")), excerpt(&problem))
         })?;
         json.end().map(|()| value).map_err(|error| invalid("body", &error.to_string()))
@@ -165,7 +166,10 @@ impl ApiRequest {
     pub(super) async fn apply(&self, change: Change) -> Result<Outcome, Problem> {
         let warnings = change.warnings();
         let outcome = change.apply(&self.caller, self.path.get("hub")).await?;
-        self.warnings.0.lock().extend(outcome.no_effect.iter().cloned().chain(warnings));
+        self.warnings
+            .0
+            .lock()
+            .extend(outcome.no_effect.iter().chain(&outcome.warnings).cloned().chain(warnings));
         Ok(outcome)
     }
 

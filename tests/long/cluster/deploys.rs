@@ -2,17 +2,19 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use durahub_proto::own;
 use durahub_proto::own::instance_service_client::InstanceServiceClient;
 use durahub_proto::own::job_service_client::JobServiceClient;
 use durahub_proto::own::task_hub_service_client::TaskHubServiceClient;
 use durahub_proto::wire::OrchestrationStatus::Suspended;
+use durahub_proto::{own, wire};
+use futures::future::join_all;
 use futures::{StreamExt as _, stream};
 use harness::actions::{complete, fail, failure, schedule_task};
 use harness::nodes::{CLUSTER_LIMIT, Cluster, ClusterOptions};
 use harness::server::previous_binary;
 use harness::wait::until_time;
-use harness::{Program, WorkerOptions};
+use harness::{Program, Worker, WorkerOptions};
+use tonic::Code;
 
 fn good() -> Program {
     let order =
@@ -150,5 +152,60 @@ async fn jobs_and_filters_have_the_same_results_in_the_previous_version() {
         assert_eq!(count(node, "name:ord*").await, 16, "through node {node}");
         assert_eq!(count(node, "job:1 status:suspended").await, 7, "through node {node}");
     }
+    assert_eq!(cluster.log_errors(), [""; 0]);
+}
+
+/// Lets each order fail in a turn during which an event arrives, and rewinds it. Returns how many still get their event.
+async fn count_kept_events(cluster: &Cluster, ids: &[String]) -> usize {
+    let (client, mut count) = (cluster.client(1), 0);
+    let mut worker = Worker::connect(&client, WorkerOptions::default()).await;
+    for id in ids {
+        client.raise(id, "wake", "").await;
+        let turn = worker.next_turn_of(id).await;
+        let earlier = turn.history.raised("approved").len();
+        client.raise(id, "approved", "").await;
+        worker.complete_turn(&turn, vec![fail(9, failure("KeyError", "sku"))]).await;
+
+        let rewind = wire::RewindInstanceRequest { instance_id: id.clone(), ..Default::default() };
+        client.rpc().rewind_instance(rewind).await.unwrap();
+        let turn = worker.next_turn_of(id).await;
+        count += turn.history.raised("approved").len() - earlier;
+        worker.complete_turn(&turn, Vec::new()).await;
+    }
+    count
+}
+
+/// R4.52, R10.8. A replica of the previous version deletes the inbox at the end, so all replicas must.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "run it with: tests/run-with-tools previous_version"]
+async fn new_rules_for_ends_and_repairs_begin_when_no_node_has_the_previous_version() {
+    let (mut cluster, ids) = start_mixed_cluster().await;
+    let client = cluster.client(1);
+    let with_option = async || {
+        let rewind = wire::RewindInstanceRequest {
+            instance_id: "nobody".into(),
+            repeat_failed: true,
+            ..Default::default()
+        };
+        client.rpc().rewind_instance(rewind).await.unwrap_err().code()
+    };
+    let histories = async || join_all(ids.iter().map(|id| client.history(id))).await;
+    assert_eq!(with_option().await, Code::FailedPrecondition);
+    assert_eq!(count_kept_events(&cluster, &ids).await, 0);
+    let before = histories().await;
+
+    // Other replicas answer for the partitions that the previous version has led.
+    cluster.options_mut(3).program = None;
+    cluster.terminate(3).await;
+    assert_eq!(histories().await, before);
+    cluster.restart(3).await;
+    cluster.wait_until_balanced(3).await;
+    assert_eq!(histories().await, before);
+
+    until_time(CLUSTER_LIMIT, "the option is known", async || {
+        with_option().await == Code::NotFound
+    })
+    .await;
+    assert_eq!(count_kept_events(&cluster, &ids).await, ids.len());
     assert_eq!(cluster.log_errors(), [""; 0]);
 }

@@ -63,6 +63,8 @@ pub(crate) const RULES: &[ModuleRule] = &[
             "crate::api::effect",
             "crate::api::model::Action",
             "crate::api::model::InstanceStatus",
+            "crate::engine::repair::Pairing",
+            "crate::engine::repair::StepChange",
         ],
         services: true,
         ..DEFAULT

@@ -170,12 +170,9 @@ async fn files_from_windows_give_the_same_result_as_clean_ones() {
     let (status, warning, _) =
         request(&server, "POST", start, r#"{"name": "A", "input": "Ann"}"#).await;
     assert!(status == 201 && warning.starts_with("input is not JSON"), "{warning}");
-    assert!(
-        request(&server, "POST", start, r#"{"name": "A", "input": {"n": 17}}"#)
-            .await
-            .2
-            .contains("into a string")
-    );
+    let (status, warning, _) =
+        request(&server, "POST", start, r#"{"name": "A", "input": {"n": 17}}"#).await;
+    assert_eq!((status, warning.as_str()), (201, ""));
 }
 
 #[tokio::test]

@@ -1,5 +1,6 @@
 //! The commands of the command line, run against a real server.
 
+mod advice;
 mod backups;
 mod benchmark;
 mod compact;
@@ -12,6 +13,7 @@ mod instances;
 mod jobs;
 mod limits;
 mod repairs;
+mod side_effects;
 mod surfaces;
 mod workers;
 

@@ -12,7 +12,11 @@ use harness::{TestServer, Worker, WorkerOptions};
 
 use super::line;
 
-async fn answer(worker: &mut Worker, instance: &str, actions: Vec<wire::OrchestratorAction>) {
+pub(super) async fn answer(
+    worker: &mut Worker,
+    instance: &str,
+    actions: Vec<wire::OrchestratorAction>,
+) {
     let turn = worker.next_turn_of(instance).await;
     worker.complete_turn(&turn, actions).await;
 }
@@ -28,7 +32,7 @@ async fn fail_saga(worker: &mut Worker, instance: &str) {
     answer(worker, instance, vec![fail(3, failure("TaskFailedError", "pay: no credit"))]).await;
 }
 
-async fn page(server: &TestServer, path: &str) -> String {
+pub(super) async fn page(server: &TestServer, path: &str) -> String {
     let (status, page) = server.http_get(&format!("/hubs/default/{path}")).await.unwrap();
     assert_eq!(status, 200, "{page}");
     page
@@ -36,7 +40,7 @@ async fn page(server: &TestServer, path: &str) -> String {
 
 /// R4.75, R4.77, R4.85
 #[tokio::test]
-async fn refused_rewind_names_the_reset_and_the_old_execution_stays_readable() {
+async fn refused_rewind_names_its_steps_and_the_old_execution_stays_readable() {
     let server = TestServer::start().await;
     let (client, mut worker) = server.client_and_worker().await;
     client.start("parent", "Parent", "").await;
@@ -47,7 +51,7 @@ async fn refused_rewind_names_the_reset_and_the_old_execution_stays_readable() {
 
     let refusal = line(&server, "instance rewind parent").await.code(4).err;
     for part in
-        ["descendant saga", "pay (step 0)", "refund (step 1)", "durahub instance reset saga --to 0"]
+        ["descendant saga", "pay (step 0)", "refund (step 1)", "durahub instance steps saga"]
     {
         assert!(refusal.contains(part), "{refusal}");
     }

@@ -78,7 +78,11 @@ async fn lock_ends_with_its_owner() {
     worker.complete_turn(&turn, vec![fail(2, failure("Oops", "no"))]).await;
     wait_for_owner(&client, None).await;
     // A rewind is refused, because the orchestration would assume that it still has its locks (R2.65).
-    let rewind = wire::RewindInstanceRequest { instance_id: "fails".into(), reason: None };
+    let rewind = wire::RewindInstanceRequest {
+        instance_id: "fails".into(),
+        reason: None,
+        ..Default::default()
+    };
     let refused = client.rpc().rewind_instance(rewind).await.expect_err("is refused");
     assert_eq!(refused.code(), tonic::Code::FailedPrecondition, "{refused}");
     restart_instance(&client, "fails").await;

@@ -127,8 +127,11 @@ async fn too_long_reasons(client: &Client, text: &str) -> Vec<(&'static str, Sta
     };
     let suspend = wire::SuspendRequest { instance_id: instance_id.clone(), reason: reason.clone() };
     let resume = wire::ResumeRequest { instance_id: instance_id.clone(), reason: reason.clone() };
-    let rewind =
-        wire::RewindInstanceRequest { instance_id: instance_id.clone(), reason: reason.clone() };
+    let rewind = wire::RewindInstanceRequest {
+        instance_id: instance_id.clone(),
+        reason: reason.clone(),
+        ..Default::default()
+    };
     let skip = wire::SkipGracefulOrchestrationTerminationsRequest {
         instance_batch: Some(wire::InstanceBatch { instance_ids: vec![instance_id] }),
         reason,

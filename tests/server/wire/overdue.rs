@@ -136,7 +136,8 @@ async fn rewind_continues_an_orchestration_whose_history_was_too_large_for_worke
     server.set_options(options);
     server.restart().await;
     let client = server.client();
-    let rewind = wire::RewindInstanceRequest { instance_id: "a".into(), reason: None };
+    let rewind =
+        wire::RewindInstanceRequest { instance_id: "a".into(), reason: None, ..Default::default() };
     client.rpc().rewind_instance(rewind).await.unwrap();
     let mut worker = Worker::connect(&client, WorkerOptions::default()).await;
     let turn = worker.next_turn().await;

@@ -69,6 +69,17 @@ function check(name, route, { status = 200, user = "operator", ready, prepare } 
   });
 }
 
+checks.set("on a phone, the frame leaves room, and a resume needs no scrolling", async (page) => {
+  await page.context().addCookies([{ name: "durahub", value: server.tokens.operator, url: server.url }]);
+  await page.setViewportSize({ width: 390, height: 844 });
+  for (const route of ["limits", "orchestrations/approval-suspended"]) {
+    await page.goto(`${server.url}/hubs/shop/${route}`);
+    const { x, y, width, height } = await page.getByRole("link", { name: "Resume…" }).boundingBox();
+    assert.ok(x + width <= 390 && y + height <= 844, `${route}: ${x}, ${y}`);
+    assert.ok((await page.locator("main").boundingBox()).y < 844 / 4, route);
+  }
+});
+
 /** Returns the option that clicks some elements and then waits for the last selector. */
 const clicks = (...selectors) => ({
   async prepare(page) {

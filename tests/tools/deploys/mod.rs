@@ -1,10 +1,9 @@
 //! Bad deploys and repairs with the real SDKs: `durahub replay`, `hold`, rewind and reset.
 //!
-//! Each worker has the orchestrator `order` in four versions. `good` calls the activity `validate`, and waits for the event
-//! `go`. `bad` calls the activity `check` before `validate`, `longer` calls it afterwards, and `empty` returns at once. Java
-//! and Go do not compare the names of activities, so their `bad` is `empty`.
-
-mod plans;
+//! Each worker has the orchestrator `order` in several versions. `good` calls the activity `validate`, and waits for the event
+//! `go`. `bad` calls the activity `check` before `validate`, `longer` calls it afterwards, `renamed` calls it instead, and
+//! `empty` returns at once. Java and Go do not compare the names of activities, so their `bad` is `empty`. With Python and
+//! JavaScript, `order` first signals an entity, and `swapped` signals another operation.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -98,9 +97,19 @@ async fn bad_deploy(sdk: Sdk) {
     let (code, report) =
         replay(&server, &mut workers, &sdk, "good", "status:running,completed").await;
     assert_eq!((code, report["fitting"].as_u64()), (0, Some(4)), "{report}");
-    for (version, reason) in
-        [("bad", "validate"), ("empty", ""), ("longer", "the new code calls activity check")]
-    {
+    let mut versions = vec![
+        ("bad", "validate"),
+        ("empty", ""),
+        ("longer", "the new code calls activity check"),
+        ("renamed", "validate"),
+    ];
+    if ["python", "javascript"].contains(&sdk.name) {
+        versions.push((
+            "swapped",
+            "the new code signals deposit of @account@a where the history signals withdraw",
+        ));
+    }
+    for (version, reason) in versions {
         let (code, report) = replay(&server, &mut workers, &sdk, version, "root:yes").await;
         assert_eq!((code, report["fitting"].as_u64()), (1, Some(1)), "{report}");
         assert_eq!(report["broken"][0]["instanceId"], "held");
@@ -129,6 +138,25 @@ async fn bad_deploy(sdk: Sdk) {
         client.wait_status(id, Completed).await;
     }
     assert_eq!(workers.runs(), ["validate"; 3]);
+}
+
+/// R4.27.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_step_whose_retry_timeout_has_passed_is_not_held() {
+    if skipped() {
+        return;
+    }
+    let server = TestServer::start().await;
+    let (client, endpoint) = (server.client(), server.addresses.grpc.to_string());
+    assert_eq!(run(&server, "hub set default --on-nondeterminism hold").await.0, 0);
+    let mut workers = Workers::new(&endpoint, None);
+    deploy(&mut workers, &Sdk::python(), "good", &endpoint).await;
+    for id in ["passes", "rewords"] {
+        client.start(id, "impatient", "null").await;
+    }
+    for id in ["passes", "rewords"] {
+        client.wait_status(id, Failed).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

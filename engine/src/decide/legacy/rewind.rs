@@ -21,7 +21,7 @@ use crate::time::nanos;
 use crate::{Event, read};
 
 pub(crate) fn rewind(plan: &mut Plan<'_>, command: Rewind) -> CommandResult {
-    let wire::RewindInstanceRequest { instance_id, reason } = command.request;
+    let wire::RewindInstanceRequest { instance_id, reason, .. } = command.request;
     let at = InstanceKey::new(command.hub, instance_id);
     let record = plan.existing(&at)?;
     if record.status() != OrchestrationStatus::Failed {
@@ -166,9 +166,13 @@ fn move_child(
     let previous_link = if start_event.is_some() { None } else { Some(old_link) };
     let moved = ChildRecord { has_result: start_event.is_none(), previous_link, ..child };
     if let Some(created) = start_event {
-        let start = start_child(at, record, moved.task_id, ChildRef::of(&item), created);
-        let message =
-            RewindMessage { start, previous_link: old_link, reason: reason.cloned(), need: None };
+        let start = start_child(plan, at, record, moved.task_id, ChildRef::of(&item), created);
+        let message = RewindMessage {
+            start,
+            previous_link: old_link,
+            reason: reason.cloned(),
+            ..Default::default()
+        };
         plan.send(at.hub, moved.instance.clone(), MessageBody::Rewind(message));
     }
     plan.push(Event::ChildWritten { item, child: moved });

@@ -119,7 +119,7 @@ pub(crate) fn sweep(plan: &mut Plan<'_>) -> CommandResult {
 impl Plan<'_> {
     /// Deletes an orchestration.
     pub(crate) fn remove(&mut self, at: &InstanceKey, record: &InstanceRecord) {
-        self.clear_inbox(at);
+        self.clear_events(at, record);
         let later = !self.budget.spend(record);
         self.push(Event::InstanceRemoved { at: at.clone(), generation: record.generation, later });
         self.emit(Effect::InstanceGone { at: at.clone() });

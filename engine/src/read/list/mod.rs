@@ -12,7 +12,8 @@ use std::collections::{BTreeMap, VecDeque};
 
 use durahub_proto::wire::{self, OrchestrationStatus};
 
-use super::instance::{excerpt, failure_excerpt, head, short_error_type, state_of};
+use super::instance::{cause_chain, excerpt, failure_chain, head, short_error_type, state_of};
+use super::retrying::retried_failure;
 use crate::state::keys::{Rows, TextPrefix};
 use crate::state::tables::{INSTANCES, INSTANCES_BY_CREATION, INSTANCES_BY_END, ListIndex};
 use crate::state::{InstanceKey, InstanceRecord, ListCursor, is_terminal};
@@ -104,6 +105,10 @@ pub struct ListFilter {
     /// Lists only orchestrations whose [`InstanceRecord::last_job`] is one of these.
     #[prost(uint32, repeated, tag = "19")]
     pub jobs: Vec<u32>,
+    /// True lists only orchestrations that are retrying a step, false only the others. With true, the conditions about errors
+    /// test the error of this step.
+    #[prost(bool, optional, tag = "20")]
+    pub is_retrying: Option<bool>,
 }
 
 /// A range of times in nanoseconds since the Unix epoch. An unset field is no limit.
@@ -171,6 +176,7 @@ impl ListFilter {
             || self.is_held.is_some()
             || !self.texts.is_empty()
             || !self.jobs.is_empty()
+            || self.is_retrying.is_some()
     }
 
     /// Whether an orchestration currently meets the conditions. Jobs replicate the result, so the meaning of a
@@ -181,7 +187,7 @@ impl ListFilter {
             ListOrder::Created | ListOrder::Id => (Some(record.created), record.completed),
         };
         let has_error = |wanted: &String| {
-            failure_excerpt(view, at, record).is_some_and(|it| {
+            self.errors(view, at, record).pop().is_some_and(|it| {
                 it.error_type == excerpt(wanted) || short_error_type(&it.error_type) == wanted
             })
         };
@@ -200,7 +206,24 @@ impl ListFilter {
             && self.is_held.is_none_or(|is_held| is_held == record.hold.is_some())
             && (self.jobs.is_empty() || self.jobs.contains(&record.last_job))
             && self.error_type.as_ref().is_none_or(has_error)
-            && self.texts.iter().all(|text| text.matches(view, at, record))
+            && self
+                .texts
+                .iter()
+                .all(|text| text.matches(at, record, || self.errors(view, at, record)))
+            && self.is_retrying.is_none_or(|it| it == retried_failure(view, at, record).is_some())
+    }
+
+    /// Returns the beginnings of the error that the conditions test, and of the errors that it wraps.
+    fn errors(
+        &self,
+        view: &dyn View,
+        at: &InstanceKey,
+        record: &InstanceRecord,
+    ) -> Vec<wire::TaskFailureDetails> {
+        match self.is_retrying {
+            Some(true) => cause_chain(retried_failure(view, at, record).into_iter()),
+            _ => failure_chain(view, at, record),
+        }
     }
 
     /// Whether `name` and `tags` match the filter.
@@ -289,7 +312,7 @@ pub(super) fn listed_excerpt(
     let (at, record) = listed_record(view, list, cursor)?;
     Some(wire::OrchestrationState {
         custom_status: record.custom_status.as_ref().map(|status| excerpt(status.as_str()).into()),
-        failure_details: failure_excerpt(view, &at, &record),
+        failure_details: list.errors(view, &at, &record).pop(),
         ..state_of(view, &at, record, false)
     })
 }

@@ -1,8 +1,9 @@
 //! Conditions with patterns for the texts of an orchestration. Jobs replicate their result, so it must never change.
 
-use crate::read::instance::{failure_chain, short_error_type};
+use durahub_proto::wire::TaskFailureDetails;
+
+use crate::read::instance::short_error_type;
 use crate::state::{InstanceKey, InstanceRecord};
-use crate::view::View;
 
 /// A text of an orchestration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
@@ -69,12 +70,12 @@ impl TextPattern {
 impl TextCondition {
     pub(super) fn matches(
         &self,
-        view: &dyn View,
         at: &InstanceKey,
         record: &InstanceRecord,
+        errors: impl FnOnce() -> Vec<TaskFailureDetails>,
     ) -> bool {
         let matches = |text: &str| self.patterns.iter().any(|pattern| pattern.matches(text));
-        let errors = || failure_chain(view, at, record).into_iter();
+        let errors = || errors().into_iter();
         match self.field() {
             TextField::Name => matches(&record.name),
             TextField::Id => matches(&at.instance),

@@ -13,10 +13,10 @@ use prost::Message as _;
 
 use super::{
     ChildrenAnswer, CountsAnswer, DetailsAnswer, EntityListFilter, EntityLock, EntitySlice,
-    GetChildren, GetCounts, GetDetails, GetJobs, GetSchedules, HistoryPart, JobsAnswer, ListFilter,
-    ListSlice, OpenSteps, TreeNode, TreeNodeRef,
+    GetChildren, GetCounts, GetDetails, GetJobs, GetParent, GetSchedules, HistoryPart, JobsAnswer,
+    ListFilter, ListSlice, OpenSteps, ParentAnswer, TreeNode, TreeNodeRef,
 };
-use crate::repair::{GetRepair, RepairAnswer};
+use crate::repair::{GetNextAttempts, GetRepair, NextAttemptsAnswer, RepairAnswer};
 use crate::state::{InstanceKey, InstanceRecord, ListCursor};
 use crate::view::{MeteredView, View};
 
@@ -45,7 +45,10 @@ pub trait Query: Clone + Send + Sync + 'static {
 struct Envelope {
     #[prost(uint32, tag = "1")]
     version: u32,
-    #[prost(oneof = "AnyQuery", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17")]
+    #[prost(
+        oneof = "AnyQuery",
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19"
+    )]
     query: Option<AnyQuery>,
 }
 
@@ -99,6 +102,8 @@ queries! {
     Schedules(GetSchedules) => own::ListSchedulesResponse, "15";
     Repair(GetRepair) => RepairAnswer, "16";
     Children(GetChildren) => ChildrenAnswer, "17";
+    Parent(GetParent) => ParentAnswer, "18";
+    NextAttempts(GetNextAttempts) => NextAttemptsAnswer, "19";
 }
 
 impl AnyQuery {

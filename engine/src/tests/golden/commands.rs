@@ -146,7 +146,7 @@ pub(crate) fn table() -> Vec<Entry> {
         command(Command::TruncateOutbox, TruncateOutbox { sequences: vec![1 << 41, 9], subs: vec![2, 0], ..Default::default() }, &["08016a0d 0a0780808080804009 12020200"]),
         command(Command::Rewind, Rewind {
             hub: HUB,
-            request: wire::RewindInstanceRequest { instance_id: instance(), reason: Some("why".into()) },
+            request: wire::RewindInstanceRequest { instance_id: instance(), reason: Some("why".into()), ..Default::default() },
             ..Default::default()
         }, &["0801720f 0807 120b0a026f3112050a03776879"]),
         command(Command::Restart, Restart { hub: HUB, instance: instance(), ..Default::default() }, &["08017a06 0807 12026f31"]),

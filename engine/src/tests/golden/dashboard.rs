@@ -22,6 +22,7 @@ fn spec() -> JobSpec {
     let filter = ListFilter { hub: 1, ..Default::default() };
     JobSpec {
         step: String::new(),
+        options: None,
         filter,
         action: JobAction::Purge.into(),
         recursive: true,

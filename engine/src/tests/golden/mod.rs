@@ -24,6 +24,7 @@ mod entities;
 mod permits;
 mod queries;
 mod records;
+mod repair_options;
 mod repairs;
 mod schedules;
 mod source;
@@ -96,6 +97,7 @@ fn tables() -> Vec<Entry> {
         permits::records(),
         schedules::records(),
         repairs::records(),
+        repair_options::records(),
     ];
     tables.into_iter().flatten().collect()
 }
@@ -142,7 +144,7 @@ fn each_field_of_each_message_is_set_in_a_table() {
         let set: BTreeSet<u32> = fields.map(|field| field.tag).collect();
         // These message types have no table entries, because other entries contain them: the envelopes of commands,
         // queries and replies, and the headers of records.
-        let others = ["Envelope", "ResultRecord", "EventHeader", "MessageHeader"];
+        let others = ["Envelope", "ResultRecord", "EventHeader", "EventId", "MessageHeader"];
         if set != *declared && !others.contains(&name.as_str()) {
             problems.push(format!("{name} has fields {declared:?}, but its entries set {set:?}"));
         }

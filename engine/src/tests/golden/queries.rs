@@ -111,6 +111,7 @@ fn tree_node_ref() -> TreeNodeRef {
 fn tree_node() -> TreeNode {
     TreeNode {
         earlier: None,
+        parent: None,
         target: target(),
         ended: true,
         children: vec![tree_node_ref()],

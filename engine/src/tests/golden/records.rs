@@ -7,6 +7,7 @@ use prost_types::Timestamp;
 
 use super::commands::{delivery, failure, keep_for, target, task, turn};
 use super::{Entry, TIME, entities, record};
+use crate::command::CommandRules;
 use crate::command::{Command, Sweep, TurnId};
 use crate::reply::{CommandResult, Rejection, Reply, decode, encode};
 use crate::sizes::InstanceSizes;
@@ -315,7 +316,12 @@ fn encodings_without_a_message_never_change() {
     // A command contains its instance limits in the envelope. A command without limits gets the default limits.
     let command = Command::Sweep(Sweep {}).into_bytes_with_limits(&limits());
     assert_eq!(command[..], [8, 1, 0xaa, 1, 0, 0xf2, 1, 8, 8, 1, 16, 2, 24, 3, 32, 4]);
-    assert_eq!(Command::from_bytes(&command), Some((Command::Sweep(Sweep {}), limits())));
+    let rules = CommandRules { limits: limits(), command_set: 0 };
+    assert_eq!(Command::from_bytes(&command), Some((Command::Sweep(Sweep {}), rules)));
+    // It also contains its command set.
+    let command = Command::Sweep(Sweep {}).into_bytes_for(9, &InstanceSizes::DEFAULT);
+    assert_eq!(command[..], [8, 1, 0xaa, 1, 0, 0xf8, 1, 9]);
+    assert_eq!(Command::from_bytes(&command).map(|(_, rules)| rules.command_set), Some(9));
     let default = InstanceSizes {
         history_events: 100_000,
         history_bytes: 64 << 20,

@@ -31,6 +31,8 @@ pub(super) fn commands() -> Vec<Entry> {
         step: Some(step()),
         reason: text(),
         revision: REVISION,
+        options: None,
+        completes: None,
     };
     let control = ControlStep {
         hub,
@@ -95,9 +97,17 @@ pub(super) fn records() -> Vec<Entry> {
         step: Some(step()),
         parent: Some(ParentRef::default()),
         need: 2,
+        ..Default::default()
     };
-    let group =
-        StepGroup { effect: 3, kind: 1, name: "A".into(), count: 2, instance: id(), number: 4 };
+    let group = StepGroup {
+        effect: 3,
+        kind: 1,
+        name: "A".into(),
+        count: 2,
+        instance: id(),
+        number: 4,
+        further_instances: 0,
+    };
     let answer = RepairAnswer {
         revision: Some(REVISION),
         refusal: Some(5),
@@ -106,6 +116,7 @@ pub(super) fn records() -> Vec<Entry> {
         starts_again: true,
         step: Some(0),
         execution_id: "e".into(),
+        ..Default::default()
     };
     let refused = vec![SkippedInstance { instance: id(), reason: 11 }];
     let pattern = TextPattern { parts: vec!["a".into()], ignores_case: true };

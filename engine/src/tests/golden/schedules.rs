@@ -101,6 +101,7 @@ pub(crate) fn records() -> Vec<Entry> {
     let ended = RunEndedMessage { run: run(), status: Some(1) };
     let message = |body| MessageRecord {
         partition: 0,
+        sender: String::new(),
         format: 1,
         hub: 1,
         instance: "i".into(),

@@ -2,7 +2,7 @@
 
 use durahub_proto::wire::OrchestrationStatus as Status;
 
-use super::super::seeds::{Counts, Random};
+use super::super::seeds::{Counts, Random, command_set_of};
 use super::super::*;
 use super::model::{Instance, raised};
 use crate::Rejection;
@@ -28,7 +28,7 @@ pub(super) struct Program {
 impl Program {
     pub(super) fn new(seed: u64) -> Program {
         Program {
-            partition: TestPartition::default(),
+            partition: TestPartition { command_set: command_set_of(seed), ..Default::default() },
             random: Random(seed),
             instances: BTreeMap::new(),
             turns: Vec::new(),
@@ -192,7 +192,15 @@ impl Program {
         let waiting = turn.new_events.len() - 1;
         let processed = self.random.one_in(5).then(|| 1 + self.random.index(waiting));
         let consumed = &turn.new_events[..=processed.unwrap_or(waiting)];
-        let (actions, expected) = self.random_actions(consumed);
+        let (actions, mut expected) = self.random_actions(consumed);
+        let is_termination = |event| matches!(event_type(event), EventType::ExecutionTerminated(_));
+        let inbox = read::inbox(&self.partition.rows, &key(name), None);
+        let is_terminated = consumed.iter().any(is_termination)
+            || (expected.fails && inbox.iter().any(|(_, event)| is_termination(event)));
+        if is_terminated && self.partition.command_set > 0 {
+            // R2.53
+            expected = Expected { end: Some(-1), ..Default::default() };
+        }
         let command = Command::CompleteTurn(command::CompleteTurn {
             turn: turn.id.clone(),
             actions,
@@ -290,7 +298,7 @@ impl Program {
             let status = *self.random.pick(&[Status::Completed, Status::Failed]);
             let id = 10 + self.random.below(3) as i32;
             actions.push(action(id, complete(status)));
-            expected.end = Some(id);
+            (expected.end, expected.fails) = (Some(id), status == Status::Failed);
         }
         if (1..=3).contains(&ends) {
             let mut next = completion(Status::ContinuedAsNew, None);
@@ -431,6 +439,7 @@ struct Expected {
     timers: Vec<(i32, i64)>,
     /// Id of the action that ends the orchestration.
     end: Option<i32>,
+    fails: bool,
     /// Names of the external events that continue-as-new carries into the next generation. `None` without
     /// continue-as-new.
     carried: Option<Vec<String>>,

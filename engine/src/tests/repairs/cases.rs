@@ -5,121 +5,16 @@ use durahub_proto::wire::orchestrator_action::OrchestratorActionType as Action;
 use durahub_proto::wire::send_entity_message_action::EntityMessageType as Message;
 use durahub_proto::wire::{self, OrchestrationStatus};
 
-use super::{number, prepare};
-use crate::command::{
-    CompleteActivity, Deliver, HoldTurn, IndexChildren, Purge, PurgeTarget, Restart, Sweep,
-    TruncateOutbox,
-};
+use super::number;
+use super::partition::*;
+use crate::command::{Purge, PurgeTarget, Restart, Sweep};
 use crate::repair::{StepEffect, StepRef, is_nondeterminism};
 use crate::state::tables::{CHILDREN_BY_PARENT, HISTORY};
 use crate::state::{EARLIER_EXECUTIONS_MAX, SkipReason};
 use crate::tests::HUB;
 use crate::tests::builders::*;
-use crate::tests::partition::{Outcome, TestPartition, outbox};
-use crate::{Command, InstanceRecord, Rejection, Reply, read};
-
-fn error(error_type: &str, message: &str) -> wire::TaskFailureDetails {
-    wire::TaskFailureDetails {
-        error_type: error_type.into(),
-        error_message: message.into(),
-        ..Default::default()
-    }
-}
-
-fn fail(error_type: &str) -> wire::OrchestratorAction {
-    let end = completion(OrchestrationStatus::Failed, None);
-    let end =
-        wire::CompleteOrchestrationAction { failure_details: Some(error(error_type, "")), ..end };
-    action(99, Action::CompleteOrchestration(end))
-}
-
-fn child(id: i32, instance: &str) -> wire::OrchestratorAction {
-    let child = wire::CreateSubOrchestrationAction {
-        instance_id: instance.into(),
-        name: "C".into(),
-        ..Default::default()
-    };
-    action(id, Action::CreateSubOrchestration(child))
-}
-
-fn to_entity(id: i32, message: Message) -> wire::OrchestratorAction {
-    action(
-        id,
-        Action::SendEntityMessage(wire::SendEntityMessageAction {
-            entity_message_type: Some(message),
-        }),
-    )
-}
-
-fn lock(id: i32) -> wire::OrchestratorAction {
-    let (critical_section_id, lock_set) = ("s".to_owned(), vec!["@e@1".to_owned()]);
-    let request =
-        wire::EntityLockRequestedEvent { critical_section_id, lock_set, ..Default::default() };
-    to_entity(id, Message::EntityLockRequested(request))
-}
-
-impl TestPartition {
-    fn with_instance() -> TestPartition {
-        let mut partition = TestPartition::default();
-        partition.start(start_request("a"));
-        partition
-    }
-
-    /// Commits a turn, and delivers all messages. An instance without a turn first gets an event.
-    fn answer(&mut self, instance: &str, actions: Vec<wire::OrchestratorAction>) -> Outcome {
-        self.now += 1000;
-        if self.next_turn(instance).is_none() {
-            self.raise_event(instance, "go");
-        }
-        let outcome = self.complete_turn(&self.next_turn(instance).unwrap().id, actions);
-        self.deliver_messages();
-        outcome
-    }
-
-    fn deliver_messages(&mut self) {
-        while let messages = outbox(&self.rows, |_, _| true).collect::<Vec<_>>()
-            && !messages.is_empty()
-        {
-            let truncate = TruncateOutbox::new(messages.iter().map(|it| it.position()));
-            self.propose(Command::Deliver(Deliver { from: 1, messages }));
-            self.propose(Command::TruncateOutbox(truncate));
-        }
-    }
-
-    fn try_repair(&mut self, step: Option<StepRef>) -> Result<Vec<(StepEffect, u32)>, SkipReason> {
-        let (preview, command) = prepare(|_| &self.rows, "a", step);
-        match &preview.refusal {
-            None => assert!(self.propose(command).is_ok()),
-            Some(refusal) if refusal.instance != "a" => return Err(refusal.reason),
-            Some(refusal) => {
-                assert!(!self.propose(command).has_changes());
-                return Err(refusal.reason);
-            }
-        }
-        self.deliver_messages();
-        Ok(preview.steps().iter().map(|it| (it.effect(), it.number)).collect())
-    }
-
-    fn record(&self, instance: &str) -> InstanceRecord {
-        read::head(&self.rows, &key(instance)).expect("the instance exists")
-    }
-
-    fn hold_turn(&mut self) {
-        let turn = self.next_turn("a").unwrap().id;
-        let hold = HoldTurn { turn, failure: error("NonDeterminismError", "") };
-        assert_eq!(self.propose(Command::HoldTurn(hold)).result, Ok(Reply::Held));
-    }
-
-    fn is_locked(&self) -> bool {
-        read::entity(&self.rows, &key("@e@1")).is_some_and(|entity| entity.lock.is_some())
-    }
-
-    fn build_index(&mut self) {
-        while !read::children_are_indexed(&self.rows) {
-            self.propose(Command::IndexChildren(IndexChildren { partitions: 1 }));
-        }
-    }
-}
+use crate::tests::partition::TestPartition;
+use crate::{Command, Rejection, read};
 
 #[test]
 fn only_the_outermost_error_of_each_sdk_means_nondeterminism() {
@@ -222,7 +117,7 @@ fn a_reset_names_the_steps_of_a_forgotten_child_and_waits_for_its_descendants() 
     assert_eq!(partition.try_repair(number(0)), Err(SkipReason::RunningChild));
 
     partition.propose(terminate("grandchild", None, false));
-    let steps = prepare(|_| &partition.rows, "a", number(0)).0.steps();
+    let steps = partition.preview(number(0), None).0.steps();
     assert_eq!(
         (steps[0].effect(), &*steps[0].instance, &*steps[0].name),
         (StepEffect::RunsAgain, "c", "A")
@@ -231,25 +126,19 @@ fn a_reset_names_the_steps_of_a_forgotten_child_and_waits_for_its_descendants() 
 
 #[test]
 fn a_rewind_after_an_exception_repeats_only_a_failure_that_the_exception_quotes() {
-    for (message, effects) in
-        [("sku", Vec::new()), ("failed: declined", vec![(StepEffect::Repeats, 0)])]
+    for (message, effect) in
+        [("sku", StepEffect::StaysFailed), ("failed: declined", StepEffect::Repeats)]
     {
         let mut partition = TestPartition::with_instance();
-        let task =
-            task_id(&partition.answer("a", vec![schedule_activity(1)]).ready_activities()[0]);
-        let failure = Some(error("Declined", "declined"));
-        partition.propose(Command::CompleteActivity(CompleteActivity {
-            task,
-            failure,
-            ..Default::default()
-        }));
+        let charge = partition.answer("a", vec![schedule_activity(1)]).ready_activities();
+        partition.fail_activity(&charge[0]);
         let end = completion(OrchestrationStatus::Failed, None);
         let end = wire::CompleteOrchestrationAction {
             failure_details: Some(error("KeyError", message)),
             ..end
         };
         partition.answer("a", vec![action(2, Action::CompleteOrchestration(end))]);
-        assert_eq!(partition.try_repair(None), Ok(effects));
+        assert_eq!(partition.try_repair(None), Ok(vec![(effect, 0)]));
     }
 }
 
@@ -299,10 +188,10 @@ fn a_suspended_orchestration_stays_suspended_and_gets_its_events_again() {
 fn a_repair_applies_only_to_the_history_of_its_preview() {
     let mut partition = TestPartition::with_instance();
     partition.answer("a", vec![schedule_activity(1)]);
-    let (_, command) = prepare(|_| &partition.rows, "a", number(0));
+    let (_, repair) = partition.preview(number(0), None);
     partition.answer("a", vec![schedule_activity(2)]);
     assert_eq!(
-        partition.propose(command).result,
+        partition.propose(Command::Repair(repair)).result,
         Err(Rejection::InstanceChanged { instance: "a".into() })
     );
 }

@@ -1,7 +1,12 @@
 //! Fails random programs at random points, and rewinds or resets them. No replay may diverge, and no completed step may
-//! run again unless the preview has named it. [`cases`] has the situations that these programs do not create.
+//! run again unless the preview has named it. The other modules have the situations that these programs do not create.
 
 mod cases;
+mod ends;
+mod families;
+mod last_turn;
+mod next_attempts;
+mod partition;
 mod program;
 
 use std::collections::BTreeSet;
@@ -15,41 +20,44 @@ use super::partition::{Rows, next_turn};
 use super::seeds::{Counts, run_cases};
 use super::simulation::Simulation;
 use super::{HUB, SECOND};
-use crate::command::{CompleteActivity, FireTimers, Repair, Sweep};
-use crate::read::{self, Query as _};
+use crate::command::{CompleteActivity, FireTimers, Repair, RepairOptions, Sweep};
+use crate::read::{self, GetChildren, Query as _};
 use crate::repair::{GetRepair, Preview, PreviewRefusal, StepRef};
 use crate::state::SkipReason;
 use crate::state::tables::{HISTORY, INSTANCES, TASKS};
 use crate::{Command, InstanceRecord};
 
-/// Returns the preview of a repair, and its command.
+/// Returns the preview of a repair, and its command. `partitions` are the rows of all partitions.
 fn prepare<'a>(
+    partitions: &[&Rows],
     rows_of: impl Fn(&str) -> &'a Rows,
-    instance: &str,
-    step: Option<StepRef>,
-) -> (Preview, Command) {
-    let query = GetRepair { at: key(instance), step: step.clone(), ..Default::default() };
-    let answer = query.run(rows_of(instance));
+    mut query: GetRepair,
+) -> (Preview, Repair) {
+    let instance = query.at.instance.clone();
+    let answer = query.run(rows_of(&instance));
     let revision = answer.revision.expect("the instance exists");
-    let mut preview = Preview::new(instance, answer);
-    while let checks = preview.take_checks()
-        && !checks.is_empty()
-    {
+    let mut preview = Preview::new(&instance, answer);
+    loop {
+        for parent in preview.take_searches() {
+            let search = GetChildren { hub: HUB, parent, after: String::new() };
+            partitions.iter().for_each(|rows| preview.add_found(HUB, search.run(*rows).children));
+        }
+        let checks = preview.take_checks();
+        if checks.is_empty() {
+            break;
+        }
         for check in checks {
             let answer = check.query.run(rows_of(&check.query.at.instance));
             preview.add(check, answer);
         }
     }
-    (
-        preview,
-        Command::Repair(Repair {
-            hub: HUB,
-            instance: instance.to_owned(),
-            step,
-            reason: None,
-            revision,
-        }),
-    )
+    let senders = preview.forgotten_senders();
+    if let Some(options) = query.options.as_mut().filter(|_| !senders.is_empty()) {
+        options.forgotten_senders = senders;
+        return prepare(partitions, rows_of, query);
+    }
+    let GetRepair { step, options, .. } = query;
+    (preview, Repair { hub: HUB, instance, step, revision, options, ..Default::default() })
 }
 
 fn number(number: u32) -> Option<StepRef> {
@@ -148,7 +156,16 @@ impl Simulation<World> {
 
     fn repair(&mut self, instance: &str, step: Option<StepRef>) -> Result<(), PreviewRefusal> {
         let kind = if step.is_some() { "reset" } else { "rewind" };
-        let (preview, command) = prepare(|it| self.rows_of(it), instance, step);
+        let options = (self.command_set > 0).then(|| RepairOptions {
+            repeats_failed: step.is_none() && self.random.one_in(2),
+            shifts_timers: self.random.one_in(2),
+            defers_children: self.random.one_in(2),
+            ..Default::default()
+        });
+        let query =
+            GetRepair { at: key(instance), step, options, now: self.now, ..Default::default() };
+        let partitions: Vec<_> = self.partitions().map(|it| self.rows(it)).collect();
+        let (preview, repair) = prepare(&partitions, |it| self.rows_of(it), query);
         if let Some(refusal) = preview.refusal {
             self.counts.add(
                 if refusal.instance == instance { "refusal" } else { "refusal by a child" },
@@ -159,7 +176,8 @@ impl Simulation<World> {
         let named: BTreeSet<_> = preview.steps().into_iter().map(|group| group.name).collect();
         self.state.completed.retain(|(name, _)| !named.contains(name));
         self.counts.add(kind, 1);
-        self.send(instance, command).expect("the engine accepts what the preview has accepted");
+        self.send(instance, Command::Repair(repair))
+            .expect("the engine accepts what the preview has accepted");
         Ok(())
     }
 }
@@ -167,7 +185,7 @@ impl Simulation<World> {
 fn run_case(seed: u64) -> Counts {
     let mut world = Simulation::new(seed, 3, World::default(), |_, _| {});
     (world.state.programs, world.state.activities_fail) =
-        (Programs::generate(&mut world.random), true);
+        (Programs::generate(&mut world.random, world.command_set > 0), true);
     world
         .send(
             "root",

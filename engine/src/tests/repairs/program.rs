@@ -9,6 +9,7 @@ use durahub_proto::wire::{self, OrchestrationStatus};
 
 use crate::tests::builders::{action, completion, decode_event};
 use crate::tests::seeds::Random;
+use crate::time::{nanos, timestamp};
 
 /// An activity or a child, with its maximum number of attempts. Each call of a case has its own name.
 #[derive(Clone, Debug)]
@@ -41,16 +42,25 @@ pub(super) struct Programs {
     by_name: BTreeMap<String, Vec<Statement>>,
     /// Python gives a retry the id of the first attempt.
     reuses_ids: bool,
+    /// .NET creates one more timer after the last attempt of a retry policy.
+    closes_retries: bool,
     /// Whether a fan-out ends with its first failure.
     fails_fast: bool,
     pub(super) has_bugs: bool,
 }
 
 impl Programs {
-    pub(super) fn generate(random: &mut Random) -> Programs {
+    /// The repairs of older versions do not know the last timer of .NET.
+    pub(super) fn generate(random: &mut Random, includes_dotnet: bool) -> Programs {
         let (reuses_ids, fails_fast) = (random.one_in(2), random.one_in(2));
-        let mut programs =
-            Programs { reuses_ids, fails_fast, has_bugs: true, ..Default::default() };
+        let closes_retries = includes_dotnet && !reuses_ids && random.one_in(2);
+        let mut programs = Programs {
+            reuses_ids,
+            closes_retries,
+            fails_fast,
+            has_bugs: true,
+            ..Default::default()
+        };
         programs.add(random, "root", 2);
         programs
     }
@@ -103,6 +113,8 @@ enum Waiter {
     Attempt(Call, u32),
     /// The timer after a failed attempt, with the id of that attempt.
     Retry(Call, u32, i32),
+    /// The timer after the last attempt, with the error of that attempt.
+    Closing(Call, String),
     /// The timer of the statement that had this many successors.
     Timer(usize),
 }
@@ -110,6 +122,8 @@ enum Waiter {
 #[derive(Default)]
 struct State {
     next_id: i32,
+    /// Time of the current turn, in nanoseconds.
+    clock: i64,
     /// The actions that the history has not confirmed.
     pending: BTreeMap<i32, Action>,
     waiters: BTreeMap<i32, Waiter>,
@@ -161,7 +175,10 @@ impl Run<'_> {
             EventType::TimerFired(it) => self.receive(it.timer_id, Ok(())),
             EventType::EventRaised(_) => self.state.events += 1,
             EventType::ExecutionStarted(_) => {}
-            EventType::OrchestratorStarted(_) => return,
+            EventType::OrchestratorStarted(_) => {
+                self.state.clock = event.timestamp.as_ref().map_or(0, nanos);
+                return;
+            }
             other => panic!("a worker cannot process {other:?}"),
         }
         while self.state.end.is_none() && self.advance() {
@@ -175,12 +192,13 @@ impl Run<'_> {
             // A worker ignores everything after the end of the orchestrator.
             _ if self.state.end.is_some() => {}
             Waiter::Attempt(call, attempt) if result.is_err() && attempt < call.attempts => {
-                self.request(
-                    None,
-                    Action::CreateTimer(Default::default()),
-                    Waiter::Retry(call, attempt, id),
-                );
+                self.request(None, self.timer(1), Waiter::Retry(call, attempt, id));
             }
+            Waiter::Attempt(call, 2..) if self.programs.closes_retries && result.is_err() => {
+                let waiter = Waiter::Closing(call, result.err().unwrap_or_default());
+                self.request(None, self.timer(0), waiter);
+            }
+            Waiter::Closing(call, error) => drop(self.state.results.insert(call.name, Err(error))),
             Waiter::Attempt(call, _) => {
                 self.state
                     .completed_children
@@ -194,6 +212,13 @@ impl Run<'_> {
                 self.state.has_timer_fired |= successors == self.rest.len()
             }
         }
+    }
+
+    /// Returns a timer that is due `delay` nanoseconds after the current turn.
+    fn timer(&self, delay: i64) -> Action {
+        Action::CreateTimer(wire::CreateTimerAction {
+            fire_at: Some(timestamp(self.state.clock + delay)),
+        })
     }
 
     fn request(&mut self, id: Option<i32>, action: Action, waiter: Waiter) {
@@ -274,11 +299,7 @@ impl Run<'_> {
                 if !matches!(statement, Statement::Event)
                     && std::mem::replace(&mut self.state.phase, 1) == 0
                 {
-                    self.request(
-                        None,
-                        Action::CreateTimer(Default::default()),
-                        Waiter::Timer(self.rest.len()),
-                    );
+                    self.request(None, self.timer(1), Waiter::Timer(self.rest.len()));
                 }
                 let has_event = !matches!(statement, Statement::Timer) && self.state.events > 0;
                 self.state.events -= u32::from(has_event);

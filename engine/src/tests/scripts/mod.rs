@@ -30,7 +30,8 @@ use durahub_proto::wire;
 use goldenscript::Context;
 
 use self::arguments::{Arguments, parse_response, parse_statuses, parse_tags};
-use self::show::{is_for_counting, show_brief, show_effect, show_event, show_state};
+pub(super) use self::show::show_brief;
+use self::show::{is_for_counting, show_effect, show_event, show_state};
 use super::builders::{key, raise_event, resume, rewind, start, suspend, terminate};
 use super::index_checks::check_index;
 use super::partition::{Rows, TestPartition, encoded_history, outbox};

@@ -159,6 +159,9 @@ pub(crate) fn show_event(event: &Event) -> Option<String> {
         Event::InstanceWritten { at, record } => {
             format!("{} is {}", at.instance, status_name(record.status()))
         }
+        Event::EventKept { at, event, .. } => {
+            format!("{} keeps {}", at.instance, show_brief(event))
+        }
         Event::EventReceived { at, event, .. } => {
             format!("{} ← {}", at.instance, show_brief(event))
         }
@@ -285,6 +288,7 @@ pub(crate) fn show_effect(effect: &Effect) -> String {
         Effect::ActivityGone { item } => {
             format!("activity gone: {} #{}", item.at.instance, item.number)
         }
+        Effect::ActivityGivenUp { item } => format!("activity given up: {}", item.at.instance),
         Effect::SignalFailed { .. } => "signal failed".into(),
         Effect::MessageSent => "message sent".into(),
         Effect::InstanceGone { at } => format!("removed: {}", at.instance),

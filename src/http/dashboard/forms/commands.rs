@@ -6,13 +6,15 @@ use maud::{Markup, html};
 use serde_json::{Map, Value, json};
 
 use crate::api::model::{
-    Action, ClusterChange, JobState, LimitChange, ScheduleChange, ServerScheduleChange,
+    Action, ClusterChange, JobState, LimitChange, RepairOptions, ScheduleChange,
+    ServerScheduleChange,
 };
 use crate::http::changes::{ActionOptions, Change};
 use crate::http::dashboard::links::Link;
 use crate::http::dashboard::page::Page;
 use crate::http::dashboard::parts::code_block;
 use crate::input::duration;
+use crate::input::shell::quote;
 
 /// A page does not show a longer command, in bytes.
 const COMMAND_BYTES: usize = 8 << 10;
@@ -33,16 +35,6 @@ pub(super) fn show(page: &Page, hub: &str, change: &Change) -> Markup {
                 p.muted { (label) ": the command is too long for this page." }
             }
         }
-    }
-}
-
-/// Quotes an argument for a POSIX shell.
-fn quote(argument: &str) -> String {
-    match !argument.is_empty()
-        && argument.chars().all(|c| c.is_ascii_alphanumeric() || "-_.:/@,".contains(c))
-    {
-        true => argument.to_owned(),
-        false => format!("'{}'", argument.replace('\'', r"'\''")),
     }
 }
 
@@ -77,6 +69,12 @@ impl CommandLine {
         self
     }
 
+    fn repair(self, options: &RepairOptions) -> CommandLine {
+        self.flag("repeat-failed", options.repeat_failed)
+            .flag("shift-timers", options.shift_timers)
+            .option("drop-event", &options.drop_events)
+    }
+
     fn finish(self) -> String {
         // After `--`, an id cannot be mistaken for an option.
         let separator =
@@ -103,17 +101,18 @@ fn durahub(page: &Page, hub: &str, change: &Change) -> Option<String> {
         Change::Instance {
             id,
             action,
-            options: ActionOptions { event, payload, recursive, new_id, step, .. },
+            options: ActionOptions { event, payload, recursive, new_id, step, repair, .. },
         } => {
             let line = in_hub(&format!("instance {}", action.name()), &[id]);
             match action {
                 Action::Raise => in_hub("instance raise", &[id, event]).option("input", payload),
-                Action::Suspend | Action::Resume | Action::Rewind => line.option("reason", payload),
+                Action::Suspend | Action::Resume => line.option("reason", payload),
+                Action::Rewind => line.option("reason", payload).repair(repair),
                 Action::Terminate => {
                     line.option("output-payload", payload).flag("recursive", *recursive)
                 }
                 Action::Restart => line.flag("new-id", *new_id),
-                Action::Reset => line.option("to", [step]).option("reason", payload),
+                Action::Reset => line.option("to", [step]).option("reason", payload).repair(repair),
                 Action::Purge => line.flag("recursive", *recursive),
             }
         }
@@ -182,7 +181,8 @@ fn durahub(page: &Page, hub: &str, change: &Change) -> Option<String> {
             let or_off = |value: Option<String>| [value.unwrap_or_else(|| "off".to_owned())];
             let time = |milliseconds: u64| duration::format(Duration::from_millis(milliseconds));
             match change {
-                LimitChange::Set(it) => line
+                LimitChange::Set(it) | LimitChange::SetPaused(it) => line
+                    .flag("pause", matches!(change, LimitChange::SetPaused(_)))
                     .option("concurrent", or_off(it.concurrent.map(|it| it.to_string())))
                     .option("per-second", or_off(it.per_second.map(|it| it.to_string())))
                     .option("grace", it.grace_milliseconds.map(time))
@@ -204,6 +204,7 @@ fn durahub(page: &Page, hub: &str, change: &Change) -> Option<String> {
                 .option(if has_json { "input" } else { "reason" }, &job.payload)
                 .flag("recursive", job.recursive)
                 .flag("new-id", job.new_id)
+                .repair(&job.repair_options())
         }
         Change::JobState { number, state } => {
             in_hub(&format!("job {}", job_verb(*state)), &[&number.to_string()])
@@ -261,7 +262,7 @@ fn rest_request(api: &Link, hub: &str, change: &Change) -> (&'static str, Link, 
         Change::Instance {
             id,
             action,
-            options: ActionOptions { event, payload, recursive, new_id, step, .. },
+            options: ActionOptions { event, payload, recursive, new_id, step, repair, .. },
         } => {
             let link = item("orchestrations", id);
             match action {
@@ -274,11 +275,22 @@ fn rest_request(api: &Link, hub: &str, change: &Change) -> (&'static str, Link, 
                     link.join("terminate"),
                     json!({ "output": payload, "recursive": recursive }),
                 ),
-                Action::Reset => {
-                    ("POST", link.join("reset"), json!({ "to": step, "reason": payload }))
-                }
+                Action::Reset => (
+                    "POST",
+                    link.join("reset"),
+                    json!({
+                        "to": step, "reason": payload, "shiftTimers": repair.shift_timers, "dropEvents": repair.drop_events,
+                    }),
+                ),
                 Action::Restart => ("POST", link.join("restart"), json!({ "newId": new_id })),
-                Action::Suspend | Action::Resume | Action::Rewind => {
+                Action::Rewind => (
+                    "POST",
+                    link.join("rewind"),
+                    json!({
+                        "reason": payload, "repeatFailed": repair.repeat_failed, "shiftTimers": repair.shift_timers,
+                    }),
+                ),
+                Action::Suspend | Action::Resume => {
                     ("POST", link.join(action.name()), json!({ "reason": payload }))
                 }
             }
@@ -328,6 +340,9 @@ fn rest_request(api: &Link, hub: &str, change: &Change) -> (&'static str, Link, 
                 .with("perTag", target.per_tag().unwrap_or_default());
             match change {
                 LimitChange::Set(settings) => ("PUT", link, json!(settings)),
+                LimitChange::SetPaused(settings) => {
+                    ("PUT", link.with("paused", true), json!(settings))
+                }
                 LimitChange::Pause => post(link.join("pause")),
                 LimitChange::Resume => post(link.join("resume")),
                 LimitChange::Lift => ("DELETE", link, Value::Null),

@@ -44,7 +44,7 @@ pub(super) async fn form(
             new("Start", "an orchestration", start(&hub().await?, values, &page.times).await?)
         }
         Change::Instance { id, action: action @ (Action::Rewind | Action::Reset), .. } => {
-            repair::form(&hub().await?, id, *action, values).await?
+            repair::form(page, &hub().await?, id, *action, values).await?
         }
         Change::Step { id, step, .. } => {
             repair::step_form(&hub().await?, id, *step, values).await?

@@ -57,6 +57,7 @@ pub(super) async fn form(
             }
         }
         @if found.checked > found.refused { (repair::affected(&found.steps)) }
+        (repair::option_fields(page, action, values, &found.steps))
         @if found.checked > 0 && found.checked < found.affected + found.refused {
             p.muted { "The dry run has checked the first " (instances(found.checked)) ". The job checks all." }
         }

@@ -25,8 +25,9 @@ pub(super) fn change_of(verb: &str, values: &Parameters) -> Result<Change, Statu
             .map_err(|it| invalid(field, it))?;
         Ok::<_, Status>(time.map(|time| time.as_millis().try_into().unwrap_or(u64::MAX)))
     };
+    let set = if values.has("paused") { LimitChange::SetPaused } else { LimitChange::Set };
     let change = match verb {
-        "set" => LimitChange::Set(LimitSettings {
+        "set" => set(LimitSettings {
             concurrent: values
                 .has("concurrent")
                 .then(|| values.number("concurrent"))
@@ -74,8 +75,13 @@ pub(super) async fn form(
             "Pause",
             html! { p { "No further work with this name starts until you resume it. Running work continues." } (which) },
         ),
-        (LimitChange::Set(_), stored) => {
-            let settings = stored.map(|it| it.settings).unwrap_or_default();
+        (LimitChange::Set(_) | LimitChange::SetPaused(_), stored) => {
+            let mut settings = stored.as_ref().map(|it| it.settings).unwrap_or_default();
+            let paused = stored.filter(|it| it.is_paused);
+            if let Some(paused) = &paused {
+                settings.concurrent = paused.resumes_with;
+                values.set("paused", "yes");
+            }
             let time =
                 |time: Option<u64>| time.map(|it| duration::format(Duration::from_millis(it)));
             for (field, value) in [
@@ -88,6 +94,10 @@ pub(super) async fn form(
             }
             let body = html! {
                 p { "The limit applies to the whole cluster, and counts only work that starts afterwards." }
+                @if paused.is_some() {
+                    p { "The work stays paused. These numbers apply when you resume it." }
+                    input type="hidden" name="paused" value="yes";
+                }
                 (which)
                 div.columns {
                     (optional(values, "concurrent", "At the same time", "any number"))

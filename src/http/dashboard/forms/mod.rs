@@ -160,6 +160,7 @@ fn change_of(name: &str, values: &Parameters, times: &TimeReader) -> Result<Chan
     };
     let (id, payload) = (text("id"), optional("payload"));
     let (recursive, new_id) = (values.get("children") == "include", values.get("ids") == "new");
+    let repair = repair::options_in(values);
     if let Some(verb) = name.strip_prefix("schedule-") {
         return Ok(Change::ServerSchedule {
             name: text("schedule"),
@@ -207,6 +208,9 @@ fn change_of(name: &str, values: &Parameters, times: &TimeReader) -> Result<Chan
             recursive,
             new_id,
             payload,
+            repeat_failed: repair.repeat_failed,
+            shift_timers: repair.shift_timers,
+            drop_events: repair.drop_events,
         }),
         "pause-job" => Change::JobState { number: values.number("job")?, state: JobState::Paused },
         "resume-job" => {
@@ -238,6 +242,7 @@ fn change_of(name: &str, values: &Parameters, times: &TimeReader) -> Result<Chan
                 new_id,
                 step: text("to"),
                 revision: optional("revision"),
+                repair,
             },
         },
     })

@@ -6,16 +6,22 @@ use tonic::Status;
 use super::Form;
 use super::fields::{choice, effect, json, label_of, optional, options, required};
 use crate::api::model::{
-    Action, AffectedSteps, HubView, StepAction, StepEffect, StepKind, StepState,
+    Action, AffectedSteps, HubView, InstanceStatus, RepairOptions, StepAction, StepEffect,
+    StepKind, StepState,
 };
-use crate::http::dashboard::parts::symbol;
+use crate::http::dashboard::page::Page;
 use crate::http::dashboard::parts::text::{name, sentence, shorten};
+use crate::http::dashboard::parts::{form_button, symbol, warnings};
 use crate::http::parameters::Parameters;
 
 /// Maximum number of lines in a preview.
 const LINES_MAX: usize = 50;
 
+/// Maximum number of events that a form offers to drop.
+const OFFERS_MAX: usize = 5;
+
 pub(super) async fn form(
+    page: &Page,
     hub: &HubView,
     id: &str,
     action: Action,
@@ -31,7 +37,7 @@ pub(super) async fn form(
         return Ok(ask_for_step(title, values, "Step: a number or a name", &names));
     }
     // During an upgrade, a rewind has no preview.
-    let preview = match hub.preview(id, to.filter(|_| is_reset)).await {
+    let preview = match hub.preview(id, to.filter(|_| is_reset), &options_in(values)).await {
         Err(status) if !is_reset && status.code() == tonic::Code::FailedPrecondition => None,
         preview => Some(preview?),
     };
@@ -41,6 +47,8 @@ pub(super) async fn form(
             p { (effect(action, "this instance")) }
             @if let Some(preview) = &preview {
                 (affected(&preview.steps))
+                (warnings(&preview.warnings))
+                (option_fields(page, action, values, &preview.steps))
                 @if let Some(step) = preview.step {
                     input type="hidden" name="to" value=(step);
                     input type="hidden" name="revision" value=(preview.revision);
@@ -55,6 +63,53 @@ pub(super) async fn form(
         submit: refusal.is_none().then(|| label_of(action)),
         is_destructive: is_reset,
     })
+}
+
+/// Reads the options of a repair from its form.
+pub(super) fn options_in(values: &Parameters) -> RepairOptions {
+    RepairOptions {
+        repeat_failed: values.has("repeat-failed"),
+        shift_timers: values.has("shift-timers"),
+        drop_events: values
+            .all("drop-event")
+            .filter(|it| !it.is_empty())
+            .map(str::to_owned)
+            .collect(),
+    }
+}
+
+/// Offers the options that would change `steps`. Each option opens a new preview, so the user always sees what will happen.
+pub(super) fn option_fields(
+    page: &Page,
+    action: Action,
+    values: &Parameters,
+    steps: &[AffectedSteps],
+) -> Markup {
+    let (chosen, mut offers) = (options_in(values), Vec::new());
+    let has = |effect| steps.iter().any(|it| it.effect == effect);
+    if has(StepEffect::StaysFailed) {
+        offers.push(("repeat-failed", "yes", "Repeat the failed steps".to_owned()));
+    }
+    if has(StepEffect::FiresAtOnce) && !chosen.shift_timers {
+        offers.push(("shift-timers", "yes", "Move the timers".to_owned()));
+    }
+    let events =
+        steps.iter().filter(|it| action == Action::Reset && it.effect == StepEffect::ArrivesAgain);
+    offers.extend(
+        events
+            .take(OFFERS_MAX)
+            .map(|it| ("drop-event", it.name.as_str(), format!("Drop {}", shorten(&it.name, 24)))),
+    );
+    let form = |field: &str, value: &str| {
+        let values: Vec<_> = page.query.all(field).chain([value]).collect();
+        page.here().with_all(field, values)
+    };
+    html! {
+        @if !offers.is_empty() {
+            p.actions { @for (field, value, label) in &offers { (form_button(&form(field, value), &format!("{label}…"))) } }
+        }
+        @if chosen.shift_timers { p { "The open timers move by the time since the end of the instance." } }
+    }
 }
 
 /// The first page of a reset. Its button only shows the preview.
@@ -74,8 +129,11 @@ pub(super) fn ask_for_step(
 
 pub(super) fn affected(steps: &[AffectedSteps]) -> Markup {
     let class = |effect| match effect {
-        StepEffect::RunsAgain | StepEffect::StartsAgain | StepEffect::SentAgain => "warning",
-        StepEffect::Repeats => "failed",
+        StepEffect::RunsAgain
+        | StepEffect::StartsAgain
+        | StepEffect::SentAgain
+        | StepEffect::FiresAtOnce => "warning",
+        StepEffect::Repeats | StepEffect::StaysFailed => "failed",
         _ => "unneeded",
     };
     html! {
@@ -95,12 +153,20 @@ pub(super) async fn step_form(
     values: &mut Parameters,
 ) -> Result<Form, Status> {
     let run = hub.execution(id).await?;
-    let step = run.steps().get(number).filter(|step| step.state == StepState::Open);
+    let next_attempt = hub.next_attempts(&run).await?.remove(&number);
+    let step = run
+        .steps()
+        .get(number)
+        .filter(|step| step.state == StepState::Open || next_attempt.is_some());
     let step =
         step.ok_or_else(|| Status::not_found(format!("the instance has no open step {number}")))?;
     let is_timer = step.kind == StepKind::Timer;
     if is_timer {
         values.set("do", StepAction::Fire.name());
+    }
+    let has_failed = run.status == InstanceStatus::Failed;
+    if has_failed {
+        values.set("do", StepAction::Complete.name());
     }
     let actions = [
         (
@@ -116,9 +182,17 @@ pub(super) async fn step_form(
         @if is_timer {
             p { "The timer fires now instead of at its due time." }
             input type="hidden" name="do" value=(StepAction::Fire.name());
+        } @else if has_failed {
+            p { "Rewinds the instance. This step gets the result below, and other failed and unfinished steps run again." }
+            input type="hidden" name="do" value=(StepAction::Complete.name());
+            (json(values, "Result"))
         } @else {
-            p { "A worker that is executing the activity is not stopped." }
-            (choice(values, "do", "Action", &actions))
+            @if let Some(timer) = next_attempt.flatten() {
+                p { "The action applies to the next attempt. To begin that attempt now, fire its timer, which is step " (timer) "." }
+            } @else {
+                p { "A worker that is executing the activity is not stopped." }
+            }
+            (choice(values, "do", "Action", &actions[usize::from(next_attempt.is_some())..]))
             (json(values, "Result"))
             (optional(values, "error", "Error message", "an operator has failed this activity"))
             (choice(values, "retry", "After the failure", &retry))

@@ -33,7 +33,7 @@ pub(crate) async fn show(page: Arc<Page>, hub: HubView) -> PageResult {
                     "may start per second. A pause lets none start."
                 }
             } @else {
-                (table("Limits", &headings, html! { @for limit in &limits { (row(&page, limit, may_change)) } }))
+                div.limits { (table("Limits", &headings, html! { @for limit in &limits { (row(&page, limit, may_change)) } })) }
             }
         }
     })
@@ -52,8 +52,8 @@ fn row(page: &Page, limit: &Limit, may_change: bool) -> Markup {
         tr data-key={ (limit.kind) "/" (limit.name) "/" (per_tag) } {
             td { @if limit.is_paused { (badge("suspended", "paused")) } @else { (badge("running", "active")) } }
             td.id { (name(&limit.name)) }
-            td.number { (number(limit.waiting)) }
-            td.number { (limit.running.map_or_else(|| "–".to_owned(), number)) }
+            td.number data-label="waiting" { (number(limit.waiting)) }
+            td.number data-label="running" { (limit.running.map_or_else(|| "–".to_owned(), number)) }
             td { (describe(limit)) }
             td { (limit.kind) }
             @if may_change {

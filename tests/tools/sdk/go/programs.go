@@ -242,7 +242,7 @@ func deploy(hub *taskHub, version string) {
 		if version == "bad" || version == "empty" {
 			return nil, nil
 		}
-		steps := map[string][]string{"good": {"validate"}, "longer": {"validate", "check"}}
+		steps := map[string][]string{"good": {"validate"}, "longer": {"validate", "check"}, "renamed": {"check"}}
 		for _, name := range steps[version] {
 			result(ctx.CallActivity(name))
 		}

@@ -228,7 +228,7 @@ final class Programs {
     static void deploy(Hub hub, String version) throws Exception {
         TaskOrchestration order = ctx -> {
             if (version.equals("bad") || version.equals("empty")) return;
-            ctx.callActivity("validate").await();
+            ctx.callActivity(version.equals("renamed") ? "check" : "validate").await();
             if (version.equals("longer")) ctx.callActivity("check").await();
             ctx.waitForExternalEvent("go").await();
         };

@@ -28,6 +28,7 @@ pub(super) async fn steps(page: &Page, hub: &HubView, run: &Execution) -> Result
                 td.muted { (exact_time(step.scheduled_at)) }
                 td {
                     (symbol(state_class(&step)))
+                    span.step-number title="Number of the step" { (step.number) } " "
                     a href=(page.here().with("step", step.number)) data-swap { (name(&step.name)) }
                     " " small { (kind_name(step.kind)) }
                 }

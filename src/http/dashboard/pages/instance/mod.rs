@@ -225,7 +225,13 @@ async fn headline(
             )
         }
     };
-    Ok(html! { div class={ "headline " (class) } { (sentences) } })
+    let retention = match instance.status.has_ended() && instance.parent_instance_id.is_some() {
+        true => hub.retention_note(&instance.instance_id).await,
+        false => None,
+    };
+    Ok(html! {
+        div class={ "headline " (class) } { (sentences) @if let Some(note) = retention { p { (shorten(&note, TEXT_LENGTH)) } } }
+    })
 }
 
 fn waiting_reason(page: &Page, reason: &WaitingReason) -> Markup {
@@ -297,6 +303,8 @@ async fn step_panel(page: &Page, hub: &HubView) -> Result<Markup, Status> {
     let run = hub.execution_with_leases(id, execution).await?;
     let StepDetails { step, input, output, failure: error } =
         hub.step(&run, page.query.number("step")?).await?;
+    let has_next_attempt = step.state == StepState::Failed
+        && hub.next_attempts(&run).await?.contains_key(&step.number);
     let whole = |field| {
         page.links.payload(id, field).with("step", step.number).with("execution", execution)
     };
@@ -306,7 +314,7 @@ async fn step_panel(page: &Page, hub: &HubView) -> Result<Markup, Status> {
             span.muted { (kind_name(step.kind)) ", turn " (step.turn) ", step " (step.number) }
             a.end href=(page.here().with("step", "").with("of", "")) data-swap { "Close" }
         }
-        p { (repairs::step_buttons(page, id, &step)) }
+        p { (repairs::step_buttons(page, id, &step, has_next_attempt)) }
         @if state_name(&step) == UNUSED { p { "The orchestration went on without this result. The step may have run." } }
         dl.facts {
             dt { "State" } dd { (state_name(&step)) " " (repairs::interventions(&step)) }

@@ -8,12 +8,12 @@ use crate::http::dashboard::parts::text::relative_time;
 use crate::http::dashboard::parts::{form_button, status_badge};
 
 /// The buttons of a step. `id` is the instance that has the step.
-pub(super) fn step_buttons(page: &Page, id: &str, step: &Step) -> Markup {
+pub(super) fn step_buttons(page: &Page, id: &str, step: &Step, has_next_attempt: bool) -> Markup {
     let form = |name: &str| page.links.page(name).with("id", id);
     let control = match (step.state, step.kind) {
         (StepState::Open, StepKind::Activity) => Some("Change…"),
         (StepState::Open, StepKind::Timer) => Some("Fire…"),
-        _ => None,
+        _ => has_next_attempt.then_some("Change…"),
     };
     html! {
         @if !page.query.has("execution") {

@@ -130,6 +130,7 @@ fn step_row(page: &Page, row: &StepRow, indent: &Markup, axis: &Axis, now: Time)
                     None => u {},
                 }
                 (symbol(row.class))
+                span.step-number title="Number of the step" { (step.number) } " "
                 a.step href=(row.link) data-swap { (name(&step.name)) } " "
                 small { @if let Some(summary) = &row.summary { (summary) } @else { (repairs::interventions(step)) (note(page, step, end)) } }
             }
@@ -146,7 +147,7 @@ fn step_row(page: &Page, row: &StepRow, indent: &Markup, axis: &Axis, now: Time)
             }
             td.number {
                 @if !is_moment { (duration(end.since(step.scheduled_at))) }
-                @if row.summary.is_none() { span.repairs { (repairs::step_buttons(page, &row.owner, step)) } }
+                @if row.summary.is_none() { span.repairs { (repairs::step_buttons(page, &row.owner, step, false)) } }
             }
         }
     }

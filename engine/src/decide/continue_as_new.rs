@@ -1,0 +1,132 @@
+//! Ends a generation of an orchestration, and begins the next one (contract section 4.8).
+
+use bytes::Bytes;
+use durahub_proto::wire::history_event::EventType;
+use durahub_proto::wire::{self, OrchestrationStatus};
+
+use super::Plan;
+use super::start::{add_execution_started, new_execution_id};
+use super::turn::TurnCommit;
+use crate::event::event_type;
+use crate::read;
+use crate::state::{FORMAT, InstanceKey, InstanceRecord, Position, Suspension};
+use crate::work_class::inherit_tags;
+
+impl TurnCommit {
+    /// Starts a new generation with an empty history (contract section 4.8). Its inbox contains `executionStarted`,
+    /// the carried-over events, and the events that arrived during the turn. Results that belong to the old
+    /// generation are dropped.
+    pub(super) fn continue_as_new(
+        self,
+        plan: &mut Plan<'_>,
+        mut action: wire::CompleteOrchestrationAction,
+        carried: Vec<Bytes>,
+    ) {
+        if self.inherits_tags && !action.tags.is_empty() {
+            inherit_tags(&mut action.tags, &self.record.tags);
+        }
+        let TurnCommit { at, record: mut old, processed, to_self, terminates_self, now, .. } = self;
+        plan.release_locks(&at, &mut old);
+        let remaining = read::inbox(plan.view, &at, processed);
+        plan.clear_inbox(&at);
+        plan.discard(&at, &old);
+
+        let first_generation = read::first_generation(plan.view, &at, &old);
+        let version = action.new_version.or(old.version);
+        let tags = if action.tags.is_empty() { old.tags } else { action.tags };
+        let mut record = InstanceRecord {
+            format: FORMAT,
+            name: old.name,
+            version,
+            status: OrchestrationStatus::Running.into(),
+            created: old.created,
+            updated: now,
+            execution_id: new_execution_id(plan.stamp.seed),
+            generation: plan.stamp.sequence,
+            scheduled_start: old.scheduled_start,
+            tags,
+            parent: old.parent,
+            link: old.link,
+            run: old.run,
+            earlier: old.earlier,
+            last_job: old.last_job,
+            start_id: old.start_id,
+            first_generation,
+            custom_status: old.custom_status,
+            span: old.span,
+            parent_trace: old.parent_trace,
+            suspension: old.suspension,
+            clock: old.clock,
+            has_run: true,
+            ..Default::default()
+        };
+        if record.suspension.is_some() {
+            record.status = OrchestrationStatus::Suspended.into();
+        }
+        add_execution_started(plan, &at, &mut record, now, action.result);
+        for event in carried {
+            plan.add_to_inbox(&at, &mut record, event);
+        }
+        record.terminating |= terminates_self;
+        for event in to_self {
+            plan.add_to_inbox(&at, &mut record, event);
+        }
+        carry_over(plan, &at, &mut record, remaining);
+        plan.write(&at, record);
+    }
+}
+
+/// Moves events that arrived during the turn into the inbox of the new generation, in the same order. If the
+/// orchestration is suspended, the suspension keeps its position among these events. The history of the new generation
+/// will contain `executionSuspended` too.
+fn carry_over(
+    plan: &mut Plan<'_>,
+    at: &InstanceKey,
+    record: &mut InstanceRecord,
+    remaining: Vec<(Position, Bytes)>,
+) {
+    let mut suspension_position = record.suspension.as_ref().map(Suspension::position);
+    for (position, event) in remaining {
+        if let Some(old) = suspension_position.filter(|suspended| *suspended <= position) {
+            suspension_position = None;
+            let new = reserve_suspension(plan, record, old == position);
+            if old == position {
+                plan.insert_into_inbox(at, record, new, event);
+                continue;
+            }
+        }
+        match event_type(&event) {
+            None
+            | Some(
+                EventType::TaskCompleted(_)
+                | EventType::TaskFailed(_)
+                | EventType::TimerFired(_)
+                | EventType::SubOrchestrationInstanceCompleted(_)
+                | EventType::SubOrchestrationInstanceFailed(_)
+                | EventType::EntityOperationCompleted(_)
+                | EventType::EntityOperationFailed(_)
+                | EventType::EntityLockGranted(_),
+            ) => continue,
+            Some(EventType::ExecutionTerminated(_)) => record.terminating = true,
+            Some(_) => {}
+        }
+        plan.add_to_inbox(at, record, event);
+    }
+    if suspension_position.is_some() {
+        reserve_suspension(plan, record, false);
+    }
+}
+
+/// Reserves two inbox positions in the new generation: one for `executionSuspended` and one for `executionResumed`.
+pub(super) fn reserve_suspension(
+    plan: &mut Plan<'_>,
+    record: &mut InstanceRecord,
+    recorded: bool,
+) -> Position {
+    let (position, _for_the_resumption) = (plan.next_position(), plan.next_position());
+    if let Some(suspension) = &mut record.suspension {
+        (suspension.sequence, suspension.sub) = (position.sequence, position.sub);
+        suspension.recorded = recorded;
+    }
+    position
+}

@@ -1,0 +1,57 @@
+//! The events that an ended orchestration keeps, so that a rewind or a reset can deliver them (R4.52).
+//!
+//! Every end keeps the external events and the results in the inbox. After a failure or a termination, the orchestration
+//! also keeps what arrives later and would not come a second time: results, and the events of other orchestrations.
+
+use bytes::Bytes;
+use durahub_proto::wire::history_event::EventType;
+
+use super::Plan;
+use crate::Event;
+use crate::event::{EventCategory, event_type};
+use crate::state::tables::KEPT_EVENTS;
+use crate::state::{InstanceKey, InstanceRecord};
+
+impl Plan<'_> {
+    /// Keeps an event if a repair can use it. The caller must store `record`.
+    pub(super) fn keep_event(
+        &mut self,
+        at: &InstanceKey,
+        record: &mut InstanceRecord,
+        event: Bytes,
+    ) {
+        let is_useful = EventCategory::of(&event) != EventCategory::Other
+            || matches!(
+                event_type(&event),
+                Some(EventType::EntityOperationCompleted(_) | EventType::EntityOperationFailed(_))
+            );
+        if is_useful {
+            self.push(Event::EventKept { at: at.clone(), number: record.kept_events, event });
+            record.kept_events += 1;
+        }
+    }
+
+    /// Puts a result into the inbox. An ended orchestration keeps or drops it.
+    pub(super) fn receive_result(
+        &mut self,
+        at: &InstanceKey,
+        mut record: InstanceRecord,
+        event: Bytes,
+    ) {
+        if !record.is_terminal() {
+            self.add_to_inbox(at, &mut record, event);
+        } else if record.keeps_results {
+            self.keep_event(at, &mut record, event);
+            self.push(Event::InstanceWritten { at: at.clone(), record: Box::new(record) });
+        }
+    }
+
+    /// Deletes the inbox and the kept events of an orchestration that is deleted, replaced or repaired.
+    pub(super) fn clear_events(&mut self, at: &InstanceKey, record: &InstanceRecord) {
+        self.clear_inbox(at);
+        if record.kept_events > 0 {
+            let keys = (0..record.kept_events).map(|number| KEPT_EVENTS.key((at, number)));
+            self.push(Event::RowsDeleted { keys: keys.collect() });
+        }
+    }
+}

@@ -1,0 +1,55 @@
+//! Tells from the error of an orchestration where it comes from. Rewinds depend on these results, so they must never change.
+
+use durahub_proto::wire::{self, TaskFailureDetails};
+
+use super::History;
+use crate::read::wraps_step_error;
+
+/// Whether a worker reports with this failure that its code does not fit the history.
+///
+/// The error of a child is wrapped in another type, so it does not count.
+pub fn is_nondeterminism(failure: &wire::TaskFailureDetails) -> bool {
+    const TYPES: [&str; 3] = [
+        // Python and JavaScript
+        "NonDeterminismError",
+        // Java
+        "NonDeterministicOrchestratorException",
+        // .NET
+        "NonDeterministicOrchestrationException",
+    ];
+    // Go has no type for this error.
+    TYPES.contains(&crate::read::short_error_type(&failure.error_type))
+        || (failure.error_type.starts_with('*')
+            && failure.error_message.starts_with("a previous execution called"))
+}
+
+/// Returns the failure with which a turn reports non-determinism.
+pub fn nondeterminism_in(action: &wire::OrchestratorAction) -> Option<&wire::TaskFailureDetails> {
+    use wire::orchestrator_action::OrchestratorActionType::CompleteOrchestration;
+    match action.orchestrator_action_type.as_ref()? {
+        CompleteOrchestration(end) => {
+            end.failure_details.as_ref().filter(|it| is_nondeterminism(it))
+        }
+        _ => None,
+    }
+}
+
+/// Whether the orchestrator has passed on the error of a step.
+pub(super) fn is_step_error(error: &TaskFailureDetails) -> bool {
+    wraps_step_error(&error.error_type)
+        || ["Aggregate", "EntityOperationFailed"].iter().any(|it| error.error_type.contains(it))
+        || error.error_message.starts_with("task failed with an error")
+}
+
+/// Whether an error, or one of its causes, contains the message of `failure`.
+pub(super) fn quotes(error: &TaskFailureDetails, failure: &TaskFailureDetails) -> bool {
+    let mut causes = std::iter::successors(Some(error), |it| it.inner_failure.as_deref());
+    !failure.error_message.is_empty()
+        && causes.any(|it| it.error_message.contains(&failure.error_message))
+}
+
+/// Whether the orchestrator has wrapped the error of a step in its own.
+pub(super) fn quotes_a_step(error: &TaskFailureDetails, history: &History) -> bool {
+    let mut failures = history.steps.iter().filter_map(|step| history.failure(step).flatten());
+    failures.any(|failure| quotes(error, failure))
+}

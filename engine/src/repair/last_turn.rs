@@ -1,0 +1,120 @@
+//! Checks the answer with which a worker ends a generation (R4.26, R4.27).
+//!
+//! If the orchestrator throws during a replay, the SDK stops there. It answers with the failure, and with each request that it
+//! has not yet found in the history. Those requests have run long ago.
+//!
+//! The leader calls this module before it proposes the turn. So unlike the repairs, its rules may change.
+
+use std::collections::BTreeSet;
+
+use durahub_proto::wire::orchestrator_action::OrchestratorActionType as Action;
+use durahub_proto::wire::send_entity_message_action::EntityMessageType as Message;
+use durahub_proto::wire::{OrchestratorAction, TaskFailureDetails};
+use prost::Message as _;
+
+use super::failures::{is_step_error, nondeterminism_in, quotes_a_step};
+use super::{History, Step, StepKind};
+use crate::command::TurnId;
+use crate::read;
+use crate::view::View;
+
+/// Removes the actions that the history already has. If the orchestrator has failed in a part that the history has passed,
+/// removes all actions but the failure, and returns its error.
+pub fn check_last_turn(
+    view: &dyn View,
+    turn: &TurnId,
+    actions: &mut Vec<OrchestratorAction>,
+) -> Option<TaskFailureDetails> {
+    if let Some(error) = actions.iter().find_map(nondeterminism_in).cloned() {
+        actions.retain(|action| nondeterminism_in(action).is_some());
+        return Some(error);
+    }
+    let (end_id, error) =
+        actions.iter().find_map(|action| match &action.orchestrator_action_type {
+            Some(Action::CompleteOrchestration(end)) => {
+                Some((action.id, end.failure_details.clone()))
+            }
+            _ => None,
+        })?;
+    let error = error.filter(may_come_from_replay);
+    if error.is_none() && !actions.iter().any(|action| request_of(action).is_some()) {
+        return None;
+    }
+    let at = turn.at();
+    let record = read::active(view, &at, turn.generation)?;
+    let events = read::events(view, &at, turn.generation, turn.history_events);
+    let highest_id =
+        events.iter().filter_map(|it| EventId::decode(&it[..]).ok()).map(|it| it.id).max()?;
+    if actions.iter().all(|action| action.id > highest_id) {
+        return None;
+    }
+
+    let history = History::read(view, &at, &record);
+    let error =
+        error.filter(|it| !quotes_a_step(it, &history) && stops_early(&history, end_id, actions));
+    if error.is_some() {
+        actions.retain(|it| {
+            matches!(it.orchestrator_action_type, Some(Action::CompleteOrchestration(_)))
+        });
+    } else {
+        let known: BTreeSet<_> =
+            requests(&history).map(|(id, it)| (id, it.kind, history.name(it))).collect();
+        actions.retain(|it| {
+            request_of(it).is_none_or(|(kind, name)| !known.contains(&(it.id, kind, name)))
+        });
+    }
+    error
+}
+
+/// The id of a history event.
+#[derive(Clone, PartialEq, prost::Message)]
+struct EventId {
+    #[prost(int32, tag = "1")]
+    id: i32,
+}
+
+/// False for the error of a step, and for a worker that is configured to fail other versions.
+fn may_come_from_replay(error: &TaskFailureDetails) -> bool {
+    !is_step_error(error) && error.error_type != "VersionMismatch"
+}
+
+/// Whether the orchestrator has stopped before it has reached all requests of the history.
+///
+/// The SDKs number their actions in order, and the end gets the next number.
+fn stops_early(history: &History, end_id: i32, actions: &[OrchestratorAction]) -> bool {
+    // Python compares `retry_timeout` with the real time, so a later replay can give up where an earlier one has retried.
+    if requests(history).any(|(id, step)| id == end_id && step.is_retry_timer) {
+        return false;
+    }
+    let ids: BTreeSet<_> = requests(history).map(|(id, _)| id).collect();
+    // Python gives a retry the id of the failed attempt.
+    let failed = requests(history).filter(|(_, step)| history.failure(step).is_some());
+    let failed: BTreeSet<_> = failed.map(|(id, _)| id).collect();
+    // A lower id than all others marks a failure of the SDK itself (R4.28).
+    let ends_inside =
+        ids.first().zip(ids.last()).is_some_and(|(first, last)| (*first..=*last).contains(&end_id));
+    ends_inside || actions.iter().any(|it| ids.contains(&it.id) && !failed.contains(&it.id))
+}
+
+/// The steps that the orchestrator has begun, with their ids.
+fn requests(history: &History) -> impl Iterator<Item = (i32, &Step)> {
+    let steps = history.steps.iter().filter(|step| step.kind.is_request());
+    steps.map(|step| (history.events[step.first].event_id, step))
+}
+
+/// Returns the kind and the name of the step that an action begins, as [`StepKind::of`] does for an event.
+fn request_of(action: &OrchestratorAction) -> Option<(StepKind, &str)> {
+    Some(match action.orchestrator_action_type.as_ref()? {
+        Action::ScheduleTask(it) => (StepKind::Activity, &it.name),
+        Action::CreateSubOrchestration(it) => (StepKind::Child, &it.name),
+        Action::CreateTimer(_) => (StepKind::Timer, "Timer"),
+        Action::SendEvent(it) => (StepKind::EventSent, &it.name),
+        Action::SendEntityMessage(it) => match it.entity_message_type.as_ref()? {
+            Message::EntityOperationSignaled(it) => (StepKind::Signal, &it.operation),
+            Message::EntityOperationCalled(it) => (StepKind::EntityCall, &it.operation),
+            Message::EntityLockRequested(_) => (StepKind::Lock, "Lock"),
+            Message::EntityUnlockSent(_) => return None,
+        },
+        _ => return None,
+    })
+}
