@@ -40,7 +40,7 @@ public sealed partial class DurahubOrchestrationService : IOrchestrationServiceC
     public Task RewindAsync(string instanceId, string? reason = null, CancellationToken cancellationToken = default) =>
         server.CallAsync(
             Repeat.IfNotExecuted,
-            call => server.Rpc.RewindInstanceAsync(new() { InstanceId = instanceId, Reason = reason }, call).ResponseAsync,
+            call => server.Rpc.RewindInstanceAsync(new() { InstanceId = instanceId, Reason = reason, RepeatFailed = true }, call).ResponseAsync,
             cancellationToken);
 
     /// <inheritdoc/>

@@ -32,6 +32,32 @@ public sealed class DurahubTests(DurahubTests.Fixture shared) : IClassFixture<Du
         Assert.Equal("\"2 3\"", await app.OutputAsync(await app.Durahub.RestartAsync("Order", withNewInstanceId: true)));
     }
 
+    [Theory]
+    [InlineData(false)]
+    [InlineData(true)]
+    public async Task A_rewind_repeats_a_step_whose_retries_are_used_up(bool rewordsError)
+    {
+        await using DtfxApp app = await DtfxApp.On(Endpoint).StartAsync(ErrorPropagationMode.UseFailureDetails);
+        int runs = 0;
+        app.Activity("Pay", (int _) => ++runs <= 2 ? throw new TimeoutException("late") : Task.FromResult(runs));
+        app.Orchestration("Order", async flow =>
+        {
+            try
+            {
+                return await flow.Context.ScheduleWithRetry<int>("Pay", "", new RetryOptions(TimeSpan.FromMilliseconds(10), 2), 0);
+            }
+            catch (Exception) when (rewordsError)
+            {
+                throw new InvalidDataException("The order could not be paid.");
+            }
+        });
+        await app.BeginAsync("Order");
+        Assert.Equal(OrchestrationStatus.Failed, (await app.EndAsync("Order")).OrchestrationStatus);
+
+        await app.Durahub.RewindAsync("Order");
+        Assert.Equal("3", await app.OutputAsync("Order"));
+    }
+
     [Fact]
     public async Task A_wait_accepts_any_timeout_and_an_instance_that_starts_later()
     {
