@@ -7,6 +7,7 @@
 mod dashboard;
 mod deploy;
 mod deploys;
+mod effects;
 mod scheduling;
 mod sdk;
 mod sdks;

@@ -1,0 +1,72 @@
+"""A client for the REST API of one task hub."""
+
+import http.client
+import json
+from urllib.parse import quote, urlencode
+
+
+class Refused(Exception):
+    """The server has answered with a status from 400 to 499."""
+
+    def __init__(self, status, detail):
+        super().__init__(f"{status} {detail}")
+        self.status = status
+
+
+class Hub:
+    def __init__(self, address, name):
+        self.address, self.name = address, name
+
+    def send(self, method, path, body=None, **query):
+        connection = http.client.HTTPConnection(self.address, timeout=60)
+        try:
+            url = f"/api/v1/hubs/{self.name}{path}?{urlencode(query)}"
+            connection.request(method, url, body and json.dumps(body), {"Content-Type": "application/json"})
+            response = connection.getresponse()
+            text = response.read().decode()
+        finally:
+            connection.close()
+        if 400 <= response.status < 500:
+            raise Refused(response.status, json.loads(text)["detail"])
+        assert response.status < 300, f"{method} {url}: {response.status} {text}"
+        return json.loads(text) if text else None
+
+    def read_all(self, path, **query):
+        items, page = [], ""
+        while page is not None:
+            answer = self.send("GET", path, limit=1000, page=page, **query)
+            items, page = items + answer["items"], answer["next"]
+        return items
+
+    def instances(self):
+        return {it["instanceId"]: it for it in self.read_all("/orchestrations")}
+
+    def call(self, method, instance, path="", body=None, **query):
+        return self.send(method, f"/orchestrations/{quote(instance, safe='')}{path}", body, **query)
+
+    def find(self, instance):
+        """Returns None if the instance does not exist, for example because of retention."""
+        try:
+            return self.call("GET", instance)
+        except Refused:
+            return None
+
+    def read_list(self, instance, name):
+        """Returns the steps or the events of an instance. They are empty if it does not exist."""
+        try:
+            return self.read_all(f"/orchestrations/{quote(instance, safe='')}/{name}")
+        except Refused as error:
+            assert error.status in (404, 409), error
+            return []
+
+    def steps(self, instance):
+        return self.read_list(instance, "steps")
+
+    def events(self, instance):
+        return [it["event"] for it in self.read_list(instance, "history")]
+
+    def executions(self, instance):
+        try:
+            return [it["executionId"] for it in self.call("GET", instance, "/executions")["items"]]
+        except Refused:
+            return []

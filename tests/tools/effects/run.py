@@ -1,0 +1,75 @@
+"""Runs random programs with a real worker, and checks their side effects.
+
+    run.py FIRST..END GRPC,HTTP [GRPC,HTTP]… -- WORKER COMMAND
+
+Each seed from FIRST up to END is one case. The worker gets a folder, and then pairs of an endpoint and a task hub.
+"""
+
+import os
+import queue
+import subprocess
+import sys
+import tempfile
+import threading
+import traceback
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+
+from case import Case
+from checker import Violation
+from hub import Hub
+
+# Each case has a task hub of its own, because it changes settings and limits.
+CASES_AT_ONCE = 8
+
+
+def copy_lines(output, folder):
+    """A worker that cannot append to the log of a case prints the name of the case and the line."""
+    for line in output:
+        case, _, text = line.partition(" ")
+        with open(os.path.join(folder, f"{case}.log"), "a") as log:
+            log.write(text)
+
+
+def main():
+    separator = sys.argv.index("--")
+    seeds = range(*map(int, sys.argv[1].split("..")))
+    nodes = [it.split(",") for it in sys.argv[2:separator]]
+    hubs, arguments = queue.Queue(), []
+    for number in range(CASES_AT_ONCE):
+        hub = Hub(nodes[number % len(nodes)][1], f"effects{number}")
+        hub.send("PUT", "")
+        hubs.put(hub)
+        arguments += [nodes[(number + 1) % len(nodes)][0], hub.name]
+    actions = Counter()
+
+    def run_case(seed):
+        hub = hubs.get()
+        case = Case(seed, hub, folder)
+        try:
+            case.run()
+            actions.update(words[1] for words in case.lines() if words[0] == ">")
+            return True
+        except Exception as error:
+            problem = str(error) if isinstance(error, Violation) else traceback.format_exc()
+            print(f"SEED {seed} FAILED: {problem}\n{case.report()}\n", flush=True)
+            return False
+        finally:
+            case.clean_up()
+            hubs.put(hub)
+
+    with tempfile.TemporaryDirectory() as folder:
+        command = [*sys.argv[separator + 1 :], folder, *arguments]
+        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as worker:
+            try:
+                assert worker.stdout.readline() == "started\n", "the worker did not start"
+                threading.Thread(target=copy_lines, args=(worker.stdout, folder), daemon=True).start()
+                with ThreadPoolExecutor(CASES_AT_ONCE) as pool:
+                    passed = sum(pool.map(run_case, seeds))
+            finally:
+                worker.kill()
+    print(f"{passed} of {len(seeds)} programs have passed. Actions: {dict(actions.most_common())}")
+    return passed == len(seeds)
+
+
+sys.exit(0 if main() else 1)
