@@ -3,6 +3,7 @@
 /// <reference lib="esnext.disposable" preserve="true" />
 
 import { type ChildProcessWithoutNullStreams, execFile, spawn } from "node:child_process";
+import { createRequire } from "node:module";
 
 import type * as sdk from "@microsoft/durabletask-js";
 
@@ -11,8 +12,8 @@ import { programPath } from "./program";
 export type Setting = string | number | boolean | readonly string[];
 
 export interface ServerOptions {
-  /** Moves the clock to the next timer whenever no work can run. */
-  skipTime?: boolean;
+  /** Moves the clock to the next timer whenever no work can run. With "whileWaiting", a client must also wait for an end. */
+  skipTime?: boolean | "whileWaiting";
   /** Keys of the configuration file, such as `{ max_payload_bytes: "4MiB" }`. */
   settings?: Readonly<Record<string, Setting>>;
 }
@@ -20,16 +21,23 @@ export interface ServerOptions {
 /** The options of the SDK's clients and workers: `new TaskHubGrpcClient(connection)`. */
 export interface Connection {
   hostAddress: string;
+  /** Names the task hub. Absent for the task hub `default`. */
+  metadataGenerator?: sdk.TaskHubGrpcClientOptions["metadataGenerator"];
 }
 
+/** A list of functions, or functions by their names: `{ charge: vi.fn() }`. */
+export type Functions<T> = readonly T[] | Readonly<Record<string, T>>;
+
 export interface WorkerOptions extends sdk.TaskHubGrpcWorkerOptions {
-  orchestrators?: readonly sdk.TOrchestrator[];
-  activities?: readonly sdk.TActivity<never, unknown>[];
+  orchestrators?: Functions<sdk.TOrchestrator>;
+  activities?: Functions<sdk.TActivity<never, unknown>>;
   /** The factories of entities, by the name of the entity. */
   entities?: Readonly<Record<string, sdk.EntityFactory>>;
 }
 
 const START_SECONDS = 30;
+/** Number of the active instances that a report explains. */
+const REPORTED = 5;
 const DEFAULTS: Record<string, Setting> = {
   ephemeral: true,
   grpc_addr: "127.0.0.1:0",
@@ -56,10 +64,12 @@ interface Run {
   banner?: string;
   /** The functions that stop the clients and workers. */
   cleanup: (() => Promise<void>)[];
+  /** Number of the waits for an end that are still open, or that have failed. */
+  unfinishedWaits: number;
 }
 
 /**
- * A server in memory on free ports, with its own clock and the empty task hub `default`. Call `start` before each test
+ * A server in memory on free ports, with its own clock and an empty task hub. Call `start` before each test
  * and `stop` after it. `DURAHUB_*` variables have no effect on this server.
  */
 export class Server implements AsyncDisposable {
@@ -72,7 +82,8 @@ export class Server implements AsyncDisposable {
     if (name !== undefined) {
       throw new TypeError(`Server has no option "${name}". Its options are skipTime and settings.`);
     }
-    this.settings = { ...DEFAULTS, skip_time: skipTime, ...settings };
+    const clock: Record<string, Setting> = skipTime === "whileWaiting" ? { skip_time_while_waiting: true } : { skip_time: skipTime };
+    this.settings = { ...DEFAULTS, ...clock, ...settings };
   }
 
   /** Starts the server, and waits until it is ready. After `stop`, it starts again without data. */
@@ -84,7 +95,7 @@ export class Server implements AsyncDisposable {
     // In its own session, the shell does not get the signals of the terminal, which would end it too early.
     const options = { env: environment(), detached: true };
     const shell = spawn("/bin/sh", ["-c", SUPERVISOR, "durahub", programPath(), "serve", ...flags], options);
-    const run: Run = { shell, ended: new Promise((resolve) => shell.on("close", resolve)), cleanup: [] };
+    const run: Run = { shell, ended: new Promise((resolve) => shell.on("close", resolve)), cleanup: [], unfinishedWaits: 0 };
     this.current = run;
     this.logText = "";
     shell.stderr.setEncoding("utf8").on("data", (text: string) => (this.logText += text));
@@ -98,10 +109,17 @@ export class Server implements AsyncDisposable {
     }
   }
 
-  /** Stops the workers and clients that this object has created, and then the server. */
+  /**
+   * Stops the workers and clients that this object has created, and then the server. If one of these clients has waited in
+   * vain for an orchestration, it first prints the report.
+   */
   async stop(): Promise<void> {
     const run = this.current;
     if (!run) return;
+    if (run.unfinishedWaits > 0) {
+      run.unfinishedWaits = 0;
+      console.warn(`A wait for an orchestration has not ended.\n${await this.report().catch(String)}`);
+    }
     this.current = undefined;
     // The SDK refuses to stop a worker that the test has stopped already.
     await Promise.allSettled(run.cleanup.map((stop) => stop()));
@@ -128,9 +146,16 @@ export class Server implements AsyncDisposable {
     return this.fromBanner(/Dashboard +(\S+)/);
   }
 
-  /** The options with which a client or a worker of the SDK connects to the task hub `default`. */
+  /** The name of the task hub: `default`, or the first name of a setting `task_hubs` that lacks `default`. */
+  get taskHub(): string {
+    const names = String(this.settings["task_hubs"] ?? this.settings["task-hubs"]).split(",");
+    return names.includes("default") ? "default" : this.fromBanner(/TaskHub=([^;\s]+)/);
+  }
+
+  /** The options with which a client or a worker of the SDK connects to the task hub. */
   get connection(): Connection {
-    return { hostAddress: new URL(this.endpoint).host };
+    const [hostAddress, taskHub] = [new URL(this.endpoint).host, this.taskHub];
+    return taskHub === "default" ? { hostAddress } : { hostAddress, metadataGenerator: async () => metadataFor(taskHub) };
   }
 
   /** The log of the server. It stays readable after `stop`. */
@@ -141,7 +166,15 @@ export class Server implements AsyncDisposable {
   /** Returns a new client of the SDK. */
   client(options: sdk.TaskHubGrpcClientOptions = {}): sdk.TaskHubGrpcClient {
     const client = new (loadSdk().TaskHubGrpcClient)({ ...this.connection, logger: LOGGER, ...options });
-    this.current?.cleanup.push(() => client.stop());
+    const run = this.current as Run;
+    run.cleanup.push(() => client.stop());
+    const wait = client.waitForOrchestrationCompletion.bind(client);
+    client.waitForOrchestrationCompletion = async (...args) => {
+      run.unfinishedWaits++;
+      const state = await wait(...args);
+      run.unfinishedWaits--;
+      return state;
+    };
     return client;
   }
 
@@ -151,8 +184,14 @@ export class Server implements AsyncDisposable {
     // By default, a worker waits 30 s for a running activity when it stops. Test runners end a hook before that.
     const defaults = { ...this.connection, logger: LOGGER, shutdownTimeoutMs: 1000 };
     const worker = new (loadSdk().TaskHubGrpcWorker)({ ...defaults, ...rest });
-    for (const orchestrator of orchestrators) worker.addOrchestrator(orchestrator);
-    for (const activity of activities) worker.addActivity(activity as sdk.TActivity<unknown, unknown>);
+    for (const [name, orchestrator] of withNames("orchestrators", orchestrators)) {
+      if (name === undefined) worker.addOrchestrator(orchestrator);
+      else worker.addNamedOrchestrator(name, orchestrator);
+    }
+    for (const [name, activity] of withNames("activities", activities as Functions<sdk.TActivity<unknown, unknown>>)) {
+      if (name === undefined) worker.addActivity(activity);
+      else worker.addNamedActivity(name, activity);
+    }
     for (const [name, factory] of Object.entries(entities)) worker.addNamedEntity(name, factory);
     this.current?.cleanup.push(() => worker.stop());
     await worker.start();
@@ -169,13 +208,23 @@ export class Server implements AsyncDisposable {
       throw new RangeError(`duration must be 0 or more milliseconds, but it is ${duration}.`);
     }
     const text = typeof duration === "number" ? `${Math.round(duration)}ms` : duration;
-    const answer = JSON.parse(await this.run("time", "advance", "--output=json", "--", text)) as { now: string };
+    const answer = JSON.parse(await this.run("time", "advance", "--output=json", "--", text)) as { now: string; warning?: string };
+    if (answer.warning) console.warn(`advance: ${answer.warning}`);
     return new Date(answer.now);
   }
 
   /** Returns the time of the server, after the running work is done. */
   now(): Promise<Date> {
     return this.advance(0);
+  }
+
+  /** Returns the list of the instances. For the first active ones, it adds what they wait for, and their steps. */
+  async report(): Promise<string> {
+    const run = (command: string, ...args: string[]): Promise<string> => this.run("instance", command, `--task-hub=${this.taskHub}`, ...args);
+    const active = await run("list", "status:pending,running,suspended", `--limit=${REPORTED}`, "--output=json");
+    const { instances } = JSON.parse(active) as { instances: { instanceId: string }[] };
+    const details = instances.flatMap(({ instanceId }) => ["get", "steps"].map((command) => run(command, "--", instanceId)));
+    return (await Promise.all([run("list"), ...details])).join("\n");
   }
 
   /** Runs a command of the program for this server, such as `run("instance", "list")`. Returns its output. */
@@ -213,6 +262,28 @@ function readBanner(shell: ChildProcessWithoutNullStreams): Promise<string> {
       if (/Endpoint=.*\n\n/s.test(banner)) resolve(banner.replaceAll("//localhost:", "//127.0.0.1:"));
     });
   }).finally(() => clearTimeout(timer));
+}
+
+/** Pairs each function with its name. For a list, the SDK takes the name from the function. */
+function withNames<T extends object>(option: string, functions: Functions<T>): [string | undefined, T][] {
+  if (!(Symbol.iterator in functions)) return Object.entries(functions);
+  return Array.from(functions as Iterable<T>, (entry) => {
+    // These are the names that Vitest and Jest give to every mock.
+    if ("mock" in entry && "name" in entry && ["Mock", "spy", "mockConstructor"].includes(String(entry.name))) {
+      throw new TypeError(`${option}: a mock has no name. Pass a map, such as ${option}: { charge: mock }.`);
+    }
+    return [undefined, entry];
+  });
+}
+
+type Metadata = Awaited<ReturnType<NonNullable<Connection["metadataGenerator"]>>>;
+
+function metadataFor(taskHub: string): Metadata {
+  // The SDK accepts only the class of its own copy of gRPC.
+  const requireAsSdk = createRequire(require.resolve("@microsoft/durabletask-js"));
+  const metadata = new (requireAsSdk("@grpc/grpc-js") as { Metadata: new () => Metadata }).Metadata();
+  metadata.set("taskhub", taskHub);
+  return metadata;
 }
 
 /** The variables of this process, without those that configure another server. */

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import json
 import os
 import re
@@ -10,9 +11,10 @@ import select
 import subprocess
 import tempfile
 import time
+import warnings
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime, timedelta
-from typing import IO, TYPE_CHECKING, Any, TypedDict
+from typing import IO, TYPE_CHECKING, Any, Literal, TypedDict
 
 from durahub._program import DurahubError, program_path
 
@@ -21,8 +23,11 @@ if TYPE_CHECKING:
     from durabletask.azuremanaged.worker import DurableTaskSchedulerWorker
 
 Setting = str | int | float | bool | timedelta | os.PathLike[str] | Sequence[str]
+Functions = Iterable[Callable[..., Any]] | Mapping[str, Callable[..., Any]]
 
 _START_SECONDS = 30
+# Number of the active instances that a report explains.
+_REPORTED = 5
 _DEFAULTS: dict[str, Setting] = {
     "ephemeral": True,
     "grpc_addr": "127.0.0.1:0",
@@ -47,12 +52,18 @@ class Connection(TypedDict):
 class Server:
     """A server in memory on free ports, with its own clock and an empty task hub. Use it in a `with` statement.
 
-    With `skip_time`, the clock moves to the next timer whenever no work can run. `settings` has the keys of the
+    With `skip_time`, the clock moves to the next timer whenever no work can run. With `skip_time="while_waiting"`, it moves
+    only while a client waits for the end of an orchestration. `settings` has the keys of the
     configuration file, such as `{"max_payload_bytes": "4MiB"}`. `DURAHUB_*` variables have no effect on this server.
     """
 
-    def __init__(self, *, skip_time: bool = False, settings: Mapping[str, Setting] | None = None) -> None:
-        self._settings = {**_DEFAULTS, "skip_time": skip_time, **(settings or {})}
+    def __init__(
+        self, *, skip_time: bool | Literal["while_waiting"] = False, settings: Mapping[str, Setting] | None = None
+    ) -> None:
+        clock: dict[str, Setting] = {"skip_time": skip_time}
+        if skip_time == "while_waiting":
+            clock = {"skip_time_while_waiting": True}
+        self._settings = {**_DEFAULTS, **clock, **(settings or {})}
         self._cleanup = contextlib.ExitStack()
         self._banner: str | None = None
         self._log_file: IO[bytes] | None = None
@@ -140,18 +151,21 @@ class Server:
     def worker(
         self,
         *,
-        orchestrators: Iterable[Callable[..., Any]] = (),
-        activities: Iterable[Callable[..., Any]] = (),
+        orchestrators: Functions = (),
+        activities: Functions = (),
         entities: Iterable[Callable[..., Any]] = (),
         **options: Any,
     ) -> DurableTaskSchedulerWorker:
-        """Starts a worker of the SDK. `options` are further arguments of its constructor."""
+        """Starts a worker of the SDK. `options` are further arguments of its constructor.
+
+        `orchestrators` and `activities` are lists of functions, or map names to functions: `{"charge": Mock()}`.
+        """
         with _sdk_needed():
             from durabletask.azuremanaged.worker import DurableTaskSchedulerWorker
         worker = DurableTaskSchedulerWorker(**self.connection, **options)
-        for orchestrator in orchestrators:
+        for orchestrator in _with_names("orchestrators", orchestrators):
             worker.add_orchestrator(orchestrator)
-        for activity in activities:
+        for activity in _with_names("activities", activities):
             worker.add_activity(activity)
         for entity in entities:
             worker.add_entity(entity)
@@ -165,11 +179,21 @@ class Server:
         Returns the new time of the server.
         """
         answer = json.loads(self.run("time", "advance", "--output=json", "--", _text(duration)))
+        if answer["warning"]:
+            warnings.warn(answer["warning"], stacklevel=2)
         return datetime.fromisoformat(answer["now"].replace("Z", "+00:00"))
 
     def now(self) -> datetime:
         """Returns the time of the server, after the running work is done."""
         return self.advance("0s")
+
+    def report(self) -> str:
+        """Returns the list of the instances. For the first active ones, it adds what they wait for, and their steps."""
+        parts = [self.run("instance", "list")]
+        active = self.run("instance", "list", "status:pending,running,suspended", f"--limit={_REPORTED}", "--output=json")
+        for instance in json.loads(active)["instances"]:
+            parts += [self.run("instance", command, "--", instance["instanceId"]) for command in ("get", "steps")]
+        return "\n".join(parts)
 
     def run(self, *arguments: str) -> str:
         """Runs a command of the program for this server, such as `run("instance", "list")`. Returns its output."""
@@ -213,6 +237,27 @@ def _sdk_needed() -> Iterator[None]:
         yield
     except ModuleNotFoundError as error:
         raise DurahubError("the Durable Task SDK is missing; run `pip install durabletask-azuremanaged`") from error
+
+
+def _with_names(argument: str, functions: Functions) -> Iterator[Callable[..., Any]]:
+    """The SDK takes the name of a step from its function."""
+    if isinstance(functions, Mapping):
+        yield from (_renamed(function, name) for name, function in functions.items())
+        return
+    for function in functions:
+        if not hasattr(function, "__name__"):
+            raise TypeError(f'{argument}: {function!r} has no name; pass a map, such as {argument}={{"charge": mock}}')
+        yield function
+
+
+def _renamed(function: Callable[..., Any], name: str) -> Callable[..., Any]:
+    # The SDK reads the type of the input from the annotations, which `wraps` keeps.
+    @functools.wraps(function)
+    def copy(*arguments: Any) -> Any:
+        return function(*arguments)
+
+    copy.__name__ = name
+    return copy
 
 
 def _environment() -> dict[str, str]:

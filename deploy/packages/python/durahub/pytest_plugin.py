@@ -15,7 +15,8 @@ def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line(
         "markers",
         "durahub(skip_time=False, **settings): options of the fixture durahub. skip_time moves the clock to the next "
-        "timer whenever no work can run. All other names are settings of the server.",
+        "timer whenever no work can run, or with 'while_waiting' only while a client waits for an end. "
+        "All other names are settings of the server.",
     )
 
 
@@ -44,7 +45,7 @@ def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) ->
     if server is None or call.when != "call" or call.excinfo is None:
         return
     try:
-        instances = server.run("instance", "list")
+        instances = server.report()
     except DurahubError as error:
         instances = str(error)
     item.add_report_section("call", "durahub instances", instances)

@@ -83,6 +83,29 @@ test("settings have an effect, and variables have none", async () => {
   expect(() => server.dashboard).toThrow("does not offer");
 });
 
+test("a map names mocks, in the task hub of the settings", async () => {
+  const server = await started({ skipTime: "whileWaiting", settings: { task_hubs: ["shop"] } });
+  await expect(server.worker({ activities: [vi.fn()] })).rejects.toThrow("Pass a map");
+  const entities = { counter: () => new Counter() };
+  await server.worker({ orchestrators: { order: countTomorrow }, activities: { double: vi.fn(() => 7) }, entities });
+  const client = server.client();
+  const instance = await client.scheduleNewOrchestration("order", 1);
+  expect((await client.waitForOrchestrationCompletion(instance)).serializedOutput).toBe("7");
+});
+
+test("a stop after a wait in vain prints the steps and the waiting reason", async () => {
+  const warn = vi.spyOn(globalThis.console, "warn").mockImplementation(() => {});
+  onTestFinished(() => warn.mockRestore());
+  const server = await started();
+  await server.worker({ orchestrators: [countTomorrow] });
+  const client = server.client();
+  const instance = await client.scheduleNewOrchestration(countTomorrow, 1);
+  await client.waitForOrchestrationStart(instance);
+  await expect(client.waitForOrchestrationCompletion(instance, true, 0.1)).rejects.toThrow();
+  await server.stop();
+  expect(warn.mock.calls.join()).toMatch(/has not ended.*timer.*STEP.*Timer/s);
+});
+
 test("mistakes are explained", async () => {
   expect(() => new Server({ skip_time: true })).toThrow("skipTime");
   expect(() => new Server().client()).toThrow("not running");

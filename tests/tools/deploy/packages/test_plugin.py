@@ -4,12 +4,15 @@ import logging
 import socket
 import subprocess
 import sys
+import threading
 import time
 from datetime import datetime, timedelta, timezone
+from unittest.mock import Mock
 from urllib.parse import urlsplit
 from urllib.request import urlopen
 
 import pytest
+from durabletask import task
 from durabletask.azuremanaged.client import DurableTaskSchedulerClient
 from durabletask.client import OrchestrationStatus
 from durabletask.entities import DurableEntity, EntityInstanceId
@@ -66,6 +69,40 @@ class TestMarkers:
         assert urlopen(durahub.dashboard).status == 200
 
 
+def approval(ctx, _):
+    approved = ctx.wait_for_external_event("approved")
+    first = yield task.when_any([approved, ctx.create_timer(timedelta(days=3))])
+    return (yield ctx.call_activity("bill", input=first is approved))
+
+
+@pytest.mark.durahub(skip_time="while_waiting")
+def test_a_map_names_mocks_and_time_moves_only_during_a_wait(durahub):
+    with pytest.raises(TypeError, match="pass a map"):
+        durahub.worker(activities=[Mock()])
+    durahub.worker(orchestrators={"order": approval}, activities={"bill": Mock(side_effect=lambda _, it: it)})
+    client = durahub.client()
+    for is_approved in [True, False]:
+        instance = client.schedule_new_orchestration("order")
+        client.wait_for_orchestration_start(instance, timeout=30)
+        time.sleep(0.5)
+        if is_approved:
+            client.raise_orchestration_event(instance, "approved")
+        assert client.wait_for_orchestration_completion(instance, timeout=30).get_output() is is_approved
+
+
+def test_advance_warns_if_work_still_runs(durahub):
+    has_begun, may_end = threading.Event(), threading.Event()
+    durahub.worker(orchestrators=[approval], activities={"bill": lambda *_: (has_begun.set(), may_end.wait())})
+    client = durahub.client()
+    client.raise_orchestration_event(client.schedule_new_orchestration(approval), "approved")
+    assert has_begun.wait(30)
+    try:
+        with pytest.warns(UserWarning, match="work was still running"):
+            durahub.advance("2d")
+    finally:
+        may_end.set()
+
+
 def test_variables_for_another_server_have_no_effect(monkeypatch):
     monkeypatch.setenv("DURAHUB_CONFIG", "missing.toml")
     monkeypatch.setenv("DURAHUB_TOKEN_FILE", "missing.txt")
@@ -119,4 +156,4 @@ def test_the_report_of_a_failed_test_has_the_instances_and_the_log(pytester):
     """)
     result = pytester.runpytest_subprocess()
     result.assert_outcomes(failed=1)
-    result.stdout.fnmatch_lines(["*durahub instances*", "*forgotten*", "*durahub log*", "*the clock has moved*"])
+    result.stdout.fnmatch_lines(["*durahub instances*", "*forgotten*", "*worker*", "*durahub log*", "*the clock has moved*"])
