@@ -52,7 +52,8 @@ impl Api {
         let reasons = self.explain_wait(hub, instance, true).await?;
         let mut response = own::GetWaitingReasonsResponse { reasons, ..Default::default() };
         if response.reasons.is_empty() {
-            response.retention = self.explain_retention(hub, instance).await?.unwrap_or_default();
+            response.retention =
+                self.explain_retention(hub, instance).await.ok().flatten().unwrap_or_default();
             response.has_running_descendant =
                 request.checks_descendants && self.terminates_descendants(hub, instance).await?;
         }

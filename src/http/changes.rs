@@ -115,7 +115,7 @@ pub(super) struct StartRequest {
     /// Name of the orchestrator.
     #[schema(example = "OrderFlow", min_length = 1)]
     pub(super) name: String,
-    /// The input as text. The SDKs expect JSON in this text.
+    /// The input as text. The SDKs expect JSON in this text. A value that is no string stands for its own JSON.
     #[serde(default, deserialize_with = "payload::text_or_json")]
     pub(super) input: Option<String>,
     pub(super) version: Option<String>,
@@ -132,7 +132,7 @@ pub(super) struct StartRequest {
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(super) struct SignalRequest {
-    /// The input as text. The SDKs expect JSON in this text.
+    /// The input as text. The SDKs expect JSON in this text. A value that is no string stands for its own JSON.
     #[serde(default, deserialize_with = "payload::text_or_json")]
     pub(super) input: Option<String>,
     /// The operation does not run before this time.

@@ -25,7 +25,9 @@ use tokio::time::Instant;
 use crate::clock::Clock;
 use crate::dispatch::reporting::hub_metrics::HubMetrics;
 use crate::engine::command::{Feature, Purge, PurgeTarget};
-use crate::engine::read::{self, GetParent, ListFilter, ListOrder, TreeNode, TreeNodeRef};
+use crate::engine::read::{
+    self, GetParent, ListFilter, ListOrder, ParentAnswer, TreeNode, TreeNodeRef,
+};
 use crate::engine::{Command, HubId, InstanceKey, ListCursor, Reply, View, decode_answer};
 use crate::partition::state_machine::{EngineView, Partition, VersionGate as _};
 use crate::partition::{Partitions, leads, reader, run_blocking};
@@ -208,7 +210,7 @@ impl RetentionTask {
             })
             .await;
             let needed = expired.iter().map(|node| self.parent_needs(hub, node, status));
-            let needed = futures::future::try_join_all(needed).await?;
+            let needed = futures::future::join_all(needed).await;
             let mut targets = Vec::new();
             for (mut node, _) in expired.into_iter().zip(needed).filter(|(_, is_needed)| !is_needed)
             {
@@ -270,17 +272,17 @@ impl RetentionTask {
         }
     }
 
-    async fn parent_needs(
-        &self,
-        hub: HubId,
-        node: &TreeNode,
-        status: OrchestrationStatus,
-    ) -> Result<bool, Error> {
-        let parent = node.parent.clone().filter(|_| self.metadata.supports(Feature::RepairOptions));
-        let Some(parent) = parent else { return Ok(false) };
+    /// A child stays while its parent cannot be asked.
+    async fn parent_needs(&self, hub: HubId, node: &TreeNode, status: OrchestrationStatus) -> bool {
+        let matters =
+            ParentAnswer::matters_for(status) && self.metadata.supports(Feature::RepairOptions);
+        let Some(parent) = node.parent.clone().filter(|_| matters) else { return false };
         let partition = self.partitions.of(hub, &parent.instance);
         let child = InstanceKey::new(hub, &node.target.instance);
-        Ok(reader::read(partition, GetParent { child, parent }).await?.may_need(status))
+        reader::read(partition, GetParent { child, parent })
+            .await
+            .ok()
+            .is_none_or(|it| it.may_need(status))
     }
 
     /// Whether a descendant of the instance has not ended.

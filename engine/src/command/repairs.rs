@@ -50,6 +50,9 @@ pub struct RepairOptions {
     /// The children continue only after the first turn, so that a limit can hold back the whole orchestration.
     #[prost(bool, tag = "5")]
     pub defers_children: bool,
+    /// The engine sets this time if it defers children. No preview has shown a child that ends later, so that end stays.
+    #[prost(int64, optional, tag = "6")]
+    pub deferred_at: Option<i64>,
 }
 
 impl RepairOptions {

@@ -84,6 +84,8 @@ pub(crate) fn clear_hub(plan: &mut Plan<'_>, command: ClearHub) -> CommandResult
         events -= waiting.len();
         if let Some(record) = read::head(plan.view, at) {
             plan.remove(at, &record);
+            let Some(left) = events.checked_sub(record.kept_events as usize) else { break };
+            events = left;
         }
     }
     let schedules = SCHEDULES.with(hub).limit(INSTANCE_LIMIT).keys(plan.view);

@@ -2,6 +2,8 @@
 //!
 //! Every end keeps the external events and the results in the inbox. After a failure or a termination, the orchestration
 //! also keeps what arrives later and would not come a second time: results, and the events of other orchestrations.
+//!
+//! A repair can use no more than fits into a history. Further external events are only counted, so that a preview can name them.
 
 use bytes::Bytes;
 use durahub_proto::wire::history_event::EventType;
@@ -9,6 +11,7 @@ use durahub_proto::wire::history_event::EventType;
 use super::Plan;
 use crate::Event;
 use crate::event::{EventCategory, event_type};
+use crate::sizes::InstanceSizes;
 use crate::state::tables::KEPT_EVENTS;
 use crate::state::{InstanceKey, InstanceRecord};
 
@@ -25,9 +28,24 @@ impl Plan<'_> {
                 event_type(&event),
                 Some(EventType::EntityOperationCompleted(_) | EventType::EntityOperationFailed(_))
             );
-        if is_useful {
+        if !is_useful {
+            return;
+        }
+        let bytes = record.kept_bytes + event.len() as u64;
+        let is_full = record.dropped_events > 0
+            || InstanceSizes::exceeds(
+                self.limits.history_events,
+                u64::from(record.kept_events) + 1,
+            )
+            || InstanceSizes::exceeds(self.limits.history_bytes, bytes);
+        if !is_full {
             self.push(Event::EventKept { at: at.clone(), number: record.kept_events, event });
-            record.kept_events += 1;
+            (record.kept_events, record.kept_bytes) = (record.kept_events + 1, bytes);
+        } else if matches!(event_type(&event), Some(EventType::EventRaised(_))) {
+            record.dropped_events = record.dropped_events.saturating_add(1);
+        } else {
+            // A repair then sends each step without a result again.
+            record.keeps_results = false;
         }
     }
 

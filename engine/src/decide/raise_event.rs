@@ -12,9 +12,6 @@ use crate::sizes::InstanceSizes;
 use crate::state::InstanceKey;
 use crate::{Event, read};
 
-/// An ended orchestration with this many kept events drops the further events of other orchestrations.
-const KEPT_MAX: u32 = 1000;
-
 pub(crate) fn raise_event(plan: &mut Plan<'_>, command: RaiseEvent) -> CommandResult {
     let wire::RaiseEventRequest { instance_id, name, input } = command.request;
     let at = InstanceKey::new(command.hub, instance_id);
@@ -49,7 +46,7 @@ pub(crate) fn raise_by_message(
         // event later, but an orchestration cannot.
         plan.add_to_inbox(at, &mut record, event);
         plan.push(Event::InstanceWritten { at: at.clone(), record: Box::new(record) });
-    } else if record.kept_events < KEPT_MAX {
+    } else {
         plan.receive_result(at, record, event);
     }
 }

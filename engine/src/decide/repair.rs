@@ -50,7 +50,7 @@ pub(super) fn repair(plan: &mut Plan<'_>, command: Repair) -> CommandResult {
 /// Handles the message of a repaired parent that needs a result from its child (R4.77).
 pub(super) fn repair_by_parent(plan: &mut Plan<'_>, at: &InstanceKey, message: RewindMessage) {
     use OrchestrationStatus::{Canceled, Failed, Terminated};
-    let is_repeated = message.need() == ChildNeed::NewResult;
+    let need = message.need();
     let RewindMessage { start, previous_link, reason, options, .. } = message;
     let Some(Parent { info, link }) = start.parent.clone() else { return };
     let parent = start.parent.as_ref().map_or("", Parent::instance);
@@ -58,6 +58,9 @@ pub(super) fn repair_by_parent(plan: &mut Plan<'_>, at: &InstanceKey, message: R
     else {
         return start_by_message(plan, at, start);
     };
+    let deferred_at = options.as_ref().and_then(|it| it.deferred_at);
+    let has_ended_later = deferred_at.is_some_and(|time| old.completed > Some(time));
+    let is_repeated = need == ChildNeed::NewResult && !has_ended_later;
     if is_repeated && matches!(old.status(), Terminated | Canceled) {
         return start_by_message(plan, at, start);
     }
@@ -209,6 +212,8 @@ fn next_generation(
         hold: None,
         interventions: Vec::new(),
         kept_events: 0,
+        kept_bytes: 0,
+        dropped_events: 0,
         keeps_results: false,
         has_deferred_children: false,
         next_attempts: Vec::new(),
@@ -226,6 +231,10 @@ fn continue_steps(
     request: &RepairRequest<'_>,
 ) {
     let needs: BTreeMap<_, _> = rewrite.children.iter().copied().collect();
+    let options = request.options.map(|it| RepairOptions {
+        deferred_at: it.deferred_at.or_else(|| it.defers_children.then_some(plan.stamp.now)),
+        ..it.of_child()
+    });
     for (number, step) in past.steps.iter().enumerate().filter(|(_, it)| rewrite.keeps(it.first)) {
         match (past.event(step.first), &step.child) {
             (Some(EventType::TimerCreated(created)), _) if step.last.is_none() => {
@@ -255,7 +264,7 @@ fn continue_steps(
                     previous_link: child.link(old),
                     reason: request.reason.clone(),
                     need: Some(child.need(*need).into()),
-                    options: request.options.map(RepairOptions::of_child),
+                    options: options.clone(),
                 });
                 record.pending += u32::from(message.is_some());
                 let child = ChildRecord {

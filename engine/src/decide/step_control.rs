@@ -103,7 +103,12 @@ fn change_activity(
 pub(super) fn next_attempt(history: &History, step: &Step) -> Option<NextAttempt> {
     let EventType::TaskScheduled(task) = history.event(step.first)? else { return None };
     let (name, input_hash) = (task.name.clone(), hash_input(task.input.as_ref()));
-    Some(NextAttempt { name, input_hash, ..Default::default() })
+    Some(NextAttempt {
+        name,
+        input_hash,
+        task_id: history.events[step.first].event_id,
+        ..Default::default()
+    })
 }
 
 /// Python repeats an unset input as an empty one.
@@ -131,7 +136,8 @@ impl TurnCommit {
         task: &wire::ScheduleTaskAction,
     ) -> bool {
         let is_meant = |it: &NextAttempt| {
-            it.name == task.name && it.input_hash == hash_input(task.input.as_ref())
+            it.name == task.name
+                && (it.task_id == id || it.input_hash == hash_input(task.input.as_ref()))
         };
         let Some(index) = self.due_attempts.iter().position(is_meant) else { return false };
         let NextAttempt { result, failure, .. } = self.due_attempts.remove(index);

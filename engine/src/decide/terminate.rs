@@ -120,7 +120,7 @@ impl TurnCommit {
             answer.as_ref().map_or(Some(OrchestrationStatus::Failed), SortedActions::status);
         let mut termination = self.appended.iter().find_map(termination_in);
         if termination.is_none() && status == Some(OrchestrationStatus::Failed) {
-            let mut later = read::inbox(plan.view, &self.at, self.processed).into_iter();
+            let mut later = read::inbox_one_by_one(plan.view, &self.at, self.processed);
             let event = later.find(|(_, event)| termination_in(event).is_some());
             termination = event.as_ref().and_then(|(_, event)| termination_in(event));
             self.appended.extend(event.map(|(_, event)| event));

@@ -359,20 +359,18 @@ impl TurnCommit {
         if !plan.has(Feature::KeptEvents) {
             return plan.clear_inbox(&self.at);
         }
-        let mut unprocessed = Vec::new();
-        for (position, event) in read::inbox(plan.view, &self.at, self.processed) {
-            plan.push(Event::EventTaken { at: self.at.clone(), position });
-            unprocessed.push(event);
-        }
-        if self.record.terminating && self.record.termination_cascade.is_none() {
-            self.record.termination_cascade = cascade_in(&unprocessed);
-        }
-        for event in
-            unprocessed.into_iter().chain(self.results.drain(..)).chain(self.to_self.drain(..))
-        {
-            plan.keep_event(&self.at, &mut self.record, event);
-        }
         self.record.keeps_results = status != OrchestrationStatus::Completed;
+        let (view, at) = (plan.view, self.at.clone());
+        for (position, event) in read::inbox_one_by_one(view, &at, self.processed) {
+            plan.push(Event::EventTaken { at: at.clone(), position });
+            if self.record.terminating && self.record.termination_cascade.is_none() {
+                self.record.termination_cascade = cascade_in([&event]);
+            }
+            plan.keep_event(&at, &mut self.record, event);
+        }
+        for event in self.results.drain(..).chain(self.to_self.drain(..)) {
+            plan.keep_event(&at, &mut self.record, event);
+        }
         self.record.next_attempts.clear();
     }
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::query::{GetHistoryPart, HistoryPartAnswer};
 use crate::state::keys::Raw;
 use crate::state::tables::HISTORY;
-use crate::state::{ChunkEvents, InstanceKey};
+use crate::state::{ChunkEvents, InstanceKey, InstanceRecord};
 use crate::view::{View, continue_if};
 
 /// Returns the encoded history events of a generation. `count` is their number.
@@ -72,4 +72,20 @@ impl GetHistoryPart {
         });
         (next > *from).then_some(HistoryPart { events, next })
     }
+}
+
+/// Returns about the last 256 events of a history, or fewer if they have more than about 256 KiB. Jobs replicate a result that
+/// depends on this choice.
+pub(crate) fn last_events(
+    view: &dyn View,
+    at: &InstanceKey,
+    record: &InstanceRecord,
+) -> Vec<Bytes> {
+    let average =
+        record.history_bytes.checked_div(record.history_events.into()).unwrap_or(1).max(1);
+    let count = ((256 << 10) / average).clamp(16, 256) as u32;
+    let from = record.history_events.saturating_sub(count).min(record.last_chunk);
+    let rows =
+        HISTORY.with((at, record.generation)).from((at, record.generation, from)).values(view);
+    rows.into_iter().flat_map(|Raw(row)| ChunkEvents::of(row)).collect()
 }

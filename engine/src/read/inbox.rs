@@ -15,6 +15,16 @@ pub(crate) fn inbox(view: &dyn View, at: &InstanceKey, after: Option<Position>) 
     events(view, &rows_after(at, after))
 }
 
+/// Like [`inbox`], but reads one event at a time, because an inbox can be larger than the memory of a command.
+pub(crate) fn inbox_one_by_one(
+    view: &dyn View,
+    at: &InstanceKey,
+    after: Option<Position>,
+) -> impl Iterator<Item = (Position, Bytes)> {
+    let positions = rows_after(at, after).keys(view).into_iter();
+    positions.filter_map(|(at, position)| Some((position, INBOX.get(view, (at, position))?.0)))
+}
+
 /// Returns the inbox of an active orchestration, or the kept events of an ended one.
 pub(crate) fn unprocessed_events(
     view: &dyn View,

@@ -39,10 +39,13 @@ pub use entity::{
 };
 pub(crate) use entity::{first_in_main, lock_request_of, operations_of};
 pub use entity_locks::{EntityLock, LockParty};
+pub(crate) use history::last_events;
 pub use history::{HistoryPart, events, events_in};
 pub(crate) use hubs::hub_closed;
 pub use hubs::{deleted_hubs, has_instances, hub, hubs};
-pub(crate) use inbox::{first_event, first_position, inbox, inbox_positions, unprocessed_events};
+pub(crate) use inbox::{
+    first_event, first_position, inbox, inbox_one_by_one, inbox_positions, unprocessed_events,
+};
 pub(crate) use instance::{active, completion, input};
 pub use instance::{excerpt, head, short_error_type, state, wraps_step_error};
 pub use jobs::{GetJobs, JobsAnswer, running_jobs};

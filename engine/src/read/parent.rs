@@ -31,6 +31,11 @@ pub struct ParentAnswer {
 }
 
 impl ParentAnswer {
+    /// Whether any parent can need a child that has ended with `status`.
+    pub fn matters_for(status: OrchestrationStatus) -> bool {
+        matches!(status, OrchestrationStatus::Completed | OrchestrationStatus::Failed)
+    }
+
     /// Whether a rewind of the parent may need a child that has ended with `status`. Without the child, the rewind would start
     /// it from its beginning.
     pub fn may_need(self, status: OrchestrationStatus) -> bool {

@@ -42,10 +42,12 @@ pub fn check_last_turn(
     }
     let at = turn.at();
     let record = read::active(view, &at, turn.generation)?;
-    let events = read::events(view, &at, turn.generation, turn.history_events);
-    let highest_id =
-        events.iter().filter_map(|it| EventId::decode(&it[..]).ok()).map(|it| it.id).max()?;
-    if actions.iter().all(|action| action.id > highest_id) {
+    // The ids grow, so the last events usually show that all actions are new.
+    let last_events = read::last_events(view, &at, &record);
+    let ids = last_events.iter().filter_map(|it| EventId::decode(&it[..]).ok()).map(|it| it.id);
+    let is_whole = last_events.len() == record.history_events as usize;
+    let highest_id = ids.max().unwrap_or(i32::MIN);
+    if (highest_id > 0 || is_whole) && actions.iter().all(|action| action.id > highest_id) {
         return None;
     }
 
@@ -57,8 +59,20 @@ pub fn check_last_turn(
             matches!(it.orchestrator_action_type, Some(Action::CompleteOrchestration(_)))
         });
     } else {
-        let known: BTreeSet<_> =
-            requests(&history).map(|(id, it)| (id, it.kind, history.name(it))).collect();
+        // Python gives a retry the id of the failed attempt.
+        let fired =
+            timers_after_failures(&history).filter(|(_, timer)| timer.last >= Some(history.stored));
+        let retry_turns: BTreeSet<_> = fired.map(|(_, timer)| history.turns[timer.first]).collect();
+        let mut known = BTreeSet::new();
+        for (id, step) in requests(&history) {
+            let key = (id, step.kind, history.name(step));
+            match history.failure(step).and(step.last) {
+                Some(failure) if retry_turns.contains(&history.turns[failure]) => {
+                    known.remove(&key)
+                }
+                _ => known.insert(key),
+            };
+        }
         actions.retain(|it| {
             request_of(it).is_none_or(|(kind, name)| !known.contains(&(it.id, kind, name)))
         });
@@ -83,7 +97,7 @@ fn may_come_from_replay(error: &TaskFailureDetails) -> bool {
 /// The SDKs number their actions in order, and the end gets the next number.
 fn stops_early(history: &History, end_id: i32, actions: &[OrchestratorAction]) -> bool {
     // Python compares `retry_timeout` with the real time, so a later replay can give up where an earlier one has retried.
-    if requests(history).any(|(id, step)| id == end_id && step.is_retry_timer) {
+    if timers_after_failures(history).any(|(id, _)| id == end_id) {
         return false;
     }
     let ids: BTreeSet<_> = requests(history).map(|(id, _)| id).collect();
@@ -94,6 +108,15 @@ fn stops_early(history: &History, end_id: i32, actions: &[OrchestratorAction]) -
     let ends_inside =
         ids.first().zip(ids.last()).is_some_and(|(first, last)| (*first..=*last).contains(&end_id));
     ends_inside || actions.iter().any(|it| ids.contains(&it.id) && !failed.contains(&it.id))
+}
+
+/// The timers that may be those of retries, with their ids.
+fn timers_after_failures(history: &History) -> impl Iterator<Item = (i32, &Step)> {
+    let failures = history.steps.iter().filter_map(|step| history.failure(step).and(step.last));
+    let turns: BTreeSet<_> = failures.map(|failure| history.turns[failure]).collect();
+    requests(history).filter(move |(_, it)| {
+        it.kind == StepKind::Timer && turns.contains(&history.turns[it.first])
+    })
 }
 
 /// The steps that the orchestrator has begun, with their ids.

@@ -12,6 +12,9 @@ use crate::state::message::ParentRef;
 use crate::state::{InstanceKey, InstanceRecord, SkipReason};
 use crate::view::View;
 
+/// A preview searches the start of a child among this many messages. Beyond them, it takes a missing child for a purged one.
+const MESSAGES_MAX: usize = 4096;
+
 /// Identifies the step of a reset.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct StepRef {
@@ -188,6 +191,17 @@ impl GetRepair {
                 answer
                     .steps
                     .extend(timers.map(|it| group(&history, (it, StepEffect::FiresAtOnce))));
+                answer.steps.extend((record.dropped_events > 0 && !is_forgotten).then(|| {
+                    StepGroup {
+                        effect: StepEffect::Dropped.into(),
+                        kind: StepKind::EventReceived.into(),
+                        name: "An event beyond the limits of a history".to_owned(),
+                        count: record.dropped_events,
+                        instance: history.instance.clone(),
+                        number: history.steps.len() as u32,
+                        further_instances: 0,
+                    }
+                }));
                 answer.step = rewrite.step.map(|step| step as u32);
                 answer.compensation = rewrite.step.and_then(|step| compensation(&history, step));
                 answer.children = self.child_checks(view, &history, &rewrite);
@@ -259,7 +273,7 @@ impl GetRepair {
         let has_open_child =
             rewrite.children.iter().any(|(it, _)| history.steps[*it].last.is_none());
         let outbox =
-            if has_open_child { read::outbox_after(view, None, usize::MAX) } else { Vec::new() };
+            if has_open_child { read::outbox_after(view, None, MESSAGES_MAX) } else { Vec::new() };
         let receivers: BTreeSet<_> = outbox.into_iter().map(|(_, receiver)| receiver).collect();
         let check = |(number, need): &(usize, ChildNeed)| {
             let step = &history.steps[*number];

@@ -27,7 +27,8 @@ pub(super) fn reset(
     let keeps_calls =
         knows_open_calls(record, options) && !history.steps[target..].iter().any(is_open_call);
     let mut rewrite = Rewrite { end, step: Some(target), keeps_calls, ..Default::default() };
-    let dropped = dropped_events(history, target, options.unwrap_or(&RepairOptions::default()))?;
+    let dropped =
+        options.map_or_else(|| Ok(BTreeSet::new()), |it| dropped_events(history, target, it))?;
     // The orchestrator sends its events to itself again, so they must not also arrive from the old history.
     let mut own_events: BTreeMap<_, usize> = BTreeMap::new();
     for (number, step) in history.steps.iter().enumerate() {

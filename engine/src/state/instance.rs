@@ -155,6 +155,12 @@ pub struct InstanceRecord {
     /// The results that operators have given to attempts that have not begun.
     #[prost(message, repeated, tag = "91")]
     pub next_attempts: Vec<NextAttempt>,
+    /// Size of the kept events, in bytes.
+    #[prost(uint64, tag = "92")]
+    pub kept_bytes: u64,
+    /// Number of the external events that an ended orchestration had no room to keep.
+    #[prost(uint32, tag = "93")]
+    pub dropped_events: u32,
 }
 
 /// A termination that also applies to the children. They receive it when their parent has ended.

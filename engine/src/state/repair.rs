@@ -91,6 +91,9 @@ pub struct NextAttempt {
     /// Id of the timer of the retry. Only the turn in which it fires can use the result. Without a timer, only the next turn.
     #[prost(int32, optional, tag = "5")]
     pub timer_id: Option<i32>,
+    /// Id of the failed attempt. New code can give the next attempt another input, but a rewind and Python keep the id.
+    #[prost(int32, tag = "6")]
+    pub task_id: i32,
 }
 
 impl InstanceRecord {

@@ -18,7 +18,7 @@ use durahub_proto::wire::{self, OrchestrationStatus};
 
 use super::HUB;
 use super::builders::{
-    complete, complete_turn, event_type, key, raise_event, rewind, start, start_request,
+    complete, complete_turn, event_type, key, raise_event, start, start_request,
 };
 use super::partition::{encoded_history, next_turn};
 use super::seeds::run_cases;
@@ -69,7 +69,10 @@ fn parents() -> impl Iterator<Item = String> {
 
 impl MessageSimulation {
     fn with_seed(seed: u64) -> MessageSimulation {
-        Simulation::new(seed, 3, Messages::default(), |_, _| {})
+        let mut simulation = Simulation::new(seed, 3, Messages::default(), |_, _| {});
+        // These parents begin new steps after a failure, which only the old rewind accepts.
+        simulation.command_set = 0;
+        simulation
     }
 
     fn run(&mut self) {
@@ -109,7 +112,7 @@ impl MessageSimulation {
 
     /// Rewinds an instance if it has failed. Returns whether it had failed.
     fn rewind(&mut self, instance: &str) -> bool {
-        match self.send(instance, rewind(instance, None)) {
+        match self.send_rewind(instance) {
             Ok(_) => self.counts.add("rewind", 1),
             Err(Rejection::NotFailed { .. } | Rejection::NotFound { .. }) => return false,
             other => panic!("{other:?}"),

@@ -8,11 +8,12 @@ use std::collections::BTreeSet;
 use durahub_proto::wire;
 use durahub_proto::wire::orchestrator_action::OrchestratorActionType as Action;
 
-use super::builders::action;
+use super::HUB;
+use super::builders::{action, key, rewind};
 use super::index_checks::check_index;
 use super::partition::{Rows, TestPartition, outbox};
 use super::seeds::{Counts, Random, command_set_of};
-use crate::command::{Deliver, Delivery, TruncateOutbox};
+use crate::command::{Deliver, Delivery, Repair, RepairOptions, Revision, TruncateOutbox};
 use crate::state::Position;
 use crate::{Command, CommandResult, read};
 
@@ -88,6 +89,26 @@ impl<S> Simulation<S> {
     /// Applies a command to the partition that stores an instance.
     pub(crate) fn send(&mut self, instance: &str, command: Command) -> CommandResult {
         self.apply(self.partition_of(instance), command)
+    }
+
+    /// Sends the rewind that a node with the simulation's command set would send. Nobody checks the descendants.
+    pub(crate) fn send_rewind(&mut self, instance: &str) -> CommandResult {
+        let command = match read::head(self.rows_of(instance), &key(instance)) {
+            Some(record)
+                if self.command_set > 0 && record.status() == wire::OrchestrationStatus::Failed =>
+            {
+                let (revision, options) = (Revision::of(&record), Some(RepairOptions::default()));
+                Command::Repair(Repair {
+                    hub: HUB,
+                    instance: instance.into(),
+                    revision,
+                    options,
+                    ..Default::default()
+                })
+            }
+            _ => rewind(instance, None),
+        };
+        self.send(instance, command)
     }
 
     pub(crate) fn apply(&mut self, partition: u32, command: Command) -> CommandResult {

@@ -61,7 +61,7 @@ impl StepAction {
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(crate) struct StepRequest {
     pub(crate) action: StepAction,
-    /// For `complete`: the result as text. The SDKs expect JSON in this text.
+    /// For `complete`: the result as text. The SDKs expect JSON in this text. A value that is no string stands for its own JSON.
     #[serde(default, deserialize_with = "payload::text_or_json")]
     pub(crate) result: Option<String>,
     /// For `fail`: the error message. At most 4 KiB.

@@ -49,29 +49,21 @@ struct Started {
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct EventRequest {
-    /// The data as text. The SDKs expect JSON in this text.
+    /// The data as text. The SDKs expect JSON in this text. A value that is no string stands for its own JSON.
     #[serde(default, deserialize_with = "payload::text_or_json")]
     input: Option<String>,
 }
 
-/// The reason of an action.
+/// The reason of an action, and the options of a rewind.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct ReasonRequest {
     /// The history stores this text.
     reason: Option<String>,
-}
-
-/// Options of a rewind.
-#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct RewindRequest {
-    /// The history stores this text.
-    reason: Option<String>,
-    /// Repeats the last failed steps even if the orchestrator has ended with an error of its own.
+    /// For a rewind: repeats the last failed steps even if the orchestrator has ended with an error of its own.
     #[serde(default)]
     repeat_failed: bool,
-    /// Moves the open timers by the time since the failure.
+    /// For a rewind: moves the open timers by the time since the failure.
     #[serde(default)]
     shift_timers: bool,
 }
@@ -262,12 +254,9 @@ async fn resume_orchestration(request: ApiRequest) -> Result<StatusCode, Problem
 ///
 /// The request fails if new steps have followed the failure. The preview shows this beforehand.
 #[utoipa::path(post, path = "/hubs/{hub}/orchestrations/{id}/rewind", tag = "Orchestrations",
-    request_body = RewindRequest, responses((status = 204)))]
+    request_body = ReasonRequest, responses((status = 204)))]
 async fn rewind_orchestration(request: ApiRequest) -> Result<StatusCode, Problem> {
-    let RewindRequest { reason, repeat_failed, shift_timers } = request.json()?;
-    let repair = RepairOptions { repeat_failed, shift_timers, drop_events: Vec::new() };
-    act(&request, Action::Rewind, ActionOptions { payload: reason, repair, ..Default::default() })
-        .await
+    act_with_reason(&request, Action::Rewind).await
 }
 
 /// Requests the termination of an orchestration. The status changes a moment later.
@@ -304,8 +293,13 @@ async fn purge_orchestration(request: ApiRequest) -> Result<StatusCode, Problem>
 }
 
 async fn act_with_reason(request: &ApiRequest, action: Action) -> Result<StatusCode, Problem> {
-    let payload = request.json::<ReasonRequest>()?.reason;
-    act(request, action, ActionOptions { payload, ..Default::default() }).await
+    let ReasonRequest { reason, repeat_failed, shift_timers } = request.json()?;
+    if action != Action::Rewind && (repeat_failed || shift_timers) {
+        let field = if repeat_failed { "repeatFailed" } else { "shiftTimers" };
+        return Err(invalid(field, "only a rewind has this option; omit it"));
+    }
+    let repair = RepairOptions { repeat_failed, shift_timers, drop_events: Vec::new() };
+    act(request, action, ActionOptions { payload: reason, repair, ..Default::default() }).await
 }
 
 async fn act(

@@ -53,7 +53,7 @@ async fn reset_orchestration(request: ApiRequest) -> Result<StatusCode, Problem>
 
 /// Sends an open activity again, completes it or fails it, or fires a timer.
 ///
-/// For an activity that waits for its retry, the action applies to the next attempt. `complete` for the failed step of a failed
+/// For an activity that waits for its retry, `complete` and `fail` apply to the next attempt. `complete` for the failed step of a failed
 /// orchestration also rewinds the orchestration.
 #[utoipa::path(post, path = "/hubs/{hub}/orchestrations/{id}/steps/{step}/control", tag = "Orchestrations",
     request_body = StepRequest, responses((status = 204)))]

@@ -86,7 +86,8 @@ class Case:
             self.hub.send("PUT", "/limits/orchestration/root", {"concurrent": 1})
         if chance() < 0.25:
             self.activity_limit = self.random.choice([1, 2])
-            self.hub.send("PUT", "/limits/activity/s*", {"concurrent": self.activity_limit, "graceMilliseconds": 1000})
+            # A run that an operator has given up keeps its permit only for the grace period, so every run must be shorter.
+            self.hub.send("PUT", "/limits/activity/s*", {"concurrent": self.activity_limit, "graceMilliseconds": 4000})
         self.note(f"settings {settings}, limit of the root: {self.has_root_limit}, of activities: {self.activity_limit}")
         broken = [it for it in self.activities if chance() < 0.2]
         hanging = [self.random.choice(self.activities)] if chance() < 0.15 else []

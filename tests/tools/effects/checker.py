@@ -120,6 +120,7 @@ class Checker:
 
     def check_activity_limit(self, lines, limit):
         running = 0
-        for words in lines:
+        # The limit does not match the activity of a wrong deploy.
+        for words in (it for it in lines if it[1] != "wrong"):
             running += {"begin": 1, "end": -1}.get(words[0], 0)
             require(running <= limit, 5, f"{running} activities have run at once, the limit is {limit}")

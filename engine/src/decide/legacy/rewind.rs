@@ -27,6 +27,10 @@ pub(crate) fn rewind(plan: &mut Plan<'_>, command: Rewind) -> CommandResult {
     if record.status() != OrchestrationStatus::Failed {
         return Err(Rejection::NotFailed { instance: at.instance });
     }
+    // Only a node that has not yet learned the cluster's command set sends this command for such an orchestration.
+    if record.keeps_results || record.kept_events > 0 {
+        return Err(Rejection::InstanceChanged { instance: at.instance });
+    }
     if failed_in_critical_section(plan, &at, &record) {
         return Err(Rejection::LocksLost { instance: at.instance });
     }

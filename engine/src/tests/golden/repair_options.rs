@@ -22,6 +22,7 @@ pub(super) fn records() -> Vec<Entry> {
         dropped_events: vec![Default::default()],
         forgotten_senders: vec!["c".into()],
         defers_children: true,
+        deferred_at: Some(5),
     };
     let completes = StepResult { step: 3, result: text() };
     let repair = Repair {
@@ -35,10 +36,13 @@ pub(super) fn records() -> Vec<Entry> {
         result: text(),
         failure: Some(failure()),
         timer_id: Some(6),
+        task_id: 7,
     };
     let instance = InstanceRecord {
         kept_events: 2,
         keeps_results: true,
+        kept_bytes: 9,
+        dropped_events: 3,
         calls_since: Some(5),
         has_deferred_children: true,
         next_attempts: vec![Default::default()],
@@ -62,11 +66,14 @@ pub(super) fn records() -> Vec<Entry> {
         ..Default::default()
     };
     vec![
-        record(options, &["0801 1001 1a00 220163 2801"]),
+        record(options, &["0801 1001 1a00 220163 2801 3005"]),
         record(completes, &["0803 12030a0174"]),
         record(repair, &["2a00 32021001 3a07080312030a0174"]),
-        record(attempt, &["0a0141 110500000000000000 1a030a0174 220a0a044f6f707312026e6f 2806"]),
-        record(instance, &["b80502 c00501 c80505 d00501 da0500"]),
+        record(
+            attempt,
+            &["0a0141 110500000000000000 1a030a0174 220a0a044f6f707312026e6f 2806 3007"],
+        ),
+        record(instance, &["b80502 c00501 c80505 d00501 da0500 e00509 e80503"]),
         record(query, &["0a00 2a021001 30959a97ece39fe7cb17 3805 4001"]),
         record(group, &["3804"]),
         record(compensation, &["0a023804 1200"]),

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use durahub_proto::wire;
 
 use super::{HUB, LockSimulation, accounts, key, tellers};
-use crate::command::{ClearHub, CompleteBatch};
+use crate::command::{ClearHub, CompleteBatch, Sweep};
 use crate::{Command, Reply, read};
 
 impl LockSimulation {
@@ -90,6 +90,7 @@ impl LockSimulation {
                 0 => drop(self.run_turn(&teller)),
                 1 => self.commit_late_batch(),
                 2 => self.fire_timers(),
+                3 => drop(self.apply(partition, Command::Sweep(Sweep {}))),
                 _ => self.random_delivery_step(7),
             }
         }

@@ -29,7 +29,7 @@ use durahub_proto::wire::{self, OrchestrationStatus};
 use self::orchestrator::SectionView;
 use super::HUB;
 use super::builders::{
-    complete, complete_turn, event_type, key, raise_event, rewind, start, start_request, terminate,
+    complete, complete_turn, event_type, key, raise_event, start, start_request, terminate,
 };
 use super::index_checks::check_entity_index;
 use super::partition::next_turn;
@@ -217,7 +217,7 @@ impl LockSimulation {
             1 if self.random.one_in(2) => self.start(&teller, true),
             2 => {
                 // The engine rejects a rewind unless the orchestration has failed, so the test ignores the result.
-                let _ = self.send(&teller, rewind(&teller, None));
+                let _ = self.send_rewind(&teller);
             }
             3 => self.fire_timers(),
             _ => {

@@ -94,6 +94,29 @@ fn the_inbox_of_an_ended_orchestration_arrives_once_after_a_repair() {
 }
 
 #[test]
+fn a_preview_names_the_events_that_no_history_has_room_for() {
+    let mut partition = TestPartition::upgraded();
+    partition.limits.history_bytes = 2500;
+    let turn = partition.next_turn("a").unwrap().id;
+    for size in [1000, 1000, 1000, 1] {
+        partition.propose(raise_event("a", "go", Some("1".repeat(size).into())));
+    }
+    partition.complete_turn(&turn, vec![fail("KeyError")]);
+
+    let steps = partition.preview(None, Some(RepairOptions::default())).0.steps();
+    assert_eq!(
+        steps.iter().map(|it| (it.effect(), it.count)).collect::<Vec<_>>(),
+        [(StepEffect::Dropped, 2)]
+    );
+    assert!(
+        !partition.propose(rewind("a", None)).is_ok(),
+        "the old rewind would lose the kept events"
+    );
+    partition.try_repair(None).unwrap();
+    assert_eq!(partition.news().len(), 2);
+}
+
+#[test]
 fn a_purge_and_a_restart_delete_the_kept_events() {
     let targets = vec![PurgeTarget { instance: "a".into(), generation: 0 }];
     let purge = Command::Purge(Purge { hub: HUB, targets, ..Default::default() });

@@ -129,6 +129,26 @@ fn deferred_children_continue_after_the_first_turn_of_their_parent() {
 }
 
 #[test]
+fn a_child_that_ends_while_its_message_is_deferred_keeps_this_end() {
+    for is_terminated in [true, false] {
+        let mut partition = with_child();
+        partition.answer("a", vec![fail("KeyError")]);
+        let options = Some(RepairOptions { defers_children: true, ..Default::default() });
+        assert_eq!(partition.try_repair_with(None, options), Ok(Vec::new()));
+
+        partition.now += 1000;
+        match is_terminated {
+            true => partition.propose(terminate("c", None, false)),
+            false => partition.answer("c", vec![fail("KeyError")]),
+        };
+        partition.deliver_messages();
+        partition.answer("a", Vec::new());
+        assert!(partition.record("c").is_terminal());
+        assert!(matches!(&partition.news()[..], [one] if one.starts_with("SubFailed")));
+    }
+}
+
+#[test]
 fn a_parent_needs_a_child_only_while_a_rewind_could_use_it() {
     let is_needed = |partition: &TestPartition| {
         let child = partition.record("c");

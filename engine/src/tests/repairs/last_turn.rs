@@ -1,10 +1,10 @@
 //! The check of the answer with which a worker fails an orchestration (R4.27).
 
-use durahub_proto::wire::OrchestratorAction;
+use durahub_proto::wire::{OrchestrationStatus, OrchestratorAction};
 
 use super::partition::*;
 use crate::repair::check_last_turn;
-use crate::tests::builders::schedule_activity;
+use crate::tests::builders::{action, complete, schedule_activity};
 use crate::tests::partition::TestPartition;
 
 /// Returns the ids of the actions that remain, and whether a task hub with `hold` holds the orchestration.
@@ -42,4 +42,27 @@ fn the_error_of_a_step_is_never_held() {
     {
         assert_eq!(check(&partition, vec![signal(2), error]), (vec![2], false));
     }
+}
+
+/// R4.19.
+#[test]
+fn python_may_retry_in_its_last_turn_or_give_up_before_its_first_retry() {
+    let mut partition = TestPartition::upgraded();
+    let mail = partition.answer("a", vec![schedule_activity(1)]).ready_activities();
+    partition.fail_activity(&mail[0]);
+    partition.answer("a", vec![timer(2, partition.now)]);
+    partition.fire_timers();
+
+    let end = action(3, complete(OrchestrationStatus::Completed));
+    assert_eq!(check(&partition, vec![schedule_activity(1), end]), (vec![1, 3], false));
+    assert_eq!(check(&partition, vec![fail_with(2, "RuntimeError", "no mail")]), (vec![2], false));
+}
+
+#[test]
+fn a_request_counts_however_many_events_have_followed_it() {
+    let mut partition = TestPartition::upgraded();
+    partition.answer("a", vec![signal(1)]);
+    (0..300).for_each(|_| drop(partition.answer("a", Vec::new())));
+    partition.raise_event("a", "go");
+    assert_eq!(check(&partition, vec![signal(1), fail_with(2, "KeyError", "")]), (vec![2], true));
 }

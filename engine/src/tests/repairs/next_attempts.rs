@@ -1,5 +1,8 @@
 //! Steps with a retry policy: their search, their control, and their rewind.
 
+use durahub_proto::wire::ScheduleTaskAction;
+use durahub_proto::wire::orchestrator_action::OrchestratorActionType as Action;
+
 use super::number;
 use super::partition::*;
 use crate::Command;
@@ -88,7 +91,14 @@ fn a_rewind_can_give_the_failed_step_a_result() {
     let (_, mut repair) = partition.preview(None, Some(RepairOptions::default()));
     repair.completes = Some(StepResult { step: 0, result: Some("skipped".into()) });
     assert!(partition.propose(Command::Repair(repair)).is_ok());
-    assert_eq!(partition.answer("a", vec![schedule_activity(1)]).ready_activities(), []);
+    let with_new_input =
+        ScheduleTaskAction { name: "A".into(), input: Some("new".into()), ..Default::default() };
+    assert_eq!(
+        partition
+            .answer("a", vec![action(1, Action::ScheduleTask(with_new_input))])
+            .ready_activities(),
+        []
+    );
     assert_eq!(partition.news(), ["TaskCompleted#-1(1) \"skipped\""]);
 }
 
