@@ -42,11 +42,13 @@ class Checker:
         self.completed_by_operator = set()
         # Whether an operator has ended or repaired a part of the family alone. Its other parts may then see old work.
         self.is_family_cut = False
+        self.is_repaired = False
 
     def announce(self, name):
         self.announced[name] += 1
 
     def accept_preview(self, preview):
+        self.is_repaired = True
         for step in preview["steps"]:
             self.announced[step["name"]] += step["count"] * (step["effect"] in REPEATING)
 
@@ -73,8 +75,11 @@ class Checker:
             require(not is_needless, 1, f"a rewind starts {step['name']} from its beginning, although nobody has ended or purged it")
 
     def check_refusal(self, refusal):
-        """Only a compensation or a wrong deploy begins new steps after a failure."""
-        if " has begun " in refusal:
+        """Only a compensation or a wrong deploy begins new steps after a failure.
+
+        After a repair, the timer of a retry can begin in a later turn than its failure. The manual then prescribes a reset.
+        """
+        if " has begun " in refusal and not self.is_repaired:
             later = refusal.split(" has begun ")[1].split(";")[0]
             require(any(word.startswith(("s", "wrong")) and word != "step" for word in later.split()), 6, refusal)
 

@@ -123,3 +123,34 @@ fn a_rewind_repeats_a_step_whose_retries_are_used_up() {
     let timers = history.iter().map(show_brief).filter(|event| event.starts_with("Timer"));
     assert_eq!(timers.collect::<Vec<_>>(), ["TimerCreated#2", "TimerFired#-1(2)"]);
 }
+
+/// The replay does not create the last timer of the repeated step again, so it gives lower ids to the later requests.
+#[test]
+fn a_rewind_closes_the_gap_in_the_ids_that_the_last_timer_leaves() {
+    let other = |id| {
+        action(
+            id,
+            Action::ScheduleTask(ScheduleTaskAction { name: "B".into(), ..Default::default() }),
+        )
+    };
+    let mut partition = TestPartition::upgraded();
+    let tasks = partition.answer("a", vec![schedule_activity(1), other(2)]).ready_activities();
+    partition.fail_activity(&tasks[0]);
+    partition.answer("a", vec![timer(3, partition.now + 1000)]);
+    partition.fail_activity(&tasks[1]);
+    partition.answer("a", vec![timer(4, partition.now + SECOND)]);
+    partition.now += 2 * SECOND;
+    partition.fire_timers();
+    let retry = partition.answer("a", vec![other(5)]).ready_activities();
+    partition.complete_activity(&retry[0], "1");
+    partition.answer("a", vec![fail("TaskFailedException")]);
+
+    assert_eq!(partition.try_repair(None), Ok(vec![(StepEffect::Repeats, 0)]));
+    let history: Vec<_> =
+        encoded_history(&partition.rows, &key("a")).iter().map(show_brief).collect();
+    for event in
+        ["TimerCreated#3", "TimerFired#-1(3)", "TaskScheduled#4 B", "TaskCompleted#-1(4) \"1\""]
+    {
+        assert!(history.iter().any(|it| it == event), "{event} in {history:?}");
+    }
+}
