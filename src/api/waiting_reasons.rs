@@ -369,11 +369,22 @@ impl WorkStates<'_> {
                     reason.worker.clone_from(worker);
                 }
                 None if state.run == 0 => {
-                    reason.text = format!(
-                        "The worker that executed {what} has disconnected. Another worker gets the work soon."
-                    );
+                    reason.text = format!("The worker that executed {what} has disconnected.");
                 }
                 None => reason.text = format!("A worker has been executing {what}{time}."),
+            }
+            if state.in_doubt {
+                reason.text +=
+                    " The work or its result may have been lost with a connection or a node.";
+            }
+            reason.until = state.sent_again_at.map(timestamp);
+            match &reason.until {
+                Some(until) => {
+                    reason.text +=
+                        &format!(" Without a result, it is sent again {}.", at_time(until));
+                }
+                None if state.run == 0 => reason.text += " Another worker gets the work soon.",
+                None => {}
             }
             return reason;
         }

@@ -86,7 +86,7 @@ fn worker_response(node: u64, worker: ConnectedWorker, used: [u32; 3]) -> own::W
         Some(own::Slots {
             used: used[kind],
             total: worker.capacity.get(kind).copied().unwrap_or_default(),
-            is_filtered: !worker.accepted.is_empty(),
+            is_filtered: worker.accepted.get(kind).is_some_and(|it| !it.all),
             names: worker.accepted.get(kind).map_or_else(Vec::new, |it| it.names.clone()),
         })
     };

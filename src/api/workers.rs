@@ -40,6 +40,7 @@ impl Api {
         request: wire::GetWorkItemsRequest,
         worker: WorkerInfo,
         user_agent: String,
+        forwarded_for: String,
     ) -> WorkerStream {
         let name = self.0.dispatch.metrics.hub_name(hub).to_string();
         // A limit of 0 means that the worker has set none. The log line omits such limits.
@@ -69,7 +70,7 @@ impl Api {
                 () = api.wait_until_hub_deleted(hub) => {}
             }
         };
-        let request = StreamRequest { hub, request, worker, user_agent };
+        let request = StreamRequest { hub, request, worker, user_agent, forwarded_for };
         self.0.dispatch.streams.open(request, closing)
     }
 

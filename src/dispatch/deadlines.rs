@@ -21,7 +21,7 @@ use crate::telemetry::spans::ItemOutcome;
 
 const OVERDUE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Ends overdue leases whose results may have been lost with a node.
+/// Keeps the deadlines of running items up to date, and doubts these items after the loss of a node.
 pub(crate) async fn run_overdue_checks(dispatcher: Arc<Dispatcher>) {
     loop {
         tokio::time::sleep(OVERDUE_CHECK_INTERVAL).await;
@@ -29,9 +29,12 @@ pub(crate) async fn run_overdue_checks(dispatcher: Arc<Dispatcher>) {
         let period = dispatcher.queues.lease_times.overdue + OVERDUE_CHECK_INTERVAL;
         let is_node_lost = dispatcher.node_lost_at.lock().is_some_and(|it| it.elapsed() <= period);
         for hub in dispatcher.queues.hub_ids_where(HubQueue::is_busy) {
-            dispatcher
-                .queues
-                .with_hub(hub, |it| it.expire_overdue(is_node_lost, dispatcher.clock.now()));
+            dispatcher.queues.with_hub(hub, |queue| {
+                if is_node_lost {
+                    queue.doubt_all(dispatcher.clock.now());
+                }
+                queue.update_deadlines();
+            });
         }
     }
 }
@@ -64,6 +67,7 @@ pub(crate) async fn run_deadlines(dispatcher: Arc<Dispatcher>) {
                     "an entity batch takes longer than limits.entity_lease; the next batches have one operation"
                 );
             }
+            end_unread_streams(&dispatcher, hub);
             for (key, lease) in lost {
                 tokio::spawn(record_lost_delivery(
                     dispatcher.clone(),
@@ -93,6 +97,21 @@ pub(crate) async fn run_deadlines(dispatcher: Arc<Dispatcher>) {
             }
             dispatcher.dispatch_ready(hub);
         }
+    }
+}
+
+fn end_unread_streams(dispatcher: &Dispatcher, hub: HubId) {
+    let workers: Vec<_> = dispatcher.queues.with_hub(hub, |queue| {
+        let mut registry = dispatcher.queues.stream_registry.lock();
+        let streams = std::mem::take(&mut queue.unread_streams);
+        streams.into_iter().filter_map(|stream| registry.cancel(stream, queue)).collect()
+    });
+    for worker in workers {
+        tracing::warn!(
+            hub = %dispatcher.metrics.hub_name(hub),
+            worker,
+            "a worker has opened a second stream and does not answer on the first one; the first stream ends"
+        );
     }
 }
 

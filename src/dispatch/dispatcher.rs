@@ -291,7 +291,8 @@ impl Dispatcher {
                     return Err(WaitsForLimit);
                 }
                 let (run, lease) = (self.queues.run(), *lease);
-                let token = CompletionToken { run, lease, work: Some(work) };
+                let streams_history = item.streams_history();
+                let token = CompletionToken { run, lease, work: Some(work), streams_history };
                 item.message.completion_token = token.to_text();
                 let bytes = item.encoded_len();
                 let span = self.spans.begin(hub, &to, &item.message, now);

@@ -5,17 +5,18 @@
 //! once only the items that the lost leader had sent after its last copy.
 //!
 //! A copy can contain a lease whose result was lost with the leader. So all its leases are in doubt, and end when they
-//! are overdue. The nodes also exchange the run times that decide this.
+//! are overdue. The nodes also exchange the run times that decide this, and the progress of workers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use durahub_cluster::{GroupId, PeerClient};
-use durahub_proto::peer::{Lease, RunTimes, TakeOver, gateway_item};
+use durahub_proto::peer::{Lease, RunTimes, TakeOver, WorkerProgress, gateway_item};
 
 use crate::dispatch::dispatcher::Dispatcher;
 use crate::dispatch::lease_transfer::encode_lease;
+use crate::dispatch::queue::{HubQueue, Progress};
 
 const COPY_INTERVAL: Duration = Duration::from_millis(250);
 /// Each lease makes the interval longer, so that the copies use a bounded share of the CPU and the network.
@@ -37,13 +38,21 @@ pub(crate) async fn run_copies(dispatcher: Arc<Dispatcher>, peers: PeerClient) {
 /// `copied` contains the partitions whose last copy had leases. Returns the number of leases.
 fn send_copies(dispatcher: &Dispatcher, copied: &mut BTreeSet<GroupId>) -> usize {
     let (now, mut leases, mut times) = (dispatcher.clock.now(), Vec::new(), Vec::new());
-    for hub in dispatcher.queues.hub_ids_where(|it| it.is_busy() || it.run_times.has_unshared()) {
+    let mut progress = Vec::new();
+    let has_news = |it: &HubQueue| {
+        it.is_busy() || it.rules.run_times.has_unshared() || it.has_unshared_progress()
+    };
+    for hub in dispatcher.queues.hub_ids_where(has_news) {
         dispatcher.queues.with_hub(hub, |queue| {
             let registry = dispatcher.queues.stream_registry.lock();
             for lease in queue.copy_leases(dispatcher.queues.run(), now) {
                 leases.push((lease.stream.and_then(|id| registry.global_id(id)), lease));
             }
-            times.extend(queue.run_times.take_unshared(hub));
+            times.extend(queue.rules.run_times.take_unshared(hub));
+            progress.extend(queue.take_unshared_progress().filter_map(|(id, it)| {
+                let (run, stream) = registry.global_id(id)?;
+                Some(WorkerProgress { hub, run, stream, age_nanos: now.saturating_sub(it.sent) })
+            }));
         });
     }
     leases.sort_by_key(|(_, lease)| std::cmp::Reverse(lease.age));
@@ -57,8 +66,9 @@ fn send_copies(dispatcher: &Dispatcher, copied: &mut BTreeSet<GroupId>) -> usize
         copied.insert(group);
     }
     let links = dispatcher.queues.stream_registry.lock().links();
-    if !times.is_empty() {
-        let times = gateway_item::Item::RunTimes(RunTimes { times: fitting(times) });
+    if !times.is_empty() || !progress.is_empty() {
+        let times = RunTimes { times: fitting(times), progress: fitting(progress) };
+        let times = gateway_item::Item::RunTimes(times);
         links.iter().for_each(|link| link.send(0, times.clone()));
     }
     for (group, leases) in copies {
@@ -83,6 +93,23 @@ pub(super) fn receive_copy(
 ) {
     if let Some(partition) = dispatcher.partitions.find(GroupId(partition)) {
         dispatcher.terms.store_copied_leases(partition, term, leases);
+    }
+}
+
+pub(super) fn receive_run_times(dispatcher: &Dispatcher, RunTimes { times, progress }: RunTimes) {
+    let (queues, now) = (&dispatcher.queues, dispatcher.clock.now());
+    for time in times {
+        queues.with_hub(time.hub, |hub| hub.rules.run_times.merge(&time));
+    }
+    if progress.is_empty() {
+        return;
+    }
+    let streams = queues.stream_registry.lock().by_global_id();
+    for WorkerProgress { hub, run, stream, age_nanos } in progress {
+        if let Some(id) = streams.get(&(run, stream)) {
+            let progress = Progress { sent: now.saturating_sub(age_nanos), returned: now };
+            queues.with_hub(hub, |hub| hub.merge_progress(*id, progress));
+        }
     }
 }
 

@@ -221,7 +221,7 @@ fn is_current(view: &EngineView<'_>, work: &LeasedWork) -> bool {
 
 pub(super) fn encode_lease(transferred: TransferredLease, stream: Option<GlobalStreamId>) -> Lease {
     let (run, lease) = transferred.original;
-    let token = CompletionToken { run, lease, work: Some(transferred.work) }.to_text();
+    let token = CompletionToken::new(run, lease, transferred.work).to_text();
     let (run, stream) = stream.unwrap_or_default();
     let millis = |nanos: i64| (nanos / NANOS_PER_MS).unsigned_abs();
     Lease {
@@ -232,7 +232,9 @@ pub(super) fn encode_lease(transferred: TransferredLease, stream: Option<GlobalS
         age_ms: Some(millis(transferred.age)),
         resumed_left_ms: transferred.remaining_if_resumed.map(millis),
         worker_id: transferred.worker,
-        in_doubt: transferred.is_in_doubt,
+        in_doubt: transferred.doubt_age.is_some(),
+        doubt_ms: transferred.doubt_age.map_or(0, millis),
+        queued_ms: millis(transferred.queued),
         stream_number: transferred.stream_number,
     }
 }
@@ -241,7 +243,7 @@ fn decode_lease(
     lease: Lease,
     streams: &crate::collections::HashMap<GlobalStreamId, StreamId>,
 ) -> Option<TransferredLease> {
-    let CompletionToken { run, lease: given, work } = CompletionToken::from_text(&lease.token)?;
+    let CompletionToken { run, lease: given, work, .. } = CompletionToken::from_text(&lease.token)?;
     let nanos = |ms: u64| i64::try_from(ms).unwrap_or(i64::MAX).saturating_mul(NANOS_PER_MS);
     let resumed = if lease.age_ms.is_some() { lease.resumed_left_ms } else { lease.left_ms };
     Some(TransferredLease {
@@ -253,6 +255,7 @@ fn decode_lease(
         age: lease.age_ms.map_or(0, nanos),
         worker: lease.worker_id,
         stream_number: lease.stream_number,
-        is_in_doubt: lease.in_doubt,
+        queued: nanos(lease.queued_ms),
+        doubt_age: lease.in_doubt.then(|| nanos(lease.doubt_ms)),
     })
 }

@@ -59,6 +59,11 @@ impl OutgoingItem {
         }
     }
 
+    /// Whether the worker must request the history separately.
+    pub(super) fn streams_history(&self) -> bool {
+        matches!(&self.message.request, Some(Request::OrchestratorRequest(turn)) if turn.requires_history_streaming)
+    }
+
     pub(crate) fn encoded_len(&self) -> usize {
         let with_prefix = |length: usize| length + prost::length_delimiter_len(length);
         let of_blocks = self

@@ -60,6 +60,9 @@ impl WorkQueues {
             let mut hubs = self.hubs.lock();
             let tables = hubs.entry(hub).or_insert_with(|| HubQueue::new(self.lease_times));
             let result = f(tables);
+            if cfg!(any(debug_assertions, feature = "testing")) {
+                tables.check_after_change();
+            }
             let after = tables.next_deadline();
             // A late event for a deleted task hub may have created this queue again. An empty queue must not remain.
             if tables.is_unused() && self.deleted_hubs.borrow().contains(&hub) {

@@ -11,6 +11,8 @@
 //!
 //! Workers of both SDKs drop entity batches, unless they state a limit for them (R3.2). So they get none
 //! ([`WorkerSdk::accepts_entities`]). Otherwise each batch would wait until its lease expires.
+//!
+//! The SDKs also differ in what they do when a stream ends ([`StreamHabits`]).
 
 use durahub_proto::wire;
 use durahub_proto::wire::history_event::EventType;
@@ -18,8 +20,9 @@ use durahub_proto::wire::orchestrator_action::OrchestratorActionType as Action;
 use durahub_proto::wire::work_item::Request;
 use prost::Message as _;
 
+use crate::dispatch::queue::StreamOrigin;
 use crate::dispatch::queue::token::CompletionToken;
-use crate::dispatch::registry::WorkerInfo;
+use crate::dispatch::registry::{StreamTraits, WorkerInfo};
 
 /// The SDK of a worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,12 +50,6 @@ impl WorkerSdk {
     /// Whether the worker handles entity batches.
     pub(crate) fn accepts_entities(self, request: &wire::GetWorkItemsRequest) -> bool {
         self == WorkerSdk::Other || request.max_concurrent_entity_work_items > 0
-    }
-
-    /// Whether a worker that cancels its stream also cancels its running items. The Go SDK uses one context for both,
-    /// and the program may keep the connection for its client.
-    pub(crate) fn cancels_items_with_stream(self) -> bool {
-        self == WorkerSdk::Go
     }
 
     /// Hides the completion token in data that the Go SDK echoes back. Does nothing for other SDKs.
@@ -88,15 +85,42 @@ impl WorkerSdk {
     }
 }
 
-/// Identifies a worker that continues its items after it has opened a new stream. Empty for other workers.
-///
-/// A JavaScript worker drops its results when its stream breaks. A Java worker finishes its item before it connects
-/// again, so a remaining item has never reached it.
-pub(crate) fn worker_id(user_agent: &str, worker: &WorkerInfo) -> String {
-    let drops_items = ["grpc-node", "grpc-java"].iter().any(|it| user_agent.contains(it));
-    match drops_items || worker.name.is_empty() {
-        true => String::new(),
-        false => format!("{}\n{}", worker.identity, worker.name),
+/// What a worker does when its stream ends.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct StreamHabits {
+    /// A worker that cancels its stream also cancels its running items, while its program may keep the connection for a
+    /// client. Go 0.6 and .NET do this. The provider uses the same gRPC library as .NET, but lists and finishes its items.
+    pub(crate) cancels_items: bool,
+    /// A JavaScript worker drops the results of its running items when it connects again.
+    pub(crate) drops_results: bool,
+}
+
+impl StreamHabits {
+    pub(crate) fn detect(user_agent: &str, request: &wire::GetWorkItemsRequest) -> StreamHabits {
+        let is_dotnet_sdk = user_agent.contains("grpc-dotnet") && request.stream_number == 0;
+        StreamHabits {
+            cancels_items: is_dotnet_sdk || WorkerSdk::detect(user_agent, request) == WorkerSdk::Go,
+            drops_results: user_agent.contains("grpc-node"),
+        }
+    }
+}
+
+/// Describes a stream for the leaders.
+pub(crate) fn stream_traits(
+    user_agent: &str,
+    worker: &WorkerInfo,
+    origin: StreamOrigin,
+) -> StreamTraits {
+    let is_java = user_agent.contains("grpc-java");
+    // A Java worker finishes its item before it connects again, so a remaining item has never reached it.
+    let can_resume = !is_java && !user_agent.contains("grpc-node") && !worker.name.is_empty();
+    StreamTraits {
+        worker_id: match can_resume {
+            true => format!("{}\n{}", worker.identity, worker.name),
+            false => String::new(),
+        },
+        origin: Some(origin).filter(|it| is_java && !it.client.is_empty()),
+        empty_filters_accept_all: user_agent.contains("grpc-go/"),
     }
 }
 
@@ -138,7 +162,7 @@ mod tests {
     use crate::engine::command::{TaskId, TurnId};
 
     fn token(work: LeasedWork) -> String {
-        CompletionToken { run: 1, lease: 2, work: Some(work) }.to_text()
+        CompletionToken::new(1, 2, work).to_text()
     }
 
     #[test]

@@ -35,12 +35,14 @@ pub(super) async fn open(
         resolved => resolved?,
     };
     let worker = worker_info(&request);
-    let user_agent = request.metadata().get("user-agent");
-    let user_agent =
-        user_agent.and_then(|agent| agent.to_str().ok()).unwrap_or_default().to_owned();
+    let header = |name| Some(request.metadata().get(name)?.to_str().ok()?.to_owned());
+    let user_agent = header("user-agent").unwrap_or_default();
+    let forwarded_for =
+        header("x-forwarded-for").or_else(|| header("forwarded")).unwrap_or_default();
+    let forwarded_for = forwarded_for.chars().take(WORKER_TEXT_MAX).collect();
     let access = request.extensions().get::<StreamAccess>().cloned();
     let lost = worker_lost(&request, access.clone());
-    let mut stream = api.work_items(hub, request.into_inner(), worker, user_agent);
+    let mut stream = api.work_items(hub, request.into_inner(), worker, user_agent, forwarded_for);
     lost.into_iter().for_each(|lost| stream.follow_worker(lost));
     access.iter().for_each(|access| stream.end_after_expiry(access.is_expired.clone()));
     // Workers connect again after a delay if the stream ends with an error. If it ended with OK, some of them would

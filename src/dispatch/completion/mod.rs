@@ -11,6 +11,7 @@
 //! [`crate::dispatch::requests::client`] sends the completion to the real leader.
 
 mod bad_results;
+mod broken_history;
 mod nondeterminism;
 mod speculation;
 
@@ -65,6 +66,8 @@ struct CompletionTarget {
     is_known: bool,
     /// Whether this leader had loaded all unfinished work and all transferred leases before it looked up the lease.
     was_queue_complete: bool,
+    /// Whether the worker had to request the history of the turn separately.
+    streams_history: bool,
 }
 
 impl CompletionTarget {
@@ -144,7 +147,10 @@ impl CompletionHandler {
             // (R3.32).
             return self.return_item(&target, "the worker has lost the history").await;
         }
-        let guard = self.claim_lease(&target).await?;
+        let mut guard = self.claim_lease(&target).await?;
+        if self.repeats_after_broken_history(&mut guard, &response)? {
+            return Ok(());
+        }
         let mut response = match index_of(&response).unwrap_or(0) {
             0 => response,
             _ => {
@@ -210,7 +216,9 @@ impl CompletionHandler {
         let limits = self.policy.get().limits;
         let (result, failure) = limits.limit_result(response.result, response.failure_details);
         if failure.is_some() {
-            self.dispatcher.queues.with_hub(hub, |hub| hub.ignore_run_time(&target.key));
+            self.dispatcher
+                .queues
+                .with_hub(hub, |hub| hub.ignore_run_time(&target.key, target.lease));
         }
         let (task, run_micros) = (activity.task.clone(), self.run_micros(&target));
         let command = Command::CompleteActivity(CompleteActivity {
@@ -401,8 +409,17 @@ impl CompletionHandler {
             self.dispatcher.queues.with_hub(hub, |hub| hub.find_without_token(instance, task));
         if let Some((lease, work)) = found {
             let (key, run, is_known) = (work.key(), self.dispatcher.queues.run(), true);
-            let target =
-                CompletionTarget { hub, work, key, lease, run, is_known, was_queue_complete };
+            let streams_history = false;
+            let target = CompletionTarget {
+                hub,
+                work,
+                key,
+                lease,
+                run,
+                is_known,
+                was_queue_complete,
+                streams_history,
+            };
             return Ok(Some(target));
         }
         // Only the real leader knows which items the workers have. So a quorum must confirm that this node is the
@@ -423,7 +440,9 @@ impl CompletionHandler {
         token: &str,
     ) -> Result<Option<CompletionTarget>, CompletionError> {
         let token = CompletionToken::from_text(token);
-        let Some(CompletionToken { run, lease, work: Some(work) }) = token else { return Ok(None) };
+        let Some(CompletionToken { run, lease, work: Some(work), streams_history }) = token else {
+            return Ok(None);
+        };
         if work.hub() != hub {
             return Ok(None);
         }
@@ -439,7 +458,16 @@ impl CompletionHandler {
             partition.confirm_leadership().await?;
         }
         let (lease, is_known) = (known.unwrap_or(lease), known.is_some());
-        Ok(Some(CompletionTarget { hub, work, key, lease, run, is_known, was_queue_complete }))
+        Ok(Some(CompletionTarget {
+            hub,
+            work,
+            key,
+            lease,
+            run,
+            is_known,
+            was_queue_complete,
+            streams_history,
+        }))
     }
 
     /// Returns whether this leader has loaded all unfinished work of the partition. Fails during a leader transfer,
@@ -552,11 +580,11 @@ impl CompletionHandler {
             } else if !matches!(error, Error::NotLeader { .. } | Error::Stopping) {
                 let (hub, instance) = (self.dispatcher.metrics.hub_name(*hub), key.instance());
                 tracing::warn!(%hub, %instance, %error, "could not store a result; the work item runs again after a pause");
-                guard.end = Some(LeaseEnd::Abandoned);
+                guard.end = Some(LeaseEnd::Failed);
             }
         })?;
         guard.end = Some(match &answer {
-            Ok(Reply::BatchFailed | Reply::Held) => LeaseEnd::Abandoned,
+            Ok(Reply::BatchFailed | Reply::Held) => LeaseEnd::Failed,
             Ok(_) => LeaseEnd::Done,
             Err(_) => LeaseEnd::Retry,
         });

@@ -243,10 +243,10 @@ impl Limiter {
             }
             permits.wake_keeper();
         }
-        let mut hubs = self.queues.hub_ids_where(|queue| queue.limits.is_some());
+        let mut hubs = self.queues.hub_ids_where(|queue| queue.rules.limits.is_some());
         hubs.extend(self.limits.read().keys());
         for hub in hubs {
-            self.queues.with_hub(hub, |queue| queue.limits = self.limits_of(hub));
+            self.queues.with_hub(hub, |queue| queue.rules.limits = self.limits_of(hub));
         }
     }
 

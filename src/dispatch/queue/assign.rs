@@ -1,18 +1,16 @@
 //! Leases ready items to worker streams.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use super::item::ItemState;
 use super::lease::Lease;
+use super::lease_rules::after;
+use super::retries::CREDIT_WAIT;
 use super::{
-    Assignment, HubQueue, LeaseEnd, LeaseId, LeasedWork, NO_STREAM, OpenItemSpan, QueuedItem,
-    ReadyKey, StreamId, WorkKey, WorkKind, lease_mut, nanos,
+    Assignment, HubQueue, LeaseEnd, LeaseId, LeasedWork, OpenItemSpan, Phase, QueuedItem, ReadyKey,
+    StreamId, WorkKey, WorkKind, lease_mut,
 };
 use crate::engine::WorkClass;
-
-/// A slow entity batch is sent again after this many times [`LeaseTimes::entity`](super::LeaseTimes::entity).
-const ENTITY_LEASES: u32 = 5;
 
 impl HubQueue {
     /// Leases a ready item to a worker stream. The kinds of work take turns. The function prefers the stream with the
@@ -27,6 +25,25 @@ impl HubQueue {
     }
 
     fn assign_kind(&mut self, kind: WorkKind, now: i64, id: LeaseId) -> Option<Assignment> {
+        let (key, mut item, stream) = loop {
+            let (first, key) = self.pop_next(kind)?;
+            let Some(ItemState::Ready(mut item)) = self.items.remove(&key) else { return None };
+            self.end_retry_delay(&key, &mut item);
+            match self.select_stream(kind, &mut item, first) {
+                Some(stream) => break (key, item, stream),
+                None => self.delay(&key, item, after(now, CREDIT_WAIT)),
+            }
+        };
+        let format = self.streams.get(stream).map(|it| it.format).unwrap_or_default();
+        let turn = item.retry_history.as_mut().and_then(|past| past.turn.take());
+        let (since, priority) = (item.age.0, item.ready_key.class.priority);
+        self.lease_to(stream, &key, item, id, now);
+        let is_single = kind == WorkKind::Entity && self.single_operations.contains(key.instance());
+        Some(Assignment { key, stream, lease: id, format, turn, since, priority, is_single })
+    }
+
+    /// Takes the next item out of the ready items. Returns it with the best stream that accepts it.
+    fn pop_next(&mut self, kind: WorkKind) -> Option<(StreamId, WorkKey)> {
         let queue = &mut self.queues[kind as usize];
         if queue.len() == 0 {
             return None;
@@ -35,7 +52,7 @@ impl HubQueue {
         // matters: during a retry delay, only streams that opened after the item was abandoned accept it.
         let refusals = queue.refusals();
         let mut checked = Vec::new();
-        let (first, key) = self.streams.with_credit(kind).find_map(|(stream, it)| {
+        self.streams.with_credit(kind).find_map(|(stream, it)| {
             let last_refusal = refusals.range(..stream).next_back();
             let filter = (Arc::as_ptr(&it.filter), it.format, last_refusal);
             if checked.contains(&filter) {
@@ -44,26 +61,7 @@ impl HubQueue {
             let key = queue.pop(|ready_key| it.accepts(kind, ready_key));
             checked.extend(key.is_none().then_some(filter));
             key.map(|key| (stream, key))
-        })?;
-        let Some(ItemState::Ready(mut item)) = self.items.remove(&key) else { return None };
-        self.end_retry_delay(&key, &mut item);
-        let abandoned_by = item.retry_history.as_ref().and_then(|past| past.abandoned_by);
-        let stream = match abandoned_by {
-            // An item that was abandoned goes to another worker stream if possible (R3.63).
-            Some(by) if by == first => {
-                let mut others = self.streams.with_credit(kind).filter(|(id, _)| *id != by);
-                let other = others.find(|(_, it)| it.accepts(kind, &item.ready_key));
-                other.map_or(first, |(id, _)| id)
-            }
-            _ => first,
-        };
-        let format = self.streams.get(stream).map(|it| it.format).unwrap_or_default();
-        let turn = item.retry_history.as_mut().and_then(|past| past.turn.take());
-        let (since, priority) = (item.age.0, item.ready_key.class.priority);
-        self.streams.add_lease(stream, &key);
-        self.add_lease(key.clone(), item, stream, id, now);
-        let is_single = kind == WorkKind::Entity && self.single_operations.contains(key.instance());
-        Some(Assignment { key, stream, lease: id, format, turn, since, priority, is_single })
+        })
     }
 
     /// Leases a turn that is not ready yet. Returns `None` if the queue already has this turn, if no worker stream has
@@ -78,7 +76,7 @@ impl HubQueue {
         now: i64,
         lease: LeaseId,
     ) -> Option<Assignment> {
-        if self.has_tokenless_workers || self.items.contains_key(&key) {
+        if self.rules.has_tokenless_workers || self.items.contains_key(&key) {
             return None;
         }
         let (kind, ready_key) = (WorkKind::Turn, Arc::new(ReadyKey::new(class)));
@@ -89,8 +87,7 @@ impl HubQueue {
         }
         let (format, priority) = (state.format, ready_key.class.priority);
         let item = QueuedItem { ready_key, age: self.new_age(now), retry_history: None };
-        self.streams.add_lease(stream, &key);
-        self.add_lease(key.clone(), item, stream, lease, now);
+        self.lease_to(stream, &key, item, lease, now);
         Some(Assignment {
             key,
             stream,
@@ -103,66 +100,22 @@ impl HubQueue {
         })
     }
 
-    pub(crate) fn add_lease(
+    fn lease_to(
         &mut self,
-        key: WorkKey,
-        item: QueuedItem,
         stream: StreamId,
+        key: &WorkKey,
+        item: QueuedItem,
         id: LeaseId,
         now: i64,
     ) {
-        let time = match key.kind() {
-            WorkKind::Activity => self
-                .times
-                .activity
-                .filter(|_| self.lease_of_name(&item.ready_key.class.name).is_none()),
-            WorkKind::Turn => Some(self.turn_lease(&item)),
-            WorkKind::Entity => Some(self.times.entity.saturating_mul(ENTITY_LEASES)),
-        };
-        self.deadlines.extend(self.slow_time(&key, now).filter(|_| stream != NO_STREAM));
-        let expires =
-            time.filter(|_| stream != NO_STREAM).map(|time| now.saturating_add(nanos(time)));
-        if let Some(expires) = expires {
-            self.deadlines.insert((expires, key.clone()));
-        }
-        let lease = Lease {
-            id,
-            stream,
-            begun: now,
-            item,
-            delivery_number: 0,
-            original: None,
-            exported: false,
-            is_in_doubt: false,
-            is_obsolete: false,
-            has_failed: false,
-            has_permit: false,
-            work: None,
-            requeue: false,
-            completing: false,
-            expires,
-            latest_end: expires,
-            parts: None,
-            span: None,
-        };
-        self.leased[key.kind() as usize] += 1;
-        self.items.insert(key, ItemState::Leased(Box::new(lease)));
-    }
-
-    /// A turn has no side effects, so it is sent again early: its result may be lost. That is safe only if the workers
-    /// return tokens. Otherwise the second result could count for the next turn.
-    fn turn_lease(&self, item: &QueuedItem) -> Duration {
-        let is_safe = self.has_workers_with_tokens && !self.has_tokenless_workers;
-        let expired = item.retry_history.as_ref().map_or(0, |past| past.expired);
-        let early = self.times.first_turn.filter(|_| is_safe);
-        early
-            .map_or(Duration::MAX, |it| it.saturating_mul(1 << expired.min(16)))
-            .min(self.times.turn)
+        let phase = Phase::open(self.streams.is_doubted(stream).then_some(now));
+        self.streams.add_lease(stream, key);
+        self.add_lease(key, Lease::new(id, item, stream, phase, now));
     }
 
     /// The deadline after which an entity batch that has begun at the time `begun` counts as slow.
     pub(super) fn slow_time(&self, key: &WorkKey, begun: i64) -> Option<(i64, WorkKey)> {
-        let time = begun.saturating_add(nanos(self.times.entity));
+        let time = after(begun, self.rules.times.entity);
         (key.kind() == WorkKind::Entity).then(|| (time, key.clone()))
     }
 
@@ -183,7 +136,7 @@ impl HubQueue {
         let lease = lease_mut(&mut self.items, key, *id);
         let Some(lease) = lease.filter(|lease| lease.stream == *stream) else { return false };
         if let LeasedWork::Activity(activity) = &work {
-            if self.has_tokenless_workers
+            if self.rules.has_tokenless_workers
                 && !self.outstanding_activities.find(key.instance(), activity.task_id).is_empty()
             {
                 self.end_lease(key, *id, LeaseEnd::Deferred, now);

@@ -1,19 +1,16 @@
 //! Checks the completions of workers against the leases of a task hub.
 
-use std::time::Duration;
-
 use durahub_proto::wire;
 use prost::Message as _;
 
 use super::item::ItemState;
+use super::lease::{Afterwards, Lease, ResultState};
+use super::lease_rules::{UNKNOWN_OUTCOME_LEASE, after};
 use super::{
-    ClaimResult, CompletionParts, HubQueue, LeaseEnd, LeaseId, LeasedWork, NO_STREAM, StoreResult,
-    WorkKey, index_of, lease_mut, nanos,
+    ClaimResult, CompletionParts, HubQueue, LeaseEnd, LeaseId, LeasedWork, NO_STREAM, Phase,
+    StoreResult, WorkKey, index_of, lease_mut,
 };
 
-/// How long a lease remains after a completion with an unknown outcome. During this time, the worker or its gateway can
-/// send the completion again.
-const UNKNOWN_OUTCOME_LEASE: Duration = Duration::from_secs(15);
 /// Maximum size of all unfinished completions of a task hub, in bytes.
 const PARTS_BYTES: usize = 256 << 20;
 
@@ -23,18 +20,21 @@ impl HubQueue {
         match self.items.get_mut(key) {
             Some(ItemState::Leased(lease)) if lease.id == id => {
                 // A completion without a token sets `has_tokenless_workers` before its claim.
-                self.has_workers_with_tokens = true;
+                self.rules.has_workers_with_tokens = true;
+                if lease.is_committing() {
+                    return ClaimResult::InProgress;
+                }
                 // The event of a speculative turn arrives during the lease, but is no new work. If other events have
                 // arrived too, the commit of the turn reports them again.
-                if !lease.completing
-                    && matches!(&lease.work, Some(LeasedWork::Turn(turn)) if turn.expected_event.is_some())
+                if matches!(&lease.work, Some(LeasedWork::Turn(turn)) if turn.expected_event.is_some())
                 {
-                    lease.requeue = false;
+                    lease.afterwards = Afterwards::Nothing;
                 }
-                match std::mem::replace(&mut lease.completing, true) {
-                    true => ClaimResult::InProgress,
-                    false => ClaimResult::Current,
+                lease.result = ResultState::Committing { is_failure: false };
+                if matches!(lease.phase, Phase::InDoubt { .. }) {
+                    self.streams.trust(lease.stream, lease.begun);
                 }
+                ClaimResult::Current
             }
             Some(ItemState::Ready(item))
                 if item.retry_history.as_ref().is_some_and(|it| it.expired_lease == Some(id)) =>
@@ -64,7 +64,7 @@ impl HubQueue {
         let Some(ItemState::Ready(item)) = self.items.get(key) else { return None };
         let id = item.retry_history.as_ref()?.expired_lease?;
         let item = self.take_ready(key)?;
-        self.add_lease(key.clone(), item, NO_STREAM, id, 0);
+        self.add_lease(key, Lease::new(id, item, NO_STREAM, Phase::Reserved, 0));
         Some(id)
     }
 
@@ -76,7 +76,7 @@ impl HubQueue {
         end: LeaseEnd,
         now: i64,
     ) {
-        if lease_mut(&mut self.items, key, id).is_some_and(|lease| !lease.completing) {
+        if lease_mut(&mut self.items, key, id).is_some_and(|lease| !lease.is_committing()) {
             self.end_lease(key, id, end, now);
         }
     }
@@ -85,9 +85,21 @@ impl HubQueue {
     /// completion again. The lease ends after [`UNKNOWN_OUTCOME_LEASE`] at the latest, because the worker may have
     /// given up.
     pub(crate) fn release_claim(&mut self, key: &WorkKey, id: LeaseId, now: i64) {
-        let Some(lease) = lease_mut(&mut self.items, key, id) else { return };
-        lease.completing = false;
-        self.limit_lease(key, now.saturating_add(nanos(UNKNOWN_OUTCOME_LEASE)));
+        if lease_mut(&mut self.items, key, id).is_some() {
+            self.change_lease(key, |lease| {
+                lease.result = ResultState::Unknown { since: now };
+                lease.limit(after(now, UNKNOWN_OUTCOME_LEASE));
+            });
+        }
+    }
+
+    /// Keeps a failed run out of the run times. An early failure says nothing about the time of a whole run.
+    pub(crate) fn ignore_run_time(&mut self, key: &WorkKey, id: LeaseId) {
+        if let Some(Lease { result: ResultState::Committing { is_failure }, .. }) =
+            lease_mut(&mut self.items, key, id)
+        {
+            *is_failure = true;
+        }
     }
 
     /// Stores a part of a completion in the lease until all parts have arrived. `limit` is the maximum size of all
@@ -99,7 +111,8 @@ impl HubQueue {
         part: wire::OrchestratorResponse,
         limit: usize,
     ) -> StoreResult {
-        let Some(lease) = lease_mut(&mut self.items, key, id).filter(|it| !it.completing) else {
+        let Some(lease) = lease_mut(&mut self.items, key, id).filter(|it| !it.is_committing())
+        else {
             return StoreResult::Stale;
         };
         let size = part.encoded_len();
@@ -139,7 +152,7 @@ impl HubQueue {
                 _ => None,
             },
         };
-        self.has_tokenless_workers |= leased.is_some();
+        self.rules.has_tokenless_workers |= leased.is_some();
         leased
     }
 

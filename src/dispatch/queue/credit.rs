@@ -45,14 +45,18 @@ impl HubQueue {
         // gateway knows that the leader has it.
         let mut notices: Vec<CreditNotice> =
             report(self.streams.take_claimed_credit(), CreditChange::Claimed).collect();
+        let wanted = std::mem::take(&mut self.wanted_credit);
         for kind in WorkKind::ALL {
             let queue = &self.queues[kind as usize];
-            let requests: Vec<(StreamId, usize)> = if queue.len() == 0 || !can_dispatch {
+            // A delayed item may wait for the credit that is requested.
+            let has_items = queue.len() > 0 || self.delayed[kind as usize] > 0;
+            let requests: Vec<(StreamId, usize)> = if !has_items || !can_dispatch {
                 self.streams.requested(kind).map(|id| (id, 0)).collect()
             } else {
                 let exhausted = self.streams.exhausted(kind);
                 let waiting = exhausted.map(|(id, it)| {
-                    (id, queue.count_accepted(|ready_key| it.accepts(kind, ready_key)))
+                    let ready = queue.count_accepted(|ready_key| it.accepts(kind, ready_key));
+                    (id, ready + usize::from(wanted.contains(&(id, kind))))
                 });
                 waiting.filter(|(_, count)| *count > 0).collect()
             };

@@ -2,18 +2,26 @@
 //!
 //! A worker often outlives its stream: it finishes its activities after `stop()`, or it opens a new stream. So it keeps
 //! its activities and entity batches while its connection is open, and a new stream of the same worker takes them over.
-//! Both have a time limit, because an item can be lost with the stream. Turns have no side effects, and are never kept.
+//! Turns have no side effects, and are never kept.
+//!
+//! The end of a stream can lose items and results. So the items that a new stream takes over are in doubt. While the
+//! connection stays open, no result is lost, and only the last items are in doubt.
 
-use super::item::ItemState;
-use super::lease::Lease;
-use super::{HubQueue, NO_STREAM, StreamId, StreamOffer, WorkKey, WorkKind, nanos};
+use std::time::Duration;
+
+use super::lease_rules::after;
+use super::phase::PhaseChange;
+use super::{HubQueue, NO_STREAM, StreamId, StreamOffer, WorkKey, WorkKind};
+
+/// An item counts as on its way to the worker's code for this time.
+const TRANSIT_TIME: Duration = Duration::from_secs(5);
 
 /// What the gateway knows about the worker of a stream that has ended. The default is a worker that may be dead.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct StreamEnd {
     /// Whether the connection of the worker is open. The gateway reports the end again when the connection closes.
     pub(crate) is_connected: bool,
-    /// Whether the worker has certainly received all items. A new stream then takes them over without a time limit.
+    /// Whether the worker has certainly received all items, and can send all results. They are then not in doubt.
     pub(crate) is_complete: bool,
 }
 
@@ -32,7 +40,7 @@ pub(super) struct EndedStream {
     pub(super) leases: Vec<WorkKey>,
 }
 
-/// The end of a stream whose gateway is lost. Its leases need no time limit, because they are in doubt.
+/// The end of a stream whose gateway is lost. Its leases are in doubt already.
 const LOST_GATEWAY: StreamEnd = StreamEnd { is_connected: false, is_complete: true };
 
 impl HubQueue {
@@ -41,6 +49,7 @@ impl HubQueue {
         offer.held.received = now;
         if self.end_earlier_streams(&offer, now) {
             self.streams.open(id, offer);
+            self.doubt_older_streams(id, now);
             self.take_over_leases(now);
             self.restore_held_activities(id, now);
         }
@@ -51,9 +60,7 @@ impl HubQueue {
         let open = self.streams.get(id).into_iter().flat_map(|it| it.work_with_side_effects());
         let ended = self.ended_streams.get(&id).into_iter().flat_map(|it| &it.leases);
         for key in open.chain(ended).cloned().collect::<Vec<_>>() {
-            if let Some(lease) = self.lease_of_stream(&key, id) {
-                lease.is_in_doubt = true;
-            }
+            self.change_phase(&key, id, PhaseChange::Doubted { now });
         }
         self.end_stream(id, LOST_GATEWAY, now);
     }
@@ -101,52 +108,54 @@ impl HubQueue {
     /// Removes a worker stream that has ended. Its leases remain for at least a grace period, because the worker may
     /// still send results (R1.42).
     pub(crate) fn end_stream(&mut self, id: StreamId, end: StreamEnd, now: i64) {
-        let grace = self.times.grace_of(WorkKind::Activity);
-        let mut ended = match (self.ended_streams.remove(&id), self.streams.get(id)) {
-            (Some(ended), _) => ended,
-            (None, Some(stream)) => EndedStream {
-                worker: stream.worker.clone(),
-                stream_number: stream.held.stream_number,
-                id,
-                end,
-                kept_until: now.saturating_add(nanos(self.times.live_worker.max(grace))),
-                leases: self.remove_stream(id, now),
-            },
-            (None, None) => return,
+        let Some(mut ended) =
+            self.ended_streams.remove(&id).or_else(|| self.remove_stream(id, end, now))
+        else {
+            return;
         };
         ended.end.is_connected &= end.is_connected;
-        for key in &ended.leases {
-            let Some(lease) = self.lease_of_stream(key, id) else { continue };
-            let until = match ended.end.is_connected {
-                true => ended.kept_until,
-                false => lease.expires.unwrap_or(i64::MAX).min(now.saturating_add(nanos(grace))),
-            };
-            self.set_grace(key, Some(until));
+        if !ended.end.is_connected {
+            let until = after(now, self.rules.times.grace_of(WorkKind::Activity));
+            for key in &ended.leases {
+                self.change_phase(key, id, PhaseChange::WorkerLost { until });
+            }
         }
         self.ended_streams.insert(id, ended);
         self.take_over_leases(now);
     }
 
-    /// Removes an open stream. Returns the items that its worker may keep, and limits the leases of the others.
-    fn remove_stream(&mut self, id: StreamId, now: i64) -> Vec<WorkKey> {
+    /// Removes an open stream. The result has the items that its worker may keep.
+    fn remove_stream(&mut self, id: StreamId, end: StreamEnd, now: i64) -> Option<EndedStream> {
+        let (stream, times) = (self.streams.get(id)?, self.rules.times);
+        let (worker, stream_number) = (stream.worker.clone(), stream.held.stream_number);
         // The gateway reports late which items have arrived. If the worker lists its items, this list decides.
-        let accepted = self.streams.get(id).map_or(0, |stream| match stream.held.stream_number {
-            0 => stream.accepted,
-            _ => u64::MAX,
-        });
-        let mut kept = Vec::new();
+        let accepted = if stream_number == 0 { stream.accepted } else { u64::MAX };
+        let kept_until = after(now, times.live_worker.max(times.grace_of(WorkKind::Activity)));
+        let mut leases = Vec::new();
         for key in self.streams.close(id) {
-            let until = now.saturating_add(nanos(self.times.grace_of(key.kind())));
             let Some(lease) = self.lease_of_stream(&key, id) else { continue };
             let has_arrived = lease.work.is_some() && lease.delivery_number <= accepted;
-            if has_arrived && key.kind() != WorkKind::Turn {
-                kept.push(key);
-            } else {
-                lease.stream = NO_STREAM;
-                self.limit_lease(&key, until);
+            if !has_arrived || key.kind() == WorkKind::Turn {
+                self.lose_lease(&key, after(now, times.grace_of(key.kind())));
+                continue;
             }
+            if !end.is_complete && now < after(lease.begun, TRANSIT_TIME) {
+                self.change_phase(&key, id, PhaseChange::Doubted { now });
+            }
+            self.change_phase(&key, id, PhaseChange::StreamEnded { until: kept_until });
+            leases.push(key);
         }
-        kept
+        self.progress.remove(&id);
+        self.unshared_progress.remove(&id);
+        Some(EndedStream { worker, stream_number, id, end, kept_until, leases })
+    }
+
+    /// Lets a lease end at the time `until`, even if its worker comes back.
+    fn lose_lease(&mut self, key: &WorkKey, until: i64) {
+        self.change_lease(key, |lease| {
+            lease.stream = NO_STREAM;
+            lease.phase = lease.phase.after(PhaseChange::WorkerLost { until });
+        });
     }
 
     /// Moves leases to the newer streams of their workers, and forgets ended streams that can have no leases any more.
@@ -157,18 +166,7 @@ impl HubQueue {
                 (!ended.leases.is_empty()).then(|| self.streams.newer_of(&ended.worker, ended.id));
             if let Some(newer) = newer.flatten() {
                 for key in std::mem::take(&mut ended.leases) {
-                    let is_held = self.is_held(&key, newer, ended.stream_number);
-                    if let Some(lease) = self.lease_of_stream(&key, id) {
-                        (lease.stream, lease.delivery_number) = (newer, 0);
-                        lease.is_in_doubt &= is_held.is_none();
-                    }
-                    self.streams.take_over_lease(newer, &key);
-                    self.set_grace(&key, None);
-                    match is_held {
-                        Some(false) => self.limit_lease(&key, now),
-                        None if !ended.end.is_complete => self.limit_lease(&key, ended.kept_until),
-                        _ => {}
-                    }
+                    self.take_over_lease(&key, (id, &ended), newer, now);
                 }
             }
             // A leader transfer can bring leases for a stream whose worker is connected.
@@ -178,34 +176,34 @@ impl HubQueue {
         }
     }
 
-    fn lease_of_stream(&mut self, key: &WorkKey, stream: StreamId) -> Option<&mut Lease> {
-        match self.items.get_mut(key) {
-            Some(ItemState::Leased(lease)) if lease.stream == stream => Some(lease),
-            _ => None,
+    fn take_over_lease(
+        &mut self,
+        key: &WorkKey,
+        (id, ended): (StreamId, &EndedStream),
+        newer: StreamId,
+        now: i64,
+    ) {
+        let Some(lease) = self.lease_of_stream(key, id) else { return };
+        let is_held = self.is_held((key, lease.id_in_token()), newer, ended.stream_number);
+        if is_held == Some(false) {
+            return self.lose_lease(key, now);
         }
-    }
-
-    /// Makes the lease of an item expire at the time `until`, unless it expires earlier anyway.
-    pub(crate) fn limit_lease(&mut self, key: &WorkKey, until: i64) {
-        let Some(ItemState::Leased(lease)) = self.items.get_mut(key) else { return };
-        lease.latest_end = Some(lease.latest_end.map_or(until, |latest| latest.min(until)));
-        if lease.expires.is_none_or(|expires| expires > until) {
-            self.set_expiry(key, Some(until));
-        }
-    }
-
-    /// Like [`HubQueue::limit_lease`], but the next call replaces the time.
-    pub(super) fn set_grace(&mut self, key: &WorkKey, until: Option<i64>) {
-        if let Some(ItemState::Leased(lease)) = self.items.get(key) {
-            self.set_expiry(key, lease.latest_end.into_iter().chain(until).min());
-        }
-    }
-
-    fn set_expiry(&mut self, key: &WorkKey, expires: Option<i64>) {
-        let Some(ItemState::Leased(lease)) = self.items.get_mut(key) else { return };
-        if let Some(old) = std::mem::replace(&mut lease.expires, expires) {
-            self.deadlines.remove(&(old, key.clone()));
-        }
-        self.deadlines.extend(expires.map(|time| (time, key.clone())));
+        let has_lease = self.rules.activity_lease(key.kind(), lease).is_some();
+        self.streams.take_over_lease(newer, key);
+        self.change_lease(key, |lease| {
+            (lease.stream, lease.delivery_number) = (newer, 0);
+            if is_held.is_some() {
+                lease.phase = lease.phase.after(PhaseChange::Listed);
+                return;
+            }
+            lease.phase = lease.phase.after(PhaseChange::Resumed);
+            if !ended.end.is_complete {
+                lease.phase = lease.phase.after(PhaseChange::Doubted { now });
+                // The lease of an activity replaces the time at which it is overdue, and may last for days.
+                if has_lease {
+                    lease.limit(ended.kept_until);
+                }
+            }
+        });
     }
 }

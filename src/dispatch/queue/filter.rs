@@ -9,8 +9,8 @@ use crate::engine::WorkClass;
 /// The filter of a worker stream. It does not change while the stream is open.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct WorkItemFilter {
-    /// Accepted names for each kind of work. `None` if the worker stream accepts all work items (R3.7).
-    kinds: Option<[AcceptedNames; WorkKind::COUNT]>,
+    /// Accepted names for each kind of work. `None` if the worker stream accepts all items of this kind (R3.7).
+    kinds: [Option<AcceptedNames>; WorkKind::COUNT],
 }
 
 /// Accepted names in lower case (R3.12), each with its accepted versions. A name without versions is accepted in every
@@ -18,8 +18,8 @@ pub(crate) struct WorkItemFilter {
 type AcceptedNames = HashMap<String, HashSet<String>>;
 
 impl WorkItemFilter {
-    /// Creates a filter from the request of a worker. If all lists are empty, the stream accepts all items, because
-    /// .NET workers without filters send empty lists (R3.8).
+    /// Creates a filter from the request of a worker. An empty list accepts no items of its kind. But if all lists are
+    /// empty, the stream accepts all items, because .NET workers without filters send empty lists (R3.8).
     pub(crate) fn new(filters: Option<wire::WorkItemFilters>) -> WorkItemFilter {
         let Some(filters) = filters.filter(|filters| *filters != wire::WorkItemFilters::default())
         else {
@@ -36,15 +36,19 @@ impl WorkItemFilter {
             filters.orchestrations.into_iter().map(|f| (f.name, f.versions)).collect();
         let activities = filters.activities.into_iter().map(|f| (f.name, f.versions)).collect();
         let entities = filters.entities.into_iter().map(|f| (f.name, Vec::new())).collect();
-        WorkItemFilter { kinds: Some([names(orchestrations), names(activities), names(entities)]) }
+        WorkItemFilter { kinds: [orchestrations, activities, entities].map(|it| Some(names(it))) }
     }
 
-    /// Whether the stream accepts a work item. The filter has one list of names for each kind of work. An empty list
-    /// accepts no items of its kind. The only exception is a filter whose lists are all empty: it accepts all items
-    /// (R3.8).
+    /// Lets each empty list accept all items of its kind, as the Go SDK expects (R3.8).
+    pub(crate) fn open_empty_lists(&mut self) {
+        for names in &mut self.kinds {
+            names.take_if(|names| names.is_empty());
+        }
+    }
+
     pub(crate) fn accepts(&self, kind: WorkKind, class: &WorkClass) -> bool {
-        let Some(kinds) = &self.kinds else { return true };
-        kinds[kind as usize]
+        let Some(names) = &self.kinds[kind as usize] else { return true };
+        names
             .get(&class.name)
             .is_some_and(|versions| versions.is_empty() || versions.contains(&class.version))
     }

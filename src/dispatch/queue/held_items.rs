@@ -12,8 +12,8 @@ use super::item::ItemState;
 use super::lease::Lease;
 use super::token::CompletionToken;
 use super::{
-    HubQueue, LeaseId, LeasedWork, StreamEnd, StreamId, StreamOffer, TransferredLease, WorkKey,
-    WorkKind, lease_mut, nanos,
+    HubQueue, LeaseId, LeasedWork, Phase, StreamEnd, StreamId, StreamOffer, TransferredLease,
+    WorkKey, WorkKind, nanos,
 };
 use crate::collections::HashMap;
 
@@ -35,7 +35,7 @@ impl HeldItems {
     /// Ignores texts that are no completion tokens.
     pub(crate) fn new(stream_number: u64, tokens: &[String]) -> HeldItems {
         let tokens = tokens.iter().filter(|_| stream_number > 0).filter_map(|text| {
-            let CompletionToken { run, lease, work } = CompletionToken::from_text(text)?;
+            let CompletionToken { run, lease, work, .. } = CompletionToken::from_text(text)?;
             work.map(|work| ((work.key(), lease), (run, work)))
         });
         HeldItems { stream_number, received: 0, tokens: tokens.collect() }
@@ -60,11 +60,15 @@ impl HubQueue {
 
     /// Whether the worker of the stream `newer` holds an item of its stream with the number `earlier`. `None` if the worker
     /// has not said this.
-    pub(super) fn is_held(&self, key: &WorkKey, newer: StreamId, earlier: u64) -> Option<bool> {
+    pub(super) fn is_held(
+        &self,
+        (key, id_in_token): (&WorkKey, LeaseId),
+        newer: StreamId,
+        earlier: u64,
+    ) -> Option<bool> {
         let held = &self.streams.get(newer)?.held;
-        let Some(ItemState::Leased(lease)) = self.items.get(key) else { return None };
         (earlier > 0 && held.stream_number > earlier)
-            .then(|| held.tokens.contains_key(&(key.clone(), lease.id_in_token())))
+            .then(|| held.tokens.contains_key(&(key.clone(), id_in_token)))
     }
 
     /// Leases the listed activities that wait for a worker to the stream `id`. Their leases have ended during a long outage,
@@ -80,15 +84,12 @@ impl HubQueue {
             }
             let Some(item) = self.take_ready(&key) else { continue };
             self.streams.take_over_lease(id, &key);
-            self.add_lease(key.clone(), item, id, lease_id, now);
-            if let LeasedWork::Activity(activity) = &work {
-                self.outstanding_activities.add(&key, activity.task_id);
-            }
-            if let Some(lease) = lease_mut(&mut self.items, &key, lease_id) {
-                (lease.work, lease.original) = (Some(work), Some((run, lease_id)));
-                // The worker may have abandoned the item since it made the list.
-                lease.is_in_doubt = true;
-            }
+            // The worker may have abandoned the item since it made the list.
+            let lease = Lease::new(lease_id, item, id, Phase::InDoubt { since: now }, now);
+            self.add_lease(
+                &key,
+                Lease { work: Some(work), original: Some((run, lease_id)), ..lease },
+            );
         }
     }
 
@@ -109,7 +110,8 @@ impl HubQueue {
                 age: 0,
                 worker: stream.worker.clone(),
                 stream_number: stream.held.stream_number,
-                is_in_doubt: true,
+                queued: 0,
+                doubt_age: Some(0),
             }));
         }
         leases
@@ -117,7 +119,7 @@ impl HubQueue {
 }
 
 impl Lease {
-    fn id_in_token(&self) -> LeaseId {
+    pub(super) fn id_in_token(&self) -> LeaseId {
         self.original.map_or(self.id, |(_, id)| id)
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::item::ItemState;
 use super::stream::StreamState;
-use super::{HubQueue, LeaseId, StreamId, WorkKey, WorkKind};
+use super::{HubQueue, LeaseId, Phase, StreamId, WorkKey, WorkKind};
 use crate::engine::WorkClass;
 
 /// State of a work item.
@@ -15,6 +15,10 @@ pub(crate) struct ItemStatus {
     /// Time at which the worker received the item, or at which the waiting item became ready. In nanoseconds since the
     /// Unix epoch.
     pub(crate) since: i64,
+    /// When the item is sent again, unless its result arrives. `None` if no worker has the item, or if nothing suggests
+    /// that its worker has lost it.
+    pub(crate) sent_again_at: Option<i64>,
+    pub(crate) is_in_doubt: bool,
     /// How many worker streams accept the item.
     pub(crate) accepting: usize,
     /// How often workers have abandoned the item.
@@ -37,15 +41,17 @@ pub(crate) struct UnclaimedGroup {
 impl HubQueue {
     /// Returns the state of a work item. `None` if the queue does not contain it.
     pub(crate) fn item_status(&self, key: &WorkKey) -> Option<ItemStatus> {
-        let (item, since, leased_to) = match self.items.get(key)? {
+        let (item, since, lease) = match self.items.get(key)? {
             ItemState::Ready(item) => (item, item.age.0, None),
             ItemState::Delayed(delayed) => (&delayed.item, delayed.item.age.0, None),
-            ItemState::Leased(lease) => (&lease.item, lease.begun, Some(lease.stream)),
+            ItemState::Leased(lease) => (&lease.item, lease.begun, Some(lease)),
         };
         let accepts = |stream: &&StreamState| stream.handles(key.kind(), &item.ready_key);
         Some(ItemStatus {
-            leased_to,
+            leased_to: lease.map(|it| it.stream),
             since,
+            sent_again_at: lease.filter(|it| it.phase != Phase::Running).and_then(|it| it.expires),
+            is_in_doubt: lease.is_some_and(|it| it.phase.doubt().is_some()),
             accepting: self.streams.all().filter(accepts).count(),
             abandoned: item.retry_history.as_ref().map_or(0, |past| past.abandoned),
             limited_name: item

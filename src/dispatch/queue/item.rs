@@ -73,14 +73,19 @@ pub(crate) struct QueuedItem {
 pub(crate) struct RetryHistory {
     /// How often workers have abandoned the item.
     pub(crate) abandoned: u32,
-    /// The worker stream that was the last to abandon the item. Other streams are preferred for the next attempt
-    /// (R3.63).
-    pub(crate) abandoned_by: Option<StreamId>,
+    /// The worker streams that have had the item without a result, the most recent last ([`super::retries`]).
+    pub(crate) tried: Vec<StreamId>,
+    /// Whether the item has waited for the credit of other streams since its last attempt.
+    pub(crate) has_asked_for_credit: bool,
+    /// How often the retry delay has doubled.
+    pub(crate) pauses: u32,
+    /// How often a worker could not read the history of the turn.
+    pub(crate) broken_histories: u8,
     /// End of the retry delay of an abandoned item, in nanoseconds since the Unix epoch. Until then, the item goes only
     /// to streams that opened after it was abandoned ([`ReadyKey::refused_up_to`]). `None` if there is no delay.
     pub(crate) retry_at: Option<i64>,
-    /// How many leases of the item have expired.
-    pub(crate) expired: u32,
+    /// How often the time for the item has doubled, because a worker that was alive has not returned it.
+    pub(crate) timeouts: u32,
     /// Id of the last lease, if that lease has expired. No worker gets the item while a completion under this lease is
     /// being committed (R3.50).
     pub(crate) expired_lease: Option<LeaseId>,
@@ -94,6 +99,14 @@ pub(crate) struct RetryHistory {
 impl QueuedItem {
     pub(crate) fn retry_history_mut(&mut self) -> &mut RetryHistory {
         self.retry_history.get_or_insert_default()
+    }
+
+    pub(super) fn timeouts(&self) -> u32 {
+        self.retry_history.as_ref().map_or(0, |past| past.timeouts)
+    }
+
+    pub(super) fn tried(&self) -> &[StreamId] {
+        self.retry_history.as_ref().map_or(&[], |past| &past.tried)
     }
 
     /// End of the retry delay, if the item was abandoned and waits.

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use super::completion_parts::CompletionParts;
 use super::item::{QueuedItem, WorkKey, WorkKind};
+use super::phase::{Phase, PhaseChange};
 use super::stream::StreamId;
+use super::{HubQueue, ItemState};
 use crate::collections::HashMap;
 use crate::dispatch::queue::token::LeasedWork;
 use crate::telemetry::spans::OpenItemSpan;
@@ -68,18 +70,56 @@ pub(crate) enum LeaseEnd {
     /// The worker has abandoned the item. Streams that are already open can receive it again after an exponential
     /// backoff (R3.62). Streams that open later can receive it at once.
     Abandoned,
+    /// Like `Abandoned`, but the worker has returned a result that cannot be used now.
+    Failed,
     /// The item cannot be sent now. It is ready again after a short delay.
     Deferred,
     /// The turn waits for further results until this time, in nanoseconds since the Unix epoch.
     Postponed(i64),
 }
 
+/// The state of the worker's result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ResultState {
+    Awaited,
+    /// The result is being committed. The lease cannot expire meanwhile.
+    Committing {
+        is_failure: bool,
+    },
+    /// A commit has had an unknown outcome at this time, in nanoseconds since the Unix epoch.
+    Unknown {
+        since: i64,
+    },
+}
+
+/// What remains to be done for the item after the work of a lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Afterwards {
+    Nothing,
+    /// New work for the item has arrived during the lease.
+    NewWork,
+    /// The item needs no result any more. It leaves the queue, however the lease ends.
+    Obsolete,
+}
+
+/// All times are in nanoseconds since the Unix epoch.
 pub(crate) struct Lease {
     pub(crate) id: LeaseId,
     pub(crate) stream: StreamId,
-    /// Time at which the lease began, in nanoseconds since the Unix epoch.
-    pub(crate) begun: i64,
     pub(crate) item: QueuedItem,
+    /// The work that the worker has received. `None` until the message is built.
+    pub(crate) work: Option<LeasedWork>,
+    pub(crate) phase: Phase,
+    pub(crate) result: ResultState,
+    pub(crate) afterwards: Afterwards,
+    pub(crate) begun: i64,
+    /// Until this time, the item may have waited inside its worker ([`super::worker_progress`]).
+    pub(crate) queued_until: i64,
+    /// A time limit that holds in all phases.
+    pub(crate) latest_end: Option<i64>,
+    /// The last result of [`LeaseRules::deadline`](super::lease_rules::LeaseRules::deadline). Only
+    /// [`HubQueue::change_lease`] sets it.
+    pub(crate) expires: Option<i64>,
     /// Delivery number: 1 for the first item that is sent to the worker stream, 2 for the second one, and so on. 0
     /// until the item is sent.
     pub(crate) delivery_number: u64,
@@ -88,27 +128,97 @@ pub(crate) struct Lease {
     pub(crate) original: Option<(u64, LeaseId)>,
     /// Whether the next leader has received this lease.
     pub(crate) exported: bool,
-    /// Whether the result may have been lost with a node ([`super::overdue`]).
-    pub(crate) is_in_doubt: bool,
-    /// Whether the item needs no result any more. It then leaves the queue with the lease.
-    pub(crate) is_obsolete: bool,
-    /// Whether the worker has reported a failure of the activity.
-    pub(crate) has_failed: bool,
     /// Whether the end of this lease frees a permit.
     pub(crate) has_permit: bool,
-    /// The work that the worker has received. `None` until the message is built.
-    pub(crate) work: Option<LeasedWork>,
-    /// Whether new work for the item has arrived during the lease.
-    pub(crate) requeue: bool,
-    /// Whether a completion of the item is being committed. The lease cannot expire during the commit.
-    pub(crate) completing: bool,
-    pub(crate) expires: Option<i64>,
-    /// The value of `expires` without the grace period of an ended stream.
-    pub(crate) latest_end: Option<i64>,
     /// Parts of an unfinished completion (R3.66). They are dropped with the lease (R3.68).
     pub(crate) parts: Option<Box<CompletionParts>>,
     /// Tracing span of the work item.
     pub(crate) span: Option<Box<OpenItemSpan>>,
+}
+
+impl Lease {
+    pub(super) fn new(
+        id: LeaseId,
+        item: QueuedItem,
+        stream: StreamId,
+        phase: Phase,
+        begun: i64,
+    ) -> Lease {
+        Lease {
+            id,
+            stream,
+            item,
+            work: None,
+            phase,
+            result: ResultState::Awaited,
+            afterwards: Afterwards::Nothing,
+            begun,
+            queued_until: begun,
+            latest_end: None,
+            expires: None,
+            delivery_number: 0,
+            original: None,
+            exported: false,
+            has_permit: false,
+            parts: None,
+            span: None,
+        }
+    }
+
+    /// In lower case.
+    pub(super) fn name(&self) -> &str {
+        &self.item.ready_key.class.name
+    }
+
+    pub(super) fn is_committing(&self) -> bool {
+        matches!(self.result, ResultState::Committing { .. })
+    }
+
+    /// Lets the lease end at the time `until` at the latest.
+    pub(super) fn limit(&mut self, until: i64) {
+        self.latest_end = Some(self.latest_end.map_or(until, |latest| latest.min(until)));
+    }
+}
+
+impl HubQueue {
+    /// Stores a lease. The caller handles the credit of its stream.
+    pub(super) fn add_lease(&mut self, key: &WorkKey, mut lease: Lease) {
+        if lease.phase != Phase::Reserved {
+            self.deadlines.extend(self.slow_time(key, lease.begun));
+        }
+        lease.expires = self.rules.deadline(key.kind(), &lease);
+        self.deadlines.extend(lease.expires.map(|time| (time, key.clone())));
+        if let Some(LeasedWork::Activity(activity)) = &lease.work {
+            self.outstanding_activities.add(key, activity.task_id);
+        }
+        self.leased[key.kind() as usize] += 1;
+        self.items.insert(key.clone(), ItemState::Leased(Box::new(lease)));
+    }
+
+    /// Changes the lease of an item, and computes its deadline again.
+    pub(super) fn change_lease(&mut self, key: &WorkKey, change: impl FnOnce(&mut Lease)) {
+        let Some(ItemState::Leased(lease)) = self.items.get_mut(key) else { return };
+        change(lease);
+        let expires = self.rules.deadline(key.kind(), lease);
+        if let Some(old) = std::mem::replace(&mut lease.expires, expires) {
+            self.deadlines.remove(&(old, key.clone()));
+        }
+        self.deadlines.extend(expires.map(|time| (time, key.clone())));
+    }
+
+    /// Does nothing if the item is no longer leased to this stream.
+    pub(super) fn change_phase(&mut self, key: &WorkKey, stream: StreamId, change: PhaseChange) {
+        if self.lease_of_stream(key, stream).is_some() {
+            self.change_lease(key, |lease| lease.phase = lease.phase.after(change));
+        }
+    }
+
+    pub(super) fn lease_of_stream(&self, key: &WorkKey, stream: StreamId) -> Option<&Lease> {
+        match self.items.get(key) {
+            Some(ItemState::Leased(lease)) if lease.stream == stream => Some(lease),
+            _ => None,
+        }
+    }
 }
 
 /// Leased activities by instance id and task id. A completion without a token contains only these two ids (R3.44).
@@ -128,6 +238,10 @@ impl OutstandingActivities {
                 self.0.remove(&name);
             }
         }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.0.values().map(Vec::len).sum()
     }
 
     /// All leased activities with this instance id and task id.

@@ -9,10 +9,11 @@
 use std::collections::BTreeSet;
 
 use super::item::{ItemState, QueuedItem};
-use super::lease::Lease;
+use super::lease::{Afterwards, Lease};
+use super::lease_rules::after;
 use super::{
-    Arc, Duration, HubQueue, LeaseId, LeasedWork, NO_STREAM, ReadyKey, StreamId, WorkKey, WorkKind,
-    lease_mut, nanos,
+    Arc, Duration, HubQueue, LeaseId, LeasedWork, NO_STREAM, Phase, ReadyKey, StreamId, WorkKey,
+    WorkKind,
 };
 use crate::engine::WorkClass;
 
@@ -34,11 +35,14 @@ pub(crate) struct TransferredLease {
     pub(crate) remaining_if_resumed: Option<i64>,
     /// Time since the item was sent, in nanoseconds.
     pub(crate) age: i64,
+    /// The part of `age` in which the item may have waited inside its worker.
+    pub(crate) queued: i64,
     /// See [`StreamOffer::worker`](super::StreamOffer::worker).
     pub(crate) worker: String,
     /// See [`HeldItems`](super::HeldItems).
     pub(crate) stream_number: u64,
-    pub(crate) is_in_doubt: bool,
+    /// For how long the item has been in doubt, in nanoseconds.
+    pub(crate) doubt_age: Option<i64>,
 }
 
 impl HubQueue {
@@ -69,7 +73,8 @@ impl HubQueue {
     pub(crate) fn has_unsettled(&self, keys: &[WorkKey]) -> bool {
         keys.iter().any(|key| match self.items.get(key) {
             Some(ItemState::Leased(lease)) => {
-                lease.completing || !self.streams.has_arrived(lease.stream, lease.delivery_number)
+                lease.is_committing()
+                    || !self.streams.has_arrived(lease.stream, lease.delivery_number)
             }
             _ => false,
         })
@@ -90,11 +95,12 @@ impl HubQueue {
         run: u64,
         now: i64,
     ) -> Vec<TransferredLease> {
+        self.update_deadlines();
         let mut exported = Vec::new();
         for key in keys {
             let Some(ItemState::Leased(lease)) = self.items.get_mut(key) else { continue };
             let has_arrived = self.streams.has_arrived(lease.stream, lease.delivery_number);
-            let may_fail = lease.completing && key.kind() == WorkKind::Entity;
+            let may_fail = lease.is_committing() && key.kind() == WorkKind::Entity;
             if has_arrived && !may_fail && lease.work.is_some() && lease.parts.is_none() {
                 lease.exported = true;
                 if let Some(ItemState::Leased(lease)) = self.items.get(key) {
@@ -109,15 +115,19 @@ impl HubQueue {
     pub(crate) fn copy_leases(&mut self, run: u64, now: i64) -> Vec<TransferredLease> {
         let (mut copies, mut names) = (Vec::new(), BTreeSet::new());
         for (key, lease) in self.running() {
-            if self.streams.has_arrived(lease.stream, lease.delivery_number) && !lease.is_obsolete {
+            if self.streams.has_arrived(lease.stream, lease.delivery_number)
+                && lease.afterwards != Afterwards::Obsolete
+            {
                 let copy = self.transferred(key, lease, run, now);
-                copies.extend(copy.map(|it| TransferredLease { is_in_doubt: true, ..it }));
+                copies.extend(
+                    copy.map(|it| TransferredLease { doubt_age: it.doubt_age.or(Some(0)), ..it }),
+                );
                 names.insert((key.kind(), lease.name()));
             }
         }
         let names: Vec<_> = names.into_iter().map(|(kind, name)| (kind, name.to_owned())).collect();
         // A node that has just started knows no run times.
-        names.iter().for_each(|(kind, name)| self.run_times.share(*kind, name));
+        names.iter().for_each(|(kind, name)| self.rules.run_times.share(*kind, name));
         copies
     }
 
@@ -133,18 +143,21 @@ impl HubQueue {
             || self.ended_streams.get(&lease.stream).map(|it| (&it.worker, it.stream_number));
         let (worker, stream_number) = open.or_else(ended).unzip();
         let remaining = |end: i64| end.saturating_sub(now).max(0);
-        // An older leader knows no doubt, and would keep the lease for ever.
-        let doubt = lease.is_in_doubt.then(|| self.end_of_doubt(key, lease));
+        let age = |start: i64| now.saturating_sub(start).max(0);
+        // The next leader does not know how often the lease of a turn has doubled.
+        let latest_end =
+            if key.kind() == WorkKind::Turn { lease.expires } else { lease.latest_end };
         Some(TransferredLease {
             work: lease.work.clone()?,
             original: lease.original.unwrap_or((run, lease.id)),
             stream: (lease.stream != NO_STREAM).then_some(lease.stream),
-            remaining: lease.expires.or(doubt).map(remaining),
-            remaining_if_resumed: lease.latest_end.map(remaining),
-            age: now.saturating_sub(lease.begun).max(0),
+            remaining: lease.expires.map(remaining),
+            remaining_if_resumed: latest_end.map(remaining),
+            age: age(lease.begun),
+            queued: lease.queued_until.saturating_sub(lease.begun),
             worker: worker.cloned().unwrap_or_default(),
             stream_number: stream_number.unwrap_or_default(),
-            is_in_doubt: lease.is_in_doubt,
+            doubt_age: lease.phase.doubt().map(age),
         })
     }
 
@@ -170,33 +183,37 @@ impl HubQueue {
         let item = QueuedItem { ready_key, age, retry_history: None };
         let owner = (transferred.stream, transferred.worker.as_str(), transferred.stream_number);
         let (stream, is_connected) = self.import_to_stream(&key, owner, id);
-        let is_same_stream = transferred.stream == Some(stream);
-        self.add_lease(key.clone(), item, stream, id, now.saturating_sub(transferred.age));
-        if let LeasedWork::Activity(activity) = &transferred.work {
-            self.outstanding_activities.add(&key, activity.task_id);
-        }
-        if let Some(lease) = lease_mut(&mut self.items, &key, id) {
-            // `requeue` can stay false even if new events have arrived for the item. When the worker's result is
-            // committed, the engine reports the item as ready again.
-            (lease.work, lease.original) = (Some(transferred.work), Some(transferred.original));
-            // The worker may have lost the item with its earlier stream.
-            lease.is_in_doubt = transferred.is_in_doubt || !is_same_stream;
-        }
-        let is_held = self.is_held(&key, stream, transferred.stream_number);
-        if let Some(lease) = lease_mut(&mut self.items, &key, id) {
-            lease.is_in_doubt &= is_held.is_none();
-        }
+        let is_held =
+            self.is_held((&key, transferred.original.1), stream, transferred.stream_number);
+        // The worker may have lost the item with its earlier stream.
+        let is_new_doubt = transferred.stream != Some(stream) || self.streams.is_doubted(stream);
+        let doubt = transferred.doubt_age.map(|age| now.saturating_sub(age));
+        let doubt = doubt.or(is_new_doubt.then_some(now)).filter(|_| is_held.is_none());
+        let in_future = |time: i64| now.saturating_add(time);
+        let until = transferred.remaining.map(in_future);
+        let times = self.rules.times;
+        let phase = if self.streams.get(stream).is_some() {
+            Phase::open(doubt)
+        } else if is_connected {
+            Phase::Stopping { until: until.unwrap_or(after(now, times.live_worker)), doubt }
+        } else {
+            let grace = after(now, times.grace_of(key.kind()));
+            Phase::Lost { until: until.map_or(grace, |until| until.min(grace)), doubt }
+        };
+        let begun = now.saturating_sub(transferred.age);
+        // `afterwards` is right even if new events have arrived for the item. When the worker's result is committed, the
+        // engine reports the item as ready again.
+        let mut lease = Lease {
+            work: Some(transferred.work),
+            original: Some(transferred.original),
+            queued_until: begun.saturating_add(transferred.queued),
+            latest_end: transferred.remaining_if_resumed.map(in_future),
+            ..Lease::new(id, item, stream, phase, begun)
+        };
         if is_held == Some(false) {
-            self.limit_lease(&key, now);
+            lease.limit(now);
         }
-        if let Some(remaining) = transferred.remaining_if_resumed {
-            self.limit_lease(&key, now.saturating_add(remaining));
-        }
-        if self.streams.get(stream).is_none() {
-            let grace = (!is_connected).then(|| nanos(self.times.grace_of(key.kind())));
-            let remaining = transferred.remaining.into_iter().chain(grace).min();
-            self.set_grace(&key, remaining.map(|remaining| now.saturating_add(remaining)));
-        }
+        self.add_lease(&key, lease);
     }
 
     /// Returns this leader's id for a lease from an earlier leader. `original` holds the `run` and `lease` fields of

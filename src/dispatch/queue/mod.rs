@@ -13,15 +13,11 @@
 //! 5. [`HubQueue::end_lease`] ends the lease and frees the credit.
 //!
 //! An item is ready, leased or delayed. So it has at most one lease at a time (R3.16). A lease ends when the worker
-//! completes or abandons the item, when the lease expires, or a few seconds after the worker is lost (R3.49 to R3.51).
-//! If new work arrives for a leased item, the item becomes ready again after the lease.
+//! completes or abandons the item, or when the lease expires (R3.49 to R3.51). [`phase`] has the phases of a lease, and
+//! [`lease_rules`] its deadline. If new work arrives for a leased item, the item becomes ready again after the lease.
 //!
 //! Priority, fairness key and age decide the order of the items ([`ready`]). The kinds of work alternate, so many items
 //! of one kind do not delay the others (R3.21). The stream with the fewest unfinished items of all kinds comes first.
-//!
-//! A worker can abandon an item, for example because it does not support the version of the orchestration. The item
-//! then waits before the connected workers receive it again (R3.62). A worker that connects in the meantime receives it
-//! at once.
 //!
 //! Some workers return no completion token (R3.44). The leader then finds the lease by instance id and task id. After a
 //! task hub has had such a worker, its queue never leases two activities with the same ids at the same time. If the
@@ -37,11 +33,13 @@
 //! - [`completion`]: completions of workers; [`completion_parts`]: completions that arrive in several parts;
 //! - [`credit`]: credit that this leader requests from gateways and returns to them;
 //! - [`ended_streams`]: leases that outlive their worker stream; [`held_items`]: workers that list their items;
+//! - [`unread_streams`]: streams that a worker may have left open; [`worker_progress`]: items that wait in a worker;
+//! - [`retries`]: items that come back without a result;
 //! - [`single_operations`]: entities with small batches;
 //! - [`lease_transfer`]: leases that move to the next leader;
 //! - [`overdue`], [`run_times`]: items that run far longer than others of their name;
 //! - [`limited`]: items that wait for a limit of the task hub;
-//! - [`inspect`]: descriptions of work items for operators.
+//! - [`inspect`]: descriptions of work items for operators; [`invariants`]: checks in debug builds.
 
 mod assign;
 pub(crate) mod completion;
@@ -51,16 +49,22 @@ mod ended_streams;
 pub(crate) mod filter;
 mod held_items;
 mod inspect;
+mod invariants;
 mod item;
 mod lease;
+mod lease_rules;
 pub(crate) mod lease_transfer;
 mod limited;
 mod overdue;
+mod phase;
 pub(crate) mod ready;
+mod retries;
 mod run_times;
 mod single_operations;
 mod stream;
 pub(crate) mod token;
+mod unread_streams;
+mod worker_progress;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -77,19 +81,21 @@ pub(crate) use self::lease::{ClaimResult, LeaseEnd, LeaseId};
 pub(crate) use self::lease_transfer::TransferredLease;
 pub(crate) use self::limited::LimitQueueKey;
 pub(crate) use self::stream::{ItemFormat, StreamId, StreamOffer};
+pub(crate) use self::unread_streams::StreamOrigin;
+pub(crate) use self::worker_progress::Progress;
 
 use self::ended_streams::EndedStream;
 use self::item::{Delayed, ItemState, QueuedItem};
-use self::lease::{Lease, OutstandingActivities};
+use self::lease::{Afterwards, Lease, OutstandingActivities, ResultState};
+use self::lease_rules::LeaseRules;
 use self::lease_transfer::RETAIN_CREDIT_TIME;
-use self::run_times::RunTimes;
+use self::phase::Phase;
 use self::single_operations::SingleOperations;
 use self::stream::StreamTable;
 use crate::collections::HashMap;
 use crate::dispatch::queue::token::LeasedWork;
 use crate::engine::WorkClass;
 use crate::engine::command::TurnId;
-use crate::engine::state::WorkLimits;
 use crate::telemetry::spans::OpenItemSpan;
 use ready::{Age, ReadyKey, ReadyQueue};
 
@@ -111,8 +117,6 @@ pub(crate) struct Assignment {
 
 /// Maximum number of operations in an entity batch (R3.42).
 pub(crate) const BATCH_OPERATIONS: usize = 100;
-const ABANDON_DELAY_FIRST: Duration = Duration::from_secs(1);
-const ABANDON_DELAY_MAX: Duration = Duration::from_secs(60);
 /// Delay after which an item is ready again if it could not be sent ([`LeaseEnd::Deferred`]).
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Id that stands for a worker stream that has ended. Ids of real streams begin at 1.
@@ -120,10 +124,7 @@ const NO_STREAM: StreamId = 0;
 
 /// All work items of a task hub in the partitions that this node leads, and all worker streams that accept them.
 pub(crate) struct HubQueue {
-    times: LeaseTimes,
-    /// Contains the leases of activity names.
-    pub(crate) limits: Option<Arc<WorkLimits>>,
-    pub(crate) run_times: RunTimes,
+    pub(crate) rules: LeaseRules,
     queues: [ReadyQueue<WorkKey>; WorkKind::COUNT],
     /// Ready items that wait for a limit. No queue in this map is empty.
     limit_queues: BTreeMap<Arc<LimitQueueKey>, ReadyQueue<WorkKey>>,
@@ -142,9 +143,13 @@ pub(crate) struct HubQueue {
     /// Credit that is held back for leases that have moved to the next leader, so that gateways have time to learn of
     /// the move. Maps (release time, item) to the worker stream that has the item.
     retained_credit: BTreeMap<(i64, WorkKey), StreamId>,
-    /// Whether a worker has sent a completion without a token.
-    has_tokenless_workers: bool,
-    has_workers_with_tokens: bool,
+    /// Credit that items need in order to reach a worker that has not had them ([`retries`]).
+    wanted_credit: BTreeSet<(StreamId, WorkKind)>,
+    /// Results that the leases do not reflect yet, and results that the other nodes should know ([`worker_progress`]).
+    progress: BTreeMap<StreamId, Progress>,
+    unshared_progress: BTreeMap<StreamId, Progress>,
+    /// Streams that nobody reads ([`unread_streams`]). The dispatcher takes them out and ends them.
+    pub(crate) unread_streams: Vec<StreamId>,
     /// Entity batches that have become slow. The dispatcher takes them out and logs them.
     pub(crate) slow_batches: Vec<WorkKey>,
     parts_bytes: usize,
@@ -156,14 +161,13 @@ pub(crate) struct HubQueue {
     pub(crate) resume_at: Option<i64>,
     next_age: u64,
     next_kind: usize,
+    unchecked_changes: usize,
 }
 
 impl HubQueue {
     pub(crate) fn new(times: LeaseTimes) -> HubQueue {
         HubQueue {
-            times,
-            limits: None,
-            run_times: RunTimes::default(),
+            rules: LeaseRules::new(times),
             queues: Default::default(),
             limit_queues: BTreeMap::new(),
             items: HashMap::default(),
@@ -175,8 +179,10 @@ impl HubQueue {
             delayed: Default::default(),
             deadlines: BTreeSet::new(),
             retained_credit: BTreeMap::new(),
-            has_tokenless_workers: false,
-            has_workers_with_tokens: false,
+            wanted_credit: BTreeSet::new(),
+            progress: BTreeMap::new(),
+            unshared_progress: BTreeMap::new(),
+            unread_streams: Vec::new(),
             slow_batches: Vec::new(),
             parts_bytes: 0,
             expired_spans: Vec::new(),
@@ -184,6 +190,7 @@ impl HubQueue {
             resume_at: None,
             next_age: 0,
             next_kind: 0,
+            unchecked_changes: 0,
         }
     }
 
@@ -200,7 +207,9 @@ impl HubQueue {
             }
             Some(ItemState::Delayed(delayed)) => &mut delayed.item,
             Some(ItemState::Leased(lease)) => {
-                lease.requeue = true;
+                if lease.afterwards == Afterwards::Nothing {
+                    lease.afterwards = Afterwards::NewWork;
+                }
                 &mut lease.item
             }
             None => {
@@ -269,52 +278,47 @@ impl HubQueue {
         if lease.has_permit {
             self.ended_permit_leases.push((key.clone(), end));
         }
-        // At this speed, a full batch would end in time.
-        let is_quick = || now - lease.begun < nanos(self.times.entity / BATCH_OPERATIONS as u32);
-        if key.kind() == WorkKind::Entity && end == LeaseEnd::Done && lease.completing && is_quick()
-        {
-            self.single_operations.count_quick_batch(key.instance());
+        if end == LeaseEnd::Done {
+            self.record_run(key, &lease, now);
         }
-        let has_result = end == LeaseEnd::Done && lease.completing && lease.work.is_some();
-        if has_result && !lease.has_failed && key.kind() != WorkKind::Turn {
-            self.run_times.record(key.kind(), lease.name(), lease.begun, now);
-        }
-        let mut item = lease.item;
         match end {
-            _ if lease.is_obsolete => {}
-            LeaseEnd::Done if !lease.requeue => {}
+            _ if lease.afterwards == Afterwards::Obsolete => {}
+            LeaseEnd::Done if lease.afterwards == Afterwards::Nothing => {}
             LeaseEnd::Done => {
                 // The item has new work, so its waiting time begins again. Otherwise it would overtake items that have
                 // waited longer.
+                let mut item = lease.item;
                 item.reset(self.new_age(now));
                 self.enqueue(key.clone(), item);
             }
-            LeaseEnd::Retry => self.enqueue(key.clone(), item),
-            LeaseEnd::Expired => {
-                let past = item.retry_history_mut();
-                (past.expired, past.expired_lease) = (past.expired.saturating_add(1), Some(id));
-                if let (true, Some(LeasedWork::Turn(turn))) =
-                    (self.has_tokenless_workers, lease.work)
-                {
-                    past.turn = Some(turn);
-                }
-                self.enqueue(key.clone(), item);
+            LeaseEnd::Retry => self.enqueue(key.clone(), lease.item),
+            LeaseEnd::Expired => self.retry_expired(key, *lease),
+            LeaseEnd::Abandoned | LeaseEnd::Failed => self.retry_later(key, *lease, end, now),
+            LeaseEnd::Deferred => {
+                self.delay(key, lease.item, now.saturating_add(nanos(RETRY_DELAY)))
             }
-            LeaseEnd::Abandoned => {
-                let past = item.retry_history_mut();
-                let doubled = ABANDON_DELAY_FIRST.saturating_mul(1 << past.abandoned.min(16));
-                past.abandoned += 1;
-                (past.abandoned_by, past.expired_lease) = (Some(lease.stream), None);
-                let until = now.saturating_add(nanos(doubled.min(ABANDON_DELAY_MAX)));
-                past.retry_at = Some(until);
-                // A worker that connects later may accept what the present workers refuse, for example because it runs
-                // another version. So it gets the item without a delay.
-                item.set_refused_up_to(self.streams.newest());
-                self.deadlines.insert((until, key.clone()));
-                self.enqueue(key.clone(), item);
+            LeaseEnd::Postponed(until) => self.delay(key, lease.item, until),
+        }
+    }
+
+    /// Learns from a lease whose work is done how fast its worker and its name are.
+    fn record_run(&mut self, key: &WorkKey, lease: &Lease, now: i64) {
+        let ResultState::Committing { is_failure } = lease.result else { return };
+        // At this speed, a full batch would end in time.
+        let is_quick =
+            || now - lease.begun < nanos(self.rules.times.entity / BATCH_OPERATIONS as u32);
+        match key.kind() {
+            WorkKind::Turn => return,
+            WorkKind::Activity => {
+                self.record_progress(lease.stream, Progress { sent: lease.begun, returned: now });
             }
-            LeaseEnd::Deferred => self.delay(key, item, now.saturating_add(nanos(RETRY_DELAY))),
-            LeaseEnd::Postponed(until) => self.delay(key, item, until),
+            WorkKind::Entity if is_quick() => {
+                self.single_operations.count_quick_batch(key.instance())
+            }
+            WorkKind::Entity => {}
+        }
+        if lease.work.is_some() && !is_failure {
+            self.rules.run_times.record(key.kind(), lease.name(), lease.begun, now);
         }
     }
 
@@ -332,12 +336,10 @@ impl HubQueue {
                     self.single_operations.begin(key.instance(), BATCH_OPERATIONS);
                     self.slow_batches.push(key);
                 }
-                Some(ItemState::Leased(lease)) if lease.completing => lease.expires = None,
-                Some(ItemState::Leased(lease)) => {
-                    let id = lease.id;
-                    self.expired_spans.extend(lease.span.take().map(|span| *span));
-                    self.end_lease(&key, id, LeaseEnd::Expired, now);
-                    expired.push(key);
+                Some(ItemState::Leased(_)) => {
+                    if self.expire_if_due(&key, now) {
+                        expired.push(key);
+                    }
                 }
                 Some(ItemState::Delayed(_)) => {
                     if let Some(ItemState::Delayed(delayed)) = self.items.remove(&key) {
@@ -357,12 +359,21 @@ impl HubQueue {
         expired
     }
 
-    /// Ends the retry delay of an item that a worker has abandoned. All streams may accept the item again.
-    fn end_retry_delay(&mut self, key: &WorkKey, item: &mut QueuedItem) {
-        if let Some(until) = item.retry_history.as_mut().and_then(|past| past.retry_at.take()) {
-            self.deadlines.remove(&(until, key.clone()));
-            item.set_refused_up_to(0);
+    /// Ends a lease whose stored deadline has passed, unless its deadline is later by now.
+    fn expire_if_due(&mut self, key: &WorkKey, now: i64) -> bool {
+        self.apply_progress();
+        self.change_lease(key, |_| ());
+        let Some(ItemState::Leased(lease)) = self.items.get_mut(key) else { return false };
+        if lease.expires.is_none_or(|expires| expires > now) {
+            return false;
         }
+        if self.streams.is_doubted(lease.stream) {
+            self.unread_streams.push(lease.stream);
+        }
+        let id = lease.id;
+        self.expired_spans.extend(lease.span.take().map(|span| *span));
+        self.end_lease(key, id, LeaseEnd::Expired, now);
+        true
     }
 
     /// Removes the tracing span from the lease of an item. `None` if the lease has ended or has no span.
@@ -401,7 +412,7 @@ impl HubQueue {
     /// Removes an activity that no longer needs a result. A worker that has the activity keeps its lease.
     pub(crate) fn remove_obsolete(&mut self, key: WorkKey, now: i64) {
         match self.items.get_mut(&key) {
-            Some(ItemState::Leased(lease)) => lease.is_obsolete = true,
+            Some(ItemState::Leased(lease)) => lease.afterwards = Afterwards::Obsolete,
             _ => self.remove_item(key, now),
         }
     }
@@ -411,9 +422,9 @@ impl HubQueue {
     pub(crate) fn give_up(&mut self, key: &WorkKey, now: i64) {
         if let Some(ItemState::Leased(lease)) = self.items.get_mut(key)
             && lease.has_permit
-            && !lease.completing
+            && !lease.is_committing()
         {
-            lease.is_obsolete = true;
+            lease.afterwards = Afterwards::Obsolete;
             let id = lease.id;
             self.expired_spans.extend(lease.span.take().map(|span| *span));
             self.end_lease(key, id, LeaseEnd::Expired, now);

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use super::held_items::HeldItems;
 use super::item::{WorkKey, WorkKind};
+use super::unread_streams::StreamOrigin;
 use crate::collections::HashSet;
 use crate::dispatch::queue::filter::WorkItemFilter;
 use crate::dispatch::queue::ready::ReadyKey;
@@ -35,6 +36,8 @@ pub(crate) struct StreamOffer {
     /// Identifies a worker that continues its items after it has opened a new stream. Empty for other workers.
     pub(crate) worker: String,
     pub(crate) held: HeldItems,
+    /// `None` if the worker always closes a stream that it no longer reads.
+    pub(crate) origin: Option<StreamOrigin>,
 }
 
 /// How a worker wants to receive its items.
@@ -55,6 +58,9 @@ pub(crate) struct StreamState {
     pub(crate) filter: Arc<WorkItemFilter>,
     pub(crate) format: ItemFormat,
     pub(super) held: HeldItems,
+    pub(super) origin: Option<StreamOrigin>,
+    /// The time since which the worker may no longer read this stream ([`super::unread_streams`]).
+    doubted_since: Option<i64>,
     is_remote: bool,
     credit: [Credit; WorkKind::COUNT],
     leases: [HashSet<WorkKey>; WorkKind::COUNT],
@@ -84,6 +90,22 @@ impl StreamState {
         (self.format.streams_history || !ready_key.needs_history_streaming)
             && self.format.receive_bytes >= ready_key.needed_bytes
             && self.filter.accepts(kind, &ready_key.class)
+    }
+
+    pub(super) fn leases(&self) -> impl Iterator<Item = &WorkKey> {
+        self.leases.iter().flatten()
+    }
+
+    pub(super) fn has_lease(&self, key: &WorkKey) -> bool {
+        self.leases[key.kind() as usize].contains(key)
+    }
+
+    pub(super) fn has_credit_for_leases(&self) -> bool {
+        self.credit.iter().zip(&self.leases).all(|(credit, leases)| credit.granted >= leases.len())
+    }
+
+    pub(super) fn activities(&self) -> impl Iterator<Item = &WorkKey> {
+        self.leases[WorkKind::Activity as usize].iter()
     }
 
     pub(super) fn work_with_side_effects(&self) -> impl Iterator<Item = &WorkKey> {
@@ -173,6 +195,8 @@ impl StreamTable {
             filter,
             format: offer.format,
             held: offer.held,
+            origin: offer.origin,
+            doubted_since: None,
             is_remote: offer.is_remote,
             credit: offer.credit.map(|granted| Credit { granted, ..Credit::default() }),
             leases: Default::default(),
@@ -207,6 +231,28 @@ impl StreamTable {
 
     pub(crate) fn all(&self) -> impl Iterator<Item = &StreamState> {
         self.all.values()
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.all.len()
+    }
+
+    /// Records that the worker may no longer read a stream. Returns the items of the stream.
+    pub(super) fn doubt(&mut self, id: StreamId, now: i64) -> Vec<WorkKey> {
+        let Some(stream) = self.all.get_mut(&id) else { return Vec::new() };
+        stream.doubted_since = Some(now);
+        stream.leases().cloned().collect()
+    }
+
+    pub(super) fn is_doubted(&self, id: StreamId) -> bool {
+        self.all.get(&id).is_some_and(|it| it.doubted_since.is_some())
+    }
+
+    /// Records that the worker has read an item that was sent at the time `sent`.
+    pub(super) fn trust(&mut self, id: StreamId, sent: i64) {
+        if let Some(stream) = self.all.get_mut(&id) {
+            stream.doubted_since.take_if(|since| *since <= sent);
+        }
     }
 
     /// An open stream of this worker that is newer than the stream `id`.

@@ -24,6 +24,9 @@ pub(crate) struct CompletionToken {
     /// The leased work item.
     #[prost(oneof = "LeasedWork", tags = "3, 4, 5")]
     pub(crate) work: Option<LeasedWork>,
+    /// Whether the worker must request the history of the turn separately (R3.30).
+    #[prost(bool, tag = "6")]
+    pub(crate) streams_history: bool,
 }
 
 /// A work item that was sent to a worker.
@@ -78,6 +81,10 @@ impl LeasedWork {
 }
 
 impl CompletionToken {
+    pub(crate) fn new(run: u64, lease: u64, work: LeasedWork) -> CompletionToken {
+        CompletionToken { run, lease, work: Some(work), streams_history: false }
+    }
+
     /// Encodes the token as text for the worker.
     pub(crate) fn to_text(&self) -> String {
         URL_SAFE_NO_PAD.encode(self.encode_to_vec())
@@ -98,7 +105,7 @@ mod tests {
     fn tokens_read_back_and_garbage_does_not() {
         let task = TaskId { hub: 1, instance: "ü".into(), generation: 2, number: 3 };
         let work = LeasedWork::Activity(LeasedActivity { task, task_id: -1 });
-        let token = CompletionToken { run: u64::MAX, lease: 7, work: Some(work) };
+        let token = CompletionToken::new(u64::MAX, 7, work);
         assert_eq!(CompletionToken::from_text(&token.to_text()), Some(token));
         for garbage in ["", "garbage", "????", "AAAA", "id:id:00000000-0000-0000-0000-000000000000"]
         {

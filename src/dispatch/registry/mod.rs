@@ -8,17 +8,19 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use durahub_proto::peer::{
-    CloseStream, ConnectedWorker, GatewayItem, LeaderItem, OpenStream, Recall, Room, gateway_item,
-    leader_item,
+    CloseStream, ConnectedWorker, GatewayItem, LeaderItem, OpenStream, Recall, Room, UnreadStream,
+    gateway_item, leader_item,
 };
 use prost::Message as _;
+use tokio::sync::Notify;
 use tokio::sync::mpsc::UnboundedSender;
 
 use self::credit_pool::{CreditHolder, CreditOrder, CreditOrders, CreditPool, LeaderNode};
 use crate::collections::HashMap;
 use crate::dispatch::outgoing_item::OutgoingItem;
 use crate::dispatch::queue::{
-    CreditChange, CreditNotice, HubQueue, LeaseId, StreamEnd, StreamId, WorkKey, WorkKind,
+    CreditChange, CreditNotice, HubQueue, LeaseId, StreamEnd, StreamId, StreamOrigin, WorkKey,
+    WorkKind,
 };
 use crate::engine::HubId;
 use crate::engine::read::excerpt;
@@ -65,12 +67,33 @@ impl WorkerInfo {
     }
 }
 
+/// What the leaders must know about a stream, besides the request of its worker. It depends on the SDK.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct StreamTraits {
+    /// See [`StreamOffer::worker`](crate::dispatch::queue::StreamOffer::worker).
+    pub(crate) worker_id: String,
+    /// See [`StreamOffer::origin`](crate::dispatch::queue::StreamOffer::origin).
+    pub(crate) origin: Option<StreamOrigin>,
+    pub(crate) empty_filters_accept_all: bool,
+}
+
+/// A worker that opens a stream at this node.
+pub(crate) struct NewWorker {
+    pub(crate) info: WorkerInfo,
+    pub(crate) traits: StreamTraits,
+    /// Time of the connection, in nanoseconds since the Unix epoch.
+    pub(crate) connected: i64,
+    /// Notified when a leader ends the stream.
+    pub(crate) cancelled: Arc<Notify>,
+}
+
 /// A worker that is connected to this node.
 pub(crate) struct LocalStream {
     /// The worker's entry in the report. The names from its filter are added later, from `request`.
     pub(crate) description: ConnectedWorker,
     /// The worker's encoded `GetWorkItemsRequest`.
     pub(crate) request: bytes::Bytes,
+    pub(crate) empty_filters_accept_all: bool,
 }
 
 /// Node id that a [`CreditPool`] uses for the leaders on this node. The ids of other nodes begin at 1.
@@ -110,8 +133,8 @@ pub(crate) enum WorkerCapacity {
 struct LocalWorker {
     hub: HubId,
     info: WorkerInfo,
-    /// See [`StreamOffer::worker`](crate::dispatch::queue::StreamOffer::worker).
-    id: String,
+    traits: StreamTraits,
+    cancelled: Arc<Notify>,
     /// Time of the connection, in nanoseconds since the Unix epoch.
     connected: i64,
     /// The encoded request of the worker. Other nodes receive it when the stream is announced to them.
@@ -137,13 +160,12 @@ impl StreamRegistry {
     }
 
     /// Registers the stream of a local worker and announces it to all other nodes. Returns the initial credit of this
-    /// node's leaders for each kind of work. `worker` includes the id of the worker, and the time at which it
-    /// connected, in nanoseconds since the Unix epoch.
+    /// node's leaders for each kind of work.
     pub(crate) fn open(
         &mut self,
         id: StreamId,
         hub: HubId,
-        worker: (WorkerInfo, String, i64),
+        worker: NewWorker,
         request: Bytes,
         capacity: WorkerCapacity,
         items: UnboundedSender<DispatchedItem>,
@@ -160,8 +182,8 @@ impl StreamRegistry {
             }
             WorkerCapacity::Total(capacity, kinds) => vec![pool(capacity, &kinds)],
         };
-        let (info, worker_id, connected) = worker;
-        let worker = LocalWorker { hub, info, id: worker_id, connected, request, credit_pools };
+        let NewWorker { info, traits, connected, cancelled } = worker;
+        let worker = LocalWorker { hub, info, traits, cancelled, connected, request, credit_pools };
         for (leader, link) in &self.links {
             link.send(id, worker.announcement(self.run, *leader));
         }
@@ -218,6 +240,22 @@ impl StreamRegistry {
         }
     }
 
+    /// Ends a stream that its worker does not read, or asks its gateway to do this. Returns the name of the worker.
+    pub(crate) fn cancel(&mut self, id: StreamId, hub: &mut HubQueue) -> Option<String> {
+        let registered = self.all.get(&id)?;
+        if let StreamTarget::Remote { sender, stream } = &registered.target {
+            let item = Some(leader_item::Item::Unread(UnreadStream {}));
+            // The send fails only if the channel is closed, which ends the stream for this node too.
+            let _ = sender.send(LeaderItem { stream: *stream, item }.encode_to_vec().into());
+        }
+        registered.worker.iter().for_each(|worker| worker.cancelled.notify_one());
+        // The end does not get through if unread items fill the stream. Without credit, it gets no further items.
+        for kind in WorkKind::ALL {
+            self.update_credit(id, kind, hub, CreditPool::revoke_all);
+        }
+        self.label(id)
+    }
+
     /// Destination of the work items for a worker stream. `None` if the stream has ended.
     pub(crate) fn target(&self, id: StreamId) -> Option<StreamTarget> {
         self.all.get(&id).map(|stream| stream.target.clone())
@@ -251,6 +289,7 @@ impl StreamRegistry {
                 accepted: Vec::new(),
             },
             request: worker.request.clone(),
+            empty_filters_accept_all: worker.traits.empty_filters_accept_all,
         };
         streams.map(describe).collect()
     }
@@ -390,10 +429,18 @@ impl LocalWorker {
 
     /// The message that announces the stream of this worker to the leaders on a node.
     fn announcement(&self, run: u64, leader: LeaderNode) -> gateway_item::Item {
-        let (hub, request) = (self.hub, self.request.clone());
-        let room = self.credit_of(leader).map(number).to_vec();
-        let (worker, worker_id) = (self.info.label(), self.id.clone());
-        gateway_item::Item::Open(OpenStream { run, hub, request, room, worker, worker_id })
+        let StreamTraits { worker_id, origin, empty_filters_accept_all } = self.traits.clone();
+        gateway_item::Item::Open(OpenStream {
+            run,
+            hub: self.hub,
+            request: self.request.clone(),
+            room: self.credit_of(leader).map(number).to_vec(),
+            worker: self.info.label(),
+            worker_id,
+            origin: origin.map(|it| it.client).unwrap_or_default(),
+            opened: self.connected,
+            empty_filters_accept_all,
+        })
     }
 }
 

@@ -133,6 +133,8 @@ impl LeaderService {
                     run,
                     stream,
                     abandoned: status.abandoned,
+                    sent_again_at: status.sent_again_at,
+                    in_doubt: status.is_in_doubt,
                     limits: status
                         .limited_name
                         .map(|name| self.dispatcher.limiter.describe(hub, key.kind(), &name))
@@ -166,7 +168,8 @@ impl LeaderService {
         let (mut workers, mut bytes) = (Vec::with_capacity(streams.len()), 0);
         for mut worker in streams {
             if bytes < NAMES_BYTES {
-                worker.description.accepted = accepted_names(worker.request);
+                worker.description.accepted =
+                    accepted_names(worker.request, worker.empty_filters_accept_all);
             }
             bytes += worker.description.encoded_len();
             workers.push(worker.description);
@@ -186,7 +189,7 @@ impl LeaderService {
             since: group.since,
         });
         let (mut overdue, limited, recent_names) = queues.with_hub(hub, |it| {
-            let names = it.run_times.names().take(RECENT_NAMES_MAX).cloned().collect();
+            let names = it.rules.run_times.names().take(RECENT_NAMES_MAX).cloned().collect();
             (it.overdue_activities(self.dispatcher.clock.now()), it.count_by_limit(), names)
         });
         overdue.sort_by_key(|it| it.since);
@@ -211,7 +214,7 @@ impl LeaderService {
 
 /// Returns the names in a worker's filter, at most `NAMES_MAX` for each kind of work. Empty if the worker accepts all
 /// names (R3.8).
-fn accepted_names(request: bytes::Bytes) -> Vec<AcceptedNames> {
+fn accepted_names(request: bytes::Bytes, empty_filters_accept_all: bool) -> Vec<AcceptedNames> {
     let request = wire::GetWorkItemsRequest::decode(request).unwrap_or_default();
     let filters = request.work_item_filters.filter(|it| *it != wire::WorkItemFilters::default());
     let Some(filters) = filters else { return Vec::new() };
@@ -222,7 +225,8 @@ fn accepted_names(request: bytes::Bytes) -> Vec<AcceptedNames> {
                 WorkKind::Activity => filters.activities.iter().map(|it| it.name.clone()).collect(),
                 WorkKind::Entity => filters.entities.iter().map(|it| it.name.clone()).collect(),
             };
-            AcceptedNames { names: names.into_iter().take(NAMES_MAX).collect() }
+            let all = empty_filters_accept_all && names.is_empty();
+            AcceptedNames { names: names.into_iter().take(NAMES_MAX).collect(), all }
         })
         .to_vec()
 }

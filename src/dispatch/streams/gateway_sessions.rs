@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use durahub_cluster::MessageChannel;
-use durahub_proto::peer::{GatewayItem, Recall, Room, RunTime, RunTimes, Taken, gateway_item};
+use durahub_proto::peer::{GatewayItem, Recall, Room, Taken, gateway_item};
 use durahub_proto::wire;
 use parking_lot::Mutex;
 use prost::Message as _;
@@ -16,9 +16,10 @@ use tokio::task::JoinSet;
 
 use crate::collections::HashMap;
 use crate::dispatch::dispatcher::Dispatcher;
-use crate::dispatch::lease_copies::receive_copy;
+use crate::dispatch::lease_copies::{receive_copy, receive_run_times};
 use crate::dispatch::queue::token::CompletionToken;
-use crate::dispatch::queue::{LeaseEnd, StreamEnd, StreamId, StreamOffer, WorkKind};
+use crate::dispatch::queue::{LeaseEnd, StreamEnd, StreamId, StreamOffer, StreamOrigin, WorkKind};
+use crate::dispatch::registry::StreamTraits;
 use crate::dispatch::registry::credit_pool::LeaderNode;
 use crate::dispatch::streams::worker_stream::stream_offer;
 use crate::engine::HubId;
@@ -98,12 +99,7 @@ impl GatewaySession {
         let dispatcher = self.dispatcher.clone();
         let item = match item {
             Item::LeaseCopy(copy) => return receive_copy(&dispatcher, copy),
-            Item::RunTimes(RunTimes { times }) => {
-                let merge = |it: &RunTime| {
-                    dispatcher.queues.with_hub(it.hub, |hub| hub.run_times.merge(it))
-                };
-                return times.iter().for_each(merge);
-            }
+            Item::RunTimes(times) => return receive_run_times(&dispatcher, times),
             item => item,
         };
         if let Item::Open(open) = item {
@@ -112,12 +108,13 @@ impl GatewaySession {
             let credit = std::array::from_fn(|kind| {
                 open.room.get(kind).map_or(0, |credit| *credit as usize)
             });
-            let offer = StreamOffer {
-                credit,
-                is_remote: true,
-                worker: open.worker_id,
-                ..stream_offer(request)
+            let origin = StreamOrigin { client: open.origin, opened: open.opened };
+            let traits = StreamTraits {
+                worker_id: open.worker_id,
+                origin: Some(origin).filter(|it| !it.client.is_empty()),
+                empty_filters_accept_all: open.empty_filters_accept_all,
             };
+            let offer = StreamOffer { credit, is_remote: true, ..stream_offer(request, traits) };
             self.close(number, None, Vec::new());
             self.streams.insert(number, (open.hub, id));
             let (sender, now) = (self.sender.clone(), dispatcher.clock.now());

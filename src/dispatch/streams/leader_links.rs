@@ -83,6 +83,7 @@ impl WorkerStreams {
     ) {
         let (credit, change): (Room, fn(usize) -> CreditChange) = match item {
             leader_item::Item::Work(work) => return self.forward_item(link, stream, work),
+            leader_item::Item::Unread(_) => return self.cancel_stream(stream),
             leader_item::Item::Want(credit) => (credit, CreditChange::Requested),
             leader_item::Item::Back(credit) => (credit, CreditChange::Returned),
             leader_item::Item::Took(credit) => (credit, CreditChange::Claimed),
@@ -93,6 +94,12 @@ impl WorkerStreams {
         self.update_credit(stream, hub, &[kind], |pool, kind| {
             pool.apply((link.node, kind), change)
         });
+    }
+
+    fn cancel_stream(&self, stream: StreamId) {
+        let Some(hub) = self.queues.stream_registry.lock().hub_of(stream) else { return };
+        self.queues.with_hub(hub, |queue| self.queues.stream_registry.lock().cancel(stream, queue));
+        self.dispatcher.dispatch_ready(hub);
     }
 
     /// Forwards a work item from a leader on another node to the worker.

@@ -23,6 +23,7 @@
 pub(crate) mod gateway_sessions;
 pub(crate) mod leader_links;
 pub(crate) mod stream_end;
+mod token_expiry;
 pub(crate) mod worker_stream;
 
 pub(crate) use self::gateway_sessions::GatewaySessions;

@@ -2,24 +2,19 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::future::BoxFuture;
 use tokio::runtime::Handle;
-use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 
 use super::WorkerStreams;
-use crate::dispatch::queue::{LeaseEnd, LeaseId, StreamEnd, StreamId, WorkKey, WorkKind};
+use crate::dispatch::queue::{LeaseEnd, LeaseId, StreamEnd, StreamId, WorkKey};
 use crate::dispatch::registry::credit_pool::LeaderNode;
+use crate::dispatch::worker_sdk::StreamHabits;
 use crate::engine::HubId;
 
 /// Maximum number of ended streams whose connections a gateway watches.
 pub(crate) const WATCHED_STREAMS: usize = 10_000;
-/// A worker has read an item after this time. gRPC libraries may drop unread items when the stream ends with an error.
-const READ_TIME: Duration = Duration::from_secs(2);
-/// Interval at which a stream with an expired token checks whether it can end.
-const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A worker stream of this gateway.
 #[derive(Clone)]
@@ -29,6 +24,7 @@ pub(super) struct LocalStreamHandle {
     pub(super) id: StreamId,
     /// Whether the worker keeps its running items when it opens a new stream.
     pub(super) can_resume: bool,
+    pub(super) habits: StreamHabits,
 }
 
 /// Items that have not reached the worker.
@@ -73,28 +69,5 @@ impl LocalStreamHandle {
             local.iter().for_each(|(key, id)| hub.end_lease(key, *id, LeaseEnd::Retry, now));
         });
         dispatcher.dispatch_ready(self.hub);
-    }
-
-    /// Gives the stream no new items while its token is expired. Returns when the stream can end without a loss of
-    /// running work, or after a time limit.
-    pub(super) async fn drain_while_expired(self, mut is_expired: watch::Receiver<bool>) {
-        let Self { gateway, hub, id, can_resume } = self;
-        let time_limit = if can_resume { READ_TIME } else { gateway.live_worker };
-        let registry = &gateway.queues.stream_registry;
-        while is_expired.wait_for(|it| *it).await.is_ok() {
-            let expired = Instant::now();
-            gateway.update_credit(id, hub, &WorkKind::ALL, |pool, _| pool.revoke_all());
-            while *is_expired.borrow() {
-                // Each unfinished item uses credit.
-                if !registry.lock().has_grants(id) || expired.elapsed() >= time_limit {
-                    return;
-                }
-                sleep(CHECK_INTERVAL).await;
-            }
-            if !registry.lock().is_closing() {
-                gateway.update_credit(id, hub, &WorkKind::ALL, |pool, _| pool.resume());
-            }
-        }
-        std::future::pending().await
     }
 }

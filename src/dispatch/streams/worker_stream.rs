@@ -14,18 +14,22 @@ use bytes::Bytes;
 use durahub_proto::peer::{Taken, gateway_item};
 use durahub_proto::wire;
 use futures::future::BoxFuture;
-use futures::{FutureExt as _, Stream};
+use futures::stream::BoxStream;
+use futures::{FutureExt as _, Stream, StreamExt as _};
 use prost::Message as _;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, Sleep};
 
 use super::WorkerStreams;
 use super::stream_end::{LocalStreamHandle, UnsentItems};
+use super::token_expiry::{ExpiryStep, expiry_steps, probe};
 use crate::dispatch::outgoing_item::OutgoingItem;
 use crate::dispatch::queue::filter::WorkItemFilter;
-use crate::dispatch::queue::{HeldItems, ItemFormat, StreamOffer, WorkKind};
-use crate::dispatch::registry::{DispatchedItem, ItemSource, WorkerCapacity, WorkerInfo};
-use crate::dispatch::worker_sdk::{WorkerSdk, worker_id};
+use crate::dispatch::queue::{HeldItems, ItemFormat, StreamOffer, StreamOrigin, WorkKind};
+use crate::dispatch::registry::{
+    DispatchedItem, ItemSource, NewWorker, StreamTraits, WorkerCapacity, WorkerInfo,
+};
+use crate::dispatch::worker_sdk::{StreamHabits, WorkerSdk, stream_traits};
 use crate::engine::HubId;
 use crate::engine::command::Feature;
 
@@ -44,9 +48,12 @@ pub struct StreamRequest {
     pub user_agent: String,
     /// Describes the worker for operators.
     pub worker: WorkerInfo,
+    /// The client that a proxy has named. Empty without a proxy.
+    pub forwarded_for: String,
 }
 
-/// Error that ends a worker stream, because the node stops, the task hub was deleted, or the token has expired.
+/// Error that ends a worker stream, because the node stops, the task hub was deleted, the token has expired, or the
+/// worker does not read the stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NodeStopping;
 
@@ -57,8 +64,8 @@ pub struct WorkerStream {
     items: mpsc::UnboundedReceiver<DispatchedItem>,
     ping: Pin<Box<Sleep>>,
     closing: Pin<Box<dyn Future<Output = ()> + Send>>,
-    /// Ends when the stream can end after the expiry of its token.
-    drained: BoxFuture<'static, ()>,
+    /// What to do after the token of the stream has expired.
+    expiry: BoxStream<'static, ExpiryStep>,
     is_drained: bool,
     /// Whether this node has ended the stream, and not the worker.
     is_ended_here: bool,
@@ -74,7 +81,7 @@ impl WorkerStream {
 
     /// Ends the stream after its token has expired, as soon as the worker loses no running work by that.
     pub(crate) fn end_after_expiry(&mut self, is_expired: watch::Receiver<bool>) {
-        self.drained = self.handle.clone().drain_while_expired(is_expired).boxed();
+        self.expiry = expiry_steps(self.handle.clone(), is_expired).boxed();
     }
 }
 
@@ -86,11 +93,19 @@ impl WorkerStreams {
         options: StreamRequest,
         closing: impl Future<Output = ()> + Send + 'static,
     ) -> WorkerStream {
-        let StreamRequest { hub, request, user_agent, worker } = options;
+        let StreamRequest { hub, request, user_agent, worker, forwarded_for } = options;
         let sdk = WorkerSdk::detect(&user_agent, &request);
-        let worker_id = worker_id(&user_agent, &worker);
+        let habits = StreamHabits::detect(&user_agent, &request);
         let now = self.dispatcher.clock.now();
-        let worker = (worker, worker_id.clone(), now);
+        let client = if forwarded_for.is_empty() { worker.address.clone() } else { forwarded_for };
+        let traits = stream_traits(&user_agent, &worker, StreamOrigin { client, opened: now });
+        let cancelled = Arc::<Notify>::default();
+        let worker = NewWorker {
+            info: worker,
+            traits: traits.clone(),
+            connected: now,
+            cancelled: cancelled.clone(),
+        };
         let capacity = |stated: i32| match usize::try_from(stated) {
             Ok(stated @ 1..) => stated,
             _ => DEFAULT_CAPACITY,
@@ -114,9 +129,9 @@ impl WorkerStreams {
         let id = queues.next_id();
         let (sender, items) = mpsc::unbounded_channel();
         let encoded = Bytes::from(request.encode_to_vec());
-        let handle =
-            LocalStreamHandle { gateway: self.clone(), hub, id, can_resume: !worker_id.is_empty() };
-        let mut offer = StreamOffer { worker: worker_id, ..stream_offer(request) };
+        let can_resume = !traits.worker_id.is_empty();
+        let handle = LocalStreamHandle { gateway: self.clone(), hub, id, can_resume, habits };
+        let mut offer = stream_offer(request, traits);
         queues.with_hub(hub, |tables| {
             offer.credit =
                 queues.stream_registry.lock().open(id, hub, worker, encoded, capacity, sender);
@@ -130,8 +145,13 @@ impl WorkerStreams {
             // The first ping is sent at once, because a worker closes a stream that has been silent for too long, and
             // the time counts from the start of the stream (R1.28).
             ping: Box::pin(tokio::time::sleep_until(Instant::now())),
-            closing: Box::pin(closing),
-            drained: std::future::pending().boxed(),
+            closing: Box::pin(async move {
+                tokio::select! {
+                    () = closing => {}
+                    () = cancelled.notified() => {}
+                }
+            }),
+            expiry: futures::stream::pending().boxed(),
             is_drained: false,
             is_ended_here: false,
             lost: None,
@@ -140,7 +160,10 @@ impl WorkerStreams {
 }
 
 /// Converts the request of a worker to the properties of its stream. These properties do not contain any credit yet.
-pub(crate) fn stream_offer(request: wire::GetWorkItemsRequest) -> StreamOffer {
+pub(crate) fn stream_offer(
+    request: wire::GetWorkItemsRequest,
+    traits: StreamTraits,
+) -> StreamOffer {
     let format = ItemFormat {
         // Unknown capabilities are ignored (R3.5).
         streams_history: request
@@ -149,10 +172,16 @@ pub(crate) fn stream_offer(request: wire::GetWorkItemsRequest) -> StreamOffer {
         receive_bytes: usize::try_from(request.max_receive_bytes).unwrap_or(usize::MAX),
         has_orchestration_tags: request.wants_orchestration_tags,
     };
+    let mut filter = WorkItemFilter::new(request.work_item_filters);
+    if traits.empty_filters_accept_all {
+        filter.open_empty_lists();
+    }
     StreamOffer {
         format,
         held: HeldItems::new(request.stream_number, &request.held_tokens),
-        filter: WorkItemFilter::new(request.work_item_filters),
+        filter,
+        worker: traits.worker_id,
+        origin: traits.origin,
         ..Default::default()
     }
 }
@@ -173,7 +202,13 @@ impl WorkerStream {
     ) -> Poll<Result<OutgoingItem, NodeStopping>> {
         let next_ping = Instant::now() + self.handle.gateway.health_ping;
         // This check comes first, because a stream with a backlog may always have an item.
-        self.is_drained = self.is_drained || self.drained.as_mut().poll(cx).is_ready();
+        if !self.is_drained {
+            match self.expiry.poll_next_unpin(cx) {
+                Poll::Ready(Some(ExpiryStep::Probe)) => return Poll::Ready(Ok(probe().into())),
+                Poll::Ready(Some(ExpiryStep::End) | None) => self.is_drained = true,
+                Poll::Pending => {}
+            }
+        }
         if self.is_drained {
             self.is_ended_here = true;
             return Poll::Ready(Err(NodeStopping));
@@ -236,7 +271,7 @@ impl Drop for WorkerStream {
                 }
             }
         }
-        let may_finish_items = self.is_ended_here || !self.sdk.cancels_items_with_stream();
+        let may_finish_items = self.is_ended_here || !self.handle.habits.cancels_items;
         self.handle.end(unsent, self.is_drained, self.lost.take().filter(|_| may_finish_items));
     }
 }

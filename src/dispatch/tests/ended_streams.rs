@@ -12,7 +12,11 @@ fn open(hub: &mut HubQueue, id: u64, worker: &str) {
 
 /// A queue whose stream 1 of the worker "w" has received an activity.
 fn busy_hub() -> HubQueue {
-    let mut hub = hub();
+    busy_hub_with(times())
+}
+
+fn busy_hub_with(times: LeaseTimes) -> HubQueue {
+    let mut hub = HubQueue::new(times);
     open(&mut hub, 1, "w");
     hub.mark_ready(activity(1), class(), 0);
     lease_next_item(&mut hub, 0, 7, 1);
@@ -49,7 +53,8 @@ fn a_newer_stream_of_the_worker_takes_an_item_over_in_either_order() {
 
 /// Whether the activity of [`busy_hub`] is sent again at this second.
 fn is_overdue(hub: &mut HubQueue, second: i64) -> bool {
-    hub.expire_overdue(false, second * SECOND);
+    hub.update_deadlines();
+    hub.check_invariants();
     !hub.process_deadlines(second * SECOND).is_empty()
 }
 
@@ -57,12 +62,7 @@ fn is_overdue(hub: &mut HubQueue, second: i64) -> bool {
 fn an_item_of_a_lost_gateway_stays_with_its_worker_until_it_is_overdue() {
     for (longest_run, overdue) in [(None, 600), (Some(1), 60), (Some(300), 900)] {
         let mut hub = busy_hub();
-        if let Some(run) = longest_run {
-            hub.mark_ready(activity(2), class(), 0);
-            lease_next_item(&mut hub, 0, 8, 2);
-            hub.claim(&activity(2), 8);
-            hub.end_lease(&activity(2), 8, LeaseEnd::Done, run * SECOND);
-        }
+        longest_run.into_iter().for_each(|seconds| record_run(&mut hub, seconds));
         assert!(!is_overdue(&mut hub, 5000), "no result is lost so far");
         hub.close_stream(1, 0);
         open(&mut hub, 2, "w");
@@ -72,8 +72,8 @@ fn an_item_of_a_lost_gateway_stays_with_its_worker_until_it_is_overdue() {
 }
 
 #[test]
-fn a_copied_lease_waits_for_its_worker_and_keeps_its_age() {
-    for (worker, end) in [("w", 600), ("other", 25)] {
+fn a_copied_lease_waits_for_its_worker() {
+    for (worker, end) in [("w", 620), ("other", 25)] {
         let copy = busy_hub().copy_leases(42, 20 * SECOND).remove(0);
         let mut next = hub();
         let copy = TransferredLease { stream: None, ..copy };
@@ -118,13 +118,89 @@ fn a_failure_is_no_run_time_and_each_attempt_in_doubt_gets_twice_the_time() {
     hub.mark_ready(activity(2), class(), 0);
     lease_next_item(&mut hub, 0, 8, 2);
     hub.claim(&activity(2), 8);
-    hub.ignore_run_time(&activity(2));
+    hub.ignore_run_time(&activity(2), 8);
     hub.end_lease(&activity(2), 8, LeaseEnd::Done, SECOND);
-    hub.expire_overdue(true, 0);
+    hub.doubt_all(0);
     let exported = hub.export_leases(&[activity(1)], 42, 0).remove(0);
     assert_eq!(exported.remaining, Some(600 * SECOND), "the limit for an older leader");
     assert!(!is_overdue(&mut hub, 599) && is_overdue(&mut hub, 600));
     lease_next_item(&mut hub, 600 * SECOND, 9, 1);
-    hub.expire_overdue(true, 600 * SECOND);
+    hub.doubt_all(600 * SECOND);
     assert!(!is_overdue(&mut hub, 1799) && is_overdue(&mut hub, 1800));
+}
+
+/// Records a run of all activities in these tests. It lasts from second 0 to second `seconds`.
+pub(super) fn record_run(hub: &mut HubQueue, seconds: i64) {
+    hub.mark_ready(activity(99), class(), 0);
+    lease_next_item(hub, 0, 99, 99);
+    hub.claim(&activity(99), 99);
+    hub.end_lease(&activity(99), 99, LeaseEnd::Done, seconds * SECOND);
+}
+
+fn break_connection(hub: &mut HubQueue, stream: u64, second: i64) {
+    hub.end_stream(stream, CONNECTED, second * SECOND);
+    hub.end_stream(stream, StreamEnd::default(), second * SECOND);
+    let offer = StreamOffer { credit: [10; 3], worker: "w".into(), ..Default::default() };
+    hub.open_stream(stream + 1, offer, second * SECOND);
+}
+
+#[test]
+fn an_item_is_in_doubt_after_a_broken_connection() {
+    for (longest_run, broken, end) in [
+        (Some(1), 0, 60),
+        (Some(300), 20, 900),
+        (None, 0, 600),
+        // An item that has run for long gets time after the fault.
+        (Some(1), 5000, 5060),
+        (None, 5000, 5600),
+    ] {
+        let mut hub = busy_hub();
+        longest_run.into_iter().for_each(|seconds| record_run(&mut hub, seconds));
+        break_connection(&mut hub, 1, broken);
+        break_connection(&mut hub, 2, broken + 30);
+        assert_eq!(hub.item_status(&activity(1)).unwrap().sent_again_at, Some(end * SECOND));
+        assert!(!is_overdue(&mut hub, end - 1) && is_overdue(&mut hub, end), "{end}");
+    }
+}
+
+#[test]
+fn a_longer_run_prolongs_a_doubt() {
+    let mut hub = busy_hub();
+    record_run(&mut hub, 1);
+    break_connection(&mut hub, 1, 1);
+    record_run(&mut hub, 50);
+    assert_eq!(hub.process_deadlines(149 * SECOND), []);
+    assert_eq!(hub.process_deadlines(150 * SECOND), [activity(1)]);
+}
+
+#[test]
+fn a_lease_replaces_the_overdue_time_but_delays_no_lost_item_for_long() {
+    for (lease, end) in [(200, 200), (86_400, 600)] {
+        let mut hub =
+            busy_hub_with(LeaseTimes { activity: Some(Duration::from_secs(lease)), ..times() });
+        record_run(&mut hub, 0);
+        break_connection(&mut hub, 1, 0);
+        assert_eq!(hub.next_deadline(), Some(end * SECOND));
+    }
+}
+
+#[test]
+fn only_the_last_items_of_a_stopping_worker_are_in_doubt() {
+    for (stop, is_complete, end) in [(4, false, 64), (5, false, 605), (4, true, 604)] {
+        let mut hub = busy_hub();
+        record_run(&mut hub, 1);
+        hub.end_stream(1, StreamEnd { is_connected: true, is_complete }, stop * SECOND);
+        assert!(!is_overdue(&mut hub, end - 1) && is_overdue(&mut hub, end), "{end}");
+    }
+}
+
+#[test]
+fn a_leader_transfer_keeps_the_time_of_a_doubt() {
+    let mut old = busy_hub();
+    break_connection(&mut old, 1, 100);
+    let lease = old.export_leases(&[activity(1)], 42, 130 * SECOND).remove(0);
+    let mut next = hub();
+    open(&mut next, 2, "w");
+    next.import_lease(100, (activity(1), class(), 0), lease, 130 * SECOND);
+    assert_eq!(next.next_deadline(), Some(700 * SECOND));
 }

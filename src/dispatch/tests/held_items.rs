@@ -7,8 +7,7 @@ use super::*;
 
 /// The token of the activity `number` in [`busy_hub`].
 fn token(number: u64) -> String {
-    let work = Some(work(&activity(number), number as i32));
-    CompletionToken { run: 42, lease: 10 + number, work }.to_text()
+    CompletionToken::new(42, 10 + number, work(&activity(number), number as i32)).to_text()
 }
 
 fn open(hub: &mut HubQueue, id: u64, stream_number: u64, held: &[u64]) {
@@ -41,7 +40,7 @@ fn a_listed_item_stays_without_a_limit_and_another_is_free_at_once() {
         open(&mut hub, 2, 2, &[1]);
         assert_eq!(hub.process_deadlines(0), [activity(2)], "{end}");
         assert_eq!(assign(&mut hub, 0, 20), Some((activity(2), 2)), "{end}");
-        hub.expire_overdue(false, 5000 * SECOND);
+        hub.update_deadlines();
         assert_eq!(hub.next_deadline(), None, "{end}");
     }
 }
@@ -80,7 +79,7 @@ fn the_list_applies_to_the_leases_of_a_lost_leader_in_either_order() {
             open(&mut next, 200, 2, &[1]);
         }
         assert_eq!(next.process_deadlines(0), [activity(2)]);
-        next.expire_overdue(false, 5000 * SECOND);
+        next.update_deadlines();
         assert_eq!(next.next_deadline(), None, "{opens_first}");
     }
 }

@@ -214,7 +214,8 @@ fn an_imported_lease_lasts_no_longer_than_the_old_one() {
         age: 0,
         worker: String::new(),
         stream_number: 0,
-        is_in_doubt: false,
+        queued: 0,
+        doubt_age: None,
     };
     for (left, ends) in [(30, 30), (900, 300)] {
         let mut next = hub();

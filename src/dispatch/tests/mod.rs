@@ -15,10 +15,13 @@ mod ended_streams;
 mod held_items;
 mod inspect;
 mod lease_transfer;
+mod queued_activities;
 mod remote_leader;
+mod retries;
 mod streams;
 mod test_node;
 mod trees;
+mod unread_streams;
 mod waiting_calls;
 mod workers;
 

@@ -193,11 +193,10 @@ fn a_new_stream_gets_an_abandoned_item_without_delay() {
 
     hub.end_lease(&turn("a"), 2, LeaseEnd::Abandoned, 0);
     assert_eq!(assign(&mut hub, 0, 3), None);
-    hub.process_deadlines(2 * SECOND - 1);
-    assert_eq!(assign(&mut hub, 0, 3), None, "the delay of the other streams has grown");
-    hub.process_deadlines(2 * SECOND);
-    let again = assign(&mut hub, 2 * SECOND, 3).expect("the delay is over");
-    assert_ne!(again.1, 3, "R3.63");
+    hub.process_deadlines(SECOND - 1);
+    assert_eq!(assign(&mut hub, 0, 3), None);
+    hub.process_deadlines(SECOND);
+    assert_eq!(assign(&mut hub, SECOND, 3), Some((turn("a"), 2)), "R3.63");
     hub.end_lease(&turn("a"), 3, LeaseEnd::Retry, 0);
     assert!(assign(&mut hub, 2 * SECOND, 4).is_some(), "all streams accept the item again");
 }

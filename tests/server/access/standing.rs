@@ -169,3 +169,20 @@ async fn withdrawn_token_or_role_ends_only_its_own_streams() {
         "the contributor's stream stayed open"
     );
 }
+
+#[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "depends on speed")]
+async fn quiet_javascript_worker_gets_only_probes_until_it_answers_with_a_fresh_token() {
+    let secured =
+        SecuredServer::start(&["--auth-jwt-clock-skew=1s", "--live-worker-grace=0s"]).await;
+    let [short, long] = short_and_long(&secured);
+    let mut worker =
+        Worker::connect(&short.with_user_agent("grpc-node-js/1.14.0"), one_turn()).await;
+    begin_activity(&long, &mut worker).await;
+    let probe = worker.next_turn_of("durahub-token-probe").await;
+    long.start("b", "A", "").await;
+    worker.next_turn_of("durahub-token-probe").await;
+
+    long.rpc().complete_orchestrator_task(worker.response(&probe, Vec::new())).await.unwrap();
+    while worker.next_turn().await.request.instance_id != "b" {}
+}

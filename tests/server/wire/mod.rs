@@ -5,6 +5,7 @@ mod bad_results;
 mod limit_order;
 mod live_workers;
 mod long_histories;
+mod lost_items;
 mod overdue;
 
 use std::time::Duration;

@@ -1,0 +1,54 @@
+//! A turn that has failed only because the stream of its history broke (R3.30).
+//!
+//! The .NET SDK before 1.28 reports an error of `StreamInstanceHistory` as the failure of the orchestration. An orchestrator
+//! that makes gRPC calls itself can fail in the same way, so the turn is repeated only a few times.
+
+use durahub_cluster::Error;
+use durahub_proto::wire;
+use durahub_proto::wire::orchestrator_action::OrchestratorActionType as Action;
+
+use super::{CompletionHandler, CompletionTarget, LeaseGuard};
+use crate::dispatch::queue::LeaseEnd;
+
+/// The gRPC library uses other codes than `Unavailable` for some errors of a connection.
+const TRANSPORT_DETAILS: [&str; 2] =
+    [r#"Detail="Error reading next message."#, r#"Detail="Error starting gRPC call."#];
+
+impl CompletionHandler {
+    /// Returns true if the response is dropped, and the turn is sent again.
+    pub(super) fn repeats_after_broken_history(
+        &self,
+        guard: &mut LeaseGuard<'_>,
+        response: &wire::OrchestratorResponse,
+    ) -> Result<bool, Error> {
+        let CompletionTarget { hub, key, lease, streams_history, .. } = guard.target;
+        if !streams_history || !is_transport_failure(&response.actions) {
+            return Ok(false);
+        }
+        guard.target.check_queue_complete()?;
+        let queues = &self.dispatcher.queues;
+        if guard.is_current && !queues.with_hub(*hub, |hub| hub.count_broken_history(key, *lease)) {
+            return Ok(false);
+        }
+        tracing::warn!(
+            hub = %self.dispatcher.metrics.hub_name(*hub),
+            instance = %key.instance(),
+            "a worker could not read the history of an orchestration; the turn will be sent again"
+        );
+        guard.end = Some(LeaseEnd::Failed);
+        Ok(true)
+    }
+}
+
+fn is_transport_failure(actions: &[wire::OrchestratorAction]) -> bool {
+    let [only] = actions else { return false };
+    let Some(Action::CompleteOrchestration(end)) = &only.orchestrator_action_type else {
+        return false;
+    };
+    let Some(failure) = &end.failure_details else { return false };
+    let Some((code, detail)) = failure.error_message.split_once(", ") else { return false };
+    end.orchestration_status() == wire::OrchestrationStatus::Failed
+        && failure.error_type == "Grpc.Core.RpcException"
+        && (code == r#"Status(StatusCode="Unavailable""#
+            || TRANSPORT_DETAILS.iter().any(|it| detail.starts_with(it)))
+}

@@ -1,0 +1,110 @@
+//! A worker stream whose token has expired. It gets no new items, and ends as soon as its worker loses no work by that.
+//!
+//! The stream continues if a completion of its worker brings a newer token. A JavaScript worker would drop its results
+//! with the stream, and a quiet one sends no completion. So it gets a *probe*: a turn without user data, which it answers.
+
+use std::time::Duration;
+
+use durahub_proto::wire;
+use durahub_proto::wire::history_event::EventType;
+use futures::Stream;
+use prost::Message as _;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use super::stream_end::LocalStreamHandle;
+use crate::dispatch::queue::WorkKind;
+
+/// A worker has read an item after this time. gRPC libraries may drop unread items when the stream ends with an error.
+const READ_TIME: Duration = Duration::from_secs(2);
+/// Interval at which a stream with an expired token checks whether it can end.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// The shortest and the longest pause between two probes. The pause doubles.
+const PROBE_PAUSES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+/// The instance id and the completion token of a probe. It is no valid token, so the answer has no effect.
+const PROBE: &str = "durahub-token-probe";
+
+pub(super) enum ExpiryStep {
+    Probe,
+    End,
+}
+
+/// The time during which the token of a stream is expired.
+struct Expiry {
+    began: Instant,
+    next_probe: Instant,
+}
+
+pub(super) fn expiry_steps(
+    stream: LocalStreamHandle,
+    is_expired: watch::Receiver<bool>,
+) -> impl Stream<Item = ExpiryStep> {
+    futures::stream::unfold(
+        (stream, is_expired, None),
+        async |(stream, mut is_expired, mut expiry)| {
+            let step = stream.next_step(&mut is_expired, &mut expiry).await;
+            Some((step, (stream, is_expired, expiry)))
+        },
+    )
+}
+
+impl LocalStreamHandle {
+    async fn next_step(
+        &self,
+        is_expired: &mut watch::Receiver<bool>,
+        expiry: &mut Option<Expiry>,
+    ) -> ExpiryStep {
+        let Self { gateway, hub, id, .. } = self;
+        let registry = &gateway.queues.stream_registry;
+        loop {
+            if !*is_expired.borrow() {
+                if expiry.take().is_some() && !registry.lock().is_closing() {
+                    gateway.update_credit(*id, *hub, &WorkKind::ALL, |pool, _| pool.resume());
+                }
+                if is_expired.wait_for(|it| *it).await.is_err() {
+                    return std::future::pending().await;
+                }
+            }
+            let now = Instant::now();
+            let Expiry { began, next_probe } = expiry.get_or_insert_with(|| {
+                gateway.update_credit(*id, *hub, &WorkKind::ALL, |pool, _| pool.revoke_all());
+                Expiry { began: now, next_probe: now + CHECK_INTERVAL }
+            });
+            // Each unfinished item uses credit.
+            if !registry.lock().has_grants(*id) || now - *began >= self.longest_expiry() {
+                return ExpiryStep::End;
+            }
+            if self.habits.drops_results && now >= *next_probe {
+                *next_probe = now + (now - *began).clamp(PROBE_PAUSES.0, PROBE_PAUSES.1);
+                return ExpiryStep::Probe;
+            }
+            sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    /// How long the stream stays open for running items after its token has expired.
+    fn longest_expiry(&self) -> Duration {
+        if self.can_resume {
+            READ_TIME
+        } else if self.habits.drops_results {
+            Duration::MAX
+        } else {
+            self.gateway.live_worker
+        }
+    }
+}
+
+pub(super) fn probe() -> wire::WorkItem {
+    let event = wire::HistoryEvent {
+        event_id: -1,
+        timestamp: Some(Default::default()),
+        event_type: Some(EventType::OrchestratorStarted(Default::default())),
+    };
+    let turn = wire::OrchestratorRequest {
+        instance_id: PROBE.into(),
+        new_events: vec![event.encode_to_vec().into()],
+        ..wire::OrchestratorRequest::for_worker()
+    };
+    let request = Some(wire::work_item::Request::OrchestratorRequest(turn));
+    wire::WorkItem { request, completion_token: PROBE.into() }
+}

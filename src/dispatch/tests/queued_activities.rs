@@ -1,0 +1,69 @@
+//! Activities with a lease that wait inside their worker (R3.51).
+
+use super::super::queue::Progress;
+use super::*;
+
+/// A worker has received `count` activities at second 0. Their lease is 4 s.
+fn hub_with_activities(count: u64) -> HubQueue {
+    let mut hub = HubQueue::new(LeaseTimes { activity: Some(Duration::from_secs(4)), ..times() });
+    stream(&mut hub, 1, 100);
+    (1..=count).for_each(|number| send(&mut hub, number, number as i64));
+    hub
+}
+
+fn send(hub: &mut HubQueue, number: u64, now: i64) {
+    hub.mark_ready(activity(number), class(), 0);
+    assert!(lease_next_item(hub, now, number, number as i32).is_some());
+    hub.streams.items_received(1, 1, 10);
+}
+
+fn complete(hub: &mut HubQueue, number: u64, second: i64) {
+    assert_eq!(hub.claim(&activity(number), number), ClaimResult::Current);
+    hub.end_lease(&activity(number), number, LeaseEnd::Done, second * SECOND);
+}
+
+#[test]
+fn a_lease_begins_after_the_last_earlier_activity_and_at_most_ten_leases_pass() {
+    for (earlier, end) in [(5, 9), (50, 41)] {
+        let mut hub = hub_with_activities(earlier + 1);
+        for second in 1..end {
+            assert_eq!(hub.process_deadlines(second * SECOND), [], "second {second}");
+            if second as u64 <= earlier {
+                complete(&mut hub, second as u64, second);
+            }
+        }
+        assert!(hub.process_deadlines(end * SECOND).contains(&activity(earlier + 1)));
+    }
+}
+
+#[test]
+fn later_activities_do_not_prolong_the_lease_of_one_that_hangs() {
+    let mut hub = hub_with_activities(4);
+    (2..=4).for_each(|number| complete(&mut hub, number, 3));
+    assert_eq!(hub.process_deadlines(4 * SECOND + 1), [activity(1)]);
+}
+
+#[test]
+fn progress_reaches_other_leaders_and_the_next_leader() {
+    let (mut here, mut there) = (hub_with_activities(1), hub_with_activities(0));
+    send(&mut there, 2, 2);
+    complete(&mut here, 1, 3);
+    let shared: Vec<_> = here.take_unshared_progress().collect();
+    assert_eq!(shared, [(1, Progress { sent: 1, returned: 3 * SECOND })]);
+    there.merge_progress(1, shared[0].1);
+
+    let lease = there.export_leases(&[activity(2)], 42, 5 * SECOND).remove(0);
+    here.import_lease(100, (activity(2), class(), 0), lease, 5 * SECOND);
+    assert_eq!([here.next_deadline(), there.next_deadline()], [Some(7 * SECOND); 2]);
+}
+
+#[test]
+fn further_copies_come_with_a_doubling_pause() {
+    let (mut hub, mut now) = (hub_with_activities(0), 0);
+    for pause in [0, 4, 8, 16, 32, 64, 128, 256, 300, 300] {
+        send(&mut hub, 1, now);
+        now += (4 + pause) * SECOND;
+        assert_eq!(hub.next_deadline(), Some(now));
+        assert_eq!(hub.process_deadlines(now), [activity(1)]);
+    }
+}

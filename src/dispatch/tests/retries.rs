@@ -1,0 +1,70 @@
+//! Turns that idle workers refuse or ignore (R3.62, R3.63).
+
+use super::*;
+
+/// The streams 1 to 3 are idle. Stream 4 runs an activity, and so is the last choice.
+fn hub_with_a_busy_worker() -> HubQueue {
+    let mut hub =
+        HubQueue::new(LeaseTimes { first_turn: Some(Duration::from_secs(15)), ..times() });
+    stream(&mut hub, 4, 10);
+    for number in [1, 2] {
+        hub.mark_ready(activity(number), class(), 0);
+        assign(&mut hub, 0, 100 + number);
+    }
+    // Only workers with tokens get a turn again early.
+    hub.claim(&activity(2), 102);
+    hub.end_lease(&activity(2), 102, LeaseEnd::Done, 0);
+    (1..=3).for_each(|id| stream(&mut hub, id, 10));
+    hub.mark_ready(turn("a"), class(), 0);
+    hub
+}
+
+/// Returns the streams of six attempts, and the second of each. Without `end`, the leases expire.
+fn attempts(hub: &mut HubQueue, end: Option<LeaseEnd>) -> (Vec<u64>, Vec<i64>) {
+    let mut now = 0;
+    let attempt = |lease| {
+        let (sent, stream) = (now, assign(hub, now, lease).expect("the turn is ready").1);
+        end.into_iter().for_each(|end| hub.end_lease(&turn("a"), lease, end, now));
+        now = hub.next_deadline().expect("the turn is sent again");
+        hub.process_deadlines(now);
+        hub.check_invariants();
+        (stream, sent / SECOND)
+    };
+    (1..=6).map(attempt).unzip()
+}
+
+#[test]
+fn each_worker_gets_a_turn_before_any_gets_it_twice_and_only_then_the_pause_grows() {
+    for (end, seconds) in [
+        (Some(LeaseEnd::Abandoned), [0, 1, 2, 3, 4, 6]),
+        (None, [0, 15, 30, 45, 60, 90]),
+        // Another worker would probably fail too.
+        (Some(LeaseEnd::Failed), [0, 1, 3, 7, 15, 31]),
+    ] {
+        let expected = (vec![1, 2, 3, 4, 1, 2], seconds.to_vec());
+        assert_eq!(attempts(&mut hub_with_a_busy_worker(), end), expected, "{end:?}");
+    }
+}
+
+#[test]
+fn a_refused_turn_asks_for_the_credit_of_other_workers_and_does_not_wait_for_a_full_one() {
+    for is_full in [false, true] {
+        let mut hub = hub();
+        stream(&mut hub, 1, 0);
+        stream(&mut hub, 2, 10);
+        hub.mark_ready(turn("a"), class(), 0);
+        assert_eq!(assign(&mut hub, 0, 1), Some((turn("a"), 2)));
+        hub.end_lease(&turn("a"), 1, LeaseEnd::Abandoned, 0);
+        hub.process_deadlines(SECOND);
+        assert_eq!(assign(&mut hub, SECOND, 2), None);
+        assert_eq!(credit_changes(&mut hub), [CreditChange::Requested(1)]);
+        assert_eq!(credit_changes(&mut hub), [], "the request stays open");
+        if !is_full {
+            hub.streams.grant_credit(1, WorkKind::Turn, 1);
+        }
+        let now = hub.next_deadline().expect("the wait ends");
+        assert_eq!(now, SECOND + SECOND / 10);
+        hub.process_deadlines(now);
+        assert_eq!(assign(&mut hub, now, 2), Some((turn("a"), if is_full { 2 } else { 1 })));
+    }
+}
