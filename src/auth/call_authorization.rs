@@ -6,6 +6,7 @@
 
 use std::future::Future;
 use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
 use hyper::HeaderMap;
@@ -110,6 +111,7 @@ impl Authorizer {
         if allowed.as_ref().is_ok_and(|identity| identity.expires.is_some()) {
             *connection.newest_token.lock() = token_headers(headers);
         }
+        connection.completion_refused.store(allowed.is_err(), Ordering::Relaxed);
         !rule.audited && allowed.is_ok()
     }
 

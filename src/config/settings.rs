@@ -203,10 +203,12 @@ settings! {
         /// node cannot tell a stopping worker from a dead one. Set it there to the time that workers get to stop.
         proxy_grace: Duration = Duration::ZERO, within(Duration::ZERO..=HOUR);
         /// Time for which a worker keeps its activities and entity batches after its stream has ended, while its
-        /// connection is open or after it has connected again with the same workerid. Raise it for longer activities.
+        /// connection is open. An item in doubt whose name has no known run also waits for this time. Raise it for
+        /// longer activities.
         live_worker_grace: Duration = 10 * MINUTE, within(Duration::ZERO..=7 * DAY);
         /// Minimum time after which an activity or entity batch is overdue. It must also have run three times as long as
-        /// the recent ones of its name. After the loss of a node, overdue items are sent again. Raise it if run times vary.
+        /// the recent ones of its name. After a broken connection or the loss of a node, overdue items are sent again.
+        /// Raise it if run times vary.
         overdue_after: Duration = MINUTE, within(SECOND..=7 * DAY);
         /// Time that a client has to answer an HTTP/2 ping; then the node closes the connection. Raise it for workers
         /// that block their process for longer. The node finds a dead machine within about 30 s anyway.

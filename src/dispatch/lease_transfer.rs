@@ -234,6 +234,7 @@ pub(super) fn encode_lease(transferred: TransferredLease, stream: Option<GlobalS
         worker_id: transferred.worker,
         in_doubt: transferred.doubt_age.is_some(),
         doubt_ms: transferred.doubt_age.map_or(0, millis),
+        timeouts: transferred.timeouts,
         queued_ms: millis(transferred.queued),
         stream_number: transferred.stream_number,
     }
@@ -255,6 +256,7 @@ fn decode_lease(
         age: lease.age_ms.map_or(0, nanos),
         worker: lease.worker_id,
         stream_number: lease.stream_number,
+        timeouts: lease.timeouts,
         queued: nanos(lease.queued_ms),
         doubt_age: lease.in_doubt.then(|| nanos(lease.doubt_ms)),
     })

@@ -109,17 +109,19 @@ impl StreamHabits {
 pub(crate) fn stream_traits(
     user_agent: &str,
     worker: &WorkerInfo,
-    origin: StreamOrigin,
+    forwarded_for: String,
+    opened: i64,
 ) -> StreamTraits {
     let is_java = user_agent.contains("grpc-java");
     // A Java worker finishes its item before it connects again, so a remaining item has never reached it.
-    let can_resume = !is_java && !user_agent.contains("grpc-node") && !worker.name.is_empty();
+    let can_resume = !is_java && !user_agent.contains("grpc-node");
+    let id = (!worker.name.is_empty()).then(|| format!("{}\n{}", worker.identity, worker.name));
+    // Behind a proxy, each stream may have its own connection.
+    let clients = [id.clone().unwrap_or_default(), forwarded_for, worker.address.clone()];
+    let client = clients.into_iter().find(|it| is_java && !it.is_empty());
     StreamTraits {
-        worker_id: match can_resume {
-            true => format!("{}\n{}", worker.identity, worker.name),
-            false => String::new(),
-        },
-        origin: Some(origin).filter(|it| is_java && !it.client.is_empty()),
+        worker_id: id.filter(|_| can_resume).unwrap_or_default(),
+        origin: client.map(|client| StreamOrigin { client, opened }),
         empty_filters_accept_all: user_agent.contains("grpc-go/"),
     }
 }

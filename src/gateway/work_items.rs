@@ -42,9 +42,13 @@ pub(super) async fn open(
     let forwarded_for = forwarded_for.chars().take(WORKER_TEXT_MAX).collect();
     let access = request.extensions().get::<StreamAccess>().cloned();
     let lost = worker_lost(&request, access.clone());
+    let connection = request.extensions().get::<ConnectionInfo>();
+    let is_refused = connection.map(|it| it.completion_refused.clone()).unwrap_or_default();
     let mut stream = api.work_items(hub, request.into_inner(), worker, user_agent, forwarded_for);
     lost.into_iter().for_each(|lost| stream.follow_worker(lost));
-    access.iter().for_each(|access| stream.end_after_expiry(access.is_expired.clone()));
+    if let Some(access) = &access {
+        stream.end_after_expiry(access.is_expired.clone(), is_refused);
+    }
     // Workers connect again after a delay if the stream ends with an error. If it ended with OK, some of them would
     // connect again without any delay (R1.40).
     let closing = move |NodeStopping| match &access {

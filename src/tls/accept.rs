@@ -75,12 +75,23 @@ pub struct ConnectionInfo {
     pub end: watch::Sender<Option<String>>,
     /// The headers `authorization` and `workerid` of the newest completion with a token that expires.
     pub newest_token: Arc<Mutex<[Option<HeaderValue>; 2]>>,
+    /// Whether the newest completion was refused because of its credentials.
+    pub completion_refused: Arc<AtomicBool>,
 }
 
 impl ConnectionInfo {
     pub(crate) fn new(remote: SocketAddr, certificate: Option<Arc<Certificate>>) -> Self {
-        let (throttle_state, worker_refused, end, newest_token) = Default::default();
-        ConnectionInfo { remote, certificate, throttle_state, worker_refused, end, newest_token }
+        let (throttle_state, worker_refused, end, newest_token, completion_refused) =
+            Default::default();
+        ConnectionInfo {
+            remote,
+            certificate,
+            throttle_state,
+            worker_refused,
+            end,
+            newest_token,
+            completion_refused,
+        }
     }
 }
 

@@ -145,8 +145,6 @@ impl HubQueue {
             self.change_phase(&key, id, PhaseChange::StreamEnded { until: kept_until });
             leases.push(key);
         }
-        self.progress.remove(&id);
-        self.unshared_progress.remove(&id);
         Some(EndedStream { worker, stream_number, id, end, kept_until, leases })
     }
 
@@ -160,6 +158,7 @@ impl HubQueue {
 
     /// Moves leases to the newer streams of their workers, and forgets ended streams that can have no leases any more.
     fn take_over_leases(&mut self, now: i64) {
+        self.apply_progress();
         for (id, mut ended) in std::mem::take(&mut self.ended_streams) {
             ended.leases.retain(|key| self.lease_of_stream(key, id).is_some());
             let newer =

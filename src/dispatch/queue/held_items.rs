@@ -111,6 +111,7 @@ impl HubQueue {
                 worker: stream.worker.clone(),
                 stream_number: stream.held.stream_number,
                 queued: 0,
+                timeouts: 0,
                 doubt_age: Some(0),
             }));
         }

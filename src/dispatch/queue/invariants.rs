@@ -1,5 +1,7 @@
 //! Checks that the tables of a queue agree with each other. Only debug builds and the simulation do this.
 
+use std::collections::BTreeSet;
+
 use super::lease::{Lease, ResultState};
 use super::{HubQueue, ItemState, LeasedWork, NO_STREAM, Phase, WorkKey, WorkKind};
 
@@ -82,12 +84,12 @@ impl HubQueue {
 
     /// Each lease uses one credit, and only a lease uses credit.
     fn check_credit(&self) {
+        let retained: BTreeSet<_> = self.retained_credit.keys().map(|(_, key)| key).collect();
         for stream in self.streams.all() {
             assert!(stream.has_credit_for_leases(), "stream {} exceeds its credit", stream.id);
             for key in stream.leases() {
                 let is_leased = matches!(self.items.get(key), Some(ItemState::Leased(it)) if it.stream == stream.id);
-                let is_retained = || self.retained_credit.keys().any(|(_, held)| held == key);
-                assert!(is_leased || is_retained(), "{key:?} uses credit without a lease");
+                assert!(is_leased || retained.contains(key), "{key:?} uses credit without a lease");
             }
         }
     }

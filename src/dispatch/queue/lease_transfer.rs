@@ -37,6 +37,8 @@ pub(crate) struct TransferredLease {
     pub(crate) age: i64,
     /// The part of `age` in which the item may have waited inside its worker.
     pub(crate) queued: i64,
+    /// How often the time for the item has doubled.
+    pub(crate) timeouts: u32,
     /// See [`StreamOffer::worker`](super::StreamOffer::worker).
     pub(crate) worker: String,
     /// See [`HeldItems`](super::HeldItems).
@@ -144,7 +146,7 @@ impl HubQueue {
         let (worker, stream_number) = open.or_else(ended).unzip();
         let remaining = |end: i64| end.saturating_sub(now).max(0);
         let age = |start: i64| now.saturating_sub(start).max(0);
-        // The next leader does not know how often the lease of a turn has doubled.
+        // A new leader has seen no tokens yet, and would give a turn the longest lease.
         let latest_end =
             if key.kind() == WorkKind::Turn { lease.expires } else { lease.latest_end };
         Some(TransferredLease {
@@ -154,6 +156,7 @@ impl HubQueue {
             remaining: lease.expires.map(remaining),
             remaining_if_resumed: latest_end.map(remaining),
             age: age(lease.begun),
+            timeouts: lease.item.timeouts(),
             queued: lease.queued_until.saturating_sub(lease.begun),
             worker: worker.cloned().unwrap_or_default(),
             stream_number: stream_number.unwrap_or_default(),
@@ -180,7 +183,10 @@ impl HubQueue {
         now: i64,
     ) {
         let (age, ready_key) = (self.new_age(since), Arc::new(ReadyKey::new(class)));
-        let item = QueuedItem { ready_key, age, retry_history: None };
+        let mut item = QueuedItem { ready_key, age, retry_history: None };
+        if transferred.timeouts > 0 {
+            item.retry_history_mut().timeouts = transferred.timeouts;
+        }
         let owner = (transferred.stream, transferred.worker.as_str(), transferred.stream_number);
         let (stream, is_connected) = self.import_to_stream(&key, owner, id);
         let is_held =

@@ -52,7 +52,10 @@ impl HubQueue {
     /// false if there is no such lease.
     pub(crate) fn attach_permit(&mut self, key: &WorkKey, to: Option<&Assignment>) -> bool {
         let Some(ItemState::Leased(lease)) = self.items.get_mut(key) else { return false };
-        let is_expected = to.map_or_else(|| lease.work.is_some(), |to| to.lease == lease.id);
+        let is_expected = to.map_or_else(
+            || lease.work.is_some(),
+            |to| (to.lease, to.stream) == (lease.id, lease.stream),
+        );
         lease.has_permit |= is_expected;
         is_expected
     }

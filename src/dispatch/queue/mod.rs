@@ -368,6 +368,8 @@ impl HubQueue {
             return false;
         }
         if self.streams.is_doubted(lease.stream) {
+            // Otherwise the stream would get the next item before it ends.
+            self.streams.revoke_credit(lease.stream, key.kind(), 0, 1);
             self.unread_streams.push(lease.stream);
         }
         let id = lease.id;

@@ -10,7 +10,7 @@ use super::{HubQueue, StreamId};
 /// Where the stream of a Java worker comes from.
 #[derive(Clone, Debug)]
 pub(crate) struct StreamOrigin {
-    /// The connection, or the client that a proxy has named.
+    /// The id of the worker, or else the client that a proxy has named, or else the connection.
     pub(crate) client: String,
     /// When the gateway has opened the stream, in nanoseconds since the Unix epoch. A gateway can announce its streams
     /// again, in any order.

@@ -27,23 +27,31 @@ impl HubQueue {
     /// Records a result that this leader has committed.
     pub(super) fn record_progress(&mut self, stream: StreamId, progress: Progress) {
         self.merge_progress(stream, progress);
-        if self.rules.has_activity_leases() && self.streams.get(stream).is_some() {
+        if self.rules.has_activity_leases() && self.knows_stream(stream) {
             progress.add_to(self.unshared_progress.entry(stream).or_insert(progress));
         }
     }
 
     /// Records a result that any leader has committed. [`HubQueue::apply_progress`] changes the leases.
     pub(crate) fn merge_progress(&mut self, stream: StreamId, progress: Progress) {
-        if self.streams.get(stream).is_some() {
+        if self.knows_stream(stream) {
             progress.add_to(self.progress.entry(stream).or_insert(progress));
         }
+    }
+
+    /// A worker that stops still works off the activities that wait in it.
+    fn knows_stream(&self, id: StreamId) -> bool {
+        self.streams.get(id).is_some() || self.ended_streams.contains_key(&id)
     }
 
     /// Moves the start of the leases that may have waited until now. Their stored deadlines are then too early.
     pub(super) fn apply_progress(&mut self) {
         for (stream, Progress { sent, returned }) in std::mem::take(&mut self.progress) {
-            for key in self.streams.get(stream).into_iter().flat_map(|it| it.activities()) {
+            let open = self.streams.get(stream).into_iter().flat_map(|it| it.activities());
+            let ended = self.ended_streams.get(&stream).into_iter().flat_map(|it| &it.leases);
+            for key in open.chain(ended) {
                 if let Some(ItemState::Leased(lease)) = self.items.get_mut(key)
+                    && lease.stream == stream
                     && lease.begun >= sent
                 {
                     lease.queued_until = lease.queued_until.max(returned);

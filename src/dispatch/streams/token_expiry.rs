@@ -3,6 +3,8 @@
 //! The stream continues if a completion of its worker brings a newer token. A JavaScript worker would drop its results
 //! with the stream, and a quiet one sends no completion. So it gets a *probe*: a turn without user data, which it answers.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use durahub_proto::wire;
@@ -29,52 +31,46 @@ pub(super) enum ExpiryStep {
     End,
 }
 
-/// The time during which the token of a stream is expired.
-struct Expiry {
-    began: Instant,
-    next_probe: Instant,
+struct TokenWatch {
+    stream: LocalStreamHandle,
+    is_expired: watch::Receiver<bool>,
+    is_refused: Arc<AtomicBool>,
+    /// While the token is expired: since when, and when the next probe is due.
+    expiry: Option<(Instant, Instant)>,
 }
 
 pub(super) fn expiry_steps(
     stream: LocalStreamHandle,
     is_expired: watch::Receiver<bool>,
+    is_refused: Arc<AtomicBool>,
 ) -> impl Stream<Item = ExpiryStep> {
-    futures::stream::unfold(
-        (stream, is_expired, None),
-        async |(stream, mut is_expired, mut expiry)| {
-            let step = stream.next_step(&mut is_expired, &mut expiry).await;
-            Some((step, (stream, is_expired, expiry)))
-        },
-    )
+    let watch = TokenWatch { stream, is_expired, is_refused, expiry: None };
+    futures::stream::unfold(watch, async |mut watch| Some((watch.next_step().await, watch)))
 }
 
-impl LocalStreamHandle {
-    async fn next_step(
-        &self,
-        is_expired: &mut watch::Receiver<bool>,
-        expiry: &mut Option<Expiry>,
-    ) -> ExpiryStep {
-        let Self { gateway, hub, id, .. } = self;
+impl TokenWatch {
+    async fn next_step(&mut self) -> ExpiryStep {
+        let LocalStreamHandle { gateway, hub, id, habits, .. } = &self.stream;
         let registry = &gateway.queues.stream_registry;
         loop {
-            if !*is_expired.borrow() {
-                if expiry.take().is_some() && !registry.lock().is_closing() {
+            if !*self.is_expired.borrow() {
+                if self.expiry.take().is_some() && !registry.lock().is_closing() {
                     gateway.update_credit(*id, *hub, &WorkKind::ALL, |pool, _| pool.resume());
                 }
-                if is_expired.wait_for(|it| *it).await.is_err() {
+                if self.is_expired.wait_for(|it| *it).await.is_err() {
                     return std::future::pending().await;
                 }
             }
-            let now = Instant::now();
-            let Expiry { began, next_probe } = expiry.get_or_insert_with(|| {
+            let (now, time_limit) = (Instant::now(), self.time_limit());
+            let (began, next_probe) = self.expiry.get_or_insert_with(|| {
                 gateway.update_credit(*id, *hub, &WorkKind::ALL, |pool, _| pool.revoke_all());
-                Expiry { began: now, next_probe: now + CHECK_INTERVAL }
+                (now, now + CHECK_INTERVAL)
             });
             // Each unfinished item uses credit.
-            if !registry.lock().has_grants(*id) || now - *began >= self.longest_expiry() {
+            if !registry.lock().has_grants(*id) || now - *began >= time_limit {
                 return ExpiryStep::End;
             }
-            if self.habits.drops_results && now >= *next_probe {
+            if habits.drops_results && now >= *next_probe {
                 *next_probe = now + (now - *began).clamp(PROBE_PAUSES.0, PROBE_PAUSES.1);
                 return ExpiryStep::Probe;
             }
@@ -83,13 +79,14 @@ impl LocalStreamHandle {
     }
 
     /// How long the stream stays open for running items after its token has expired.
-    fn longest_expiry(&self) -> Duration {
-        if self.can_resume {
+    fn time_limit(&self) -> Duration {
+        if self.stream.can_resume {
             READ_TIME
-        } else if self.habits.drops_results {
+        } else if self.stream.habits.drops_results && !self.is_refused.load(Ordering::Relaxed) {
+            // Behind a proxy, the worker's new token arrives on other connections. Its results still count.
             Duration::MAX
         } else {
-            self.gateway.live_worker
+            self.stream.gateway.live_worker
         }
     }
 }

@@ -8,6 +8,7 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
@@ -25,7 +26,7 @@ use super::stream_end::{LocalStreamHandle, UnsentItems};
 use super::token_expiry::{ExpiryStep, expiry_steps, probe};
 use crate::dispatch::outgoing_item::OutgoingItem;
 use crate::dispatch::queue::filter::WorkItemFilter;
-use crate::dispatch::queue::{HeldItems, ItemFormat, StreamOffer, StreamOrigin, WorkKind};
+use crate::dispatch::queue::{HeldItems, ItemFormat, StreamOffer, WorkKind};
 use crate::dispatch::registry::{
     DispatchedItem, ItemSource, NewWorker, StreamTraits, WorkerCapacity, WorkerInfo,
 };
@@ -79,9 +80,14 @@ impl WorkerStream {
         self.lost = Some(lost.boxed());
     }
 
-    /// Ends the stream after its token has expired, as soon as the worker loses no running work by that.
-    pub(crate) fn end_after_expiry(&mut self, is_expired: watch::Receiver<bool>) {
-        self.expiry = expiry_steps(self.handle.clone(), is_expired).boxed();
+    /// Ends the stream after its token has expired, as soon as the worker loses no running work by that. `is_refused` says
+    /// whether the credentials of the worker's newest completion were refused.
+    pub(crate) fn end_after_expiry(
+        &mut self,
+        is_expired: watch::Receiver<bool>,
+        is_refused: Arc<AtomicBool>,
+    ) {
+        self.expiry = expiry_steps(self.handle.clone(), is_expired, is_refused).boxed();
     }
 }
 
@@ -97,8 +103,7 @@ impl WorkerStreams {
         let sdk = WorkerSdk::detect(&user_agent, &request);
         let habits = StreamHabits::detect(&user_agent, &request);
         let now = self.dispatcher.clock.now();
-        let client = if forwarded_for.is_empty() { worker.address.clone() } else { forwarded_for };
-        let traits = stream_traits(&user_agent, &worker, StreamOrigin { client, opened: now });
+        let traits = stream_traits(&user_agent, &worker, forwarded_for, now);
         let cancelled = Arc::<Notify>::default();
         let worker = NewWorker {
             info: worker,

@@ -215,6 +215,7 @@ fn an_imported_lease_lasts_no_longer_than_the_old_one() {
         worker: String::new(),
         stream_number: 0,
         queued: 0,
+        timeouts: 0,
         doubt_age: None,
     };
     for (left, ends) in [(30, 30), (900, 300)] {

@@ -1,6 +1,6 @@
 //! Activities with a lease that wait inside their worker (R3.51).
 
-use super::super::queue::Progress;
+use super::super::queue::{Progress, StreamEnd};
 use super::*;
 
 /// A worker has received `count` activities at second 0. Their lease is 4 s.
@@ -37,6 +37,17 @@ fn a_lease_begins_after_the_last_earlier_activity_and_at_most_ten_leases_pass() 
 }
 
 #[test]
+fn a_stopping_worker_works_off_its_queue() {
+    let mut hub = hub_with_activities(3);
+    complete(&mut hub, 1, 3);
+    hub.end_stream(1, StreamEnd { is_connected: true, is_complete: false }, 3 * SECOND);
+    assert_eq!(hub.process_deadlines(6 * SECOND), []);
+    complete(&mut hub, 2, 6);
+    assert_eq!(hub.process_deadlines(9 * SECOND), []);
+    assert_eq!(hub.process_deadlines(10 * SECOND), [activity(3)]);
+}
+
+#[test]
 fn later_activities_do_not_prolong_the_lease_of_one_that_hangs() {
     let mut hub = hub_with_activities(4);
     (2..=4).for_each(|number| complete(&mut hub, number, 3));
@@ -62,6 +73,10 @@ fn further_copies_come_with_a_doubling_pause() {
     let (mut hub, mut now) = (hub_with_activities(0), 0);
     for pause in [0, 4, 8, 16, 32, 64, 128, 256, 300, 300] {
         send(&mut hub, 1, now);
+        let mut next = hub_with_activities(0);
+        let lease = hub.export_leases(&[activity(1)], 42, now).remove(0);
+        next.import_lease(100, (activity(1), class(), 0), lease, now);
+        assert_eq!(next.next_deadline(), hub.next_deadline(), "after a leader transfer");
         now += (4 + pause) * SECOND;
         assert_eq!(hub.next_deadline(), Some(now));
         assert_eq!(hub.process_deadlines(now), [activity(1)]);

@@ -31,6 +31,7 @@ fn the_older_stream_of_a_client_ends_when_its_item_is_overdue() {
             assert_eq!(hub.next_deadline(), is_doubted.then_some(61 * SECOND));
             hub.process_deadlines(61 * SECOND);
             assert_eq!(hub.unread_streams, Vec::from_iter(is_doubted.then_some(1)));
+            assert_eq!(assign(&mut hub, 61 * SECOND, 9), None, "the stream gets nothing more");
         }
     }
 }

@@ -186,3 +186,23 @@ async fn quiet_javascript_worker_gets_only_probes_until_it_answers_with_a_fresh_
     long.rpc().complete_orchestrator_task(worker.response(&probe, Vec::new())).await.unwrap();
     while worker.next_turn().await.request.instance_id != "b" {}
 }
+
+#[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "depends on speed")]
+async fn javascript_worker_without_a_fresh_token_loses_its_stream() {
+    let secured =
+        SecuredServer::start(&["--auth-jwt-clock-skew=1s", "--live-worker-grace=0s"]).await;
+    let [short, long] = short_and_long(&secured);
+    let mut worker =
+        Worker::connect(&short.with_user_agent("grpc-node-js/1.14.0"), one_turn()).await;
+    begin_activity(&long, &mut worker).await;
+    let probe = worker.next_turn_of("durahub-token-probe").await;
+    short.rpc().complete_orchestrator_task(worker.response(&probe, Vec::new())).await.unwrap_err();
+    let end = async {
+        loop {
+            worker.next_within(LIMIT).await?;
+        }
+    };
+    let ended: Result<(), Status> = within("the stream ends", end).await;
+    assert_eq!(ended.unwrap_err().code(), Code::Unauthenticated);
+}
