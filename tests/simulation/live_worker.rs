@@ -1,7 +1,9 @@
-//! A worker that stays alive, but is slow, resets its stream, loses results and returns results that are too large.
+//! A worker that stays alive, but is slow, breaks its stream, loses items and results, and returns results that are too
+//! large.
 //!
 //! The nodes have no faults meanwhile, except for leader transfers. So an activity must not come again before its lease
-//! ends (R3.49 to R3.51), and each acknowledged signal must count exactly once, or fail.
+//! ends, and a lost one must come again when it is overdue (R3.49 to R3.51). Each acknowledged signal must count exactly
+//! once, or fail.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,9 +34,36 @@ pub(crate) const PAYLOAD_BYTES: usize = 16 << 10;
 const LEASE: Millis = 2000;
 const ENTITY: &str = "@list@1";
 const STEPS: usize = 8;
+/// This instance ends before the others begin, so the run time of `quick` is known.
+const FIRST: &str = "quick-first";
 
-/// The first delivery of the activity of each instance.
-type Deliveries = Arc<Mutex<BTreeMap<String, Millis>>>;
+/// The setting `limits.overdue_after`. It is shorter than `limits.live_worker_grace`.
+pub(crate) const OVERDUE: Millis = 6000;
+/// The time for a leader transfer and the network.
+const SLACK: Millis = 1500;
+
+/// What the worker has received and lost.
+#[derive(Default)]
+struct Record {
+    /// The first delivery of the activity of each instance.
+    deliveries: BTreeMap<String, Millis>,
+    /// While the stream loses everything: the time at which it ends.
+    stream_end: Option<Millis>,
+    /// For each instance that has lost an item or a result: the end of that stream.
+    losses: BTreeMap<String, Millis>,
+}
+
+type SharedRecord = Arc<Mutex<Record>>;
+
+impl Record {
+    /// Whether an item or a result is lost now. An instance has at most one loss, so that the run ends in time.
+    fn loses(&mut self, instance: &str) -> bool {
+        let may_lose = !self.losses.contains_key(instance) && !instance.starts_with("loses");
+        let end = self.stream_end.filter(|_| may_lose && instance != FIRST);
+        self.losses.extend(end.map(|end| (instance.to_owned(), end)));
+        end.is_some()
+    }
+}
 
 pub(crate) fn in_own_hub<T>(message: T) -> Request<T> {
     let mut request = within(10, message);
@@ -51,6 +80,15 @@ pub(crate) async fn check(load: &Arc<Load>) -> Result<(), String> {
     result.map_err(|_| "the work of a live worker does not end (L3)")?.map_err(|it| it.to_string())
 }
 
+async fn start(client: &mut Client, id: &str) -> Result<(), Status> {
+    let start = wire::CreateInstanceRequest {
+        instance_id: id.into(),
+        name: "Live".into(),
+        ..Default::default()
+    };
+    client.start_instance(in_own_hub(start)).await.map(drop)
+}
+
 async fn run_client(load: &Arc<Load>) -> Result<(), Status> {
     let (mut client, kind) = (Client::new(load.any_channel()), own::WorkKind::Activity.into());
     let limit = own::Limit {
@@ -60,14 +98,17 @@ async fn run_client(load: &Arc<Load>) -> Result<(), Status> {
         ..Default::default()
     };
     TaskHubServiceClient::new(load.any_channel()).set_limit(in_own_hub(limit)).await?;
+    start(&mut client, FIRST).await?;
+    let request = wire::GetInstanceRequest { instance_id: FIRST.into(), ..Default::default() };
+    client.wait_for_instance_completion(in_own_hub(request)).await?;
     let (mut ids, mut expected) = (Vec::new(), String::new());
     for step in 0..STEPS {
-        let instance_id =
-            format!("{}-{step}", random().choice(["slow", "loses", "large"]).unwrap());
-        ids.push(instance_id.clone());
-        let start =
-            wire::CreateInstanceRequest { instance_id, name: "Live".into(), ..Default::default() };
-        client.start_instance(in_own_hub(start)).await?;
+        let instance_id = format!(
+            "{}-{step}",
+            random().choice(["slow", "quick", "quick", "loses", "large"]).unwrap()
+        );
+        start(&mut client, &instance_id).await?;
+        ids.push(instance_id);
         let name = if step > 0 && one_in(4) { "large".to_owned() } else { step.to_string() };
         expected += name.trim_start_matches("large");
         let signal =
@@ -115,15 +156,14 @@ async fn run_client(load: &Arc<Load>) -> Result<(), Status> {
     }
 }
 
-/// Resets its stream several times, and opens the next one at any node. A reset can lose the items in transit. They
-/// return after `limits.live_worker_grace`.
+/// Breaks its stream several times, and opens the next one at any node. Shortly before, the stream loses everything.
 async fn run_worker(load: Arc<Load>) {
-    let (deliveries, mut items) = (Deliveries::default(), JoinSet::new());
+    let (record, mut items) = (SharedRecord::default(), JoinSet::new());
     for resets_left in (0..4).rev() {
         let mut client = Client::new(load.any_channel());
         let orchestrations =
             vec![wire::OrchestrationFilter { name: "Live".into(), ..Default::default() }];
-        let activities = ["slow", "loses", "large"]
+        let activities = ["slow", "quick", "loses", "large"]
             .map(|name| wire::ActivityFilter { name: name.into(), ..Default::default() })
             .into();
         let entities = vec![wire::EntityFilter { name: "list".into() }];
@@ -136,16 +176,23 @@ async fn run_worker(load: Arc<Load>) {
         let mut stream = client.get_work_items(request).await.unwrap().into_inner();
         let time =
             if resets_left == 0 { 2 * LIMIT } else { Duration::from_millis(between(200..1500)) };
-        let receive = async {
-            while let Ok(Some(item)) = stream.message().await {
-                items.spawn(work(client.clone(), item, Arc::clone(&deliveries)));
-            }
+        let mut receive = async |time: Duration| {
+            let items = async {
+                while let Ok(Some(item)) = stream.message().await {
+                    items.spawn(work(client.clone(), item, Arc::clone(&record)));
+                }
+            };
+            let _ = timeout(time, items).await;
         };
-        let _ = timeout(time, receive).await;
+        receive(time).await;
+        let loss_time = between(0..400);
+        record.lock().stream_end = Some(now() + loss_time);
+        receive(Duration::from_millis(loss_time)).await;
+        record.lock().stream_end = None;
     }
 }
 
-async fn work(mut client: Client, item: wire::WorkItem, deliveries: Deliveries) {
+async fn work(mut client: Client, item: wire::WorkItem, record: SharedRecord) {
     let completion_token = item.completion_token;
     let answer = match item.request {
         Some(Item::OrchestratorRequest(turn)) => {
@@ -154,24 +201,12 @@ async fn work(mut client: Client, item: wire::WorkItem, deliveries: Deliveries) 
         }
         Some(Item::ActivityRequest(activity)) => {
             let instance_id = activity.orchestration_instance.unwrap().instance_id;
-            let earlier = deliveries.lock().insert(instance_id.clone(), now());
-            match (activity.name.as_str(), earlier) {
-                ("loses", None) => return,
-                // The first delivery may have needed longer to arrive than the second one.
-                ("loses", Some(earlier)) if now() - earlier > LEASE - 100 => {}
-                (_, Some(earlier)) => violation(format!(
-                    "{instance_id} is sent again after {} ms (R3.49)",
-                    now() - earlier
-                )),
-                ("slow", None) => sleep(Duration::from_millis(between(0..5000))).await,
-                _ => {}
-            }
-            let result = Some(
-                "x".repeat(if activity.name == "large" { 2 * PAYLOAD_BYTES } else { 1 }).into(),
-            );
+            let Some(result) = run_activity(&activity.name, &instance_id, &record).await else {
+                return;
+            };
             let response = wire::ActivityResponse {
                 instance_id,
-                result,
+                result: Some(result.into()),
                 completion_token,
                 ..Default::default()
             };
@@ -179,12 +214,41 @@ async fn work(mut client: Client, item: wire::WorkItem, deliveries: Deliveries) 
         }
         Some(Item::EntityRequestV2(batch)) => {
             sleep(Duration::from_millis(between(0..600))).await;
+            if record.lock().loses(ENTITY) {
+                return;
+            }
             let result = wire::EntityBatchResult { completion_token, ..run_batch(&batch) };
             client.complete_entity_task(in_own_hub(result)).await.map(drop)
         }
         _ => Ok(()),
     };
     answer.unwrap_or_else(|status| violation(format!("a result is refused: {status}")));
+}
+
+/// Checks the time of a delivery, and returns the result. `None` if the item or the result is lost.
+async fn run_activity(name: &str, id: &str, record: &SharedRecord) -> Option<String> {
+    let earlier = record.lock().deliveries.insert(id.to_owned(), now());
+    let loss = record.lock().losses.get(id).copied();
+    match (name, earlier, loss) {
+        ("loses", None, _) => return None,
+        // The first delivery may have needed longer to arrive than the second one.
+        ("loses", Some(earlier), _) if now() - earlier > LEASE - 100 => {}
+        ("quick", _, Some(loss)) if now() > loss + OVERDUE + SLACK => {
+            violation(format!("{id} comes again only {} ms after its loss (R3.51)", now() - loss));
+        }
+        (_, Some(earlier), None) => {
+            violation(format!("{id} is sent again after {} ms (R3.49)", now() - earlier));
+        }
+        _ => {}
+    }
+    let time = match name {
+        _ if record.lock().loses(id) => return None,
+        "slow" => between(0..5000),
+        _ => between(0..100),
+    };
+    sleep(Duration::from_millis(time)).await;
+    let result = "x".repeat(if name == "large" { 2 * PAYLOAD_BYTES } else { 1 });
+    (!record.lock().loses(id)).then_some(result)
 }
 
 fn event_type(event: &bytes::Bytes) -> EventType {

@@ -56,7 +56,7 @@ impl Machine {
         config.limits.orchestrator_lease = layout.lease;
         config.limits.entity_lease = layout.lease;
         config.limits.drain_timeout = Duration::from_secs(3);
-        config.limits.overdue_after = Duration::from_secs(6);
+        config.limits.overdue_after = Duration::from_millis(live_worker::OVERDUE);
         config.limits.live_worker_grace = Duration::from_secs(10);
         config.limits.max_payload_bytes.0 = live_worker::PAYLOAD_BYTES;
         config.limits.max_entity_state_bytes = Some(config.limits.max_payload_bytes);

@@ -4,6 +4,7 @@ use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::Once;
 use std::time::Duration;
 
 use harness::wait::output_time;
@@ -85,7 +86,7 @@ impl Sdk {
         Sdk {
             name: "java",
             folder: "sdk/java",
-            pins: &["pom.xml", "Hub.java", "Programs.java"],
+            pins: &["pom.xml", "Hub.java", "Programs.java", "Worker.java"],
             programs: Programs::Class("Programs"),
             interpreter: "java",
             // The optimizing compiler only slows down a short program.
@@ -100,7 +101,7 @@ impl Sdk {
         Sdk {
             name: "go",
             folder: "sdk/go",
-            pins: &["go.mod", "go.sum", "programs.go", "support.go"],
+            pins: &["go.mod", "go.sum", "programs.go", "support.go", "worker.go"],
             programs: Programs::Executable("programs"),
             interpreter: "go",
             options: &["run", GO_FLAGS],
@@ -114,7 +115,7 @@ impl Sdk {
         Sdk {
             name: "dotnet",
             folder: "sdk/dotnet",
-            pins: &["Programs.csproj", "Hub.cs", "Programs.cs"],
+            pins: &["Programs.csproj", "Hub.cs", "Programs.cs", "Worker.cs"],
             programs: Programs::Executable("built/Programs"),
             interpreter: "dotnet",
             options: &["run", "--disable-build-servers", "--property:NoWarn=NU1603", "--file"],
@@ -194,6 +195,22 @@ impl Sdk {
     }
 }
 
+/// Builds the test worker with the provider, and returns a command that starts it.
+pub(crate) fn provider_worker() -> Command {
+    static BUILD: Once = Once::new();
+    let root = env!("CARGO_MANIFEST_DIR");
+    BUILD.call_once(|| {
+        let mut build = Command::new("dotnet");
+        build.args(["build", "--disable-build-servers", "--configuration", "Release"]);
+        build.arg("dotnet/tests/Durahub.EffectsWorker");
+        step(build.current_dir(root), "NuGet must be reachable through dotnet");
+    });
+    let mut worker = Command::new("dotnet");
+    worker.arg("target/dotnet/bin/Durahub.EffectsWorker/release/Durahub.EffectsWorker.dll");
+    worker.current_dir(root);
+    worker
+}
+
 fn set_up_python(sdk: &Sdk, home: &Path) {
     step(Command::new("python3").args(["-m", "venv"]).arg(home), sdk.remedy);
     let mut pip = Command::new(home.join("bin/pip"));
@@ -218,7 +235,15 @@ fn set_up_java(sdk: &Sdk, home: &Path) {
     maven.args(["--batch-mode", "--quiet", "dependency:copy-dependencies"]);
     step(maven.current_dir(home), "Maven Central must be reachable through mvn");
     let mut javac = Command::new("javac");
-    javac.args(["-cp", "target/dependency/*", "-d", "classes", "Hub.java", "Programs.java"]);
+    javac.args([
+        "-cp",
+        "target/dependency/*",
+        "-d",
+        "classes",
+        "Hub.java",
+        "Programs.java",
+        "Worker.java",
+    ]);
     step(javac.current_dir(home), sdk.remedy);
 }
 

@@ -1,9 +1,16 @@
 // Interprets the programs of tests/tools/effects with the provider: `Durahub.EffectsWorker FOLDER [ENDPOINT HUB]…`.
+// With `--worker ENDPOINT [TOKEN_FILE]`, it runs a FaultWorker instead.
 
 using DurableTask.Core;
 using DurableTask.Core.Entities;
 using Durahub.DurableTask;
 using Durahub.EffectsWorker;
+
+if (args is ["--worker", var endpoint, .. var tokenFile])
+{
+    await FaultWorker.RunAsync(endpoint, tokenFile.FirstOrDefault());
+    return;
+}
 
 // Slow turns block their threads.
 ThreadPool.SetMinThreads(32, 32);

@@ -11,7 +11,7 @@ use harness::TestServer;
 use harness::nodes::Cluster;
 use harness::wait::output_time;
 
-use crate::sdks::{PROGRAM_LIMIT, Sdk, skipped};
+use crate::sdks::{PROGRAM_LIMIT, Sdk, provider_worker, skipped};
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
@@ -60,16 +60,7 @@ async fn javascript() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn provider() {
-    if skipped() {
-        return;
+    if !skipped() {
+        run_programs(provider_worker(), 80..120).await;
     }
-    let mut build = Command::new("dotnet");
-    build.args(["build", "--disable-build-servers", "--configuration", "Release"]);
-    build.arg("dotnet/tests/Durahub.EffectsWorker").current_dir(ROOT);
-    let output = output_time(PROGRAM_LIMIT, &mut build).unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
-
-    let mut worker = Command::new("dotnet");
-    worker.arg("target/dotnet/bin/Durahub.EffectsWorker/release/Durahub.EffectsWorker.dll");
-    run_programs(worker, 80..120).await;
 }

@@ -1,22 +1,23 @@
-//! Workers of the Python and JavaScript SDKs as separate processes, during rolling updates and the loss of a node.
+//! Workers of the real SDKs as separate processes, during rolling updates and faults.
 //!
 //! `DURAHUB_SKIP_SDK=1` skips these tests. Some of them need nginx or HAProxy.
 
+mod faults;
 mod nginx;
 pub(crate) mod processes;
 mod proxies;
+mod relay;
+mod tokens;
 
-use std::fs;
-use std::path::Path;
 use std::time::Duration;
 
 use crate::sdks::{Sdk, skipped};
 use harness::nodes::{CLUSTER_LIMIT, Cluster, ClusterOptions};
-use harness::security::{self, Signer};
 use harness::wait::until_time;
 use harness::{Client, TestServer};
 use nginx::Nginx;
 use processes::Workers;
+use tokens::Issuer;
 
 async fn cluster_with(args: &[&str]) -> Cluster {
     let mut cluster = Cluster::prepare(ClusterOptions::default()).await;
@@ -82,45 +83,16 @@ async fn rolling_update_behind_nginx_runs_no_activity_twice() {
     }
 }
 
-fn token(signer: &Signer, seconds: u64) -> String {
-    signer.token(&serde_json::json!({ "role": "app", "exp": security::now() + seconds }))
-}
-
-/// Replaces the token in a file.
-fn write_token(signer: &Signer, file: &Path) {
-    fs::write(file.with_extension("new"), token(signer, 8)).unwrap();
-    fs::rename(file.with_extension("new"), file).unwrap();
-}
-
 async fn rolling_update_with_short_tokens(is_behind_nginx: bool) {
-    let (folder, signer) = (tempfile::tempdir().unwrap(), Signer::new("one"));
-    let (keys, file) = (folder.path().join("keys.json"), folder.path().join("token"));
-    fs::write(&keys, security::key_set(&[&signer])).unwrap();
+    let issuer = Issuer::start(8);
     let mut cluster = Cluster::prepare(ClusterOptions { members: 1, ..Default::default() }).await;
-    cluster.options_mut(1).args.extend([
-        "--auth-mode=jwt".into(),
-        format!("--auth-jwt-jwks-file={}", keys.display()),
-        format!("--auth-jwt-issuer={}", security::ISSUER),
-        format!("--auth-jwt-audience={}", security::AUDIENCE),
-        "--auth-jwt-clock-skew=0s".into(),
-        "--auth-grants=claim.role:app=contributor@*".into(),
-        format!("--proxy-grace={}s", if is_behind_nginx { 30 } else { 0 }),
-    ]);
+    let proxy_grace = format!("--proxy-grace={}s", if is_behind_nginx { 30 } else { 0 });
+    cluster.options_mut(1).args.extend(issuer.server_args().into_iter().chain([proxy_grace]));
     cluster.restart(1).await;
-    let client = cluster.client(1).with_token(&token(&signer, 3600));
+    let client = cluster.client(1).with_token(&issuer.lasting_token);
     let nginx = is_behind_nginx.then(|| nginx_before(&cluster));
     let address = nginx.as_ref().map_or_else(|| cluster.grpc(1), |it| it.address.clone());
-    write_token(&signer, &file);
-    let workers = Workers::new(&address, Some(&file));
-    let issuer = tokio::spawn(async move {
-        let mut seconds = tokio::time::interval(Duration::from_secs(1));
-        loop {
-            seconds.tick().await;
-            write_token(&signer, &file);
-        }
-    });
-    rolling_update(&client, workers).await;
-    issuer.abort();
+    rolling_update(&client, Workers::new(&address, Some(&issuer.token_file()))).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

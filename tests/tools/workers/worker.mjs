@@ -1,6 +1,6 @@
 // A worker that stops when its standard input closes: `worker.mjs ENDPOINT [TOKEN_FILE]`.
 
-import { readFileSync, writeSync } from "node:fs";
+import { existsSync, readFileSync, writeSync } from "node:fs";
 import { createRequire } from "node:module";
 import { join } from "node:path";
 import { text } from "node:stream/consumers";
@@ -30,9 +30,35 @@ async function* order(ctx, plan) {
   return "paid";
 }
 
+const mayEnd = (what) => existsSync(join(process.env.SIGNALS, what));
+
+async function step(_, name) {
+  writeSync(1, `run ${name}\n`);
+  await sleep(200);
+  return mayEnd("load");
+}
+
+async function exportData() {
+  writeSync(1, "run export\n");
+  while (!mayEnd("export")) await sleep(50);
+}
+
+async function* load(ctx) {
+  let number = 0;
+  while (!(yield ctx.callActivity(step, `${ctx.instanceId}/${number}`))) number++;
+}
+
+async function* report(ctx) {
+  yield ctx.callActivity(exportData);
+}
+
 const worker = new TaskHubGrpcWorker({ hostAddress, metadataGenerator });
 worker.addOrchestrator(order);
 worker.addActivity(charge);
+worker.addOrchestrator(load);
+worker.addOrchestrator(report);
+worker.addActivity(step);
+worker.addActivity(exportData);
 await worker.start();
 writeSync(1, "started\n");
 await text(process.stdin);

@@ -26,6 +26,32 @@ def order(ctx, plan):
     return "paid"
 
 
+def may_end(what):
+    return (Path(os.environ["SIGNALS"]) / what).exists()
+
+
+def step(_, name):
+    os.write(1, f"run {name}\n".encode())
+    time.sleep(0.2)
+    return may_end("load")
+
+
+def export(_, __):
+    os.write(1, b"run export\n")
+    while not may_end("export"):
+        time.sleep(0.05)
+
+
+def load(ctx, _):
+    number = 0
+    while not (yield ctx.call_activity(step, input=f"{ctx.instance_id}/{number}")):
+        number += 1
+
+
+def report(ctx, _):
+    yield ctx.call_activity(export)
+
+
 worker = DurableTaskSchedulerWorker(
     host_address=sys.argv[1],
     taskhub="default",
@@ -35,6 +61,10 @@ worker = DurableTaskSchedulerWorker(
 )
 worker.add_orchestrator(order)
 worker.add_activity(charge)
+worker.add_orchestrator(load)
+worker.add_orchestrator(report)
+worker.add_activity(step)
+worker.add_activity(export)
 worker.start()
 os.write(1, b"started\n")
 sys.stdin.read()

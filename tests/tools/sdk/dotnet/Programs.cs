@@ -32,6 +32,9 @@ switch (args)
     case ["--victim", var endpoint, var hub]:
         await VictimAsync(new Hub(endpoint, hub));
         break;
+    case ["--worker", var endpoint, .. var tokenFile]:
+        await Worker.RunAsync(endpoint, tokenFile.FirstOrDefault());
+        break;
     case [var name, "--endpoint", var endpoint, "--task-hub", var hub]:
         await programs[name](new Hub(endpoint, hub));
         Console.WriteLine($"ok {name}");

@@ -270,6 +270,8 @@ func main() {
 		}
 	case "--victim":
 		victim(newTaskHub(os.Args[3], os.Args[5]))
+	case "--worker":
+		runWorker(os.Args[2], os.Args[3:])
 	case "--deploy":
 		deploy(newTaskHub(os.Args[3], "default"), os.Args[2])
 	default:

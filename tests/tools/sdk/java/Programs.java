@@ -248,6 +248,7 @@ final class Programs {
             switch (args[0]) {
                 case "--list" -> PROGRAMS.keySet().forEach(System.out::println);
                 case "--victim" -> victim(new Hub(args[2], args[4]));
+                case "--worker" -> Worker.run(args);
                 case "--deploy" -> deploy(new Hub(args[2], "default"), args[1]);
                 default -> {
                     PROGRAMS.get(args[0]).run(new Hub(args[2], args[4]));
