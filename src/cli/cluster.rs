@@ -287,7 +287,9 @@ fn table(status: &StatusResponse) -> String {
             let ids: Vec<_> = replicas.map(|replica| replica.node.to_string()).collect();
             or(ids.join(","), "-")
         };
-        let lag = group.replicas.iter().map(|replica| replica.lag).max().flatten();
+        // A replica that does not answer may be far behind.
+        let lags: Option<Vec<_>> = group.replicas.iter().map(|replica| replica.lag).collect();
+        let lag = lags.and_then(|lags| lags.into_iter().max());
         let has_quarantined_replica = group.replicas.iter().any(|replica| replica.quarantined);
         [
             if group.group == 0 { "0 (metadata)".to_owned() } else { group.group.to_string() },

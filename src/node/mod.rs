@@ -44,6 +44,7 @@ use durahub_cluster::node::data_dir::has_node;
 use durahub_cluster::transport::{GrpcTransport, PeerSecurity, PeerServer};
 use durahub_cluster::{FaultHook, GroupId, NodeConfig, NodeIdentity};
 use durahub_proto::peer::{NodeCondition, ResourceUse};
+use futures::FutureExt as _;
 use metrics::{counter, gauge};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
@@ -87,6 +88,8 @@ const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Grace period for calls that wait for an instance when a cluster node stops. The Python and Java clients do not retry
 /// these calls, so a rolling restart would otherwise cause errors in the application.
 const WAIT_GRACE: Duration = Duration::from_secs(10);
+/// A leaving node serves clients for this time after it has become unready. The probe of the Helm chart needs up to 4 s.
+const LEAVING_TIME: Duration = Duration::from_secs(6);
 /// When the node stops, clients have this time to read their last responses. Without this limit, a client that does not
 /// read could prevent the stop.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -279,8 +282,13 @@ pub async fn run(
         gauge!(names::REQUESTS_WAITING).set(waiting as f64);
         counter!(names::LOG_LINES_DROPPED).absolute(logs::dropped_lines());
     });
-    let readiness =
-        readiness::watch(node.reachability(), node.partitions(), node.removed(), health.clone());
+    let readiness = readiness::watch(
+        node.reachability(),
+        node.partitions(),
+        node.ready_to_leave(),
+        node.removed(),
+        health.clone(),
+    );
     tasks.spawn(readiness);
     let data_dir = (!config.ephemeral).then(|| config.data_dir.clone());
     tasks.spawn(ResourceMonitor::start(pressure.clone(), data_dir).await.run());
@@ -326,17 +334,21 @@ pub async fn run(
     print_banner(&config, addresses, &security);
     panics::abort_on_panic();
 
-    let was_removed = tokio::select! {
+    node.set_serves_clients(true);
+    let leaving = async {
+        node.ready_to_leave().await;
+        tokio::time::sleep(LEAVING_TIME).await;
+    };
+    let is_leaving = tokio::select! {
         () = &mut shutdown => false,
+        () = leaving => true,
         () = node.removed() => true,
     };
     // Drain the dispatcher before the health status changes, so that a node that reports `draining` never sends a work
     // item.
     dispatch.begin_drain();
-    if was_removed {
-        tracing::warn!(
-            "the cluster has removed this node: it serves no more clients, and you can stop its process"
-        );
+    if is_leaving {
+        tracing::info!("this node leaves the cluster, and closes its gRPC port");
     } else {
         tracing::info!("draining: this node hands out no more work items");
         health.drain();
@@ -345,13 +357,26 @@ pub async fn run(
     // Calls that wait for an instance get a grace period only if they can still succeed. For that, another node must
     // lead a partition, and this node must still belong to the cluster.
     let mut leaders = dispatch.partitions.all().iter().map(|it| it.progress().leader);
-    let others_continue = !was_removed && leaders.any(|it| it.is_some_and(|id| id != node_id));
+    let was_removed = node.removed().now_or_never().is_some();
+    let others_continue =
+        !was_removed && (is_leaving || leaders.any(|it| it.is_some_and(|id| id != node_id)));
     let grace = if others_continue { WAIT_GRACE } else { Duration::ZERO };
     close_port(&port, serving, grace.min(config.limits.drain_timeout)).await?;
     dispatch.leader_client.announce_stop().await;
-    if was_removed {
+    node.set_serves_clients(false);
+    if is_leaving {
         // The HTTP port and the peer port still tell operators that the node was removed.
-        shutdown.await;
+        let report_removal = async {
+            node.removed().await;
+            tracing::warn!(
+                "the cluster has removed this node: it serves no more clients, and you can stop its process"
+            );
+            std::future::pending().await
+        };
+        tokio::select! {
+            () = shutdown => {}
+            () = report_removal => {}
+        }
     }
     drop(tasks);
     peers.stop().await;

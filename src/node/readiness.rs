@@ -27,17 +27,25 @@ const SHORT_PAUSE: Duration = Duration::from_millis(100);
 const LOST_AFTER: Duration = Duration::from_millis(2_500);
 
 /// Updates the health check `partitions` until the future is dropped. `check_leaders` finds out which leaders this node
-/// reaches. The future `removed` ends when the cluster has removed this node.
+/// reaches. The future `leaving` ends shortly before the cluster removes this node, and `removed` when it has done so.
 pub(crate) async fn watch<F>(
     check_leaders: impl Fn() -> F,
     partitions: u32,
+    leaving: impl Future<Output = ()>,
     removed: impl Future<Output = ()>,
     health: Health,
 ) where
     F: Future<Output = Reachability>,
 {
+    let before_removal = async {
+        tokio::select! {
+            () = watch_leaders(check_leaders, partitions, &health) => {}
+            () = leaving => health.fail(PARTITIONS, "this node is leaving the cluster"),
+        }
+        std::future::pending().await
+    };
     tokio::select! {
-        () = watch_leaders(check_leaders, partitions, &health) => {}
+        () = before_removal => {}
         () = removed => {
             health.fail(PARTITIONS, "the cluster has removed this node; stop its process");
         }

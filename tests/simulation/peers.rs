@@ -8,8 +8,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use durahub_cluster::MessageChannel;
 use durahub_cluster::peer::{
-    Call, ExpelledHook, GreetingCheck, GreetingError, Peer, PeerError, PeerService, SnapshotBody,
-    SnapshotCall, Transport,
+    Call, ExpelledHook, GreetingCheck, GreetingError, Peer, PeerError, PeerService, SnapshotCall,
+    Transport,
 };
 use durahub_proto::peer::{Hello, IdentifyRequest, IdentifyResponse, JoinRequest, JoinResponse};
 use futures::future::{BoxFuture, Shared};
@@ -177,9 +177,9 @@ impl Transport for SimulatedTransport {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
         let install = async move |service: Arc<dyn PeerService>| {
-            let path = service.incoming_snapshot_path(call.group)?.expect("a data folder");
-            std::fs::write(&path, bytes).map_err(failed)?;
-            service.install_snapshot(SnapshotCall { body: SnapshotBody::File(path), ..call }).await
+            let incoming = service.begin_snapshot(call.group).await?;
+            let body = incoming.receive(&mut &bytes[..]).map_err(failed)?;
+            service.install_snapshot(SnapshotCall { body, ..call }).await
         };
         call_service(&connection, Instant::now() + limit, install).await?
     }

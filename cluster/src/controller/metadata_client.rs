@@ -54,6 +54,11 @@ impl MetadataClient {
         self.cached.read().clone()
     }
 
+    /// Whether this node knows that the cluster is removing it.
+    pub(crate) fn is_leaving(&self) -> bool {
+        self.cached().nodes.get(&self.node_id).map(NodeRecord::state) == Some(MemberState::Leaving)
+    }
+
     /// Reads the cluster metadata from the replica of this node. The result may be outdated.
     pub(crate) fn read_stale(&self) -> Metadata {
         self.group.read_stale(Metadata::read)

@@ -212,7 +212,12 @@ fn cluster_view(metadata: &Metadata, reports: &BTreeMap<u64, NodeReport>) -> Clu
         let is_short = report.is_some_and(|report| report.short);
         let (zone, address) = (node.zone.clone(), node.address.clone());
         let is_reachable = report.is_some();
-        (*id, NodeView { zone, address, state, is_short, is_reachable })
+        let is_disk_low = report.is_some_and(|report| report.disk_low);
+        let serves_clients = report.is_some_and(|report| report.serves_clients);
+        (
+            *id,
+            NodeView { zone, address, state, is_short, is_disk_low, is_reachable, serves_clients },
+        )
     });
     let settings = metadata.settings.clone().unwrap_or_default();
     let mut groups = BTreeMap::new();

@@ -44,12 +44,14 @@ pub(crate) struct ReportCollector {
     transport: Arc<dyn Transport>,
     metadata: Arc<MetadataClient>,
     admit: AdmissionCheck,
+    disk_is_short: Arc<dyn Fn() -> bool + Send + Sync>,
     /// Commit of this build, and the newest format of the data folder that it knows.
     commit: String,
     data_format: u32,
     pub(crate) store: Mutex<StoreReport>,
     is_draining: AtomicBool,
     is_registered: AtomicBool,
+    serves_clients: AtomicBool,
     /// Leader and members of each partition, according to the last reports.
     leads: Mutex<Vec<Lead>>,
     command_sets: CommandSets,
@@ -69,11 +71,13 @@ impl ReportCollector {
             transport: Arc::clone(&options.transport),
             metadata,
             admit: Arc::clone(&options.admit),
+            disk_is_short: Arc::clone(&options.disk_is_short),
             commit: options.commit.clone(),
             data_format,
             store: Mutex::default(),
             is_draining: AtomicBool::new(false),
             is_registered: AtomicBool::new(false),
+            serves_clients: AtomicBool::new(false),
             leads: Mutex::default(),
             command_sets,
             clock_skew: ClockSkew::default(),
@@ -83,6 +87,10 @@ impl ReportCollector {
     /// Marks this node as draining in its reports. The controller then transfers no leadership to this node.
     pub(crate) fn set_draining(&self) {
         self.is_draining.store(true, Ordering::Release);
+    }
+
+    pub(crate) fn set_serves_clients(&self, serves_clients: bool) {
+        self.serves_clients.store(serves_clients, Ordering::Release);
     }
 
     /// Notes that the cluster has registered this start of the node.
@@ -106,10 +114,14 @@ impl ReportCollector {
             draining: self.is_draining.load(Ordering::Acquire),
             registering: !self.is_registered.load(Ordering::Acquire),
             short: (self.admit)(AdmissionClass::Growth).is_err(),
+            disk_low: (self.disk_is_short)(),
             parts: true,
             clock: self.now(),
             command_set: self.groups[0].inner.context.machine.command_set(),
             records_starts: true,
+            // A node that does not learn of its removal would never close its port.
+            serves_clients: self.serves_clients.load(Ordering::Acquire)
+                && self.metadata.is_leaving(),
         }
     }
 

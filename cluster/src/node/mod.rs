@@ -28,6 +28,8 @@ pub(crate) mod removal;
 pub(crate) mod startup;
 pub(crate) mod store_tasks;
 
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
@@ -57,8 +59,11 @@ use crate::metrics;
 use crate::partition::Partition;
 use crate::peer::application::{ApplicationHandler, PeerClient};
 use crate::peer::{PeerService, Transport};
+use crate::raft::entry_admission::EntryAdmission;
 use crate::raft::group::ReplicaContext;
 use crate::raft::leadership::Leadership;
+use crate::raft::log_purge::NodeLog;
+use crate::raft::snapshots::incoming::SnapshotAdmission;
 use crate::store::KeyValueEngine;
 use crate::store::log::flusher::Flusher;
 use admin_requests::TRANSFER_RETRY_PAUSE;
@@ -72,6 +77,10 @@ use store_tasks::{StoreTasks, store_command_set};
 /// Time limit for the start of a single node. If the node does not lead all Raft groups within this time, the start
 /// fails.
 const LEAD_TIMEOUT: Duration = Duration::from_secs(120);
+/// A follower that lacks at most this many log entries is as good a next leader as one that lacks none.
+const CURRENT_LAG: u64 = 16;
+/// Pause between two checks whether a leaving node still leads a group.
+const LEAVING_PAUSE: Duration = Duration::from_millis(200);
 
 /// A running node. If this value is dropped without a call of [`Node::stop`], the tasks of the node continue.
 pub struct Node<M = ()> {
@@ -169,6 +178,9 @@ impl Node {
             engine: Arc::clone(&engine),
             flusher: Arc::clone(&flusher),
             snapshots: data_dir.as_ref().map(DataDir::snapshots),
+            snapshot_admission: SnapshotAdmission::new(Arc::clone(&engine)),
+            entry_admission: EntryAdmission::new(Arc::clone(&engine)),
+            node_log: Arc::new(NodeLog::new(engine.disk_space().and_then(|it| it.disk_bytes()))),
             transport: Arc::clone(&config.options.transport),
             tail_limit: (config.cache_bytes as usize / 8 / (partitions as usize + 1))
                 .clamp(1 << 20, 8 << 20),
@@ -333,6 +345,23 @@ impl<M: 'static> Node<M> {
         async move { removal.wait().await }
     }
 
+    /// Returns a future that ends when the cluster is removing this node, and other nodes lead all groups.
+    pub fn ready_to_leave(&self) -> impl Future<Output = ()> + Send + 'static {
+        let services = Arc::clone(&self.services);
+        async move {
+            let leads = |group: &Partition| group.progress().leader == Some(services.identity.node);
+            while !services.metadata.is_leaving() || services.groups.iter().any(leads) {
+                tokio::time::sleep(LEAVING_PAUSE).await;
+            }
+        }
+    }
+
+    /// While a node serves clients, the controller does not finish its removal. The other nodes refuse the calls of a removed
+    /// node, so its clients must leave first. The default is false.
+    pub fn set_serves_clients(&self, serves_clients: bool) {
+        self.services.reports.set_serves_clients(serves_clients);
+    }
+
     /// Returns a function that updates the metrics `apply_lag` and `leader_term` of all Raft groups, and the metric of
     /// the clock skew. The caller must call that function before it reads the metrics.
     pub fn gauge_updater(&self) -> impl Fn() + Send + Sync + 'static {
@@ -387,17 +416,24 @@ impl<M: 'static> Node<M> {
         loop {
             let received = reports.collect(&metadata.read_stale()).await;
             let is_draining = |node: &u64| received.get(node).is_some_and(|report| report.draining);
+            let mut leads = BTreeMap::<u64, usize>::new();
+            for leader in groups.iter().filter_map(|partition| partition.progress().leader) {
+                *leads.entry(leader).or_default() += 1;
+            }
             let transfers = groups.iter().map(|partition| {
                 let progress = partition.progress();
                 let others = progress.voters.iter().filter(|voter| **voter != identity.node);
                 let others = others.filter(|voter| !is_draining(voter));
-                // Voters that can be reached are preferred as the next leader. Among these voters, the one with the
-                // most log entries is chosen.
+                // Reachable voters come first, then those with the most log entries. Equally current voters share the
+                // leaders.
                 let to = others.max_by_key(|voter| {
-                    let matched_index = progress.followers.get(voter).copied().flatten();
-                    (received.contains_key(voter), matched_index)
+                    let matched = progress.followers.get(voter).copied().flatten().unwrap_or(0);
+                    let lag = progress.last_index.unwrap_or(0).saturating_sub(matched);
+                    let load = (lag.max(CURRENT_LAG), leads.get(voter).copied());
+                    (received.contains_key(voter), Reverse(load))
                 });
                 let to = to.copied().filter(|_| progress.leader == Some(identity.node));
+                to.into_iter().for_each(|to| *leads.entry(to).or_default() += 1);
                 async move {
                     let Some(to) = to else { return 0 };
                     let transfer = replica_changes.transfer_leader(partition, to);

@@ -3,6 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use durahub_proto::peer::{
@@ -22,7 +23,9 @@ use crate::metadata::{MemberState, NodeRecord};
 use crate::node::NodeServices;
 use crate::partition::Partition;
 use crate::peer::application::MessageChannel;
-use crate::peer::{Call, GreetingError, Method, PeerError, PeerService, SnapshotCall};
+use crate::peer::{
+    Call, GreetingError, IncomingSnapshot, Method, PeerError, PeerService, SnapshotCall,
+};
 use crate::raft::group::Group;
 
 impl NodeServices {
@@ -154,6 +157,17 @@ impl PeerService for NodeServices {
     fn incoming_snapshot_path(&self, group: GroupId) -> Result<Option<PathBuf>, PeerError> {
         let group = self.local_group(self.find(group)?)?;
         group.incoming_snapshot_path().map_err(|error| self.failed(error.to_string()))
+    }
+
+    fn begin_snapshot(&self, group: GroupId) -> BoxFuture<'_, Result<IncomingSnapshot, PeerError>> {
+        Box::pin(async move {
+            let (path, context) =
+                (self.incoming_snapshot_path(group)?, &self.find(group)?.inner.context);
+            let may_roll_back =
+                context.common_command_set.load(Ordering::Acquire) < context.machine.command_set();
+            let incoming = context.snapshot_admission.begin(group, path, may_roll_back).await;
+            incoming.map_err(|error| self.failed(error.to_string()))
+        })
     }
 
     fn install_snapshot(&self, call: SnapshotCall) -> BoxFuture<'_, Result<Bytes, PeerError>> {

@@ -14,7 +14,6 @@ use tokio::sync::watch;
 
 use crate::controller::metadata_client::MetadataClient;
 use crate::metadata::incarnations::is_removal;
-use crate::metadata::{MemberState, NodeRecord};
 use crate::node::data_dir::NodeIdentity;
 use crate::peer::{ExpelledHook, Peer, Transport};
 
@@ -65,11 +64,10 @@ impl Removal {
     ) {
         while !self.is_removed() {
             tokio::time::sleep(ASK_PAUSE).await;
-            let known = metadata.cached();
-            let state = known.nodes.get(&identity.node).map(NodeRecord::state);
-            if state != Some(MemberState::Leaving) {
+            if !metadata.is_leaving() {
                 continue;
             }
+            let known = metadata.cached();
             let others = known.nodes.values().filter(|node| metadata.is_other_member(node));
             let questions = others.map(|node| {
                 let peer = Peer { id: node.node, address: node.address.clone() };
@@ -100,6 +98,7 @@ pub(crate) fn refusal_hook(removal: Arc<Removal>, expelled: ExpelledHook) -> Exp
 mod tests {
     use super::*;
     use crate::metadata::incarnations::check_incarnation;
+    use crate::metadata::{MemberState, NodeRecord};
 
     #[test]
     fn only_a_node_that_was_removed_while_it_ran_may_stay() {

@@ -103,17 +103,27 @@ pub(crate) async fn open_groups(
     data_dir: Option<&DataDir>,
 ) -> Result<Arc<[Partition]>, StartError> {
     let context = Arc::new(context);
-    let starts = (0..=partitions).map(|id| {
-        // Each Raft group opens in its own task. So the recovery of many groups uses all processor cores.
-        tokio::spawn(Partition::open(GroupId(id), Arc::clone(&context)))
-    });
-    let started = join_all(starts.collect::<Vec<_>>())
-        .await
-        .into_iter()
-        .map(|joined| joined.map_err(io::Error::other).and_then(|started: io::Result<_>| started));
+    // Each Raft group opens in its own task. So the recovery of many groups uses all processor cores.
+    let open = |id: u32| {
+        let opening = tokio::spawn(Partition::open(GroupId(id), Arc::clone(&context)));
+        async move { (id, opening.await.map_err(io::Error::other).flatten()) }
+    };
+    // An interrupted installation of a snapshot comes last, because it must know the disk space of all other rows.
+    let is_installing = |id: &u32| {
+        context
+            .engine
+            .get(KeySpace::Log, &keys::pointer(keys::INSTALL, *id))
+            .is_ok_and(|it| it.is_some())
+    };
+    let (installing, others): (Vec<_>, Vec<_>) = (0..=partitions).partition(is_installing);
+    let mut started = join_all(others.into_iter().map(open)).await;
+    for id in installing {
+        started.push(open(id).await);
+    }
+    started.sort_by_key(|(id, _)| *id);
     let mut groups = Vec::with_capacity(partitions as usize + 1);
     let mut first_failure = None;
-    for (id, started) in (0..).zip(started) {
+    for (id, started) in started {
         match started {
             Ok(partition) => groups.push(partition),
             Err(error) => first_failure = first_failure.or(Some((id, error))),

@@ -18,6 +18,9 @@ use durahub_proto::peer::{Hello, IdentifyRequest, IdentifyResponse, JoinRequest,
 use futures::future::BoxFuture;
 
 use crate::machine::GroupId;
+pub use crate::raft::snapshots::incoming::IncomingSnapshot;
+use crate::raft::snapshots::incoming::SnapshotAdmission;
+use crate::store::memory::MemoryEngine;
 pub use crate::store::state::snapshot::SnapshotBody;
 use address_book::AddressBook;
 use application::MessageChannel;
@@ -222,6 +225,16 @@ pub trait PeerService: Send + Sync + 'static {
     /// Returns the path of the file for an incoming snapshot of a Raft group. `None` means that the snapshot is kept in
     /// memory.
     fn incoming_snapshot_path(&self, group: GroupId) -> Result<Option<PathBuf>, PeerError>;
+
+    /// Waits until this node can receive a snapshot of a Raft group. Fails if the node is busy with another snapshot, or
+    /// lacks the disk space.
+    fn begin_snapshot(&self, group: GroupId) -> BoxFuture<'_, Result<IncomingSnapshot, PeerError>> {
+        Box::pin(async move {
+            let admission = SnapshotAdmission::new(Arc::new(MemoryEngine::default()));
+            let incoming = admission.begin(group, self.incoming_snapshot_path(group)?, true).await;
+            incoming.map_err(|error| PeerError::Failed { peer: 0, reason: error.to_string() })
+        })
+    }
 
     /// Installs a snapshot after all of its data has arrived.
     fn install_snapshot(&self, call: SnapshotCall) -> BoxFuture<'_, Result<Bytes, PeerError>>;

@@ -22,12 +22,14 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use super::codec::{self, AppliedState};
+use super::entry_admission::EntryAdmission;
 use super::leadership::Leadership;
-use super::log_purge::purge_by_size;
+use super::log_purge::{NodeLog, purge_by_size};
 use super::log_storage::{LogStorage, position};
 use super::lost_entries::LostEntryCheck;
 use super::network::{self, Network};
 use super::snapshots::SnapshotStore;
+use super::snapshots::incoming::SnapshotAdmission;
 use super::state_machine::{ReplicatedState, SharedGroupState};
 use super::types::{CallbackResponder, LogId, Proposal, TypeConfig};
 use super::voting::{LEASE, Obstacles, VotingRight};
@@ -69,6 +71,9 @@ pub(crate) struct ReplicaContext {
     pub(crate) flusher: Arc<Flusher>,
     /// Folder for the snapshots of all groups. `None` keeps snapshots in memory.
     pub(crate) snapshots: Option<PathBuf>,
+    pub(crate) snapshot_admission: Arc<SnapshotAdmission>,
+    pub(crate) entry_admission: Arc<EntryAdmission>,
+    pub(crate) node_log: Arc<NodeLog>,
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) tail_limit: usize,
     pub(crate) snapshot_every: u64,
@@ -118,6 +123,7 @@ pub(crate) struct Group {
     quarantined: AtomicBool,
     voting: Arc<VotingRight>,
     lost_entry_check: LostEntryCheck,
+    entry_admission: Arc<EntryAdmission>,
 }
 
 impl Group {
@@ -144,7 +150,9 @@ impl Group {
         let folder = context.snapshots_of(id);
         let snapshots =
             SnapshotStore::new(context.cluster, id, folder, engine, Arc::clone(&flusher));
-        let (snapshots, shared) = (Arc::new(snapshots), Arc::<SharedGroupState>::default());
+        let shared =
+            SharedGroupState { node_log: Arc::clone(&context.node_log), ..Default::default() };
+        let (snapshots, shared) = (Arc::new(snapshots), Arc::new(shared));
         let mut state = ReplicatedState::open(
             id,
             Arc::clone(&context.machine),
@@ -156,8 +164,8 @@ impl Group {
         .await?;
         log.check_complete(state.applied_state().await?.0)?;
         let transport = Arc::clone(&context.transport);
-        let awaited_commit = Arc::clone(&shared.awaited_commit);
-        let network = Network { node: context.node, group: id, awaited_commit, transport };
+        let network =
+            Network { node: context.node, group: id, shared: Arc::clone(&shared), transport };
         let has_caught_up = record.stage() == ReplicaState::Active;
         // A replica whose last vote names itself has promised nothing to another node.
         let has_old_promise = log.voted_for().is_some_and(|node| node != context.node);
@@ -198,6 +206,7 @@ impl Group {
             flusher,
             quarantined: AtomicBool::new(false),
             voting,
+            entry_admission: Arc::clone(&context.entry_admission),
             lost_entry_check: LostEntryCheck::new(
                 id,
                 has_caught_up && !is_volatile,
@@ -372,7 +381,7 @@ impl Group {
         {
             return Err(io::Error::other(format!("this replica {reason} and cannot vote")));
         }
-        network::handle_call(&self.raft, &self.lost_entry_check, call).await
+        network::handle_call(&self.raft, &self.lost_entry_check, &self.entry_admission, call).await
     }
 
     pub(crate) fn incoming_snapshot_path(&self) -> io::Result<Option<PathBuf>> {

@@ -29,9 +29,10 @@ pub(crate) mod commit_coalescing;
 #[cfg(test)]
 mod conformance;
 pub(crate) mod deduplication;
+pub(crate) mod entry_admission;
 pub(crate) mod group;
 pub(crate) mod leadership;
-mod log_purge;
+pub(crate) mod log_purge;
 pub(crate) mod log_storage;
 mod lost_entries;
 pub(crate) mod membership;

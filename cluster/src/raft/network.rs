@@ -21,10 +21,11 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::codec;
-use super::commit_coalescing::{AwaitedCommit, coalesce_commits};
+use super::commit_coalescing::coalesce_commits;
+use super::entry_admission::EntryAdmission;
 use super::lost_entries::LostEntryCheck;
 use super::snapshots::SnapshotStore;
-use super::state_machine::ReplicatedState;
+use super::state_machine::{ReplicatedState, SharedGroupState};
 use super::types::{Snapshot, SnapshotMeta, TypeConfig, Vote};
 use crate::machine::GroupId;
 use crate::peer::{Call, Method, Peer, PeerError, SnapshotCall, Transport};
@@ -39,7 +40,7 @@ const APPEND_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) struct Network {
     pub(crate) node: u64,
     pub(crate) group: GroupId,
-    pub(crate) awaited_commit: Arc<AwaitedCommit>,
+    pub(crate) shared: Arc<SharedGroupState>,
     pub(crate) transport: Arc<dyn Transport>,
 }
 
@@ -106,7 +107,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
-        let requests = coalesce_commits(input, &self.network.awaited_commit);
+        let requests = coalesce_commits(input, &self.network.shared.awaited_commit);
         stream_append_sequential(self, requests, option)
     }
 
@@ -158,6 +159,8 @@ impl RaftNetworkV2<TypeConfig> for Connection {
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let network = |error: io::Error| StreamingError::Network(NetworkError::new(&error));
         let payload = codec::encode(&(vote, &snapshot.meta)).map_err(network)?;
+        let sent =
+            self.network.shared.sent_snapshots.begin(self.peer.id, snapshot.meta.last_log_id);
         let call = SnapshotCall {
             group: self.network.group,
             payload: Bytes::from(payload),
@@ -169,6 +172,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
             response = send => {
                 let response = response
                     .map_err(|error| self.rpc_error(error, RPCTypes::InstallSnapshot))?;
+                sent.set_installed();
                 codec::decode("peer response", &response).map_err(network)
             }
         }
@@ -179,11 +183,15 @@ impl RaftNetworkV2<TypeConfig> for Connection {
 pub(super) async fn handle_call(
     raft: &Raft<TypeConfig, ReplicatedState>,
     lost_entry_check: &LostEntryCheck,
+    entry_admission: &EntryAdmission,
     call: &Call,
 ) -> io::Result<Bytes> {
     match call.method {
         Method::Append => {
             let append = async |request: AppendEntriesRequest<TypeConfig>| -> Result<_, BoxError> {
+                if !request.entries.is_empty() {
+                    entry_admission.admit(call.payload.len()).await?;
+                }
                 lost_entry_check.run(raft, &request).await?;
                 Ok(raft.append_entries(request).await?)
             };

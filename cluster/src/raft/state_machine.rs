@@ -22,7 +22,7 @@ use tokio::sync::{Notify, watch};
 use super::codec::{self, AppliedState};
 use super::commit_coalescing::AwaitedCommit;
 use super::deduplication::SessionTable;
-use super::log_purge::PURGE_STEP_BYTES;
+use super::log_purge::{NodeLog, PURGE_STEP_BYTES, SentSnapshots};
 use super::snapshots::{CompactionPointBuilder, SnapshotStore};
 use super::state_hash::StateHashChain;
 use super::types::{Entry, LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
@@ -63,6 +63,8 @@ pub(crate) struct SharedGroupState {
     pub(crate) is_only_member: AtomicBool,
     /// Notified whenever the replica has applied another [`PURGE_STEP_BYTES`] of log entries.
     pub(crate) log_has_grown: Notify,
+    pub(crate) node_log: Arc<NodeLog>,
+    pub(crate) sent_snapshots: SentSnapshots,
     /// Notified if the log should keep only the entries since the previous notification.
     pub(crate) needs_shorter_log: Notify,
     /// Notified after a command of the cluster itself was applied, and after a snapshot was installed.
@@ -196,6 +198,7 @@ impl ReplicatedState {
             }
             EntryPayload::Normal(proposal) => {
                 self.log_bytes += proposal.0.len();
+                self.shared.node_log.add(proposal.0.len() as u64);
                 let batch = Batch::read(proposal.0)?;
                 replies.reserve(batch.commands.len());
                 for (position, command) in batch.commands.iter().enumerate() {

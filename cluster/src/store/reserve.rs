@@ -1,4 +1,4 @@
-//! The file `reserve` occupies the disk space that a start and a compaction need, so that nothing else can take it.
+//! The file `reserve` occupies the disk space that a start, a compaction or a snapshot needs, so that nothing else can take it.
 //!
 //! The space of the file does not count as free. So a node refuses new work early enough, whatever its watermarks are.
 
@@ -7,6 +7,7 @@ use std::io;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
+use parking_lot::Mutex;
 use rustix::fs::FallocateFlags;
 
 const NAME: &str = "reserve";
@@ -18,7 +19,7 @@ const MIN_BYTES: u64 = 16 * MIB;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Disk {
     pub(crate) free: u64,
-    total: u64,
+    pub(crate) total: u64,
 }
 
 impl Disk {
@@ -38,14 +39,16 @@ impl Disk {
     }
 }
 
-/// The reserve of one data folder. Only one thread at a time may change it.
+/// The reserve of one data folder.
 pub(crate) struct Reserve {
     folder: PathBuf,
+    /// Held while the size of the file changes.
+    resizing: Mutex<()>,
 }
 
 impl Reserve {
     pub(crate) fn new(folder: &Path) -> Self {
-        Self { folder: folder.to_owned() }
+        Self { folder: folder.to_owned(), resizing: Mutex::default() }
     }
 
     pub(crate) fn disk(&self) -> io::Result<Disk> {
@@ -67,11 +70,12 @@ impl Reserve {
         }
     }
 
-    /// Frees `bytes` for a compaction, and more if the disk is almost full.
+    /// Frees `bytes` for a compaction or a snapshot, and more if the disk is almost full.
     ///
     /// # Errors
     /// The disk is too full for the next step of a compaction.
     pub(crate) fn lend(&self, bytes: u64) -> io::Result<()> {
+        let _resizing = self.resizing.lock();
         let (disk, reserved) = (self.disk()?, self.bytes());
         // Other writes wait below the whole margin, so they do not take this space.
         let bytes = bytes.max((disk.margin() / 2).saturating_sub(disk.free)).min(reserved);
@@ -93,6 +97,7 @@ impl Reserve {
         kept_free: &dyn Fn(u64) -> u64,
         needed_free: u64,
     ) -> io::Result<()> {
+        let _resizing = self.resizing.lock();
         let (disk, reserved) = (self.disk()?, self.bytes());
         let wanted = wanted.max(disk.start_bytes()).next_multiple_of(MIB);
         let spare = disk.free.saturating_sub(kept_free(disk.total).max(disk.margin()));

@@ -6,6 +6,8 @@
 //! - The [`reserve`](super::reserve) holds the space for one compaction.
 //! - Each write to the database has a limited size.
 //! - A write waits if the disk is almost full and a compaction can free space.
+//!
+//! A follower also refuses snapshots and log entries that its disk cannot hold ([`SnapshotSpace`]).
 
 use std::io;
 use std::sync::Arc;
@@ -57,11 +59,17 @@ pub(crate) enum Urgency {
 pub(crate) type WriteSlot = Arc<()>;
 
 /// The disk space of an engine. All methods may block the calling thread.
-pub(crate) trait DiskSpace: Send + Sync {
+pub(crate) trait DiskSpace: SnapshotSpace + Send + Sync {
     /// Informs the engine about the stored rows of a group. The engine does not count them itself.
     fn set_rows(&self, group: u32, rows: RowTotals);
 
     fn sizes(&self) -> StoreSizes;
+
+    /// Size of the file system. `None` if it cannot be measured.
+    fn disk_bytes(&self) -> Option<u64>;
+
+    /// Whether a follower has the space for log entries of this size.
+    fn admits_entries(&self, bytes: usize) -> bool;
 
     /// Returns `None` if a write must wait.
     fn try_begin_write(&self) -> Option<WriteSlot>;
@@ -78,6 +86,9 @@ pub(crate) trait DiskSpace: Send + Sync {
     /// # Errors
     /// After an error, the engine must not be used any more.
     fn compact(&self, urgency: Urgency) -> io::Result<bool>;
+
+    /// Like [`DiskSpace::compact`], but only if writes wait for space and no other compaction runs.
+    fn compact_if_full(&self) -> io::Result<bool>;
 
     /// Like [`DiskSpace::compact`], but compacts everything, however little space that frees.
     fn compact_all(&self) -> io::Result<()>;
@@ -98,6 +109,28 @@ pub(crate) trait DiskSpace: Send + Sync {
     fn stop(&self);
 }
 
+/// The disk space for the snapshot that a node receives. There is at most one at a time.
+pub(crate) trait SnapshotSpace {
+    /// Bytes that the snapshot may still use, for its file and its rows. They include the reserve.
+    fn snapshot_budget(&self) -> u64;
+
+    /// The largest growth of the database while `rows` replace the rows of a group.
+    fn replacement_bytes(&self, group: u32, rows: RowTotals) -> u64;
+
+    /// Takes space from the reserve. So the free space, which decides about new work, stays.
+    fn lend(&self, bytes: u64);
+
+    /// Records the size of the snapshot's file, and its rows. The file counts as a part of the reserve.
+    fn set_snapshot(&self, file_bytes: u64, rows: RowTotals);
+
+    /// Drops the rows of a group if the disk cannot hold them beside those of the snapshot. A deletion would first enlarge
+    /// the database. Nothing may write these rows meanwhile.
+    ///
+    /// # Errors
+    /// After an error, the engine must not be used any more.
+    fn make_room(&self, group: u32) -> io::Result<()>;
+}
+
 /// Waits until the disk has space for one batch of rows. The caller must hold no lock that async code takes.
 pub(crate) async fn begin_write(engine: &dyn KeyValueEngine) -> WriteSlot {
     loop {
@@ -108,12 +141,15 @@ pub(crate) async fn begin_write(engine: &dyn KeyValueEngine) -> WriteSlot {
     }
 }
 
-/// Like [`begin_write`], but blocks the calling thread.
-pub(crate) fn begin_write_blocking(engine: &dyn KeyValueEngine) -> WriteSlot {
+/// Like [`begin_write`], but blocks the calling thread. It compacts the database itself, because no other task does this
+/// while the node starts.
+pub(crate) fn begin_write_blocking(engine: &dyn KeyValueEngine) -> io::Result<WriteSlot> {
     loop {
-        match try_begin_write(engine) {
-            Some(slot) => return slot,
-            None => std::thread::sleep(WAIT_PAUSE),
+        if let Some(slot) = try_begin_write(engine) {
+            return Ok(slot);
+        }
+        if !engine.disk_space().map_or(Ok(false), DiskSpace::compact_if_full)? {
+            std::thread::sleep(WAIT_PAUSE);
         }
     }
 }

@@ -1,13 +1,11 @@
 //! Sends and receives snapshots. Each snapshot has its own connection, so that it does not delay other calls. The last
 //! frame contains the length and the checksum of the snapshot.
 
-use std::fs::File;
-use std::io::{self, Read, Write};
-use std::path::Path;
+use std::io::{self, Read};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf as _, Bytes, BytesMut};
 use durahub_proto::peer::peer_client::PeerClient;
 use durahub_proto::peer::{Hello, SnapshotCall as CallFrame, SnapshotEnd, SnapshotFrame};
 use tokio::sync::mpsc;
@@ -97,6 +95,15 @@ fn read_frames(
 /// Receives a snapshot from another node, checks its length and checksum, and installs it.
 pub(super) async fn receive(
     service: &Arc<dyn PeerService>,
+    frames: Streaming<SnapshotFrame>,
+) -> Result<Bytes, Status> {
+    // The leader may cancel the call. The next snapshot must still wait until this one is installed or deleted.
+    let receiving = tokio::spawn(receive_and_install(Arc::clone(service), frames));
+    receiving.await.map_err(|error| Status::internal(error.to_string()))?
+}
+
+async fn receive_and_install(
+    service: Arc<dyn PeerService>,
     mut frames: Streaming<SnapshotFrame>,
 ) -> Result<Bytes, Status> {
     let broken = |text: &str| Status::invalid_argument(text.to_owned());
@@ -105,17 +112,14 @@ pub(super) async fn receive(
     let hello = head.hello.ok_or_else(|| broken("the call has no greeting"))?;
     service.greet(&hello).map_err(greeting_status)?;
     let group = GroupId(head.group);
-    let path = service
-        .incoming_snapshot_path(group)
-        .map_err(|error| Status::failed_precondition(error.reason()))?;
+    let incoming = service.begin_snapshot(group).await;
+    let incoming = incoming.map_err(|error| Status::failed_precondition(error.reason()))?;
     // The channel holds only a few frames. If the disk is slow, the channel is full, and the sending node must wait.
-    let (received, mut to_write) = mpsc::channel(FRAMES_AHEAD);
+    let (received, to_write) = mpsc::channel(FRAMES_AHEAD);
     let writing = tokio::task::spawn_blocking(move || {
-        let body = write_frames(path.as_deref(), &mut to_write);
-        if let (Err(_), Some(path)) = (&body, &path) {
-            let _ = std::fs::remove_file(path);
-        }
-        body
+        let (data, length, crc, has_ended) = Default::default();
+        let mut source = FrameReader { frames: to_write, data, length, crc, has_ended };
+        incoming.receive(&mut source).map(|body| (body, incoming))
     });
     loop {
         let frame = next_frame(&mut frames).await?;
@@ -126,41 +130,43 @@ pub(super) async fn receive(
             break;
         }
     }
-    let body = writing.await.map_err(io::Error::other).flatten();
-    let body = body.map_err(|error| Status::internal(error.to_string()))?;
+    let written = writing.await.map_err(io::Error::other).flatten();
+    let (body, _incoming) = written.map_err(|error| Status::internal(error.to_string()))?;
     let call = SnapshotCall { group, payload: head.payload, body };
     service.install_snapshot(call).await.map_err(|error| Status::internal(error.reason()))
 }
 
-/// Writes a received snapshot to the file at `path`, and checks its length and checksum. Without a path, the snapshot
-/// stays in memory.
-fn write_frames(
-    path: Option<&Path>,
-    frames: &mut mpsc::Receiver<SnapshotFrame>,
-) -> io::Result<SnapshotBody> {
-    let mut file = path.map(File::create).transpose()?;
-    let mut memory = BytesMut::new();
-    let (mut length, mut crc) = (0, crc32fast::Hasher::new());
-    loop {
-        let frame = frames.blocking_recv().ok_or(io::ErrorKind::UnexpectedEof)?;
-        if let Some(end) = frame.end {
-            if end.length != length || end.crc != crc.finalize() {
-                return Err(io::Error::other("the snapshot was damaged during the transfer"));
+/// The bytes of the received frames. It checks their length and checksum before it reports the end.
+struct FrameReader {
+    frames: mpsc::Receiver<SnapshotFrame>,
+    data: Bytes,
+    length: u64,
+    crc: crc32fast::Hasher,
+    has_ended: bool,
+}
+
+impl Read for FrameReader {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        while self.data.is_empty() && !self.has_ended {
+            let frame = self.frames.blocking_recv().ok_or(io::ErrorKind::UnexpectedEof)?;
+            match frame.end {
+                Some(end)
+                    if (end.length, end.crc) != (self.length, self.crc.clone().finalize()) =>
+                {
+                    return Err(io::Error::other("the snapshot was damaged during the transfer"));
+                }
+                Some(_) => self.has_ended = true,
+                None => {
+                    self.length += frame.data.len() as u64;
+                    self.crc.update(&frame.data);
+                    self.data = frame.data;
+                }
             }
-            break;
         }
-        length += frame.data.len() as u64;
-        crc.update(&frame.data);
-        match &mut file {
-            Some(file) => file.write_all(&frame.data)?,
-            None => memory.extend_from_slice(&frame.data),
-        }
+        let length = self.data.len().min(into.len());
+        self.data.copy_to_slice(&mut into[..length]);
+        Ok(length)
     }
-    if let (Some(file), Some(path)) = (file, path) {
-        file.sync_all()?;
-        return Ok(SnapshotBody::File(path.to_owned()));
-    }
-    Ok(SnapshotBody::Memory(memory.freeze()))
 }
 
 async fn next_frame(frames: &mut Streaming<SnapshotFrame>) -> Result<SnapshotFrame, Status> {

@@ -162,3 +162,42 @@ async fn next_leader_knows_the_lost_deliveries_of_an_activity() {
         "the activity has failed"
     );
 }
+
+/// A load balancer sends new connections to a node for some seconds after its readiness probe has failed.
+#[tokio::test(flavor = "multi_thread")]
+async fn removed_node_serves_clients_until_a_load_balancer_has_noticed() {
+    let cluster =
+        Cluster::start_with_options(ClusterOptions { members: 4, ..Default::default() }).await;
+    assert!(cluster.run_command(1, &["remove-node", "4"]).status.success());
+    let is_ready = async || cluster.node(4).http_get("/readyz").await.unwrap().0 == 200;
+    let (mut unready_since, mut number) = (None, 0);
+    while unready_since.is_none_or(|it: std::time::Instant| it.elapsed().as_secs() < 4) {
+        if unready_since.is_none() && !is_ready().await {
+            unready_since = Some(std::time::Instant::now());
+        }
+        number += 1;
+        cluster.client(4).on_own_connection().start(&format!("order-{number}"), "Order", "").await;
+        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+    }
+    cluster.wait_for_removal(1, 4).await;
+    assert!(
+        std::net::TcpStream::connect(cluster.grpc(4)).is_err(),
+        "the port closes before the removal"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stopping_node_shares_its_leaders_and_its_lag_is_unknown() {
+    let mut cluster =
+        Cluster::start_with_options(ClusterOptions { partitions: 11, ..Default::default() }).await;
+    cluster.wait_until_balanced(3).await;
+    let taken =
+        |cluster: &Cluster, id| cluster.node(id).log().matches(r#""message":"leading""#).count();
+    let before = [1, 2].map(|id| taken(&cluster, id));
+    cluster.terminate(3).await;
+    assert_eq!([taken(&cluster, 1) - before[0], taken(&cluster, 2) - before[1]], [2, 2]);
+
+    let table = String::from_utf8(cluster.run_command(1, &["status"]).stdout).unwrap();
+    let metadata = table.lines().find(|line| line.starts_with("0 (metadata)")).unwrap();
+    assert!(metadata.trim_end().ends_with('?'), "{table}");
+}

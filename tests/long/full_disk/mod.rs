@@ -7,6 +7,7 @@
 //! which needs a user namespace. On a machine without user namespaces, all such tests fail and name the remedy.
 
 mod format_3;
+mod lost_node;
 mod nodes;
 mod purge;
 mod short;

@@ -71,6 +71,11 @@ impl Nodes {
 
     /// Runs instances until each start is refused for lack of disk space.
     pub(super) async fn fill(&self, payload_bytes: usize) {
+        self.fill_with(&start(payload_bytes)).await;
+    }
+
+    pub(super) async fn fill_with(&self, request: &wire::CreateInstanceRequest) {
+        let payload_bytes = request.input.as_ref().map_or(1, |it| it.as_str().len());
         let client = self.cluster.node(1).client();
         let program = Program::new().orchestrator("End", |_| vec![complete(1, "")]);
         let _workers =
@@ -79,8 +84,9 @@ impl Nodes {
         let at_once = (2_000_000 / payload_bytes).min(100);
         let (mut accepted_at, mut number) = (Instant::now(), 0);
         while accepted_at.elapsed() < REFUSAL_TIME {
-            let runs = (number..number + at_once)
-                .map(|number| run(client.in_hub(hubs[number % hubs.len()]), payload_bytes));
+            let runs = (number..number + at_once).map(|number| {
+                run_request(client.in_hub(hubs[number % hubs.len()]), request.clone())
+            });
             match join_all(runs).await.contains(&true) {
                 true => (accepted_at, number) = (Instant::now(), number + at_once),
                 false => tokio::time::sleep(Duration::from_millis(200)).await,
@@ -118,9 +124,14 @@ impl Nodes {
         }
     }
 
-    /// Resizes a file beside the data folder of the first node, so that this many MiB are free.
     pub(super) fn leave_free(&self, mib: u64) {
-        let (disk, ballast) = (&self.disks[0], self.disks[0].path("ballast"));
+        self.leave_free_on(1, mib);
+    }
+
+    /// Resizes a file beside the data folder of a node, so that this many MiB are free.
+    pub(super) fn leave_free_on(&self, id: usize, mib: u64) {
+        let disk = &self.disks[id - 1];
+        let ballast = disk.path("ballast");
         let bytes = self.disk_bytes - disk.used_bytes("data") - (mib << 20);
         // The file is never deleted, because the node would use the space at once.
         assert!(disk.inside(&["truncate", "-s", &bytes.to_string(), &ballast]));
@@ -190,7 +201,11 @@ pub(super) fn start(payload_bytes: usize) -> wire::CreateInstanceRequest {
 
 /// Runs one instance to its end. Returns false if the node refuses it for lack of disk space.
 pub(super) async fn run(client: Client, payload_bytes: usize) -> bool {
-    match client.rpc().start_instance(start(payload_bytes)).await {
+    run_request(client, start(payload_bytes)).await
+}
+
+async fn run_request(client: Client, request: wire::CreateInstanceRequest) -> bool {
+    match client.rpc().start_instance(request).await {
         Ok(started) => drop(client.wait(&started.into_inner().instance_id).await),
         Err(refused) => {
             assert_eq!(refused.code(), Code::ResourceExhausted, "{refused:?}");

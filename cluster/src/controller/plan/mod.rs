@@ -55,13 +55,22 @@ pub(crate) struct NodeView {
     pub(crate) state: MemberState,
     /// True if the node is short of disk or memory. Such a node refuses commands that need more disk or memory.
     pub(crate) is_short: bool,
+    /// True if the node refuses new instances for lack of disk space. Another leader may accept them.
+    pub(crate) is_disk_low: bool,
     /// True if the node has answered the last request for a report.
     pub(crate) is_reachable: bool,
+    /// True if the node has not closed its port for clients yet.
+    pub(crate) serves_clients: bool,
 }
 
 impl NodeView {
     /// Whether the node is suitable as a leader: it is active, and not short of disk or memory.
     pub(crate) fn may_lead(&self) -> bool {
+        self.may_get_replicas() && !self.is_disk_low
+    }
+
+    /// The other nodes may be low on disk space too, so that is no obstacle.
+    fn may_get_replicas(&self) -> bool {
         self.state == MemberState::Active && !self.is_short
     }
 }
@@ -295,7 +304,7 @@ fn add_replica(
     for node in view.partitions().flat_map(|(_, group)| view.learners(group)) {
         votes.entry(node).and_modify(|count| *count += 1);
     }
-    let is_suitable = |node: &NodeView| node.may_lead() && node.is_reachable;
+    let is_suitable = |node: &NodeView| node.may_get_replicas() && node.is_reachable;
     view.nodes
         .iter()
         .filter(|(node, info)| {
@@ -441,14 +450,14 @@ fn add_replica_for_balance(view: &ClusterView, id: u32, group: &GroupView) -> Op
     candidates.max_by_key(|(benefit, _)| *benefit).map(|(_, step)| step)
 }
 
-/// Removes a leaving node from the cluster when it is no longer a member of any Raft group.
+/// Removes a leaving node from the cluster when it is no longer a member of any Raft group, and has no clients.
 fn remove_node(view: &ClusterView) -> Option<Step> {
     // Only a leader reports the members of its group. Without a leader, the group may still need the vote of the node.
     let is_member_anywhere = |node: u64| {
         view.groups.values().any(|group| group.leader.is_none() || group.is_member(node))
     };
     let leaving = view.nodes.iter().filter(|(_, node)| node.state == MemberState::Leaving);
-    let removable = leaving.filter(|(id, _)| !is_member_anywhere(**id));
+    let removable = leaving.filter(|(id, node)| !node.serves_clients && !is_member_anywhere(**id));
     removable.map(|(node, _)| Step::Remove { node: *node }).find(|step| view.is_untried(step))
 }
 

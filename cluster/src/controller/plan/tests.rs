@@ -14,7 +14,18 @@ const DAMAGED_REPLICA: LocalReplica =
 fn view(nodes: &[(u64, &str, MemberState)], groups: u32, voters: &[u64]) -> ClusterView {
     let nodes = nodes.iter().map(|(id, zone, state)| {
         let (zone, address) = ((*zone).to_owned(), format!("node-{id}:1"));
-        (*id, NodeView { zone, address, state: *state, is_short: false, is_reachable: true })
+        (
+            *id,
+            NodeView {
+                zone,
+                address,
+                state: *state,
+                is_short: false,
+                is_disk_low: false,
+                is_reachable: true,
+                serves_clients: false,
+            },
+        )
     });
     let voters: BTreeSet<u64> = voters.iter().copied().collect();
     let group = |id: u32| {

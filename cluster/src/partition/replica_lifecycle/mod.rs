@@ -91,6 +91,10 @@ impl Partition {
         let damaged = ReplicaRecord::new(ReplicaState::Damaged, record.epoch, 0);
         self.write(damaged).await?;
         *self.inner.record.lock().await = damaged;
+        // A received snapshot is useless now, and may fill the disk. The next replica deletes what remains.
+        if let Some(folder) = self.inner.context.snapshots_of(self.id()) {
+            let _ = std::fs::remove_dir_all(folder);
+        }
         Ok(())
     }
 

@@ -14,8 +14,10 @@ use crate::admission::admit_all;
 use crate::config::BatchSizes;
 use crate::machine::{ApplyOutcome, Changes, GroupId, Rows, Stamp, StateMachine};
 use crate::peer::{Call, Method, NoPeers};
+use crate::raft::entry_admission::EntryAdmission;
 use crate::raft::group::ReplicaContext;
 use crate::raft::leadership::Leadership;
+use crate::raft::snapshots::incoming::SnapshotAdmission;
 use crate::store::disk::DiskEngine;
 use crate::store::log::flusher::Flusher;
 use crate::store::memory::MemoryEngine;
@@ -58,6 +60,9 @@ fn new_context(engine: Arc<dyn KeyValueEngine>) -> Arc<ReplicaContext> {
         initial_members: BTreeMap::new(),
         joined: false,
         machine: Arc::new(Echo),
+        snapshot_admission: SnapshotAdmission::new(Arc::clone(&engine)),
+        entry_admission: EntryAdmission::new(Arc::clone(&engine)),
+        node_log: Arc::default(),
         engine,
         flusher,
         snapshots: None,

@@ -14,7 +14,10 @@
 //! - the rows are replaced;
 //! - the marker is deleted.
 //!
-//! If a start of the node finds the marker, it repeats the installation.
+//! If a start of the node finds the marker, it repeats the installation. If the disk is too full for that, the replica counts as
+//! damaged. It then keeps its vote, takes no part in elections, and is replaced.
+
+pub(crate) mod incoming;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -30,6 +33,7 @@ use crate::host::spawn_blocking;
 use crate::machine::GroupId;
 use crate::store::files::sync_dir;
 use crate::store::log::flusher::Flusher;
+use crate::store::space::RowTotals;
 use crate::store::state::rows::StateRows;
 use crate::store::state::snapshot::{self, SnapshotBody, SnapshotHeader};
 use crate::store::{KeySpace, KeyValueEngine, closed, damaged, keys};
@@ -142,6 +146,7 @@ impl SnapshotStore {
         }
         if let SnapshotBody::File(path) = &body {
             self.begin_install(path).await?;
+            tracing::info!(partition = self.group.0, "installing a snapshot");
         }
         self.load_rows(rows, &applied, &body).await?;
         if let SnapshotBody::File(path) = &body {
@@ -167,11 +172,26 @@ impl SnapshotStore {
         let path = folder.join(String::from_utf8_lossy(&name).as_ref());
         tracing::warn!(partition = self.group.0, path = %path.display(), "repeating an interrupted snapshot install");
         let body = SnapshotBody::File(path.clone());
-        let header = snapshot::verify(&body).map_err(|error| {
+        let (engine, file) = (Arc::clone(&self.engine), body.clone());
+        let measure = spawn_blocking(move || incoming::measure_rows(&*engine, file.open()?));
+        let measured = measure.await.map_err(io::Error::other)?;
+        let totals = measured.map_err(|error| {
             io::Error::new(error.kind(), format!("reading {}: {error}", path.display()))
         })?;
-        let applied = codec::decode("applied record", &header.applied)?;
+        let space = self.engine.disk_space();
+        if let Some(space) = space {
+            let needed = space.replacement_bytes(self.group.0, totals);
+            if let missing @ 1.. = needed.saturating_sub(space.snapshot_budget()).div_ceil(1 << 20)
+            {
+                return Err(damaged(format!(
+                    "an interrupted installation of a snapshot needs {missing} MiB more disk space"
+                )));
+            }
+            space.set_snapshot(0, totals);
+        }
+        let applied = codec::decode("applied record", &snapshot::header(&body)?.applied)?;
         self.load_rows(rows, &applied, &body).await?;
+        space.inspect(|space| space.set_snapshot(0, RowTotals::default()));
         remove_files(folder);
         Ok(())
     }

@@ -34,6 +34,8 @@ pub(super) struct CopyOptions {
     pub(super) max_bytes: u64,
     /// If true, the compaction sleeps half of the time, so that other work can continue.
     pub(super) is_slow: bool,
+    /// The copy omits these rows.
+    pub(super) dropped: Option<KeySpace>,
 }
 
 /// The write lock of a shard. No row can change while it is held.
@@ -108,7 +110,9 @@ impl SledEngine {
 impl<'a> Compaction<'a, '_> {
     fn run(mut self) -> io::Result<BlockedShard<'a>> {
         for space in &self.shard.spaces {
-            self.copy_all(*space)?;
+            if Some(*space) != self.options.dropped {
+                self.copy_all(*space)?;
+            }
         }
         let mut rounds = 0;
         while self.copy_changed()? > FINAL_KEYS {

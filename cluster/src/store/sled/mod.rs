@@ -17,6 +17,7 @@ mod compaction;
 mod database;
 pub(crate) mod folders;
 mod frozen;
+mod snapshot_space;
 mod space;
 mod table;
 #[cfg(test)]

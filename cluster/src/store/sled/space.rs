@@ -14,7 +14,9 @@ use super::folders::{Folders, shard_count, shard_of};
 use super::usage::{History, Usage, split_bytes};
 use crate::store::closed;
 use crate::store::reserve::Disk;
-use crate::store::space::{DiskSpace, RowTotals, StoreSizes, Urgency, WriteSlot};
+use crate::store::space::{
+    DiskSpace, RowTotals, SnapshotSpace as _, StoreSizes, Urgency, WriteSlot,
+};
 
 /// A start writes the page table of a database, which needs up to this fraction of its file.
 const PAGE_TABLE_FRACTION: u64 = 16;
@@ -26,10 +28,16 @@ const CLEANER_TIME: Duration = Duration::from_millis(500);
 const FAILURE_PAUSE: Duration = Duration::from_secs(30);
 /// A purge counts as ended if the rows have not become smaller for this time.
 const PURGE_PAUSE: Duration = Duration::from_secs(3);
+/// A follower measures its disk after this many bytes of log entries.
+const ENTRIES_PER_CHECK: u64 = 256 << 10;
 
 pub(super) struct SpaceState {
     /// The stored rows of each group, and the history of each shard.
-    rows: Mutex<(Vec<RowTotals>, Vec<History>)>,
+    pub(super) rows: Mutex<(Vec<RowTotals>, Vec<History>)>,
+    /// The size of the file of the received snapshot, and its rows.
+    pub(super) snapshot: Mutex<(u64, RowTotals)>,
+    /// Bytes of log entries that a follower may accept before it measures the disk again.
+    admitted_entries: AtomicU64,
     /// Bytes that the reserve lacks for the largest copy, for example after a start on a full disk.
     unreserved: AtomicU64,
     /// Each running write holds a reference.
@@ -51,6 +59,8 @@ impl SpaceState {
         let totals = vec![RowTotals::default(); groups as usize];
         Self {
             rows: Mutex::new((totals, vec![History::default(); shard_count(groups)])),
+            snapshot: Mutex::default(),
+            admitted_entries: AtomicU64::new(0),
             unreserved: AtomicU64::new(0),
             writes: Mutex::default(),
             last_shared_write: Mutex::default(),
@@ -78,7 +88,7 @@ impl SpaceState {
 }
 
 /// Sums the rows of the groups in one shard.
-fn rows_of(shard: usize, groups: &[RowTotals]) -> RowTotals {
+pub(super) fn rows_of(shard: usize, groups: &[RowTotals]) -> RowTotals {
     (0..).zip(groups).filter(|(group, _)| shard_of(*group) == shard).map(|(_, rows)| *rows).sum()
 }
 
@@ -88,7 +98,7 @@ impl SledEngine {
         (0..self.shards.len()).filter_map(|it| Some((it, self.usage(it, sharing)?))).collect()
     }
 
-    fn usage(&self, shard: usize, sharing: Sharing) -> Option<Usage> {
+    pub(super) fn usage(&self, shard: usize, sharing: Sharing) -> Option<Usage> {
         let size = self.shards[shard].with_database(|it| Ok((it.sharing, it.size())));
         let (_, file_bytes) = size.ok().filter(|(found, _)| *found == sharing)?;
         let (groups, histories) = &*self.space.rows.lock();
@@ -139,7 +149,8 @@ impl SledEngine {
         let Some(before) = self.usage(shard, Sharing::OneShard) else { return Ok(()) };
         let max_bytes = before.needed_bytes().max(before.file_bytes);
         let started = Instant::now();
-        let compacted = self.compact_shard(folders, shard, CopyOptions { max_bytes, is_slow })?;
+        let compacted =
+            self.compact_shard(folders, shard, CopyOptions { max_bytes, is_slow, dropped: None })?;
         let Some(after) = self.usage(shard, Sharing::OneShard) else { return Ok(()) };
         // The copy may contain the space of rows that were deleted meanwhile.
         let rows = if after.rows.bytes > before.rows.bytes { after.rows } else { before.rows };
@@ -169,7 +180,7 @@ impl SledEngine {
         }
         let started = Instant::now();
         for (shard, _) in self.usages(Sharing::AllShards) {
-            let options = CopyOptions { max_bytes: u64::MAX, is_slow };
+            let options = CopyOptions { max_bytes: u64::MAX, is_slow, dropped: None };
             if let Err(reason) = self.compact_shard(folders, shard, options)? {
                 tracing::warn!(%reason, "stopped the split of the database; the node will try again");
                 self.space.failures.lock()[shard] = Some(Instant::now());
@@ -256,6 +267,26 @@ impl DiskSpace for SledEngine {
         StoreSizes { database_bytes, row_bytes, reserve_bytes: self.reserve.bytes() }
     }
 
+    fn disk_bytes(&self) -> Option<u64> {
+        Some(self.reserve.disk().ok()?.total)
+    }
+
+    fn admits_entries(&self, bytes: usize) -> bool {
+        let (bytes, admitted) = (bytes as u64, &self.space.admitted_entries);
+        let take = |left: u64| left.checked_sub(bytes);
+        if admitted.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok() {
+            return true;
+        }
+        // Above this floor, the deletions that free a full disk get through. A shared database has its own floor.
+        let is_full = |disk: Disk| disk.free < (disk.margin() / 4).max(disk.last_bytes() + bytes);
+        // The rest of an installation needs the space that it was admitted for.
+        let is_promised = || self.space.snapshot.lock().1.keys > 0 && self.snapshot_budget() == 0;
+        let has_space = !(self.reserve.disk().is_ok_and(is_full) || is_promised())
+            || self.has_shared_database();
+        admitted.store(if has_space { ENTRIES_PER_CHECK } else { 0 }, Ordering::Relaxed);
+        has_space
+    }
+
     fn try_begin_write(&self) -> Option<WriteSlot> {
         if self.space.is_freezing.load(Ordering::Acquire) {
             return None;
@@ -284,8 +315,11 @@ impl DiskSpace for SledEngine {
         let page_table = self.shared_bytes().unwrap_or(0) / PAGE_TABLE_FRACTION;
         let needed_free = self.deletion_floor(disk).unwrap_or(0) + disk.margin() / 2;
         let needed_free = if is_short { needed_free } else { 0 };
-        let resized = self.reserve.resize(wanted.max(page_table), kept_free, needed_free);
-        self.space.unreserved.store(copy.saturating_sub(self.reserve.bytes()), Ordering::Relaxed);
+        let (lent, _) = *self.space.snapshot.lock();
+        let wanted = wanted.max(page_table).saturating_sub(lent);
+        let resized = self.reserve.resize(wanted, kept_free, needed_free);
+        let unreserved = copy.saturating_sub(self.reserve.bytes() + lent);
+        self.space.unreserved.store(unreserved, Ordering::Relaxed);
         resized
     }
 
@@ -318,6 +352,13 @@ impl DiskSpace for SledEngine {
                 }
             }
         }
+    }
+
+    fn compact_if_full(&self) -> io::Result<bool> {
+        let disk = self.reserve.disk().ok().filter(|it| self.writable_bytes(*it) < it.margin());
+        let Some((disk, mut folders)) = disk.zip(self.folders.try_lock()) else { return Ok(false) };
+        let Some(shard) = self.best_shard(Urgency::Full, disk) else { return Ok(false) };
+        self.compact_own(&mut folders, shard, false).map(|()| true)
     }
 
     fn compact_all(&self) -> io::Result<()> {

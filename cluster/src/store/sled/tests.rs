@@ -9,7 +9,7 @@ use crate::store::space::{RowTotals, Urgency};
 use crate::wait::{blocking, received, until};
 
 const STATE: KeySpace = KeySpace::State(1);
-const UNBOUNDED: CopyOptions = CopyOptions { max_bytes: u64::MAX, is_slow: false };
+const UNBOUNDED: CopyOptions = CopyOptions { max_bytes: u64::MAX, is_slow: false, dropped: None };
 
 type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 

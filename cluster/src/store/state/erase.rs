@@ -47,6 +47,7 @@ pub(crate) fn erase(
 
 /// Deletes all rows and the applied record of a group. Makes no pauses, because the caller has locked the rows.
 pub(crate) fn erase_rows(engine: &dyn KeyValueEngine, group: u32) -> io::Result<()> {
+    engine.disk_space().map_or(Ok(()), |space| space.make_room(group))?;
     erase_state(engine, group, &|_| true).map(drop)
 }
 
@@ -91,7 +92,7 @@ pub(crate) fn erase_range(
         let batch = delete_keys(engine, space, &range, BATCH_KEYS)?;
         let Some((last, _)) = batch.last() else { return Ok(true) };
         range.start = last.clone();
-        let slot = begin_write_blocking(engine);
+        let slot = begin_write_blocking(engine)?;
         engine.write(space, batch)?;
         engine.sync_rows()?;
         drop(slot);

@@ -16,4 +16,5 @@ pub(crate) mod overlay;
 mod read_cache;
 pub(crate) mod rows;
 pub(crate) mod snapshot;
+pub(crate) mod snapshot_file;
 pub(crate) mod stored;

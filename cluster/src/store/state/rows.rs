@@ -267,7 +267,8 @@ impl StateRows {
             bytes += key.len() + value.len();
             stored.change(engine, &key, None, Some(&value))?;
             if bytes > LOAD_BYTES || stored.batch_keys() >= BUFFER_ROWS {
-                let _permit = begin_write_blocking(engine);
+                engine.disk_space().inspect(|space| space.lend(bytes as u64));
+                let _permit = begin_write_blocking(engine)?;
                 stored.write(engine, None)?;
                 bytes = 0;
             }

@@ -12,14 +12,14 @@
 //! snapshot is never installed.
 
 use std::collections::VecDeque;
-use std::fs::File;
-use std::io::{self, BufReader, Cursor, Read};
+use std::io::{self, Cursor, Read};
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::{Buf as _, Bytes};
 
 use super::dump::Dump;
+use super::snapshot_file;
 
 const MAGIC: &[u8; 6] = b"DHSNAP";
 const VERSION: u8 = 1;
@@ -57,7 +57,7 @@ impl SnapshotBody {
     /// Opens the snapshot for reading. Reads block the calling thread.
     pub fn open(&self) -> io::Result<Box<dyn Read + Send>> {
         Ok(match self {
-            Self::File(path) => Box::new(BufReader::with_capacity(256 << 10, File::open(path)?)),
+            Self::File(path) => snapshot_file::open(path)?,
             Self::Memory(bytes) => Box::new(Cursor::new(bytes.clone())),
             Self::Live(open) => open()?,
         })
@@ -156,8 +156,8 @@ pub(crate) fn header(body: &SnapshotBody) -> io::Result<SnapshotHeader> {
 }
 
 /// Reads the rows of a snapshot and checks their checksums.
-pub(crate) struct SnapshotReader {
-    input: Box<dyn Read + Send>,
+pub(crate) struct SnapshotReader<R = Box<dyn Read + Send>> {
+    input: R,
     /// Checksum of everything that was read.
     crc: crc32fast::Hasher,
     header: SnapshotHeader,
@@ -169,8 +169,14 @@ pub(crate) struct SnapshotReader {
 
 impl SnapshotReader {
     pub(crate) fn open(body: &SnapshotBody) -> io::Result<Self> {
+        Self::new(body.open()?)
+    }
+}
+
+impl<R: Read> SnapshotReader<R> {
+    pub(crate) fn new(input: R) -> io::Result<Self> {
         let header = SnapshotHeader { cluster: [0; 16], group: 0, applied: Bytes::new() };
-        let (input, crc) = (body.open()?, crc32fast::Hasher::new());
+        let crc = crc32fast::Hasher::new();
         let mut reader = Self { input, crc, header, block: Bytes::new(), rows: 0, last_key: None };
         let [magic @ .., version, _] = reader.read::<8>()?;
         if magic != *MAGIC {

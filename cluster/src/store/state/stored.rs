@@ -304,6 +304,14 @@ fn push_row(
     chunks
 }
 
+/// The keys and bytes with which the engine stores a row.
+pub(crate) fn stored_size(engine: &dyn KeyValueEngine, key: &[u8], value: &Bytes) -> RowTotals {
+    let mut batch = WriteBatch::new();
+    push_row(engine, &mut batch, key, Some(value));
+    let bytes = batch.iter().map(|(key, value)| key.len() + value.as_ref().map_or(0, Vec::len));
+    RowTotals { keys: batch.len() as u64, bytes: bytes.sum::<usize>() as u64 }
+}
+
 /// Returns `None` if a compression saves too little, or if an older version may still open the database.
 fn compress_long(engine: &dyn KeyValueEngine, value: &[u8]) -> Option<Vec<u8>> {
     let is_allowed = !engine.disk_space().is_some_and(DiskSpace::has_shared_database);

@@ -7,9 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use durahub_cluster::peer::application::MessageChannel;
-use durahub_cluster::peer::{
-    Call, Peer, PeerError, PeerService, SnapshotBody, SnapshotCall, Transport,
-};
+use durahub_cluster::peer::{Call, Peer, PeerError, PeerService, SnapshotCall, Transport};
 use parking_lot::RwLock;
 
 /// A network of test nodes. An isolated node cannot reach the other nodes.
@@ -89,17 +87,11 @@ impl Transport for LocalTransport {
         let service = self.network.find(self.from, to.id)?;
         let failed =
             |error: io::Error| PeerError::Failed { peer: to.id, reason: error.to_string() };
-        let target = service.incoming_snapshot_path(call.group)?;
-        let source = call.body.clone();
+        let (incoming, source) = (service.begin_snapshot(call.group).await?, call.body.clone());
         let copy = tokio::task::spawn_blocking(move || {
-            let mut bytes = Vec::new();
-            source.open()?.read_to_end(&mut bytes)?;
-            match target {
-                Some(path) => std::fs::write(&path, bytes).map(|()| SnapshotBody::File(path)),
-                None => Ok(SnapshotBody::Memory(bytes.into())),
-            }
+            incoming.receive(&mut source.open()?).map(|body| (body, incoming))
         });
-        let body = copy.await.map_err(io::Error::other).and_then(|read| read).map_err(failed)?;
+        let (body, _incoming) = copy.await.map_err(io::Error::other).flatten().map_err(failed)?;
         service.install_snapshot(SnapshotCall { body, ..call }).await
     }
 }
