@@ -140,15 +140,15 @@ fn a_seed_repeats_its_run_exactly() {
 /// A seed that finds a mistake. Most changes of the server change the course of all runs, so it may be outdated.
 fn stored_seed(mistake: Mistake) -> u64 {
     match mistake {
-        Mistake::AcknowledgeBeforeSync => 5,
+        Mistake::AcknowledgeBeforeSync => 6,
         Mistake::ForgetVote => 2,
-        Mistake::ForgetLease => 2,
+        Mistake::ForgetLease => 1,
         Mistake::PurgeLogBeforeRowSync => 0,
         Mistake::SkipFolderSync => 1,
         Mistake::ApplyProposalTwice => 16,
-        Mistake::ReadStaleRows => 1,
+        Mistake::ReadStaleRows => 3,
         Mistake::UseOwnClock => 0,
-        Mistake::AcceptStaleTurn => 11,
+        Mistake::AcceptStaleTurn => 14,
         Mistake::DeliverMessageTwice => 0,
         Mistake::ReleaseNoLock => 0,
         Mistake::FireTimerEarly => 25,

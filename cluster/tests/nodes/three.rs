@@ -329,13 +329,13 @@ async fn large_log_is_purged_without_new_commands_after_a_follower_has_caught_up
     cluster.filter.delayed_node.send_replace(Some(follower));
     let first = group.progress().last_index.unwrap();
     let large = format!("add n 1 {}", "p".repeat(2 << 20));
-    for _ in 0..45 {
+    for _ in 0..135 {
         propose(group, &large).await;
     }
     assert!(group.progress().purged_index <= Some(first), "the follower needs the entries");
     cluster.filter.delayed_node.send_replace(None);
     wait_until_purged(group, first + 5).await;
-    assert!(group.progress().purged_index < Some(first + 20), "the log keeps 64 MiB");
+    assert!(group.progress().purged_index < Some(first + 40), "the log keeps about 256 MiB");
     for node in cluster.nodes.values() {
         node.stop().await;
     }

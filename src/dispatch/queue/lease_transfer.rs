@@ -194,14 +194,14 @@ impl HubQueue {
         // The worker may have lost the item with its earlier stream.
         let is_new_doubt = transferred.stream != Some(stream) || self.streams.is_doubted(stream);
         let doubt = transferred.doubt_age.map(|age| now.saturating_sub(age));
-        let doubt = doubt.or(is_new_doubt.then_some(now)).filter(|_| is_held.is_none());
+        let doubt = doubt.or_else(|| is_new_doubt.then_some(now)).filter(|_| is_held.is_none());
         let in_future = |time: i64| now.saturating_add(time);
         let until = transferred.remaining.map(in_future);
         let times = self.rules.times;
         let phase = if self.streams.get(stream).is_some() {
             Phase::open(doubt)
         } else if is_connected {
-            Phase::Stopping { until: until.unwrap_or(after(now, times.live_worker)), doubt }
+            Phase::Stopping { until: until.unwrap_or_else(|| after(now, times.live_worker)), doubt }
         } else {
             let grace = after(now, times.grace_of(key.kind()));
             Phase::Lost { until: until.map_or(grace, |until| until.min(grace)), doubt }

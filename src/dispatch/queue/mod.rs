@@ -337,9 +337,7 @@ impl HubQueue {
                     self.slow_batches.push(key);
                 }
                 Some(ItemState::Leased(_)) => {
-                    if self.expire_if_due(&key, now) {
-                        expired.push(key);
-                    }
+                    expired.extend(self.expire_if_due(&key, now).then_some(key));
                 }
                 Some(ItemState::Delayed(_)) => {
                     if let Some(ItemState::Delayed(delayed)) = self.items.remove(&key) {

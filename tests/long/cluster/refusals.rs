@@ -89,6 +89,8 @@ async fn remove_with_open_calls(cluster: &mut Cluster, id: u64) {
     let wait = within("the wait ends", wait).await.unwrap().unwrap_err();
     assert_eq!(wait.code(), Code::Unavailable, "{wait}");
 
+    // The node closes its port first, and learns of its removal afterwards.
+    cluster.node(id).wait_for_log("removed this node").await;
     let (status, page) = cluster.node(id).http_get("/readyz").await.unwrap();
     assert!(status == 503 && page.contains("the cluster has removed this node"), "{page}");
     let status = cluster.printed_status(id);

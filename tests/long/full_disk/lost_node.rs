@@ -1,6 +1,6 @@
 //! The loss of one node fills no disk: neither those of the others while it is away, nor its own when it returns.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use durahub_proto::peer::StatusResponse;
 use futures::future::join_all;
@@ -44,18 +44,16 @@ impl Nodes {
         }
     }
 
-    /// Starts node 3, and kills it during an installation. Returns the log of this process.
-    async fn interrupt_installation(&mut self) -> String {
+    /// Starts node 3, and kills it during an installation.
+    async fn interrupt_installation(&mut self) {
         self.cluster.launch(3);
-        let node = self.cluster.node(3);
-        let installs = async {
-            while !node.log().contains(INSTALLING) {
-                tokio::time::sleep(Duration::from_millis(1)).await;
-            }
-        };
-        tokio::time::timeout(RECOVERY_LIMIT, installs).await.expect("node 3 installs a snapshot");
+        // An installation is short, so the usual pauses between two looks would miss it.
+        let began = Instant::now();
+        while !self.cluster.node(3).log().contains(INSTALLING) {
+            assert!(began.elapsed() < RECOVERY_LIMIT, "node 3 installs no snapshot");
+            tokio::task::yield_now().await;
+        }
         self.cluster.kill9(3);
-        self.cluster.node(3).log()
     }
 
     async fn wait_until_caught_up(&mut self, through: u64) {

@@ -197,6 +197,7 @@ async fn javascript_worker_without_a_fresh_token_loses_its_stream() {
         Worker::connect(&short.with_user_agent("grpc-node-js/1.14.0"), one_turn()).await;
     begin_activity(&long, &mut worker).await;
     let probe = worker.next_turn_of("durahub-token-probe").await;
+    until("the token expires", async || short.rpc().hello(()).await.is_err()).await;
     short.rpc().complete_orchestrator_task(worker.response(&probe, Vec::new())).await.unwrap_err();
     let end = async {
         loop {
