@@ -69,6 +69,8 @@ pub(crate) struct RunningProcess {
     speed: u64,
     /// Time that the own clock has not shown yet.
     lag: Duration,
+    /// Time that the own clock has shown too early. A sleep of tokio can last a millisecond longer than requested.
+    lead: Duration,
     was_paused: bool,
 }
 
@@ -111,6 +113,7 @@ impl Process {
             local_tasks: None,
             speed,
             lag: Duration::ZERO,
+            lead: Duration::ZERO,
             was_paused: false,
         }
     }
@@ -195,6 +198,8 @@ impl RunningProcess {
 
     pub(crate) fn run_for(&mut self, step: Millis) {
         self.lag += Duration::from_micros(step * self.speed);
+        let settled = self.lag.min(self.lead);
+        (self.lag, self.lead) = (self.lag - settled, self.lead - settled);
         // tokio's timers count whole milliseconds.
         let time = Duration::from_millis(self.lag.as_millis() as u64);
         self.was_paused |= self.process.is_paused();
@@ -204,12 +209,19 @@ impl RunningProcess {
         self.lag -= time;
         self.make_current();
         let was_paused = std::mem::take(&mut self.was_paused);
-        let step =
-            async { if was_paused { time::advance(time).await } else { time::sleep(time).await } };
-        match &self.local_tasks {
+        let step = async {
+            let began = time::Instant::now();
+            if was_paused {
+                time::advance(time).await
+            } else {
+                time::sleep(time).await
+            }
+            began.elapsed().saturating_sub(time)
+        };
+        self.lead += match &self.local_tasks {
             Some(tasks) => tasks.block_on(&self.runtime, step),
             None => self.runtime.block_on(step),
-        }
+        };
     }
 
     /// Drops all tasks of a process that has ended.
