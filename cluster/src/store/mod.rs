@@ -172,9 +172,9 @@ pub(crate) fn delete_keys(
 
 /// Runs a write or a sync of the database on a thread that may block. A call that takes too long fails: there are open
 /// reports about deadlocks in sled, and a restarted node is better than a blocked one.
-async fn run_with_timeout(
-    call: impl FnOnce() -> io::Result<()> + Send + 'static,
-) -> Result<io::Result<()>, tokio::task::JoinError> {
+async fn run_with_timeout<T: Send + 'static>(
+    call: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> Result<io::Result<T>, tokio::task::JoinError> {
     let timeout = log::flusher::ROUND_TIMEOUT;
     let stuck =
         |_| Ok(Err(io::Error::other(format!("the database has been stuck for {timeout:?}"))));

@@ -39,6 +39,9 @@ const BUFFER_BYTES: usize = 1 << 20;
 /// the same few rows change often.
 const BUFFER_WRITES: usize = 1024;
 
+/// Code that must not wait for an installation waits this long for the lock of the buffer.
+const LOCK_WAIT: Duration = Duration::from_millis(10);
+
 /// The state rows of one group.
 pub(crate) struct StateRows {
     engine: Arc<dyn KeyValueEngine>,
@@ -120,7 +123,7 @@ impl StateRows {
     /// that waited for the installation could block all threads of the runtime.
     pub(crate) fn read_if_present<T>(&self, f: impl FnOnce(&dyn Rows) -> T) -> Option<T> {
         while !self.is_replacing.load(Ordering::Acquire) {
-            if let Some(buffer) = self.buffer.try_read_for(Duration::from_millis(10)) {
+            if let Some(buffer) = self.buffer.try_read_for(LOCK_WAIT) {
                 return buffer.as_ref().map(|buffer| f(&BufferedRows { rows: self, buffer }));
             }
         }
@@ -178,16 +181,32 @@ impl StateRows {
     /// Waits for disk space, and runs [`StateRows::flush_buffer`] on a thread that may block. Reports an error as a
     /// storage fault.
     pub(crate) async fn flush_buffer_in_background(self: &Arc<Self>) -> io::Result<()> {
-        let _permit = begin_write(&*self.engine).await;
-        let rows = Arc::clone(self);
-        let result = run_with_timeout(move || rows.flush_buffer()).await?;
-        result.inspect_err(|error| self.report_unless_closed("write", error))
+        loop {
+            let permit = begin_write(&*self.engine).await;
+            let rows = Arc::clone(self);
+            // An installation holds the lock while it waits for a permit, and an almost full disk has only one.
+            let flush = move || {
+                let buffer = rows.buffer.try_upgradable_read_for(LOCK_WAIT);
+                buffer.map(|buffer| rows.flush_locked(buffer)).transpose()
+            };
+            if let Some(result) = run_with_timeout(flush).await?.transpose() {
+                return result.inspect_err(|error| self.report_unless_closed("write", error));
+            }
+            drop(permit);
+            tokio::time::sleep(LOCK_WAIT).await;
+        }
     }
 
     /// Writes all buffered changes to the engine, in one atomic batch. Other threads can read the rows during this
     /// time.
     pub(crate) fn flush_buffer(&self) -> io::Result<()> {
-        let buffer = self.buffer.upgradable_read();
+        self.flush_locked(self.buffer.upgradable_read())
+    }
+
+    fn flush_locked(
+        &self,
+        buffer: RwLockUpgradableReadGuard<'_, Option<WriteBuffer>>,
+    ) -> io::Result<()> {
         if let Some(open) = &*buffer {
             self.store_changes(open)?;
             *RwLockUpgradableReadGuard::upgrade(buffer) = Some(WriteBuffer::default());
@@ -267,13 +286,22 @@ impl StateRows {
             bytes += key.len() + value.len();
             stored.change(engine, &key, None, Some(&value))?;
             if bytes > LOAD_BYTES || stored.batch_keys() >= BUFFER_ROWS {
-                engine.disk_space().inspect(|space| space.lend(bytes as u64));
-                let _permit = begin_write_blocking(engine)?;
-                stored.write(engine, None)?;
+                write_loaded(engine, &mut stored, bytes)?;
                 bytes = 0;
             }
         }
         stored.write(engine, Some(applied))
+    }
+
+    /// Writes rows whose keys do not exist yet. Only for a restore, before the first read. The next flush stores their
+    /// checksum.
+    pub(crate) fn add_new_rows(&self, rows: Vec<(Vec<u8>, Bytes)>) -> io::Result<()> {
+        let (engine, mut stored, mut bytes) = (&*self.engine, self.stored.lock(), 0);
+        for (key, value) in rows {
+            bytes += key.len() + value.len();
+            stored.change(engine, &key, None, Some(&value))?;
+        }
+        write_loaded(engine, &mut stored, bytes)
     }
 
     fn get_stored(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
@@ -319,6 +347,17 @@ impl StateRows {
     fn report_fault<T: Default>(&self, result: io::Result<T>) -> T {
         result.inspect_err(|error| self.report_unless_closed("read", error)).unwrap_or_default()
     }
+}
+
+/// Writes a batch of loaded rows with this number of bytes, when the disk has room for it.
+fn write_loaded(
+    engine: &dyn KeyValueEngine,
+    stored: &mut StoredRows,
+    bytes: usize,
+) -> io::Result<()> {
+    engine.disk_space().inspect(|space| space.lend(bytes as u64));
+    let _permit = begin_write_blocking(engine)?;
+    stored.write(engine, None)
 }
 
 /// A view of the stored rows, merged with the buffered changes.
@@ -383,5 +422,43 @@ impl Rows for BufferedRows<'_> {
         scan_under(&self.buffer.changes, from, to, visit, |visit| {
             self.rows.report_fault(self.scan_stored(from, to, visit));
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt as _;
+
+    use super::*;
+    use crate::store::disk::DiskEngine;
+    use crate::wait::{until, within};
+
+    /// An almost full disk allows one write at a time, so the installation needs the permit of the flush.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_flush_that_waits_for_an_installation_returns_its_permit() {
+        let folder = tempfile::tempdir().unwrap();
+        let engine: Arc<dyn KeyValueEngine> = Arc::new(DiskEngine::for_test(folder.path()));
+        let rows = Arc::new(StateRows::new(Arc::clone(&engine), 1, FaultHook::default()));
+        let (runtime, (done, installed)) =
+            (tokio::runtime::Handle::current(), tokio::sync::oneshot::channel());
+        std::thread::spawn(move || {
+            let (_entered, mut flush) = (runtime.enter(), None);
+            let result = rows.replace(vec![1], || {
+                let rows = Arc::clone(&rows);
+                let mut begun = Box::pin(async move { rows.flush_buffer_in_background().await });
+                assert!((&mut begun).now_or_never().is_none());
+                flush = Some(runtime.spawn(begun));
+                // The engine and this permit have one reference each.
+                let permit = || engine.disk_space().unwrap().try_begin_write().unwrap();
+                runtime.block_on(until("no other permit exists", async || {
+                    Arc::strong_count(&permit()) == 2
+                }));
+                Ok(None)
+            });
+            done.send((result, flush.unwrap()))
+        });
+        let (result, flush) = within("the installation ends", installed).await.unwrap();
+        result.unwrap();
+        within("the flush ends", flush).await.unwrap().unwrap();
     }
 }
