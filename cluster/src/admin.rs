@@ -187,9 +187,13 @@ impl Admin for AdminGrpcService {
         &self,
         request: Request<BackupRequest>,
     ) -> Result<Response<Self::BackupStream>, Status> {
-        let BackupRequest { without_quorum } = *request.get_ref();
+        let BackupRequest { without_quorum, can_encrypt } = *request.get_ref();
         self.admit("Backup", if without_quorum { "without quorum" } else { "" }, &request)?;
         let BackupStream { header, data } = self.0.backup(without_quorum).await?;
+        if !can_encrypt && !header.public_keys.is_empty() {
+            let text = "the backups of this node must be encrypted; use a newer version of durahub for this command";
+            return Err(AdminError::Refused(text.to_owned()).into());
+        }
         let parts =
             stream::iter([Ok(Part::Header(header))]).chain(data.map(|it| it.map(Part::Data)));
         let parts = parts.map(|part| Ok(BackupPart { part: Some(part?) }));
@@ -283,7 +287,11 @@ impl AdminClient {
     /// [`AdminError`] if the node does not answer or refuses the request.
     pub async fn backup(&mut self, without_quorum: bool) -> Result<BackupStream, AdminError> {
         let unexpected = || AdminError::Unavailable("the node has sent an invalid backup".into());
-        let response = self.0.backup(BackupRequest { without_quorum }).await.map_err(error)?;
+        let response = self
+            .0
+            .backup(BackupRequest { without_quorum, can_encrypt: true })
+            .await
+            .map_err(error)?;
         let mut parts = response.into_inner();
         let first = parts.message().await.map_err(error)?.and_then(|first| first.part);
         let Some(Part::Header(header)) = first else { return Err(unexpected()) };

@@ -103,6 +103,8 @@ pub struct Options {
     pub kept_free: Arc<dyn Fn(u64) -> u64 + Send + Sync>,
     /// Commit from which the program was built, for the status of the cluster. Empty if it is unknown.
     pub commit: String,
+    /// Public keys for which the program wants its backups encrypted. The node only passes them on with each backup.
+    pub backup_keys: Vec<String>,
     /// Number of log entries between two snapshots of a Raft group. After a snapshot, the group may purge old log
     /// entries.
     pub snapshot_every: u64,
@@ -133,6 +135,7 @@ impl Default for Options {
             disk_is_short: Arc::new(|| false),
             kept_free: Arc::new(|_| 0),
             commit: String::new(),
+            backup_keys: Vec::new(),
             snapshot_every: 50_000,
             keep_entries: 10_000,
             compare_every: Duration::from_secs(60),

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::decide::{Plan, decide, deliver};
+use super::decide::{Plan, decide, deliver, freeze};
 use super::reply::{self, CommandResult, Rejection};
 use super::state::tables::TASKS;
 use super::view::{Changes, View};
@@ -28,6 +28,9 @@ pub fn apply(view: &dyn View, stamp: Stamp, command: &Bytes) -> Applied {
     let Some((command, rules)) = Command::from_bytes(command) else {
         return finish(Plan::new(view, stamp), &Err(Rejection::UnknownCommand));
     };
+    if freeze::is_refused(view, &command) {
+        return finish(Plan::new(view, stamp), &Err(Rejection::HubFrozen));
+    }
     let is_result = matches!(command, Command::CompleteActivity(_));
     let mut applied = match command {
         Command::Deliver(command) => deliver(view, stamp, rules.command_set, command),

@@ -35,6 +35,13 @@ pub enum Event {
         /// Record of the task hub after the change.
         hub: HubRecord,
     },
+    /// A task hub was frozen, or its freeze has ended.
+    FrozenSet {
+        /// Number of the task hub.
+        hub: u32,
+        /// The new state.
+        is_frozen: bool,
+    },
     /// A generation of an orchestration has ended, and its history was deleted. Its tasks, timers and children were
     /// deleted too, except those that the same command has created.
     GenerationDiscarded {

@@ -9,6 +9,7 @@
 //! - [`state`] contains the stored records and the tables with their keys.
 //! - [`read`] contains the queries of the engine and of the rest of the program.
 //! - [`repair`] computes the histories of rewinds and resets.
+//! - [`repartition`] converts the rows of a backup for another number of partitions.
 //!
 //! # Orchestration
 //!
@@ -65,6 +66,7 @@ mod evolve;
 mod ledger;
 pub mod read;
 pub mod repair;
+pub mod repartition;
 mod reply;
 mod sizes;
 pub mod state;

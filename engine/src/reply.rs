@@ -100,6 +100,11 @@ pub enum Rejection {
         "Task hub not found: it was deleted during the call; create it again or use another task hub"
     )]
     HubDeleted,
+    /// An operator has frozen the task hub.
+    #[error(
+        "the task hub is frozen and accepts no changes; repeat the call after an operator has run `durahub hub unfreeze`"
+    )]
+    HubFrozen,
     /// The statuses of the reuse policy contradict each other. The contract prescribes the error text (R2.19).
     #[error(
         "Invalid reusable statuses: cannot exclude 'Terminated' while also allowing reuse of running instances"
@@ -286,6 +291,7 @@ results! {
     30 => Err Rejection::NotFailed { instance: instance };
     31 => Err Rejection::NotEnded { instance: instance };
     43 => Err Rejection::HubDeleted {};
+    44 => Err Rejection::HubFrozen {};
     50 => Err Rejection::InboxFull { instance: instance, limit: limit };
     60 => Err Rejection::StaleBatch {};
     61 => Err Rejection::LocksLost { instance: instance };

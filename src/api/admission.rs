@@ -47,6 +47,7 @@ pub(crate) fn admission_class(command: &Command) -> AdmissionClass {
         | Command::ForgetHub(_)
         | Command::SetRetention(_)
         | Command::SetHubSettings(_)
+        | Command::SetFrozen(_)
         | Command::SetLimit(_)
         | Command::PauseSchedule(_)
         | Command::DeleteSchedule(_)

@@ -13,13 +13,13 @@ use super::admission::admission_class;
 use super::pages::{PAGE_MAX, own_page_size};
 use super::{Api, HubBacklog, propose, propose_admitted, status, stopping_status};
 use crate::admission::throttle::RequestReservation;
-use crate::engine::command::{ClearHub, CreateHub, DeleteHub, Feature};
+use crate::engine::command::{ClearHub, CreateHub, DeleteHub, Feature, SetFrozen};
 use crate::engine::state::HubRecord;
 use crate::engine::{Command, HubId, Reply, read};
 use crate::partition::run_blocking;
 use crate::partition::state_machine::EngineView;
 use crate::policy::InstancePolicy;
-use crate::policy::hub_settings::{self, HUB_SETTINGS, HubSetting};
+use crate::policy::hub_settings::{self, FROZEN, HUB_SETTINGS, HubSetting};
 
 /// Maximum length of a task hub's name, in characters.
 const HUB_NAME_LENGTH: usize = 64;
@@ -203,19 +203,54 @@ impl Api {
         values: &BTreeMap<String, String>,
     ) -> Result<own::TaskHub, Status> {
         let not_found = || Status::not_found(format!("Task hub not found: {name}"));
-        self.read_hub(name).await?.ok_or_else(not_found)?;
-        let command =
-            match hub_settings::change_of(name, values).map_err(Status::invalid_argument)? {
-                change if change.values.is_empty() => Command::SetRetention(change.retention),
-                change => {
-                    self.check_upgraded(Feature::HubSettings, "these settings")?;
-                    Command::SetHubSettings(change)
-                }
-            };
+        let id = self.read_hub(name).await?.ok_or_else(not_found)?.id;
+        let change = hub_settings::change_of(name, values).map_err(Status::invalid_argument)?;
+        let is_frozen = change.values.get(FROZEN).map(|value| !value.is_empty());
+        if is_frozen.is_some() {
+            self.check_upgraded(Feature::Freezing, "frozen task hubs")?;
+        }
+        let command = match change.values.is_empty() {
+            true => Command::SetRetention(change.retention),
+            false => {
+                self.check_upgraded(Feature::HubSettings, "these settings")?;
+                Command::SetHubSettings(change)
+            }
+        };
+        // If the call fails halfway, the task hub must show as frozen while one of its partitions is.
+        if is_frozen == Some(false) {
+            self.freeze_partitions(id, false).await?;
+        }
         propose(&self.0.metadata, command).await?;
+        if is_frozen == Some(true) {
+            self.freeze_partitions(id, true).await?;
+        }
         tracing::info!(hub = name, changes = ?values, "settings of the task hub changed");
         let hub = self.read_hub(name).await?.ok_or_else(not_found)?;
+        if is_frozen.is_some_and(|is_frozen| is_frozen != hub.is_frozen()) {
+            self.freeze_partitions(id, hub.is_frozen()).await?;
+            return Err(Status::aborted(
+                "another call has changed the setting frozen meanwhile; look at the task hub again",
+            ));
+        }
         Ok(hub_response(name, &hub, &self.0.settings.policy.get()))
+    }
+
+    async fn freeze_partitions(&self, hub: HubId, is_frozen: bool) -> Result<(), Status> {
+        let command = || Command::SetFrozen(SetFrozen { hub, is_frozen });
+        let proposals = self.0.partitions.all().iter().map(|it| propose(it, command()));
+        try_join_all(proposals).await.map(drop).map_err(|status| {
+            let text = format!(
+                "the task hub may be frozen in only some partitions; repeat the call: {}",
+                status.message()
+            );
+            Status::new(status.code(), text)
+        })
+    }
+
+    /// Whether a task hub is frozen, from the local copy of the metadata.
+    pub(super) fn is_frozen(&self, hub: HubId) -> bool {
+        let read = self.0.metadata.try_read_stale(|rows| read::hub_frozen(&EngineView(rows), hub));
+        read.unwrap_or_default()
     }
 
     /// Counts the work items of a task hub in the whole cluster: those that wait, and those that a worker is executing.

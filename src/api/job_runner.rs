@@ -6,6 +6,7 @@
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
+use durahub_cluster::placement::partition_of;
 use futures::FutureExt as _;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -89,7 +90,8 @@ impl Api {
     ) -> Result<Duration, Status> {
         let began = Instant::now();
         let job = self.job_record(hub, number).await?;
-        let Some(job) = job.filter(|job| job.state() == JobState::Running) else {
+        let Some(job) = job.filter(|job| job.state() == JobState::Running && !self.is_frozen(hub))
+        else {
             return Ok(RETRY_PAUSE);
         };
         if let Ok(nanos @ 1..) = u64::try_from(job.created + UNDO_TIME - clock.now()) {
@@ -136,7 +138,10 @@ impl Api {
             limit,
             newest_first: false,
         };
-        let slice = read_partition(partition, query).await?;
+        let mut slice = read_partition(partition, query).await?;
+        slice.cursors.retain(|target| {
+            !job.has_visited(target, |count| partition_of(hub, &target.instance, count).0)
+        });
         // Descendants can belong to other partitions, so `AdvanceJob` cannot purge them. A repeated purge does no harm.
         let mut with_active_descendants = Vec::new();
         if spec.action() == JobAction::Purge && spec.recursive {

@@ -27,6 +27,7 @@ pub(crate) fn from_rejection(rejection: Rejection) -> Status {
         }
         Rejection::UnknownCommand => Status::internal(text),
         Rejection::NotFailed { .. }
+        | Rejection::HubFrozen
         | Rejection::NotEnded { .. }
         | Rejection::LocksLost { .. }
         | Rejection::InstanceChanged { .. }

@@ -71,7 +71,19 @@ impl Api {
         // Looking up the names of workers takes a request to every node, so the result is cached for this call.
         let workers = OnceCell::new();
         let reasons = self.explain(hub, instance, CHILD_DEPTH_MAX, payloads, &workers).await?;
-        Ok(reasons.map_or_else(Vec::new, |(_, reasons)| reasons))
+        let mut reasons = reasons.map_or_else(Vec::new, |(_, reasons)| reasons);
+        if !reasons.is_empty() && self.is_frozen(hub) {
+            // These reasons would blame the workers or a limit.
+            reasons.retain(|it| !matches!(it.kind(), WaitingFor::Worker | WaitingFor::Limit));
+            let text =
+                "The task hub is frozen. The instance continues after `durahub hub unfreeze`."
+                    .to_owned();
+            reasons.insert(
+                0,
+                WaitingReason { kind: WaitingFor::Unfreeze.into(), text, ..Default::default() },
+            );
+        }
+        Ok(reasons)
     }
 
     /// Returns the name of an orchestration and what it waits for. `None` if it does not exist or has ended.

@@ -25,8 +25,12 @@ impl Api {
         reservation: &RequestReservation,
     ) -> Result<Response<own::ListWorkersResponse>, Status> {
         let reserved = self.reserve_response(reservation).await?;
+        // A freeze waits for this number, and a new leader first reports none of its leases.
+        let is_complete = !self.is_frozen(hub) || self.count_work_items(hub).await.is_ok();
         let reports = self.0.dispatch.leader_client.worker_reports(hub, Default::default()).await;
-        Ok(reserved.respond(merge(reports)))
+        let mut response = merge(reports);
+        response.running_items = response.running_items.filter(|_| is_complete);
+        Ok(reserved.respond(response))
     }
 }
 
@@ -40,6 +44,8 @@ pub(super) fn merge(reports: Vec<(u64, Option<WorkerReport>)>) -> own::ListWorke
             response.missing_nodes.push(node);
             continue;
         };
+        *response.running_items.get_or_insert(0) +=
+            report.queues.iter().map(|it| it.leased).sum::<u64>();
         workers.extend(report.workers.into_iter().map(|worker| (node, worker)));
         for load in report.loads {
             let sum = leased.entry((load.run, load.stream)).or_default();

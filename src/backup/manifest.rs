@@ -13,8 +13,10 @@ use serde::{Deserialize, Serialize};
 pub(super) const MANIFEST: &str = "manifest.json";
 pub(super) const CHECKSUMS: &str = "SHA256SUMS";
 
-/// Newest format of a backup that this version can read.
-pub(super) const FORMAT: u32 = 1;
+/// Newest format of a backup that this version can read. Only encrypted backups have this format, so that older
+/// versions can read the others.
+pub(super) const FORMAT: u32 = 2;
+const PLAIN_FORMAT: u32 = 1;
 
 /// The occasion of a backup. Retention deletes only scheduled backups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,12 +88,15 @@ pub(crate) struct Manifest {
     pub(super) groups: Vec<u32>,
     /// Size of all snapshot files.
     pub(crate) bytes: u64,
+    /// The public keys for which the snapshots are encrypted.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) encrypted_for: Vec<String>,
 }
 
 impl Manifest {
-    pub(super) fn of(header: &BackupHeader) -> Manifest {
+    pub(super) fn of(header: &BackupHeader, encrypted_for: &[String]) -> Manifest {
         Manifest {
-            format: FORMAT,
+            format: if encrypted_for.is_empty() { PLAIN_FORMAT } else { FORMAT },
             version: env!("CARGO_PKG_VERSION").to_owned(),
             cluster: header.cluster.clone(),
             partitions: header.partitions,
@@ -100,7 +105,16 @@ impl Manifest {
             log_index: header.log_index,
             groups: header.sources.iter().map(|source| source.group).collect(),
             bytes: 0,
+            encrypted_for: encrypted_for.to_vec(),
         }
+    }
+
+    pub(crate) fn is_encrypted(&self) -> bool {
+        !self.encrypted_for.is_empty()
+    }
+
+    pub(super) fn snapshot_name(&self, group: u32) -> String {
+        format!("partition-{group}.snapshot.gz{}", if self.is_encrypted() { ".age" } else { "" })
     }
 }
 
@@ -109,8 +123,9 @@ pub(crate) fn format_time(nanos: i64) -> String {
     Timestamp { seconds: nanos.div_euclid(1_000_000_000), nanos: 0 }.to_string()
 }
 
-pub(super) fn snapshot_name(group: u32) -> String {
-    format!("partition-{group}.snapshot.gz")
+/// Returns the beginning of a hash as a number.
+pub(super) fn id_of(hash: Digest) -> u128 {
+    hash.as_ref().iter().take(16).fold(0, |id, byte| id << 8 | u128::from(*byte))
 }
 
 /// The SHA-256 of each file, in the format of the program `sha256sum`.

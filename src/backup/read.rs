@@ -1,26 +1,23 @@
-//! Lists, verifies and restores stored backups. No byte of a file is used before its checksum was compared.
+//! Lists and verifies stored backups. A restore uses no byte of a file before its checksum was compared.
 
-use std::fs::File;
-use std::io::{BufReader, Read};
+use std::io::{self, Read};
 use std::path::Path;
-use std::sync::Arc;
 
-use anyhow::{Context as _, anyhow, ensure};
-use durahub_cluster::backup::SnapshotBody;
-use durahub_cluster::backup::restore::{Restore, RestorePoint};
-use durahub_cluster::{NodeConfig, NodeIdentity};
+use anyhow::{Context as _, anyhow};
 use flate2::read::MultiGzDecoder;
 use futures::TryStreamExt as _;
 use object_store::ObjectStoreExt as _;
 use ring::digest::{self, SHA256};
 use tokio::io::{AsyncWrite, AsyncWriteExt as _};
 use tokio::task::spawn_blocking;
+use tokio_util::io::SyncIoBridge;
 
+use super::encryption::{SecretKeys, describe};
 use super::location::{Location, flatten};
-use super::manifest::{
-    BackupName, CHECKSUMS, Checksums, FORMAT, MANIFEST, Manifest, snapshot_name,
-};
-use crate::engine::command::COMMAND_SET;
+use super::manifest::{BackupName, CHECKSUMS, Checksums, FORMAT, MANIFEST, Manifest, id_of};
+
+/// Bytes that a verification downloads ahead of their decryption.
+const PIPE_BYTES: usize = 1 << 20;
 
 /// A complete backup with an intact manifest. Its snapshots are not verified yet.
 pub(crate) struct StoredBackup {
@@ -28,7 +25,7 @@ pub(crate) struct StoredBackup {
     pub(crate) manifest: Manifest,
     checksums: Checksums,
     /// Beginning of the SHA-256 of the file with the checksums.
-    id: u128,
+    pub(super) id: u128,
 }
 
 /// Returns the folders of all backups in a location, the oldest first. Includes incomplete backups.
@@ -62,8 +59,7 @@ impl StoredBackup {
     pub(crate) async fn open(folder: &Location) -> anyhow::Result<Option<StoredBackup>> {
         let Some(text) = folder.read(CHECKSUMS).await? else { return Ok(None) };
         let checksums = Checksums::parse(&String::from_utf8_lossy(&text));
-        let hash = digest::digest(&SHA256, &text);
-        let id = hash.as_ref().iter().take(16).fold(0, |id, byte| id << 8 | u128::from(*byte));
+        let id = id_of(digest::digest(&SHA256, &text));
         let text = folder.read(MANIFEST).await?;
         let text = text.ok_or_else(|| damaged(folder, MANIFEST, "is missing"))?;
         if !checksums.matches(MANIFEST, digest::digest(&SHA256, &text)) {
@@ -77,54 +73,62 @@ impl StoredBackup {
         Ok(Some(StoredBackup { folder: folder.clone(), manifest, checksums, id }))
     }
 
-    /// Reads all files, and compares them with their checksums.
-    pub(crate) async fn verify(&self) -> anyhow::Result<()> {
+    /// Reads all files, and compares them with their checksums. With a key file, it also decrypts them.
+    pub(crate) async fn verify(&self, key_file: Option<&Path>) -> anyhow::Result<()> {
+        let keys = key_file.map(|_| self.secret_keys(key_file)).transpose()?.flatten();
         for &group in &self.manifest.groups {
-            self.copy_snapshot(group, tokio::io::sink()).await?;
+            let Some(keys) = keys.clone() else {
+                self.copy_snapshot(group, tokio::io::sink(), drop).await?;
+                continue;
+            };
+            let (writer, reader) = tokio::io::duplex(PIPE_BYTES);
+            let mut reader = SyncIoBridge::new(reader);
+            let decrypt = spawn_blocking(move || {
+                let read = decode(&mut reader, Some(&keys))
+                    .and_then(|mut it| io::copy(&mut it, &mut io::sink()));
+                // The download must end, because a wrong checksum explains a failure better.
+                io::copy(&mut reader, &mut io::sink()).and(read)
+            });
+            self.copy_snapshot(group, writer, drop).await?;
+            if let Err(error) = decrypt.await? {
+                let name = self.manifest.snapshot_name(group);
+                return Err(damaged(
+                    &self.folder,
+                    &name,
+                    &format!("cannot be decrypted ({error})"),
+                ));
+            }
         }
         Ok(())
     }
 
-    /// Creates the data folder of one node of a new cluster. After an error, the folder contains no data.
-    pub(crate) async fn restore(
+    /// Reads the keys that decrypt the backup. Returns `None` if it is not encrypted.
+    pub(super) fn secret_keys(
         &self,
-        data_dir: &Path,
-        config: NodeConfig,
-    ) -> anyhow::Result<NodeIdentity> {
-        let Manifest { partitions, log_index, time, ref groups, ref version, .. } = self.manifest;
-        ensure!(
-            self.manifest.command_set <= COMMAND_SET,
-            "the backup {} comes from a newer build of durahub (version {version}); restore it with that build",
-            self.folder
-        );
-        let point = RestorePoint { backup_id: self.id, partitions, log_index, time };
-        let path = data_dir.to_owned();
-        let mut restore = spawn_blocking(move || Restore::begin(&path, &config, point)).await??;
-        let cannot_write = || format!("cannot restore into the data folder {}", data_dir.display());
-        for group in 0..=partitions {
-            let mut snapshot = None;
-            if groups.contains(&group) {
-                let path = restore.temporary_file();
-                let file = tokio::fs::File::create(&path).await.with_context(cannot_write)?;
-                self.copy_snapshot(group, file).await?;
-                snapshot = Some(SnapshotBody::Live(Arc::new(move || {
-                    let reader = BufReader::new(MultiGzDecoder::new(File::open(&path)?));
-                    Ok(Box::new(reader) as Box<dyn Read + Send>)
-                })));
-            }
-            let load = move || restore.load_group(group, snapshot.as_ref()).map(|()| restore);
-            restore = spawn_blocking(load).await?.with_context(cannot_write)?;
+        key_file: Option<&Path>,
+    ) -> anyhow::Result<Option<SecretKeys>> {
+        let public_keys = &self.manifest.encrypted_for;
+        if public_keys.is_empty() {
+            return Ok(None);
         }
-        spawn_blocking(move || restore.finish()).await?.with_context(cannot_write)
+        let path = key_file.with_context(|| {
+            format!(
+                "the backup {} is encrypted for {}; name the file with the secret key in --secret-key-file or in the setting backup.secret_key_file",
+                self.folder,
+                describe(public_keys.iter().map(String::as_str))
+            )
+        })?;
+        SecretKeys::read(path, public_keys).map(Some)
     }
 
-    /// Copies the snapshot of a group, and compares its checksum.
-    async fn copy_snapshot(
+    /// Copies the snapshot of a group, and compares its checksum. `copied` receives the size of each piece.
+    pub(super) async fn copy_snapshot(
         &self,
         group: u32,
         mut to: impl AsyncWrite + Unpin,
+        copied: impl Fn(usize),
     ) -> anyhow::Result<()> {
-        let (folder, name) = (&self.folder, snapshot_name(group));
+        let (folder, name) = (&self.folder, self.manifest.snapshot_name(group));
         let cannot_copy = || format!("cannot copy {folder}/{name}");
         let mut pieces = match folder.store.get(&folder.file(&name)).await {
             Err(object_store::Error::NotFound { .. }) => {
@@ -138,6 +142,7 @@ impl StoredBackup {
         {
             hash.update(&piece);
             to.write_all(&piece).await.with_context(cannot_copy)?;
+            copied(piece.len());
         }
         to.flush().await.with_context(cannot_copy)?;
         match self.checksums.matches(&name, hash.finish()) {
@@ -145,6 +150,17 @@ impl StoredBackup {
             false => Err(damaged(folder, &name, "has a wrong checksum")),
         }
     }
+}
+
+/// Returns the snapshot that a file contains.
+pub(super) fn decode<'a>(
+    file: impl Read + Send + 'a,
+    keys: Option<&SecretKeys>,
+) -> io::Result<Box<dyn Read + Send + 'a>> {
+    Ok(match keys {
+        Some(keys) => Box::new(MultiGzDecoder::new(keys.decrypt(file)?)),
+        None => Box::new(MultiGzDecoder::new(file)),
+    })
 }
 
 fn damaged(folder: &Location, file: &str, defect: &str) -> anyhow::Error {

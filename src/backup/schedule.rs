@@ -65,7 +65,8 @@ impl BackupSchedule {
             tracing::info!(error = format!("{error:#}"), "a scheduled backup starts again");
         };
         let (kind, begin) = (BackupKind::Scheduled, || self.cluster.backup(false));
-        let (folder, manifest) = write_with_retries(&self.location, kind, begin, warn).await?;
+        let (folder, manifest) =
+            write_with_retries(&self.location, kind, None, begin, warn).await?;
         tracing::info!(backup = %folder, bytes = manifest.bytes, "stored a scheduled backup");
         Ok(())
     }

@@ -16,10 +16,11 @@ use ring::digest::{self, SHA256};
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::Instant;
 
+use super::encryption::{FileEncryption, PublicKeys};
 use super::list;
 use super::location::{Location, flatten};
 use super::manifest::{
-    BackupKind, BackupName, CHECKSUMS, Checksums, MANIFEST, Manifest, short_origin, snapshot_name,
+    BackupKind, BackupName, CHECKSUMS, Checksums, MANIFEST, Manifest, short_origin,
 };
 use crate::input::size;
 
@@ -39,6 +40,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(2);
 pub(crate) async fn write_with_retries<F: Future<Output = Result<BackupStream, AdminError>>>(
     location: &Location,
     kind: BackupKind,
+    keys: Option<&PublicKeys>,
     begin: impl Fn() -> F,
     warn: impl Fn(&anyhow::Error),
 ) -> anyhow::Result<(Location, Manifest)> {
@@ -46,7 +48,7 @@ pub(crate) async fn write_with_retries<F: Future<Output = Result<BackupStream, A
     loop {
         let error = match begin().await {
             Ok(stream) => {
-                let written = write(location, stream, kind).await;
+                let written = write(location, stream, kind, keys).await;
                 (begun, last_progress) = (begun + 1, Instant::now());
                 let Err(error) = written else { return written };
                 error
@@ -62,20 +64,25 @@ pub(crate) async fn write_with_retries<F: Future<Output = Result<BackupStream, A
     }
 }
 
-/// Stores a backup in a new folder of `location`. Returns this folder and the manifest.
+/// Stores a backup in a new folder of `location`. Returns this folder and the manifest. Without `keys`, the backup is
+/// encrypted for those of the node that sends it.
 pub(crate) async fn write(
     location: &Location,
     mut stream: BackupStream,
     kind: BackupKind,
+    keys: Option<&PublicKeys>,
 ) -> anyhow::Result<(Location, Manifest)> {
-    let mut manifest = Manifest::of(&stream.header);
+    let of_node =
+        || PublicKeys::parse(&stream.header.public_keys).context("backup.encrypt_to of the node");
+    let keys = keys.cloned().map_or_else(of_node, Ok)?;
+    let mut manifest = Manifest::of(&stream.header, keys.texts());
     let origin = short_origin(stream.header.origin);
     // A clock that was ahead must neither cause a second backup with the same name, nor make a new backup look old.
     let names = list(location).await?.into_iter().filter_map(|it| BackupName::parse(it.name()));
     let earliest = names.filter(|name| name.origin == origin).map(|name| name.millis + 1);
     let millis = earliest.fold(manifest.time / 1_000_000, i64::max);
     let folder = location.child(&BackupName { millis, origin, kind }.to_string());
-    match write_files(&folder, &mut stream, &mut manifest).await {
+    match write_files(&folder, &mut stream, &mut manifest, &keys).await {
         Ok(()) => Ok((folder, manifest)),
         Err(error) => {
             // Files that remain do no harm, because a restore refuses a backup without checksums.
@@ -100,17 +107,21 @@ async fn write_files(
     folder: &Location,
     stream: &mut BackupStream,
     manifest: &mut Manifest,
+    keys: &PublicKeys,
 ) -> anyhow::Result<()> {
     let (mut checksums, part_bytes) = (Checksums::default(), part_bytes()?);
     for &group in &manifest.groups {
-        let name = snapshot_name(group);
+        let name = manifest.snapshot_name(group);
         let cannot_write = || format!("cannot write {folder}/{name}");
         let mut file =
             BufWriter::with_capacity(Arc::clone(&folder.store), folder.file(&name), part_bytes)
                 .with_max_concurrency(PARALLEL_PARTS);
         let mut hash = digest::Context::new(&SHA256);
         let copied = async {
-            while let Some(piece) = next_piece(stream, group).await? {
+            let mut encryption = Some(keys.begin_file()?);
+            while let Some(open) = encryption {
+                let piece;
+                (piece, encryption) = next_piece(stream, group, open).await?;
                 hash.update(&piece);
                 manifest.bytes += piece.len() as u64;
                 file.put(piece).await.map_err(flatten).with_context(cannot_write)?;
@@ -131,17 +142,22 @@ async fn write_files(
     folder.write(CHECKSUMS, checksums.to_text().into()).await
 }
 
-/// Returns the next piece of a snapshot as a gzip member, or `None` after the last piece.
-async fn next_piece(stream: &mut BackupStream, group: u32) -> anyhow::Result<Option<Bytes>> {
+/// Returns the next bytes of a snapshot file. Each piece of the snapshot is a gzip member. The encryption comes back unless
+/// the file has ended.
+async fn next_piece(
+    stream: &mut BackupStream,
+    group: u32,
+    mut encryption: FileEncryption,
+) -> anyhow::Result<(Bytes, Option<FileEncryption>)> {
     let piece = stream.data.try_next().await?.context("the node has ended the backup too early")?;
     ensure!(piece.group == group, "the node has sent the partitions in a wrong order");
     if piece.data.is_empty() {
-        return Ok(None);
+        return Ok((encryption.finish()?, None));
     }
-    let compress = move || {
+    let encode = move || {
         let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
         encoder.write_all(&piece.data)?;
-        encoder.finish()
+        Ok((encryption.add(encoder.finish()?)?, Some(encryption)))
     };
-    Ok(Some(tokio::task::spawn_blocking(compress).await??.into()))
+    tokio::task::spawn_blocking(encode).await?
 }

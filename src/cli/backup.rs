@@ -1,6 +1,7 @@
 //! `durahub backup`, `durahub restore` and `durahub cluster recover`.
 
 use std::io::IsTerminal as _;
+use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use durahub_cluster::admin::AdminClient;
@@ -11,9 +12,9 @@ use super::cluster::with_exit_code;
 use super::connect::{Output, ServerArgs, invalid_argument};
 use super::failure::{EXIT_CODES, Failure, Reason};
 use super::output::{self, mebibytes, print};
-use crate::backup::{self, BackupKind, Location, StoredBackup, format_time};
+use crate::backup::{self, BackupKind, Location, PublicKeys, StoredBackup, format_time};
 use crate::config::{Config, UnlistedFlags};
-use crate::node;
+use crate::node::restore::{find_backup, restore as restore_node};
 
 /// Explains locations in the help of the commands.
 const LOCATIONS: &str = "A location is a folder, or s3://BUCKET/PREFIX. A bucket needs the variables AWS_REGION, \
@@ -30,7 +31,30 @@ pub(super) struct BackupArgs {
     #[arg(long, value_name = "LOCATION", required = true)]
     to: Option<String>,
     #[command(flatten)]
+    encryption: EncryptionArgs,
+    #[command(flatten)]
     server: ServerArgs,
+}
+
+#[derive(Debug, Args)]
+struct EncryptionArgs {
+    /// Encrypt the backup for this public key of age. Repeat the flag for more keys. Without it and without the
+    /// variable DURAHUB_BACKUP_ENCRYPT_TO, the setting backup.encrypt_to of the node applies.
+    #[arg(long, value_name = "KEY", value_delimiter = ',')]
+    encrypt_to: Vec<String>,
+}
+
+impl EncryptionArgs {
+    /// clap does not check the keys, because its error would show a secret key that was given by mistake.
+    fn keys(&self) -> Result<Option<PublicKeys>, Failure> {
+        let variable = std::env::var("DURAHUB_BACKUP_ENCRYPT_TO").unwrap_or_default();
+        let mut texts = self.encrypt_to.clone();
+        if texts.is_empty() && !variable.trim().is_empty() {
+            texts.extend(variable.split(',').map(str::to_owned));
+        }
+        let keys = (!texts.is_empty()).then(|| PublicKeys::parse(&texts));
+        keys.transpose().map_err(|error| invalid_argument(error.context("--encrypt-to")))
+    }
 }
 
 #[derive(Debug, Subcommand)]
@@ -46,6 +70,9 @@ enum BackupCommand {
         /// A backup, or a location. For a location, the command checks the newest complete backup.
         #[arg(long, value_name = "LOCATION")]
         from: String,
+        /// File with the secret key of an encrypted backup. With it, the command also decrypts all files.
+        #[arg(long, value_name = "FILE")]
+        secret_key_file: Option<PathBuf>,
     },
 }
 
@@ -56,6 +83,15 @@ pub(super) struct RestoreArgs {
     /// The backup. A single node also accepts a location, and restores its newest complete backup.
     #[arg(long, value_name = "LOCATION")]
     from: String,
+    /// Create a cluster with this number of partitions, from 1 to 128. Without it, the number comes from the backup.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=128))]
+    repartition: Option<u32>,
+    /// Restore only this task hub. Repeat the flag for more task hubs.
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    only_task_hub: Vec<String>,
+    /// File with the secret key of an encrypted backup, as age-keygen writes it.
+    #[arg(long, value_name = "FILE")]
+    secret_key_file: Option<PathBuf>,
     #[command(flatten)]
     pub(super) flags: UnlistedFlags,
 }
@@ -67,6 +103,8 @@ pub(super) struct RecoverArgs {
     /// Location for the backup. The command creates a new folder in it.
     #[arg(long, value_name = "LOCATION")]
     to: String,
+    #[command(flatten)]
+    encryption: EncryptionArgs,
     /// Accept the loss that the command prints.
     #[arg(long)]
     yes: bool,
@@ -78,15 +116,21 @@ pub(super) async fn run(args: BackupArgs) -> anyhow::Result<()> {
         Some(BackupCommand::List { from }) => {
             return list(&parse(&from)?, args.server.output).await;
         }
-        Some(BackupCommand::Verify { from }) => {
+        Some(BackupCommand::Verify { from, secret_key_file: key_file }) => {
             let backup = StoredBackup::find(&parse(&from)?).await?;
-            backup.verify().await?;
+            backup.verify(key_file.as_deref()).await?;
+            if backup.manifest.is_encrypted() && key_file.is_none() {
+                output::note(
+                    "only the checksums were compared; add --secret-key-file to check that your key decrypts the backup",
+                );
+            }
             (backup, "is intact")
         }
         None => {
             let location = parse(&args.to.unwrap_or_default())?;
+            let keys = args.encryption.keys()?;
             let client = args.server.connect_as_operator().await?;
-            (store(client, &location).await.map_err(with_exit_code)?, "is stored")
+            (store(client, &location, keys.as_ref()).await.map_err(with_exit_code)?, "is stored")
         }
     };
     match args.server.output {
@@ -95,14 +139,19 @@ pub(super) async fn run(args: BackupArgs) -> anyhow::Result<()> {
     }
 }
 
-async fn store(client: AdminClient, location: &Location) -> anyhow::Result<StoredBackup> {
+async fn store(
+    client: AdminClient,
+    location: &Location,
+    keys: Option<&PublicKeys>,
+) -> anyhow::Result<StoredBackup> {
     // The channel of the client connects again after it has lost its node.
     let begin = || {
         let mut client = client.clone();
         async move { client.backup(false).await }
     };
     let warn = |error: &anyhow::Error| output::note(&format!("{error:#}; the backup starts again"));
-    let (folder, _) = backup::write_with_retries(location, BackupKind::Manual, begin, warn).await?;
+    let (folder, _) =
+        backup::write_with_retries(location, BackupKind::Manual, keys, begin, warn).await?;
     StoredBackup::find(&folder).await
 }
 
@@ -123,24 +172,40 @@ async fn list(location: &Location, format: Output) -> anyhow::Result<()> {
     if backups.is_empty() {
         return print(&format!("{location} contains no backups\n"));
     }
-    print(&output::list(["BACKUP", "STATE", "SIZE", "PARTITIONS"], &backups, |backup| {
-        let text = |key: &str| output::escape_controls(backup[key].as_str().unwrap_or_default());
-        let number = |key: &str, format: fn(u64) -> String| {
-            backup[key].as_u64().map_or_else(|| "-".to_owned(), format)
-        };
-        let partitions = number("partitions", |count| count.to_string());
-        [text("backup"), text("state"), number("bytes", mebibytes), partitions]
-    }))
+    print(&output::list(
+        ["BACKUP", "STATE", "SIZE", "PARTITIONS", "ENCRYPTED"],
+        &backups,
+        |backup| {
+            let text =
+                |key: &str| output::escape_controls(backup[key].as_str().unwrap_or_default());
+            let number = |key: &str, format: fn(u64) -> String| {
+                backup[key].as_u64().map_or_else(|| "-".to_owned(), format)
+            };
+            let partitions = number("partitions", |count| count.to_string());
+            let is_encrypted = backup["encryptedFor"].as_array().map(|keys| !keys.is_empty());
+            let encrypted = is_encrypted.map_or("-", |is| if is { "yes" } else { "no" }).to_owned();
+            [text("backup"), text("state"), number("bytes", mebibytes), partitions, encrypted]
+        },
+    ))
 }
 
 /// Runs `durahub restore` and prints its output. `config` contains the settings of the node.
-pub(super) async fn restore(args: &RestoreArgs, config: &Config) -> anyhow::Result<()> {
+pub(super) async fn restore(args: &RestoreArgs, mut config: Config) -> anyhow::Result<()> {
     if config.ephemeral || !config.join.is_empty() {
         let text = "a restore needs a node with a data folder that begins a new cluster: remove the settings \
             ephemeral and join. A node that joins gets its data from the cluster";
         return Err(Failure::new(Reason::Usage, text).into());
     }
-    let (backup, identity) = node::restore(config, &parse(&args.from)?).await?;
+    let settings = &mut config.backup;
+    settings.restore_repartition = args.repartition.unwrap_or(settings.restore_repartition);
+    settings.secret_key_file =
+        args.secret_key_file.clone().or_else(|| settings.secret_key_file.take());
+    if !args.only_task_hub.is_empty() {
+        settings.restore_only_task_hubs =
+            args.only_task_hub.iter().map(|it| it.trim().to_owned()).collect();
+    }
+    let backup = find_backup(&config, &parse(&args.from)?).await?;
+    let identity = restore_node(&config, &backup, output::progress).await?;
     let mut text = format!(
         "{} is restored into {}, as node {} of the new cluster {}\n",
         describe(&backup),
@@ -149,7 +214,7 @@ pub(super) async fn restore(args: &RestoreArgs, config: &Config) -> anyhow::Resu
         identity.cluster
     );
     if config.initial_cluster.len() > 1 {
-        text += "Restore the same backup on the other nodes of --initial-cluster.\n";
+        text += "Restore the same backup with the same options on the other nodes of --initial-cluster.\n";
     }
     text += "Start the node with `durahub serve` and the same settings";
     if identity.partitions != config.partitions {
@@ -160,17 +225,19 @@ pub(super) async fn restore(args: &RestoreArgs, config: &Config) -> anyhow::Resu
 
 /// Runs `durahub cluster recover` and prints its output.
 pub(super) async fn recover(args: &RecoverArgs, client: &mut AdminClient) -> anyhow::Result<()> {
-    let location = parse(&args.to)?;
+    let (location, keys) = (parse(&args.to)?, args.encryption.keys()?);
     let stream = client.backup(true).await?;
     print(&describe_loss(&stream.header))?;
     if !args.yes && !is_confirmed().await? {
         let text = "nothing was stored; add --yes to accept this loss";
         return Err(Failure::new(Reason::Usage, text).into());
     }
-    let (folder, _) = backup::write(&location, stream, BackupKind::Recovered).await?;
+    let (folder, manifest) =
+        backup::write(&location, stream, BackupKind::Recovered, keys.as_ref()).await?;
+    let key_file = if manifest.is_encrypted() { " --secret-key-file FILE" } else { "" };
     print(&format!(
         "The remaining data is stored. Stop all nodes of the old cluster, and create the new cluster with:\n  \
-         durahub restore --from {folder}\n"
+         durahub restore --from {folder}{key_file}\n"
     ))
 }
 
@@ -212,7 +279,8 @@ fn parse(location: &str) -> Result<Location, Failure> {
 
 fn describe(backup: &StoredBackup) -> String {
     let (time, size) = (format_time(backup.manifest.time), mebibytes(backup.manifest.bytes));
-    format!("the backup {} (state of {time}, {size})", backup.folder)
+    let encrypted = if backup.manifest.is_encrypted() { ", encrypted" } else { "" };
+    format!("the backup {} (state of {time}, {size}{encrypted})", backup.folder)
 }
 
 fn as_json(StoredBackup { folder, manifest, .. }: &StoredBackup) -> Value {
@@ -224,5 +292,6 @@ fn as_json(StoredBackup { folder, manifest, .. }: &StoredBackup) -> Value {
         "partitions": manifest.partitions,
         "bytes": manifest.bytes,
         "version": manifest.version,
+        "encryptedFor": manifest.encrypted_for,
     })
 }

@@ -10,10 +10,10 @@ use serde_json::{Value, json};
 
 use super::connect::{Output, ServerArgs};
 use super::failure::{EXIT_CODES, Failure, Reason};
-use super::{confirm, limit, output};
+use super::{confirm, freeze, limit, output};
 use crate::input::choice::most_similar;
 use crate::input::duration;
-use crate::policy::hub_settings::{HUB_SETTINGS, retention_values};
+use crate::policy::hub_settings::{FROZEN, HUB_SETTINGS, retention_values};
 use crate::policy::retention;
 
 /// Arguments of `durahub hub`.
@@ -84,6 +84,19 @@ enum HubCommand {
     /// may start per second, in the whole cluster. Other work continues. If several limits apply, the work waits for all
     /// of them. A new limit counts only work that starts afterwards. Flags that you omit keep their values.
     Limit(limit::LimitArgs),
+    /// Make a task hub refuse changes and hand out no work, for example before its last backup.
+    ///
+    /// Reads continue, and running activities finish. The command waits for them. If you interrupt it, the task hub stays
+    /// frozen. A backup of a frozen task hub is frozen after its restore.
+    Freeze {
+        /// Name of the task hub.
+        name: String,
+    },
+    /// Let a frozen task hub continue.
+    Unfreeze {
+        /// Name of the task hub.
+        name: String,
+    },
     /// Delete a task hub and all its data.
     Delete {
         /// Name of the task hub.
@@ -157,8 +170,23 @@ pub(super) async fn run(args: HubArgs) -> anyhow::Result<()> {
             print_done(args.server.output, &name, result)
         }
         HubCommand::Limit(limit) => limit::run(&args.server, limit).await,
+        HubCommand::Freeze { name } => {
+            find(&args.server, &name).await?;
+            freeze::set(&args.server, &name, true).await?;
+            freeze::wait_for_workers(&args.server, &name).await?;
+            print_done(args.server.output, &name, "is frozen, and no work runs")
+        }
+        HubCommand::Unfreeze { name } => {
+            find(&args.server, &name).await?;
+            freeze::set(&args.server, &name, false).await?;
+            print_done(args.server.output, &name, "continues")
+        }
         HubCommand::List => {
             let hubs = list_hubs(&args.server).await?;
+            let is_frozen = |it: &own::HubSetting| it.name == FROZEN && it.value == "yes";
+            for hub in hubs.iter().filter(|hub| hub.settings.iter().any(is_frozen)) {
+                output::note(&format!("task hub {} is frozen", hub.name));
+            }
             print_hubs(args.server.output, &hubs)
         }
         HubCommand::Set { name, values: SettingArgs(values), yes } => {

@@ -24,6 +24,7 @@ mod confirm;
 mod connect;
 mod entity;
 mod failure;
+mod freeze;
 mod health;
 mod hub;
 mod instance;
@@ -47,6 +48,7 @@ use durahub_cluster::config::EXPELLED_EXIT_CODE;
 
 use self::output::print;
 use crate::config::{Config, ConfigErrors, Flags, UnlistedFlags};
+use crate::input::age_key;
 use crate::node::panics;
 use crate::node::shutdown::Signals;
 use crate::telemetry::logs::{self, LineFormat};
@@ -130,7 +132,7 @@ enum Command {
     ///
     /// The command accepts all flags of durahub serve, such as --data-dir. The folder must be empty. For a cluster, run
     /// the command on each node with its --node-id and --initial-cluster, and with the same backup. The number of nodes
-    /// may differ from the old cluster. Stop the old cluster and its workers first.
+    /// may differ from the old cluster, and with --repartition also the number of partitions. Stop the old cluster and its workers first.
     Restore(backup::RestoreArgs),
     /// Move the clock of a server for tests.
     Time(time::TimeArgs),
@@ -196,7 +198,13 @@ enum ConfigCommand {
 #[must_use]
 pub fn main() -> ExitCode {
     panics::install();
-    let matches = values::with_common_rules(Cli::command()).get_matches();
+    let matches = values::with_common_rules(Cli::command()).try_get_matches().unwrap_or_else(|error| {
+        if age_key::contains_secret(&error.to_string()) {
+            let text = "an argument is a secret key; save it in a file, and name this file in --secret-key-file\n";
+            clap::Error::raw(error.kind(), text).exit();
+        }
+        error.exit()
+    });
     match run(Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())) {
         Ok(()) => {
             logs::flush(logs::FLUSH_TIME);
@@ -258,9 +266,7 @@ fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Worker(args) => runtime()?.block_on(args.run(worker::run)),
         Command::Replay(args) => runtime()?.block_on(replay::run(args)),
         Command::Backup(args) => runtime()?.block_on(backup::run(args)),
-        Command::Restore(args) => {
-            runtime()?.block_on(backup::restore(&args, &load(&args.flags.0)?))
-        }
+        Command::Restore(args) => runtime()?.block_on(backup::restore(&args, load(&args.flags.0)?)),
         Command::Completions { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Cli::command(), "durahub", &mut script);

@@ -37,6 +37,11 @@ pub(crate) fn note(text: &str) {
     let _ = writeln!(io::stderr(), "warning: {}", escape_controls(text));
 }
 
+/// Writes a line to standard error about the progress of a long command.
+pub(crate) fn progress(text: &str) {
+    let _ = writeln!(io::stderr(), "{}", escape_controls(text));
+}
+
 /// Prints JSON with line breaks and indentation.
 pub(crate) fn print_json(value: &impl Serialize) -> anyhow::Result<()> {
     let text = serde_json::to_string_pretty(value).context("convert the output to JSON")?;
@@ -211,6 +216,7 @@ pub(crate) fn waiting_json(reason: &WaitingReason) -> Value {
         WaitingFor::Event => "event",
         WaitingFor::Limit => "limit",
         WaitingFor::Rollback => "rollback",
+        WaitingFor::Unfreeze => "unfreeze",
     };
     let mut json = json!({ "kind": kind, "text": reason.text });
     let texts =

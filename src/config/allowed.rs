@@ -18,6 +18,7 @@ use clap::ValueEnum;
 use toml::Value;
 
 use super::values::SettingType;
+use crate::input::age_key;
 
 pub(super) use crate::auth::is_secure_url;
 
@@ -119,7 +120,9 @@ pub(super) fn or<T: 'static>(word: &'static str, value: Allowed<T>) -> Allowed<O
 
 /// Allows the path of a file. An empty text means that there is no file.
 pub(super) fn file(kind: &str) -> Allowed<Option<PathBuf>> {
-    or("", checked(&format!("the path of a {kind}"), |_| true))
+    // A setting appears in logs, so it must not be the secret itself.
+    let is_path = |path: &PathBuf| !age_key::contains_secret(&path.to_string_lossy());
+    or("", checked(&format!("the path of a {kind}"), is_path))
 }
 
 /// Allows the variant names of an enum.
@@ -216,6 +219,24 @@ pub(super) fn hub_names() -> Allowed<Vec<String>> {
     let allowed = "a list of different names of 1 to 64 characters A-Z a-z 0-9 - _";
     let name = text("NAMES", allowed, |name| is_filled(name) && is_name(name, "-_"));
     list(name, |names| !names.is_empty() && are_different(names))
+}
+
+/// Like [`hub_names`], but the list may be empty.
+pub(super) fn hub_names_or_empty() -> Allowed<Vec<String>> {
+    let Allowed { placeholder, text, parse, print } = hub_names();
+    let parse = move |value: &Value| {
+        if items_of(value)?.is_empty() { Some(Vec::new()) } else { parse(value) }
+    };
+    Allowed::new(placeholder, &format!("{text}, or empty"), parse, print)
+}
+
+/// Allows public keys of `age`. A post-quantum key would be useless beside another key, so `age` refuses that.
+pub(super) fn public_keys() -> Allowed<Vec<String>> {
+    let allowed =
+        "a list of public keys of age (age1…), all post-quantum (age1pq1…) or none, or empty";
+    let key = text("KEYS", allowed, |key| age_key::public_key(key).is_ok());
+    let is_post_quantum = |key: &String| key.len() > 1000;
+    list(key, move |keys| keys.iter().all(is_post_quantum) || !keys.iter().any(is_post_quantum))
 }
 
 /// Allows a log filter: a level, or a list of levels and `target=level`. The .NET names of the levels, such as

@@ -12,6 +12,8 @@ pub(super) struct Setting<'c> {
     pub(super) help: String,
     /// Whether a running node applies a new value from the configuration file. Otherwise, the change needs a restart.
     pub(super) reload: bool,
+    /// False if a variable that was set for another purpose must not change the setting.
+    pub(super) has_variable: bool,
     /// A second environment variable for this setting. The variable belongs to the managed service's emulator or to
     /// OpenTelemetry.
     pub(super) also: Option<&'static str>,
@@ -35,6 +37,7 @@ impl<'c> Setting<'c> {
             key,
             help: help.concat().trim().to_owned(),
             reload: false,
+            has_variable: true,
             also: None,
             placeholder,
             allowed: text,
@@ -61,8 +64,9 @@ impl<'c> Setting<'c> {
         self.key.strip_prefix("limits.").unwrap_or(&self.key).replace(['_', '.'], "-")
     }
 
-    pub(super) fn variable(&self) -> String {
-        format!("DURAHUB_{}", self.flag().replace('-', "_").to_ascii_uppercase())
+    pub(super) fn variable(&self) -> Option<String> {
+        let name = || format!("DURAHUB_{}", self.flag().replace('-', "_").to_ascii_uppercase());
+        self.has_variable.then(name)
     }
 
     /// Returns the help text of a setting. If a change of the setting needs no restart, the text says so.

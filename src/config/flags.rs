@@ -47,9 +47,10 @@ impl Flags {
         Config::default().settings().into_iter().fold(command.arg(config), |command, setting| {
             let default = match setting.value.to_string().trim_matches(['"', '[', ']']) {
                 "" => String::new(),
-                value => format!("[default: {value}] "),
+                value => format!("[default: {}] ", value.replace("\", \"", ",")),
             };
             let also = setting.also.map(|name| format!(", {name}")).unwrap_or_default();
+            let variable = setting.variable().map(|name| format!("[env: {name}{also}]"));
             let heading = match setting.table() {
                 "" => "Settings",
                 "storage" => "Storage",
@@ -64,7 +65,7 @@ impl Flags {
                 .value_name(setting.placeholder)
                 .help_heading(heading)
                 .hide(!is_listed)
-                .help(format!("{}\n{default}[env: {}{also}]", setting.help(), setting.variable()));
+                .help(format!("{}\n{default}{}", setting.help(), variable.unwrap_or_default()));
             command.arg(match setting.value {
                 toml::Value::Boolean(_) => {
                     arg.num_args(0..=1).require_equals(true).default_missing_value("true")

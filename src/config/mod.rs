@@ -29,7 +29,7 @@ use std::path::{Path, PathBuf};
 use toml::Value;
 
 use crate::input::choice::most_similar;
-use crate::input::{duration, file};
+use crate::input::{age_key, duration, file};
 use declare::Setting;
 pub use flags::{Flags, UnlistedFlags};
 pub use problems::{ConfigErrors, Problem};
@@ -76,7 +76,7 @@ impl Config {
                 Some((value.clone(), format!("file {name}")))
             };
             let winner = from_flag
-                .or_else(|| from_variable(&setting.variable()))
+                .or_else(|| from_variable(&setting.variable()?))
                 .or_else(|| from_variable(setting.also?))
                 .or_else(from_file);
             let Some((value, origin)) = winner else { continue };
@@ -172,7 +172,7 @@ impl Config {
             is_url || ["_SERVICE_", "_TCP", "_UDP"].iter().any(|part| name.contains(part))
         };
         let mut known = of_commands;
-        known.extend(Config::default().settings().iter().map(Setting::variable));
+        known.extend(Config::default().settings().iter().filter_map(Setting::variable));
         known.push(CONFIG_VARIABLE.to_owned());
         let unknown = variables.into_iter().filter(|(name, value)| {
             name.starts_with("DURAHUB_") && !known.contains(name) && !is_of_kubernetes(name, value)
@@ -221,7 +221,8 @@ impl Config {
                 text += &format!("\n[{table}]\n");
             }
             text += &format!("\n# {}\n# Allowed: {}.\n", setting.help(), setting.allowed);
-            text += &format!("# --{}, {}\n", setting.flag(), setting.variable());
+            let variable = setting.variable().unwrap_or_else(|| "no variable".to_owned());
+            text += &format!("# --{}, {variable}\n", setting.flag());
             text += &format!("{} = {}\n", setting.name(), setting.value);
         }
         text
@@ -275,6 +276,7 @@ fn report_unknown(
 /// Formats a configuration value for an error message. The content of tables is omitted.
 fn shown(value: &Value) -> String {
     match value {
+        _ if age_key::contains_secret(&value.to_string()) => "(a secret key)".to_owned(),
         Value::Table(_) => "{ … }".to_owned(),
         Value::Array(items) if items.iter().any(Value::is_table) => "[ … ]".to_owned(),
         _ => value.to_string(),

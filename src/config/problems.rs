@@ -152,6 +152,10 @@ pub(super) fn conflicts(config: &Config) -> Vec<(&'static str, &'static str)> {
         refuse_if(config.ephemeral, "ephemeral", remedy);
     }
 
+    let count = config.backup.restore_repartition;
+    let is_other = config.backup.restore_from.is_some() && ![0, config.partitions].contains(&count);
+    refuse_if(is_other, "backup.restore_repartition", "set partitions to the same number");
+
     let remedy = "allowed is an address that no other port of this node has";
     refuse_if(http.port() != 0 && http == grpc, "http_addr", remedy);
     refuse_if(peer.port() != 0 && [grpc, http].contains(&peer), "peer_addr", remedy);

@@ -5,9 +5,9 @@
 //! KEY: TYPE = DEFAULT, ALLOWED VALUES;
 //! ```
 //!
-//! The functions for allowed values are in [`allowed`](super::allowed). Two options can follow, separated by commas:
-//! `reload: true` when `src/node/reload.rs` applies a change to a running node, and `also: Some("NAME")` for a second
-//! environment variable.
+//! The functions for allowed values are in [`allowed`](super::allowed). Options can follow, separated by commas:
+//! `reload: true` when `src/node/reload.rs` applies a change to a running node, `also: Some("NAME")` for a second
+//! environment variable, and `has_variable: false` for none.
 //!
 //! The macro `settings` creates the TOML key, the flag, the environment variable, the help text and the configuration
 //! reference from the field. No key may be `port` or start with `service`: if a Service has the name `durahub`,
@@ -87,8 +87,8 @@ settings! {
         /// to 5 when two nodes may fail at the same time. The number cannot change after the first start of the
         /// cluster.
         replication_factor: u32 = 3, checked("an odd number from 1 to 7", |it| [1, 3, 5, 7].contains(it));
-        /// Number of partitions, each with its own Raft group. Raise it for a cluster with many nodes or cores. The
-        /// number cannot change after the first start.
+        /// Number of partitions, each with its own Raft group. Raise it for a cluster with many nodes or cores. After
+        /// the first start, only durahub restore --repartition can change it.
         partitions: u32 = 8, within(1..=128);
         /// Task hubs that the node creates when it starts, comma separated. Other task hubs stay as they are.
         task_hubs: Vec<String> = vec!["default".to_owned()], hub_names(), also: Some("DTS_TASK_HUB_NAMES");
@@ -285,10 +285,20 @@ settings! {
         /// Number of scheduled backups that remain in backup.to; the node deletes older ones. The node never deletes
         /// other backups, such as those of durahub backup or of another cluster.
         keep: u32 = 24, within(1..=10_000);
+        /// Public keys of age for which all backups are encrypted, comma separated. Each of their secret keys can restore
+        /// a backup. Use the same value on all nodes. Empty: backups are not encrypted.
+        encrypt_to: Vec<String> = Vec::new(), public_keys();
         /// Backup that a node of a new cluster restores at its first start, as with durahub restore. Set it where you
         /// cannot run a command before the start, for example in Kubernetes. A node that has data or joins a cluster
         /// ignores it.
         restore_from: Option<String> = None, or("", backup_location());
+        /// Number of partitions for the restore, as with durahub restore --repartition. Set partitions to the same
+        /// number. 0: the number of the backup.
+        restore_repartition: u32 = 0, within(0..=128), has_variable: false;
+        /// Task hubs that the restore includes, as with durahub restore --only-task-hub. Empty: all task hubs.
+        restore_only_task_hubs: Vec<String> = Vec::new(), hub_names_or_empty(), has_variable: false;
+        /// Secret key of an encrypted backup, as age-keygen writes it. Only a restore reads this file.
+        secret_key_file: Option<PathBuf> = None, file("key file");
     }
 
     /// The dashboard and the REST API.

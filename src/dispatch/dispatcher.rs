@@ -40,8 +40,8 @@ use crate::policy::message_sizes::FRAMING_BYTES;
 const HOLD_BACK_BATCH: usize = 128;
 const HOLD_BACK_PAUSE: i64 = 1_000_000;
 
-/// The reason why an item was not sent: it has no permit.
-pub(super) struct WaitsForLimit;
+/// The reason why an item was not sent: it has no permit, or its task hub is frozen.
+pub(super) struct HeldBack;
 
 /// Sends the work items of the partitions that this node leads.
 pub(crate) struct Dispatcher {
@@ -258,7 +258,7 @@ impl Dispatcher {
         hub: HubId,
         to: Assignment,
         expected: Option<&ExpectedEvent>,
-    ) -> Result<(), WaitsForLimit> {
+    ) -> Result<(), HeldBack> {
         let Assignment { key, stream, lease, .. } = &to;
         let partition = self.partitions.of(hub, key.instance());
         if self.terms.is_transferring(partition) {
@@ -281,14 +281,20 @@ impl Dispatcher {
             },
         };
         let limits = self.limiter.limits_of(hub);
-        let (item, limited) = partition.read_stale(|rows| {
+        let found = partition.read_stale(|rows| {
+            // The queue learns of a freeze a moment after the partition.
+            (!read::hub_frozen(&EngineView(rows), hub)).then_some(())?;
             let limited = limits.and_then(|it| LimitedWork::read(&EngineView(rows), hub, key, &it));
-            (read_work_item(rows, hub, key, options), limited)
+            Some((read_work_item(rows, hub, key, options), limited))
         });
+        let Some((item, limited)) = found else {
+            self.end_lease(hub, &to, LeaseEnd::Deferred);
+            return Err(HeldBack);
+        };
         match item {
             Some(ReadItem::Ready(work, mut item)) => {
                 if limited.is_some_and(|limited| !self.limiter.use_permit(&to, limited)) {
-                    return Err(WaitsForLimit);
+                    return Err(HeldBack);
                 }
                 let (run, lease) = (self.queues.run(), *lease);
                 let streams_history = item.streams_history();

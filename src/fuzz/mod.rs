@@ -25,7 +25,7 @@ use crate::api::filter as language;
 use crate::auth::jwt::{self, KeySet};
 use crate::auth::roles::GrantRule;
 use crate::auth::{JwtSettings, KeySource, signatures, tokens as token_file};
-use crate::backup::{Location, StoredBackup};
+use crate::backup::{Location, RestoreOptions, StoredBackup};
 use crate::config::{Config, Flags};
 use crate::dispatch::queue::token::CompletionToken;
 use crate::telemetry::spans::SpanParent;
@@ -64,9 +64,13 @@ pub fn backup_files(input: &[u8]) {
     let restore = async {
         let backup =
             StoredBackup::find(&Location::parse(&folder.path().to_string_lossy())?).await?;
-        backup.verify().await?;
+        backup.verify(None).await?;
         let config = NodeConfig::new(1, Storage::Memory, 1, std::sync::Arc::new(|| (NOW, 1)));
-        backup.restore(&folder.path().join("data"), config).await
+        backup
+            .restore(&folder.path().join("data"), config.clone(), &RestoreOptions::default())
+            .await?;
+        let options = RestoreOptions { repartition: Some(2), ..Default::default() };
+        backup.restore(&folder.path().join("other"), config, &options).await
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
     let _ = runtime.expect("a runtime").block_on(restore);

@@ -4,6 +4,7 @@
 //! An ordinary form gives the same result as the clean one. The error for any other form names the remedy, and the caller
 //! adds the name of the field.
 
+pub(crate) mod age_key;
 pub(crate) mod choice;
 pub(crate) mod controls;
 pub(crate) mod cron;

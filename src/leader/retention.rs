@@ -28,7 +28,9 @@ use crate::engine::command::{Feature, Purge, PurgeTarget};
 use crate::engine::read::{
     self, GetParent, ListFilter, ListOrder, ParentAnswer, TreeNode, TreeNodeRef,
 };
-use crate::engine::{Command, HubId, InstanceKey, ListCursor, Reply, View, decode_answer};
+use crate::engine::{
+    Command, HubId, InstanceKey, ListCursor, Rejection, Reply, View, decode_answer,
+};
 use crate::partition::state_machine::{EngineView, Partition, VersionGate as _};
 use crate::partition::{Partitions, leads, reader, run_blocking};
 use crate::policy::PolicyHandle;
@@ -144,7 +146,7 @@ impl RetentionTask {
         let defaults = self.policy.get().retention;
         let mut next = defaults.expiring_statuses().map(|(_, time)| time).min();
         let mut last_pause = Instant::now();
-        for (name, hub) in &hubs {
+        for (name, hub) in hubs.iter().filter(|(_, hub)| !hub.is_frozen()) {
             let mut summary = PurgeSummary {
                 hub: name.clone(),
                 by_status: BTreeMap::new(),
@@ -197,7 +199,8 @@ impl RetentionTask {
             ..Default::default()
         };
         let mut after = None::<ListCursor>;
-        while leads(partition) {
+        let is_frozen = || partition.read_stale(|rows| read::hub_frozen(&EngineView(rows), hub));
+        while leads(partition) && !is_frozen() {
             pause_if_due(last_pause).await;
             let (part, cursor) = (list.clone(), after.take());
             let (expired, reached) = read_local(partition, move |view| {
@@ -259,6 +262,7 @@ impl RetentionTask {
                 self.metrics.for_hub(hub).removed.increment(count.into());
                 Ok(count as usize)
             }
+            Some(Err(Rejection::HubFrozen)) => Ok(0),
             other => {
                 let (hub, partition) = (self.metrics.hub_name(hub), partition.id());
                 tracing::warn!(

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use crate::clock::Clock;
 use crate::engine::command::Feature;
-use crate::engine::{Command, Effect, InstanceKey, InstanceSizes, decode_answer, read};
+use crate::engine::{Command, Effect, InstanceKey, InstanceSizes, Rejection, decode_answer, read};
 use crate::partition::state_machine::{EngineView, Partition, VersionGate as _};
 
 /// Time in which a worker can end an orchestration after its termination was requested.
@@ -61,7 +61,11 @@ async fn end_instance(partition: &Partition, clock: &Clock, at: &InstanceKey) {
         }
         match partition.propose_as_leader(partition.encode(end, &InstanceSizes::DEFAULT)).await {
             Ok(reply) => {
-                if decode_answer(reply).is_some_and(|answer| answer.is_ok()) {
+                let answer = decode_answer(reply);
+                if answer == Some(Err(Rejection::HubFrozen)) {
+                    tokio::time::sleep(PAUSE).await;
+                }
+                if answer.is_some_and(|answer| answer.is_ok()) {
                     tracing::info!(
                         partition = %partition.id(),
                         instance = at.instance,

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use durahub_cluster::Options;
+use durahub_cluster::backup::SnapshotBody;
+use durahub_cluster::backup::restore::{Restore, RestorePoint};
 use tokio::sync::watch;
 use tonic::service::Routes;
 
@@ -11,6 +13,7 @@ use super::settings::configure_pressure;
 use super::{create_hubs, drain, node_settings};
 use crate::admission::pressure::{Capacity, Pressure, ResourceKind};
 use crate::api::PortState;
+use crate::backup::repartition;
 use crate::clock::Clock;
 use crate::config::Config;
 use crate::gateway;
@@ -52,6 +55,21 @@ impl InProcessNode {
         };
         let scheduler = Scheduler::start(&config, &cluster, inputs);
         Ok(InProcessNode { cluster, config, scheduler, pressure, port })
+    }
+
+    /// Creates the data folder of a node from snapshots, with the configured number of partitions.
+    pub fn repartition(
+        config: &Config,
+        clock: &Clock,
+        point: RestorePoint,
+        snapshots: Vec<(u32, SnapshotBody)>,
+    ) -> anyhow::Result<()> {
+        let layout = repartition::layout(point.partitions, Some(config.partitions), &[]);
+        let settings = node_settings(config, clock, config.peer_addr, &Pressure::new());
+        let restore =
+            Restore::begin(&config.data_dir, &settings, repartition::new_point(point, &layout))?;
+        repartition::load(&restore, layout, snapshots)?;
+        Ok(restore.finish().map(drop)?)
     }
 
     /// Creates the configured task hubs, and returns the services of the gRPC port. Waits for a quorum.

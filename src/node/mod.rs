@@ -26,6 +26,7 @@ pub mod panics;
 pub(crate) mod port_throttles;
 pub(crate) mod readiness;
 pub(crate) mod reload;
+pub(crate) mod restore;
 mod scheduler;
 pub(crate) mod security;
 pub(crate) mod settings;
@@ -40,9 +41,8 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use durahub_cluster::config::{EXPELLED_EXIT_CODE, PARTITIONS_LIMIT};
-use durahub_cluster::node::data_dir::has_node;
 use durahub_cluster::transport::{GrpcTransport, PeerSecurity, PeerServer};
-use durahub_cluster::{FaultHook, GroupId, NodeConfig, NodeIdentity};
+use durahub_cluster::{FaultHook, GroupId, NodeConfig};
 use durahub_proto::peer::{NodeCondition, ResourceUse};
 use futures::FutureExt as _;
 use metrics::{counter, gauge};
@@ -55,8 +55,8 @@ use crate::admission::throttle::Throttle;
 use crate::api::model::ClusterView;
 use crate::api::{Api, PortState};
 use crate::auth::oidc::OidcClient;
-use crate::backup::{BackupSchedule, Location, StoredBackup};
-use crate::clock::{self, Clock};
+use crate::backup::{BackupSchedule, Location};
+use crate::clock::Clock;
 use crate::config::{Config, ConfigErrors};
 use crate::dispatch::Dispatch;
 use crate::gateway::{self, CallGuards, ChangePolicy, OperatorRequests};
@@ -132,37 +132,6 @@ pub fn check(config: &Config) -> anyhow::Result<Vec<String>> {
     Ok(certificate_expiry::warnings(&security::check(config)?))
 }
 
-/// Creates the data folder of a node from a backup. Returns the backup and the identity of the node.
-pub(crate) async fn restore(
-    config: &Config,
-    from: &Location,
-) -> anyhow::Result<(StoredBackup, NodeIdentity)> {
-    let backup = StoredBackup::find(from).await?;
-    // The newest backup can change before the last node restores it.
-    anyhow::ensure!(
-        config.initial_cluster.len() <= 1 || backup.folder.name() == from.name(),
-        "all nodes of a cluster must restore the same backup, so name one backup instead of the location {from}; the \
-         newest is {}",
-        backup.folder
-    );
-    let stamp = Arc::new(|| (clock::now(), clock::entropy()));
-    let settings = cluster_settings(config, config.peer_addr, stamp);
-    let identity = backup.restore(&config.data_dir, settings).await?;
-    Ok((backup, identity))
-}
-
-/// Restores `backup.restore_from` if the node begins a new cluster.
-async fn restore_at_first_start(config: &Config) -> anyhow::Result<()> {
-    let is_new = !config.ephemeral && config.join.is_empty() && !has_node(&config.data_dir);
-    if let Some(from) = config.backup.restore_from.as_ref().filter(|_| is_new) {
-        tracing::info!(from, "the data folder is empty, so the node restores a backup");
-        let restored = async { restore(config, &Location::parse(from)?).await };
-        let (backup, _) = restored.await.context("backup.restore_from")?;
-        tracing::info!(backup = %backup.folder, "restored a backup");
-    }
-    Ok(())
-}
-
 /// Runs a node. When the future `shutdown` ends, the node drains and stops.
 ///
 /// # Errors
@@ -229,7 +198,7 @@ pub async fn run(
     tokio::pin!(shutdown);
     tokio::select! {
         biased;
-        restored = Box::pin(restore_at_first_start(&config)) => restored?,
+        restored = Box::pin(restore::restore_at_first_start(&config)) => restored?,
         () = &mut shutdown => return Ok(()),
     }
     let (listener, effect_router) = EffectRouter::new(PARTITIONS_LIMIT);

@@ -13,6 +13,9 @@ const RETENTION_RANGE: RangeInclusive<u64> = 1_000..=315_576_000_000;
 /// The value that lets the setting of the server apply.
 pub(crate) const DEFAULT: &str = "default";
 
+/// Name of the setting that freezes a task hub.
+pub(crate) const FROZEN: &str = HubRecord::FROZEN;
+
 /// A setting that each task hub can have.
 pub(crate) struct HubSetting {
     /// Also the name of the flag.
@@ -44,6 +47,12 @@ pub(crate) const HUB_SETTINGS: &[HubSetting] = &[
         default: |policy| retention_text(policy.retention.terminated),
     },
     ON_NONDETERMINISM,
+    HubSetting {
+        name: FROZEN,
+        help: "yes: the task hub refuses changes and hands out no work, for example before its last backup. no: it continues.",
+        choices: &["no", "yes"],
+        default: |_| "no".to_owned(),
+    },
 ];
 
 const ON_NONDETERMINISM: HubSetting = HubSetting {
@@ -92,7 +101,7 @@ pub(crate) fn change_of(
             ("keep-completed", _) => command.retention.completed = time()?,
             ("keep-failed", _) => command.retention.failed = time()?,
             ("keep-terminated", _) => command.retention.terminated = time()?,
-            (_, value) if value == DEFAULT => {
+            (_, value) if value == DEFAULT || (name == FROZEN && value == "no") => {
                 drop(command.values.insert(name.clone(), String::new()))
             }
             (_, value) if setting.choices.contains(&&*value) => {

@@ -24,6 +24,7 @@ const OF_THE_CHART: &[&str] = &[
     "replication_factor",
     "partitions",
     "limits.drain_timeout",
+    "backup.secret_key_file",
     "tls.cert_file",
     "tls.key_file",
     "tls.client_ca_file",

@@ -17,7 +17,7 @@ use crate::load::Load;
 use crate::machine::Machine;
 use crate::process::End;
 use crate::scenario::id_in_partition;
-use crate::world::{Millis, add_to_fingerprint, machines, now, one_in, world};
+use crate::world::{Millis, add_to_fingerprint, machines, now, one_in, partitions, world};
 use harness::history_checker::calls::{Client, within};
 use harness::history_checker::recorded_history::REGISTER;
 
@@ -50,7 +50,7 @@ pub(crate) async fn eventually(
 }
 
 pub(crate) fn groups() -> impl Iterator<Item = GroupId> {
-    (0..=world().layout.partitions).map(GroupId)
+    (0..=partitions()).map(GroupId)
 }
 
 /// The progress of all running replicas of a group, by node.
@@ -238,7 +238,7 @@ fn uses_few_resources(machine: &Machine) -> Result<(), String> {
     };
     let usage = [
         ("leases", u64::from(node.has_leases()), 0),
-        ("tasks", process.task_count() as u64, 80 + 25 * u64::from(layout.partitions)),
+        ("tasks", process.task_count() as u64, 80 + 25 * u64::from(partitions())),
         ("snapshot files", count_files(&machine.config.data_dir.join("snap")), 0),
         ("entries in one log", groups().map(log_entries).max().unwrap(), 3 * layout.snapshot_every),
     ];

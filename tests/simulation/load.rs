@@ -12,6 +12,7 @@ use tokio::time::sleep;
 use crate::clients;
 use crate::machine::Machine;
 use crate::process::{End, Process};
+use crate::restore::Backup;
 use crate::world::{machines, one_in, random, world};
 use harness::history_checker::calls::{Channel, Gateways};
 use harness::history_checker::recorded_history::RecordedHistory;
@@ -44,9 +45,31 @@ impl Load {
 
     pub(crate) fn add_machine(&self) {
         let id = self.last_id.fetch_add(1, Ordering::Relaxed) + 1;
-        Machine::add(id);
+        let nodes = world().layout.nodes;
+        Machine::add(id, (id <= nodes).then_some(1..=nodes), None);
+        self.connect(id);
+    }
+
+    /// Replaces all machines by a new cluster that restores a backup.
+    pub(crate) fn replace_machines(&self, nodes: u64, backup: &Arc<Backup>) {
+        let (old, last) = (machines(), self.last_id.fetch_add(nodes, Ordering::Relaxed));
+        let members = last + 1..=last + nodes;
+        for id in members.clone() {
+            Machine::add(id, Some(members.clone()), Some(Arc::clone(backup)));
+            self.connect(id);
+        }
+        old.iter().for_each(|machine| self.forget(machine.id));
+    }
+
+    fn connect(&self, id: u64) {
         self.gateways.add(id, clients::connect(&self.clients, id));
         self.restart_worker(id);
+    }
+
+    fn forget(&self, id: u64) {
+        self.gateways.remove(id);
+        self.workers.lock().remove(&id).inspect(AbortHandle::abort);
+        world().machines.lock().remove(&id);
     }
 
     /// A new connection to a random node.
@@ -91,9 +114,7 @@ impl Load {
             sleep(Duration::from_millis(300)).await;
         }
         tracing::info!(node = id, "the node is removed");
-        self.gateways.remove(id);
-        self.workers.lock().remove(&id).inspect(AbortHandle::abort);
-        world().machines.lock().remove(&id);
+        self.forget(id);
         leaving.process().inspect(|process| process.end_now(End::Killed));
         self.is_changing_members.store(false, Ordering::Relaxed);
     }

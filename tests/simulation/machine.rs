@@ -1,5 +1,6 @@
 //! A simulated machine: a disk, the configuration of a node, and a supervisor that restarts its process.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -14,7 +15,8 @@ use crate::disk::Disk;
 use crate::live_worker;
 use crate::peers::SimulatedTransport;
 use crate::process::{End, Process, RunningProcess};
-use crate::world::{Millis, between, machines, now, one_in, violation, world};
+use crate::restore::Backup;
+use crate::world::{Millis, between, machines, now, one_in, partitions, violation, world};
 
 pub(crate) struct Machine {
     pub(crate) id: u64,
@@ -24,6 +26,8 @@ pub(crate) struct Machine {
     pub(crate) down_until: AtomicU64,
     /// True if an operator has asked the cluster to remove the node.
     pub(crate) is_leaving: AtomicBool,
+    /// The first process restores this backup.
+    backup: Mutex<Option<Arc<Backup>>>,
     process: Mutex<Option<Arc<Process>>>,
 }
 
@@ -41,13 +45,13 @@ pub(crate) fn process(id: u64) -> Option<Arc<Process>> {
 }
 
 impl Machine {
-    /// Adds a machine to the world. Its node is an initial member, or joins the other machines.
-    pub(crate) fn add(id: u64) {
+    /// Adds a machine to the world. Its node is one of the initial `members`, or joins the other machines.
+    pub(crate) fn add(id: u64, members: Option<RangeInclusive<u64>>, backup: Option<Arc<Backup>>) {
         let (layout, root) = (&world().layout, world().folder.join(id.to_string()));
         let mut config = Config {
             node_id: Some(id),
             data_dir: root.join("data"),
-            partitions: layout.partitions,
+            partitions: partitions(),
             snapshot_every: layout.snapshot_every,
             cache_mb: 1,
             advertise_peer: Some(address(id)),
@@ -61,10 +65,10 @@ impl Machine {
         config.limits.max_payload_bytes.0 = live_worker::PAYLOAD_BYTES;
         config.limits.max_entity_state_bytes = Some(config.limits.max_payload_bytes);
         config.task_hubs.push(live_worker::HUB.into());
-        if id > layout.nodes {
-            config.join = machines().iter().map(|machine| address(machine.id)).collect();
-        } else if layout.nodes > 1 {
-            config.initial_cluster = (1..=layout.nodes).map(|id| (id, address(id))).collect();
+        match members {
+            None => config.join = machines().iter().map(|machine| address(machine.id)).collect(),
+            Some(members) if members.start() == members.end() => {}
+            Some(members) => config.initial_cluster = members.map(|id| (id, address(id))).collect(),
         }
         let machine = Machine {
             id,
@@ -72,6 +76,7 @@ impl Machine {
             disk: Mutex::new(Disk::new(root)),
             down_until: AtomicU64::new(now() + between(0..300)),
             is_leaving: AtomicBool::new(false),
+            backup: Mutex::new(backup),
             process: Mutex::default(),
         };
         world().machines.lock().insert(id, Arc::new(machine));
@@ -118,6 +123,15 @@ impl Machine {
             move |reason: &str| machine.exit(&process, reason)
         };
         let run = async {
+            if let Some(backup) = self.backup.lock().take() {
+                let Backup { point, snapshots } = &*backup;
+                InProcessNode::repartition(
+                    &self.config,
+                    &process.wall_clock,
+                    *point,
+                    snapshots.clone(),
+                )?;
+            }
             let node =
                 InProcessNode::start(self.config.clone(), process.wall_clock.clone(), |options| {
                     options.transport = Arc::new(SimulatedTransport::new(Arc::clone(&process)));

@@ -10,7 +10,7 @@
 //! docs/internals/simulation.md says which code runs and which code is replaced.
 //!
 //! - [`scenario`]: the course of a run; [`faults`], [`load`] and [`checks`] are its parts;
-//! - [`limited_work`], [`live_worker`]: further parts of some runs;
+//! - [`limited_work`], [`live_worker`], [`restore`]: further parts of some runs;
 //! - [`world`], [`process`], [`machine`]: simulated time, processes and their supervisors;
 //! - [`disk`], [`network`], [`peers`], [`clients`]: the simulated disk and connections;
 //! - [`logs`]: finds panics and logged errors.
@@ -32,6 +32,7 @@ mod machine;
 mod network;
 mod peers;
 mod process;
+mod restore;
 mod scenario;
 mod world;
 

@@ -101,6 +101,14 @@ impl Network {
         }
     }
 
+    pub(crate) fn reset_connections_of_clients(&self) {
+        for connection in self.connections.iter().filter_map(Weak::upgrade) {
+            if connection.ends[Side::Client as usize].id == CLIENTS {
+                connection.is_open.send_replace(false);
+            }
+        }
+    }
+
     /// Breaks about half of all connections.
     pub(crate) fn reset_connections(&self) {
         for connection in self.connections.iter().filter_map(Weak::upgrade).filter(|_| one_in(2)) {

@@ -11,8 +11,8 @@ use crate::checks::{self, LIMIT};
 use crate::faults::{self, Fault};
 use crate::load::Load;
 use crate::process::Process;
-use crate::world::{Millis, between, machines, now, one_in, random, violation, world};
-use crate::{limited_work, live_worker};
+use crate::world::{Millis, between, machines, now, one_in, partitions, random, violation, world};
+use crate::{limited_work, live_worker, restore};
 use harness::history_checker::checker;
 use harness::history_checker::client_load::{self, LoadOptions};
 use harness::history_checker::pace::Pace;
@@ -61,7 +61,7 @@ impl Layout {
 /// Returns an instance id that begins with `name` and belongs to a partition.
 pub(crate) fn id_in_partition(name: &str, partition: u32) -> String {
     let mut ids = (0..).map(|number| format!("{name}-{number}"));
-    ids.find(|id| partition_of(DEFAULT_HUB, id, world().layout.partitions).0 == partition).unwrap()
+    ids.find(|id| partition_of(DEFAULT_HUB, id, partitions()).0 == partition).unwrap()
 }
 
 pub(crate) async fn run(process: Arc<Process>) {
@@ -110,6 +110,9 @@ pub(crate) async fn run(process: Arc<Process>) {
             }
         })
         .await?;
+        if one_in(4) {
+            restore::replace_cluster(&load).await?;
+        }
         // Some reads of the register must follow the writes.
         sleep(2 * REGISTER_PAUSE).await;
         history.end_load();

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 use std::ops::Range;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::{Mutex, MutexGuard};
@@ -30,6 +30,8 @@ const LONGEST_STEP: Millis = 10;
 /// Everything that outlives a process. A program runs only one seed, so the world is a global value.
 pub(crate) struct World {
     pub(crate) layout: Layout,
+    /// The current number of partitions. A restore changes it.
+    pub(crate) partitions: AtomicU32,
     /// Contains the data folders of all machines.
     pub(crate) folder: PathBuf,
     pub(crate) network: Mutex<Network>,
@@ -48,6 +50,10 @@ pub(crate) fn world() -> &'static World {
 
 pub(crate) fn now() -> Millis {
     world().now.load(Ordering::Relaxed)
+}
+
+pub(crate) fn partitions() -> u32 {
+    world().partitions.load(Ordering::Relaxed)
 }
 
 pub(crate) fn random() -> MutexGuard<'static, fastrand::Rng> {
@@ -80,8 +86,10 @@ pub(crate) fn machines() -> Vec<Arc<Machine>> {
 /// Runs one seed. Returns its fingerprint, or its violations.
 pub(crate) fn run(seed: u64, folder: PathBuf) -> Result<u64, Vec<String>> {
     let mut random = fastrand::Rng::with_seed(seed);
+    let layout = Layout::choose(&mut random);
     let world = WORLD.get_or_init(|| World {
-        layout: Layout::choose(&mut random),
+        partitions: AtomicU32::new(layout.partitions),
+        layout,
         folder,
         network: Mutex::default(),
         machines: Mutex::default(),

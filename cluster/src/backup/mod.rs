@@ -2,12 +2,14 @@
 //!
 //! - [`capture`]: makes all groups begin an export at the same moment, and sends their snapshots as one stream;
 //! - [`export`]: the snapshot of one replica, which the capturing node reads piece by piece;
-//! - [`restore`]: creates a data folder from the snapshots.
+//! - [`restore`]: creates a data folder from the snapshots;
+//! - [`rearrange`]: lets the program move the rows into other groups during a restore.
 //!
 //! docs/internals/replication.md, "Backups", explains why the snapshots are consistent with each other.
 
 pub(crate) mod capture;
 pub(crate) mod export;
+pub mod rearrange;
 pub mod restore;
 
 use durahub_proto::peer::{BackupData, BackupHeader};

@@ -8,6 +8,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use super::SnapshotBody;
 use crate::config::{NodeConfig, validate};
 use crate::error::StartError;
@@ -37,11 +39,11 @@ pub struct RestorePoint {
 
 /// A running restore. If the value is dropped before [`Restore::finish`], the restore deletes its files.
 pub struct Restore {
-    engine: Arc<dyn KeyValueEngine>,
+    pub(super) engine: Arc<dyn KeyValueEngine>,
     folder: RestoredDir,
     identity: NodeIdentity,
-    members: BTreeMap<u64, String>,
-    point: RestorePoint,
+    pub(super) members: BTreeMap<u64, String>,
+    pub(super) point: RestorePoint,
 }
 
 impl Restore {
@@ -88,13 +90,7 @@ impl Restore {
         let RestorePoint { log_index, time, .. } = self.point;
         let (applied, log) = restored_state(group, &self.members, log_index, time)?;
         let mut reader = snapshot.map(SnapshotReader::open).transpose()?;
-        // The reserved rows describe the nodes and the proposals of the old cluster.
-        let next_row = || loop {
-            match reader.as_mut().map_or(Ok(None), SnapshotReader::next_row)? {
-                Some((key, _)) if key.first() == Some(&RESERVED) => {}
-                row => return Ok(row),
-            }
-        };
+        let next_row = || reader.as_mut().map_or(Ok(None), next_program_row);
         let rows = StateRows::new(Arc::clone(&self.engine), group, FaultHook::default());
         rows.replace(applied, next_row)?;
         self.engine.write(KeySpace::Log, log)
@@ -107,6 +103,18 @@ impl Restore {
         self.engine.close();
         self.folder.finish(self.identity.clone())?;
         Ok(self.identity.clone())
+    }
+}
+
+/// Skips the reserved rows. They describe the nodes and the proposals of the old cluster.
+pub(super) fn next_program_row(
+    reader: &mut SnapshotReader,
+) -> io::Result<Option<(Vec<u8>, Bytes)>> {
+    loop {
+        match reader.next_row()? {
+            Some((key, _)) if key.first() == Some(&RESERVED) => {}
+            row => return Ok(row),
+        }
     }
 }
 

@@ -109,7 +109,9 @@ impl NodeServices {
             Capture::at_one_moment(&self.groups).await?
         };
         let (cluster, origin) = (self.identity.cluster.clone(), self.origin());
-        backup.header = BackupHeader { cluster, origin, silent_nodes, ..backup.header };
+        let public_keys = self.backup_keys.clone();
+        backup.header =
+            BackupHeader { cluster, origin, silent_nodes, public_keys, ..backup.header };
         Ok(backup)
     }
 

@@ -107,6 +107,7 @@ pub(crate) struct NodeServices {
     reports: Arc<ReportCollector>,
     replica_changes: Arc<ReplicaChanges>,
     removal: Arc<Removal>,
+    backup_keys: Vec<String>,
 }
 
 impl<M: StateMachine> Node<M> {
@@ -241,6 +242,7 @@ impl Node {
             reports: Arc::clone(&reports),
             replica_changes: Arc::clone(&replica_changes),
             removal: Arc::clone(&removal),
+            backup_keys: options.backup_keys.clone(),
         };
         let node = Self {
             services: Arc::new(services),

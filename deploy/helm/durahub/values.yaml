@@ -28,7 +28,7 @@ cluster:
   maxReplicas: 15
   # Number of voting replicas of each partition. It cannot change after the first start of the cluster.
   replicationFactor: 3
-  # Number of partitions, each with its own Raft group. It cannot change after the first start of the cluster.
+  # Number of partitions, each with its own Raft group. Only a restore can change it; see docs/moving.md.
   partitions: 8
   # Numbers of the pods that have lost their volume, for example [1] for the pod durahub-1. These pods join the cluster
   # with a new node id. See docs/recovery.md#a-lost-volume.
@@ -100,6 +100,8 @@ auth:
   grants: {secret: "", key: grants.toml}
   jwks: {secret: "", key: jwks.json}
   jwksCA: {secret: "", key: ca.crt}
+# Secret with the secret key of an encrypted backup, for config.backup.restore_from. You can delete it after the restore.
+backupKey: {secret: "", key: key.txt}
 # Credentials for `helm test`, for scaleInGuard, and for commands that you run with `kubectl exec`.
 client:
   # Secret with a token that has the grant admin@*. The pods need the token if config.auth.mode is set.

@@ -100,4 +100,6 @@ features! {
     RepairOptions = 9;
     /// The filter for retrying orchestrations, and the control of a step between two attempts.
     Retries = 9;
+    /// The command [`SetFrozen`](super::SetFrozen), and the setting `frozen`.
+    Freezing = 9;
 }

@@ -74,3 +74,14 @@ pub struct SetHubSettings {
     #[prost(btree_map = "string, string", tag = "2")]
     pub values: BTreeMap<String, String>,
 }
+
+/// Freezes a task hub in one partition, or ends its freeze.
+#[derive(Clone, Copy, Eq, PartialEq, prost::Message)]
+pub struct SetFrozen {
+    /// Number of the task hub.
+    #[prost(uint32, tag = "1")]
+    pub hub: u32,
+    /// The new state.
+    #[prost(bool, tag = "2")]
+    pub is_frozen: bool,
+}

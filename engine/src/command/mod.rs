@@ -19,7 +19,8 @@ use super::state::{InstanceKey, Position};
 
 pub use features::{COMMAND_SET, Feature};
 pub use hubs::{
-    ClearHub, CreateHub, DeleteHub, ForgetHub, RetentionTime, SetHubSettings, SetRetention,
+    ClearHub, CreateHub, DeleteHub, ForgetHub, RetentionTime, SetFrozen, SetHubSettings,
+    SetRetention,
 };
 pub use jobs::{AdvanceJob, CreateJob, SetJobState};
 pub use permits::{PermitRequest, SetLimit, UpdatePermits};
@@ -50,7 +51,7 @@ struct Envelope {
     version: u32,
     #[prost(
         oneof = "Command",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 27, 40, 41, 42, 43, 70, 80, 81, 82, 83, 90, 91, 100, 101, 102, 103, 104, 110, 111, 112, 113"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 27, 28, 40, 41, 42, 43, 70, 80, 81, 82, 83, 90, 91, 100, 101, 102, 103, 104, 110, 111, 112, 113"
     )]
     command: Option<Command>,
     /// Instance limits for this command. Unset means [`InstanceSizes::DEFAULT`].
@@ -148,6 +149,9 @@ pub enum Command {
     /// Changes settings of a task hub.
     #[prost(message, tag = "27")]
     SetHubSettings(SetHubSettings),
+    /// Freezes a task hub in one partition, or ends its freeze.
+    #[prost(message, tag = "28")]
+    SetFrozen(SetFrozen),
     /// Adds a limited number of existing orchestrations to the stored counts.
     #[prost(message, tag = "80")]
     CountInstances(CountInstances),

@@ -13,7 +13,8 @@ use crate::command::{ClearHub, CreateHub, DeleteHub, ForgetHub, SetRetention};
 use crate::reply::{CommandResult, Rejection, Reply};
 use crate::state::keys::Raw;
 use crate::state::tables::{
-    INSTANCES, JOB_PROGRESS, JOBS, LAST_HUB, RUNNING_JOBS, SCHEDULES, TOMBSTONES, WORK_LIMITS,
+    FROZEN_HUBS, INSTANCES, JOB_PROGRESS, JOBS, LAST_HUB, RUNNING_JOBS, SCHEDULES, TOMBSTONES,
+    WORK_LIMITS,
 };
 use crate::state::{DeletedHubRecord, FORMAT, HubRecord};
 use crate::{Effect, Event, read};
@@ -51,7 +52,12 @@ fn delete(plan: &mut Plan<'_>, name: String, hub: &HubRecord) {
     let id = hub.id;
     plan.push(Event::HubDeleted { hub: DeletedHubRecord { format: FORMAT, id, name, deleted } });
     // The leaders release the permits of the task hub when its instances are deleted.
-    let ranges = [JOBS.with(id).range, RUNNING_JOBS.with(id).range, WORK_LIMITS.with(id).range];
+    let ranges = [
+        JOBS.with(id).range,
+        RUNNING_JOBS.with(id).range,
+        WORK_LIMITS.with(id).range,
+        FROZEN_HUBS.with(id).range,
+    ];
     let keys = read::deletable_rows(plan.view, &ranges, usize::MAX, usize::MAX).keys;
     if !keys.is_empty() {
         plan.push(Event::RowsDeleted { keys });
@@ -94,7 +100,11 @@ pub(crate) fn clear_hub(plan: &mut Plan<'_>, command: ClearHub) -> CommandResult
     if has_more {
         return Ok(Reply::Progress { done: false });
     }
-    let ranges = [&read::entity_ranges(hub)[..], &[JOB_PROGRESS.with(hub).range]].concat();
+    let ranges = [
+        &read::entity_ranges(hub)[..],
+        &[JOB_PROGRESS.with(hub).range, FROZEN_HUBS.with(hub).range],
+    ]
+    .concat();
     let keys = read::deletable_rows(plan.view, &ranges, ENTITY_ROW_LIMIT, usize::MAX).keys;
     let done = keys.is_empty() && TOMBSTONES.with(hub).is_empty(plan.view);
     plan.push(Event::RowsDeleted { keys });
@@ -129,6 +139,10 @@ pub(crate) fn set_settings(
         }
     }
     hub.retention = Some(retention);
+    if let Some(value) = values.get(HubRecord::FROZEN) {
+        plan.push(Event::FrozenSet { hub: id, is_frozen: !value.is_empty() });
+        plan.emit(Effect::LimitsChanged);
+    }
     hub.settings.extend(values);
     hub.settings.retain(|_, value| !value.is_empty());
     plan.push(Event::RetentionSet { name: command.name, hub });

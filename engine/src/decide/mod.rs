@@ -13,6 +13,7 @@ mod descendants;
 mod entity_batch;
 mod entity_calls;
 mod entity_queue;
+pub(super) mod freeze;
 mod hubs;
 mod jobs;
 mod kept;
@@ -36,6 +37,7 @@ mod turn;
 
 pub(super) use deliver::deliver;
 pub(super) use plan::Plan;
+pub(super) use signal_entity::request_ids_timer;
 
 use super::Command;
 use super::reply::{CommandResult, Reply};
@@ -71,6 +73,7 @@ pub(super) fn decide(plan: &mut Plan<'_>, command: Command) -> CommandResult {
         Command::ForgetHub(command) => hubs::forget_hub(plan, command),
         Command::SetRetention(command) => hubs::set_settings(plan, command, Default::default()),
         Command::SetHubSettings(it) => hubs::set_settings(plan, it.retention, it.values),
+        Command::SetFrozen(command) => freeze::set_frozen(plan, command),
         Command::CountInstances(_) => counts::count_instances(plan),
         Command::CreateJob(command) => jobs::create_job(plan, command),
         Command::SetJobState(command) => jobs::set_job_state(plan, command),

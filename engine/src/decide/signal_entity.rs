@@ -84,21 +84,21 @@ fn store_request_id(plan: &mut Plan<'_>, at: &InstanceKey, id: &str) -> bool {
         return false;
     }
     plan.push(Event::RequestSeen { at: at.clone(), period, id: id.to_owned() });
-    let item = request_ids_timer_key(at.hub, period);
+    let (item, timer) = request_ids_timer(at.hub, period);
     if !TIMERS.contains(plan.view, &item) {
-        let due = (i64::from(period) + 2).saturating_mul(PERIOD);
-        plan.store_timer(item, request_ids_timer(due));
+        plan.store_timer(item, timer);
     }
     true
 }
 
-/// Returns the key of the timer that deletes the request ids of one time period. The timer belongs to the task hub and
-/// not to an instance.
-fn request_ids_timer_key(hub: u32, period: u32) -> ActionKey {
-    ActionKey { at: InstanceKey::new(hub, ""), generation: period.into(), number: 0 }
+/// Returns the timer that deletes the request ids of one time period. The timer belongs to the task hub and not to an
+/// instance.
+pub(crate) fn request_ids_timer(hub: u32, period: u32) -> (ActionKey, TimerRecord) {
+    let item = ActionKey { at: InstanceKey::new(hub, ""), generation: period.into(), number: 0 };
+    (item, deletion_timer((i64::from(period) + 2).saturating_mul(PERIOD)))
 }
 
-fn request_ids_timer(due: i64) -> TimerRecord {
+fn deletion_timer(due: i64) -> TimerRecord {
     TimerRecord { format: FORMAT, kind: TimerKind::Forget.into(), due, ..Default::default() }
 }
 
@@ -110,7 +110,7 @@ pub(crate) fn delete_request_ids(plan: &mut Plan<'_>, item: &ActionKey) {
     if keys.len() == DELETED_REQUEST_IDS {
         plan.store_timer(
             item.clone(),
-            request_ids_timer(plan.stamp.now.saturating_add(DELETION_PAUSE)),
+            deletion_timer(plan.stamp.now.saturating_add(DELETION_PAUSE)),
         );
     }
     plan.push(Event::RowsDeleted { keys });

@@ -12,8 +12,8 @@ use bytes::Bytes;
 use super::Event;
 use super::state::tables::{
     CHILD_INDEX, CHILDREN, CHILDREN_BY_PARENT, CLOSED_HUBS, COUNT_CURSOR, COUNTER_CURSOR,
-    DELETED_HUBS, DELIVERED, DUE_SCHEDULES, DUE_TIMERS, ENTITY_QUEUES, ENTITY_STATES, HISTORY,
-    HUBS, INBOX, INSTANCES, JOB_PROGRESS, JOBS, KEPT_EVENTS, LAST_HUB, LIMIT_COUNTERS,
+    DELETED_HUBS, DELIVERED, DUE_SCHEDULES, DUE_TIMERS, ENTITY_QUEUES, ENTITY_STATES, FROZEN_HUBS,
+    HISTORY, HUBS, INBOX, INSTANCES, JOB_PROGRESS, JOBS, KEPT_EVENTS, LAST_HUB, LIMIT_COUNTERS,
     LOCK_REQUEST, LOCK_REQUESTS, OUTBOX, PERMIT_OWNERS, PERMITS, REQUEST_IDS, RUNNING_JOBS,
     SCHEDULES, TASKS, TIMERS, TOMBSTONES, WORK_LIMITS,
 };
@@ -31,6 +31,8 @@ pub(crate) fn evolve(view: &dyn View, event: &Event, changes: &mut Changes) {
             LAST_HUB.put_raw(changes, (), Bytes::copy_from_slice(&hub.id.to_be_bytes()));
         }
         Event::RetentionSet { name, hub } => HUBS.put(changes, name, hub),
+        Event::FrozenSet { hub, is_frozen: true } => FROZEN_HUBS.put(changes, hub, &()),
+        Event::FrozenSet { hub, is_frozen: false } => FROZEN_HUBS.delete(changes, hub),
         Event::GenerationDiscarded { at, generation, later } => {
             removal::remove_generation(view, at, *generation, *later, changes);
         }

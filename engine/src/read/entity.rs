@@ -255,11 +255,11 @@ mod tests {
             };
             let signal = Command::SignalEntity(SignalEntity { hub: 1, request });
             let cost = run(&mut rows, signal, number);
-            // Each signal reads five rows: the mark of a deleted task hub, the request id in two time periods, the
+            // Each signal reads six rows: the marks of a frozen and a deleted task hub, the request id in two time periods, the
             // timer that deletes the request id, and the entity. It writes the request id, the operation and the entity
             // record. The first signal also stores the timer and the index row.
             let first = number == 1;
-            assert_eq!(cost, if first { (5, 6) } else { (5, 3) }, "signal {number}");
+            assert_eq!(cost, if first { (6, 6) } else { (6, 3) }, "signal {number}");
         }
 
         let budget = BatchBudget { operations: 100, operation_bytes: 1 << 20, bytes: 1 << 20 };

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::state::tables::{CLOSED_HUBS, DELETED_HUBS, HUBS, INSTANCES};
+use crate::state::tables::{CLOSED_HUBS, DELETED_HUBS, FROZEN_HUBS, HUBS, INSTANCES};
 use crate::state::{DeletedHubRecord, HubRecord};
 use crate::view::View;
 
@@ -29,4 +29,14 @@ pub fn has_instances(view: &dyn View, hub: u32) -> bool {
 /// Whether this partition rejects new instances of a task hub because the task hub was deleted.
 pub(crate) fn hub_closed(view: &dyn View, hub: u32) -> bool {
     CLOSED_HUBS.contains(view, hub)
+}
+
+/// Whether a task hub is frozen in this group.
+pub fn hub_frozen(view: &dyn View, hub: u32) -> bool {
+    FROZEN_HUBS.contains(view, hub)
+}
+
+/// Returns the task hubs that are frozen in this group.
+pub fn frozen_hubs(view: &dyn View) -> Vec<u32> {
+    FROZEN_HUBS.with(()).keys(view)
 }

@@ -42,7 +42,7 @@ pub use entity_locks::{EntityLock, LockParty};
 pub(crate) use history::last_events;
 pub use history::{HistoryPart, events, events_in};
 pub(crate) use hubs::hub_closed;
-pub use hubs::{deleted_hubs, has_instances, hub, hubs};
+pub use hubs::{deleted_hubs, frozen_hubs, has_instances, hub, hub_frozen, hubs};
 pub(crate) use inbox::{
     first_event, first_position, inbox, inbox_one_by_one, inbox_positions, unprocessed_events,
 };

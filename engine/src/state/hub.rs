@@ -21,9 +21,19 @@ pub struct HubRecord {
     /// Retention times of ended orchestrations. Unset means the times in the server's configuration.
     #[prost(message, optional, tag = "4")]
     pub retention: Option<RetentionRecord>,
-    /// The other settings, by name. The engine only stores them.
+    /// The other settings, by name.
     #[prost(btree_map = "string, string", tag = "5")]
     pub settings: BTreeMap<String, String>,
+}
+
+impl HubRecord {
+    /// Name of the setting that only a frozen task hub has.
+    pub const FROZEN: &str = "frozen";
+
+    /// Whether an operator has frozen the task hub.
+    pub fn is_frozen(&self) -> bool {
+        self.settings.contains_key(HubRecord::FROZEN)
+    }
 }
 
 /// Time in milliseconds between the end of an orchestration and its deletion, for each terminal status. 0 keeps

@@ -49,6 +49,28 @@ pub struct JobRecord {
     /// Whether `matches` is exact. Otherwise `matches` is a lower bound.
     #[prost(bool, tag = "10")]
     pub is_exact: bool,
+    /// One entry for each repartition that the job has lived through.
+    #[prost(message, repeated, tag = "11")]
+    pub earlier: Vec<EarlierProgress>,
+}
+
+impl JobRecord {
+    /// Whether the job has visited an orchestration before a repartition. `partition_of` receives a number of partitions,
+    /// and returns the partition of this orchestration, from 1 on.
+    pub fn has_visited(&self, target: &ListCursor, partition_of: impl Fn(u32) -> u32) -> bool {
+        self.earlier.iter().any(|EarlierProgress { partitions }| {
+            let progress = &partitions[partition_of(partitions.len() as u32) as usize - 1];
+            progress.finished || Some(target) <= progress.cursor.as_ref()
+        })
+    }
+}
+
+/// How far a job had come in the cluster from which it was restored.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct EarlierProgress {
+    /// `cursor` and `finished` of each partition of that cluster.
+    #[prost(message, repeated, tag = "1")]
+    pub partitions: Vec<JobProgress>,
 }
 
 /// The action of a job and its targets.

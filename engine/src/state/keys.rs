@@ -75,6 +75,10 @@ impl<K, V> Table<K, V> {
         Table { prefix, types: PhantomData }
     }
 
+    pub(crate) const fn prefix(&self) -> &'static [u8] {
+        self.prefix
+    }
+
     /// Returns the key with these `fields`. If the last fields are missing, the result is the common prefix of several
     /// keys.
     pub(crate) fn key(&self, fields: impl WriteKey) -> Vec<u8> {

@@ -33,8 +33,8 @@ pub(crate) use history_chunk::{ChunkEvents, encode_chunk};
 pub use hub::{DeletedHubRecord, HubId, HubRecord, RetentionRecord};
 pub use instance::{InstanceRecord, Suspension, TerminationCascade, is_terminal};
 pub use job::{
-    JOBS_KEPT, JobAction, JobProgress, JobRecord, JobSpec, JobState, SKIPPED_KEPT, SkipReason,
-    SkippedInstance,
+    EarlierProgress, JOBS_KEPT, JobAction, JobProgress, JobRecord, JobSpec, JobState, SKIPPED_KEPT,
+    SkipReason, SkippedInstance,
 };
 pub use keys::{ActionKey, InstanceKey, ListCursor, is_entity};
 pub use message::{DeliveredRecord, MessageRecord};

@@ -2,6 +2,8 @@
 //!
 //! Each declaration shows the fields of the keys, the type of the values and the prefix of the keys. The prefix of a
 //! removed table is never used again. The table with the prefix `1e 01` was removed before the first release.
+//!
+//! A new table needs a rule in `repartition/rules.rs`.
 
 use super::keys::{Raw, Table};
 use super::{
@@ -105,6 +107,10 @@ pub(crate) static HELD_COUNTS: Table<u32, u64> = Table::new(&[0x28]);
 /// The encoded events that ended orchestrations keep for a repair, numbered from 0. They are not in [`INBOX`], because a new
 /// leader reads all inboxes.
 pub(crate) static KEPT_EVENTS: Table<(InstanceKey, u32), Raw> = Table::new(&[0x29]);
+/// Numbers of frozen task hubs. The metadata group has this table too.
+pub(crate) static FROZEN_HUBS: Table<u32, ()> = Table::new(&[0x2a]);
+/// Messages from the outboxes of a backup, by old sending partition and position. They exist only during a repartition.
+pub(crate) static MOVED_MESSAGES: Table<(u32, Position), MessageRecord> = Table::new(&[0x2b]);
 
 /// Index for lists of orchestrations: task hub, number of the status, and position in the list. A list of several
 /// statuses merges the rows of these statuses. Entities are in other indexes.

@@ -1,5 +1,5 @@
 //! A random test of the messages between partitions. Each message must arrive once and in order, even if deliveries are
-//! repeated, delayed or lost.
+//! repeated, delayed or lost, or if the partitions change.
 //!
 //! *Talkers* are orchestrations that send each other numbered events and sometimes continue as new. *Parents* are
 //! orchestrations that start children, fail, and are rewound. At the end, all work finishes. Then the test checks that
@@ -38,6 +38,7 @@ fn messages_arrive_once_and_in_order() {
         ("repeated delivery", 1000),
         ("lost acknowledgement", 1000),
         ("new leader", 1000),
+        ("repartition", 100),
         ("rewind", 100),
         ("continue-as-new", 100),
     ];
@@ -81,6 +82,9 @@ impl MessageSimulation {
             self.send(instance, start(start_request(instance))).expect("the instance starts");
         }
         for _ in 0..STEPS {
+            if self.random.one_in(STEPS) {
+                self.repartition();
+            }
             match self.random.below(10) {
                 0..5 => {
                     let all = [&roots[..], &self.state.children[..]].concat();

@@ -10,6 +10,7 @@
 //! - [`counts`] compares the stored counts with the instances. [`jobs`] repeats and reorders the steps of jobs.
 //! - [`permits`] checks the limits of task hubs.
 //! - [`repairs`] rewinds and resets random programs.
+//! - [`repartition`] moves rows into other partitions, and freezes task hubs.
 //! - [`golden`] checks that the encodings of commands, stored records, queries and replies never change.
 
 pub(crate) mod builders;
@@ -27,6 +28,7 @@ mod payloads;
 mod permits;
 mod random;
 mod repairs;
+mod repartition;
 mod scripts;
 mod seeds;
 mod simulation;

@@ -57,7 +57,7 @@ pub(crate) fn apply_command(rows: &mut Rows, stamp: Stamp, command: &Bytes) -> (
     (outcome, applied.changes)
 }
 
-fn write(rows: &mut Rows, changes: &Changes) {
+pub(super) fn write(rows: &mut Rows, changes: &Changes) {
     for (key, value) in changes {
         match value {
             Some(value) => rows.insert(key.clone(), value.clone()),
@@ -98,6 +98,8 @@ pub(crate) struct TestPartition {
     pub(crate) rows: Rows,
     /// All commands, and the row changes of each command.
     pub(super) log: Vec<(Stamp, Bytes, Changes)>,
+    /// The rows and the log index with which the log begins.
+    pub(super) restored: (Rows, u64),
     /// Time of the next command, in nanoseconds.
     pub(crate) now: i64,
     /// Instance limits that the test adds to the next command.
@@ -109,7 +111,14 @@ pub(crate) struct TestPartition {
 impl Default for TestPartition {
     fn default() -> TestPartition {
         let limits = InstanceSizes::DEFAULT;
-        TestPartition { rows: Rows::new(), log: Vec::new(), now: SECOND, limits, command_set: 0 }
+        TestPartition {
+            rows: Rows::new(),
+            log: Vec::new(),
+            restored: Default::default(),
+            now: SECOND,
+            limits,
+            command_set: 0,
+        }
     }
 }
 
@@ -120,16 +129,20 @@ impl TestPartition {
 
     /// Applies an encoded command. If `seed` is `None`, the sequence number of the command serves as the seed.
     pub(crate) fn apply(&mut self, command: Bytes, seed: Option<u64>) -> Outcome {
-        let sequence = (self.log.len() as u64 + 1) << 16;
+        let sequence = (self.last_index() + 1) << 16;
         let stamp = Stamp { now: self.now, seed: seed.unwrap_or(sequence), sequence };
         let (outcome, changes) = apply_command(&mut self.rows, stamp, &command);
         self.log.push((stamp, command, changes));
         outcome
     }
 
-    /// Replays the log on an empty partition. Each command must produce the same row changes as before (S13).
+    pub(super) fn last_index(&self) -> u64 {
+        self.restored.1 + self.log.len() as u64
+    }
+
+    /// Replays the log. Each command must produce the same row changes as before (S13).
     pub(crate) fn check_replay(&self) {
-        let mut rows = Rows::new();
+        let mut rows = self.restored.0.clone();
         for (stamp, command, changes) in &self.log {
             let (_, replayed) = apply_command(&mut rows, *stamp, command);
             assert!(replayed == *changes, "a replayed command changes other rows (S13)");

@@ -12,6 +12,7 @@ use super::HUB;
 use super::builders::{action, key, rewind};
 use super::index_checks::check_index;
 use super::partition::{Rows, TestPartition, outbox};
+use super::repartition::{metadata, placement, repartition};
 use super::seeds::{Counts, Random, command_set_of};
 use crate::command::{Deliver, Delivery, Repair, RepairOptions, Revision, TruncateOutbox};
 use crate::state::Position;
@@ -75,7 +76,7 @@ impl<S> Simulation<S> {
 
     /// Returns the number of the partition that stores an instance.
     pub(crate) fn partition_of(&self, instance: &str) -> u32 {
-        instance.bytes().map(u32::from).sum::<u32>() % self.senders.len() as u32
+        placement(HUB, instance, self.senders.len() as u32) - 1
     }
 
     pub(crate) fn rows(&self, partition: u32) -> &Rows {
@@ -154,6 +155,17 @@ impl<S> Simulation<S> {
         }
     }
 
+    /// Restores the rows into a random number of partitions, as from a backup of this moment.
+    pub(crate) fn repartition(&mut self) {
+        let (metadata, count) = (metadata(), 1 + self.random.below(5) as u32);
+        let old = self.senders.iter().map(|it| &it.partition).inspect(|it| it.check_replay());
+        let new = repartition(&Vec::from_iter(std::iter::once(&metadata).chain(old)), count, &[]);
+        let sender = |partition| Sender { partition, ..Default::default() };
+        self.senders = new.unwrap().into_iter().skip(1).map(sender).collect();
+        self.partitions().for_each(|partition| (self.check)(self, partition));
+        self.counts.add("repartition", 1);
+    }
+
     /// Delivers all messages and truncates the outboxes. Returns whether there were messages.
     pub(crate) fn deliver_all(&mut self) -> bool {
         let mut any = false;
@@ -180,7 +192,7 @@ impl<S> Simulation<S> {
             return false;
         }
         let positions: Vec<Position> = messages.iter().map(Delivery::position).collect();
-        let command = Command::Deliver(Deliver { from, messages });
+        let command = Command::Deliver(Deliver { from: from + 1, messages });
         self.apply(to, command.clone()).expect("a delivery is accepted");
         let sender = &mut self.senders[from as usize];
         sender.sent.push((to, command));

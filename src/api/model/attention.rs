@@ -38,6 +38,8 @@ const FAILED_PERCENT: u64 = 10;
 /// A problem that needs the attention of a user.
 #[derive(Clone, Debug)]
 pub(crate) enum HubProblem {
+    /// An operator has frozen the task hub.
+    Frozen,
     /// This node has sent no report, so workers and charts are incomplete.
     MissingNode(u64),
     /// Work waits, and no worker is connected.
@@ -74,6 +76,10 @@ impl HubView {
     /// Returns the problems of the task hub, the worst first. `may_see` says whether the caller may know about a task
     /// hub.
     pub(crate) async fn problems(&self, may_see: impl Fn(&str) -> bool) -> Vec<HubProblem> {
+        // All work waits during a freeze, so the other problems would mislead.
+        if self.api.is_frozen(self.id) {
+            return vec![HubProblem::Frozen];
+        }
         let Ok(report) = self.report().await else { return Vec::new() };
         let mut problems = work_problems(&report, Time::now());
         // Each held orchestration has a turn that waits or runs, so other task hubs need no read.

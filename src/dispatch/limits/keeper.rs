@@ -13,7 +13,7 @@ use durahub_cluster::Error;
 use super::gate::{current_permit_key, item_of};
 use super::waiting::{Counter, QueueKey, WaitingQueues};
 use super::{ItemKey, Limiter, PartitionPermits, Permit, PermitState, PermitTable, grace_of};
-use crate::dispatch::queue::{HubQueue, LimitQueueKey, WorkKind};
+use crate::dispatch::queue::{HubQueue, ItemStatus, LimitQueueKey, WorkKind};
 use crate::engine::command::{Feature, PermitRequest, UpdatePermits};
 use crate::engine::state::{PermitKey, PermitRank, PermitRecord};
 use crate::engine::{Command, HubId, InstanceKey, PermitLedger, Reply, decode_answer, read};
@@ -322,7 +322,7 @@ impl PermitKeeper {
             PermitState::Lost(until) => now < *until && self.may_be_running(item, &permit.key),
             PermitState::Unused(queue) => {
                 let limits = self.limiter.limits_of(item.0);
-                let status = self.limiter.queues.with_hub(item.0, |it| it.item_status(&item.1));
+                let status = self.status_unless_frozen(item);
                 // An item that is in a limit queue again would never use its permit.
                 let can_start =
                     status.is_some_and(|it| it.accepting > 0 && it.limited_name.is_none());
@@ -349,9 +349,15 @@ impl PermitKeeper {
         self.partition.read_stale(|rows| current_permit_key(&EngineView(rows), *hub, key))
     }
 
-    fn has_worker(&self, (hub, key): &ItemKey) -> bool {
-        let status = self.limiter.queues.with_hub(*hub, |queue| queue.item_status(key));
-        status.is_some_and(|status| status.accepting > 0)
+    fn has_worker(&self, item: &ItemKey) -> bool {
+        self.status_unless_frozen(item).is_some_and(|status| status.accepting > 0)
+    }
+
+    /// The items of a frozen task hub get no permits. In a restored cluster, they would count as running.
+    fn status_unless_frozen(&self, (hub, key): &ItemKey) -> Option<ItemStatus> {
+        self.limiter
+            .queues
+            .with_hub(*hub, |queue| queue.item_status(key).filter(|_| !queue.is_frozen))
     }
 
     /// Finds all limit queues of the partition.

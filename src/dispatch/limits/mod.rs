@@ -207,13 +207,27 @@ impl Limiter {
             };
             let _ = tokio::time::timeout(FIRST_READ_TIMEOUT, caught_up).await;
             self.read_limits(&metadata);
+            self.read_frozen_hubs(&metadata);
             self.is_loading.store(false, Ordering::Release);
-            self.queues.hub_ids().into_iter().for_each(dispatch_ready);
+            self.queues.hub_ids().into_iter().for_each(&dispatch_ready);
             loop {
                 let _ = tokio::time::timeout(READ_INTERVAL, self.limits_changed.notified()).await;
                 self.read_limits(&metadata);
+                self.read_frozen_hubs(&metadata).into_iter().for_each(&dispatch_ready);
             }
         }
+    }
+
+    /// Tells the queues whether their task hubs are frozen. Returns the task hubs for which this has changed.
+    fn read_frozen_hubs(&self, metadata: &Partition) -> Vec<HubId> {
+        let frozen = metadata.try_read_stale(|rows| read::frozen_hubs(&EngineView(rows)));
+        let Some(frozen) = frozen.map(BTreeSet::from_iter) else { return Vec::new() };
+        let known = BTreeSet::from_iter(self.queues.hub_ids_where(|queue| queue.is_frozen));
+        let changed: Vec<_> = frozen.symmetric_difference(&known).copied().collect();
+        for hub in &changed {
+            self.queues.with_hub(*hub, |queue| queue.is_frozen = frozen.contains(hub));
+        }
+        changed
     }
 
     /// The metadata group. `None` while the node starts.

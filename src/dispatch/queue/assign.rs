@@ -16,6 +16,9 @@ impl HubQueue {
     /// Leases a ready item to a worker stream. The kinds of work take turns. The function prefers the stream with the
     /// fewest unfinished items, and selects the first item that this stream accepts.
     pub(crate) fn assign(&mut self, now: i64, lease: LeaseId) -> Option<Assignment> {
+        if self.is_frozen {
+            return None;
+        }
         (0..WorkKind::COUNT).find_map(|turn| {
             let index = (self.next_kind + turn) % WorkKind::COUNT;
             let assignment = self.assign_kind(WorkKind::ALL[index], now, lease)?;
@@ -76,7 +79,7 @@ impl HubQueue {
         now: i64,
         lease: LeaseId,
     ) -> Option<Assignment> {
-        if self.rules.has_tokenless_workers || self.items.contains_key(&key) {
+        if self.is_frozen || self.rules.has_tokenless_workers || self.items.contains_key(&key) {
             return None;
         }
         let (kind, ready_key) = (WorkKind::Turn, Arc::new(ReadyKey::new(class)));

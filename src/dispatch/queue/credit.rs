@@ -50,7 +50,8 @@ impl HubQueue {
             let queue = &self.queues[kind as usize];
             // A delayed item may wait for the credit that is requested.
             let has_items = queue.len() > 0 || self.delayed[kind as usize] > 0;
-            let requests: Vec<(StreamId, usize)> = if !has_items || !can_dispatch {
+            let requests: Vec<(StreamId, usize)> = if !has_items || !can_dispatch || self.is_frozen
+            {
                 self.streams.requested(kind).map(|id| (id, 0)).collect()
             } else {
                 let exhausted = self.streams.exhausted(kind);

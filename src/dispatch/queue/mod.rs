@@ -74,6 +74,7 @@ pub(crate) use self::completion_parts::{CompletionParts, StoreResult, index_of, 
 pub(crate) use self::credit::{CreditChange, CreditNotice};
 pub(crate) use self::ended_streams::StreamEnd;
 pub(crate) use self::held_items::HeldItems;
+pub(crate) use self::inspect::ItemStatus;
 pub(crate) use self::item::WorkKey;
 pub use self::item::WorkKind;
 pub use self::lease::LeaseTimes;
@@ -125,6 +126,8 @@ const NO_STREAM: StreamId = 0;
 /// All work items of a task hub in the partitions that this node leads, and all worker streams that accept them.
 pub(crate) struct HubQueue {
     pub(crate) rules: LeaseRules,
+    /// The queue of a frozen task hub assigns no items.
+    pub(crate) is_frozen: bool,
     queues: [ReadyQueue<WorkKey>; WorkKind::COUNT],
     /// Ready items that wait for a limit. No queue in this map is empty.
     limit_queues: BTreeMap<Arc<LimitQueueKey>, ReadyQueue<WorkKey>>,
@@ -168,6 +171,7 @@ impl HubQueue {
     pub(crate) fn new(times: LeaseTimes) -> HubQueue {
         HubQueue {
             rules: LeaseRules::new(times),
+            is_frozen: false,
             queues: Default::default(),
             limit_queues: BTreeMap::new(),
             items: HashMap::default(),

@@ -162,6 +162,7 @@ impl LeaderService {
                 waiting: tables.counts(kind).0 as u64,
                 since: tables.oldest(kind),
                 limited: tables.count_limited(kind) as u64,
+                leased: tables.counts(kind).1 as u64,
             });
             (streams, loads.collect(), tables.unclaimed(UNCLAIMED_MAX), waiting)
         });

@@ -298,7 +298,8 @@ pub async fn may_repeat(recorded_history: &RecordedHistory, what: &str, status: 
         tokio::time::sleep(Duration::from_millis(10)).await;
         return true;
     }
-    if recorded_history.expects_full_disks && status.code() == Code::ResourceExhausted {
+    let is_full = recorded_history.expects_full_disks && status.code() == Code::ResourceExhausted;
+    if is_full || status.message().starts_with("the task hub is frozen") {
         tokio::time::sleep(Duration::from_millis(200)).await;
         return true;
     }

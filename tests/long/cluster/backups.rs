@@ -18,7 +18,7 @@ use harness::{Client, Program, WorkerOptions};
 
 const CHILDREN: i32 = 3;
 
-fn only_backup(location: &Path) -> PathBuf {
+pub(super) fn only_backup(location: &Path) -> PathBuf {
     let backups: Vec<_> = location.read_dir().unwrap().map(|it| it.unwrap().path()).collect();
     assert_eq!(backups.len(), 1, "{backups:?}");
     backups[0].clone()

@@ -13,6 +13,7 @@
 //! - [`refusals`]: nodes that may not join;
 //! - [`retention`]: retention while leaders change;
 //! - [`backups`]: backup, restore, and the recovery from a lost majority;
+//! - [`repartition`]: restores into another number of partitions;
 //! - [`upgrade`]: a rolling upgrade and a rollback;
 //! - [`idle`]: CPU time and memory of an idle cluster (run by hand).
 //!
@@ -39,6 +40,7 @@ mod moves;
 mod parts;
 mod quorum;
 mod refusals;
+mod repartition;
 mod retention;
 mod runbook;
 mod upgrade;

@@ -127,7 +127,7 @@ pub(crate) const RULES: &[ModuleRule] = &[
     ModuleRule {
         name: "backup",
         paths: &["src/backup/"],
-        modules: Some(&["engine", "telemetry", "clock"]),
+        modules: Some(&["partition", "engine", "telemetry", "clock"]),
         forbidden: HIDDEN,
         ..DEFAULT
     },

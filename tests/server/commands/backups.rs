@@ -8,16 +8,16 @@ use crate::commands::{greeter, run};
 use harness::TestServer;
 use harness::wait::{output, until};
 
-fn text(path: &Path) -> &str {
+pub(super) fn text(path: &Path) -> &str {
     path.to_str().unwrap()
 }
 
-async fn back_up(server: &TestServer, to: &Path) -> PathBuf {
+pub(super) async fn back_up(server: &TestServer, to: &Path) -> PathBuf {
     let stored = run(server, &["backup", "--to", text(to), "--output", "json"]).await.code(0);
     stored.json()["backup"].as_str().unwrap().into()
 }
 
-fn names(folder: &Path) -> Vec<String> {
+pub(super) fn names(folder: &Path) -> Vec<String> {
     let files = fs::read_dir(folder).into_iter().flatten();
     let mut names: Vec<_> =
         files.map(|it| it.unwrap().file_name().into_string().unwrap()).collect();

@@ -96,6 +96,11 @@ SETS = {
     "every secret": EVERY_SECRET,
     "peers by a name of their own": OWN_NAME,
     "peers by their hosts": NO_NAME,
+    "restored": {
+        "cluster": {"partitions": 32},
+        "backupKey": {"secret": "age"},
+        "config": {"backup": {"restore_from": "s3://b/1", "restore_repartition": 32, "restore_only_task_hubs": ["a"]}},
+    },
     "grown": {"replicas": 5},
     "shrunk": {"replicas": 3, "cluster": {"initialReplicas": 5, "scaledIn": True}},
     "a lost volume": {"cluster": {"rejoin": [1]}},
@@ -324,6 +329,8 @@ def settings(objects, container, values):
         assert node["peer_tls.name"] == values["config"].get("peer_tls", {}).get("name", usual)
         assert bool(node["peer_tls.ca_file"]) == bool(secured)
         assert node["limits.drain_timeout"] == f"{values['drainSeconds']}s"
+        assert node["backup.secret_key_file"] == ("/etc/durahub/backup-key/key.txt" if values["backupKey"]["secret"] else "")
+        assert node["backup.restore_repartition"] == values["config"].get("backup", {}).get("restore_repartition", 0)
         assert all(node[key].endswith(port) for key, port in PORTS.items())
     ports = {port["name"]: port["containerPort"] for port in container["ports"]}
     assert ports == {"grpc": 8080, "http": 8082, "peer": 8083}
@@ -423,6 +430,7 @@ def open_maps(schema, path):
 
 
 def guards():
+    refused({"config": {"backup": {"restore_repartition": 32}}}, "set cluster.partitions to the same number")
     refused({"replicas": 1}, "cluster.initialReplicas", "remove-node")
     refused({"persistence": {"enabled": False}}, "persistence.enabled=false is for a single node")
     refused(from_file("single") | {"cluster": {"initialReplicas": 1, "rejoin": [0]}}, "nothing that it could join")

@@ -71,3 +71,19 @@ fn backups_work_with_an_s3_bucket() {
 fn backups_work_with_object_lock_and_without_bulk_deletion() {
     tools::run("strict_bucket.py", &[&program()]);
 }
+
+#[tokio::test]
+async fn age_creates_the_key_and_reads_an_encrypted_backup() {
+    let server = harness::TestServer::start_with_args(&["--partitions=1"]).await;
+    server.client().start("a", "Greet", "\"a private payload\"").await;
+    let script = r#"
+        age-keygen -o key.txt
+        "$0" backup --endpoint "$1" --to backups --encrypt-to "$(age-keygen -y key.txt)"
+        "$0" backup verify --from backups --secret-key-file key.txt
+        age --decrypt --identity key.txt backups/*/partition-1.snapshot.gz.age | gunzip | grep -c "a private payload"
+    "#;
+    let (folder, mut shell) = (tempfile::tempdir().unwrap(), std::process::Command::new("bash"));
+    shell.args(["-euo", "pipefail", "-c", script, &program(), &server.addresses.grpc.to_string()]);
+    let output = harness::wait::output(shell.current_dir(&folder));
+    assert!(output.status.success(), "{output:?}");
+}

@@ -149,6 +149,7 @@ programs, which must not join. */}}
 {{- with .Values.auth.jwksCA }}{{- if .secret }}{{- $_ := set $jwt "jwks_ca_file" (printf "/etc/durahub/jwks-ca/%s" .key) }}{{- end }}{{- end }}
 {{- if $jwt }}{{- $_ := set $auth "jwt" $jwt }}{{- end }}
 {{- if $auth }}{{- $_ := set $own "auth" $auth }}{{- end }}
+{{- with .Values.backupKey }}{{- if .secret }}{{- $_ := set $own "backup" (dict "secret_key_file" (printf "/etc/durahub/backup-key/%s" (.key | default "key.txt"))) }}{{- end }}{{- end }}
 {{- mergeOverwrite (deepCopy .Values.config) $own | toJson -}}
 {{- end -}}
 
@@ -200,6 +201,7 @@ number plus one. Pods that are added later, and pods that have lost their volume
   (list "tokens" .Values.auth.tokens.secret) (list "grants" .Values.auth.grants.secret)
   (list "jwks" .Values.auth.jwks.secret) (list "jwks-ca" .Values.auth.jwksCA.secret)
   (list "token" .Values.client.token.secret) (list "ca" (include "durahub.clientCA" . | fromJson).secret)
+  (list "backup-key" (.Values.backupKey | default dict).secret)
 -}}
 {{- $used := list }}
 {{- range $all }}{{- if index . 1 }}{{- $used = append $used . }}{{- end }}{{- end }}
@@ -299,6 +301,10 @@ securityContext: {{- include "durahub.podSecurity" . | nindent 2 }}
 {{- if and (eq $replicas 1) (eq (int .) 0) -}}
 {{- fail "cluster.rejoin contains the only node: there is nothing that it could join" -}}
 {{- end -}}
+{{- end -}}
+{{- $repartition := int (.Values.config.backup | default dict).restore_repartition -}}
+{{- if and $repartition (ne $repartition (int .Values.cluster.partitions)) -}}
+{{- fail (printf "config.backup.restore_repartition is %d: set cluster.partitions to the same number" $repartition) -}}
 {{- end -}}
 {{- if and .Values.grpcRoute.enabled (not .Values.grpcRoute.parentRefs) -}}
 {{- fail "grpcRoute.parentRefs is empty: add the gateway of this route" -}}

@@ -158,5 +158,5 @@ spec:
           configMap: {name: {{ $fullname }}}
         {{- range include "durahub.secrets" . | fromJsonArray }}
         - name: {{ index . 0 }}
-          secret: {secretName: {{ index . 1 | quote }}, optional: {{ has (index . 0) (list "token" "ca") }}}
+          secret: {secretName: {{ index . 1 | quote }}, optional: {{ has (index . 0) (list "token" "ca" "backup-key") }}}
         {{- end }}

@@ -43,6 +43,7 @@ fn job() -> JobRecord {
         updated: 5,
         matches: 6,
         is_exact: true,
+        earlier: Vec::new(),
     }
 }
 
@@ -60,6 +61,11 @@ pub(crate) fn commands() -> Vec<Entry> {
         id_length: 100,
     };
     vec![
+        command(
+            Command::SetFrozen,
+            crate::command::SetFrozen { hub: 1, is_frozen: true },
+            &["0801e20104 0801 1001"],
+        ),
         command(Command::CountInstances, CountInstances {}, &["0801820500"]),
         command(
             Command::CreateJob,
@@ -118,6 +124,14 @@ pub(crate) fn records() -> Vec<Entry> {
         failed_signals: Some(Box::new(super::entities::failed_signals())),
     };
     vec![
+        record(
+            crate::state::EarlierProgress { partitions: vec![JobProgress::default()] },
+            &["0a00"],
+        ),
+        record(
+            JobRecord { earlier: vec![Default::default()], ..Default::default() },
+            &["12040a021001 5a00"],
+        ),
         record(counts, &["0801 1002 1803 2004 2805 3006"]),
         record(CountCursor { through: Some(key("a")) }, &["0a050801120161"]),
         record(spec(), &["0a0408011001 1007 1801 220165 2a030a0170"]),

@@ -117,8 +117,8 @@ impl LockSimulation {
     }
 }
 
-/// Whether a row may remain after the deletion of a task hub. Only two kinds may remain: the mark of the deleted task
-/// hub (key prefix 0x1a) and the positions of received messages (key prefix 0x17).
+/// Whether a row may remain after the deletion of a task hub: the mark of the deleted task hub (key prefix 0x1a), the
+/// positions of received messages (0x17), and the state of the index of children (0x26), which a repartition writes.
 fn is_kept(key: &[u8]) -> bool {
-    matches!(key[0], 0x17 | 0x1a)
+    matches!(key[0], 0x17 | 0x1a | 0x26)
 }

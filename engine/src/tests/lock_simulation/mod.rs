@@ -60,6 +60,7 @@ fn locks_exclude_each_other_and_end_with_their_owner() {
         "repeated delivery",
         "lost acknowledgement",
         "new leader",
+        "repartition",
         "stale batch",
         "partial batch",
         "failed batch",
@@ -107,6 +108,9 @@ impl LockSimulation {
 
     fn run(&mut self) {
         for _ in 0..STEPS {
+            if self.random.one_in(STEPS) {
+                self.repartition();
+            }
             match self.random.below(16) {
                 0..4 => {
                     let teller = self.random_teller();

@@ -4,7 +4,7 @@ use maud::{Markup, html};
 use tonic::Status;
 
 use super::{Form, job, limit, repair, schedule};
-use crate::api::hub_settings::{DEFAULT, HUB_SETTINGS};
+use crate::api::hub_settings::{DEFAULT, FROZEN, HUB_SETTINGS};
 use crate::api::model::{
     Action, ClusterChange, HubView, ItemKind, JobState, LimitChange, ScheduleChange,
 };
@@ -287,7 +287,8 @@ pub(super) fn options(
 }
 
 fn settings(hub: &HubView, values: &mut Parameters) -> Result<Markup, Status> {
-    for (name, it) in hub.settings()?.settings {
+    // A form that was opened before a freeze must not end it.
+    for (name, it) in hub.settings()?.settings.into_iter().filter(|(name, _)| name != FROZEN) {
         values.0.insert(0, (name, if it.is_default { DEFAULT.to_owned() } else { it.value }));
     }
     Ok(html! {

@@ -135,6 +135,13 @@ fn describe(page: &Page, problem: &HubProblem) -> Line {
     let links = &page.links;
     let mut link = Some(("Workers".to_owned(), links.section(Section::Workers)));
     let text = match problem {
+        HubProblem::Frozen => {
+            link = None;
+            format!(
+                "Task hub {hub} is frozen. It refuses changes and hands out no work until an operator runs: durahub hub unfreeze {hub}",
+                hub = links.hub
+            )
+        }
         HubProblem::MissingNode(node) => {
             format!("The workers and the measurements of node {node} are missing.")
         }

@@ -1,0 +1,50 @@
+//! `durahub hub freeze` and `durahub hub unfreeze`. Both change the setting `frozen` of a task hub.
+
+use std::time::Duration;
+
+use durahub_proto::own;
+use durahub_proto::own::instance_service_client::InstanceServiceClient;
+use durahub_proto::own::task_hub_service_client::TaskHubServiceClient;
+
+use super::connect::ServerArgs;
+use super::failure::Failure;
+use super::output;
+use crate::policy::hub_settings::FROZEN;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Changes the setting. The call is never skipped, because it also completes a call that has failed halfway.
+pub(super) async fn set(server: &ServerArgs, name: &str, is_frozen: bool) -> anyhow::Result<()> {
+    let values = [(FROZEN.to_owned(), if is_frozen { "yes" } else { "no" }.to_owned())].into();
+    let mut rpc = TaskHubServiceClient::new(server.connect(Some(name)).await?);
+    rpc.set_settings(own::SetSettingsRequest { values }).await.map_err(Failure::from)?;
+    Ok(())
+}
+
+/// Waits until no worker runs a work item of a frozen task hub. Their results would be missing in an earlier backup.
+pub(super) async fn wait_for_workers(server: &ServerArgs, name: &str) -> anyhow::Result<()> {
+    let mut rpc = InstanceServiceClient::new(server.connect(Some(name)).await?);
+    let (mut shown, mut idle_answers) = (String::new(), 0);
+    loop {
+        let answer = rpc.list_workers(own::ListWorkersRequest {}).await.map_err(Failure::from)?;
+        let own::ListWorkersResponse { running_items, missing_nodes, .. } = answer.into_inner();
+        let obstacle = match (running_items, missing_nodes.first()) {
+            (None, _) => "waiting for the leaders of all partitions".to_owned(),
+            (Some(0), None) => String::new(),
+            (Some(0), Some(node)) => {
+                format!("the nodes that answer run no work; waiting for node {node}")
+            }
+            (Some(count), _) => format!("waiting for running work items: {count}"),
+        };
+        // One answer can miss the work items of a partition whose leader changes.
+        idle_answers = if obstacle.is_empty() { idle_answers + 1 } else { 0 };
+        if idle_answers == 3 {
+            return Ok(());
+        }
+        if !obstacle.is_empty() && obstacle != shown {
+            output::progress(&format!("task hub {name} is frozen; {obstacle}"));
+            shown = obstacle;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
