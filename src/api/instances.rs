@@ -170,9 +170,9 @@ impl Api {
                 let status_of = |rows: &dyn durahub_cluster::Rows| {
                     read::head(&EngineView(rows), &at).map(|record| record.status())
                 };
-                // This node has no up-to-date replica of the partition. Therefore the partition's leader must report
-                // changes of the instance.
-                if !is_local {
+                // This node has no replica of the partition that stays up to date. Therefore the partition's leader must
+                // report changes of the instance.
+                if !is_local || !partition.is_voter() {
                     return self
                         .0
                         .dispatch
@@ -189,7 +189,9 @@ impl Api {
                         () = partition.replica_removed() => return,
                     }
                     let Some(status) = partition.try_read_stale(status_of) else { return };
-                    if status.map_or(was_known, |status| condition.is_met_by(status)) {
+                    if !partition.is_voter()
+                        || status.map_or(was_known, |status| condition.is_met_by(status))
+                    {
                         return;
                     }
                 }

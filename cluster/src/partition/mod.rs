@@ -323,6 +323,12 @@ impl<M: 'static> Partition<M> {
         self.readable_replica().is_some()
     }
 
+    /// Whether the replica of this node has a vote, as far as it knows. A replica without a vote can lose its updates
+    /// without a notice, for example when its node leaves the cluster.
+    pub fn is_voter(&self) -> bool {
+        self.progress().voters.contains(&self.own_id())
+    }
+
     /// Waits until this node has no readable replica of the group any more.
     pub async fn replica_removed(&self) {
         loop {

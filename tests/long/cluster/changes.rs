@@ -186,6 +186,29 @@ async fn removed_node_serves_clients_until_a_load_balancer_has_noticed() {
     );
 }
 
+/// A leaving node keeps its replicas, but they get no more entries.
+#[tokio::test(flavor = "multi_thread")]
+async fn wait_at_a_leaving_node_learns_that_its_instance_has_ended() {
+    let mut cluster =
+        Cluster::prepare(ClusterOptions { partitions: 1, ..Default::default() }).await;
+    cluster.start_members_balanced().await;
+    let (staying, leaving) = (cluster.client(1), cluster.client(3));
+    staying.start("order", "Order", "").await;
+    let mut rpc = leaving.rpc();
+    let request = durahub_proto::wire::GetInstanceRequest {
+        instance_id: "order".into(),
+        ..Default::default()
+    };
+    let wait = tokio::spawn(async move { rpc.wait_for_instance_completion(request).await });
+    cluster.join(4).await;
+    assert!(cluster.run_command(1, &["remove-node", "3"]).status.success());
+    cluster.node(3).wait_for_log("this node leaves the cluster").await;
+    staying.terminate("order", "").await;
+    let answer =
+        harness::wait::within_time(harness::nodes::CLUSTER_LIMIT, "the wait ends", wait).await;
+    assert!(answer.unwrap().unwrap().into_inner().exists);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn stopping_node_shares_its_leaders_and_its_lag_is_unknown() {
     let mut cluster =
