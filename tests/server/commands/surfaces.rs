@@ -16,6 +16,8 @@ hub list                     | list_hubs get_hub get_caller       | /../../hubs
 hub create                   | create_hub                         | /create-hub
 hub delete                   | delete_hub                         | /delete-hub
 hub set                      | set_settings                       | /settings
+hub freeze                   | set_settings                       | /settings
+hub unfreeze                 | set_settings                       | /settings
 hub retention                | set_retention                      | /retention
 hub limit                    | list_limits                        | /limits
 hub limit --concurrent       | put_limit                          | /limit-set
