@@ -1,7 +1,7 @@
 //! Effects: hints for the leader about work that can be done now.
 //!
 //! A lost or repeated effect does no harm, because a new leader scans the rows for waiting work (`read::open_work`).
-//! Followers use only the effects that report changed or deleted instances and deleted task hubs.
+//! Followers use only the effects that report answered calls, changed or deleted instances and deleted task hubs.
 
 use durahub_proto::wire::OrchestrationStatus;
 
@@ -84,6 +84,13 @@ pub enum Effect {
     SignalFailed {
         /// Number of the task hub.
         hub: u32,
+    },
+    /// An operation that a client has called has its answer.
+    CallAnswered {
+        /// The entity.
+        at: InstanceKey,
+        /// Id of the call's key.
+        id: String,
     },
     /// An instance was deleted.
     InstanceGone {

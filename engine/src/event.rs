@@ -12,8 +12,8 @@ use prost::encoding::{DecodeContext, decode_key, skip_field};
 
 use super::state::{
     ActionKey, ChildIndex, ChildRecord, CountCursor, CounterKey, DeletedHubRecord, EntityRecord,
-    HubRecord, InstanceKey, InstanceRecord, JobProgress, JobRecord, LimitCounter, LockOwner,
-    MessageRecord, PermitRecord, Position, QueuePosition, QueuedRequest, ScheduleRecord,
+    HubRecord, InstanceKey, InstanceRecord, JobProgress, JobRecord, KeyRecord, LimitCounter,
+    LockOwner, MessageRecord, PermitRecord, Position, QueuePosition, QueuedRequest, ScheduleRecord,
     TaskRecord, TimerRecord, Tombstone, WorkLimits,
 };
 use super::time::{nanos, timestamp};
@@ -242,6 +242,24 @@ pub enum Event {
         /// Id of the request.
         id: String,
     },
+    /// An idempotency key was stored, or has got its answer.
+    KeyWritten {
+        /// The instance of the key.
+        at: InstanceKey,
+        /// Id of the key.
+        id: String,
+        /// The record after the change.
+        record: Box<KeyRecord>,
+    },
+    /// An idempotency key was deleted.
+    KeyExpired {
+        /// The instance of the key.
+        at: InstanceKey,
+        /// Id of the key.
+        id: String,
+        /// Time of its expiry, in nanoseconds since the Unix epoch.
+        expires: i64,
+    },
     /// Existing orchestrations were added to the stored counts.
     InstancesCounted {
         /// Task hub, status and name of each orchestration.
@@ -354,6 +372,39 @@ pub(crate) struct SenderExtension {
     /// Id of the orchestration that has sent the event. Empty for the event of a client.
     #[prost(string, tag = "50001")]
     pub(crate) sender: String,
+}
+
+/// The last field of an `eventRaised` that starts its orchestration. Neither a turn nor a history contains it.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct StartExtension {
+    #[prost(message, optional, tag = "50002")]
+    pub(crate) start: Option<wire::CreateInstanceRequest>,
+}
+
+/// Tag of [`StartExtension::start`].
+const START_FIELD: u32 = 50002;
+
+/// Turns an external event into a starting event.
+pub(crate) fn with_start(event: &[u8], start: wire::CreateInstanceRequest) -> Bytes {
+    [event, &StartExtension { start: Some(start) }.encode_to_vec()].concat().into()
+}
+
+/// Returns the request that a starting event carries.
+pub(crate) fn start_of(event: &Bytes) -> Option<wire::CreateInstanceRequest> {
+    StartExtension::decode(event.clone()).ok()?.start
+}
+
+/// Returns a starting event without its request. `None` for all other events.
+pub(crate) fn without_start(event: &Bytes) -> Option<Bytes> {
+    let mut rest = &event[..];
+    while !rest.is_empty() {
+        let offset = event.len() - rest.len();
+        match decode_key(&mut rest).ok()? {
+            (START_FIELD, _) => return Some(event.slice(..offset)),
+            (field, form) => skip_field(form, field, &mut rest, DecodeContext::default()).ok()?,
+        }
+    }
+    None
 }
 
 /// Encodes the result of an activity as a history event.

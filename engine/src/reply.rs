@@ -14,6 +14,11 @@ pub enum Reply {
         /// Id of the instance.
         instance: String,
     },
+    /// An event was accepted, by this command or by an earlier one with the same key.
+    EventSent {
+        /// Whether the event has started its orchestration.
+        has_started: bool,
+    },
     /// An entity batch failed. Its remaining operations must be sent to a worker again after a pause (R3.73).
     BatchFailed,
     /// A turn was discarded. It must be sent to a worker again after a pause.
@@ -198,6 +203,43 @@ pub enum Rejection {
         /// Id of the instance.
         instance: String,
     },
+    /// An event has found an orchestration that has ended, and may not replace it.
+    #[error("nothing has changed: instance {instance} has already ended with status {status}")]
+    Ended {
+        /// Id of the instance.
+        instance: String,
+        /// `Completed`, `Failed` or `Terminated`.
+        status: String,
+    },
+    /// A starting event has found an orchestration whose termination was requested.
+    #[error(
+        "nothing has changed: instance {instance} is being terminated; a new run can start after its end"
+    )]
+    Terminating {
+        /// Id of the instance.
+        instance: String,
+    },
+    /// An earlier request with the same key had another content.
+    #[error(
+        "Idempotency-Key: {instance} has got this key with another name or body; repeat the first request exactly, or \
+         choose a new key"
+    )]
+    KeyReused {
+        /// Id of the instance.
+        instance: String,
+    },
+    /// The task hub has its maximum number of keys in this partition.
+    #[error(
+        "the task hub has no room for another idempotency key or call: a partition has used its share of \
+         limits.max_idempotency_keys; raise the limit, or repeat the request when calls have answers and keys have expired"
+    )]
+    TooManyKeys,
+    /// The keys and answers of the task hub have their maximum size in this partition.
+    #[error(
+        "the task hub has no room for another idempotency key or call: a partition has used its share of \
+         limits.max_idempotency_bytes; raise the limit, or repeat the request when keys have expired"
+    )]
+    KeysTooLarge,
     /// The activity already has a result, or its generation no longer exists.
     #[error("task is not open")]
     TaskNotOpen,
@@ -239,6 +281,8 @@ struct ResultRecord {
     waiting: u32,
     #[prost(uint32, tag = "101")]
     skipped: u32,
+    #[prost(string, tag = "120")]
+    status: String,
 }
 
 /// Declares the encoding of each result: the number of its `kind`, and the fields of [`ResultRecord`] that contain its
@@ -282,6 +326,7 @@ results! {
     80 => Ok Reply::Job { number: count };
     90 => Ok Reply::Permits { granted: counts };
     100 => Ok Reply::Runs { started: count, waiting: waiting, skipped: skipped };
+    120 => Ok Reply::EventSent { has_started: done };
     3 => Err Rejection::UnknownCommand {};
     4 => Err Rejection::NotFound { instance: instance };
     5 => Err Rejection::AlreadyExists { instance: instance };
@@ -304,6 +349,11 @@ results! {
     103 => Err Rejection::ScheduleChanged { name: instance };
     104 => Err Rejection::TooManyRuns { name: instance };
     111 => Err Rejection::InstanceChanged { instance: instance };
+    121 => Err Rejection::Ended { instance: instance, status: status };
+    122 => Err Rejection::Terminating { instance: instance };
+    123 => Err Rejection::KeyReused { instance: instance };
+    124 => Err Rejection::TooManyKeys {};
+    125 => Err Rejection::KeysTooLarge {};
 }
 
 #[cfg(test)]

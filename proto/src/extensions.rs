@@ -29,6 +29,15 @@ impl Extensions {
     }
 }
 
+/// Header of a request that counts once (R10.9).
+pub const KEY_HEADER: &str = "idempotency-key";
+/// Header with the lifetime of this key, in seconds.
+pub const KEY_SECONDS_HEADER: &str = "durahub-key-seconds";
+/// Header of the response to `Hello`, as soon as all nodes know keys.
+pub const KNOWS_KEYS_HEADER: &str = "durahub-idempotency-keys";
+/// Trailer of an error after which the same request could succeed without its key.
+pub const KEY_REFUSED_TRAILER: &str = "durahub-key-refused";
+
 impl wire::OrchestratorAction {
     /// Whether the action sends an entity operation with a note (R10.2).
     pub fn has_note(&self) -> bool {

@@ -40,7 +40,9 @@ mod own_wire {
     include!(concat!(env!("OUT_DIR"), "/durahub/mod.rs"));
 }
 
-pub use extensions::Extensions;
+pub use extensions::{
+    Extensions, KEY_HEADER, KEY_REFUSED_TRAILER, KEY_SECONDS_HEADER, KNOWS_KEYS_HEADER,
+};
 /// Durahub's own services. Generated from the files in `durahub/`.
 pub use own_wire::durahub::v1 as own;
 /// The protocol between KEDA and an external scaler. Generated from `durahub/scaler.proto`.

@@ -19,7 +19,10 @@ pub(crate) fn admission_class(command: &Command) -> AdmissionClass {
         | Command::PutSchedule(_) => AdmissionClass::NewWork,
         // With `recreate`, a `CreateHub` command first deletes the existing task hub, and so frees disk space.
         Command::CreateHub(create) if !create.recreate => AdmissionClass::NewWork,
+        Command::SendEvent(event) if event.start.is_some() => AdmissionClass::NewWork,
         Command::RaiseEvent(_)
+        | Command::SendEvent(_)
+        | Command::CallEntity(_)
         | Command::SignalEntity(_)
         | Command::Resume(_)
         | Command::ControlStep(_) => AdmissionClass::Growth,

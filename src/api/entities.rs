@@ -123,7 +123,7 @@ impl Api {
     }
 
     /// Converts an entity id to its stored form. Fails if the id is too long or is not an entity id.
-    fn check_entity(&self, id: &str) -> Result<String, Status> {
+    pub(super) fn check_entity(&self, id: &str) -> Result<String, Status> {
         self.check_id("instanceId", id)?;
         entity_id(id).ok_or_else(|| {
             Status::invalid_argument(

@@ -7,7 +7,10 @@
 //! becomes a command for the partition that stores the instance. A read of an instance includes everything that was
 //! committed before the call.
 //!
-//! - [`instances`]: starts, reads, terminates, suspends and resumes orchestrations, waits for them and raises events;
+//! - [`instances`]: starts, reads, terminates, suspends and resumes orchestrations, and raises events;
+//! - [`waits`]: waits for an orchestration, or for the answer of an entity;
+//! - [`keyed_requests`]: events and calls of entities that count once;
+//! - [`changes`]: the changes that the dashboard, the REST API and Durahub's own gRPC services share;
 //! - [`list`]: lists orchestrations and the ids of ended ones;
 //! - [`pages`]: builds the pages of lists whose entries are spread over all partitions;
 //! - [`history`]: streams the history of an orchestration;
@@ -34,6 +37,7 @@
 
 pub(crate) mod admission;
 pub(crate) mod call_spans;
+pub(crate) mod changes;
 pub(crate) mod effect;
 mod entities;
 mod entity_locks;
@@ -43,6 +47,7 @@ mod history;
 mod hubs;
 pub(crate) mod instances;
 mod job_runner;
+pub(crate) mod keyed_requests;
 mod limits;
 pub(crate) mod list;
 mod lock_owners;
@@ -57,6 +62,7 @@ mod schedules;
 mod status;
 mod time;
 mod waiting_reasons;
+mod waits;
 mod worker_list;
 pub(crate) mod workers;
 
@@ -72,7 +78,7 @@ use crate::admission::throttle::{RequestReservation, ResponseReservation};
 use crate::clock::Clock;
 use crate::dispatch::Dispatch;
 use crate::engine::command::Feature;
-use crate::engine::{Command, HubId, Rejection, Reply, decode_answer, read};
+use crate::engine::{Command, CommandResult, HubId, Rejection, Reply, decode_answer, read};
 use crate::partition::Partitions;
 use crate::partition::reader::{self, PartitionReader};
 use crate::partition::state_machine::{Partition, VersionGate as _};
@@ -163,9 +169,19 @@ impl Api {
     /// Proposes a command to the partition that stores `instance`. The command contains the current size limits of
     /// instances.
     async fn propose(&self, hub: HubId, instance: &str, command: Command) -> Result<Reply, Status> {
+        self.submit(hub, instance, command).await?.map_err(status::from_rejection)
+    }
+
+    /// Like [`Api::propose`], for callers that handle a rejection themselves.
+    async fn submit(
+        &self,
+        hub: HubId,
+        instance: &str,
+        command: Command,
+    ) -> Result<CommandResult, Status> {
         let class = admission::admission_class(&command);
         let partition = self.0.partitions.of(hub, instance);
-        propose_admitted(partition, partition.encode(command, &self.limits().engine), class).await
+        submit_admitted(partition, partition.encode(command, &self.limits().engine), class).await
     }
 
     /// Changes an instance at the request of a client, and logs the change.
@@ -204,6 +220,11 @@ impl Api {
             payload_bytes: policy.limits.payload_bytes,
             id_length: policy.instance_id_length,
         })
+    }
+
+    /// Whether all nodes know idempotency keys (R10.9).
+    pub(crate) fn knows_keys(&self) -> bool {
+        self.0.metadata.supports(Feature::RequestKeys)
     }
 
     /// Nanoseconds since the Unix epoch.
@@ -297,7 +318,16 @@ async fn propose_admitted(
     command: Bytes,
     class: AdmissionClass,
 ) -> Result<Reply, Status> {
+    submit_admitted(partition, command, class).await?.map_err(status::from_rejection)
+}
+
+/// Like [`propose_admitted`], but a rejection is no error.
+async fn submit_admitted(
+    partition: &Partition,
+    command: Bytes,
+    class: AdmissionClass,
+) -> Result<CommandResult, Status> {
     let reply = partition.propose_if_admitted(command, class).await;
     let reply = reply.map_err(status::from_cluster_error)?;
-    decode_answer(reply).unwrap_or(Err(Rejection::UnknownCommand)).map_err(status::from_rejection)
+    Ok(decode_answer(reply).unwrap_or(Err(Rejection::UnknownCommand)))
 }

@@ -25,9 +25,15 @@ pub(crate) fn from_rejection(rejection: Rejection) -> Status {
         Rejection::InboxFull { .. } | Rejection::QueueFull { .. } => {
             Status::resource_exhausted(text)
         }
+        Rejection::TooManyKeys | Rejection::KeysTooLarge => {
+            refusal_of_key(Status::resource_exhausted(text))
+        }
         Rejection::UnknownCommand => Status::internal(text),
         Rejection::NotFailed { .. }
         | Rejection::HubFrozen
+        | Rejection::Ended { .. }
+        | Rejection::Terminating { .. }
+        | Rejection::KeyReused { .. }
         | Rejection::NotEnded { .. }
         | Rejection::LocksLost { .. }
         | Rejection::InstanceChanged { .. }
@@ -42,6 +48,12 @@ pub(crate) fn from_rejection(rejection: Rejection) -> Status {
             Status::failed_precondition(text)
         }
     }
+}
+
+/// Marks an error that only the idempotency key of a request has caused (R10.9).
+pub(super) fn refusal_of_key(mut status: Status) -> Status {
+    status.metadata_mut().insert(durahub_proto::KEY_REFUSED_TRAILER, MetadataValue::from(1));
+    status
 }
 
 /// Returns the gRPC status for a command or read that the cluster could not execute.

@@ -49,7 +49,7 @@ impl AuditSubject {
     /// Sets the instance for the audit line. Only the first call of this function has an effect.
     pub fn set_instance(&self, instance: &str) {
         if !instance.is_empty() {
-            let _ = self.0.instance.set(instance.to_owned());
+            let _ = self.0.instance.set(instance.chars().take(AUDITED_TEXT_MAX).collect());
         }
     }
 
@@ -241,7 +241,7 @@ pub(crate) struct AuditLine<'a> {
 impl AuditLine<'_> {
     /// Sets the instance or node that the request is about. Only the first subject that is not empty counts.
     pub(crate) fn set_subject(&self, subject: &str) {
-        self.subject.set_instance(&subject.chars().take(AUDITED_TEXT_MAX).collect::<String>());
+        self.subject.set_instance(subject);
     }
 
     pub(crate) fn set_code(&mut self, code: Code) {

@@ -62,6 +62,33 @@ pub(crate) struct StreamAuthorization {
     is_revoked: watch::Sender<bool>,
 }
 
+impl Authorizer {
+    /// Waits until a request of the HTTP port is no longer allowed. Returns the status with which it must end.
+    pub(crate) async fn wait_until_revoked(
+        &self,
+        call: Option<&'static CallRule>,
+        hub: &str,
+        authorization: Option<HeaderValue>,
+        connection: &ConnectionInfo,
+    ) -> Status {
+        let Some(call) = call.filter(|_| !self.is_open()) else {
+            return std::future::pending().await;
+        };
+        let [is_expired, is_revoked] = [false; 2].map(watch::Sender::new);
+        let request = StreamAuthorization {
+            authorizer: self.clone(),
+            call,
+            hub: hub.to_owned(),
+            authorization,
+            worker: None,
+            connection: Some(connection.clone()),
+            is_expired,
+            is_revoked,
+        };
+        Box::pin(request.wait_until_revoked()).await
+    }
+}
+
 impl StreamAuthorization {
     /// Keeps the credentials of a long-lived call, so that they can be checked again later. Returns `None` for a short
     /// call. Also returns `None` if the server needs no credentials.
@@ -153,7 +180,8 @@ impl StreamAuthorization {
     /// Checks whether a long-lived call is still allowed. Returns the expiry time of the caller's token, if it has one.
     fn check(&mut self, now: i64) -> Result<Option<i64>, Denial> {
         // Autoscalers and tools keep their calls open for ever, and lose nothing when a call ends.
-        let has_work = self.call.path.starts_with("/TaskHubSidecarService/");
+        let has_work =
+            !["/externalscaler.", "/grpc."].iter().any(|it| self.call.path.starts_with(it));
         let expiry = if has_work { Expiry::Ignored } else { Expiry::Checked };
         let identity = self.identity(self.authorization.as_ref(), expiry)?;
         // Only the worker itself may renew its stream. Otherwise a stolen token would be valid while others work.

@@ -3,9 +3,9 @@
 use std::io::IsTerminal as _;
 
 use anyhow::Context as _;
-use serde_json::Value;
 
 use super::failure::{Failure, Reason};
+use crate::api::model::Count;
 use crate::telemetry::logs;
 
 /// Whether a person can answer a question.
@@ -32,11 +32,11 @@ pub(super) fn ask(question: &str, change: &str) -> anyhow::Result<()> {
 
 /// Asks before the deletion of instances, unless the server has counted none. A failed count must not prevent a purge.
 pub(super) fn ask_to_delete(
-    count: anyhow::Result<Value>,
+    count: anyhow::Result<Count>,
     task_hub: &str,
     change: &str,
 ) -> anyhow::Result<()> {
-    let amount = match count.map(|it| (it["count"].as_u64().unwrap_or(0), it["next"].is_null())) {
+    let amount = match count.map(|it| (it.count, it.next.is_none())) {
         Ok((0, true)) => return Ok(()),
         Ok((count, is_exact)) => super::output::instances_count(count, is_exact),
         Err(_) => "an unknown number of instances".to_owned(),

@@ -1,4 +1,4 @@
-//! `durahub entity`: shows the state of entities and the owners of their locks, and signals entities.
+//! `durahub entity`: shows the state of entities and the owners of their locks, and signals and calls entities.
 
 use clap::Subcommand;
 use durahub_proto::own::entity_service_client::EntityServiceClient;
@@ -10,7 +10,8 @@ use super::connect::{ChangesData, Output, ServerArgs};
 use super::failure::{Failure, Reason};
 use super::instance::Input;
 use super::values::{Period, parse_future_time, parse_period, parse_time};
-use super::{json, output};
+use super::{call, json, output};
+use crate::api::model::EntityDetails;
 use crate::clock;
 
 /// Maximum number of entities that the command requests in one page.
@@ -63,6 +64,11 @@ pub(super) enum EntityCommand {
         #[arg(long, value_name = "TIME", value_parser = parse_future_time)]
         at: Option<Timestamp>,
     },
+    /// Call an operation of an entity, and print its result.
+    ///
+    /// The operation waits behind earlier operations, and behind a lock. If it fails, the command prints its error and exits
+    /// with 7.
+    Call(call::CallArgs),
     /// List locked entities, their lock owners and the waiting orchestrations.
     ///
     /// Use this command to find the orchestration that blocks an entity.
@@ -75,7 +81,7 @@ pub(super) enum EntityCommand {
 
 impl ChangesData for EntityCommand {
     fn changes_data(&self) -> bool {
-        matches!(self, EntityCommand::Signal { .. })
+        matches!(self, EntityCommand::Signal { .. } | EntityCommand::Call(_))
     }
 }
 
@@ -109,6 +115,7 @@ pub(super) async fn run(
             };
             signal(server, task_hub, request).await
         }
+        EntityCommand::Call(args) => call::run(server, task_hub, args).await,
         EntityCommand::Locks { prefix } => locks(server, task_hub, prefix).await,
     }
 }
@@ -127,8 +134,8 @@ async fn get(server: &ServerArgs, hub: &str, id: &str) -> anyhow::Result<()> {
     let mut own = EntityServiceClient::new(server.connect(Some(hub)).await?);
     let details =
         own.get_entity_details(own::GetEntityDetailsRequest { entity_id: id.to_owned() }).await;
-    let details = json::parse(details).unwrap_or_default();
-    let (failed, lock_waiting) = (&details["failedSignals"], &details["lock"]["waitingCount"]);
+    let details: EntityDetails = json::parse(details).unwrap_or_default();
+    let lock_requests = details.lock.map_or(0, |lock| lock.waiting_count);
     match server.output {
         Output::Table => {
             let mut rows = vec![
@@ -143,28 +150,24 @@ async fn get(server: &ServerArgs, hub: &str, id: &str) -> anyhow::Result<()> {
             };
             text("Locked by", &entity.locked_by);
             text("State", &entity.serialized_state);
-            rows.extend(
-                (lock_waiting.as_u64() > Some(0))
-                    .then(|| ("Lock requests", json::cell(lock_waiting))),
-            );
-            rows.extend(failed.is_object().then(|| {
-                let [count, operation, kind, message] =
-                    ["count", "operation", "errorType", "errorMessage"]
-                        .map(|it| json::cell(&failed[it]));
-                (
-                    "Failed signals",
-                    format!(
-                        "{count}; the last was {operation} at {}: {kind}: {message}",
-                        json::time(&failed["lastAt"])
-                    ),
-                )
+            rows.extend((lock_requests > 0).then(|| ("Lock requests", lock_requests.to_string())));
+            rows.extend(details.failed_signals.map(|failed| {
+                let text = format!(
+                    "{}; the last was {} at {}: {}: {}",
+                    failed.count,
+                    failed.operation,
+                    json::time(failed.last_at),
+                    failed.error_type,
+                    failed.error_message.unwrap_or_default()
+                );
+                ("Failed signals", output::escape_controls(&text))
             }));
             output::print(&output::pairs(&rows))
         }
         Output::Json => {
             let mut json = entity_json(&entity);
-            if failed.is_object() {
-                json["failedSignals"] = failed.clone();
+            if let Some(failed) = details.failed_signals {
+                json["failedSignals"] = json!(failed);
             }
             output::print_json(&json)
         }

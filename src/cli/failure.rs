@@ -18,8 +18,8 @@ pub(super) const EXIT_CODES: &str = "Exit codes:
   4  the server refused the request, for example because of the state of the instance
   5  the server is not reachable or not ready
   6  the caller is not authenticated or has no permission
-  7  the instance has ended, but its status is not Completed
-  8  the instance did not reach the awaited state within --timeout
+  7  the instance has ended, but its status is not Completed, or the called operation has failed
+  8  the awaited state or answer did not come within --timeout
   9  the command changed nothing, for example because the instance has already ended;
      with --idempotent, the code is 0 if the wanted state exists already";
 

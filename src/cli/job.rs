@@ -1,5 +1,6 @@
 //! `durahub job`: applies one action to all orchestrations that match a filter. It prints the JSON of the REST API.
 
+use std::collections::BTreeMap;
 use std::io::IsTerminal as _;
 use std::time::Duration;
 
@@ -8,15 +9,18 @@ use clap::{Args, Subcommand};
 use durahub_proto::own;
 use durahub_proto::own::job_service_client::JobServiceClient;
 use prost_types::Timestamp;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::connect::{ChangesData, Connection, Output, ServerArgs};
 use super::failure::{Failure, Reason};
 use super::instance::{Input, Reconnect};
-use super::json::{cell, items, parse, time};
+use super::json::{self, cell, parse};
 use super::values::{filter_text, parse_time};
 use super::{confirm, output};
-use crate::api::model::Action;
+use crate::api::model::{
+    Action, CreatedJob, DryRun, InstanceStatus, Items, Job, JobPhase, JobRequest, Skipped,
+};
+use crate::input::choice::one_of;
 use crate::input::words::{clean, words};
 use crate::telemetry::logs;
 
@@ -25,6 +29,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const POLLS_PER_LINE: usize = 20;
 /// Width of the progress bar in characters.
 const BAR: u64 = 30;
+
+/// The phases in which a job makes progress by itself.
+const ACTIVE: [JobPhase; 2] = [JobPhase::Waiting, JobPhase::Running];
 
 const EXAMPLES: &str = "Examples:
   durahub job create rewind error:TaxServiceError --dry-run
@@ -130,7 +137,7 @@ impl ChangesData for JobCommand {
 
 impl CreateArgs {
     /// Returns the body of the REST request. Refuses an option that the action would ignore.
-    fn request(&self) -> anyhow::Result<Value> {
+    fn request(&self) -> anyhow::Result<JobRequest> {
         let (action, input) =
             (self.action.as_str(), self.input.clone().payload()?.map(String::from));
         for (option, is_set, actions) in [
@@ -168,21 +175,21 @@ impl CreateArgs {
             )
             .into());
         }
-        let mut request = json!({
-            "action": action, "q": filter, "asOf": self.as_of.map(|it| it.to_string()), "rate": self.rate,
-            "recursive": self.recursive, "newId": self.new_id, "event": self.event, "step": self.to, "payload": input.or(reason),
-        });
-        // An older server refuses these fields.
-        for (field, is_set, value) in [
-            ("repeatFailed", self.repeat_failed, json!(true)),
-            ("shiftTimers", self.shift_timers, json!(true)),
-            ("dropEvents", !self.drop_event.is_empty(), json!(self.drop_event)),
-        ] {
-            if is_set {
-                request[field] = value;
-            }
-        }
-        Ok(request)
+        Ok(JobRequest {
+            action: one_of(action, &Action::ALL, Action::name).map_err(anyhow::Error::msg)?,
+            q: filter,
+            dry_run: false,
+            as_of: self.as_of.map(Into::into),
+            rate: self.rate,
+            recursive: self.recursive,
+            new_id: self.new_id,
+            event: self.event.clone(),
+            step: self.to.clone(),
+            payload: input.or(reason),
+            repeat_failed: self.repeat_failed,
+            shift_timers: self.shift_timers,
+            drop_events: self.drop_event.clone(),
+        })
     }
 }
 
@@ -204,12 +211,12 @@ pub(super) async fn run(
             jobs.get(number).await.and_then(|job| jobs.print(&job))
         }
         JobCommand::Get { number, watch: true } => jobs.watch(number).await,
-        JobCommand::Pause(Number { number }) => jobs.change(number, "pause", &["paused"]).await,
-        JobCommand::Resume(Number { number }) => {
-            jobs.change(number, "resume", &["waiting", "running"]).await
+        JobCommand::Pause(Number { number }) => {
+            jobs.change(number, "pause", &[JobPhase::Paused]).await
         }
+        JobCommand::Resume(Number { number }) => jobs.change(number, "resume", &ACTIVE).await,
         JobCommand::Stop(Number { number }) => {
-            jobs.change(number, "stop", &["stopped", "finished"]).await
+            jobs.change(number, "stop", &[JobPhase::Stopped, JobPhase::Finished]).await
         }
     }
 }
@@ -223,15 +230,15 @@ struct Jobs<'a> {
 impl Jobs<'_> {
     async fn create(&mut self, args: &CreateArgs) -> anyhow::Result<()> {
         let mut request = args.request()?;
-        let found =
-            parse(self.rpc.preview_job(own::JobRequest { json: request.to_string() }).await)?;
-        items(&found["notes"]).iter().for_each(|note| output::note(&cell(note)));
-        let (affected, is_exact) = (number(&found["affected"]), found["isExact"] == true);
+        let encoded = |request: &JobRequest| own::JobRequest { json: json!(request).to_string() };
+        let found: DryRun = parse(self.rpc.preview_job(encoded(&request)).await)?;
+        found.notes.iter().for_each(|note| output::note(note));
+        let DryRun { affected, is_exact, .. } = found;
         let targets = output::instances_count(affected, is_exact);
         let preview =
             format!("{}\nThe job would {} {targets}.\n", dry_run_text(&found), args.action);
         match (args.dry_run, self.server.output) {
-            (true, Output::Json) => return output::print_json(&found),
+            (true, Output::Json) => return json::print(&found),
             (true, Output::Table) => return output::print(&preview),
             (false, _) => logs::print_error(&preview),
         }
@@ -241,15 +248,13 @@ impl Jobs<'_> {
                 "nothing has changed: no matching instance allows this action",
             );
             // A refused repair leaves its instance in a state that nobody wants.
-            return Ok(failure.unless(self.server.idempotent && number(&found["refused"]) == 0)?);
+            return Ok(failure.unless(self.server.idempotent && found.refused == 0)?);
         }
         if !args.yes {
             confirm::ask(&format!("Create this job in task hub {}?", self.task_hub), "job")?;
         }
-        request["asOf"] = found["asOf"].clone();
-        let created =
-            parse(self.rpc.create_job(own::JobRequest { json: request.to_string() }).await)?;
-        let job = number(&created["number"]) as u32;
+        request.as_of = Some(found.as_of);
+        let CreatedJob { number: job } = parse(self.rpc.create_job(encoded(&request)).await)?;
         logs::print_error(&format!(
             "job {job} begins in ten seconds; `durahub job stop {job}` ends it, and Ctrl-C does not\n"
         ));
@@ -260,15 +265,20 @@ impl Jobs<'_> {
         }
     }
 
-    async fn get(&mut self, number: u32) -> anyhow::Result<Value> {
+    async fn get(&mut self, number: u32) -> anyhow::Result<Job> {
         parse(self.rpc.get_job(own::GetJobRequest { number }).await)
     }
 
     /// `phases` are those in which the action changes nothing.
-    async fn change(&mut self, number: u32, action: &str, phases: &[&str]) -> anyhow::Result<()> {
+    async fn change(
+        &mut self,
+        number: u32,
+        action: &str,
+        phases: &[JobPhase],
+    ) -> anyhow::Result<()> {
         let mut job = self.get(number).await?;
-        let phase = cell(&job["phase"]);
-        if phases.contains(&phase.as_str()) {
+        let phase = json::name(job.phase);
+        if phases.contains(&job.phase) {
             Failure::new(
                 Reason::Unchanged,
                 format!("nothing has changed: job {number} is {phase}"),
@@ -288,15 +298,15 @@ impl Jobs<'_> {
     async fn watch(&mut self, number: u32) -> anyhow::Result<()> {
         let (is_terminal, mut reconnect) = (std::io::stderr().is_terminal(), Reconnect::default());
         for poll in 0.. {
-            let job = match self.rpc.get_job(own::GetJobRequest { number }).await {
+            let job: Job = match self.rpc.get_job(own::GetJobRequest { number }).await {
                 Err(status) => {
                     reconnect.wait_after(status).await?;
                     continue;
                 }
                 answer => parse(answer)?,
             };
-            let phase = cell(&job["phase"]);
-            let has_ended = !["waiting", "running"].contains(&phase.as_str());
+            let phase = json::name(job.phase);
+            let has_ended = !ACTIVE.contains(&job.phase);
             if is_terminal {
                 logs::print_error(&format!(
                     "\r{}\x1b[K{}",
@@ -308,7 +318,10 @@ impl Jobs<'_> {
             }
             if has_ended {
                 self.print(&job)?;
-                anyhow::ensure!(phase == "finished", "job {number} was {phase} before its end");
+                anyhow::ensure!(
+                    job.phase == JobPhase::Finished,
+                    "job {number} was {phase} before its end"
+                );
                 break;
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -317,92 +330,90 @@ impl Jobs<'_> {
     }
 
     async fn list(&mut self) -> anyhow::Result<()> {
-        let list = parse(self.rpc.list_jobs(own::ListJobsRequest {}).await)?;
+        let list: Items<Job> = parse(self.rpc.list_jobs(own::ListJobsRequest {}).await)?;
         if self.server.output == Output::Json {
-            return output::print_json(&list);
+            return json::print(&list);
         }
         let head = ["JOB", "ACTION", "STATE", "MATCHES", "CHANGED", "SKIPPED", "USER", "FILTER"];
-        output::print(&output::list(head, items(&list["items"]), |job| {
-            ["number", "action", "phase", "matches", "changed", "skipped", "createdBy", "q"]
-                .map(|field| cell(&job[field]))
+        output::print(&output::list(head, &list.items, |job| {
+            [
+                job.number.to_string(),
+                job.action.name().to_owned(),
+                json::name(job.phase),
+                job.matches.to_string(),
+                job.changed.to_string(),
+                job.skipped.to_string(),
+                output::escape_controls(&job.created_by),
+                output::escape_controls(&job.q),
+            ]
         }))
     }
 
-    fn print(&self, job: &Value) -> anyhow::Result<()> {
+    fn print(&self, job: &Job) -> anyhow::Result<()> {
         if self.server.output == Output::Json {
-            return output::print_json(job);
+            return json::print(job);
         }
-        let result = job["resultFilter"].as_str().filter(|_| number(&job["changed"]) > 0);
+        let result = job.result_filter.as_ref().filter(|_| job.changed > 0);
+        let result =
+            result.map(|it| format!("durahub instance list '{it}' --task-hub {}", self.task_hub));
+        let creator = output::escape_controls(&job.created_by);
         let mut rows = vec![
-            ("Job", cell(&job["number"])),
-            ("Action", cell(&job["action"])),
-            ("Filter", cell(&job["q"])),
-            ("Event", cell(&job["event"])),
-            ("Step", cell(&job["step"])),
-            ("State", cell(&job["phase"])),
-            ("Matches", output::instances_count(number(&job["matches"]), job["isExact"] == true)),
-            ("Changed", cell(&job["changed"])),
-            ("Skipped", cell(&job["skipped"])),
-            ("Created", format!("{} by {}", time(&job["createdAt"]), cell(&job["createdBy"]))),
-            (
-                "Result",
-                result
-                    .map(|it| format!("durahub instance list '{it}' --task-hub {}", self.task_hub))
-                    .unwrap_or_default(),
-            ),
+            ("Job", job.number.to_string()),
+            ("Action", job.action.name().to_owned()),
+            ("Filter", output::escape_controls(&job.q)),
+            ("Event", cell(&job.event)),
+            ("Step", cell(&job.step)),
+            ("State", json::name(job.phase)),
+            ("Matches", output::instances_count(job.matches, job.is_exact)),
+            ("Changed", job.changed.to_string()),
+            ("Skipped", job.skipped.to_string()),
+            ("Created", format!("{} by {creator}", json::time(job.created_at))),
+            ("Result", result.unwrap_or_default()),
         ];
         rows.retain(|(_, value)| !value.is_empty());
-        output::print(&(output::pairs(&rows) + &skipped(&job["skippedInstances"])))
+        output::print(&(output::pairs(&rows) + &skipped(&job.skipped_instances)))
     }
 }
 
-fn number(value: &Value) -> u64 {
-    value.as_u64().unwrap_or(0)
-}
-
-fn progress(job: &Value) -> String {
-    let done = number(&job["changed"]) + number(&job["skipped"]);
-    let all = number(&job["matches"]).max(done);
-    let filled = if job["phase"] == "finished" { BAR } else { done * BAR / all.max(1) };
+fn progress(job: &Job) -> String {
+    let done = job.changed + job.skipped;
+    let all = job.matches.max(done);
+    let filled = if job.phase == JobPhase::Finished { BAR } else { done * BAR / all.max(1) };
     let (bar, width) = ("#".repeat(filled as usize), BAR as usize);
     format!(
         "[{bar:width$}] {done} of {}, {}",
-        output::instances_count(all, job["isExact"] == true),
-        cell(&job["phase"])
+        output::instances_count(all, job.is_exact),
+        json::name(job.phase)
     )
 }
 
-fn skipped(instances: &Value) -> String {
-    match items(instances) {
-        [] => String::new(),
-        all => {
-            "\n".to_owned()
-                + &output::list(["SKIPPED", "REASON"], all, |it| {
-                    [cell(&it["instanceId"]), cell(&it["reason"])]
-                })
-        }
+fn skipped(instances: &[Skipped]) -> String {
+    if instances.is_empty() {
+        return String::new();
     }
+    let row =
+        |it: &Skipped| [&it.instance_id, &it.reason].map(|text| output::escape_controls(text));
+    format!("\n{}", output::list(["SKIPPED", "REASON"], instances, row))
 }
 
-fn dry_run_text(found: &Value) -> String {
-    let matches = found["matches"].as_object().into_iter().flatten();
-    let matches: Vec<_> = matches.map(|(status, count)| format!("{count} {status}")).collect();
+fn dry_run_text(found: &DryRun) -> String {
+    let counts = InstanceStatus::ALL.map(|status| (status.name(), found.matches.of(status)));
+    let counts = BTreeMap::from(counts).into_iter().filter(|(_, count)| *count > 0);
+    let matches: Vec<_> = counts.map(|(status, count)| format!("{count} {status}")).collect();
     let examples: Vec<_> =
-        items(&found["examples"]).iter().map(|it| cell(&it["instanceId"])).collect();
+        found.examples.iter().map(|it| output::escape_controls(&it.instance_id)).collect();
     let mut rows =
         vec![("Matches", if matches.is_empty() { "none".to_owned() } else { matches.join(", ") })];
     rows.extend((!examples.is_empty()).then(|| ("Such as", examples.join(", "))));
-    rows.extend(items(&found["steps"]).iter().map(|step| ("Steps", cell(&step["text"]))));
-    for (field, reason) in [
+    rows.extend(found.steps.iter().map(|step| ("Steps", output::escape_controls(&step.text))));
+    for (count, reason) in [
         (
-            "skippedChildren",
+            found.skipped_children,
             "children, which their parents run again; to include them, add root:no",
         ),
-        ("refused", "whose repair is not safe"),
+        (found.refused, "whose repair is not safe"),
     ] {
-        rows.extend(
-            (number(&found[field]) > 0).then(|| ("Skips", format!("{} {reason}", found[field]))),
-        );
+        rows.extend((count > 0).then(|| ("Skips", format!("{count} {reason}"))));
     }
-    output::pairs(&rows) + &skipped(&found["refusedInstances"])
+    output::pairs(&rows) + &skipped(&found.refused_instances)
 }

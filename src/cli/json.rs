@@ -1,38 +1,73 @@
-//! Reads the answers that contain the JSON of the REST API.
+//! Reads and prints the answers that contain the JSON of the REST API. They have the types of `api::model`.
 
 use anyhow::Context as _;
 use durahub_proto::own::JsonResponse;
-use serde_json::Value;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::json;
 use tonic::{Code, Response, Status};
 
 use super::failure::{Failure, Reason};
 use super::output;
+use crate::api::model::Time;
 
-pub(super) fn parse(answer: Result<Response<JsonResponse>, Status>) -> anyhow::Result<Value> {
-    let answer = answer.map_err(|status| match status.code() {
-        Code::Unimplemented => Failure::new(
-            Reason::Refused,
-            "the server has an older version without this call; update it",
-        ),
-        _ => status.into(),
-    });
-    serde_json::from_str(&answer?.into_inner().json).context("read the server's answer")
+pub(super) fn parse<T: DeserializeOwned>(
+    answer: Result<Response<JsonResponse>, Status>,
+) -> anyhow::Result<T> {
+    decode(&text_of(answer)?)
 }
 
-/// Formats a JSON value as the cell of a table.
-pub(super) fn cell(value: &Value) -> String {
-    match value {
-        Value::Null => String::new(),
-        Value::String(text) => output::escape_controls(text),
-        other => other.to_string(),
+pub(super) fn text_of(answer: Result<Response<JsonResponse>, Status>) -> Result<String, Failure> {
+    match answer {
+        Ok(answer) => Ok(answer.into_inner().json),
+        Err(status) if status.code() == Code::Unimplemented => Err(Failure::new(
+            Reason::Refused,
+            "the server has an older version without this call; update it",
+        )),
+        Err(status) => Err(status.into()),
     }
 }
 
-/// Formats a time as the cell of a table.
-pub(super) fn time(value: &Value) -> String {
-    output::time(cell(value).parse().ok().as_ref())
+pub(super) fn decode<T: DeserializeOwned>(text: &str) -> anyhow::Result<T> {
+    serde_json::from_str(text)
+        .context("cannot read the server's answer; use the program of the server's version")
 }
 
-pub(super) fn items(value: &Value) -> &[Value] {
-    value.as_array().map_or(&[], Vec::as_slice)
+/// Prints an answer with its fields in the order of the alphabet.
+pub(super) fn print(answer: &impl Serialize) -> anyhow::Result<()> {
+    output::print_json(&json!(answer))
+}
+
+/// Returns the name that JSON has for the value of an enum.
+pub(super) fn name(value: impl Serialize) -> String {
+    json!(value).as_str().unwrap_or_default().to_owned()
+}
+
+/// Formats a text that may be missing as the cell of a table.
+pub(super) fn cell(text: &Option<String>) -> String {
+    output::escape_controls(text.as_deref().unwrap_or_default())
+}
+
+/// Formats a time as the cell of a table.
+pub(super) fn time(time: impl Into<Option<Time>>) -> String {
+    output::time(time.into().map(Into::into).as_ref())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::model::Count;
+
+    #[test]
+    fn a_missing_field_is_an_error_and_an_unknown_one_is_not() {
+        assert_eq!(decode::<Count>(r#"{"count": 3, "later": 1}"#).unwrap().count, 3);
+        assert!(format!("{:#}", decode::<Count>("{}").unwrap_err()).contains("`count`"));
+    }
+
+    #[test]
+    fn each_time_of_a_server_can_be_read() {
+        for time in [i64::MIN, 0, 1_700_000_000_123_456_789, i64::MAX].map(Time) {
+            assert_eq!(decode::<Time>(&json!(time).to_string()).unwrap(), time);
+        }
+    }
 }

@@ -17,6 +17,7 @@
 
 mod backup;
 mod bench;
+mod call;
 mod client_args;
 mod cluster;
 mod compact;
@@ -111,7 +112,7 @@ enum Command {
     Instance(connect::InHub<instance::InstanceCommand>),
     /// Apply one action to many instances, with a dry run.
     Job(connect::InHub<job::JobCommand>),
-    /// Show and signal entities, and show their locks.
+    /// Show, signal and call entities, and show their locks.
     Entity(connect::InHub<entity::EntityCommand>),
     /// Start orchestrations at planned times.
     Schedule(connect::InHub<schedule::ScheduleCommand>),

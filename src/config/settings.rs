@@ -183,6 +183,12 @@ settings! {
         /// Maximum number of activities, timers and child orchestrations that one orchestration waits for; one more
         /// makes the orchestration fail. Raise it for a larger fan-out.
         max_pending_per_instance: u32 = 100_000, limit(), reload: true;
+        /// Maximum number of idempotency keys of one task hub; the node refuses further keys. Each partition has an equal
+        /// share. Raise it for more events and calls within retention.idempotency_keys.
+        max_idempotency_keys: u32 = 10_000_000, limit(), reload: true;
+        /// Maximum size of the idempotency keys and stored answers of one task hub; the node refuses further keys. Each
+        /// partition has an equal share. Raise it for large answers of entities.
+        max_idempotency_bytes: ByteSize = gib(2), within(kib(1)..=gib(1024)), reload: true;
         /// Maximum size of the history in a work item. Workers request a larger history with a separate call, if they
         /// support this. Lower it for smaller work items.
         stream_history_above: ByteSize = mib(1), within(kib(1)..=mib(3));
@@ -272,6 +278,9 @@ settings! {
         /// Time for which terminated instances are kept, if their task hub has no retention of its own. Set it to save
         /// disk space. Use the same value on all nodes. off: forever.
         terminated: Option<Duration> = None, or("off", within(SECOND..=TEN_YEARS)), reload: true;
+        /// Time for which the idempotency key of an event or of an entity's call is kept, together with the answer. Raise
+        /// it for senders that repeat a request later.
+        idempotency_keys: Duration = DAY, within(SECOND..=TEN_YEARS), reload: true;
     }
 
     /// Scheduled backups, and the restore at the first start.

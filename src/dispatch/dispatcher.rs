@@ -169,18 +169,20 @@ impl Dispatcher {
                     self.limiter.check_instance_permit(&at);
                     self.histories.remove(&at);
                 }
-                self.watchers.notify_changed(&at, status);
+                self.watchers.notify_changed(at, status);
             }
             Effect::InstanceGone { at } => {
                 self.limiter.check_instance_permit(&at);
-                self.watchers.notify_deleted(&at);
+                self.watchers.notify_deleted(at);
             }
+            Effect::CallAnswered { at, id } => self.watchers.notify_answered(at, id),
             Effect::LimitsChanged => self.limiter.limits_changed.notify_one(),
             Effect::CounterChanged { hub, key } => self.limiter.counter_changed(hub, key),
             Effect::HubGone { hub } => {
                 self.queues.delete_hub(hub);
                 self.limiter.free_hub_permits(hub);
                 self.metrics.forget(hub);
+                self.watchers.notify_hub_deleted(hub);
             }
             Effect::InstanceStarted { hub } => self.metrics.for_hub(hub).started.increment(1),
             Effect::InstanceEnded { hub, status, nanos } => {

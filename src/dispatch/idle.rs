@@ -43,7 +43,10 @@ pub(crate) fn idle_state(dispatcher: &Dispatcher) -> Option<IdleState> {
 pub(crate) fn next_event(dispatcher: &Dispatcher) -> Option<i64> {
     let of_partitions = dispatcher.partitions.all().iter().filter_map(|partition| {
         partition.try_read_stale(|rows| {
-            [read::next_due(&EngineView(rows)), read::next_schedule_due(&EngineView(rows))]
+            [
+                read::next_due_of_instances(&EngineView(rows)),
+                read::next_schedule_due(&EngineView(rows)),
+            ]
         })
     });
     of_partitions.flatten().chain([dispatcher.limiter.next_search()]).flatten().min()

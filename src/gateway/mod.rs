@@ -27,11 +27,15 @@ mod sidecar;
 mod unreadable;
 mod work_items;
 
+use std::time::Duration;
+
+use durahub_proto::{KEY_HEADER, KEY_SECONDS_HEADER};
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
 use crate::admission::throttle::RequestReservation;
 use crate::api::Api;
+use crate::api::keyed_requests::IdempotencyKey;
 use crate::auth::DEFAULT_HUB;
 use crate::engine::HubId;
 
@@ -70,6 +74,22 @@ async fn open_call<T>(
     let hub = resolve_hub(api, request.metadata()).await?;
     let reservation = RequestReservation::of(request.extensions());
     Ok((hub, request.into_inner(), reservation))
+}
+
+/// Returns the idempotency key in the headers of a call (R10.9).
+fn idempotency_key(headers: &MetadataMap) -> Result<Option<IdempotencyKey>, Status> {
+    let Some(key) = headers.get(KEY_HEADER) else { return Ok(None) };
+    let mut key = IdempotencyKey::new(key.as_bytes())?;
+    if let Some(seconds) = headers.get(KEY_SECONDS_HEADER) {
+        let seconds = seconds.to_str().ok().and_then(|it| it.parse().ok());
+        let Some(seconds @ 1..=172_800) = seconds else {
+            return Err(Status::invalid_argument(format!(
+                "{KEY_SECONDS_HEADER}: write a number from 1 to 172800"
+            )));
+        };
+        key.lifetime = Some(Duration::from_secs(seconds));
+    }
+    Ok(Some(key))
 }
 
 /// Creates the response of a method that returns no data.

@@ -1,6 +1,7 @@
 //! Durahub's own gRPC services. The command line calls them.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use durahub_proto::own;
 use durahub_proto::own::entity_service_server::EntityService;
@@ -8,14 +9,21 @@ use durahub_proto::own::instance_service_server::InstanceService;
 use durahub_proto::own::schedule_service_server::ScheduleService;
 use durahub_proto::own::task_hub_service_server::TaskHubService;
 use durahub_proto::own::time_service_server::TimeService;
+use futures::FutureExt as _;
+use serde::de::DeserializeOwned;
+use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
 use super::sidecar::audit_subject;
-use super::{RpcResult, empty_response, hub_name, open_call};
+use super::{RpcResult, empty_response, hub_name, idempotency_key, open_call};
 use crate::admission::throttle::RequestReservation;
 use crate::api::Api;
+use crate::api::changes::{Actor, CallRequest, Change, Outcome, step_subject};
 use crate::api::hub_settings::retention_values;
-use crate::api::model::{EntityDetails, HubView, Items, ResetRequest, StepAction, StepRequest};
+use crate::api::keyed_requests::IdempotencyKey;
+use crate::api::model::{
+    EntityDetails, HubView, Items, ResetRequest, SentEvent, StepAction, StepRequest, excerpt,
+};
 use crate::auth::{AuditSubject, Identity};
 
 /// Implements all of Durahub's own services.
@@ -36,6 +44,24 @@ impl OwnServices {
         Ok((self.0.view(&name, true).await?, request, reservation))
     }
 
+    /// Makes the change that `describe` reads from the message of a call. The layers have already checked the role.
+    pub(super) async fn apply<T>(
+        &self,
+        request: Request<T>,
+        describe: impl FnOnce(T) -> Result<Change, Status>,
+    ) -> Result<(HubView, Outcome, RequestReservation), Status> {
+        let (headers, extensions, message) = request.into_parts();
+        let change = describe(message)?;
+        AuditSubject::of(&extensions).set_instance(&change.call().1);
+        let user = extensions.get::<Arc<Identity>>().cloned();
+        let (hub, (), reservation) =
+            self.view(Request::from_parts(headers, extensions, ())).await?;
+        let actor =
+            Actor { api: &self.0, name: user.as_ref().map_or("", |it| &it.name), cluster: None };
+        let outcome = change.execute(actor, &hub.name).boxed().await?;
+        Ok((hub, outcome, reservation))
+    }
+
     pub(super) async fn respond_with_json(
         &self,
         reservation: &RequestReservation,
@@ -44,6 +70,22 @@ impl OwnServices {
         let reserved = self.0.reserve_response(reservation).await?;
         Ok(reserved
             .respond(own::JsonResponse { json: serde_json::json!(answer.await?).to_string() }))
+    }
+}
+
+/// Reads a field that contains the body of a request to the REST API.
+pub(super) fn parse_json<T: DeserializeOwned>(json: &str) -> Result<T, Status> {
+    let invalid = |error: serde_json::Error| {
+        Status::invalid_argument(format!("json: {}", excerpt(&error.to_string())))
+    };
+    serde_json::from_str(json).map_err(invalid)
+}
+
+/// Returns the idempotency key from the field of a message, or else from the headers. Only a field can contain any text.
+fn key_of(field: Option<&str>, headers: &MetadataMap) -> Result<Option<IdempotencyKey>, Status> {
+    match field {
+        Some(key) => IdempotencyKey::new(key.as_bytes()).map(Some),
+        None => idempotency_key(headers),
     }
 }
 
@@ -197,14 +239,40 @@ impl InstanceService for OwnServices {
         request: Request<own::ControlStepRequest>,
     ) -> RpcResult<own::ControlStepResponse> {
         let own::ControlStepRequest { instance_id, step, action, .. } = request.get_ref();
-        AuditSubject::of(request.extensions())
-            .set_instance(&format!("{instance_id}, step {step:.200}, {action:.20}"));
-        let (hub, request, _reservation) = self.view(request).await?;
-        let own::ControlStepRequest { instance_id, step, action, result, error, no_retry } =
-            request;
-        let action = StepAction::from_name(&action)?;
-        let request = StepRequest { action, result, error, no_retry, execution_id: None };
-        Box::pin(hub.control_step(&instance_id, &step, request)).await.map(Response::new)
+        // A call with an unknown action is audited too.
+        AuditSubject::of(request.extensions()).set_instance(&step_subject(
+            instance_id,
+            step,
+            action,
+        ));
+        let describe = |request| {
+            let own::ControlStepRequest { instance_id, step, action, result, error, no_retry } =
+                request;
+            let action = StepAction::from_name(&action)?;
+            let request = StepRequest { action, result, error, no_retry, execution_id: None };
+            Ok(Change::Step { id: instance_id, step, request })
+        };
+        let (_, outcome, _) = self.apply(request, describe).await?;
+        Ok(Response::new(own::ControlStepResponse { step: outcome.step, notes: outcome.warnings }))
+    }
+
+    async fn send_event(
+        &self,
+        request: Request<own::SendEventRequest>,
+    ) -> RpcResult<own::JsonResponse> {
+        let key = key_of(request.get_ref().idempotency_key.as_deref(), request.metadata())?;
+        let describe = |it: own::SendEventRequest| {
+            Ok(Change::Event {
+                request: parse_json(&it.json)?,
+                id: it.instance_id,
+                name: it.name,
+                key,
+            })
+        };
+        let (_, Outcome { instance_id, has_started, .. }, reservation) =
+            self.apply(request, describe).await?;
+        self.respond_with_json(&reservation, async { Ok(SentEvent { instance_id, has_started }) })
+            .await
     }
 }
 
@@ -220,6 +288,24 @@ impl EntityService for OwnServices {
             hub.entity(&request.entity_id).await.map(|it| EntityDetails { state: None, ..it })
         };
         self.respond_with_json(&reservation, details).await
+    }
+
+    async fn call_entity(
+        &self,
+        request: Request<own::CallEntityRequest>,
+    ) -> RpcResult<own::JsonResponse> {
+        let message = request.get_ref();
+        let key = key_of(message.idempotency_key.as_deref(), request.metadata())?;
+        let entity = message.entity_id.clone();
+        let time = message.wait_milliseconds.map_or(Duration::MAX, Duration::from_millis);
+        let describe = |it: own::CallEntityRequest| {
+            let request = CallRequest { input: it.input };
+            Ok(Change::Call { id: it.entity_id, operation: it.operation, request, key })
+        };
+        let (hub, outcome, reservation) = self.apply(request, describe).await?;
+        reservation.release_message();
+        let call = hub.accepted_call(&entity, &outcome.call_id, time).await?;
+        self.respond_with_json(&reservation, async { Ok(call) }).await
     }
 
     async fn list_entity_locks(

@@ -9,7 +9,7 @@ use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
 use super::encoded_streams::Messages;
-use super::{RpcResult, empty_response, hub_name, open_call, resolve_hub};
+use super::{RpcResult, empty_response, hub_name, idempotency_key, open_call, resolve_hub};
 use crate::api::{Api, WaitCondition, WorkKind, call_spans};
 use crate::auth::AuditSubject;
 
@@ -66,6 +66,9 @@ impl TaskHubSidecarService for SidecarService {
         if let Some(extensions) = self.0.extensions() {
             extensions.announce(&mut response);
         }
+        if self.0.knows_keys() {
+            response.metadata_mut().insert(durahub_proto::KNOWS_KEYS_HEADER, 1.into());
+        }
         Ok(response)
     }
 
@@ -110,7 +113,11 @@ impl TaskHubSidecarService for SidecarService {
         request: Request<wire::RaiseEventRequest>,
     ) -> RpcResult<wire::RaiseEventResponse> {
         let hub = resolve_hub(&self.0, request.metadata()).await?;
-        self.0.raise(hub, request.into_inner()).await.map(empty_response)
+        match idempotency_key(request.metadata())? {
+            Some(key) => Box::pin(self.0.raise_once(hub, request.into_inner(), key)).await,
+            None => self.0.raise(hub, request.into_inner()).await,
+        }
+        .map(empty_response)
     }
 
     async fn terminate_instance(

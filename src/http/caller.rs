@@ -7,12 +7,16 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use axum::http::request::Parts;
-use axum::http::{Extensions, header};
+use axum::http::{Extensions, HeaderValue, header};
 use bytes::Bytes;
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use tonic::Status;
+use tokio::sync::OwnedSemaphorePermit;
+use tonic::{Code, Status};
 
 use super::{Backend, HttpState, cookies};
+use crate::api::changes::{Actor, Change, Outcome};
 use crate::api::model::{Cluster, HubView, TaskHub};
 use crate::auth::call_authorization::{AuditLine, credentials};
 use crate::auth::{Identity, rule_named};
@@ -28,9 +32,12 @@ pub(super) struct Caller {
     pub(super) identity: Arc<Identity>,
     /// Whether the credentials come from the login cookie.
     pub(super) has_cookie: bool,
+    /// The header `Authorization`, or the same value from the cookie.
+    authorization: Option<HeaderValue>,
     connection: ConnectionInfo,
     /// The reservations of the throttle. They are released at the end of the request.
     reservations: Mutex<Vec<Box<dyn Any + Send>>>,
+    body_memory: Mutex<Vec<OwnedSemaphorePermit>>,
 }
 
 impl Caller {
@@ -58,8 +65,12 @@ impl Caller {
             backend: backend.clone(),
             identity,
             has_cookie: cookie.is_some(),
+            authorization: credentials
+                .authorization
+                .and_then(|it| HeaderValue::from_bytes(it).ok()),
             connection,
             reservations: Mutex::default(),
+            body_memory: Mutex::default(),
         })
     }
 
@@ -89,7 +100,53 @@ impl Caller {
     pub(super) async fn open(&self, call: &str, hub: &str) -> Result<HubView, Status> {
         self.authorize(call, hub)?;
         self.count_call(hub)?;
+        self.view(hub).await
+    }
+
+    /// Opens a task hub for a request that was already authorized and counted.
+    pub(super) async fn view(&self, hub: &str) -> Result<HubView, Status> {
         self.backend.api.view(hub, self.identity.may_read(hub)).await
+    }
+
+    /// Makes a change if the caller may make it. `hub` is empty for a change of the cluster.
+    pub(super) async fn apply(&self, change: Change, hub: &str) -> Result<Outcome, Status> {
+        let (call, subject) = change.call();
+        let mut audit_line = self.authorize(call, hub)?;
+        audit_line.set_subject(&subject);
+        let result = self.execute(change, hub).boxed().await;
+        audit_line.set_subject(result.as_ref().map_or("", |outcome| &outcome.instance_id));
+        audit_line.set_code(result.as_ref().map_or_else(Status::code, |_| Code::Ok));
+        result
+    }
+
+    async fn execute(&self, change: Change, hub: &str) -> Result<Outcome, Status> {
+        self.count_call(hub)?;
+        if matches!(change, Change::Cluster(_)) {
+            self.check_operator_connection()?;
+        }
+        let Backend { api, cluster } = &*self.backend;
+        change.execute(Actor { api, name: &self.identity.name, cluster: Some(cluster) }, hub).await
+    }
+
+    /// Runs a wait in a task hub. It ends with an error if the caller loses its token, its key or its role meanwhile.
+    pub(super) async fn while_allowed<T>(
+        &self,
+        hub: &str,
+        wait: BoxFuture<'_, T>,
+    ) -> Result<T, Status> {
+        // A request that waits needs its body no longer.
+        self.body_memory.lock().clear();
+        let call = if self.identity.may_read(hub) { "GetInstance" } else { VIEW };
+        let revoked = self.port.authorizer.wait_until_revoked(
+            rule_named(call),
+            hub,
+            self.authorization.clone(),
+            &self.connection,
+        );
+        tokio::select! {
+            result = wait => Ok(result),
+            status = revoked => Err(status),
+        }
     }
 
     /// Returns the task hubs that the caller may view.
@@ -114,7 +171,7 @@ impl Caller {
     pub(super) async fn read_body(&self, body: Body) -> Result<Bytes, Status> {
         let (bytes, reservations) =
             self.port.throttle.read_http_body(&self.connection, body).await?;
-        self.reservations.lock().push(Box::new(reservations));
+        self.body_memory.lock().extend(reservations);
         Ok(bytes)
     }
 }

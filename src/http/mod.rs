@@ -11,13 +11,12 @@
 //!
 //! The probes `/livez`, `/readyz` and `/health` never need authentication. `/metrics` needs none if `auth.open_metrics`
 //! is set. The dashboard and the REST API reach data only through a [`caller`], who must have the role for each read
-//! and for each of the [`changes`]. [`protection`] refuses requests that other web sites have forged.
+//! and for each [change](crate::api::changes). [`protection`] refuses requests that other web sites have forged.
 //!
 //! The port answers from the start of the node until the end of the drain. It closes connections that do not send the
 //! headers of a request in time.
 
 mod caller;
-mod changes;
 mod cookies;
 mod dashboard;
 mod export;

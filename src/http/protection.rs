@@ -10,7 +10,7 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use tonic::Status;
 
-use super::rest::Problem;
+use super::rest::{Problem, Warnings};
 use super::{HttpState, cookies};
 use crate::tls::ConnectionInfo;
 
@@ -18,6 +18,8 @@ const CONTENT_POLICY: &str = "default-src 'none'; script-src 'self'; style-src '
                               connect-src 'self'; form-action 'self'; base-uri 'none'";
 
 /// Refuses forged requests, audits failed logins, and adds the security headers to every response.
+///
+/// It also adds the warnings of the REST API, because a layer of their own would cost each waiting request 2 KiB.
 pub(super) async fn protect(
     State(port): State<Arc<HttpState>>,
     mut request: Request,
@@ -30,6 +32,7 @@ pub(super) async fn protect(
     {
         cookies::remove_unprefixed(request.headers_mut());
     }
+    let warnings = Warnings::of(&mut request);
     let headers = request.headers();
     let is_login = request.uri().path().starts_with("/login");
     let audited = request
@@ -58,6 +61,7 @@ pub(super) async fn protect(
     };
     let policy = HeaderValue::from_str(&format!("{CONTENT_POLICY}; frame-ancestors {ancestors}"));
     let headers = response.headers_mut();
+    warnings.add_to(headers);
     headers.insert(
         header::CONTENT_SECURITY_POLICY,
         policy.expect("the configuration has checked the sites"),

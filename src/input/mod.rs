@@ -12,6 +12,7 @@ pub(crate) mod duration;
 pub(crate) mod endpoint;
 pub(crate) mod file;
 pub(crate) mod payload;
+pub(crate) mod prefer;
 pub(crate) mod shell;
 pub(crate) mod size;
 pub(crate) mod time;

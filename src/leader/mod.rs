@@ -218,6 +218,7 @@ impl PartitionLeader {
                     effect,
                     Effect::InstanceChanged { .. }
                         | Effect::InstanceGone { .. }
+                        | Effect::CallAnswered { .. }
                         | Effect::HubGone { .. }
                 )
             });

@@ -18,9 +18,23 @@ const MACOS_LIMIT: u64 = 10_240;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct OpenFiles(Option<u64>);
 
-/// Share of the available file descriptors that a port may use for connections, in eighths.
+/// Share of the available file descriptors that a port may use for connections.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Share(pub(crate) u64);
+pub(crate) struct Share {
+    eighths: u64,
+    /// Descriptors of this share that belong to another port.
+    taken: usize,
+}
+
+impl Share {
+    pub(crate) const fn eighths(eighths: u64) -> Share {
+        Share { eighths, taken: 0 }
+    }
+
+    pub(crate) fn without(self, taken: usize) -> Share {
+        Share { taken, ..self }
+    }
+}
 
 impl OpenFiles {
     /// Raises the soft limit of this process to the hard limit. If the system refuses, the soft limit does not change.
@@ -36,10 +50,11 @@ impl OpenFiles {
 
     /// Caps the connection limits of a port at its share of the file descriptors. If the cap applies, one client
     /// address gets at most half of the share, so that it cannot lock out other clients.
-    pub(crate) fn limit(self, limits: MaxConnections, Share(eighths): Share) -> MaxConnections {
+    pub(crate) fn limit(self, limits: MaxConnections, share: Share) -> MaxConnections {
         let Some(files) = self.0 else { return limits };
         let available = files - RESERVED.min(files / 4);
-        let share = usize::try_from(available * eighths / 8).unwrap_or(usize::MAX);
+        let whole = usize::try_from(available * share.eighths / 8).unwrap_or(usize::MAX);
+        let share = whole.saturating_sub(share.taken);
         let is_within = |limit: usize, maximum: usize| (1..=maximum).contains(&limit);
         if is_within(limits.total, share) {
             return limits;
@@ -60,7 +75,7 @@ mod tests {
         let limits =
             |total, per_address| MaxConnections { total, per_address, ..Default::default() };
         let usual = limits(10_000, 2_000);
-        let shares = [Share(6), Share(1), Share(1)];
+        let shares = [Share::eighths(6), Share::eighths(1), Share::eighths(1)];
         for (files, expected) in [
             (None, [usual; 3]),
             (Some(1 << 20), [usual; 3]),
@@ -74,8 +89,14 @@ mod tests {
             );
         }
         let files = OpenFiles(Some(1_024));
-        assert_eq!(files.limit(limits(0, 0), Share(6)), limits(576, 288), "0 is no limit");
-        assert_eq!(files.limit(limits(100, 0), Share(6)), limits(100, 0), "the share is larger");
-        assert_eq!(files.limit(limits(5_000, 20), Share(6)), limits(576, 20));
+        assert_eq!(files.limit(limits(0, 0), Share::eighths(6)), limits(576, 288), "0 is no limit");
+        assert_eq!(
+            files.limit(limits(100, 0), Share::eighths(6)),
+            limits(100, 0),
+            "the share is larger"
+        );
+        assert_eq!(files.limit(limits(5_000, 20), Share::eighths(6)), limits(576, 20));
+        let rest = Share::eighths(7).without(10_000);
+        assert_eq!(OpenFiles(Some(20_000)).limit(usual, rest), limits(7_052, 2_000));
     }
 }

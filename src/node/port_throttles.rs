@@ -28,10 +28,11 @@ const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// transfer. All nodes may have the same IP address.
 const PEER_LIMITS: MaxConnections =
     MaxConnections { total: 2048, per_address: 512, closes_oldest: false };
-/// How the available file descriptors are divided between the ports, in eighths.
-const GRPC_SHARE: Share = Share(6);
-const HTTP_SHARE: Share = Share(1);
-const PEER_SHARE: Share = Share(1);
+/// How the available file descriptors are divided between the ports. The HTTP port gets what the gRPC port leaves of
+/// `CLIENT_SHARE`, because each request that waits for a result needs a connection.
+const CLIENT_SHARE: Share = Share::eighths(7);
+const GRPC_SHARE: Share = Share::eighths(6);
+const PEER_SHARE: Share = Share::eighths(1);
 /// Name of the limit in log warnings, if the node refuses connections because it has too few file descriptors.
 const OPEN_FILES: &str = "open files of the process (ulimit -Hn)";
 
@@ -74,7 +75,7 @@ impl PortThrottles {
             closes_oldest: false,
         };
         let grpc = self.open_files.limit(configured, GRPC_SHARE);
-        let http = self.open_files.limit(configured, HTTP_SHARE);
+        let http = self.open_files.limit(configured, CLIENT_SHARE.without(grpc.total));
         self.grpc.set_limits(grpc);
         self.http.set_limits(MaxConnections { closes_oldest: true, ..http });
         for (is_lowered, limits) in self.is_lowered.iter().zip([grpc, http]) {

@@ -111,6 +111,11 @@ pub(crate) fn instance_policy(config: &Config, message_bytes: usize) -> Instance
         instance_id_length: limits.max_instance_id_length,
         max_deliveries: limits.max_deliveries,
         holds_nondeterminism: config.on_nondeterminism == OnNondeterminism::Hold,
+        keys: crate::policy::KeyPolicy {
+            lifetime: retention.idempotency_keys,
+            count: limits.max_idempotency_keys.into(),
+            bytes: limits.max_idempotency_bytes.0 as u64,
+        },
         retention: Retention {
             completed: retention.completed,
             failed: retention.failed,

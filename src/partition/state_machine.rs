@@ -79,7 +79,10 @@ impl StateMachine for EngineStateMachine {
     }
 
     fn is_awaited(effect: &Effect) -> bool {
-        matches!(effect, Effect::InstanceChanged { status, .. } if is_terminal(*status))
+        match effect {
+            Effect::InstanceChanged { status, .. } => is_terminal(*status),
+            effect => matches!(effect, Effect::CallAnswered { .. }),
+        }
     }
 }
 

@@ -1,4 +1,4 @@
-//! Notifies calls that wait for an instance to start or to end (contract section 2.3).
+//! Notifies calls that wait for an instance to start or to end (contract section 2.3), or for the answer of an entity.
 //!
 //! A notification means that the instance may have reached the expected status, so the call must read the instance
 //! again. A change of an instance costs nothing if no call waits for it.
@@ -10,8 +10,8 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::collections::HashMap;
-use crate::engine::InstanceKey;
 use crate::engine::state::is_terminal;
+use crate::engine::{HubId, InstanceKey};
 
 /// The status that a call waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,7 +32,17 @@ impl WaitCondition {
     }
 }
 
-type WatchList = HashMap<InstanceKey, Vec<(WaitCondition, oneshot::Sender<()>)>>;
+/// What a call waits for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Awaited {
+    Status(WaitCondition),
+    /// The answer of the entity's call with this id.
+    Answer(String),
+}
+
+/// An instance, and the id of a call if the waiters want its answer. So an answer wakes only its own waiters.
+type WatchKey = (InstanceKey, Option<String>);
+type WatchList = HashMap<WatchKey, Vec<(Option<WaitCondition>, oneshot::Sender<()>)>>;
 
 /// The waiting calls of this node.
 #[derive(Clone, Default)]
@@ -41,10 +51,14 @@ pub(crate) struct InstanceWatchers(Arc<Mutex<WatchList>>);
 impl InstanceWatchers {
     /// Registers a waiting call. The caller must register first and then read the instance, so that it cannot miss a
     /// change between the two.
-    pub(crate) fn register(&self, at: &InstanceKey, condition: WaitCondition) -> InstanceWatch {
+    pub(crate) fn register(&self, at: &InstanceKey, awaited: &Awaited) -> InstanceWatch {
+        let (key, condition) = match awaited {
+            Awaited::Status(condition) => ((at.clone(), None), Some(*condition)),
+            Awaited::Answer(id) => ((at.clone(), Some(id.clone())), None),
+        };
         let (sender, receiver) = oneshot::channel();
-        self.0.lock().entry(at.clone()).or_default().push((condition, sender));
-        InstanceWatch { all: self.clone(), at: at.clone(), receiver }
+        self.0.lock().entry(key.clone()).or_default().push((condition, sender));
+        InstanceWatch { all: self.clone(), key, receiver }
     }
 
     /// Whether a call waits for the end of any instance.
@@ -53,39 +67,46 @@ impl InstanceWatchers {
             .lock()
             .values()
             .flatten()
-            .any(|(condition, _)| *condition == WaitCondition::Completed)
+            .any(|(condition, _)| *condition == Some(WaitCondition::Completed))
     }
 
     /// Returns the number of calls that wait for an instance.
     #[cfg(test)]
     pub(crate) fn count(&self, at: &InstanceKey) -> usize {
-        self.0.lock().get(at).map_or(0, Vec::len)
+        self.0.lock().get(&(at.clone(), None)).map_or(0, Vec::len)
     }
 
     /// Notifies the calls that wait for the new status of an instance.
-    pub(crate) fn notify_changed(&self, at: &InstanceKey, status: OrchestrationStatus) {
-        let mut waiting = self.0.lock();
-        let Some(list) = waiting.get_mut(at) else { return };
-        for (_, sender) in list.extract_if(.., |(condition, _)| condition.is_met_by(status)) {
-            // The send fails if the call was cancelled.
-            let _ = sender.send(());
-        }
+    pub(crate) fn notify_changed(&self, at: InstanceKey, status: OrchestrationStatus) {
+        let (mut waiting, key) = (self.0.lock(), (at, None));
+        let Some(list) = waiting.get_mut(&key) else { return };
+        // Dropping a sender notifies its receiver.
+        list.retain(|(condition, _)| !condition.is_some_and(|it| it.is_met_by(status)));
         if list.is_empty() {
-            waiting.remove(at);
+            waiting.remove(&key);
         }
     }
 
     /// Notifies all calls that wait for an instance, because the instance was deleted (R2.37).
-    pub(crate) fn notify_deleted(&self, at: &InstanceKey) {
-        // Dropping a sender notifies its receiver.
-        self.0.lock().remove(at);
+    pub(crate) fn notify_deleted(&self, at: InstanceKey) {
+        self.0.lock().remove(&(at, None));
+    }
+
+    /// Notifies all calls of a deleted task hub.
+    pub(crate) fn notify_hub_deleted(&self, hub: HubId) {
+        self.0.lock().retain(|(at, _), _| at.hub != hub);
+    }
+
+    /// Notifies the calls that wait for the answer of an entity.
+    pub(crate) fn notify_answered(&self, at: InstanceKey, id: String) {
+        self.0.lock().remove(&(at, Some(id)));
     }
 }
 
 /// The registration of a waiting call. It ends when this value is dropped.
 pub(crate) struct InstanceWatch {
     all: InstanceWatchers,
-    at: InstanceKey,
+    key: WatchKey,
     receiver: oneshot::Receiver<()>,
 }
 
@@ -101,10 +122,10 @@ impl Drop for InstanceWatch {
     fn drop(&mut self) {
         self.receiver.close();
         let mut waiting = self.all.0.lock();
-        if let Some(list) = waiting.get_mut(&self.at) {
+        if let Some(list) = waiting.get_mut(&self.key) {
             list.retain(|(_, sender)| !sender.is_closed());
             if list.is_empty() {
-                waiting.remove(&self.at);
+                waiting.remove(&self.key);
             }
         }
     }
@@ -118,13 +139,13 @@ mod tests {
     async fn a_status_notifies_the_calls_that_wait_for_it() {
         let waiters = InstanceWatchers::default();
         let at = InstanceKey::new(1, "o1");
-        let mut started = waiters.register(&at, WaitCondition::Started);
-        let completed = waiters.register(&at, WaitCondition::Completed);
-        waiters.notify_changed(&at, OrchestrationStatus::Pending);
-        assert!(started.receiver.try_recv().is_err());
-        waiters.notify_changed(&at, OrchestrationStatus::Running);
+        let mut started = waiters.register(&at, &Awaited::Status(WaitCondition::Started));
+        let completed = waiters.register(&at, &Awaited::Status(WaitCondition::Completed));
+        waiters.notify_changed(at.clone(), OrchestrationStatus::Pending);
+        assert_eq!(waiters.count(&at), 2);
+        waiters.notify_changed(at.clone(), OrchestrationStatus::Running);
         started.notified().await;
-        assert_eq!(waiters.0.lock()[&at].len(), 1);
+        assert_eq!(waiters.count(&at), 1);
         drop((started, completed));
         assert!(waiters.0.lock().is_empty());
     }
@@ -133,9 +154,9 @@ mod tests {
     async fn the_deletion_of_an_instance_notifies_all_waiting_calls() {
         let waiters = InstanceWatchers::default();
         let at = InstanceKey::new(1, "o1");
-        let mut started = waiters.register(&at, WaitCondition::Started);
-        let mut completed = waiters.register(&at, WaitCondition::Completed);
-        waiters.notify_deleted(&at);
+        let mut started = waiters.register(&at, &Awaited::Status(WaitCondition::Started));
+        let mut completed = waiters.register(&at, &Awaited::Status(WaitCondition::Completed));
+        waiters.notify_deleted(at);
         tokio::join!(started.notified(), completed.notified());
         assert!(waiters.0.lock().is_empty());
     }

@@ -6,6 +6,7 @@ pub(crate) mod message_sizes;
 pub(crate) mod retention;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::watch;
 
@@ -25,6 +26,19 @@ pub struct InstancePolicy {
     pub retention: Retention,
     /// Whether task hubs without their own setting hold an orchestration after a non-determinism error.
     pub holds_nondeterminism: bool,
+    /// Lifetime and limits of idempotency keys.
+    pub keys: KeyPolicy,
+}
+
+/// Lifetime and limits of the idempotency keys of one task hub.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct KeyPolicy {
+    /// Time from the answer of a request to the expiry of its key.
+    pub lifetime: Duration,
+    /// Maximum number of keys. 0 means no limit.
+    pub count: u64,
+    /// Maximum size of the keys and their answers, in bytes. 0 means no limit.
+    pub bytes: u64,
 }
 
 /// The current [`InstancePolicy`]. All clones of the handle share it.

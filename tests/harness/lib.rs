@@ -27,6 +27,7 @@ pub mod links;
 pub mod nodes;
 pub mod ports;
 pub mod program;
+pub mod rest;
 pub mod scaler;
 pub mod security;
 pub mod server;

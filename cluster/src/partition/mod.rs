@@ -329,6 +329,25 @@ impl<M: 'static> Partition<M> {
         self.progress().voters.contains(&self.own_id())
     }
 
+    /// Counts the moments at which the replica of this node may have missed effects. See [`Partition::interrupted`].
+    #[must_use]
+    pub fn interruptions(&self) -> u64 {
+        self.group().map_or(0, |group| *group.shared_state().interruptions.borrow())
+    }
+
+    /// Waits until effects may be missing since the call of [`Partition::interruptions`] that has returned `seen`. That
+    /// happens when the replica installs a snapshot, when it is removed, and when a change of the members takes its vote.
+    pub async fn interrupted(&self, seen: u64) {
+        let Ok(mut count) = self.group().map(|it| it.shared_state().interruptions.subscribe())
+        else {
+            return;
+        };
+        tokio::select! {
+            _ = count.wait_for(|count| *count != seen) => {}
+            () = self.replica_removed() => {}
+        }
+    }
+
     /// Waits until this node has no readable replica of the group any more.
     pub async fn replica_removed(&self) {
         loop {

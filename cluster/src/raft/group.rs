@@ -192,7 +192,7 @@ impl Group {
         };
         let tasks = [
             tokio::spawn(end_of_promise),
-            tokio::spawn(watch_leadership(id, raft.clone(), leadership)),
+            tokio::spawn(watch_leadership(id, raft.clone(), leadership, Arc::clone(&shared))),
             tokio::spawn(purge_by_size(raft.clone(), Arc::clone(&shared))),
         ];
         metrics::quarantined(id.0).set(0.0);
@@ -501,8 +501,10 @@ async fn watch_leadership(
     id: GroupId,
     raft: Raft<TypeConfig, ReplicatedState>,
     sender: watch::Sender<Leadership>,
+    shared: Arc<SharedGroupState>,
 ) {
     let mut server = raft.server_metrics();
+    let mut known_members = None;
     let report = |leadership: Leadership| {
         let is_new = |known: &mut Leadership| std::mem::replace(known, leadership) != leadership;
         if sender.send_if_modified(is_new) {
@@ -523,6 +525,10 @@ async fn watch_leadership(
     loop {
         let (leads, term, leader) = {
             let now = server.borrow_watched();
+            let members = now.membership_config.log_id().as_ref().map(LogId::index);
+            if std::mem::replace(&mut known_members, members) != members {
+                shared.interruptions.send_modify(|count| *count += 1);
+            }
             (now.state == ServerState::Leader, now.vote.leader_id.term, now.current_leader)
         };
         if !leads {

@@ -69,6 +69,8 @@ pub(crate) struct SharedGroupState {
     pub(crate) needs_shorter_log: Notify,
     /// Notified after a command of the cluster itself was applied, and after a snapshot was installed.
     pub(crate) cluster_command_applied: Notify,
+    /// Counts the installed snapshots and the changes of the members. After both, effects may be missing.
+    pub(crate) interruptions: watch::Sender<u64>,
     pub(crate) awaited_commit: Arc<AwaitedCommit>,
     /// Hashes of the replica's state at several log indexes, for the comparison with other replicas. Each pair is a log
     /// index and its hash. The oldest hash is first.
@@ -315,6 +317,7 @@ impl RaftStateMachine<TypeConfig> for ReplicatedState {
         self.shared.state_hashes.lock().clear();
         self.update_shared_state();
         self.shared.cluster_command_applied.notify_waiters();
+        self.shared.interruptions.send_modify(|count| *count += 1);
         let index = self.applied.last.as_ref().map_or(0, LogId::index);
         tracing::info!(partition = self.group.0, index, "caught up by a snapshot");
         Ok(())

@@ -102,4 +102,6 @@ features! {
     Retries = 9;
     /// The command [`SetFrozen`](super::SetFrozen), and the setting `frozen`.
     Freezing = 9;
+    /// The commands [`SendEvent`](super::SendEvent) and [`CallEntity`](super::CallEntity), and the queries for their answers.
+    RequestKeys = 10;
 }

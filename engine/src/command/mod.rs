@@ -8,6 +8,7 @@ mod hubs;
 mod jobs;
 mod permits;
 mod repairs;
+mod requests;
 mod schedules;
 
 use bytes::Bytes;
@@ -27,6 +28,7 @@ pub use permits::{PermitRequest, SetLimit, UpdatePermits};
 pub use repairs::{
     ControlStep, HoldTurn, Repair, RepairOptions, Revision, StepControl, StepResult,
 };
+pub use requests::{CallEntity, RequestKey, SendEvent};
 pub use schedules::{AddRuns, AdvanceSchedule, DeleteSchedule, PauseSchedule, PutSchedule};
 
 /// Format version that this build stores with each command.
@@ -51,7 +53,7 @@ struct Envelope {
     version: u32,
     #[prost(
         oneof = "Command",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 27, 28, 40, 41, 42, 43, 70, 80, 81, 82, 83, 90, 91, 100, 101, 102, 103, 104, 110, 111, 112, 113"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 27, 28, 40, 41, 42, 43, 70, 80, 81, 82, 83, 90, 91, 100, 101, 102, 103, 104, 110, 111, 112, 113, 120, 121"
     )]
     command: Option<Command>,
     /// Instance limits for this command. Unset means [`InstanceSizes::DEFAULT`].
@@ -197,6 +199,12 @@ pub enum Command {
     /// Adds a limited number of existing children to the index by parent.
     #[prost(message, tag = "113")]
     IndexChildren(IndexChildren),
+    /// Raises an external event that counts once, or that starts its orchestration.
+    #[prost(message, tag = "120")]
+    SendEvent(SendEvent),
+    /// Sends an operation to an entity, and stores its answer for a client.
+    #[prost(message, tag = "121")]
+    CallEntity(CallEntity),
 }
 
 impl Command {

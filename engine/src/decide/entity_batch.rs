@@ -12,6 +12,7 @@ use durahub_proto::wire::operation_result::ResultType;
 use durahub_proto::{Text, wire};
 
 use super::Plan;
+use super::call_entity::answer_client;
 use super::entity_queue::EntityUpdate;
 use super::signal_entity::{new_request_id, signal_operation};
 use super::start::new_execution_id;
@@ -19,7 +20,7 @@ use crate::command::{BatchId, CompleteBatch, FailBatch};
 use crate::event::{event_type, failure};
 use crate::reply::{CommandResult, Rejection, Reply};
 use crate::state::message::{MessageBody, OperationMessage, OperationResultMessage, StartMessage};
-use crate::state::{FailedSignals, Operation, QueuePosition, entity_id, is_entity};
+use crate::state::{FailedSignals, InstanceKey, Operation, QueuePosition, entity_id, is_entity};
 use crate::time::nanos;
 use crate::{Effect, Event, read};
 
@@ -43,7 +44,7 @@ pub(crate) fn complete_batch(plan: &mut Plan<'_>, command: CompleteBatch) -> Com
         if let Some(failure) = &failure {
             count_failed_signal(plan, &mut entity, &operation, failure, records_signals);
         }
-        plan.send_result_to_caller(entity.at.hub, operation, output, failure);
+        plan.send_result_to_caller(&entity.at, operation, output, failure);
     }
     entity.record.version = plan.stamp.sequence;
     entity.record.modified = plan.stamp.now;
@@ -110,7 +111,7 @@ fn fail_operations(
     for (queue_position, operation) in operations {
         entity.remove_operation(plan, queue_position);
         count_failed_signal(plan, &mut entity, &operation, details, records_signals);
-        plan.send_result_to_caller(entity.at.hub, operation, None, Some(details.clone()));
+        plan.send_result_to_caller(&entity.at, operation, None, Some(details.clone()));
     }
     entity.record.failures = 0;
     // Workers may still execute older batches of this entity. The engine will reject these batches, because the entity
@@ -217,15 +218,18 @@ impl Plan<'_> {
     /// Sends the result of an operation to its caller. A signal has no caller (R5.19).
     fn send_result_to_caller(
         &mut self,
-        hub: u32,
+        entity: &InstanceKey,
         operation: Operation,
         output: Option<Text>,
         failure: Option<TaskFailureDetails>,
     ) {
-        let Operation { request_id, sender, is_call, .. } = operation;
+        let Operation { request_id, sender, is_call, key_id, .. } = operation;
+        if let Some(id) = key_id {
+            return answer_client(self, entity, id, output, failure);
+        }
         let Some(caller) = sender.filter(|_| is_call) else { return };
         let ended =
             OperationResultMessage { generation: caller.generation, request_id, output, failure };
-        self.send(hub, caller.instance, MessageBody::OperationEnded(ended));
+        self.send(entity.hub, caller.instance, MessageBody::OperationEnded(ended));
     }
 }

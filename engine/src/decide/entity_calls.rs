@@ -281,7 +281,7 @@ impl TurnCommit {
             ..call.clone()
         };
         let event = history(NO_ID, self.now, EventType::EntityOperationCalled(call));
-        Operation { event, request_id, sender: Some(sender), is_call: true }
+        Operation { event, request_id, sender: Some(sender), is_call: true, key_id: None }
     }
 }
 

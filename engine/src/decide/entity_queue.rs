@@ -5,6 +5,8 @@
 //! longer needed. So no operation and no lock request waits longer than necessary (R5.42).
 
 use super::Plan;
+use crate::reply::Rejection;
+use crate::sizes::InstanceSizes;
 use crate::state::message::{MessageBody, OperationMessage, ReleaseMessage};
 use crate::state::tables::{LOCK_REQUEST, LOCK_REQUESTS};
 use crate::state::{
@@ -93,6 +95,15 @@ impl EntityUpdate {
             ..Default::default()
         };
         EntityUpdate { at: at.clone(), record: stored.unwrap_or_else(new), is_stored }
+    }
+
+    /// Fails if the queue has no room for the operation of a client.
+    pub(super) fn check_room(&self, plan: &Plan<'_>) -> Result<(), Rejection> {
+        let limit = plan.limits.waiting_events;
+        if InstanceSizes::exceeds(limit, u64::from(self.record.backlog()) + 1) {
+            return Err(Rejection::QueueFull { instance: self.at.instance.clone(), limit });
+        }
+        Ok(())
     }
 
     /// Adds an operation to the queue of the entity. An operation of the lock owner goes into the priority lane, which

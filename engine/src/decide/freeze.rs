@@ -6,11 +6,12 @@
 
 use super::Plan;
 use crate::command::{
-    AddRuns, AdvanceJob, ControlStep, DeleteSchedule, ForceTerminate, PauseSchedule, Purge,
-    PurgeEntities, PutSchedule, RaiseEvent, Repair, Restart, Resume, Rewind, SetFrozen,
-    SignalEntity, Start, Suspend, Terminate,
+    AddRuns, AdvanceJob, CallEntity, ControlStep, DeleteSchedule, ForceTerminate, PauseSchedule,
+    Purge, PurgeEntities, PutSchedule, RaiseEvent, Repair, Restart, Resume, Rewind, SendEvent,
+    SetFrozen, SignalEntity, Start, Suspend, Terminate,
 };
 use crate::reply::{CommandResult, Rejection, Reply};
+use crate::state::tables::REQUEST_KEYS;
 use crate::{Command, Event, HubId, View, read};
 
 pub(super) fn set_frozen(plan: &mut Plan<'_>, command: SetFrozen) -> CommandResult {
@@ -24,6 +25,20 @@ pub(super) fn set_frozen(plan: &mut Plan<'_>, command: SetFrozen) -> CommandResu
 /// Whether a command is a change that its frozen task hub refuses.
 pub(crate) fn is_refused(view: &dyn View, command: &Command) -> bool {
     changed_hub(command).is_some_and(|hub| read::hub_frozen(view, hub))
+        && !has_known_key(view, command)
+}
+
+/// A request with a known key changes nothing, and its client needs the first answer.
+fn has_known_key(view: &dyn View, command: &Command) -> bool {
+    match command {
+        Command::SendEvent(SendEvent { hub, request, key: Some(key), .. }) => {
+            REQUEST_KEYS.contains(view, (hub, &request.instance_id, &key.id))
+        }
+        Command::CallEntity(CallEntity { hub, instance, key, .. }) => {
+            REQUEST_KEYS.contains(view, (hub, instance, &key.id))
+        }
+        _ => false,
+    }
 }
 
 /// Returns the task hub of a command that a freeze refuses.
@@ -31,6 +46,8 @@ fn changed_hub(command: &Command) -> Option<HubId> {
     match command {
         Command::Start(Start { hub, .. })
         | Command::RaiseEvent(RaiseEvent { hub, .. })
+        | Command::SendEvent(SendEvent { hub, .. })
+        | Command::CallEntity(CallEntity { hub, .. })
         | Command::Terminate(Terminate { hub, .. })
         | Command::ForceTerminate(ForceTerminate { hub, generation: None, .. })
         | Command::Suspend(Suspend { hub, .. })

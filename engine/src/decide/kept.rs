@@ -67,6 +67,10 @@ impl Plan<'_> {
     /// Deletes the inbox and the kept events of an orchestration that is deleted, replaced or repaired.
     pub(super) fn clear_events(&mut self, at: &InstanceKey, record: &InstanceRecord) {
         self.clear_inbox(at);
+        self.clear_kept_events(at, record);
+    }
+
+    pub(super) fn clear_kept_events(&mut self, at: &InstanceKey, record: &InstanceRecord) {
         if record.kept_events > 0 {
             let keys = (0..record.kept_events).map(|number| KEPT_EVENTS.key((at, number)));
             self.push(Event::RowsDeleted { keys: keys.collect() });

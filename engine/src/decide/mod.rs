@@ -5,6 +5,7 @@
 
 mod actions;
 mod activity;
+mod call_entity;
 mod children;
 mod continue_as_new;
 mod counts;
@@ -25,7 +26,9 @@ mod plan;
 mod purge;
 mod raise_event;
 mod repair;
+mod request_keys;
 mod schedules;
+mod send_event;
 mod signal_entity;
 mod sizes;
 pub(super) mod start;
@@ -37,6 +40,7 @@ mod turn;
 
 pub(super) use deliver::deliver;
 pub(super) use plan::Plan;
+pub(super) use request_keys::expiry_timer;
 pub(super) use signal_entity::request_ids_timer;
 
 use super::Command;
@@ -89,5 +93,7 @@ pub(super) fn decide(plan: &mut Plan<'_>, command: Command) -> CommandResult {
         Command::ControlStep(command) => step_control::control_step(plan, command),
         Command::HoldTurn(command) => turn::hold_turn(plan, command),
         Command::IndexChildren(command) => descendants::index_children(plan, command),
+        Command::SendEvent(command) => send_event::send_event(plan, command),
+        Command::CallEntity(command) => call_entity::call_entity(plan, command),
     }
 }

@@ -9,7 +9,7 @@ use crate::command::RaiseEvent;
 use crate::event::{NO_ID, SenderExtension, history};
 use crate::reply::{CommandResult, Rejection, Reply};
 use crate::sizes::InstanceSizes;
-use crate::state::InstanceKey;
+use crate::state::{InstanceKey, InstanceRecord};
 use crate::{Event, read};
 
 pub(crate) fn raise_event(plan: &mut Plan<'_>, command: RaiseEvent) -> CommandResult {
@@ -17,10 +17,7 @@ pub(crate) fn raise_event(plan: &mut Plan<'_>, command: RaiseEvent) -> CommandRe
     let at = InstanceKey::new(command.hub, instance_id);
     let mut record = plan.existing(&at)?;
     if !record.is_terminal() {
-        let limit = plan.limits.waiting_events;
-        if InstanceSizes::exceeds(limit, u64::from(record.raised_events) + 1) {
-            return Err(Rejection::InboxFull { instance: at.instance, limit });
-        }
+        check_room(plan, &at, &record)?;
         let event = EventType::EventRaised(wire::EventRaisedEvent { name, input });
         plan.add_event(&at, &mut record, event);
         // An external event changes only a counter in the instance record. The time of the last update stays the same,
@@ -28,6 +25,19 @@ pub(crate) fn raise_event(plan: &mut Plan<'_>, command: RaiseEvent) -> CommandRe
         plan.push(Event::InstanceWritten { at, record: Box::new(record) });
     }
     Ok(Reply::Done)
+}
+
+/// Fails if the inbox of an orchestration has no room for the event of a client.
+pub(super) fn check_room(
+    plan: &Plan<'_>,
+    at: &InstanceKey,
+    record: &InstanceRecord,
+) -> Result<(), Rejection> {
+    let limit = plan.limits.waiting_events;
+    if InstanceSizes::exceeds(limit, u64::from(record.raised_events) + 1) {
+        return Err(Rejection::InboxFull { instance: at.instance.clone(), limit });
+    }
+    Ok(())
 }
 
 /// Puts an external event from the orchestration `sender` into an inbox. The event is dropped if the receiver does not

@@ -10,7 +10,6 @@ use super::start::new_execution_id;
 use crate::command::SignalEntity;
 use crate::event::{NO_ID, history};
 use crate::reply::{CommandResult, Rejection, Reply};
-use crate::sizes::InstanceSizes;
 use crate::state::tables::{REQUEST_IDS, TIMERS};
 use crate::state::{
     ActionKey, FORMAT, GenerationRef, InstanceKey, Operation, TimerKind, TimerRecord,
@@ -46,10 +45,7 @@ pub(crate) fn signal_entity(plan: &mut Plan<'_>, command: SignalEntity) -> Comma
         return Ok(Reply::Done);
     }
     let mut entity = EntityUpdate::load(plan, &at);
-    let limit = plan.limits.waiting_events;
-    if InstanceSizes::exceeds(limit, u64::from(entity.record.backlog()) + 1) {
-        return Err(Rejection::QueueFull { instance: at.instance, limit });
-    }
+    entity.check_room(plan)?;
     let signal = wire::EntityOperationSignaledEvent {
         request_id: match request_id.is_empty() {
             true => new_request_id(plan.stamp.seed, 0),
@@ -124,7 +120,7 @@ pub(crate) fn signal_operation(
 ) -> Operation {
     let request_id = signal.request_id.clone();
     let event = history(NO_ID, now, EventType::EntityOperationSignaled(signal));
-    Operation { event, request_id, sender, is_call: false }
+    Operation { event, request_id, sender, is_call: false, key_id: None }
 }
 
 /// Creates a request id. It is a UUID, because one SDK requires this format (R3.40).

@@ -1,6 +1,7 @@
 //! `Start` creates an orchestration. It can replace an existing one with the same id (contract section 2.1). `Restart`
 //! starts an ended orchestration again, with the same id and input (contract section 2.8).
 
+use bytes::Bytes;
 use durahub_proto::Text;
 use durahub_proto::wire::history_event::EventType;
 use durahub_proto::wire::{self, OrchestrationStatus};
@@ -10,7 +11,9 @@ use crate::command::{Feature, Restart, Start};
 use crate::event::{START_ID, failure, history};
 use crate::reply::{CommandResult, Rejection, Reply};
 use crate::state::message::{Parent, StartMessage, StartRunMessage};
-use crate::state::{ActionKey, FORMAT, InstanceKey, InstanceRecord, TimerKind, TimerRecord};
+use crate::state::{
+    ActionKey, FORMAT, InstanceKey, InstanceRecord, Position, TimerKind, TimerRecord,
+};
 use crate::time::nanos;
 use crate::{Effect, read};
 
@@ -102,6 +105,25 @@ pub(crate) fn start_by_message(plan: &mut Plan<'_>, at: &InstanceKey, message: S
     }
 }
 
+/// Begins the run of a starting event, with `executionStarted` at `position`. The caller must write the returned record.
+pub(super) fn next_run(
+    plan: &mut Plan<'_>,
+    at: &InstanceKey,
+    ended: Option<InstanceRecord>,
+    request: wire::CreateInstanceRequest,
+    position: Position,
+) -> InstanceRecord {
+    let earlier = ended.map(|mut old| {
+        // Nobody may have read the result of the old run yet.
+        old.remember_execution(plan.stamp.now);
+        plan.clear_kept_events(at, &old);
+        plan.discard_all(at, &old);
+        old.earlier
+    });
+    let record = new_record_at(plan, at, request, None, position);
+    InstanceRecord { earlier: earlier.unwrap_or_default(), ..record }
+}
+
 /// Starts the orchestration of a schedule's run. The run replaces no instance, so that a planned time runs only once.
 pub(super) fn start_run(plan: &mut Plan<'_>, at: &InstanceKey, message: StartRunMessage) {
     if read::head(plan.view, at).is_some() {
@@ -151,6 +173,17 @@ fn new_record(
     request: wire::CreateInstanceRequest,
     parent: Option<Parent>,
 ) -> InstanceRecord {
+    let position = plan.next_position();
+    new_record_at(plan, at, request, parent, position)
+}
+
+fn new_record_at(
+    plan: &mut Plan<'_>,
+    at: &InstanceKey,
+    request: wire::CreateInstanceRequest,
+    parent: Option<Parent>,
+    position: Position,
+) -> InstanceRecord {
     let (parent, link) = parent.map(|Parent { info, link }| (info, link)).unzip();
     let now = plan.stamp.now;
     let execution_id = match request.execution_id {
@@ -184,7 +217,8 @@ fn new_record(
         let kind = TimerKind::Start.into();
         plan.store_timer(item, TimerRecord { format: FORMAT, kind, due, ..Default::default() });
     }
-    add_execution_started(plan, at, &mut record, now, request.input);
+    let started = execution_started(at, &record, now, request.input);
+    plan.insert_into_inbox(at, &mut record, position, started);
     plan.emit(Effect::InstanceStarted { hub: at.hub });
     record
 }
@@ -197,6 +231,16 @@ pub(super) fn add_execution_started(
     now: i64,
     input: Option<Text>,
 ) {
+    let started = execution_started(at, record, now, input);
+    plan.add_to_inbox(at, record, started);
+}
+
+fn execution_started(
+    at: &InstanceKey,
+    record: &InstanceRecord,
+    now: i64,
+    input: Option<Text>,
+) -> Bytes {
     let started = wire::ExecutionStartedEvent {
         name: record.name.clone(),
         version: record.version.clone(),
@@ -208,7 +252,7 @@ pub(super) fn add_execution_started(
         tags: record.tags.clone(),
         ..Default::default()
     };
-    plan.add_to_inbox(at, record, history(START_ID, now, EventType::ExecutionStarted(started)));
+    history(START_ID, now, EventType::ExecutionStarted(started))
 }
 
 pub(super) fn orchestration_instance(

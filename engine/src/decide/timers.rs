@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use durahub_proto::wire::history_event::EventType;
 use durahub_proto::wire::{self};
 
-use super::Plan;
 use super::entity_queue::EntityUpdate;
 use super::signal_entity::delete_request_ids;
+use super::{Plan, request_keys};
 use crate::command::FireTimers;
 use crate::reply::{CommandResult, Reply};
 use crate::state::tables::{DUE_TIMERS, TIMERS};
@@ -38,10 +38,12 @@ pub(crate) fn fire_timers(plan: &mut Plan<'_>, command: FireTimers) -> CommandRe
             let operation = TIMERS.get(plan.view, &item).and_then(|timer| timer.operation);
             signals.entry(item.at.clone()).or_default().extend(operation);
         } else if item.at.instance.is_empty() {
-            // `delete_request_ids` can store a new timer with the same key, so the old timer must be deleted first.
+            // A deletion can store a new timer with the same key, so the old timer must be deleted first.
             plan.push(Event::TimerCleared { item: item.clone(), due: time });
-            if !read::hub_closed(plan.view, item.at.hub) {
-                delete_request_ids(plan, &item);
+            match item.number {
+                _ if read::hub_closed(plan.view, item.at.hub) => {}
+                request_keys::TIMER_NUMBER => request_keys::delete_expired(plan, item.at.hub),
+                _ => delete_request_ids(plan, &item),
             }
             continue;
         } else if let Some(record) = read::head(plan.view, &item.at) {

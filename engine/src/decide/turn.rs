@@ -11,11 +11,12 @@ use durahub_proto::wire::orchestrator_action::OrchestratorActionType as Action;
 use durahub_proto::wire::{self, OrchestrationStatus};
 
 use super::actions::{self, GenerationEnd, SortedActions};
+use super::send_event::NextRun;
 use super::sizes::IdLimit;
 use super::terminate::cascade_in;
 use super::{Plan, entity_calls, sizes};
 use crate::command::{CompleteTurn, FailTurn, Feature, HoldTurn, TurnId};
-use crate::event::{NO_ID, failure, history, orchestrator_started};
+use crate::event::{NO_ID, failure, history, orchestrator_started, without_start};
 use crate::reply::{CommandResult, Rejection, Reply};
 use crate::state::tables::{TASKS, TIMERS};
 use crate::state::{
@@ -75,6 +76,8 @@ pub(super) struct TurnCommit {
     pub(super) record: InstanceRecord,
     /// Position of the last inbox event that the turn processes.
     pub(super) processed: Option<Position>,
+    /// Position of the last inbox event that the worker has received.
+    received: Option<Position>,
     /// Events to append to the history.
     pub(super) appended: Vec<Bytes>,
     /// Timers that the turn has created. They are stored only if the generation continues.
@@ -105,6 +108,7 @@ impl TurnCommit {
         let at = id.at();
         let (mut record, mut waiting) =
             read::current_turn(plan.view, id).ok_or(Rejection::StaleTurn)?;
+        let received = waiting.last().map(|(position, _)| *position);
         if let Some(processed) = processed {
             // `processed` counts only events that the worker received, so it does not include a hidden
             // `executionRewound` event.
@@ -120,7 +124,7 @@ impl TurnCommit {
                 record.rewinding = false;
                 record.hidden.push(record.history_events + appended.len() as u32);
             }
-            appended.push(event);
+            appended.push(without_start(&event).unwrap_or(event));
         }
         if record.terminating {
             // If the termination also applies to the children, they are terminated when this orchestration ends
@@ -132,7 +136,7 @@ impl TurnCommit {
         record.updated = now;
         record.has_run = true;
         record.hold = None;
-        Ok(TurnCommit { at, record, processed, appended, now, ..Default::default() })
+        Ok(TurnCommit { at, record, processed, received, appended, now, ..Default::default() })
     }
 
     /// Terminates an orchestration immediately, in a turn without a worker.
@@ -327,7 +331,8 @@ impl TurnCommit {
                 generation: self.record.generation,
             });
         }
-        self.close_inbox(plan, status);
+        let mut next_run = self.next_run(plan, status);
+        self.close_inbox(plan, status, next_run.as_mut());
         plan.close_items(&self.at, self.record.generation);
         self.record.status = status.into();
         self.record.completed = Some(self.now);
@@ -343,7 +348,7 @@ impl TurnCommit {
                 &cascade,
             );
         }
-        for (item, child) in std::mem::take(&mut self.children) {
+        for (item, child) in self.children.into_iter().filter(|_| next_run.is_none()) {
             plan.push(Event::ChildWritten { item, child });
         }
         plan.release_locks(&self.at, &mut self.record);
@@ -351,17 +356,37 @@ impl TurnCommit {
         plan.report_run_end(self.at.hub, self.record.run.as_deref(), Some(status));
         let nanos = self.now.saturating_sub(self.record.created);
         plan.emit(Effect::InstanceEnded { hub: self.at.hub, status, nanos });
-        plan.write(&self.at, self.record);
+        match next_run {
+            Some(next_run) => next_run.start(plan, &self.at, self.record),
+            None => plan.write(&self.at, self.record),
+        }
+    }
+
+    /// Only a completion has a next run, and not after a request to terminate.
+    fn next_run(&self, plan: &Plan<'_>, status: OrchestrationStatus) -> Option<NextRun> {
+        let may_follow = status == OrchestrationStatus::Completed && !self.record.terminating;
+        if !may_follow || self.record.raised_events == 0 {
+            return None;
+        }
+        NextRun::find(plan, &self.at, self.received?)
     }
 
     /// Empties the inbox of an orchestration that ends, and keeps the events that a repair can use (R4.52).
-    fn close_inbox(&mut self, plan: &mut Plan<'_>, status: OrchestrationStatus) {
-        if !plan.has(Feature::KeptEvents) {
-            return plan.clear_inbox(&self.at);
+    fn close_inbox(
+        &mut self,
+        plan: &mut Plan<'_>,
+        status: OrchestrationStatus,
+        mut next_run: Option<&mut NextRun>,
+    ) {
+        let (view, at) = (plan.view, self.at.clone());
+        if !plan.has(Feature::KeptEvents) && next_run.is_none() {
+            return plan.clear_inbox(&at);
         }
         self.record.keeps_results = status != OrchestrationStatus::Completed;
-        let (view, at) = (plan.view, self.at.clone());
         for (position, event) in read::inbox_one_by_one(view, &at, self.processed) {
+            if next_run.as_mut().is_some_and(|run| run.takes(position, &event)) {
+                continue;
+            }
             plan.push(Event::EventTaken { at: at.clone(), position });
             if self.record.terminating && self.record.termination_cascade.is_none() {
                 self.record.termination_cascade = cascade_in([&event]);

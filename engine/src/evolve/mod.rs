@@ -4,6 +4,7 @@ mod counts;
 mod entities;
 pub(super) mod listing;
 mod removal;
+mod request_keys;
 
 use std::ops::ControlFlow;
 
@@ -105,6 +106,10 @@ pub(crate) fn evolve(view: &dyn View, event: &Event, changes: &mut Changes) {
         }
         Event::RequestSeen { at, period, id } => {
             REQUEST_IDS.put(changes, (at.hub, period, &at.instance, id), &());
+        }
+        Event::KeyWritten { at, id, record } => request_keys::write(view, at, id, record, changes),
+        Event::KeyExpired { at, id, expires } => {
+            request_keys::delete(view, at, id, *expires, changes)
         }
         Event::InstancesCounted { instances, cursor } => {
             for (hub, status, name) in instances {

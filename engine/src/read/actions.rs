@@ -14,6 +14,16 @@ pub fn next_due(view: &dyn View) -> Option<i64> {
     DUE_TIMERS.with(()).first_key(view).map(|(time, _)| time)
 }
 
+/// Like [`next_due`], without the timers that only delete expired request ids and keys.
+pub fn next_due_of_instances(view: &dyn View) -> Option<i64> {
+    let mut next = None;
+    DUE_TIMERS.with(()).visit(view, |(time, item), ()| {
+        next = (!item.at.instance.is_empty()).then_some(time);
+        crate::view::continue_if(next.is_none())
+    });
+    next
+}
+
 /// Returns all children that a generation has started, in the order of their start. Ended children are included.
 ///
 /// The instance id of a child may now belong to another orchestration. A caller must check this with

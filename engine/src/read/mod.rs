@@ -1,6 +1,7 @@
 //! Queries: functions that read the rows of a partition through a [`View`](super::View). They change nothing.
 
 mod actions;
+mod answers;
 mod counts;
 mod descendants;
 mod details;
@@ -26,7 +27,8 @@ pub(crate) mod tombstones;
 mod tree;
 mod turn;
 
-pub use actions::{children, next_due, task};
+pub use actions::{children, next_due, next_due_of_instances, task};
+pub use answers::{GetCompletedRun, GetRequestKey, RequestKeyAnswer, request_key};
 pub use counts::{COUNTED_NAMES_MAX, CountsAnswer, GetCounts, counts_are_complete, held_counts};
 pub use descendants::{ChildrenAnswer, EarlierGenerations, GetChildren, children_are_indexed};
 pub(crate) use descendants::{earlier_generations, first_generation, has_earlier_generations};

@@ -5,7 +5,8 @@ use bytes::Bytes;
 use crate::state::keys::{KeyRange, Raw, Table, Value};
 use crate::state::tables::{
     CHILDREN, CONTENDED_ENTITIES, DUE_TIMERS, ENTITIES, ENTITIES_BY_CHANGE, ENTITY_QUEUES,
-    ENTITY_STATES, HISTORY, REQUEST_IDS, TASKS, TIMERS, TOMBSTONES,
+    ENTITY_STATES, EXPIRING_KEYS, HISTORY, KEY_USAGE, REQUEST_IDS, REQUEST_KEYS, TASKS, TIMERS,
+    TOMBSTONES,
 };
 use crate::state::{InstanceKey, TimerRecord, Tombstone};
 use crate::view::{View, continue_if};
@@ -99,9 +100,9 @@ pub(crate) fn tombstone_rows(
     deletable_rows(view, &marked, rows, bytes)
 }
 
-/// Returns the key ranges of all entity rows and all timers of a task hub. The caller must delete the orchestrations
+/// Returns the key ranges of all entity rows, idempotency keys and timers of a task hub. The caller must delete the orchestrations
 /// first. Then the remaining timers belong to entities or to the task hub itself.
-pub(crate) fn entity_ranges(hub: u32) -> [KeyRange; 7] {
+pub(crate) fn entity_ranges(hub: u32) -> [KeyRange; 10] {
     [
         ENTITIES.with(hub).range,
         ENTITY_STATES.with(hub).range,
@@ -109,6 +110,9 @@ pub(crate) fn entity_ranges(hub: u32) -> [KeyRange; 7] {
         REQUEST_IDS.with(hub).range,
         CONTENDED_ENTITIES.with(hub).range,
         ENTITY_QUEUES.with(hub).range,
+        REQUEST_KEYS.with(hub).range,
+        EXPIRING_KEYS.with(hub).range,
+        KEY_USAGE.with(hub).range,
         TIMERS.with(hub).range,
     ]
 }

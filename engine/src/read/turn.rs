@@ -11,7 +11,9 @@ use super::inbox::{InboxEvents, inbox_through};
 use super::instance::{active, head};
 use super::speculation::{ExpectedEvent, hash_event};
 use crate::command::{Command, CompleteTurn, ForceTerminate, TurnId};
-use crate::event::{EventCategory, NO_ID, event_type, orchestrator_started, time_of};
+use crate::event::{
+    EventCategory, NO_ID, event_type, orchestrator_started, time_of, without_start,
+};
 use crate::state::keys::Raw;
 use crate::state::tables::{HISTORY, INBOX};
 use crate::state::{ChunkEvents, InstanceKey, InstanceRecord, Position};
@@ -127,6 +129,13 @@ pub fn turn_without_history(
     let mut bytes = if history_omitted { 0 } else { history_bytes };
     let (mut fits, mut taken, mut has_only_results) = (true, 0, true);
     let mut take = |position: Position, event: Bytes| {
+        // A starting event comes first in its turn. Otherwise an earlier event could complete the orchestration, and the
+        // event would count as seen. Only the first turn of a run has it after `executionStarted`, so each run takes one.
+        let starting = without_start(&event);
+        if starting.is_some() && taken > u32::from(!record.has_run) && !record.terminating {
+            return ControlFlow::Break(());
+        }
+        let event = starting.unwrap_or(event);
         let hidden = record.rewinding && is_rewound(&event);
         bytes += if hidden { 0 } else { event.len() as u64 + EVENT_OVERHEAD };
         fits = bytes <= budget.bytes;

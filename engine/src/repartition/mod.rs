@@ -23,10 +23,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use self::jobs::MergedJob;
-use crate::decide::request_ids_timer;
+use crate::decide::{expiry_timer, request_ids_timer};
 use crate::state::keys::{Table, Value, WriteKey};
-use crate::state::tables::{CHILD_INDEX, DUE_TIMERS, HELD_COUNTS, TIMERS};
-use crate::state::{ChildIndex, HubId, InstanceKey, Position};
+use crate::state::tables::{CHILD_INDEX, DUE_TIMERS, HELD_COUNTS, KEY_USAGE, TIMERS};
+use crate::state::{ChildIndex, HubId, InstanceKey, KeyUsage, Position};
 
 /// Version of the rules. Raise it when the same backup gives other rows, so that nodes of two versions form no cluster.
 pub const RULES_VERSION: u32 = 1;
@@ -99,6 +99,8 @@ pub struct Repartition {
     held: BTreeMap<(u32, HubId), u64>,
     /// The periods that have request ids, each with its new partition and its task hub.
     request_periods: BTreeSet<(u32, HubId, u32)>,
+    /// The idempotency keys and their first expiry, by new partition and task hub.
+    keys: BTreeMap<(u32, HubId), (KeyUsage, Option<i64>)>,
     /// The old partitions with orchestrations, and those whose index of children is complete.
     with_instances: BTreeSet<u32>,
     with_child_index: BTreeSet<u32>,
@@ -119,6 +121,7 @@ impl Repartition {
             jobs: BTreeMap::new(),
             held: BTreeMap::new(),
             request_periods: BTreeSet::new(),
+            keys: BTreeMap::new(),
             with_instances: BTreeSet::new(),
             with_child_index: BTreeSet::new(),
             delivered: BTreeMap::new(),
@@ -157,8 +160,15 @@ impl Repartition {
         for ((partition, hub), count) in std::mem::take(&mut self.held) {
             self.put(partition, &HELD_COUNTS, hub, &count);
         }
-        for (partition, hub, period) in std::mem::take(&mut self.request_periods) {
-            let (item, timer) = request_ids_timer(hub, period);
+        let periods = std::mem::take(&mut self.request_periods).into_iter();
+        let mut timers: Vec<_> = periods
+            .map(|(partition, hub, period)| (partition, request_ids_timer(hub, period)))
+            .collect();
+        for ((partition, hub), (usage, first_expiry)) in std::mem::take(&mut self.keys) {
+            self.put(partition, &KEY_USAGE, hub, &usage);
+            timers.extend(first_expiry.map(|time| (partition, expiry_timer(hub, time))));
+        }
+        for (partition, (item, timer)) in timers {
             self.put(partition, &TIMERS, &item, &timer);
             self.put(partition, &DUE_TIMERS, (timer.due, &item), &());
         }

@@ -5,7 +5,7 @@ use prost::Message as _;
 use super::{METADATA, Repartition, Row};
 use crate::state::tables::*;
 use crate::state::{
-    ChildIndex, HubId, HubRecord, InstanceKey, InstanceRecord, LimitCounter, ListCursor,
+    ChildIndex, HubId, HubRecord, InstanceKey, InstanceRecord, KeyRecord, LimitCounter, ListCursor,
     PermitRecord,
 };
 
@@ -35,6 +35,8 @@ static RULES: &[(&[u8], Rule)] = &[
     // This prefix also covers `ENTITY_QUEUES` and `LOCK_REQUESTS`.
     (QUEUED_ENTITIES.prefix(), |it, row| it.move_with(&QUEUED_ENTITIES.parse(&row.key)?, row)),
     (REQUEST_IDS.prefix(), Repartition::move_request_id),
+    (REQUEST_KEYS.prefix(), Repartition::move_request_key),
+    (EXPIRING_KEYS.prefix(), Repartition::move_expiring_key),
     (SCHEDULES.prefix(), |it, row| it.move_with(&SCHEDULES.parse(&row.key)?, row)),
     (DUE_SCHEDULES.prefix(), |it, row| it.move_with(&DUE_SCHEDULES.parse(&row.key)?.1, row)),
 
@@ -59,6 +61,8 @@ static RULES: &[(&[u8], Rule)] = &[
     (COUNT_CURSOR.prefix(), leave_out),
     (HUB_COUNTS.prefix(), leave_out),
     (NAME_COUNTS.prefix(), leave_out),
+    // `move_request_key` adds up the keys.
+    (KEY_USAGE.prefix(), leave_out),
     // The new cluster has no rows of deleted task hubs, and gets no late commands for them.
     (DELETED_HUBS.prefix(), leave_out),
     (CLOSED_HUBS.prefix(), leave_out),
@@ -95,7 +99,7 @@ impl Repartition {
         self.move_with(&at, row)
     }
 
-    /// A timer without an instance deletes the request ids of its partition. `finish` creates these timers again.
+    /// A timer without an instance deletes the request ids or keys of its partition. `finish` creates these timers again.
     fn move_timer(&mut self, at: &InstanceKey, row: Row) -> Option<()> {
         if at.instance.is_empty() { Some(()) } else { self.move_with(at, row) }
     }
@@ -121,6 +125,23 @@ impl Repartition {
         let partition = self.new_partition_of(&at);
         self.request_periods.extend(partition.map(|partition| (partition, hub, period)));
         self.move_with(&at, row)
+    }
+
+    fn move_request_key(&mut self, row: Row) -> Option<()> {
+        let (at, id) = REQUEST_KEYS.parse(&row.key)?;
+        let record = KeyRecord::decode(row.value.clone()).ok()?;
+        if let Some(partition) = self.new_partition_of(&at) {
+            let (usage, first_expiry) = self.keys.entry((partition, at.hub)).or_default();
+            usage.keys += 1;
+            usage.bytes += record.size(&at.instance, &id);
+            *first_expiry = first_expiry.iter().copied().chain(record.expires).min();
+        }
+        self.move_with(&at, row)
+    }
+
+    fn move_expiring_key(&mut self, row: Row) -> Option<()> {
+        let (hub, _expires, instance, _id) = EXPIRING_KEYS.parse(&row.key)?;
+        self.move_with(&InstanceKey::new(hub, instance), row)
     }
 
     fn keep(&mut self, is_kept: bool, row: Row) -> Option<()> {

@@ -152,6 +152,9 @@ pub struct Operation {
     /// Whether the sender waits for the result.
     #[prost(bool, tag = "4")]
     pub is_call: bool,
+    /// Set if a client has called the operation: the id of the key that gets the answer.
+    #[prost(string, optional, tag = "5")]
+    pub key_id: Option<String>,
 }
 
 /// A request to lock a set of entities. It visits the entities one after the other.

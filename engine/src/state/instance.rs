@@ -119,7 +119,7 @@ pub struct InstanceRecord {
     /// Set if a schedule has started the orchestration, and waits for its end.
     #[prost(message, optional, boxed, tag = "70")]
     pub run: Option<Box<RunRef>>,
-    /// The generations that a rewind or a reset has replaced, the oldest first. Their histories are still stored.
+    /// The generations that a rewind, a reset or a starting event has replaced, the oldest first. Their histories are still stored.
     #[prost(message, repeated, tag = "80")]
     pub earlier: Vec<EarlierExecution>,
     /// The generation with which the orchestration was created, if it is not the current one. 0 if it is unknown.

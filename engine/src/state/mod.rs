@@ -17,6 +17,7 @@ pub(crate) mod keys;
 pub mod message;
 mod permit;
 mod repair;
+mod request_key;
 mod schedule;
 pub(crate) mod tables;
 mod task;
@@ -45,6 +46,7 @@ pub use permit::{
 pub use repair::{
     EARLIER_EXECUTIONS_MAX, EarlierExecution, Hold, INTERVENTIONS_MAX, Intervention, NextAttempt,
 };
+pub use request_key::{CLIENT_CALLER, KeyRecord, KeyUsage};
 pub use schedule::{PlannedRun, RunRef, ScheduleRecord, WAITING_RUNS_MAX};
 pub use task::TaskRecord;
 pub use timer::{TimerKind, TimerRecord};

@@ -12,7 +12,7 @@ pub const EARLIER_EXECUTIONS_MAX: usize = 20;
 /// Maximum number of interventions that a generation remembers.
 pub const INTERVENTIONS_MAX: usize = 100;
 
-/// A generation that a rewind or a reset has replaced.
+/// A generation that a rewind, a reset or the next run has replaced.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct EarlierExecution {
     /// Number of the generation.

@@ -9,8 +9,9 @@ use super::keys::{Raw, Table};
 use super::{
     ActionKey, ChildIndex, ChildRecord, CountCursor, CountsRecord, DeletedHubRecord,
     DeliveredRecord, EntityRecord, HubRecord, InstanceKey, InstanceRecord, JobProgress, JobRecord,
-    LimitCounter, ListCursor, LockOwner, MessageRecord, PermitKey, PermitRecord, Position,
-    QueuePosition, QueueRecord, ScheduleRecord, TaskRecord, TimerRecord, WorkLimits,
+    KeyRecord, KeyUsage, LimitCounter, ListCursor, LockOwner, MessageRecord, PermitKey,
+    PermitRecord, Position, QueuePosition, QueueRecord, ScheduleRecord, TaskRecord, TimerRecord,
+    WorkLimits,
 };
 
 /// Task hubs by name.
@@ -111,6 +112,12 @@ pub(crate) static KEPT_EVENTS: Table<(InstanceKey, u32), Raw> = Table::new(&[0x2
 pub(crate) static FROZEN_HUBS: Table<u32, ()> = Table::new(&[0x2a]);
 /// Messages from the outboxes of a backup, by old sending partition and position. They exist only during a repartition.
 pub(crate) static MOVED_MESSAGES: Table<(u32, Position), MessageRecord> = Table::new(&[0x2b]);
+/// Idempotency keys by instance and id.
+pub(crate) static REQUEST_KEYS: Table<(InstanceKey, String), KeyRecord> = Table::new(&[0x2c]);
+/// Index of the answered keys by task hub, time of expiry, instance and id. The value is the size of the key.
+pub(crate) static EXPIRING_KEYS: Table<(u32, i64, String, String), u64> = Table::new(&[0x2d]);
+/// Number and size of the keys, by task hub.
+pub(crate) static KEY_USAGE: Table<u32, KeyUsage> = Table::new(&[0x2e]);
 
 /// Index for lists of orchestrations: task hub, number of the status, and position in the list. A list of several
 /// statuses merges the rows of these statuses. Entities are in other indexes.

@@ -36,6 +36,6 @@ pub enum TimerKind {
     Start = 1,
     /// Puts a delayed operation into the queue of an entity (R5.16).
     Signal = 10,
-    /// Deletes the expired request ids that a task hub has stored to deduplicate entity signals (R5.14).
+    /// Deletes the expired request ids of signals (R5.14), or the expired idempotency keys, of a task hub.
     Forget = 11,
 }

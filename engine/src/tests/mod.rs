@@ -11,6 +11,7 @@
 //! - [`permits`] checks the limits of task hubs.
 //! - [`repairs`] rewinds and resets random programs.
 //! - [`repartition`] moves rows into other partitions, and freezes task hubs.
+//! - [`requests`] repeats events and calls with keys, and starts orchestrations with events.
 //! - [`golden`] checks that the encodings of commands, stored records, queries and replies never change.
 
 pub(crate) mod builders;
@@ -29,6 +30,7 @@ mod permits;
 mod random;
 mod repairs;
 mod repartition;
+mod requests;
 mod scripts;
 mod seeds;
 mod simulation;

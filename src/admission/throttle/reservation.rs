@@ -28,8 +28,8 @@ const MAX_UNRESERVED: usize = 1 << 10;
 #[derive(Clone, Debug, Default)]
 pub struct RequestReservation {
     /// Permits of the message. `None` if the handler does not keep the message in memory. In this case, the permits are
-    /// released when the message has been read.
-    _message: Option<Arc<Vec<OwnedSemaphorePermit>>>,
+    /// released when the message has been read. A small message has no permits.
+    message: Option<Arc<Mutex<Option<Arc<Vec<OwnedSemaphorePermit>>>>>>,
     /// Budget of the connection for unread responses. `None`: no limit.
     unread: Option<Arc<Semaphore>>,
     /// Permits for response messages that have not been passed to the HTTP/2 layer yet.
@@ -50,7 +50,13 @@ impl RequestReservation {
         message: Option<Arc<Vec<OwnedSemaphorePermit>>>,
         unread: Arc<Semaphore>,
     ) -> RequestReservation {
-        RequestReservation { _message: message, unread: Some(unread), unsent: Arc::default() }
+        let message = message.filter(|it| !it.is_empty()).map(|it| Arc::new(Mutex::new(Some(it))));
+        RequestReservation { message, unread: Some(unread), unsent: Arc::default() }
+    }
+
+    /// Releases the permits of the message early. A handler calls it when it has dropped the message and begins to wait.
+    pub(crate) fn release_message(&self) {
+        self.message.iter().for_each(|permits| *permits.lock() = None);
     }
 
     /// Returns the reservation of a request.

@@ -4,14 +4,14 @@ use durahub_proto::wire::history_event::EventType;
 use durahub_proto::{Text, own, wire};
 use futures::FutureExt as _;
 use prost::Message as _;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use tonic::Status;
 use utoipa::ToSchema;
 
 use super::{HubView, Items, Time, excerpt};
 use crate::admission::throttle::RequestReservation;
 use crate::api::pages::wrong_token;
-use crate::engine::state::entity_id;
+use crate::engine::state::{CLIENT_CALLER, entity_id};
 
 pub(crate) use crate::engine::state::entity_name;
 
@@ -19,7 +19,7 @@ pub(crate) use crate::engine::state::entity_name;
 const OPERATIONS_MAX: usize = 50;
 
 /// An entity.
-#[derive(Clone, Debug, Serialize, ToSchema)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Entity {
     /// The id has the form `@name@key`.
@@ -35,7 +35,7 @@ pub(crate) struct Entity {
 }
 
 /// An entity with its state, its queue and its lock.
-#[derive(Clone, Debug, Serialize, ToSchema)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct EntityDetails {
     pub(crate) entity: Entity,
@@ -48,7 +48,7 @@ pub(crate) struct EntityDetails {
 }
 
 /// The number of failed signals of an entity, and the last one. A signal has no caller that could receive its error.
-#[derive(Clone, Debug, Serialize, ToSchema)]
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct FailedSignals {
     pub(crate) count: u64,
@@ -60,21 +60,23 @@ pub(crate) struct FailedSignals {
 }
 
 /// An operation that waits for an entity.
-#[derive(Clone, Debug, Serialize, ToSchema)]
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct QueuedOperation {
     pub(crate) name: String,
     /// Beginning of the input.
     pub(crate) input: Option<String>,
-    /// The orchestration that waits for the result. Null for a signal.
+    /// The orchestration that waits for the result. Null for a signal, and for the call of a client.
     pub(crate) caller: Option<String>,
+    /// Set if a client has called the operation.
+    pub(crate) call_id: Option<String>,
     pub(crate) sent_at: Time,
     /// Time before which a delayed signal does not run.
     pub(crate) due_at: Option<Time>,
 }
 
 /// The lock of an entity.
-#[derive(Clone, Debug, Serialize, ToSchema)]
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Lock {
     pub(crate) entity_id: String,
@@ -86,7 +88,7 @@ pub(crate) struct Lock {
 }
 
 /// An orchestration that owns a lock or waits for it.
-#[derive(Clone, Debug, Serialize, ToSchema)]
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct LockParty {
     pub(crate) instance_id: String,
@@ -216,12 +218,14 @@ impl HubView {
 
     fn operation(&self, event: bytes::Bytes) -> Option<QueuedOperation> {
         let event = wire::HistoryEvent::decode(event).ok()?;
-        let (name, input, due, caller) = match event.event_type? {
+        let (name, input, due, caller, call_id) = match event.event_type? {
             EventType::EntityOperationSignaled(it) => {
-                (it.operation, it.input, it.scheduled_time, None)
+                (it.operation, it.input, it.scheduled_time, None, None)
             }
             EventType::EntityOperationCalled(it) => {
-                (it.operation, it.input, it.scheduled_time, it.parent_instance_id)
+                let caller = it.parent_instance_id.filter(|id| id.as_str() != CLIENT_CALLER);
+                let call_id = it.parent_execution_id.filter(|_| caller.is_none());
+                (it.operation, it.input, it.scheduled_time, caller, call_id)
             }
             _ => return None,
         };
@@ -229,6 +233,7 @@ impl HubView {
             name: excerpt(&name).to_owned(),
             input: self.visible(input.as_ref().map(|input| excerpt(input.as_str()))),
             caller: caller.map(String::from),
+            call_id: call_id.map(String::from),
             sent_at: event.timestamp.unwrap_or_default().into(),
             due_at: due.map(Time::from),
         })

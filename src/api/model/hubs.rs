@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use durahub_proto::own;
 use futures::future::try_join_all;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use tonic::Status;
 use utoipa::ToSchema;
 
@@ -80,7 +80,7 @@ impl From<own::TaskHub> for TaskHub {
 }
 
 /// Numbers of orchestrations by status. A missing status means 0.
-#[derive(Clone, Debug, Default, Serialize, ToSchema)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 pub(crate) struct StatusCounts(BTreeMap<InstanceStatus, u64>);
 
 impl StatusCounts {
@@ -125,7 +125,7 @@ pub(crate) struct HubCounts {
 }
 
 /// Failed and terminated orchestrations, grouped by error type and name.
-#[derive(Clone, Debug, Serialize, ToSchema)]
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Failures {
     /// The largest group comes first.
@@ -135,7 +135,7 @@ pub(crate) struct Failures {
 }
 
 /// Orchestrations with the same name that have ended with the same error type.
-#[derive(Clone, Debug, Serialize, ToSchema)]
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct FailureGroup {
     pub(crate) status: InstanceStatus,

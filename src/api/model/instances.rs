@@ -8,7 +8,7 @@ use durahub_proto::Text;
 use durahub_proto::own::WaitingFor;
 use durahub_proto::wire::{self, OrchestrationStatus};
 use futures::FutureExt as _;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use tonic::Status;
 use utoipa::ToSchema;
@@ -92,7 +92,7 @@ impl From<OrchestrationStatus> for InstanceStatus {
 
 /// An orchestration. A list contains no input and no output, and only the beginnings of the other payloads. In a
 /// list, `failure` is the error of the failed step if the SDK has only wrapped that error.
-#[derive(Clone, Debug, Serialize, ToSchema)]
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Instance {
     pub(crate) instance_id: String,
@@ -118,7 +118,7 @@ pub(crate) struct Instance {
 }
 
 /// An error of an orchestration or of a step. The role viewer sees only the types.
-#[derive(Clone, Debug, Serialize, ToSchema)]
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Failure {
     pub(crate) error_type: String,

@@ -93,6 +93,7 @@ impl Action {
 }
 
 /// A request for a job.
+// An older server refuses the options of repairs, so the command line sends them only if they are set.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(crate) struct JobRequest {
@@ -124,13 +125,13 @@ pub(crate) struct JobRequest {
     #[serde(default, deserialize_with = "payload::text_or_json")]
     pub(crate) payload: Option<String>,
     /// For `rewind`: repeats the last failed steps even if the orchestrator has ended with an error of its own.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) repeat_failed: bool,
     /// For `rewind` and `reset`: moves the open timers by the time since the end of each instance.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) shift_timers: bool,
     /// For `reset`: names of the external events that do not arrive again. The job skips an instance without such an event.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) drop_events: Vec<String>,
 }
 
@@ -150,8 +151,15 @@ impl JobRequest {
     }
 }
 
+/// A job that was created.
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct CreatedJob {
+    pub(crate) number: u32,
+}
+
 /// The instances that a job would visit.
-#[derive(Clone, Debug, Default, Serialize, ToSchema)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct DryRun {
     pub(crate) as_of: Time,
@@ -179,7 +187,7 @@ pub(crate) struct DryRun {
 }
 
 /// One action on all orchestrations that match a filter. A job acts on each orchestration at most once.
-#[derive(Clone, Debug, Serialize, ToSchema)]
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Job {
     pub(crate) number: u32,
@@ -211,7 +219,7 @@ pub(crate) struct Job {
 }
 
 /// Phase of a job. `waiting`: the job is younger than ten seconds, and has changed nothing.
-#[derive(Clone, Debug, Serialize, ToSchema, Copy, PartialEq, Eq)]
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema, Copy, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub(crate) enum JobPhase {
     Waiting,
@@ -222,11 +230,11 @@ pub(crate) enum JobPhase {
 }
 
 /// An instance that a job could not change.
-#[derive(Clone, Debug, Serialize, ToSchema)]
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Skipped {
     pub(crate) instance_id: String,
-    pub(crate) reason: &'static str,
+    pub(crate) reason: String,
 }
 
 impl HubView {
@@ -251,7 +259,7 @@ impl HubView {
                     (found.refused, found.affected) = (found.refused + 1, found.affected - 1);
                     found
                         .refused_instances
-                        .push(Skipped { instance_id, reason: skip_text(reason) });
+                        .push(Skipped { instance_id, reason: skip_text(reason).to_owned() });
                 }
             }
         }
@@ -441,11 +449,11 @@ impl HubView {
 
 fn job_of(record: JobRecord, progress: &[&JobProgress], has_marks: bool) -> Job {
     let (stored, starts_at) = (record.spec.action(), Time(record.created + UNDO_TIME));
-    let skipped = progress
-        .iter()
-        .flat_map(|part| &part.first_skipped)
-        .take(SKIPPED_KEPT)
-        .map(|it| Skipped { instance_id: it.instance.clone(), reason: skip_text(it.reason()) });
+    let skipped =
+        progress.iter().flat_map(|part| &part.first_skipped).take(SKIPPED_KEPT).map(|it| Skipped {
+            instance_id: it.instance.clone(),
+            reason: skip_text(it.reason()).to_owned(),
+        });
     Job {
         number: record.number,
         result_filter: match stored {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use tonic::Status;
 use utoipa::ToSchema;
@@ -29,7 +29,7 @@ const LIFETIME_FACTOR: u32 = 30;
 const SAMPLE: usize = 200;
 
 /// The number of orchestrations that match a filter.
-#[derive(Clone, Debug, Default, Serialize, ToSchema)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Count {
     pub(crate) count: u64,

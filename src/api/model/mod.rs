@@ -3,6 +3,7 @@
 //! The REST API returns these types as JSON, and their comments become the OpenAPI document. So fields may be added,
 //! but never renamed or removed. Every read has a limit, and most reads are methods of [`HubView`].
 
+mod answers;
 mod attention;
 mod cache;
 mod cluster;
@@ -40,6 +41,7 @@ use cache::Cache;
 pub(crate) use crate::engine::read::{excerpt, short_error_type, wraps_step_error};
 pub(crate) use crate::engine::repair::is_nondeterminism;
 pub(crate) use crate::partition::reader::allow_stale_reads;
+pub(crate) use answers::*;
 pub(crate) use attention::*;
 pub(crate) use cluster::*;
 pub(crate) use entities::*;
@@ -184,7 +186,7 @@ impl HubView {
 }
 
 /// A page of a list.
-#[derive(Clone, Debug, Serialize, ToSchema)]
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Items<T> {
     pub(crate) items: Vec<T>,

@@ -20,7 +20,7 @@ const DROPPED_MAX: usize = 100;
 const NAME_BYTES: usize = 1024;
 
 /// What a rewind or a reset would do.
-#[derive(Clone, Debug, Serialize, ToSchema)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct RepairPreview {
     /// Pass it to the reset, so that the reset fails if the instance has changed since this preview.
@@ -32,6 +32,8 @@ pub(crate) struct RepairPreview {
     /// The affected steps, also those of descendants. Those that can repeat a side effect come first. At most 1,000.
     pub(crate) steps: Vec<AffectedSteps>,
     /// Sentences for people about harm that the repair can do.
+    #[serde(default)]
+    #[schema(required)]
     pub(crate) warnings: Vec<String>,
 }
 
@@ -80,7 +82,7 @@ impl RepairOptions {
 }
 
 /// Steps with the same name, on which a repair has the same effect.
-#[derive(Clone, Debug, Serialize, ToSchema)]
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct AffectedSteps {
     pub(crate) effect: StepEffect,
@@ -100,7 +102,7 @@ pub(crate) struct AffectedSteps {
 /// leaves the history without having completed. `arrivesAgain`: an external event. `releasesLocks`: a lock.
 /// `dropped`: an external event does not arrive again. `firesAtOnce`: a timer is overdue. `staysFailed`: only the option
 /// `repeatFailed` repeats this step.
-#[derive(Clone, Copy, Debug, Serialize, ToSchema, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Deserialize, Serialize, ToSchema, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub(crate) enum StepEffect {
     RunsAgain,

@@ -154,14 +154,6 @@ pub(super) struct Target {
 }
 
 impl Target {
-    pub(super) async fn raise(mut self, name: String, data: Input) -> anyhow::Result<()> {
-        let (instance_id, input) = (self.id.clone(), data.payload()?);
-        self.needs(Action::Raise).await?;
-        let request = wire::RaiseEventRequest { instance_id, name, input };
-        self.rpc.raise_event(request).await.map_err(Failure::from)?;
-        self.print_done("the server has stored the event")
-    }
-
     pub(super) async fn terminate(
         mut self,
         connection: Connection,
@@ -211,7 +203,7 @@ impl Target {
     }
 
     /// Whether the instance needs the action. If not, this is an error, unless `--idempotent` accepts its state.
-    async fn needs(&mut self, action: Action) -> Result<bool, Failure> {
+    pub(super) async fn needs(&mut self, action: Action) -> Result<bool, Failure> {
         match effect_on(action, &read::get_state(&mut self.rpc, &self.id, false).await?) {
             None => Ok(true),
             Some(NoEffect { is_wanted_state: true, .. }) if self.is_idempotent => Ok(false),
@@ -225,7 +217,7 @@ impl Target {
         }
     }
 
-    fn print_done(&self, result: &str) -> anyhow::Result<()> {
+    pub(super) fn print_done(&self, result: &str) -> anyhow::Result<()> {
         let id = output::escape_controls(&self.id);
         match self.output {
             Output::Table => output::print(&format!("{id}: {result}\n")),

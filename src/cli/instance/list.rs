@@ -10,9 +10,10 @@ use serde_json::{Value, json};
 
 use super::read::Reconnect;
 use super::{Filter, StatusName, statuses};
+use crate::api::model::{Count, Failures};
 use crate::cli::connect::{Connection, Output};
 use crate::cli::failure::{Failure, Reason};
-use crate::cli::json::{self, cell};
+use crate::cli::json;
 use crate::cli::output;
 use crate::cli::values::{filter_text, parse_duration, parse_tag};
 use crate::clock;
@@ -110,43 +111,42 @@ async fn summarize(connection: Connection, output: Output, args: &ListArgs) -> a
     let (answer, text, is_empty) = if args.count {
         let (mut count, mut page) = (0, Some(String::new()));
         while let Some(token) = page {
-            let part = json::parse(
+            let part: Count = json::parse(
                 rpc.count_instances(own::CountInstancesRequest {
                     query: query.clone(),
                     page: token,
                 })
                 .await,
             )?;
-            (count, page) = (
-                count + part["count"].as_u64().unwrap_or(0),
-                part["next"].as_str().map(str::to_owned),
-            );
+            (count, page) = (count + part.count, part.next);
         }
-        (json!({ "count": count, "next": null }), format!("{count}\n"), count == 0)
+        (json!(Count { count, next: None }), format!("{count}\n"), count == 0)
     } else {
-        let failures = json::parse(rpc.group_failures(own::GroupFailuresRequest { query }).await)?;
-        let groups = json::items(&failures["groups"]);
-        let table =
-            output::list(["COUNT", "ERROR", "NAME", "LAST", "LAST INSTANCE"], groups, |group| {
-                let error = if group["errorType"].is_null() {
-                    format!("({})", cell(&group["status"]))
-                } else {
-                    cell(&group["errorType"])
-                };
+        let failures: Failures =
+            json::parse(rpc.group_failures(own::GroupFailuresRequest { query }).await)?;
+        let table = output::list(
+            ["COUNT", "ERROR", "NAME", "LAST", "LAST INSTANCE"],
+            &failures.groups,
+            |group| {
+                let error = group
+                    .error_type
+                    .clone()
+                    .unwrap_or_else(|| format!("({})", group.status.name()));
                 [
-                    cell(&group["count"]),
-                    error,
-                    cell(&group["name"]),
-                    json::time(&group["lastAt"]),
-                    cell(&group["lastInstanceId"]),
+                    group.count.to_string(),
+                    output::escape_controls(&error),
+                    output::escape_controls(&group.name),
+                    json::time(group.last_at),
+                    output::escape_controls(&group.last_instance_id),
                 ]
-            });
-        let hint = if failures["isComplete"] == true {
+            },
+        );
+        let hint = if failures.is_complete {
             ""
         } else {
             "the groups contain only the newest matches; narrow the filter\n"
         };
-        (failures.clone(), table + hint, groups.is_empty())
+        (json!(failures), table + hint, failures.groups.is_empty())
     };
     if is_empty || !first.instances.is_empty() {
         first.notes.iter().for_each(|note| output::note(note));

@@ -2,7 +2,8 @@
 //! SDKs.
 //!
 //! - this file defines the arguments;
-//! - [`change`]: start, raise, terminate, suspend, resume, restart;
+//! - [`raise`]: external events;
+//! - [`change`]: start, terminate, suspend, resume, restart;
 //! - [`purge`]: the deletion of instances;
 //! - [`list`]: the list of instances, their number, and their errors;
 //! - [`read`]: get, wait;
@@ -16,6 +17,7 @@ mod change;
 mod history;
 mod list;
 mod purge;
+mod raise;
 mod read;
 mod repair;
 
@@ -83,14 +85,7 @@ pub(super) enum InstanceCommand {
         id: String,
     },
     /// Send an external event to an instance.
-    Raise {
-        /// Id of the instance.
-        id: String,
-        /// Name of the event.
-        name: String,
-        #[command(flatten)]
-        data: Input,
-    },
+    Raise(raise::RaiseArgs),
     /// Terminate an instance.
     Terminate {
         /// Id of the instance.
@@ -363,7 +358,7 @@ async fn execute(
             read::watch(connection, output, &id, until, true, wait.timeout).await
         }
         InstanceCommand::History(args) => history::show(rpc, output, args).await,
-        InstanceCommand::Raise { id, name, data } => target(id).raise(name, data).await,
+        InstanceCommand::Raise(args) => raise::run(connection, target(args.id.clone()), args).await,
         InstanceCommand::Terminate { id, output_payload, reason, recursive } => {
             let reason = reason.map(|reason| serde_json::json!(reason).to_string());
             target(id).terminate(connection, text(output_payload.or(reason)), recursive).await

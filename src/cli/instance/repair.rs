@@ -3,11 +3,13 @@
 use clap::{Args, ValueEnum};
 use durahub_proto::own::instance_service_client::InstanceServiceClient;
 use durahub_proto::{own, wire};
-use serde_json::{Value, json};
+use serde::Deserialize;
+use serde_json::json;
 
+use crate::api::model::{ExecutionInfo, Items, RepairPreview, Step, StepKind, StepState};
 use crate::cli::connect::{Connection, Output, Rpc};
 use crate::cli::failure::{Failure, Reason};
-use crate::cli::json::{cell, items, parse};
+use crate::cli::json::{self, cell, parse};
 use crate::cli::values::parse_json;
 use crate::cli::{confirm, output};
 
@@ -86,6 +88,35 @@ enum StepAction {
     Fire,
 }
 
+/// The field that shows whether a server knows the options of repairs. An older one would ignore them.
+#[derive(Deserialize)]
+struct NewerPreview {
+    warnings: Option<Vec<String>>,
+}
+
+fn step_row(step: &Step) -> [String; 6] {
+    let due = step.due_at.map(|time| time.to_string());
+    let details = [&step.instance_id, &step.error_type, &step.worker, &due].map(cell);
+    let marks = step.interventions.iter().map(|it| format!("{} by an operator", it.action.name()));
+    let details: Vec<_> = details.into_iter().filter(|it| !it.is_empty()).chain(marks).collect();
+    let has_result = !matches!(step.kind, StepKind::Timer | StepKind::Lock);
+    [
+        step.number.to_string(),
+        json::name(step.kind),
+        output::escape_controls(&step.name),
+        match step.state {
+            StepState::Unneeded if has_result => "result unused".to_owned(),
+            state => json::name(state),
+        },
+        json::time(step.scheduled_at),
+        details.join(", "),
+    ]
+}
+
+fn step_lines(preview: &RepairPreview) -> String {
+    preview.steps.iter().map(|it| output::escape_controls(&it.text) + "\n").collect()
+}
+
 /// A client for the steps and the repairs of instances.
 #[derive(Clone)]
 pub(in crate::cli) struct Repairs {
@@ -102,15 +133,15 @@ impl Repairs {
         &mut self,
         id: &str,
         execution: &str,
-    ) -> anyhow::Result<Vec<Value>> {
+    ) -> anyhow::Result<Vec<Step>> {
         let mut steps = Vec::new();
         loop {
             let (instance_id, execution_id) = (id.to_owned(), execution.to_owned());
             let request =
                 own::ListStepsRequest { instance_id, execution_id, from: steps.len() as u32 };
-            let page = parse(self.client.list_steps(request).await)?;
-            steps.extend_from_slice(items(&page["items"]));
-            if page["next"].is_null() {
+            let page: Items<Step> = parse(self.client.list_steps(request).await)?;
+            steps.extend(page.items);
+            if page.next.is_none() {
                 return Ok(steps);
             }
         }
@@ -119,51 +150,28 @@ impl Repairs {
     pub(super) async fn steps(mut self, id: &str, execution: Option<String>) -> anyhow::Result<()> {
         let steps = self.read_steps(id, &execution.unwrap_or_default()).await?;
         if self.output == Output::Json {
-            return output::print_json(&json!({ "items": steps, "next": null }));
+            return json::print(&Items::from(steps));
         }
         output::print(&output::list(
             ["STEP", "KIND", "NAME", "STATE", "BEGAN", "DETAILS"],
             &steps,
-            |step| {
-                let marks = items(&step["interventions"])
-                    .iter()
-                    .map(|it| format!("{} by an operator", cell(&it["action"])));
-                let details =
-                    ["instanceId", "errorType", "worker", "dueAt"].map(|field| cell(&step[field]));
-                let details: Vec<_> =
-                    details.into_iter().filter(|it| !it.is_empty()).chain(marks).collect();
-                let [number, kind, name, mut state, began] =
-                    ["number", "kind", "name", "state", "scheduledAt"]
-                        .map(|field| cell(&step[field]));
-                if state == "unneeded" && kind != "timer" && kind != "lock" {
-                    state = "result unused".to_owned();
-                }
-                [
-                    number,
-                    kind,
-                    name,
-                    state,
-                    output::time(began.parse().ok().as_ref()),
-                    details.join(", "),
-                ]
-            },
+            step_row,
         ))
     }
 
     pub(super) async fn executions(mut self, instance_id: String) -> anyhow::Result<()> {
-        let list =
+        let list: Items<ExecutionInfo> =
             parse(self.client.list_executions(own::ListExecutionsRequest { instance_id }).await)?;
         if self.output == Output::Json {
-            return output::print_json(&list);
+            return json::print(&list);
         }
-        output::print(&output::list(
-            ["EXECUTION", "STATUS", "UNTIL"],
-            items(&list["items"]),
-            |it| {
-                let until = cell(&it["endedAt"]).parse().ok();
-                [cell(&it["executionId"]), cell(&it["status"]), output::time(until.as_ref())]
-            },
-        ))
+        output::print(&output::list(["EXECUTION", "STATUS", "UNTIL"], &list.items, |it| {
+            [
+                output::escape_controls(&it.execution_id),
+                it.status.name().to_owned(),
+                json::time(it.ended_at),
+            ]
+        }))
     }
 
     /// Reads what a reset to the step `to` would do, or without `to` a rewind.
@@ -172,38 +180,35 @@ impl Repairs {
         id: &str,
         to: Option<String>,
         options: &own::RepairOptions,
-    ) -> anyhow::Result<Value> {
+    ) -> anyhow::Result<RepairPreview> {
         let request = own::PreviewRepairRequest {
             instance_id: id.to_owned(),
             to,
             options: Some(options.clone()),
         };
-        let preview = parse(self.client.preview_repair(request).await)?;
-        if preview["warnings"].is_null() && *options != own::RepairOptions::default() {
+        let preview = json::text_of(self.client.preview_repair(request).await)?;
+        if json::decode::<NewerPreview>(&preview)?.warnings.is_none()
+            && *options != own::RepairOptions::default()
+        {
             let text = "this server is too old for --repeat-failed, --shift-timers and --drop-event; upgrade the server";
             return Err(Failure::new(Reason::Refused, text).into());
         }
-        Ok(preview)
+        json::decode(&preview)
     }
 
     /// Prints a preview. Fails if the server would refuse the repair.
-    fn print_preview(&self, preview: &Value) -> anyhow::Result<()> {
-        let (steps, refusal) = (items(&preview["steps"]), cell(&preview["refusal"]));
+    fn print_preview(&self, preview: &RepairPreview) -> anyhow::Result<()> {
+        let refusal = cell(&preview.refusal);
         match self.output {
-            Output::Json => output::print_json(preview)?,
+            Output::Json => json::print(preview)?,
             Output::Table if !refusal.is_empty() => {}
-            Output::Table if steps.is_empty() => output::print("No step runs again.\n")?,
-            Output::Table => {
-                output::print(&steps.iter().map(|it| cell(&it["text"]) + "\n").collect::<String>())?
-            }
+            Output::Table if preview.steps.is_empty() => output::print("No step runs again.\n")?,
+            Output::Table => output::print(&step_lines(preview))?,
         }
         if self.output == Output::Table {
-            output::print(
-                &items(&preview["warnings"])
-                    .iter()
-                    .map(|it| format!("Warning: {}.\n", cell(it)))
-                    .collect::<String>(),
-            )?;
+            for warning in &preview.warnings {
+                output::print(&format!("Warning: {}.\n", output::escape_controls(warning)))?;
+            }
         }
         if refusal.is_empty() { Ok(()) } else { Err(Failure::new(Reason::Refused, refusal).into()) }
     }
@@ -225,16 +230,13 @@ impl Repairs {
             shift_timers,
         };
         rpc.rewind_instance(request).await.map_err(Failure::from)?;
-        items(&preview["warnings"]).iter().for_each(|warning| output::note(&cell(warning)));
+        preview.warnings.iter().for_each(|warning| output::note(warning));
         match self.output {
-            Output::Table => {
-                let steps = items(&preview["steps"]).iter().map(|it| cell(&it["text"]) + "\n");
-                output::print(&format!(
-                    "{}{}: rewound\n",
-                    steps.collect::<String>(),
-                    output::escape_controls(&id)
-                ))
-            }
+            Output::Table => output::print(&format!(
+                "{}{}: rewound\n",
+                step_lines(&preview),
+                output::escape_controls(&id)
+            )),
             Output::Json => output::print_json(&json!({ "instanceId": id })),
         }
     }
@@ -250,11 +252,14 @@ impl Repairs {
         if args.dry_run {
             return Ok(());
         }
-        let (id, to) = (output::escape_controls(&args.id), cell(&preview["step"]));
+        let (id, to) = (
+            output::escape_controls(&args.id),
+            preview.step.map(|step| step.to_string()).unwrap_or_default(),
+        );
         if !args.yes {
             confirm::ask(&format!("Reset {id} to step {to}?"), "reset")?;
         }
-        let revision = preview["revision"].as_str().map(str::to_owned);
+        let revision = Some(preview.revision);
         let request = own::ResetInstanceRequest {
             instance_id: args.id,
             to: to.clone(),

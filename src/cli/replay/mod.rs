@@ -27,6 +27,7 @@ use super::failure::{Failure, Reason};
 use super::instance::Repairs;
 use super::output;
 use super::values::{filter_text, parse_duration};
+use crate::api::model::{StepKind, StepState};
 use crate::telemetry::logs;
 
 /// Number of histories that the command reads and sends at the same time.
@@ -159,7 +160,7 @@ async fn check(
     if matches!(verdict, Verdict::Differs(_))
         && let Ok(steps) =
             Repairs::new(connection, Output::Json).read_steps(&instance.instance_id, "").await
-        && steps.iter().any(|step| step["kind"] == "rewind" && step["state"] == "queued")
+        && steps.iter().any(|step| step.kind == StepKind::Rewind && step.state == StepState::Queued)
     {
         return Ok(Verdict::Unchecked("no worker has run it since its rewind or reset".to_owned()));
     }

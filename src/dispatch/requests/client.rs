@@ -27,7 +27,7 @@ use crate::dispatch::requests::service::{DONE, LeaderService, WAIT_TIMEOUT, run_
 use crate::dispatch::worker_sdk::{restore_activity_token, restore_turn_token};
 use crate::engine::{HubId, InstanceKey};
 use crate::partition::Partitions;
-use crate::partition::watch::WaitCondition;
+use crate::partition::watch::{Awaited, WaitCondition};
 
 /// Pause after a failed wait request to the leader, so that the caller does not retry in a busy loop.
 const WAIT_RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -156,17 +156,16 @@ impl LeaderClient {
         }
     }
 
-    /// Asks the leader to wait until an instance reaches the status `wanted`. `known` means that the caller has seen
+    /// Asks the leader to wait for a status of an instance, or for an answer. `known` means that the caller has seen
     /// the instance, so a missing instance ends the wait too. The wait can end early: the caller must read the instance
     /// again.
-    pub(crate) async fn wait_at_leader(
-        &self,
-        at: &InstanceKey,
-        wanted: WaitCondition,
-        known: bool,
-    ) {
-        let (instance, completed) = (at.instance.clone(), wanted == WaitCondition::Completed);
-        let request = LeaderRequest::Wait(WaitFor { instance, completed, known });
+    pub(crate) async fn wait_at_leader(&self, at: &InstanceKey, awaited: &Awaited, known: bool) {
+        let (completed, call) = match awaited {
+            Awaited::Status(wanted) => (*wanted == WaitCondition::Completed, None),
+            Awaited::Answer(id) => (false, Some(id.clone())),
+        };
+        let request =
+            LeaderRequest::Wait(WaitFor { instance: at.instance.clone(), completed, known, call });
         if Box::pin(self.send(at.hub, request)).await.is_err() {
             tokio::time::sleep(WAIT_RETRY_DELAY).await;
         }

@@ -27,9 +27,9 @@ use crate::dispatch::queue::token::LeasedWork;
 use crate::dispatch::queue::{WorkKey, WorkKind};
 use crate::dispatch::requests::request::{LeaderRequest, encoded};
 use crate::dispatch::streams::GatewaySessions;
-use crate::engine::{HubId, InstanceKey, read};
+use crate::engine::{HubId, InstanceKey, View, read};
 use crate::partition::state_machine::EngineView;
-use crate::partition::watch::{InstanceWatchers, WaitCondition};
+use crate::partition::watch::{Awaited, InstanceWatchers, WaitCondition};
 
 /// Time after which the leader responds to a call that waits for an instance, even if the instance has not changed.
 pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -95,10 +95,11 @@ impl LeaderService {
                 let count = self.leased_work_count(hub, kind, &instance).await?;
                 return Ok(Outcome::Held(Held { count }));
             }
-            LeaderRequest::Wait(WaitFor { instance, completed, known }) => {
+            LeaderRequest::Wait(WaitFor { instance, completed, known, call }) => {
                 let wanted =
                     if completed { WaitCondition::Completed } else { WaitCondition::Started };
-                Box::pin(self.wait_for_instance(InstanceKey::new(hub, instance), wanted, known))
+                let awaited = call.map_or(Awaited::Status(wanted), Awaited::Answer);
+                Box::pin(self.wait_for_instance(InstanceKey::new(hub, instance), awaited, known))
                     .await?;
             }
         }
@@ -109,15 +110,23 @@ impl LeaderService {
     async fn wait_for_instance(
         &self,
         at: InstanceKey,
-        wanted: WaitCondition,
+        awaited: Awaited,
         known: bool,
     ) -> Result<(), Error> {
         let partition = self.dispatcher.partitions.of(at.hub, &at.instance);
         let mut leadership = partition.leadership();
         // The wait is registered before the read, so that no change is missed.
-        let mut waiter = self.watchers.register(&at, wanted);
-        let head = partition.read(|rows| read::head(&EngineView(rows), &at)).await?;
-        if head.map_or(known, |head| wanted.is_met_by(head.status())) {
+        let mut waiter = self.watchers.register(&at, &awaited);
+        let is_over = |view: &dyn View| match &awaited {
+            Awaited::Status(wanted) => {
+                read::head(view, &at).map_or(known, |it| wanted.is_met_by(it.status()))
+            }
+            Awaited::Answer(id) => {
+                let query = read::GetRequestKey { at: at.clone(), id: id.clone() };
+                read::Query::run(&query, view).record.is_none_or(|it| it.is_answered())
+            }
+        };
+        if partition.read(|rows| is_over(&EngineView(rows))).await? {
             return Ok(());
         }
         let is_follower = |now: &Leadership| matches!(now, Leadership::Follower { .. });

@@ -79,6 +79,7 @@ pub(crate) fn policy() -> InstancePolicy {
         instance_id_length: 100,
         max_deliveries: 3,
         holds_nondeterminism: false,
+        keys: Default::default(),
         retention: Retention::default(),
     }
 }

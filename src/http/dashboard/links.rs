@@ -52,13 +52,13 @@ impl Link {
     }
 
     /// Appends a segment to the path.
-    pub(super) fn join(mut self, segment: impl ToString) -> Link {
+    pub(crate) fn join(mut self, segment: impl ToString) -> Link {
         self.path = format!("{}/{}", self.path, utf8_percent_encode(&segment.to_string(), ENCODED));
         self
     }
 
     /// Appends an id to the path, or to the query if a browser or a proxy could change the id in a path.
-    pub(super) fn join_id(self, id: &str) -> Link {
+    pub(crate) fn join_id(self, id: &str) -> Link {
         let is_unsafe = |c: char| c.is_control() || "/\\%;".contains(c);
         match matches!(id, "." | ".." | ID_IN_QUERY) || id.contains(is_unsafe) {
             true => self.join(ID_IN_QUERY).with("id", id),
@@ -98,7 +98,7 @@ pub(crate) struct Links {
 }
 
 impl Links {
-    pub(super) fn new(base: &str) -> Links {
+    pub(crate) fn new(base: &str) -> Links {
         Links { base: base.to_owned(), hub: String::new() }
     }
 
@@ -107,7 +107,7 @@ impl Links {
     }
 
     /// `path` must begin with a slash and be encoded.
-    pub(super) fn root(&self, path: &str) -> Link {
+    pub(crate) fn root(&self, path: &str) -> Link {
         Link { path: format!("{}{path}", self.base), query: Parameters::default() }
     }
 

@@ -19,7 +19,9 @@ use axum::Router;
 use axum::routing::{MethodFilter, get, post};
 
 use super::HttpState;
+
 use links::Section;
+pub(super) use links::{Link, Links};
 use page::{hub_route, route};
 
 /// Beginning of the dashboard URLs of Microsoft's emulator. Tools such as Aspire create links of this form.

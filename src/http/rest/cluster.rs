@@ -8,8 +8,8 @@ use utoipa_axum::routes;
 
 use super::request::ApiRequest;
 use super::{Answer, Problem, Routes};
+use crate::api::changes::Change;
 use crate::api::model::{Cluster, ClusterChange, Time};
-use crate::http::changes::Change;
 
 pub(super) fn routes() -> Routes {
     Routes::new()

@@ -40,6 +40,12 @@ pub(crate) static DOCUMENT: LazyLock<Value> = LazyLock::new(|| {
 });
 
 fn complete(path: &str, operation: &mut Value) {
+    if let Some(unfinished) = operation["responses"].get_mut("202") {
+        unfinished["description"] = "The wait is over before the result.".into();
+        let location =
+            json!({ "description": "Where to wait again.", "schema": { "type": "string" } });
+        unfinished["headers"] = json!({ "Location": location });
+    }
     for (_, response) in operation["responses"].as_object_mut().into_iter().flatten() {
         if response["description"].as_str().is_none_or(str::is_empty) {
             response["description"] = "Success.".into();
@@ -126,6 +132,11 @@ fn describe(name: &str, is_in_path: bool) -> (Value, &'static str) {
         "paused" => (
             json!({ "type": "boolean" }),
             "The limit is paused, and gets its numbers at the next resume.",
+        ),
+        "call" => (text, "The field `callId` of the call."),
+        "Prefer" => (
+            json!({ "type": "string", "examples": ["wait=30"] }),
+            "`wait=SECONDS` waits this long for the result, at most for 600 seconds.",
         ),
         "Idempotency-Key" => (text, "A repeated request with the same key has no further effect."),
         // `tests/tools/dashboard` fails on a parameter without a description.

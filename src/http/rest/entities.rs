@@ -1,19 +1,27 @@
 //! Operations on entities, their locks, and schedules.
 
+use std::time::Duration;
+
 use axum::Json;
 use axum::http::StatusCode;
+use axum::response::Response;
 use utoipa_axum::routes;
 
 use super::request::ApiRequest;
 use super::{Answer, Problem, Routes};
-use crate::api::model::{Entity, EntityDetails, Items, Lock, Schedule, ScheduleChange};
-use crate::http::changes::{Change, SignalRequest};
+use crate::api::changes::{CallRequest, Change, SignalRequest};
+use crate::api::model::{Entity, EntityCall, EntityDetails, Items, Lock, Schedule, ScheduleChange};
+
+/// Time for which a call without the header `Prefer` waits. Many proxies end a request after a minute.
+const CALL_WAIT: Duration = Duration::from_secs(30);
 
 pub(super) fn routes() -> Routes {
     Routes::new()
         .routes(routes!(list_entities))
         .routes(routes!(get_entity, purge_entity))
         .routes(routes!(signal_entity))
+        .routes(routes!(call_entity))
+        .routes(routes!(get_entity_answer))
         .routes(routes!(list_locks))
         .routes(routes!(list_schedules))
         .routes(routes!(delete_schedule))
@@ -56,6 +64,37 @@ async fn signal_entity(request: ApiRequest) -> Result<StatusCode, Problem> {
         request_id: request.id_from_key(),
     };
     request.apply_without_answer(change).await
+}
+
+/// Calls an operation of an entity, and returns its result or its error.
+///
+/// The request waits for 30 seconds, or as long as the header `Prefer` says. With the header `Idempotency-Key`, a repetition
+/// gets the same answer, and runs nothing.
+#[utoipa::path(post, path = "/hubs/{hub}/entities/{id}/calls/{operation}", tag = "Entities",
+    params(("Idempotency-Key", Header), ("Prefer", Header)), request_body = CallRequest,
+    responses((status = 200, body = EntityCall), (status = 202, body = EntityCall)))]
+async fn call_entity(mut request: ApiRequest) -> Result<Response, Problem> {
+    let (id, operation) = (request.id(), request.path.get("operation").to_owned());
+    let key = request.key()?;
+    let time = request.take_wait_time()?.unwrap_or(CALL_WAIT);
+    let change = Change::Call { id: id.clone(), operation, request: request.take_json()?, key };
+    let call_id = Box::pin(request.apply(change)).await?.call_id;
+    let hub = Box::pin(request.caller.view(request.path.get("hub"))).await?;
+    let call =
+        request.caller.while_allowed(&hub.name, Box::pin(hub.accepted_call(&id, &call_id, time)));
+    Ok(request.answer_call(call.await??))
+}
+
+/// Returns the answer of a call.
+///
+/// With `Prefer: wait`, the request waits for it.
+#[utoipa::path(get, path = "/hubs/{hub}/entities/{id}/answers/{call}", tag = "Entities", params(("Prefer", Header)),
+    responses((status = 200, body = EntityCall), (status = 202, body = EntityCall)))]
+async fn get_entity_answer(mut request: ApiRequest) -> Result<Response, Problem> {
+    let (hub, id) = (Box::pin(request.hub()).await?, request.id());
+    let time = request.take_wait_time()?.unwrap_or_default();
+    let call = Box::pin(hub.call(&id, request.path.get("call"), time));
+    Ok(request.answer_call(request.caller.while_allowed(&hub.name, call).await??))
 }
 
 /// Lists the locks of entities, with their owners and the waiting orchestrations.

@@ -8,12 +8,12 @@ use utoipa_axum::routes;
 
 use super::request::{ApiRequest, invalid};
 use super::{Answer, Problem, Routes};
+use crate::api::changes::Change;
 use crate::api::hub_settings::retention_values;
 use crate::api::model::{
     Backlog, Failures, HubCounts, Items, RefusedName, Series, SeriesRange, TaskHub, Time,
     UnclaimedName, Worker,
 };
-use crate::http::changes::Change;
 use crate::input::time::{Direction, TimeReader};
 
 pub(super) fn routes() -> Routes {

@@ -2,19 +2,20 @@
 
 use axum::Json;
 use axum::http::StatusCode;
-use axum::response::Response;
+use axum::response::{IntoResponse as _, Response};
 use serde::{Deserialize, Serialize};
 use tonic::Status;
 use utoipa::ToSchema;
 use utoipa_axum::routes;
 
 use super::request::{ApiRequest, invalid};
+use super::waits::{Started, Waited};
 use super::{Answer, Problem, Routes};
+use crate::api::changes::{ActionOptions, Change, EventRequest, StartRequest};
 use crate::api::model::{
-    Action, Count, HistoryEvent, Instance, InstancePage, Items, RepairOptions, Step, StepDetails,
-    StepKind, WaitingReason,
+    Action, Count, HistoryEvent, Instance, InstancePage, Items, RepairOptions, SentEvent, Step,
+    StepDetails, StepKind, WaitingReason,
 };
-use crate::http::changes::{ActionOptions, Change, StartRequest};
 use crate::http::{download, export};
 use crate::input::payload;
 
@@ -36,22 +37,6 @@ pub(super) fn routes() -> Routes {
         .routes(routes!(terminate_orchestration))
         .routes(routes!(rewind_orchestration))
         .routes(routes!(restart_orchestration))
-}
-
-/// An orchestration that was started.
-#[derive(Clone, Debug, Serialize, ToSchema)]
-#[serde(rename_all = "camelCase")]
-struct Started {
-    instance_id: String,
-}
-
-/// An external event.
-#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct EventRequest {
-    /// The data as text. The SDKs expect JSON in this text. A value that is no string stands for its own JSON.
-    #[serde(default, deserialize_with = "payload::text_or_json")]
-    input: Option<String>,
 }
 
 /// The reason of an action, and the options of a rewind.
@@ -119,36 +104,60 @@ async fn export_orchestrations(request: ApiRequest) -> Result<Response, Problem>
 
 /// Starts an orchestration.
 ///
-/// The id is random, or a hash of the header `Idempotency-Key`. With this header, the request is safe to repeat.
+/// The id is random, or a hash of the header `Idempotency-Key`. With this header, the request is safe to repeat. With
+/// `Prefer: wait`, the answer has the output or the failure.
 #[utoipa::path(post, path = "/hubs/{hub}/orchestrations", tag = "Orchestrations",
-    params(("Idempotency-Key", Header)), request_body = StartRequest,
-    responses((status = 201, body = Started), (status = 200, body = Started, description = "A repeated request.")))]
-async fn start_orchestration(request: ApiRequest) -> Result<(StatusCode, Json<Started>), Problem> {
-    start(&request, request.id_from_key()).await
+    params(("Idempotency-Key", Header), ("Prefer", Header)), request_body = StartRequest,
+    responses((status = 201, body = Started), (status = 200, body = Started, description = "A repeated request."),
+        (status = 202, body = Started)))]
+async fn start_orchestration(request: ApiRequest) -> Result<Response, Problem> {
+    start(request.id_from_key(), request).await
 }
 
 /// Starts an orchestration with a chosen id.
 ///
-/// Without `replace`, the request is safe to repeat. A different request with the same id fails with 409.
-#[utoipa::path(put, path = "/hubs/{hub}/orchestrations/{id}", tag = "Orchestrations", request_body = StartRequest,
-    responses((status = 201, body = Started), (status = 200, body = Started, description = "A repeated request.")))]
-async fn start_orchestration_with_id(
-    request: ApiRequest,
-) -> Result<(StatusCode, Json<Started>), Problem> {
-    start(&request, request.id()).await
+/// Without `replace`, the request is safe to repeat. A different request with the same id fails with 409. With
+/// `Prefer: wait`, the answer has the output or the failure.
+#[utoipa::path(put, path = "/hubs/{hub}/orchestrations/{id}", tag = "Orchestrations",
+    params(("Prefer", Header)), request_body = StartRequest,
+    responses((status = 201, body = Started), (status = 200, body = Started, description = "A repeated request."),
+        (status = 202, body = Started)))]
+async fn start_orchestration_with_id(request: ApiRequest) -> Result<Response, Problem> {
+    start(request.id(), request).await
 }
 
-async fn start(request: &ApiRequest, id: String) -> Result<(StatusCode, Json<Started>), Problem> {
-    let outcome = request.apply(Change::Start { id, request: request.json()? }).await?;
+async fn start(id: String, mut request: ApiRequest) -> Result<Response, Problem> {
+    let (time, body) = (request.take_wait_time()?, request.take_json()?);
+    let outcome = Box::pin(request.apply(Change::Start { id, request: body })).await?;
     let status = if outcome.is_repeated { StatusCode::OK } else { StatusCode::CREATED };
-    Ok((status, Json(Started { instance_id: outcome.instance_id })))
+    let id = outcome.instance_id;
+    let Some(time) = time else { return Ok((status, Json(Started::new(id))).into_response()) };
+    let wait = async {
+        let hub = Box::pin(request.caller.view(request.path.get("hub"))).await?;
+        request.wait_for_end(&hub, &id, time).await
+    };
+    Ok(match wait.await {
+        Ok(Waited::Ended(instance)) => (status, Json(Started::from(*instance))).into_response(),
+        Ok(Waited::Unfinished(response)) => response,
+        // After an error, the caller would think that nothing has started.
+        Err(_) => request.unfinished(Started::new(id)),
+    })
 }
 
 /// Returns an orchestration with its payloads.
-#[utoipa::path(get, path = "/hubs/{hub}/orchestrations/{id}", tag = "Orchestrations",
-    responses((status = 200, body = Instance)))]
-async fn get_orchestration(request: ApiRequest) -> Answer<Instance> {
-    Ok(Json(request.hub().await?.instance(&request.id()).await?))
+///
+/// With `Prefer: wait`, the request waits for its end.
+#[utoipa::path(get, path = "/hubs/{hub}/orchestrations/{id}", tag = "Orchestrations", params(("Prefer", Header)),
+    responses((status = 200, body = Instance), (status = 202, body = Started)))]
+async fn get_orchestration(mut request: ApiRequest) -> Result<Response, Problem> {
+    let (hub, id) = (Box::pin(request.hub()).await?, request.id());
+    let Some(time) = request.take_wait_time()? else {
+        return Ok(Json(Box::pin(hub.instance(&id)).await?).into_response());
+    };
+    Ok(match request.wait_for_end(&hub, &id, time).await? {
+        Waited::Ended(instance) => Json(instance).into_response(),
+        Waited::Unfinished(response) => response,
+    })
 }
 
 /// Explains why an orchestration waits.
@@ -227,13 +236,23 @@ async fn get_payload(request: ApiRequest) -> Result<Response, Problem> {
 
 /// Raises an external event.
 ///
-/// Events have no key, so a repeated request raises the event twice.
+/// With the header `Idempotency-Key`, the event counts once, and the request is safe to repeat. With `start`, the event also
+/// starts its orchestration unless it runs.
 #[utoipa::path(post, path = "/hubs/{hub}/orchestrations/{id}/events/{event}", tag = "Orchestrations",
-    request_body = EventRequest, responses((status = 204)))]
-async fn raise_event(request: ApiRequest) -> Result<StatusCode, Problem> {
-    let (event, payload) =
-        (request.path.get("event").to_owned(), request.json::<EventRequest>()?.input);
-    act(&request, Action::Raise, ActionOptions { event, payload, ..Default::default() }).await
+    params(("Idempotency-Key", Header)), request_body = EventRequest,
+    responses((status = 204), (status = 200, body = SentEvent, description = "An event with `start`.")))]
+async fn raise_event(request: ApiRequest) -> Result<Response, Problem> {
+    let (name, key) = (request.path.get("event").to_owned(), request.key()?);
+    let event: EventRequest = request.json()?;
+    let has_start = event.start.is_some();
+    if key.is_none() && !has_start {
+        let options = ActionOptions { event: name, payload: event.input, ..Default::default() };
+        return Ok(act(&request, Action::Raise, options).await?.into_response());
+    }
+    let outcome =
+        request.apply(Change::Event { id: request.id(), name, request: event, key }).await?;
+    let sent = SentEvent { instance_id: outcome.instance_id, has_started: outcome.has_started };
+    Ok(if has_start { Json(sent).into_response() } else { StatusCode::NO_CONTENT.into_response() })
 }
 
 /// Suspends an orchestration.
@@ -281,7 +300,7 @@ async fn restart_orchestration(request: ApiRequest) -> Answer<Started> {
     let outcome = request
         .apply(Change::Instance { id: request.id(), action: Action::Restart, options })
         .await?;
-    Ok(Json(Started { instance_id: outcome.instance_id }))
+    Ok(Json(Started::new(outcome.instance_id)))
 }
 
 /// Purges an ended orchestration.

@@ -3,14 +3,12 @@
 use axum::Json;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
-use serde::Serialize;
-use utoipa::ToSchema;
 use utoipa_axum::routes;
 
 use super::request::ApiRequest;
 use super::{Answer, Problem, Routes};
-use crate::api::model::{DryRun, Items, Job, JobRequest, JobState};
-use crate::http::changes::Change;
+use crate::api::changes::Change;
+use crate::api::model::{CreatedJob, DryRun, Items, Job, JobRequest, JobState};
 
 pub(super) fn routes() -> Routes {
     Routes::new()
@@ -19,13 +17,6 @@ pub(super) fn routes() -> Routes {
         .routes(routes!(pause_job))
         .routes(routes!(resume_job))
         .routes(routes!(stop_job))
-}
-
-/// A job that was created.
-#[derive(Clone, Debug, Serialize, ToSchema)]
-#[serde(rename_all = "camelCase")]
-struct CreatedJob {
-    number: u32,
 }
 
 /// Lists the last 100 jobs, newest first.

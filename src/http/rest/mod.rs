@@ -15,6 +15,7 @@ mod problem;
 mod repairs;
 mod request;
 mod schedules;
+mod waits;
 
 use std::sync::Arc;
 
@@ -27,6 +28,7 @@ use super::HttpState;
 
 pub(super) use document::DOCUMENT;
 pub(super) use problem::{PROBLEM_TYPES, Problem, ProblemType};
+pub(super) use request::Warnings;
 
 type Routes = OpenApiRouter<Arc<HttpState>>;
 
@@ -51,7 +53,6 @@ pub(super) fn router() -> Router<Arc<HttpState>> {
     let unknown =
         async || Problem(Status::not_found("the API has no such path; /api lists all operations"));
     Router::from(operations())
-        .route_layer(axum::middleware::from_fn(request::add_warnings))
         .method_not_allowed_fallback(async || {
             Problem(Status::unimplemented("this path does not have this method"))
         })

@@ -6,10 +6,10 @@ use utoipa_axum::routes;
 
 use super::request::ApiRequest;
 use super::{Answer, Problem, Routes};
+use crate::api::changes::{ActionOptions, Change};
 use crate::api::model::{
     Action, ExecutionInfo, Items, RepairOptions, RepairPreview, ResetRequest, StepRequest,
 };
-use crate::http::changes::{ActionOptions, Change};
 
 pub(super) fn routes() -> Routes {
     Routes::new()
@@ -60,7 +60,7 @@ async fn reset_orchestration(request: ApiRequest) -> Result<StatusCode, Problem>
 async fn control_step(request: ApiRequest) -> Result<StatusCode, Problem> {
     let change = Change::Step {
         id: request.id(),
-        step: request.path.number("step")?,
+        step: request.path.number::<usize>("step")?.to_string(),
         request: request.json()?,
     };
     request.apply_without_answer(change).await

@@ -4,19 +4,17 @@ use std::sync::Arc;
 
 use axum::extract::{FromRequest, MatchedPath, Request};
 use axum::http::{HeaderMap, Method, StatusCode};
-use axum::middleware::Next;
-use axum::response::Response;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use ring::digest::{SHA256, digest};
 use serde::de::DeserializeOwned;
 use tonic::Status;
 
 use super::{DOCUMENT, Problem};
+use crate::api::changes::{Change, Outcome};
+use crate::api::keyed_requests::{IdempotencyKey, KEY_HEADER, id_from_key};
 use crate::api::model::{HubView, excerpt};
 use crate::http::HttpState;
 use crate::http::caller::{Caller, VIEW};
-use crate::http::changes::{Change, Outcome};
 use crate::http::parameters::Parameters;
 use crate::input::{choice, file};
 
@@ -33,31 +31,38 @@ pub(super) struct ApiRequest {
     pub(super) caller: Caller,
     pub(super) path: Parameters,
     pub(super) query: Parameters,
-    headers: HeaderMap,
+    pub(super) headers: HeaderMap,
     body: Bytes,
     warnings: Warnings,
 }
 
 /// Sentences about a request that has succeeded, but has probably not done what its sender has meant.
 #[derive(Clone, Default)]
-struct Warnings(Arc<Mutex<Vec<String>>>);
+pub(in crate::http) struct Warnings(Arc<Mutex<Vec<String>>>);
 
-/// Adds a header `Durahub-Warning` to the response for each warning of its handler.
-pub(super) async fn add_warnings(mut request: Request, next: Next) -> Response {
-    let warnings = Warnings::default();
-    request.extensions_mut().insert(warnings.clone());
-    let mut response = next.run(request).await;
-    for warning in warnings.0.lock().iter().take(WARNINGS_MAX) {
-        let ascii = |c: char| {
-            if (' '..='~').contains(&c) { c.to_string() } else { c.escape_unicode().to_string() }
-        };
-        if let Ok(value) =
-            warning.chars().take(WARNING_LENGTH).map(ascii).collect::<String>().parse()
-        {
-            response.headers_mut().append("durahub-warning", value);
+impl Warnings {
+    /// Returns the list into which the handler of a request writes.
+    pub(in crate::http) fn of(request: &mut Request) -> Warnings {
+        request.extensions_mut().get_or_insert_default::<Warnings>().clone()
+    }
+
+    /// Adds a header `Durahub-Warning` for each warning.
+    pub(in crate::http) fn add_to(&self, headers: &mut HeaderMap) {
+        for warning in self.0.lock().iter().take(WARNINGS_MAX) {
+            let ascii = |c: char| {
+                if (' '..='~').contains(&c) {
+                    c.to_string()
+                } else {
+                    c.escape_unicode().to_string()
+                }
+            };
+            if let Ok(value) =
+                warning.chars().take(WARNING_LENGTH).map(ascii).collect::<String>().parse()
+            {
+                headers.append("durahub-warning", value);
+            }
         }
     }
-    response
 }
 
 impl FromRequest<Arc<HttpState>> for ApiRequest {
@@ -65,7 +70,7 @@ impl FromRequest<Arc<HttpState>> for ApiRequest {
 
     async fn from_request(request: Request, port: &Arc<HttpState>) -> Result<ApiRequest, Problem> {
         let (mut head, body) = request.into_parts();
-        let caller = Caller::identify(port, &head).await?;
+        let caller = Box::pin(Caller::identify(port, &head)).await?;
         let (path, query) = Parameters::of(&mut head).await?;
         // A misspelt parameter must be an error. Otherwise `?recursiv=true` would silently do something else.
         let route = head.extensions.get::<MatchedPath>().map_or("", MatchedPath::as_str);
@@ -92,7 +97,7 @@ impl FromRequest<Arc<HttpState>> for ApiRequest {
                 ));
             }
         }
-        let body = caller.read_body(body).await?;
+        let body = Box::pin(caller.read_body(body)).await?;
         if operation["requestBody"].is_null() && !matches!(body.trim_ascii(), b"" | b"{}") {
             return Err(invalid("body", "must be empty for this operation"));
         }
@@ -137,13 +142,24 @@ impl ApiRequest {
 
     /// Returns an id of 32 hexadecimal digits that depends only on the header `Idempotency-Key`. Empty without a key.
     pub(super) fn id_from_key(&self) -> String {
-        let Some(key) = self.headers.get("idempotency-key").filter(|key| !key.is_empty()) else {
-            return String::new();
-        };
-        digest(&SHA256, key.as_bytes()).as_ref()[..16]
-            .iter()
-            .map(|byte| format!("{byte:02x}"))
-            .collect()
+        let key = self.headers.get(KEY_HEADER).filter(|key| !key.is_empty());
+        key.map(|key| id_from_key(key.as_bytes())).unwrap_or_default()
+    }
+
+    /// The header `Idempotency-Key` of an event or a call.
+    pub(super) fn key(&self) -> Result<Option<IdempotencyKey>, Problem> {
+        Ok(self
+            .headers
+            .get(KEY_HEADER)
+            .map(|key| IdempotencyKey::new(key.as_bytes()))
+            .transpose()?)
+    }
+
+    /// Like [`ApiRequest::json`], and frees the body, because the request may wait for a long time.
+    pub(super) fn take_json<T: DeserializeOwned>(&mut self) -> Result<T, Problem> {
+        let value = self.json();
+        self.body = Bytes::new();
+        value
     }
 
     /// Parses the body. An empty body counts as `{}`.
@@ -165,7 +181,7 @@ impl ApiRequest {
 
     pub(super) async fn apply(&self, change: Change) -> Result<Outcome, Problem> {
         let warnings = change.warnings();
-        let outcome = change.apply(&self.caller, self.path.get("hub")).await?;
+        let outcome = self.caller.apply(change, self.path.get("hub")).await?;
         self.warnings
             .0
             .lock()

@@ -8,11 +8,11 @@ use utoipa_axum::routes;
 
 use super::request::ApiRequest;
 use super::{Answer, Problem, Routes};
+use crate::api::changes::Change;
 use crate::api::model::{
     AddedRuns, BackfillRequest, Items, Overlap, ScheduleSettings, ServerSchedule,
     ServerScheduleChange,
 };
-use crate::http::changes::Change;
 
 pub(super) fn routes() -> Routes {
     Routes::new()

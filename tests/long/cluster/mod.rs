@@ -8,6 +8,7 @@
 //! - [`feeds`]: work of all leaders at any gateway;
 //! - [`moves`]: planned changes of leaders while workers hold work items;
 //! - [`lost_nodes`]: running activities after the loss of a node, and with nodes of two versions;
+//! - [`answers`]: calls of entities and events with keys;
 //! - [`parts`]: five nodes, three of which hold each partition;
 //! - [`quorum`]: the health reports of a node without a quorum;
 //! - [`refusals`]: nodes that may not join;
@@ -24,6 +25,7 @@
 //! `DURAHUB_CLUSTER_KILLS` is the number of kills in the first test (default 4). `DURAHUB_CLUSTER_ROUNDS` is the
 //! number of rounds of cuts and restarts (default 1). `DURAHUB_TEST_BINARY` names another server binary to test.
 
+mod answers;
 mod backups;
 mod changes;
 #[cfg(target_os = "linux")]

@@ -74,6 +74,8 @@ const MAY: &[(&str, &[&str])] = &[
             "/TaskHubSidecarService/SkipGracefulOrchestrationTerminations",
             "/durahub.v1.InstanceService/ResetInstance",
             "/durahub.v1.InstanceService/ControlStep",
+            "/durahub.v1.InstanceService/SendEvent",
+            "/durahub.v1.EntityService/CallEntity",
             "/durahub.v1.JobService/CreateJob",
             "/durahub.v1.JobService/ChangeJob",
             "/durahub.v1.ScheduleService/PutSchedule",

@@ -61,8 +61,8 @@ pub(crate) const RULES: &[ModuleRule] = &[
         forbidden: HIDDEN,
         except: &[
             "crate::api::effect",
-            "crate::api::model::Action",
-            "crate::api::model::InstanceStatus",
+            "crate::api::changes",
+            "crate::api::model",
             "crate::engine::repair::Pairing",
             "crate::engine::repair::StepChange",
         ],

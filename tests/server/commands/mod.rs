@@ -1,12 +1,14 @@
 //! The commands of the command line, run against a real server.
 
 mod advice;
+mod answers;
 mod backups;
 mod benchmark;
 mod compact;
 mod encrypted_backups;
 mod endpoints;
 mod entities;
+mod events;
 mod health;
 mod hubs;
 mod inputs;

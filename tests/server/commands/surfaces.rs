@@ -57,6 +57,7 @@ entity list                  | list_entities                      | /entities
 entity get                   | get_entity                         | /entities/@e@1
 entity locks                 | list_locks                         | /entities?locked=1
 entity signal                | signal_entity                      | /signal
+entity call                  | call_entity get_entity_answer      | /call?id=@e@1
 schedule list                | list_server_schedules              | /schedules
 schedule get                 | get_server_schedule                | /schedules/s
 schedule create              | put_server_schedule                | /schedule-create

@@ -47,7 +47,7 @@ async fn wait_for_owner(client: &Client, owner: Option<&str>) {
 }
 
 /// Lets an orchestration lock both accounts. Returns the turn in which it gets the locks.
-async fn lock_accounts(client: &Client, worker: &mut Worker, id: &str) -> Turn {
+pub(crate) async fn lock_accounts(client: &Client, worker: &mut Worker, id: &str) -> Turn {
     client.start(id, "O", "").await;
     let turn = worker.next_turn_of(id).await;
     worker.complete_turn(&turn, vec![lock()]).await;

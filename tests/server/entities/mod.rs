@@ -3,7 +3,7 @@
 
 mod bad_batches;
 mod lists;
-mod locks;
+pub(crate) mod locks;
 mod queue;
 
 use std::time::{Duration, Instant};
@@ -35,7 +35,7 @@ async fn get(client: &Client, entity: &str) -> Option<wire::EntityMetadata> {
     expect_ok("get entity", client.rpc().get_entity(request).await).entity
 }
 
-fn ok(results: &[&str], state: &str) -> wire::EntityBatchResult {
+pub(crate) fn ok(results: &[&str], state: &str) -> wire::EntityBatchResult {
     let success = |text: &&str| wire::OperationResult {
         result_type: Some(ResultType::Success(wire::OperationResultSuccess {
             result: Some((*text).into()),
@@ -50,7 +50,7 @@ fn ok(results: &[&str], state: &str) -> wire::EntityBatchResult {
 }
 
 /// The names of the operations in a batch.
-fn names(entity: &Entity) -> Vec<String> {
+pub(crate) fn names(entity: &Entity) -> Vec<String> {
     let events = entity.request.operation_requests.iter();
     let events = events.map(|event| wire::HistoryEvent::decode(event.clone()).expect("an event"));
     let name = |event: wire::HistoryEvent| match event.event_type {

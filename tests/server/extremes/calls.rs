@@ -18,10 +18,11 @@ const WAIT: &str = "50m";
 
 /// Methods that refuse all of these calls: only a failed instance can be rewound, and this server keeps its data. The
 /// others need JSON, or the name of an existing step, job or setting.
-const ALWAYS_REFUSED: [&str; 10] = [
+const ALWAYS_REFUSED: [&str; 11] = [
     "TaskHubSidecarService.RewindInstance",
     "durahub.v1.InstanceService.ControlStep",
     "durahub.v1.InstanceService.ResetInstance",
+    "durahub.v1.InstanceService.SendEvent",
     "durahub.v1.JobService.ChangeJob",
     "durahub.v1.JobService.CreateJob",
     "durahub.v1.JobService.GetJob",
@@ -95,7 +96,7 @@ async fn try_method(server: &TestServer, channel: &Channel, method: &MethodDescr
     // These calls delete the task hub that they name.
     let hub = if method.name().ends_with("TaskHub") { "other" } else { "default" };
     let mut headers = vec![("taskhub", hub)];
-    if method.name().starts_with("Wait") {
+    if method.name().starts_with("Wait") || method.name() == "CallEntity" {
         headers.push(("grpc-timeout", WAIT));
     }
     let names = || Names { instance: "waiting", entity: "@counter@one", token: "" };

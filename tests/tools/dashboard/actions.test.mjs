@@ -14,6 +14,25 @@ const newHub = () => server.hub(`actions${++hubs}`);
 for (const [mode, options] of MODES) testActions(browser, newHub, mode, options);
 
 for (const [mode, options] of MODES) {
+  test(`The page of an entity shows the answer of a call, ${mode}.`, () =>
+    withPage(browser, options, async (page) => {
+      const hub = await newHub();
+      await hub.worker();
+      await hub.api("POST", "/entities/@account@7/calls/add", { input: 5 });
+      for (const [input, answer] of [["2", /Result.*7/s], ['"two"', /Error.*TypeError/s]]) {
+        await page.goto(`${hub.url}/entities/@account@7`);
+        await link(page, "Call…").click();
+        await fill(page, { Operation: "add", Input: input });
+        await submit(page);
+        // Without a script, the page shows a late answer only after a reload. The next call ends after this answer.
+        await hub.api("POST", "/entities/@account@7/calls/add", { input: 0 });
+        await page.reload();
+        await shows(page, "#answer", answer);
+      }
+    }));
+}
+
+for (const [mode, options] of MODES) {
   test(`A rejected form keeps its input, ${mode}.`, () =>
     withPage(browser, { ...options, failedLoads: true }, async (page) => {
       const hub = await newHub();

@@ -142,9 +142,10 @@ const ACTIONS = {
     assert.match(similar.scheduledStartAt, /^2100-01-31T08:00:00/);
   },
 
-  async "Signals create and change an entity."(hub, act) {
+  async "Signals and calls create and change an entity."(hub, act) {
     await act("/entities", "Signal…", { "Entity id": "@account@7", Operation: "add", Input: "5" });
-    await act("/entities/@account@7", "Signal…", { Operation: "add", Input: "-2" });
+    await act("/entities/@account@7", "Signal…", { Operation: "add", Input: "-3" });
+    await act("/entities/@account@7", "Call…", { Operation: "add", Input: "1" });
     await until("the state is 3", async () => (await read(hub, "/entities/@account@7")).body.state === "3");
   },
 

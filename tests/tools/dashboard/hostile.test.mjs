@@ -216,6 +216,7 @@ test("no value of a form harms the server", async () => {
     "start?name=Flow": "name instance version at tags payload replace like schedule",
     "signal?operation=set": "entity",
     "signal?id=@a@b&operation=set": "operation at payload",
+    "call?id=@a@b&operation=set": "operation",
     "raise?id=a&event=go": "id event payload",
     "purge-entity": "id",
     "pause-schedule": "id",

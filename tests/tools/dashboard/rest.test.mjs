@@ -355,6 +355,12 @@ test("an entity receives a signal once for each key, and can be listed and purge
   assert.deepEqual(idsOf([lock.owner, ...lock.waiting]), ["transfer-owner", "transfer-next"]);
 });
 
+test("a call of an entity has an answer, which can be read again", async () => {
+  const call = await shop.api("POST", "/entities/@account@called/calls/add", { input: '"no number"' });
+  assertHas({ ...call, ...call.failure }, { status: "failed", errorType: "builtins.TypeError" });
+  assert.deepEqual(await shop.api("GET", `/entities/@account@called/answers/${call.callId}`), call);
+});
+
 test("a schedule can be paused, resumed and deleted", async () => {
   assertHas((await items(shop, "/schedules"))[0], { scheduleId: "nightly", orchestrationName: "Echo" });
   for (const [method, route, state] of [["POST", "/pause", "paused"], ["POST", "/resume", "active"], ["DELETE", ""]]) {
@@ -467,6 +473,7 @@ test("schemathesis finds no server error, and no answer that the document lacks"
   await buildScene(hub, 5);
   await hub.api("POST", "/jobs", { action: "resume", q: "name:Invoice" });
   await hub.api("PUT", "/server-schedules/yearly", { cron: ["@yearly"], orchestration: "Echo" });
+  await server.request("POST", "/hubs/fuzz/entities/@account@fuzz/calls/add", { input: 1 }, { "idempotency-key": "fuzz" });
   const fuzz = async (selection) => {
     const args = [
       `--config-file=${path.join(SOURCES, "schemathesis.toml")}`, "run", `${server.url}/api/openapi.json`, selection,

@@ -25,7 +25,7 @@ const LOGGED_IN = ["roleless", "neighbour", "worker", ...VIEW];
 const each = (users, names) => names.trim().split(/\s+/).map((name) => [name, users]);
 
 /** `server` has tokens, `open` has no authentication, and `sso` has single sign-on behind the proxy `publicUrl`. */
-let server, open, sso, issuer, publicUrl, browser;
+let server, open, sso, issuer, publicUrl, browser, callId;
 
 before(async () => {
   const proxy = await listen((request, response) => {
@@ -39,7 +39,7 @@ before(async () => {
   issuer = await startIssuer(`${publicUrl}/login/callback`);
   const grants = {
     ...Object.fromEntries(ROLES.map((role) => [role, HUBS.map((hub) => `${role}@${hub}`)])),
-    roleless: [], neighbour: ["admin@shop2"], observer: ["reader@*"], leaver: ["admin@*"],
+    roleless: [], neighbour: ["admin@shop2"], observer: ["reader@*"], leaver: ["admin@*"], waiter: ["admin@*"],
   };
   [server, open, sso, browser] = await Promise.all([
     startWithTokens(grants, "--audit-file=-", "--partitions=2", `--task-hubs=${HUBS},shop2`),
@@ -54,6 +54,7 @@ before(async () => {
   await hub.instance("resumed", "POST", "/resume", { reason: SECRET });
   await hub.start("done", "Flow", SECRET, { tags: { end: "completed" } });
   await hub.untilStatus("done", "completed");
+  ({ callId } = await hub.api("POST", "/entities/@thing@a/calls/set", { input: JSON.stringify(SECRET) }));
 });
 after(cleanUp);
 
@@ -72,7 +73,7 @@ async function checkRoles(allowed, statuses, route, options) {
 async function operations() {
   const { paths } = JSON.parse((await send(`${server.url}/api/openapi.json`)).text);
   return Object.entries(paths).flatMap(([path, methods]) => Object.entries(methods).map(([method, { operationId }]) => {
-    const usual = { id: path.includes("entities") ? "@thing@a" : "a", payload: "input", node: 9, schedule: "yearly", kind: "activity" };
+    const usual = { id: path.includes("entities") ? "@thing@a" : "a", payload: "input", node: 9, schedule: "yearly", kind: "activity", call: callId };
     const route = (values) => path.replace(/{(\w+)}/g, (_, key) => encodeURIComponent(values[key] ?? usual[key] ?? 1));
     return { name: operationId, method, route };
   }));
@@ -101,17 +102,17 @@ test("each page requires its role", async () => {
 
 test("each form requires its role", async () => {
   await (await server.hub("forms")).start("a", "Flow");
-  const query = "id=a&job=1&do=purge&node=9&partition=1&schedule=a&cron=@yearly";
+  const query = "job=1&do=purge&node=9&partition=1&schedule=a&cron=@yearly";
   const form = { name: "forms", confirm: "forms", event: "go", entity: "@a@b", operation: "go", failed: "1d" };
   const forms = [
-    ...each(CONTRIBUTE, `start raise suspend resume terminate rewind reset step restart purge signal purge-entity pause-schedule
+    ...each(CONTRIBUTE, `start raise suspend resume terminate rewind reset step restart purge signal call purge-entity pause-schedule
       resume-schedule delete-schedule create-job pause-job resume-job stop-job schedule-create schedule-update
       schedule-pause schedule-resume schedule-trigger schedule-delete schedule-backfill`),
     ...each(OPERATE, "drain undrain lead"),
     ...each(ADMINISTER, "settings retention limit-set limit-pause limit-resume limit-lift delete-hub"),
   ];
   for (const [name, users] of forms) {
-    const route = `/hubs/forms/${name}?${query}${{ reset: "&to=0", step: "&do=fire", "limit-set": "&concurrent=1" }[name] ?? ""}`;
+    const route = `/hubs/forms/${name}?id=${name === "call" ? "@a@b" : "a"}&${query}${{ reset: "&to=0", step: "&do=fire", "limit-set": "&concurrent=1" }[name] ?? ""}`;
     await checkRoles(users, [200, 404], route);
     await checkRoles(users, [302, 404, 409], route, { form });
   }
@@ -127,12 +128,12 @@ test("each operation of the REST API requires its role", async () => {
     ...each(LOGGED_IN, "get_caller list_hubs"),
     ...each(VIEW, `get_hub list_workers list_unclaimed_names list_refused_names get_failures get_series
       list_orchestrations get_orchestration list_waiting_reasons list_steps get_step list_children list_entities
-      get_entity list_locks list_schedules list_server_schedules get_server_schedule list_jobs get_job
+      get_entity get_entity_answer list_locks list_schedules list_server_schedules get_server_schedule list_jobs get_job
       preview_repair list_executions count_orchestrations export_orchestrations list_limits`),
     ...each(READ, "list_history_events get_payload"),
     ...each(CONTRIBUTE, `start_orchestration start_orchestration_with_id raise_event suspend_orchestration
       resume_orchestration terminate_orchestration rewind_orchestration restart_orchestration purge_orchestration
-      signal_entity purge_entity pause_schedule resume_schedule delete_schedule
+      signal_entity call_entity purge_entity pause_schedule resume_schedule delete_schedule
       put_server_schedule pause_server_schedule resume_server_schedule trigger_server_schedule
       delete_server_schedule backfill_server_schedule create_job pause_job resume_job stop_job
       reset_orchestration control_step`),
@@ -154,8 +155,9 @@ test("each operation of the REST API requires its role", async () => {
   for (const [name, users] of expected) {
     const { method, route } = all.find((it) => it.name === name);
     const body = name.startsWith("start") ? { name: "Flow" } : bodies[name];
-    const [hub, statuses] = method === "get" ? ["shop", [200]] : ["rest", [200, 201, 204, 404, 409]];
-    await checkRoles(users, statuses, route({ hub }), { method, body: JSON.stringify(body) });
+    const [hub, statuses] = method === "get" ? ["shop", [200]] : ["rest", [200, 201, 202, 204, 404, 409]];
+    const headers = name === "call_entity" ? { prefer: "wait=0" } : {};
+    await checkRoles(users, statuses, route({ hub }), { method, headers, body: JSON.stringify(body) });
   }
   await checkRoles(VIEW, [200], "/api/v1/hubs/shop/jobs", { body: JSON.stringify({ ...job, dryRun: true }) });
 });
@@ -332,6 +334,15 @@ test("an open page reports a revoked token, and its form keeps the input until t
   });
 });
 
+test("a waiting request ends when its token is revoked", async () => {
+  const hub = await server.hub("revoked");
+  const options = { body: "{}", headers: { prefer: "wait=25" } };
+  const waiting = server.page("waiter", "/api/v1/hubs/revoked/entities/@a@b/calls/add", options);
+  await until("the call is queued", async () => (await hub.api("GET", "/entities")).items.length === 1);
+  server.revoke("waiter");
+  assert.equal((await waiting).status, 401);
+});
+
 test("a cookie with an expired token opens the login form with the reason", async () => {
   const headers = { cookie: `durahub=${issuer.sign({ exp: 1_000_000_000 })}` };
   const [page, form] = await Promise.all([{}, { form: { name: "Flow" } }].map((options) =>
@@ -471,6 +482,9 @@ test("the audit log has each change and each denial, but no payload and no token
   await server.page("reader", "/hubs/audit/terminate?id=a", { form: {} });
   await server.page("worker", "/hubs/audit");
   await server.page("admin", "/api/v1/hubs/audit/orchestrations/a/suspend", { body: `{"reason":"${SECRET}"}` });
+  const [body, headers] = [JSON.stringify({ input: SECRET }), { prefer: "wait=0" }];
+  await server.page("admin", "/api/v1/hubs/audit/entities/@a@b/calls/add", { body, headers });
+  await server.page("admin", "/api/v1/hubs/audit/orchestrations/b/events/go", { body: '{"start":{"name":"Flow"}}' });
   await server.page("admin", "/hubs/audit/create-job?do=purge&q=status:failed", { form: {} });
   const lines = () => server.process.lines.filter((it) => it.includes('"decision"')).map((it) => JSON.parse(it))
     .filter((it) => it.hub === "audit").map((it) => [it.who, it.what, it.decision, it.instance].join(" ").trim());
@@ -480,6 +494,8 @@ test("the audit log has each change and each denial, but no payload and no token
     "reader TerminateInstance denied",
     "worker ViewTaskHub denied",
     "admin SuspendInstance allowed a",
+    "admin CallEntity allowed @a@b, add",
+    "admin SendEvent allowed b",
     "admin CreateJob allowed purge status:failed",
   ]);
   await until("a failed login is audited", async () => {

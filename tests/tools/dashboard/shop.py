@@ -79,6 +79,7 @@ def Invoice(_, message):
 
 def account(ctx, amount):
     ctx.set_state(ctx.get_state(int, 0) + amount)
+    return ctx.get_state(int, 0)
 
 
 def Newsletter(*_):

@@ -33,6 +33,13 @@ class Case:
         # The hanging activities for which an operator has given up.
         self.given_up = set()
         self.repairs = []
+        # A client that sends requests with keys. It has its own numbers, so that it does not change those of the operator.
+        self.client_random = random.Random(f"client {seed}")
+        # The path, the body and the first answer of each key.
+        self.keyed = {}
+        self.raised_names = set()
+        # The number of the last event before an event has started the root again.
+        self.earlier_events = 0
 
     def note(self, text):
         """Writes a line between those of the workers."""
@@ -69,6 +76,7 @@ class Case:
         for _ in range(self.random.randint(4, 12)):
             self.pause()
             self.act()
+            self.act_as_client()
             self.note_late_rewinds()
         self.end_faults()
         self.finish()
@@ -137,6 +145,48 @@ class Case:
         except Refused as error:
             self.note(f"refused: {error}")
 
+    def act_as_client(self):
+        action = self.client_random.choice([self.call_entity, self.repeat_requests, self.start_by_event])
+        self.note(action.__name__)
+        action()
+
+    def send_with_key(self, path, body):
+        key = f"{self.root}-{len(self.keyed)}"
+        answer = self.hub.send("POST", path, body, {"Idempotency-Key": key, "Prefer": "wait=0"})
+        self.keyed[key] = path, body, answer
+        return answer
+
+    def call_entity(self):
+        """Calls the entity that the program uses and locks."""
+        name = f"client{len(self.keyed)}"
+        self.checker.client_calls.add(name)
+        self.send_with_key(f"/entities/@account@{self.root}/calls/{name}", {"input": {"case": self.root, "name": name, "time": 0}})
+
+    def repeat_requests(self, wait=0):
+        for key, (path, body, first) in self.keyed.items():
+            answer = self.hub.send("POST", path, body, {"Idempotency-Key": key, "Prefer": f"wait={wait}"})
+            is_waiting = bool(first) and first.get("status") == "waiting"
+            require(is_waiting or answer == first, 1, f"{path} has answered {first}, and now {answer}")
+            require(not (wait and is_waiting) or answer["status"] == "completed", 6, f"{path} has answered {answer}")
+            self.keyed[key] = path, body, answer
+
+    def start_options(self):
+        return {"name": "root", "input": json.dumps({"case": self.root, "statements": self.statements})}
+
+    def start_by_event(self):
+        """Only a completed root may begin again. Retention can have purged it."""
+        root = self.hub.find(self.root)
+        if not root or not root["completedAt"]:
+            return
+        try:
+            self.send_with_key(f"/orchestrations/{self.root}/events/hello", {"start": self.start_options()})
+        except Refused as error:
+            require(root["status"] != "completed", 3, str(error))
+        else:
+            require(root["status"] == "completed", 2, f"an event has started a root that was {root['status']}")
+            self.begin_again(root)
+            self.earlier_events = self.event_count
+
     def deploy(self, _):
         """Deploys code that throws or begins another step, or rolls the deploy back."""
         is_faulty = self.world["throwsAt"] >= 0 or self.world["insertsAt"] >= 0
@@ -169,7 +219,16 @@ class Case:
 
     def raise_event(self, name):
         self.event_count += 1
-        self.hub.call("POST", self.root, f"/events/{name}", {"input": str(self.event_count)})
+        path, body = f"/orchestrations/{self.root}/events/{name}", {"input": str(self.event_count)}
+        kind = self.client_random.choice(["plain", "key", "start"])
+        # The root cannot complete without the first event of a name, so this event begins no further run.
+        if kind == "start" and name not in self.raised_names:
+            body["start"] = self.start_options()
+        self.raised_names.add(name)
+        if kind == "plain":
+            self.hub.send("POST", path, body)
+        else:
+            self.send_with_key(path, body)
         # The server also acknowledges an event that comes too late.
         root = self.hub.find(self.root)
         if root and not root["completedAt"]:
@@ -388,10 +447,12 @@ class Case:
             return not has_permits and not any(it["lockedBy"] for it in self.hub.read_all("/entities"))
 
         self.wait(is_free, lambda: (6, "a permit or a lock is left"))
+        self.repeat_requests(wait=STALL_SECONDS)
         self.note_late_rewinds()
         self.checker.check_runs(self.lines())
         for instance in self.hub.instances():
             self.checker.check_history(instance, self.hub.events(instance))
+        self.checker.check_repeated_events(self.hub.events(self.root), self.earlier_events)
         if self.activity_limit:
             self.checker.check_activity_limit(self.lines(), self.activity_limit)
 

@@ -40,6 +40,8 @@ class Checker:
         # How often a preview or a command has said that a step may run again. "root" stands for the whole program.
         self.announced = Counter()
         self.completed_by_operator = set()
+        # The operations that a client has called with a key.
+        self.client_calls = set()
         # Whether an operator has ended or repaired a part of the family alone. Its other parts may then see old work.
         self.is_family_cut = False
         self.is_repaired = False
@@ -59,6 +61,9 @@ class Checker:
 
     def check_runs(self, lines):
         runs = Counter(words[1] for words in lines if words[0] == "done" and words[1] != "wrong")
+        for name in self.client_calls:
+            count = runs.pop(name, 0)
+            require(count == 1, 1, f"the call {name} has run {count} times")
         for name, count in runs.items():
             require(count <= self.allowed_runs(name), 1, f"{name} has run {count} times, and nothing has announced that")
         for words in lines:
@@ -122,6 +127,14 @@ class Checker:
         raised = [it["eventRaised"] for it in events if it.get("eventRaised", {}).get("name", "").startswith("go-")]
         for (name, _), count in Counter((it["name"], it["input"]) for it in raised).items():
             require(count == 1, 3, f"{instance} has received one event {name} {count} times")
+
+    def check_repeated_events(self, events, earlier):
+        """The events up to the number `earlier` belong to earlier runs. Their keys must keep them from the current one.
+
+        The numbers are the inputs of the events.
+        """
+        raised = [it["eventRaised"] for it in events if it.get("eventRaised", {}).get("name", "").startswith("go-")]
+        require(all(int(it["input"]) > earlier for it in raised), 3, f"a repeated event has reached a later run: {raised}")
 
     def check_activity_limit(self, lines, limit):
         running = 0

@@ -17,11 +17,11 @@ class Hub:
     def __init__(self, address, name):
         self.address, self.name = address, name
 
-    def send(self, method, path, body=None, **query):
+    def send(self, method, path, body=None, headers=None, **query):
         connection = http.client.HTTPConnection(self.address, timeout=60)
         try:
             url = f"/api/v1/hubs/{self.name}{path}?{urlencode(query)}"
-            connection.request(method, url, body and json.dumps(body), {"Content-Type": "application/json"})
+            connection.request(method, url, body and json.dumps(body), {"Content-Type": "application/json", **(headers or {})})
             response = connection.getresponse()
             text = response.read().decode()
         finally:

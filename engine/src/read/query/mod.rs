@@ -13,8 +13,9 @@ use prost::Message as _;
 
 use super::{
     ChildrenAnswer, CountsAnswer, DetailsAnswer, EntityListFilter, EntityLock, EntitySlice,
-    GetChildren, GetCounts, GetDetails, GetJobs, GetParent, GetSchedules, HistoryPart, JobsAnswer,
-    ListFilter, ListSlice, OpenSteps, ParentAnswer, TreeNode, TreeNodeRef,
+    GetChildren, GetCompletedRun, GetCounts, GetDetails, GetJobs, GetParent, GetRequestKey,
+    GetSchedules, HistoryPart, JobsAnswer, ListFilter, ListSlice, OpenSteps, ParentAnswer,
+    RequestKeyAnswer, TreeNode, TreeNodeRef,
 };
 use crate::repair::{GetNextAttempts, GetRepair, NextAttemptsAnswer, RepairAnswer};
 use crate::state::{InstanceKey, InstanceRecord, ListCursor};
@@ -47,7 +48,7 @@ struct Envelope {
     version: u32,
     #[prost(
         oneof = "AnyQuery",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21"
     )]
     query: Option<AnyQuery>,
 }
@@ -104,6 +105,8 @@ queries! {
     Children(GetChildren) => ChildrenAnswer, "17";
     Parent(GetParent) => ParentAnswer, "18";
     NextAttempts(GetNextAttempts) => NextAttemptsAnswer, "19";
+    RequestKey(GetRequestKey) => RequestKeyAnswer, "20";
+    CompletedRun(GetCompletedRun) => StateAnswer, "21";
 }
 
 impl AnyQuery {
@@ -174,14 +177,20 @@ pub struct StateAnswer {
     pub too_large: Option<u64>,
 }
 
-impl GetState {
-    fn answer(&self, view: &dyn View) -> StateAnswer {
-        let state = super::state(view, &self.at, self.payloads);
+impl StateAnswer {
+    /// Omits a state that is larger than `limit` bytes. 0 means no limit.
+    pub(super) fn within(state: Option<wire::OrchestrationState>, limit: u64) -> StateAnswer {
         let bytes = state.as_ref().map_or(0, prost::Message::encoded_len) as u64;
-        if self.limit > 0 && bytes > self.limit {
+        if limit > 0 && bytes > limit {
             return StateAnswer { state: None, too_large: Some(bytes) };
         }
         StateAnswer { state, too_large: None }
+    }
+}
+
+impl GetState {
+    fn answer(&self, view: &dyn View) -> StateAnswer {
+        StateAnswer::within(super::state(view, &self.at, self.payloads), self.limit)
     }
 }
 

@@ -193,6 +193,7 @@ pub(crate) fn table() -> Vec<Entry> {
     entries.extend(super::permits::commands());
     entries.extend(super::schedules::commands());
     entries.extend(super::repairs::commands());
+    entries.extend(super::requests::commands());
     entries
 }
 

@@ -42,6 +42,7 @@ fn operation() -> Operation {
         request_id: "r1".into(),
         sender: Some(sender()),
         is_call: true,
+        key_id: None,
         ..Default::default()
     }
 }

@@ -26,6 +26,7 @@ mod queries;
 mod records;
 mod repair_options;
 mod repairs;
+mod requests;
 mod schedules;
 mod source;
 
@@ -98,6 +99,7 @@ fn tables() -> Vec<Entry> {
         schedules::records(),
         repairs::records(),
         repair_options::records(),
+        requests::records(),
     ];
     tables.into_iter().flatten().collect()
 }

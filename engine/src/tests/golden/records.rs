@@ -291,7 +291,7 @@ pub(crate) fn answers() -> Vec<Entry> {
     ]
 }
 
-fn answer(answer: CommandResult, encodings: &'static [&'static str]) -> Entry {
+pub(super) fn answer(answer: CommandResult, encodings: &'static [&'static str]) -> Entry {
     Entry {
         name: "Answer",
         head: Box::new(|_| Vec::new()),

@@ -289,6 +289,7 @@ pub(crate) fn show_effect(effect: &Effect) -> String {
             format!("activity gone: {} #{}", item.at.instance, item.number)
         }
         Effect::ActivityGivenUp { item } => format!("activity given up: {}", item.at.instance),
+        Effect::CallAnswered { at, id } => format!("answered: {} {id}", at.instance),
         Effect::SignalFailed { .. } => "signal failed".into(),
         Effect::MessageSent => "message sent".into(),
         Effect::InstanceGone { at } => format!("removed: {}", at.instance),

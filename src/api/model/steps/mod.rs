@@ -13,7 +13,7 @@ use durahub_proto::wire;
 use parking_lot::Mutex;
 use prost::Message as _;
 use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use tonic::Status;
 use utoipa::ToSchema;
 
@@ -52,7 +52,7 @@ impl StepCache {
 }
 
 /// A stored execution of an orchestration.
-#[derive(Clone, Debug, Serialize, ToSchema)]
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct ExecutionInfo {
     /// Value of the parameter `execution`.

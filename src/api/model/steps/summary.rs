@@ -5,7 +5,7 @@ use durahub_proto::Text;
 use durahub_proto::wire::history_event::EventType;
 use durahub_proto::wire::{self};
 use prost::Message as _;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::api::model::{StepAction, Time, excerpt};
@@ -13,7 +13,7 @@ use crate::engine::EventExtension;
 use crate::engine::repair::{self, Pairing, StepChange};
 
 /// Kind of a step.
-#[derive(Clone, Debug, Serialize, ToSchema, Copy, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema, Copy, PartialEq, Eq, Hash)]
 #[serde(rename_all = "camelCase")]
 pub(crate) enum StepKind {
     Activity,
@@ -48,7 +48,7 @@ impl From<repair::StepKind> for StepKind {
 }
 
 /// A change that an operator has made to a step.
-#[derive(Clone, Debug, Serialize, ToSchema)]
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 pub(crate) struct Intervention {
     pub(crate) action: StepAction,
     pub(crate) at: Time,
@@ -56,7 +56,7 @@ pub(crate) struct Intervention {
 
 /// State of a step. `queued`: the event waits for the next turn. `unneeded`: the orchestration has ended first. Such a
 /// step may have run.
-#[derive(Clone, Debug, Serialize, ToSchema, Copy, PartialEq, Eq)]
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema, Copy, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub(crate) enum StepState {
     Open,
@@ -67,7 +67,7 @@ pub(crate) enum StepState {
 }
 
 /// Something that an orchestration has done or received.
-#[derive(Clone, Debug, Serialize, ToSchema)]
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Step {
     /// Position among the steps of the execution, from 0.

@@ -5,11 +5,11 @@ use std::time::Duration;
 use maud::{Markup, html};
 use serde_json::{Map, Value, json};
 
+use crate::api::changes::{ActionOptions, Change};
 use crate::api::model::{
     Action, ClusterChange, JobState, LimitChange, RepairOptions, ScheduleChange,
     ServerScheduleChange,
 };
-use crate::http::changes::{ActionOptions, Change};
 use crate::http::dashboard::links::Link;
 use crate::http::dashboard::page::Page;
 use crate::http::dashboard::parts::code_block;
@@ -117,7 +117,7 @@ fn durahub(page: &Page, hub: &str, change: &Change) -> Option<String> {
             }
         }
         Change::Step { id, step, request } => {
-            in_hub("instance step", &[id, &step.to_string(), request.action.name()])
+            in_hub("instance step", &[id, step, request.action.name()])
                 .option("result", &request.result)
                 .option("error", &request.error)
                 .flag("no-retry", request.no_retry)
@@ -125,6 +125,9 @@ fn durahub(page: &Page, hub: &str, change: &Change) -> Option<String> {
         Change::Signal { id, operation, request, .. } => in_hub("entity signal", &[id, operation])
             .option("input", &request.input)
             .option("at", request.scheduled_at),
+        Change::Call { id, operation, request, .. } => {
+            in_hub("entity call", &[id, operation]).option("input", &request.input)
+        }
         Change::ServerSchedule { name, change } => {
             let line = |verb: &str| in_hub(&format!("schedule {verb}"), &[name]);
             let seconds = |seconds: &u32| format!("{seconds}s");
@@ -212,6 +215,8 @@ fn durahub(page: &Page, hub: &str, change: &Change) -> Option<String> {
         Change::PurgeEntity { id } => in_hub("instance purge", &[id]),
         // The SDKs' schedules are entities, and the names of their operations differ between the SDKs.
         Change::Schedule { .. } => return None,
+        // No form makes this change.
+        Change::Event { .. } => return None,
     };
     Some(line.option("endpoint", [page.grpc_endpoint()]).finish())
 }
@@ -302,6 +307,12 @@ fn rest_request(api: &Link, hub: &str, change: &Change) -> (&'static str, Link, 
         ),
         Change::Signal { id, operation, request, .. } => {
             ("POST", item("entities", id).join("signals").join(operation), json!(request))
+        }
+        Change::Call { id, operation, request, .. } => {
+            ("POST", item("entities", id).join("calls").join(operation), json!(request))
+        }
+        Change::Event { id, name, request, .. } => {
+            ("POST", item("orchestrations", id).join("events").join(name), json!(request))
         }
         Change::PurgeEntity { id } => ("DELETE", item("entities", id), Value::Null),
         Change::Schedule { id, change: ScheduleChange::Pause } => {

@@ -4,12 +4,12 @@ use maud::{Markup, html};
 use tonic::Status;
 
 use super::{Form, job, limit, repair, schedule};
+use crate::api::changes::Change;
 use crate::api::hub_settings::{DEFAULT, FROZEN, HUB_SETTINGS};
 use crate::api::model::{
     Action, ClusterChange, HubView, ItemKind, JobState, LimitChange, ScheduleChange,
 };
 use crate::http::caller::VIEW;
-use crate::http::changes::Change;
 use crate::http::dashboard::page::Page;
 use crate::http::dashboard::parts::text::{bytes, capitalize, count, instances, name};
 use crate::http::parameters::Parameters;
@@ -46,9 +46,11 @@ pub(super) async fn form(
         Change::Instance { id, action: action @ (Action::Rewind | Action::Reset), .. } => {
             repair::form(page, &hub().await?, id, *action, values).await?
         }
-        Change::Step { id, step, .. } => {
-            repair::step_form(&hub().await?, id, *step, values).await?
+        Change::Step { id, .. } => {
+            repair::step_form(&hub().await?, id, values.number("step")?, values).await?
         }
+        Change::Event { .. } => return Err(Status::not_found("this page does not exist")),
+        Change::Call { id, .. } => new("Call", id, call(values)),
         Change::Instance { id, action, .. } => {
             let form = new(
                 &label_of(*action),
@@ -213,6 +215,14 @@ fn signal(id: &str, values: &Parameters, times: &TimeReader) -> Markup {
         (required(values, "operation", "Operation", &[]))
         (json(values, "Input"))
         (time_field(values, "at", "Start time", times, "10m; 2030-01-31 08:00"))
+    }
+}
+
+fn call(values: &Parameters) -> Markup {
+    html! {
+        p { "Adds one operation to the queue of the entity, and shows its answer." }
+        (required(values, "operation", "Operation", &[]))
+        (json(values, "Input"))
     }
 }
 

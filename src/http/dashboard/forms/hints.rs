@@ -3,9 +3,9 @@
 use maud::{Markup, html};
 use tonic::Status;
 
+use crate::api::changes::{Change, SignalRequest, StartRequest};
 use crate::api::model::ServerScheduleChange;
 use crate::http::caller::VIEW;
-use crate::http::changes::{Change, SignalRequest, StartRequest};
 use crate::http::dashboard::page::Page;
 use crate::http::dashboard::parts::text::{
     exact_time, in_zone, instances, relative_time, sentence,

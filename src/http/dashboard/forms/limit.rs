@@ -6,8 +6,8 @@ use maud::{Markup, html};
 use tonic::Status;
 
 use super::fields::{choice, optional, required};
+use crate::api::changes::Change;
 use crate::api::model::{HubView, LimitChange, LimitSettings, LimitTarget};
-use crate::http::changes::Change;
 use crate::http::dashboard::pages::limits::describe;
 use crate::http::dashboard::parts::text::{count, name};
 use crate::http::parameters::Parameters;

@@ -23,12 +23,14 @@ use super::links::{Link, Section};
 use super::page::{Content, Page, PageResult, Reply, redirect};
 use super::parts::frame;
 use super::parts::text::sentence;
+use crate::api::changes::{
+    ActionOptions, CallRequest, Change, Outcome, SignalRequest, StartRequest,
+};
 use crate::api::hub_settings::HUB_SETTINGS;
 use crate::api::model::{
     Action, ClusterChange, InstanceStatus, JobRequest, JobState, ScheduleChange,
     ServerScheduleChange, StepAction, StepRequest, Time,
 };
-use crate::http::changes::{ActionOptions, Change, Outcome, SignalRequest, StartRequest};
 use crate::http::parameters::Parameters;
 use crate::http::rest::ProblemType;
 use crate::input::time::{Direction, TimeReader};
@@ -133,7 +135,7 @@ async fn submit(
     }
     let is_backfill =
         matches!(change, Change::ServerSchedule { change: ServerScheduleChange::Backfill(_), .. });
-    match change.apply(&page.caller, hub).await? {
+    match page.caller.apply(change, hub).await? {
         Outcome { runs, .. } if runs.skipped > 0 => Err(Status::failed_precondition(
             "the previous run has not ended, so the schedule has skipped this run",
         )),
@@ -182,6 +184,10 @@ fn change_of(name: &str, values: &Parameters, times: &TimeReader) -> Result<Chan
                 request_id: String::new(),
             }
         }
+        "call" => {
+            let (operation, request) = (text("operation"), CallRequest { input: payload });
+            Change::Call { id, operation, request, key: None }
+        }
         "step" => {
             let action = StepAction::from_name(values.optional("do").unwrap_or("resend"))?;
             let request = StepRequest {
@@ -191,7 +197,7 @@ fn change_of(name: &str, values: &Parameters, times: &TimeReader) -> Result<Chan
                 no_retry: action == StepAction::Fail && values.get("retry") == "never",
                 execution_id: optional("execution"),
             };
-            Change::Step { id, step: values.number("step")?, request }
+            Change::Step { id, step: values.number::<usize>("step")?.to_string(), request }
         }
         "purge-entity" => Change::PurgeEntity { id },
         "pause-schedule" => Change::Schedule { id, change: ScheduleChange::Pause },
@@ -299,11 +305,16 @@ fn next_page(page: &Page, hub: &str, change: &Change, outcome: Option<&Outcome>)
         (Change::Start { .. }, _) | (Change::Instance { action: Action::Purge, .. }, Some(_)) => {
             links.section(Section::Orchestrations)
         }
+        (Change::Call { id, .. }, Some(outcome)) => {
+            links.instance(id).with("call", &outcome.call_id)
+        }
         (Change::PurgeEntity { .. }, Some(_)) => links.section(Section::Entities),
         (Change::Signal { id, .. }, _) if id.is_empty() => links.section(Section::Entities),
         (
             Change::Instance { id, .. }
             | Change::Step { id, .. }
+            | Change::Event { id, .. }
+            | Change::Call { id, .. }
             | Change::Signal { id, .. }
             | Change::PurgeEntity { id },
             _,

@@ -1,19 +1,25 @@
 //! The list of entities, and the page of one entity.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use maud::{Markup, html};
 
-use crate::api::model::{Entity, EntityDetails, HubView, Lock, QueuedOperation};
+use crate::api::model::{
+    CallStatus, Entity, EntityCall, EntityDetails, HubView, Lock, QueuedOperation,
+};
 use crate::http::dashboard::links::{Links, Section};
 use crate::http::dashboard::page::{Page, PageResult};
-use crate::http::dashboard::parts::payload::payload;
+use crate::http::dashboard::parts::payload::{failure, payload};
 use crate::http::dashboard::parts::text::{
-    bytes, count, exact_time, name, number, relative_time, rough_duration,
+    bytes, count, exact_time, name, number, relative_time, rough_duration, sentence,
 };
 use crate::http::dashboard::parts::{
     PAGE_ROWS, copy_button, form_button, instance_link, pager, tab, table,
 };
+
+/// The page waits this long for the answer of a call. Its later updates show a slower one.
+const ANSWER_WAIT: Duration = Duration::from_millis(500);
 
 pub(crate) async fn list(page: Arc<Page>, hub: HubView) -> PageResult {
     let (links, is_locked) = (&page.links, page.query.has("locked"));
@@ -111,8 +117,19 @@ fn lock_table(links: &Links, locks: &[Lock]) -> Markup {
 }
 
 pub(crate) async fn show(page: Arc<Page>, hub: HubView) -> PageResult {
-    let EntityDetails { entity, state, operations, lock, failed_signals } =
-        hub.entity(page.path.get("id")).await?;
+    let call = match page.query.optional("call") {
+        Some(call) => Some(hub.call(page.path.get("id"), call, ANSWER_WAIT).await),
+        None => None,
+    };
+    let details = match (hub.entity(page.path.get("id")).await, &call) {
+        // An operation can answer without leaving a state.
+        (Err(missing), Some(Ok(call))) if missing.code() == tonic::Code::NotFound => {
+            let entity = Entity { entity_id: call.entity_id.clone(), ..Default::default() };
+            EntityDetails { entity, ..Default::default() }
+        }
+        (details, _) => details?,
+    };
+    let EntityDetails { entity, state, operations, lock, failed_signals } = details;
     let (links, id) = (&page.links, &entity.entity_id);
     let owner = lock.as_ref().and_then(|lock| lock.owner.as_ref());
     page.live(id, html! {
@@ -121,6 +138,7 @@ pub(crate) async fn show(page: Arc<Page>, hub: HubView) -> PageResult {
             h1 { (id) } (copy_button(id))
             div.actions {
                 @if page.may("SignalEntity") { (form_button(&links.page("signal").with("id", id), "Signal…")) }
+                @if page.may("CallEntity") { (form_button(&links.page("call").with("id", id), "Call…")) }
                 @if page.may("PurgeInstances") && entity.state_bytes.is_some() {
                     (form_button(&links.page("purge-entity").with("id", id), "Purge state…"))
                 }
@@ -148,6 +166,15 @@ pub(crate) async fn show(page: Arc<Page>, hub: HubView) -> PageResult {
                 }
             }
         }
+        @if let Some(call) = &call {
+            section #answer {
+                h2 { "Answer" }
+                @match call {
+                    Ok(call) => (answer(links, call)),
+                    Err(problem) => p.muted { (sentence(problem.message())) },
+                }
+            }
+        }
         div.halves {
             section #state {
                 h2 { "State" }
@@ -161,6 +188,20 @@ pub(crate) async fn show(page: Arc<Page>, hub: HubView) -> PageResult {
             }
         }
     })
+}
+
+fn answer(links: &Links, call: &EntityCall) -> Markup {
+    let whole = |field| links.payload(&call.entity_id, field).with("call", &call.call_id);
+    html! {
+        @if call.status == CallStatus::Waiting {
+            p.muted { "The operation has not ended yet. It waits for a worker, for a lock, or for earlier operations." }
+        } @else if let Some(error) = &call.failure {
+            (failure(error, &whole("error")))
+        } @else if call.output_bytes.is_none() {
+            p.muted { "The operation has completed without a result." }
+        }
+        (payload("Result", call.output.as_deref(), call.output_bytes, &whole("output")))
+    }
 }
 
 fn lock_queue(links: &Links, lock: &Lock) -> Markup {
@@ -187,7 +228,7 @@ fn operation_table(links: &Links, operations: &[QueuedOperation]) -> Markup {
                     td { (name(&it.name)) }
                     td { (relative_time(it.sent_at)) }
                     td { @if let Some(due) = it.due_at { (relative_time(due)) } }
-                    td { @if let Some(caller) = &it.caller { (instance_link(links, caller)) } @else { "a signal" } }
+                    td { @if let Some(caller) = &it.caller { (instance_link(links, caller)) } @else if it.call_id.is_some() { "a client" } @else { "a signal" } }
                     td.id.cut { (it.input.as_deref().unwrap_or_default()) }
                 }
             }

@@ -21,6 +21,10 @@ pub(crate) async fn show(page: Arc<Page>, hub: HubView) -> PageResult {
     let payloads = match field {
         "history" => return history(hub, id, execution).await,
         "state" => vec![("state", hub.entity(id).await?.state)],
+        _ if page.query.has("call") => {
+            let it = hub.call(id, page.query.get("call"), Default::default()).await?;
+            vec![("output", it.output), ("error", it.failure.as_ref().map(error_text))]
+        }
         _ if page.query.has("step") => {
             let it = hub
                 .step(&hub.execution_by_id(id, execution).await?, page.query.number("step")?)

@@ -14,11 +14,11 @@ use maud::{Markup, html};
 use tonic::Status;
 
 use super::list::display_name;
+use crate::api::changes::call_of;
 use crate::api::model::{
     Action, Execution, HubView, Instance, InstanceStatus, SECOND, Step, StepDetails, StepKind,
     StepState, Time, WaitingReason, entity_name, excerpt, is_nondeterminism, wraps_step_error,
 };
-use crate::http::changes::call_of;
 use crate::http::dashboard::forms::label_of;
 use crate::http::dashboard::links::Section;
 use crate::http::dashboard::page::{Page, PageResult, redirect};

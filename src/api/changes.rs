@@ -1,6 +1,6 @@
-//! All changes that a form of the dashboard or a request to the REST API can make.
+//! The changes that the dashboard, the REST API and Durahub's own gRPC services share.
 //!
-//! [`Change::apply`] checks the role, writes the audit line, and calls the same function of `api` as the gRPC port.
+//! A port checks the role for [`Change::call`], writes the audit line, and calls [`Change::execute`].
 
 use std::collections::BTreeMap;
 
@@ -11,19 +11,20 @@ use serde::{Deserialize, Serialize};
 use tonic::{Code, Status};
 use utoipa::ToSchema;
 
-use super::caller::Caller;
+use super::Api;
+use super::keyed_requests::IdempotencyKey;
 use crate::api::effect::no_effect;
 use crate::api::filter;
 use crate::api::model::{
-    Action, AddedRuns, ClusterChange, HubView, InstanceStatus, JobRequest, JobState, LimitChange,
-    LimitTarget, RepairOptions, ResetRequest, SCHEDULE_PREFIX, ScheduleChange,
+    Action, AddedRuns, ClusterChange, ClusterView, HubView, InstanceStatus, JobRequest, JobState,
+    LimitChange, LimitTarget, RepairOptions, ResetRequest, SCHEDULE_PREFIX, ScheduleChange,
     ServerScheduleChange, StepRequest, Time,
 };
 use crate::input::{duration, payload};
 
 /// A change.
 #[derive(Clone, Debug)]
-pub(super) enum Change {
+pub(crate) enum Change {
     /// Starts an orchestration. With an empty id, the server chooses the id.
     Start {
         id: String,
@@ -36,8 +37,23 @@ pub(super) enum Change {
     },
     Step {
         id: String,
-        step: usize,
+        /// Number or name of the step.
+        step: String,
         request: StepRequest,
+    },
+    /// Raises an event that has a key or a start.
+    Event {
+        id: String,
+        name: String,
+        request: EventRequest,
+        key: Option<IdempotencyKey>,
+    },
+    /// Queues an operation whose answer the entity stores.
+    Call {
+        id: String,
+        operation: String,
+        request: CallRequest,
+        key: Option<IdempotencyKey>,
     },
     /// Signals an entity. The entity ignores a second signal with the same `request_id`, unless the id is empty.
     Signal {
@@ -76,71 +92,107 @@ pub(super) enum Change {
     Cluster(ClusterChange),
 }
 
+/// The user who makes a change, and what this user can reach.
+pub(crate) struct Actor<'a> {
+    pub(crate) api: &'a Api,
+    pub(crate) name: &'a str,
+    /// `None` if the user's connection may not change the cluster.
+    pub(crate) cluster: Option<&'a ClusterView>,
+}
+
 /// The options of all actions on an orchestration. Each action uses some of them.
 #[derive(Clone, Debug, Default)]
-pub(super) struct ActionOptions {
-    pub(super) event: String,
+pub(crate) struct ActionOptions {
+    pub(crate) event: String,
     /// Data of an event, output of a termination, or reason of another action.
-    pub(super) payload: Option<String>,
-    pub(super) recursive: bool,
-    pub(super) new_id: bool,
+    pub(crate) payload: Option<String>,
+    pub(crate) recursive: bool,
+    pub(crate) new_id: bool,
     /// Number or name of the step of a reset.
-    pub(super) step: String,
+    pub(crate) step: String,
     /// The revision of the preview of a reset.
-    pub(super) revision: Option<String>,
-    pub(super) repair: RepairOptions,
+    pub(crate) revision: Option<String>,
+    pub(crate) repair: RepairOptions,
 }
 
 /// The result of a change. Each change sets some of the fields.
 #[derive(Default)]
-pub(super) struct Outcome {
+pub(crate) struct Outcome {
     /// The orchestration that was started or restarted.
-    pub(super) instance_id: String,
+    pub(crate) instance_id: String,
     /// Whether an earlier, equal request has already started this orchestration.
-    pub(super) is_repeated: bool,
+    pub(crate) is_repeated: bool,
+    /// Whether an event has started its orchestration.
+    pub(crate) has_started: bool,
+    /// Id of the call of an entity.
+    pub(crate) call_id: String,
+    /// Number of the changed step.
+    pub(crate) step: u32,
     /// Number of the new job.
-    pub(super) job: u32,
+    pub(crate) job: u32,
     /// The runs of a schedule's trigger or backfill.
-    pub(super) runs: AddedRuns,
+    pub(crate) runs: AddedRuns,
     /// A sentence that says why the change has changed nothing.
-    pub(super) no_effect: Option<String>,
+    pub(crate) no_effect: Option<String>,
     /// Sentences about effects that the user may not expect.
-    pub(super) warnings: Vec<String>,
+    pub(crate) warnings: Vec<String>,
 }
 
 /// A request to start an orchestration.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub(super) struct StartRequest {
+#[serde(expecting = r#"an object such as {"name": "Order"}"#)]
+pub(crate) struct StartRequest {
     /// Name of the orchestrator.
     #[schema(example = "OrderFlow", min_length = 1)]
-    pub(super) name: String,
+    pub(crate) name: String,
     /// The input as text. The SDKs expect JSON in this text. A value that is no string stands for its own JSON.
     #[serde(default, deserialize_with = "payload::text_or_json")]
-    pub(super) input: Option<String>,
-    pub(super) version: Option<String>,
+    pub(crate) input: Option<String>,
+    pub(crate) version: Option<String>,
     /// The orchestration does not run before this time.
-    pub(super) scheduled_start_at: Option<Time>,
+    pub(crate) scheduled_start_at: Option<Time>,
     #[serde(default)]
-    pub(super) tags: BTreeMap<String, String>,
+    pub(crate) tags: BTreeMap<String, String>,
     /// Replaces an existing instance with the same id if it has one of these statuses. Default: none.
     #[serde(default)]
-    pub(super) replace: Vec<InstanceStatus>,
+    pub(crate) replace: Vec<InstanceStatus>,
+}
+
+/// An external event.
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub(crate) struct EventRequest {
+    /// The data as text. The SDKs expect JSON in this text. A value that is no string stands for its own JSON.
+    #[serde(default, deserialize_with = "payload::text_or_json")]
+    pub(crate) input: Option<String>,
+    /// Starts the orchestration first, if it does not exist or has completed. After a failure or a termination, a new run
+    /// needs this status in `replace`.
+    pub(crate) start: Option<StartRequest>,
+}
+
+/// A call of an entity.
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub(crate) struct CallRequest {
+    /// The input as text. The SDKs expect JSON in this text. A value that is no string stands for its own JSON.
+    #[serde(default, deserialize_with = "payload::text_or_json")]
+    pub(crate) input: Option<String>,
 }
 
 /// A signal for an entity.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub(super) struct SignalRequest {
+pub(crate) struct SignalRequest {
     /// The input as text. The SDKs expect JSON in this text. A value that is no string stands for its own JSON.
     #[serde(default, deserialize_with = "payload::text_or_json")]
-    pub(super) input: Option<String>,
+    pub(crate) input: Option<String>,
     /// The operation does not run before this time.
-    pub(super) scheduled_at: Option<Time>,
+    pub(crate) scheduled_at: Option<Time>,
 }
 
 /// Returns the call of `auth/calls.rs` for an action on an orchestration.
-pub(super) fn call_of(action: Action) -> &'static str {
+pub(crate) fn call_of(action: Action) -> &'static str {
     match action {
         Action::Raise => "RaiseEvent",
         Action::Suspend => "SuspendInstance",
@@ -153,16 +205,26 @@ pub(super) fn call_of(action: Action) -> &'static str {
     }
 }
 
+/// The subject of the audit line for an action on a step.
+pub(crate) fn step_subject(id: &str, step: &str, action: &str) -> String {
+    format!("{id}, step {step:.200}, {action:.20}")
+}
+
 impl Change {
     /// Returns the call whose rule applies to this change, and the subject of the audit line.
-    pub(super) fn call(&self) -> (&'static str, String) {
+    pub(crate) fn call(&self) -> (&'static str, String) {
         match self {
             Change::Start { id, .. } => ("StartInstance", id.clone()),
             Change::Instance { id, action, .. } => (call_of(*action), id.clone()),
             Change::Step { id, step, request } => {
-                ("ControlStep", format!("{id}, step {step}, {}", request.action.name()))
+                ("ControlStep", step_subject(id, step, request.action.name()))
             }
             Change::Signal { id, .. } | Change::Schedule { id, .. } => ("SignalEntity", id.clone()),
+            Change::Event { id, request: EventRequest { start: None, .. }, .. } => {
+                ("RaiseEvent", id.clone())
+            }
+            Change::Event { id, .. } => ("SendEvent", id.clone()),
+            Change::Call { id, operation, .. } => ("CallEntity", format!("{id}, {operation}")),
             Change::PurgeEntity { id } => ("PurgeInstances", id.clone()),
             Change::ServerSchedule { name, change } => {
                 let call = match change {
@@ -191,13 +253,19 @@ impl Change {
     }
 
     /// Returns a sentence for each value that is valid, but probably not meant.
-    pub(super) fn warnings(&self) -> Vec<String> {
+    pub(crate) fn warnings(&self) -> Vec<String> {
         let of_input = |input: &Option<String>| {
             Vec::from_iter(input.as_ref().and_then(|it| payload::warning("input", it)))
         };
         match self {
             Change::Start { request, .. } => of_input(&request.input),
             Change::Signal { request, .. } => of_input(&request.input),
+            Change::Call { request, .. } => of_input(&request.input),
+            Change::Event { request: EventRequest { input, start }, .. } => {
+                let start_input = start.as_ref().and_then(|it| it.input.as_ref());
+                let of_start = start_input.and_then(|it| payload::warning("start.input", it));
+                of_input(input).into_iter().chain(of_start).collect()
+            }
             Change::Instance { action: Action::Raise, options, .. } => of_input(&options.payload),
             Change::CreateJob(job) => filter::warnings(&job.q),
             Change::ServerSchedule {
@@ -214,20 +282,9 @@ impl Change {
         }
     }
 
-    /// Makes the change if the caller may make it. `hub` is empty for a change of the cluster.
-    pub(super) async fn apply(self, caller: &Caller, hub: &str) -> Result<Outcome, Status> {
-        let (call, subject) = self.call();
-        let mut audit_line = caller.authorize(call, hub)?;
-        audit_line.set_subject(&subject);
-        let result = self.execute(caller, hub).boxed().await;
-        audit_line.set_subject(result.as_ref().map_or("", |outcome| &outcome.instance_id));
-        audit_line.set_code(result.as_ref().map_or_else(Status::code, |_| Code::Ok));
-        result
-    }
-
-    async fn execute(self, caller: &Caller, hub: &str) -> Result<Outcome, Status> {
-        caller.count_call(hub)?;
-        let api = &caller.backend.api;
+    /// Makes the change. `hub` is empty for a change of the cluster.
+    pub(crate) async fn execute(self, actor: Actor<'_>, hub: &str) -> Result<Outcome, Status> {
+        let api = actor.api;
         // Every role that may change instances may also read their payloads.
         let view = || api.view(hub, true);
         match self {
@@ -236,13 +293,16 @@ impl Change {
                 return act(&view().await?, id, action, options).await;
             }
             Change::Step { id, step, request } => {
-                let warnings = view()
-                    .await?
-                    .control_step(&id, &step.to_string(), request)
-                    .boxed()
-                    .await?
-                    .notes;
-                return Ok(Outcome { warnings, ..Default::default() });
+                let done = view().await?.control_step(&id, &step, request).boxed().await?;
+                return Ok(Outcome { step: done.step, warnings: done.notes, ..Default::default() });
+            }
+            Change::Event { id, name, request, key } => {
+                return send_event(&view().await?, id, name, request, key).boxed().await;
+            }
+            Change::Call { id, operation, request, key } => {
+                let (hub, input) = (view().await?.id, request.input.map(Text::from));
+                let call_id = api.call_entity(hub, &id, operation, input, key).boxed().await?;
+                return Ok(Outcome { call_id, ..Default::default() });
             }
             Change::Signal { id, operation, request, request_id } => {
                 let (input, scheduled_time) =
@@ -278,7 +338,7 @@ impl Change {
                 return Ok(Outcome { runs, ..Default::default() });
             }
             Change::CreateJob(request) => {
-                let job = view().await?.create_job(request, &caller.identity.name).await?;
+                let job = view().await?.create_job(request, actor.name).await?;
                 return Ok(Outcome { job, ..Default::default() });
             }
             Change::JobState { number, state } => {
@@ -292,34 +352,44 @@ impl Change {
             Change::DeleteHub => api.delete_task_hub(hub).await?,
             Change::Settings { values, .. } => drop(api.set_settings(hub, &values).await?),
             Change::Cluster(change) => {
-                caller.check_operator_connection()?;
-                caller.backend.cluster.change(change).await?;
+                let refused =
+                    || Status::permission_denied("this connection cannot change the cluster");
+                actor.cluster.ok_or_else(refused)?.change(change).await?;
             }
         }
         Ok(Outcome::default())
     }
 }
 
-async fn start(hub: &HubView, id: String, request: StartRequest) -> Result<Outcome, Status> {
-    let StartRequest { name, input, version, scheduled_start_at, tags, replace } = request;
-    let version = version.filter(|version| !version.is_empty());
-    let start = wire::CreateInstanceRequest {
-        instance_id: id.clone(),
-        name: name.clone(),
-        version: version.clone().map(Text::from),
-        input: input.clone().map(Text::from),
-        scheduled_start_timestamp: scheduled_start_at.map(Into::into),
-        tags: tags.clone(),
-        orchestration_id_reuse_policy: Some(wire::OrchestrationIdReusePolicy {
-            replaceable_status: replace.iter().map(|status| status.wire().into()).collect(),
+impl StartRequest {
+    fn into_wire(self, instance_id: String) -> wire::CreateInstanceRequest {
+        wire::CreateInstanceRequest {
+            instance_id,
+            name: self.name,
+            version: self.version.filter(|version| !version.is_empty()).map(Text::from),
+            input: self.input.map(Text::from),
+            scheduled_start_timestamp: self.scheduled_start_at.map(Into::into),
+            tags: self.tags,
+            orchestration_id_reuse_policy: Some(wire::OrchestrationIdReusePolicy {
+                replaceable_status: self
+                    .replace
+                    .iter()
+                    .map(|status| status.wire().into())
+                    .collect(),
+                ..Default::default()
+            }),
             ..Default::default()
-        }),
-        ..Default::default()
-    };
-    match hub.api.start(hub.id, start).await {
+        }
+    }
+}
+
+async fn start(hub: &HubView, id: String, request: StartRequest) -> Result<Outcome, Status> {
+    match hub.api.start(hub.id, request.clone().into_wire(id.clone())).await {
         Ok(started) => Ok(Outcome { instance_id: started.instance_id, ..Default::default() }),
         Err(status) if status.code() == Code::AlreadyExists => {
             let old = hub.instance(&id).await?;
+            let StartRequest { name, input, version, scheduled_start_at, tags, .. } = request;
+            let version = version.filter(|version| !version.is_empty());
             let is_repeated = (old.name, old.version, old.input, old.tags, old.scheduled_start_at)
                 == (name, version, input, tags, scheduled_start_at);
             if is_repeated {
@@ -330,6 +400,30 @@ async fn start(hub: &HubView, id: String, request: StartRequest) -> Result<Outco
         }
         Err(status) => Err(status),
     }
+}
+
+async fn send_event(
+    hub: &HubView,
+    id: String,
+    name: String,
+    EventRequest { input, start }: EventRequest,
+    key: Option<IdempotencyKey>,
+) -> Result<Outcome, Status> {
+    if start.iter().flat_map(|it| &it.replace).any(|status| !status.has_ended()) {
+        return Err(Status::invalid_argument(
+            "start.replace: an instance that has not ended gets the event; write only failed or terminated",
+        ));
+    }
+    if id.is_empty() {
+        return Err(Status::invalid_argument(
+            "instanceId: is empty; set it to the id of the instance",
+        ));
+    }
+    let start = start.map(|start| start.into_wire(id.clone()));
+    let event =
+        wire::RaiseEventRequest { instance_id: id.clone(), name, input: input.map(Text::from) };
+    let has_started = hub.api.send_event(hub.id, event, key, start).await?;
+    Ok(Outcome { instance_id: id, has_started, ..Default::default() })
 }
 
 async fn act(

@@ -1,0 +1,61 @@
+//! Commands of clients that count once: events with a key or a start, and calls of entities.
+
+use bytes::Bytes;
+use durahub_proto::wire;
+
+/// The idempotency key of a request, and the rules with which the engine stores it.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct RequestKey {
+    /// Identifies the request among those for the same instance.
+    #[prost(string, tag = "1")]
+    pub id: String,
+    /// Hash of the request's content. A repetition must have the same hash.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub fingerprint: Bytes,
+    /// Time for which the key stays after the request has its answer, in nanoseconds.
+    #[prost(int64, tag = "3")]
+    pub lifetime: i64,
+    /// The partition refuses a new key if it has this many keys of the task hub. 0 means no limit.
+    #[prost(uint64, tag = "4")]
+    pub max_keys: u64,
+    /// The same for the size of these keys and their answers, in bytes.
+    #[prost(uint64, tag = "5")]
+    pub max_bytes: u64,
+}
+
+/// Raises an external event. Unlike [`RaiseEvent`](super::RaiseEvent), it refuses an orchestration that has ended.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct SendEvent {
+    /// Number of the task hub.
+    #[prost(uint32, tag = "1")]
+    pub hub: u32,
+    /// The event.
+    #[prost(message, required, tag = "2")]
+    pub request: wire::RaiseEventRequest,
+    /// With a key, a repetition changes nothing.
+    #[prost(message, optional, tag = "3")]
+    pub key: Option<RequestKey>,
+    /// Starts the orchestration if it does not exist, has completed, or has ended with a status of the reuse policy.
+    #[prost(message, optional, boxed, tag = "4")]
+    pub start: Option<Box<wire::CreateInstanceRequest>>,
+}
+
+/// Sends an operation to an entity. The record of the key gets the answer.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct CallEntity {
+    /// Number of the task hub.
+    #[prost(uint32, tag = "1")]
+    pub hub: u32,
+    /// Id of the entity, as [`entity_id`](crate::state::entity_id) returns it.
+    #[prost(string, tag = "2")]
+    pub instance: String,
+    /// Name of the operation.
+    #[prost(string, tag = "3")]
+    pub operation: String,
+    /// Input of the operation.
+    #[prost(message, optional, tag = "4")]
+    pub input: Option<durahub_proto::Text>,
+    /// Identifies the call.
+    #[prost(message, required, tag = "5")]
+    pub key: RequestKey,
+}

@@ -1,0 +1,95 @@
+//! Reads what a client waits for: the answer of an entity, or the result of a run that the next run has replaced.
+
+use durahub_proto::wire::history_event::EventType;
+use durahub_proto::wire::{self, OrchestrationStatus};
+
+use super::StateAnswer;
+use crate::event::{event_type, time_of};
+use crate::state::tables::REQUEST_KEYS;
+use crate::state::{EarlierExecution, InstanceKey, InstanceRecord, KeyRecord};
+use crate::time::timestamp;
+use crate::view::View;
+
+/// Returns the record of an idempotency key.
+pub fn request_key(view: &dyn View, at: &InstanceKey, id: &str) -> Option<KeyRecord> {
+    REQUEST_KEYS.get(view, (at, id))
+}
+
+/// Requests the record of an idempotency key.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct GetRequestKey {
+    /// The instance of the key.
+    #[prost(message, required, tag = "1")]
+    pub at: InstanceKey,
+    /// Id of the key.
+    #[prost(string, tag = "2")]
+    pub id: String,
+}
+
+/// Response to [`GetRequestKey`].
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct RequestKeyAnswer {
+    /// Unset if the key is unknown or has expired, or if its task hub was deleted.
+    #[prost(message, optional, tag = "1")]
+    pub record: Option<KeyRecord>,
+}
+
+impl GetRequestKey {
+    pub(super) fn answer(&self, view: &dyn View) -> RequestKeyAnswer {
+        // The deletion of a task hub removes its keys later, and without an effect for each.
+        let record = request_key(view, &self.at, &self.id);
+        RequestKeyAnswer { record: record.filter(|_| !super::hub_closed(view, self.at.hub)) }
+    }
+}
+
+impl InstanceRecord {
+    /// Returns the first earlier execution that has completed, from the generation `since` on.
+    pub fn completed_since(&self, since: u64) -> Option<&EarlierExecution> {
+        let has_completed = |it: &&EarlierExecution| it.status() == OrchestrationStatus::Completed;
+        self.earlier.iter().filter(|it| it.generation >= since).find(has_completed)
+    }
+}
+
+/// Requests the last state of the execution that [`InstanceRecord::completed_since`] returns. It has no custom status.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct GetCompletedRun {
+    /// The orchestration, and the form of its state.
+    #[prost(message, required, tag = "1")]
+    pub state: super::GetState,
+    /// The lowest generation.
+    #[prost(uint64, tag = "2")]
+    pub since: u64,
+}
+
+impl GetCompletedRun {
+    pub(super) fn answer(&self, view: &dyn View) -> StateAnswer {
+        StateAnswer::within(self.read(view), self.state.limit)
+    }
+
+    fn read(&self, view: &dyn View) -> Option<wire::OrchestrationState> {
+        let super::GetState { at, payloads, .. } = &self.state;
+        let record = super::head(view, at)?;
+        let run = record.completed_since(self.since)?;
+        let event = |index: u32| super::events_in(view, at, run.generation, index..index + 1).pop();
+        let (first, last) = (event(1)?, event(run.history_events.checked_sub(1)?)?);
+        let (EventType::ExecutionStarted(started), EventType::ExecutionCompleted(end)) =
+            (event_type(&first)?, event_type(&last)?)
+        else {
+            return None;
+        };
+        Some(wire::OrchestrationState {
+            instance_id: at.instance.clone(),
+            name: started.name,
+            version: started.version,
+            tags: started.tags,
+            orchestration_status: run.status,
+            execution_id: Some(run.execution_id.as_str().into()),
+            created_timestamp: Some(timestamp(time_of(&first))),
+            last_updated_timestamp: Some(timestamp(run.ended)),
+            completed_timestamp: Some(timestamp(run.ended)),
+            input: started.input.filter(|_| *payloads),
+            output: end.result.filter(|_| *payloads),
+            ..Default::default()
+        })
+    }
+}

@@ -1,0 +1,59 @@
+//! Stored records of idempotency keys.
+//!
+//! A key belongs to the id of an instance, and outlives the instance. Only its expiry and the deletion of its task hub
+//! delete it.
+
+use bytes::Bytes;
+use durahub_proto::{Text, wire};
+
+/// A worker sees this id as the caller of an operation that a client has called.
+pub const CLIENT_CALLER: &str = "(client)";
+
+/// An accepted request, and its answer.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct KeyRecord {
+    /// Format version of this record.
+    #[prost(uint32, tag = "1")]
+    pub format: u32,
+    /// Hash of the request's content.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub fingerprint: Bytes,
+    /// Time from the answer to the expiry, in nanoseconds.
+    #[prost(int64, tag = "3")]
+    pub lifetime: i64,
+    /// Time of the expiry, in nanoseconds since the Unix epoch. Unset while a call waits for its answer.
+    #[prost(int64, optional, tag = "4")]
+    pub expires: Option<i64>,
+    /// Whether the event has started its orchestration.
+    #[prost(bool, tag = "5")]
+    pub has_started: bool,
+    /// Output of the called operation.
+    #[prost(message, optional, tag = "6")]
+    pub output: Option<Text>,
+    /// Set if the called operation has failed.
+    #[prost(message, optional, tag = "7")]
+    pub failure: Option<wire::TaskFailureDetails>,
+}
+
+impl KeyRecord {
+    /// Whether the request has its answer.
+    pub fn is_answered(&self) -> bool {
+        self.expires.is_some()
+    }
+
+    /// Size of the key in [`KeyUsage`]. The ids count twice, because the index by expiry repeats them.
+    pub(crate) fn size(&self, instance: &str, id: &str) -> u64 {
+        (prost::Message::encoded_len(self) + 2 * (instance.len() + id.len())) as u64
+    }
+}
+
+/// The keys that a partition stores for a task hub.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct KeyUsage {
+    /// Number of the keys.
+    #[prost(uint64, tag = "1")]
+    pub keys: u64,
+    /// Size of the keys and their answers, in bytes.
+    #[prost(uint64, tag = "2")]
+    pub bytes: u64,
+}

@@ -1,0 +1,88 @@
+//! Table of the encodings for idempotency keys, starting events, and calls of entities.
+
+use durahub_proto::wire;
+
+use super::commands::{HUB, command, failure};
+use super::records::answer;
+use super::{Entry, TIME, record};
+use crate::command::{CallEntity, RequestKey, SendEvent};
+use crate::event::StartExtension;
+use crate::read::{GetCompletedRun, GetRequestKey, RequestKeyAnswer};
+use crate::state::{KeyRecord, KeyUsage, Operation};
+use crate::{Command, InstanceKey, Rejection, Reply};
+
+fn key() -> RequestKey {
+    RequestKey { id: "k".into(), fingerprint: "f".into(), lifetime: 3, max_keys: 4, max_bytes: 5 }
+}
+
+fn start() -> wire::CreateInstanceRequest {
+    wire::CreateInstanceRequest { name: "N".into(), ..Default::default() }
+}
+
+pub(super) fn commands() -> Vec<Entry> {
+    let request = wire::RaiseEventRequest {
+        instance_id: "o1".into(),
+        name: "e".into(),
+        input: Some("i".into()),
+    };
+    let event = SendEvent { hub: HUB, request, key: Some(key()), start: Some(Box::new(start())) };
+    let call = CallEntity {
+        hub: HUB,
+        instance: "@a@b".into(),
+        operation: "op".into(),
+        input: Some("i".into()),
+        key: key(),
+    };
+    vec![
+        command(
+            Command::SendEvent,
+            event,
+            &[
+                "0801c20723 0807 120c0a026f311201651a030a0169 1a0c0a016b120166180320042805 220312014e",
+            ],
+        ),
+        command(
+            Command::CallEntity,
+            call,
+            &["0801ca071f 0807 120440614062 1a026f70 22030a0169 2a0c0a016b120166180320042805"],
+        ),
+    ]
+}
+
+pub(super) fn records() -> Vec<Entry> {
+    let stored = KeyRecord {
+        format: 1,
+        fingerprint: "f".into(),
+        lifetime: 3,
+        expires: Some(TIME),
+        has_started: true,
+        output: Some("o".into()),
+        failure: Some(failure()),
+    };
+    let instance = || "o1".to_owned();
+    vec![
+        record(key(), &["0a016b 120166 1803 2004 2805"]),
+        record(
+            stored,
+            &["0801 120166 1803 20959a97ece39fe7cb17 2801 32030a016f 3a0a0a044f6f707312026e6f"],
+        ),
+        record(KeyUsage { keys: 1, bytes: 2 }, &["0801 1002"]),
+        record(Operation { key_id: Some("k".into()), ..Default::default() }, &["2a016b"]),
+        record(StartExtension { start: Some(start()) }, &["92b5180312014e"]),
+        record(
+            GetRequestKey { at: InstanceKey::new(HUB, "o1"), id: "k".into() },
+            &["0a06080712026f31 12016b"],
+        ),
+        record(RequestKeyAnswer { record: Some(Default::default()) }, &["0a00"]),
+        record(GetCompletedRun { state: Default::default(), since: 5 }, &["0a020a00 1005"]),
+        answer(Ok(Reply::EventSent { has_started: true }), &["0878 d00201"]),
+        answer(
+            Err(Rejection::Ended { instance: instance(), status: "Failed".into() }),
+            &["0879 12026f31 c207064661696c6564"],
+        ),
+        answer(Err(Rejection::Terminating { instance: instance() }), &["087a 12026f31"]),
+        answer(Err(Rejection::KeyReused { instance: instance() }), &["087b 12026f31"]),
+        answer(Err(Rejection::TooManyKeys), &["087c"]),
+        answer(Err(Rejection::KeysTooLarge), &["087d"]),
+    ]
+}

@@ -1,0 +1,105 @@
+//! `durahub entity call`: calls an operation of an entity, and prints its answer.
+
+use std::time::Duration;
+
+use clap::Args;
+use durahub_proto::own;
+use durahub_proto::own::entity_service_client::EntityServiceClient;
+use tokio::time::Instant;
+use tonic::{Code, Status};
+
+use super::connect::{MAX_MESSAGE, Output, ServerArgs};
+use super::failure::{Failure, Reason};
+use super::instance::{Input, Reconnect};
+use super::values::parse_duration;
+use super::{json, output};
+use crate::api::model::{CallStatus, EntityCall};
+use crate::clock;
+use crate::input::shell::quote;
+
+/// Time that the server has for its answer after the end of `--timeout`.
+const ANSWER_TIME: Duration = Duration::from_secs(5);
+
+#[derive(Args, Debug)]
+pub(super) struct CallArgs {
+    /// Id of the entity, as @name@key.
+    id: String,
+    /// Name of the operation.
+    operation: String,
+    #[command(flatten)]
+    input: Input,
+    /// A repetition of the command with the same key gets the same answer, and runs nothing.
+    #[arg(long, value_name = "KEY")]
+    idempotency_key: Option<String>,
+    /// Time limit for the wait, such as 30s or 5m. The operation still runs after this time. Default: no limit.
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    timeout: Option<Duration>,
+}
+
+pub(super) async fn run(server: &ServerArgs, hub: &str, args: CallArgs) -> anyhow::Result<()> {
+    // With a key, the command can repeat the call after the loss of a node.
+    let random = || format!("{:016x}{:016x}", clock::entropy(), clock::entropy());
+    let key = args.idempotency_key.unwrap_or_else(random);
+    let request = own::CallEntityRequest {
+        entity_id: args.id,
+        operation: args.operation,
+        input: args.input.payload()?.map(String::from),
+        idempotency_key: Some(key.clone()),
+        wait_milliseconds: None,
+    };
+    let time = args.timeout.unwrap_or(Duration::MAX);
+    let call =
+        tokio::time::timeout(time.saturating_add(ANSWER_TIME), answer(server, hub, request, time));
+    let (call, reason, cause) = tokio::select! {
+        call = call => (call.unwrap_or(Ok(None))?, Reason::TimedOut, "within --timeout"),
+        Ok(()) = tokio::signal::ctrl_c() => (None, Reason::Other, "before the interruption"),
+    };
+    let Some(call) = call else {
+        let text = format!(
+            "no answer {cause}, but the operation can still run; to wait again, repeat the command with \
+             --idempotency-key {}",
+            output::escape_controls(&quote(&key))
+        );
+        return Err(Failure::new(reason, text).into());
+    };
+    match (server.output, &call.output) {
+        (Output::Json, _) => json::print(&call)?,
+        (Output::Table, Some(result)) => output::print(&(output::escape_controls(result) + "\n"))?,
+        (Output::Table, None) => {}
+    }
+    let Some(failure) = call.failure else { return Ok(()) };
+    let kind = output::escape_controls(&failure.error_type);
+    let text = format!("the operation has failed: {kind}: {}", json::cell(&failure.error_message));
+    Err(Failure::new(Reason::NotCompleted, text).into())
+}
+
+/// Repeats the call until it has an answer. `None` if `time` is over first.
+async fn answer(
+    server: &ServerArgs,
+    hub: &str,
+    mut request: own::CallEntityRequest,
+    time: Duration,
+) -> anyhow::Result<Option<EntityCall>> {
+    let connection = server.connect(Some(hub)).await?;
+    let mut rpc = EntityServiceClient::new(connection).max_decoding_message_size(MAX_MESSAGE);
+    let (began, mut reconnect) = (Instant::now(), Reconnect::default());
+    let is_time_over = || began.elapsed() + Duration::from_millis(1) >= time;
+    loop {
+        request.wait_milliseconds =
+            time.saturating_sub(began.elapsed()).as_millis().try_into().ok();
+        let interruption = match rpc.call_entity(request.clone()).await {
+            // The key makes the repetition safe, even if the outcome is unknown.
+            Err(status) if status.code() == Code::Unknown => Status::unavailable(status.message()),
+            Err(status) if status.code() != Code::Unimplemented => status,
+            answer => match json::parse::<EntityCall>(answer)? {
+                call if call.status != CallStatus::Waiting => return Ok(Some(call)),
+                _ if is_time_over() => return Ok(None),
+                _ => Status::unavailable("the node has ended the wait"),
+            },
+        };
+        reconnect.wait_after(interruption).await?;
+        if is_time_over() {
+            return Ok(None);
+        }
+    }
+}
