@@ -60,7 +60,7 @@ public sealed partial class DurahubOrchestrationService : IOrchestrationServiceC
         return message.Event switch
         {
             EventRaisedEvent raised when EntityMessages.IsEntity(id) => SignalAsync(id, raised),
-            EventRaisedEvent raised => DeliverAsync(message, Repeat.IfNotExecuted, call =>
+            EventRaisedEvent raised => DeliverAsync(message, Repeat.WithKey, call =>
                 server.Rpc.RaiseEventAsync(new() { InstanceId = id, Name = raised.Name, Input = raised.Input }, call).ResponseAsync),
             ExecutionSuspendedEvent suspended => DeliverAsync(message, Repeat.Always, call =>
                 server.Rpc.SuspendInstanceAsync(new() { InstanceId = id, Reason = suspended.Reason }, call).ResponseAsync),

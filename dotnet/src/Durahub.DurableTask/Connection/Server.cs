@@ -7,8 +7,8 @@ using Grpc.Net.Client;
 
 namespace Durahub.DurableTask.Connection;
 
-/// <summary>The limits that the server announces (R10.1).</summary>
-internal sealed record ServerLimits(long PayloadBytes, long IdLength);
+/// <summary>The limits that the server announces (R10.1), and whether it knows idempotency keys (R10.9).</summary>
+internal sealed record ServerLimits(long PayloadBytes, long IdLength, bool KnowsKeys);
 
 /// <summary>Whether a call may be sent again if nobody knows whether the server has executed it.</summary>
 internal enum Repeat
@@ -18,6 +18,9 @@ internal enum Repeat
 
     /// <summary>A repetition would count twice.</summary>
     IfNotExecuted,
+
+    /// <summary>A repetition counts once if the server accepts an idempotency key. Otherwise like <see cref="IfNotExecuted"/>.</summary>
+    WithKey,
 }
 
 /// <summary>One task hub of a server. Repeats calls, and turns their errors into exceptions that say what to do.</summary>
@@ -74,7 +77,8 @@ internal sealed class Server : IDisposable
 
         long Limit(string name) =>
             long.TryParse(headers.GetValue(name), CultureInfo.InvariantCulture, out long limit) ? limit : long.MaxValue;
-        limits = new ServerLimits(Limit("durahub-max-payload-bytes"), Limit("durahub-max-instance-id-length"));
+        bool knowsKeys = headers.GetValue("durahub-idempotency-keys") is not null;
+        limits = new ServerLimits(Limit("durahub-max-payload-bytes"), Limit("durahub-max-instance-id-length"), knowsKeys);
     }
 
     /// <summary>Greets the server unless an earlier call has done this.</summary>
@@ -89,6 +93,8 @@ internal sealed class Server : IDisposable
     {
         long start = Stopwatch.GetTimestamp();
         var backoff = new Backoff();
+        Metadata? key = repeat == Repeat.WithKey ? NewKey() : null;
+        bool mayBeExecuted = false;
         while (true)
         {
             bool isSent = false;
@@ -99,21 +105,28 @@ internal sealed class Server : IDisposable
                     await GreetAsync(cancellation).ConfigureAwait(false);
                 }
 
+                // An older node would ignore the key. After an attempt that may have been executed, only the key makes a repetition safe.
+                key = Limits.KnowsKeys || mayBeExecuted ? key : null;
                 isSent = true;
-                return await call(Attempt(cancellation)).ConfigureAwait(false);
+                CallOptions attempt = Attempt(cancellation);
+                return await call(key is null ? attempt : attempt.WithHeaders(key)).ConfigureAwait(false);
             }
             catch (RpcException error)
             {
                 cancellation.ThrowIfCancellationRequested();
-                if (IsTransient(error) && isSent && repeat == Repeat.IfNotExecuted && !IsNotExecuted(error))
+                mayBeExecuted |= IsTransient(error) && isSent && repeat != Repeat.Always && !IsNotExecuted(error);
+                if (key is not null && !mayBeExecuted && error.Trailers.Get("durahub-key-refused") is not null)
                 {
-                    throw new DurahubException($"{Describe(error)} The call may have been executed.", error);
+                    key = null;
+                    continue;
                 }
 
                 TimeSpan? pause = IsTransient(error) ? TimeSpan.Zero : Pushback(error);
-                if (pause is null || Stopwatch.GetElapsedTime(start) + pause >= retryTimeout)
+                if (pause is null || (mayBeExecuted && key is null) || Stopwatch.GetElapsedTime(start) + pause >= retryTimeout)
                 {
-                    throw ToException(error);
+                    throw mayBeExecuted
+                        ? new DurahubException($"{Describe(error)} The call may have been executed.", error)
+                        : ToException(error);
                 }
 
                 await Task.Delay(pause.Value, cancellation).ConfigureAwait(false);
@@ -171,6 +184,13 @@ internal sealed class Server : IDisposable
     /// <summary>The code alone does not tell, because it may come from a proxy (R10.7).</summary>
     private static bool IsNotExecuted(RpcException error) =>
         error.Status.DebugException is NotSentException || error.Trailers.Get("durahub-not-executed") is not null;
+
+    /// <summary>The key outlives the last attempt of its call by some minutes (R10.9).</summary>
+    private Metadata NewKey() => new()
+    {
+        { "idempotency-key", Guid.NewGuid().ToString("N") },
+        { "durahub-key-seconds", ((long)retryTimeout.TotalSeconds + 300).ToString(CultureInfo.InvariantCulture) },
+    };
 
     /// <summary>The pause that a busy server asks for. It has not executed the call.</summary>
     private static TimeSpan? Pushback(RpcException error) => error.StatusCode == StatusCode.ResourceExhausted

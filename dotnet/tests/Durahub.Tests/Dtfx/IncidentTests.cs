@@ -69,7 +69,7 @@ public sealed class IncidentTests : IAsyncLifetime
     }
 
     [Fact]
-    public async Task A_start_whose_answer_is_lost_counts_once_and_an_event_is_not_repeated()
+    public async Task A_start_and_an_event_whose_answers_are_lost_count_once()
     {
         using var wire = new Wire(node);
         await using DtfxApp worker = await StartAsync(node.Endpoint);
@@ -84,13 +84,26 @@ public sealed class IncidentTests : IAsyncLifetime
         await start;
         Assert.Equal(("7", 1), (await worker.OutputAsync("Blocked"), runs.Count));
 
-        worker.Orchestration("Waits", flow => flow.EventAsync("Go"));
+        worker.Orchestration("Waits", flow => flow.EventAsync("Never"));
         OrchestrationInstance waits = await client.BeginAsync("Waits");
         wire.DropResponses();
         Task raise = client.Client.RaiseEventAsync(waits, "Go", 1);
-        await worker.OutputAsync("Waits");
+        await Wait.UntilAsync(async () => await CountEventsAsync(waits) == 1);
         wire.Cut();
-        Assert.EndsWith("The call may have been executed.", (await Assert.ThrowsAsync<DurahubException>(() => raise)).Message);
+        await raise;
+        Assert.Equal(1, await CountEventsAsync(waits));
+    }
+
+    [Fact]
+    public async Task After_a_refused_key_an_event_goes_without_one()
+    {
+        node.Kill();
+        await node.RunAsync("--max-idempotency-keys", "1");
+        await using DtfxApp client = DtfxApp.On(node.Endpoint, options => options.TaskHub = "default");
+        OrchestrationInstance waits = await client.BeginAsync("Waits");
+        await client.Client.RaiseEventAsync(waits, "Go", 1);
+        await client.Client.RaiseEventAsync(waits, "Go", 2);
+        Assert.Equal(2, await CountEventsAsync(waits));
     }
 
     [Fact]
@@ -192,6 +205,10 @@ public sealed class IncidentTests : IAsyncLifetime
         await StartOnceAsync();
         await Assert.ThrowsAsync<OrchestrationAlreadyExistsException>(StartOnceAsync);
     }
+
+    private async Task<int> CountEventsAsync(OrchestrationInstance instance) =>
+        (await node.RestAsync($"hubs/default/orchestrations/{instance.InstanceId}/steps"))["items"]!.AsArray()
+            .Count(step => (string?)step!["kind"] == "eventReceived");
 
     private async Task<DtfxApp> StartAsync(string endpoint, Action<DurahubOptions>? change = null)
     {
