@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use serde::{Deserialize, Serialize};
-use tonic::Status;
+use tonic::{Code, Status};
 use utoipa::ToSchema;
 
 use super::{Failure, HubView, Instance, excerpt};
@@ -82,9 +82,8 @@ impl HubView {
         time: Duration,
     ) -> Result<EntityCall, Status> {
         self.api.check_upgraded(Feature::RequestKeys, "calls of entities")?;
-        let at = InstanceKey::new(self.id, self.api.check_entity(entity)?);
-        let query = GetRequestKey { at, id: id.to_owned() };
-        // A short wait can end before its first read, so this read decides whether the call exists.
+        let query = self.query_call(entity, id)?;
+        // A short wait can end before its first read, so this read decides whether the call exists and has its answer.
         let partition = self.api.0.partitions.of(self.id, &query.at.instance);
         let mut record = read_partition(partition, query.clone()).boxed().await?.record;
         if record.as_ref().is_some_and(|it| !it.is_answered())
@@ -105,13 +104,17 @@ impl HubView {
         id: &str,
         time: Duration,
     ) -> Result<EntityCall, Status> {
-        let entity = self.api.check_entity(entity)?;
-        let query = GetRequestKey { at: InstanceKey::new(self.id, entity), id: id.to_owned() };
-        let record = match self.within(time, self.api.wait_for_answer(&query).boxed()).await {
-            Some(Ok(record)) => record.ok_or_else(|| no_call(&query))?,
-            Some(Err(_)) | None => KeyRecord::default(),
-        };
-        Ok(self.call_of(query, record))
+        match self.call(entity, id, time).await {
+            Err(error) if error.code() != Code::NotFound => {
+                Ok(self.call_of(self.query_call(entity, id)?, KeyRecord::default()))
+            }
+            call => call,
+        }
+    }
+
+    fn query_call(&self, entity: &str, id: &str) -> Result<GetRequestKey, Status> {
+        let at = InstanceKey::new(self.id, self.api.check_entity(entity)?);
+        Ok(GetRequestKey { at, id: id.to_owned() })
     }
 
     /// Whether the node has begun to stop.

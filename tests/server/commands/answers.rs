@@ -148,6 +148,9 @@ async fn a_call_waits_behind_a_lock_and_survives_its_caller_and_its_node() {
     let answer = waiting.answer().await.unwrap();
     assert_eq!((answer.status, &answer.body["output"]), (200, &json!("12")));
     assert_eq!(request.send(http).await, answer);
+    for _ in 0..50 {
+        assert_eq!(request.clone().wait(0).send(http).await, answer, "an answer needs no wait");
+    }
     call("get").key("k1").send(http).await.is_problem(409, "another name or body");
     wait_for_queue(&server, 0).await;
 }

@@ -54,7 +54,7 @@ before(async () => {
   await hub.instance("resumed", "POST", "/resume", { reason: SECRET });
   await hub.start("done", "Flow", SECRET, { tags: { end: "completed" } });
   await hub.untilStatus("done", "completed");
-  ({ callId } = await hub.api("POST", "/entities/@thing@a/calls/set", { input: JSON.stringify(SECRET) }));
+  ({ callId } = await hub.api("POST", "/entities/@thing@unlocked/calls/set", { input: JSON.stringify(SECRET) }));
 });
 after(cleanUp);
 
@@ -73,7 +73,8 @@ async function checkRoles(allowed, statuses, route, options) {
 async function operations() {
   const { paths } = JSON.parse((await send(`${server.url}/api/openapi.json`)).text);
   return Object.entries(paths).flatMap(([path, methods]) => Object.entries(methods).map(([method, { operationId }]) => {
-    const usual = { id: path.includes("entities") ? "@thing@a" : "a", payload: "input", node: 9, schedule: "yearly", kind: "activity", call: callId };
+    const entity = path.includes("answers") ? "@thing@unlocked" : "@thing@a";
+    const usual = { id: path.includes("entities") ? entity : "a", payload: "input", node: 9, schedule: "yearly", kind: "activity", call: callId };
     const route = (values) => path.replace(/{(\w+)}/g, (_, key) => encodeURIComponent(values[key] ?? usual[key] ?? 1));
     return { name: operationId, method, route };
   }));
@@ -178,7 +179,7 @@ test("no answer to a viewer contains a payload", async () => {
     for (const it of new Set(targets.map((target) => route({ hub: "shop", ...target })))) await compare(it);
   }
   await compare("/api/v1/hubs/shop/jobs", { body: JSON.stringify({ action: "purge", q: "", dryRun: true }) });
-  const parts = "?q= =history =events step= =error like= entities/ /a/waiting /resumed/waiting /steps/ /schedules";
+  const parts = "?q= =history =events step= =error like= entities/ /a/waiting /resumed/waiting /steps/ /answers/ /schedules";
   for (const part of [...parts.split(" "), "/schedules/yearly", "/server-schedules/yearly"]) {
     assert.ok(marked.some((it) => it.includes(part)), `${part} has a payload`);
   }
