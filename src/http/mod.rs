@@ -121,7 +121,7 @@ pub(crate) fn router(state: Arc<HttpState>) -> Router {
     }
     let pages = dashboard::router()
         .merge(rest::router())
-        .layer(CompressionLayer::new().quality(CompressionLevel::Precise(2)))
+        .layer(CompressionLayer::new().quality(CompressionLevel::Precise(4)))
         .layer(middleware::from_fn_with_state(state.clone(), protection::protect))
         .with_state(state.clone());
     match state.settings.base_path() {
