@@ -105,7 +105,7 @@ impl Reserve {
         let lacking = needed_free.saturating_sub(disk.free);
         bytes = bytes.saturating_sub(lacking).max(bytes.min(wanted / 2));
         if bytes > reserved {
-            allocate(&self.open()?, reserved, bytes)
+            enlarge(&self.open()?, reserved, bytes, allocate)
         } else if bytes < reserved {
             self.open()?.set_len(bytes)
         } else {
@@ -122,9 +122,26 @@ impl Reserve {
     }
 }
 
-/// Enlarges a file from `from` to `to` bytes.
-fn allocate(file: &File, from: u64, to: u64) -> io::Result<()> {
+/// Enlarges a file from `from` to `to` bytes with `allocate`, and checks that the new part occupies space.
+fn enlarge(
+    file: &File,
+    from: u64,
+    to: u64,
+    allocate: fn(&File, u64, u64) -> io::Result<()>,
+) -> io::Result<()> {
     file.set_len(from)?;
+    allocate(file, from, to)?;
+    // ZFS reports success, and leaves a sparse file.
+    match file.metadata()?.blocks() * 512 < from.midpoint(to) {
+        true => Err(io::Error::other(format!(
+            "the file system sets no space aside for the file `{NAME}`; keep {} MiB of the disk free of other files",
+            to.div_ceil(MIB)
+        ))),
+        false => Ok(()),
+    }
+}
+
+fn allocate(file: &File, from: u64, to: u64) -> io::Result<()> {
     match rustix::fs::fallocate(file, FallocateFlags::empty(), from, to - from) {
         // Some network file systems cannot reserve space without a write.
         Err(rustix::io::Errno::OPNOTSUPP) => {
@@ -157,5 +174,12 @@ mod tests {
         File::create(reserve.path()).unwrap().set_len(16 * MIB).unwrap();
         assert_eq!(reserve.bytes(), 0);
         assert_eq!(resized(0, |_| 0), 16);
+    }
+
+    #[test]
+    fn a_file_system_that_only_changes_the_length_of_the_file_causes_an_error() {
+        let file = tempfile::tempfile().unwrap();
+        let error = enlarge(&file, 0, 16 * MIB, |file, _, to| file.set_len(to)).unwrap_err();
+        assert!(error.to_string().ends_with("keep 16 MiB of the disk free of other files"));
     }
 }
