@@ -4,25 +4,22 @@
 # `deploy/check-image` builds and tests the same file system on a machine without a container engine.
 
 FROM rust:1.95.0-slim-bookworm AS build
-# The build of the allocator (jemalloc) needs make.
-RUN apt-get update && apt-get install -y --no-install-recommends make && rm -rf /var/lib/apt/lists/*
+# The build of the allocator (jemalloc) needs make. The training needs the others.
+RUN apt-get update && apt-get install -y --no-install-recommends make curl openssl && rm -rf /var/lib/apt/lists/* \
+    && rustup component add llvm-tools
 WORKDIR /src
 COPY . .
 # `durahub --version` shows this commit.
 ARG BUILD_COMMIT
-# The image has no libraries, so the program is linked statically (crt-static). Durahub was measured only with glibc, so
-# do not replace glibc with musl. Build scripts and macros cannot be linked statically. With `--target`, RUSTFLAGS do
-# not apply to them. Some ARM kernels use memory pages of 64 KiB (2^16 bytes). The allocator must be built for this page
-# size.
-RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/src/target \
-    target="$(rustc -vV | sed -n 's/^host: //p')" \
-    && if [ "$(uname -m)" = aarch64 ]; then export JEMALLOC_SYS_WITH_LG_PAGE=16; fi \
-    && RUSTFLAGS="-C target-feature=+crt-static" cargo build --profile dist --locked --bin durahub --target "$target" \
-    && deploy/image-root "target/$target/dist/durahub" /image
+# With BUILD_OPTIONS=--without-training, the build takes half the time, and the program needs more CPU time.
+ARG BUILD_OPTIONS
+RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/src/target,sharing=locked \
+    program="$(deploy/build-program ${BUILD_OPTIONS:-})" && deploy/image-root "$program" /image
 
 # The image does not contain the debug information of the program. This build stage provides it as a separate file. With
-# this file, a backtrace shows source lines (docs/recovery.md#a-panic). This command writes the file to a folder:
-#   docker build -f deploy/Dockerfile --target debug --output FOLDER .
+# this file, a backtrace shows source lines (docs/recovery.md#a-panic). This command writes the file to a folder. It needs
+# the build arguments of the image, or Docker builds another program:
+#   docker build -f deploy/Dockerfile --target debug --output FOLDER --build-arg BUILD_COMMIT="$(git rev-parse HEAD)" .
 FROM scratch AS debug
 COPY --from=build /image/durahub.debug /
 

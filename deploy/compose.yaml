@@ -26,7 +26,7 @@ services:
   node1:
     <<: *node
     # Only one service builds the image. Docker can fail if several builds write the same tag at the same time.
-    build: {context: .., dockerfile: deploy/Dockerfile}
+    build: {context: .., dockerfile: deploy/Dockerfile, args: {BUILD_OPTIONS: --without-training}}
     environment: {<<: *cluster, DURAHUB_NODE_ID: "1"}
     ports: ["127.0.0.1:8080:8080", "127.0.0.1:8082:8082"]
     volumes: [node1:/data]

@@ -9,5 +9,6 @@ use std::process::ExitCode;
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> ExitCode {
+    durahub_static_names::use_only_hosts_file_and_dns();
     durahub::cli::main()
 }

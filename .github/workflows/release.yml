@@ -1,10 +1,11 @@
 # Builds, tests and publishes all packages for a tag such as v0.1.0. docs/install.md#publish-a-release lists what the
-# repository needs for this.
+# repository needs for this. A manual run builds and tests everything, and publishes nothing.
 name: Release
 
 on:
   push:
     tags: ["v[0-9]*"]
+  workflow_dispatch:
 
 permissions:
   contents: read
@@ -17,6 +18,7 @@ jobs:
         with:
           persist-credentials: false
       - run: deploy/packages/publish check-tag "$GITHUB_REF_NAME"
+        if: github.event_name == 'push'
 
   checks:
     needs: tag
@@ -25,10 +27,12 @@ jobs:
   build:
     needs: tag
     strategy:
+      fail-fast: false
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm, macos-15, macos-15-intel]
     runs-on: ${{ matrix.runner }}
-    timeout-minutes: 120
+    # The program is compiled twice.
+    timeout-minutes: 240
     steps:
       - uses: actions/checkout@v5
         with:
@@ -51,11 +55,16 @@ jobs:
           image=ghcr.io/$(echo "$GITHUB_REPOSITORY" | tr '[:upper:]' '[:lower:]')
           deploy/packages/build --all-platforms --image "$image" --source-url "$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" \
             ${WITHOUT:+--without "$WITHOUT"}
+      # The test of name look-ups needs a user namespace.
+      - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
+        if: runner.os == 'Linux'
       - name: Install the packages, and run the examples of the manual
         run: python3 tests/tools/deploy/packages/check.py --built target/packages
       - name: Keep only one copy of the packages that all platforms share
         if: matrix.runner != 'ubuntu-24.04'
-        run: rm target/packages/durahub-chart-* "target/packages/durahub-npm-${GITHUB_REF_NAME#v}.tgz"*
+        run: |
+          version=$(sed -n 's/^version = "\(.*\)"$/\1/p' Cargo.toml | head -n 1)
+          rm target/packages/durahub-chart-* "target/packages/durahub-npm-$version.tgz"*
       - uses: actions/upload-artifact@v4
         with:
           name: packages-${{ matrix.runner }}
@@ -65,6 +74,7 @@ jobs:
   # One job for each destination, so that a failed one can run again alone.
   publish:
     needs: [checks, build]
+    if: github.event_name == 'push'
     strategy:
       fail-fast: false
       matrix:
@@ -75,7 +85,7 @@ jobs:
     permissions:
       contents: write
       packages: write
-      # PyPI accepts the identity of this workflow in place of a password, and npm records it.
+      # PyPI and npm accept the identity of this workflow in place of a password.
       id-token: write
     steps:
       - uses: actions/checkout@v5
@@ -85,10 +95,12 @@ jobs:
         with:
           path: target/packages
           merge-multiple: true
-      - uses: actions/setup-node@v5
+      - uses: actions/setup-node@v6
         if: matrix.destination == 'npm'
         with:
-          node-version: 22
+          # A trusted publisher needs npm 11.5.1, and Node 22 has npm 10.
+          node-version: 24
+          package-manager-cache: false
           registry-url: https://registry.npmjs.org
       - uses: actions/setup-dotnet@v5
         if: matrix.destination == 'nuget'
@@ -104,7 +116,6 @@ jobs:
         env:
           DESTINATION: ${{ matrix.destination }}
           GH_TOKEN: ${{ matrix.destination == 'github' && github.token || '' }}
-          NODE_AUTH_TOKEN: ${{ matrix.destination == 'npm' && secrets.NPM_TOKEN || '' }}
           NPM_CONFIG_PROVENANCE: "true"
           NUGET_API_KEY: ${{ matrix.destination == 'nuget' && secrets.NUGET_API_KEY || '' }}
         run: |

@@ -1,22 +1,13 @@
 """Compiles the program, checks it, and removes its debug information."""
 
-import os
 import shutil
 from pathlib import Path
 
-from builders.common import PROJECT, TARGET, Build, BuildError, Platform, run
+from builders.common import PROJECT, TARGET, Build, BuildError, run
 
 
-def compile_dist(platform: Platform) -> Path:
-    """Compiles with the options of deploy/Dockerfile, which explains them. macOS has no static programs."""
-    variables = {"CARGO_TARGET_DIR": str(TARGET)}
-    if platform.is_linux:
-        variables["RUSTFLAGS"] = f"{os.environ.get('RUSTFLAGS', '')} -C target-feature=+crt-static".strip()
-    if platform.name == "linux-arm64":
-        variables["JEMALLOC_SYS_WITH_LG_PAGE"] = "16"
-    options = ["--profile", "dist", "--locked", "--bin", "durahub", "--target", platform.rust_target]
-    run("cargo", "build", *options, variables=variables)
-    return TARGET / platform.rust_target / "dist/durahub"
+def compile_dist() -> Path:
+    return Path(run(PROJECT / "deploy/build-program", variables={"CARGO_TARGET_DIR": str(TARGET)}).strip())
 
 
 def prepare(build: Build, source: Path) -> None:

@@ -7,16 +7,16 @@ from pathlib import Path
 from builders.common import SOURCES, Build, installed_tool, run, source_time
 from builders.program import is_static
 
-MATURIN = "maturin==1.17.0"
+TOOLS = ("maturin==1.17.0", "wheel==0.48.0")
 
 
-def install_maturin(home: Path) -> None:
+def install_tools(home: Path) -> None:
     run(sys.executable, "-m", "venv", home)
-    run(home / "bin/pip", "install", "--quiet", "--disable-pip-version-check", MATURIN)
+    run(home / "bin/pip", "install", "--quiet", "--disable-pip-version-check", *TOOLS)
 
 
 def build(build: Build) -> list[Path]:
-    maturin = installed_tool("maturin", f"{MATURIN} {sys.version}", install_maturin) / "bin/maturin"
+    tools = installed_tool("maturin", f"{TOOLS} {sys.version}", install_tools) / "bin"
     folder = build.work / "wheel"
     folder.mkdir()
     # maturin moves the program, so it gets a copy.
@@ -30,6 +30,10 @@ def build(build: Build) -> list[Path]:
         "READY_PROGRAM": str(program),
         "SOURCE_DATE_EPOCH": str(source_time()),
     }
-    run(maturin, "build", "--quiet", *options, variables=variables)
+    run(tools / "maturin", "build", "--quiet", *options, variables=variables)
+    if is_static(build):
+        # pip on Alpine needs this tag. maturin refuses it for a program that contains glibc.
+        alpine = f"+musllinux_1_2_{build.platform.rust_target.partition('-')[0]}"
+        run(tools / "wheel", "tags", "--remove", "--platform-tag", alpine, *folder.glob("*.whl"), variables=variables)
     (wheel,) = folder.glob("*.whl")
     return [Path(shutil.move(wheel, build.output / wheel.name))]

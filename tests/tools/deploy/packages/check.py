@@ -23,6 +23,8 @@ HERE = Path(__file__).resolve().parent
 PROJECT = HERE.parents[3]
 BUILD = PROJECT / "deploy/packages/build"
 VERSION = re.search(r'^version = "(.+)"$', (PROJECT / "Cargo.toml").read_text(), re.M)[1]
+# If the guard of a test fails, npm must not reach a real registry.
+NO_REGISTRY = {"npm_config_offline": "true", "npm_config_dry_run": "true", "npm_config_registry": "http://registry.invalid"}
 # The tests must work without a program `durahub` in PATH.
 PATH = os.pathsep.join(folder for folder in os.get_exec_path() if not Path(folder, "durahub").exists())
 
@@ -61,6 +63,14 @@ def check_wheel(packages, folder):
     printed = run(tools / "pytest", "--verbose", "--strict-markers", folder=folder, no_proxy="*")
     for file in ("test_trial", "test_readme", "test_plugin"):
         assert re.search(rf"^{file}\.py::\S+ PASSED", printed, re.M), printed
+
+
+def check_wheel_platforms(packages, folder):
+    """pip accepts the wheel of a static program for an old glibc, and for Alpine."""
+    run(sys.executable, "-m", "venv", folder / "pip")
+    for system in ("manylinux2014", "musllinux_1_2"):
+        options = ["--no-deps", "--no-index", "--platform", f"{system}_{os.uname().machine}", "--target", folder / system]
+        run(folder / "pip/bin/pip", "install", *options, one(packages, "*.whl"))
 
 
 def check_npm(packages, folder):
@@ -102,6 +112,37 @@ def check_archive(packages, folder):
     assert (root / "LICENSE").read_text() == (PROJECT / "LICENSE").read_text()
     for shell, name in {"bash": "durahub.bash", "zsh": "_durahub", "fish": "durahub.fish"}.items():
         assert (root / "completions" / name).read_text() == run(root / "durahub", "completions", shell)
+
+
+def look_up_name(command, folder, code):
+    """Runs a command on a machine without a network, whose only module for names ends the process with the code 99."""
+    (folder / "module.c").write_text("#include <unistd.h>\n__attribute__((constructor)) void end() { _exit(99); }\n")
+    run("cc", "-shared", "-fPIC", "-o", "libnss_fatal.so.2", "module.c", folder=folder)
+    (folder / "nsswitch.conf").write_text("hosts: fatal\n")
+    script = 'mount --bind nsswitch.conf /etc/nsswitch.conf && LD_LIBRARY_PATH=$PWD exec "$@"'
+    namespaces = ("unshare", "--user", "--map-root-user", "--mount", "--net")
+    return run(*namespaces, "sh", "-c", script, "sh", *command, folder=folder, code=code)
+
+
+def check_names_of_the_program(packages, folder):
+    run("tar", "-xzf", one(packages, "*.tar.gz"), folder=folder)
+    command = (one(folder, "*/durahub"), "health", "--endpoint", "http://localhost:1")
+    expect("tcp connect error", look_up_name(command, folder, code=1))
+
+
+def check_names_of_a_stand_in(folder):
+    """The program of the tests is not static, so a small one calls its function for name look-ups."""
+    (folder / "stand_in.rs").write_text(f"""
+        #[path = "{PROJECT}/deploy/static_names/lib.rs"]
+        mod names;
+        fn main() {{
+            if std::env::args().len() > 1 {{ names::use_only_hosts_file_and_dns() }}
+            std::net::ToSocketAddrs::to_socket_addrs("localhost:1").unwrap();
+        }}""")
+    options = ("--edition=2024", "-Ctarget-feature=+crt-static", "--out-dir", folder)
+    run("rustc", *options, folder / "stand_in.rs", folder=PROJECT)
+    look_up_name(["./stand_in"], folder, code=99)
+    look_up_name(["./stand_in", "without modules"], folder, code=0)
 
 
 def check_image(packages, folder):
@@ -157,6 +198,7 @@ def build_packages(program, packages, folder):
     # The names of functions are a large part of a debug build, and their compression takes long.
     run("strip", "-o", folder / "durahub", program)
     build(folder / "durahub", "wheel", "npm", "chart")
+    expect("publish the files of all platforms", run(BUILD.with_name("publish"), "npm", packages, code=1, **NO_REGISTRY))
     expect("compile it again", build(build_stand_in(folder, "0.0.1"), "archive", code=1))
     if sys.platform != "linux":
         build(folder / "durahub", "archive")
@@ -168,7 +210,8 @@ def build_packages(program, packages, folder):
         build(static, "archive", "image", "debug", output=output)
     for pattern in ("*.tar.gz", "*.oci.tar", "*.debug.gz"):
         assert one(packages, pattern).read_bytes() == one(folder / "again", pattern).read_bytes(), pattern
-    expect("manylinux2014", build(static, "wheel", output=folder / "again"))
+    build(static, "wheel", output=folder / "again")
+    check_wheel_platforms(folder / "again", folder)
 
 
 def main():
@@ -192,6 +235,11 @@ def main():
         step(check_archive, packages)
         if sys.platform == "linux":
             step(check_image, packages)
+            if arguments.built:
+                step(check_names_of_the_program, packages)
+                step(check_wheel_platforms, packages)
+            else:
+                step(check_names_of_a_stand_in)
         with ThreadPoolExecutor() as pool:
             list(pool.map(step, [check_wheel, check_npm], [packages, packages]))
     print("ok")
