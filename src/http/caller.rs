@@ -134,7 +134,7 @@ impl Caller {
         hub: &str,
         wait: BoxFuture<'_, T>,
     ) -> Result<T, Status> {
-        // A request that waits needs its body no longer.
+        // The body has been handled, so other requests can use its share of the memory during the wait.
         self.body_memory.lock().clear();
         let call = if self.identity.may_read(hub) { "GetInstance" } else { VIEW };
         let revoked = self.port.authorizer.wait_until_revoked(

@@ -157,6 +157,7 @@ async fn repeated_calls_and_events_count_once_while_nodes_are_killed() {
             let is_due = async || next.load(Ordering::Relaxed) >= count * round / 5;
             until_time(CLUSTER_LIMIT, "the clients make progress", is_due).await;
             cluster.kill9(round % 3 + 1);
+            // The node stays away for longer than an election takes, so its partitions change their leader.
             tokio::time::sleep(Duration::from_millis(2500)).await;
             cluster.restart(round % 3 + 1).await;
         }
