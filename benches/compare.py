@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
-"""Compares the speed of two durahub binaries end to end, and prints a Markdown table.
+"""Compares the speed of durahub binaries with a baseline, end to end, and prints a Markdown table.
 
-Each run starts new servers with empty data folders. The two binaries alternate, so a change of the machine's speed
-affects both. The baseline binary always generates the load. Linux only. See README.md in this folder.
+Each run starts new servers with empty data folders. The binaries alternate, so a change of the machine's speed
+affects all. The baseline binary always generates the load. Linux only. See README.md in this folder.
 """
 
 import argparse
@@ -26,6 +26,9 @@ from pathlib import Path
 RATE, CPU, P50, P99 = "orchestrations/s", "server CPU, ms", "p50, ms", "p99, ms"
 DISK, MEMORY, PEAK = "disk, KiB", "memory, MiB", "highest memory, MiB"
 STEP_RATE, STEP_CPU = "activities/s", "server CPU per activity, ms"
+
+# The figures of each run of one binary.
+Runs = list[dict[str, float]]
 
 
 @dataclass
@@ -191,32 +194,48 @@ def is_regression(figure, ratios):
     return statistics.median(costs) >= 1 + TOLERANCE and chance < 0.05
 
 
+def measure_in_turns(baseline: str, candidates: list[str], cell: Cell, pairs: int) -> tuple[Runs, list[Runs]]:
+    """Returns the runs of the baseline, and the runs of each candidate."""
+    old: Runs = []
+    new: list[Runs] = [[] for _ in candidates]
+    order = list(zip(candidates, new, strict=True))
+    # In the middle, the baseline runs as close in time to each candidate as it can.
+    order.insert(len(order) // 2, (baseline, old))
+    for _ in range(pairs):
+        for binary, runs in order:
+            runs.append(measure(binary, baseline, cell))
+        order.reverse()
+    return old, new
+
+
+def median_text(runs: Runs, figure: str) -> str:
+    median = statistics.median(run[figure] for run in runs)
+    return f"{median:.0f}" if median >= 100 else f"{median:.2f}"
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("baseline", help="path of the binary from before the change")
-    parser.add_argument("candidate", help="path of the binary with the change")
+    parser.add_argument("candidates", nargs="+", help="path of the binary with the change; each adds three columns")
     parser.add_argument("--pairs", type=int, default=5, help="runs of each binary per cell (default: 5)")
     parser.add_argument("--cells", nargs="+", choices=CELLS, default=CELLS, help="cells to measure (default: all)")
     args = parser.parse_args()
 
-    print("| Cell | Figure | Baseline | Candidate | Ratio | Lowest and highest ratio |")
-    print("| --- | --- | --: | --: | --: | --- |")
+    print("| Cell | Figure | Baseline |" + " Candidate | Ratio | Lowest and highest ratio |" * len(args.candidates))
+    print("| --- | --- | --: |" + " --: | --: | --- |" * len(args.candidates))
     has_regression = False
     for name in args.cells:
-        cell, old, new = CELLS[name], [], []
-        order = [(args.baseline, old), (args.candidate, new)]
-        for _ in range(args.pairs):
-            for binary, results in order:
-                results.append(measure(binary, args.baseline, cell))
-            order.reverse()
+        cell = CELLS[name]
+        old, candidates = measure_in_turns(args.baseline, args.candidates, cell, args.pairs)
         for figure in cell.figures:
-            ratios = [after[figure] / before[figure] for before, after in zip(old, new)]
-            medians = (statistics.median(run[figure] for run in runs) for runs in (old, new))
-            columns = [name, figure, *(f"{it:.0f}" if it >= 100 else f"{it:.2f}" for it in medians)]
-            columns += [f"{statistics.median(ratios):.2f}", f"{min(ratios):.2f} to {max(ratios):.2f}"]
-            if is_regression(figure, ratios):
-                columns[-1] += " **regression**"
-                has_regression = True
+            columns = [name, figure, median_text(old, figure)]
+            for new in candidates:
+                ratios = [after[figure] / before[figure] for before, after in zip(old, new)]
+                columns += [median_text(new, figure), f"{statistics.median(ratios):.2f}"]
+                columns += [f"{min(ratios):.2f} to {max(ratios):.2f}"]
+                if is_regression(figure, ratios):
+                    columns[-1] += " **regression**"
+                    has_regression = True
             print("|", " | ".join(columns), "|", flush=True)
     sys.exit(int(has_regression))
 
