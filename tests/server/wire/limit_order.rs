@@ -11,26 +11,30 @@ type Job<'a> = (String, &'a [(&'a str, &'a str)], i32);
 
 /// Lets the activities of the jobs wait, and then runs one at a time. Returns their orchestrations in this order.
 async fn run_limited(client: &Client, jobs: &[Job<'_>]) -> Vec<String> {
-    let set_limit = async |concurrent| {
-        let (kind, name) = (own::WorkKind::Activity.into(), "call".into());
+    let set_limit = async |name: &str, concurrent| {
+        let (kind, name) = (own::WorkKind::Activity.into(), name.into());
         let limit = own::Limit { kind, name, concurrent: Some(concurrent), ..Default::default() };
         TaskHubServiceClient::new(client.channel())
             .set_limit(limit)
             .await
             .map(|it| it.into_inner().limits)
     };
-    until("the nodes accept a limit", async || set_limit(0).await).await;
+    until("the nodes accept a limit", async || set_limit("call", 0).await).await;
+    set_limit("marker", 1000).await.unwrap();
     let mut worker = Worker::connect(client, WorkerOptions::default()).await;
     for (id, tags, count) in jobs {
         let tags =
             tags.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
         client.start_with(wire::CreateInstanceRequest { tags, ..super::start(id, "Job") }).await;
         let turn = worker.next_turn_of(id).await;
-        worker
-            .complete_turn(&turn, (1..=*count).map(|it| schedule_task(it, "call", "")).collect())
-            .await;
+        let mut actions: Vec<_> = (1..=*count).map(|it| schedule_task(it, "call", "")).collect();
+        // Work has a place in the order only after its partition has requested a permit. A partition sends its requests
+        // one after another, so the calls have their places when the marker gets its permit.
+        actions.push(schedule_task(count + 1, "marker", ""));
+        worker.complete_turn(&turn, actions).await;
+        assert_eq!(worker.next_activity().await.instance(), id);
     }
-    set_limit(1).await.unwrap();
+    set_limit("call", 1).await.unwrap();
     let mut order = Vec::new();
     for _ in 0..jobs.iter().map(|job| job.2).sum() {
         let activity = worker.next_activity().await;
@@ -65,8 +69,9 @@ async fn a_tenant_does_not_wait_for_the_backlog_of_another_tenant() {
         (&[("durahub.fairness-key", "a")], &[("durahub.fairness-key", "b")]);
     let mut jobs: Vec<_> = (0..16).map(|it| (it.to_string(), large, 4)).collect();
     jobs.push(("small".into(), small, 1));
-    let place = run_limited(&server.client(), &jobs).await.iter().position(|id| id == "small");
-    assert!(place < Some(2 * 8), "each partition may go first twice: {place:?}");
+    let order = run_limited(&server.client(), &jobs).await;
+    let place = order.iter().position(|id| id == "small");
+    assert!(place < Some(2 * 8), "each partition may go first twice: {order:?}");
 }
 
 #[tokio::test]
