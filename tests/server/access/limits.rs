@@ -294,6 +294,15 @@ async fn unread_worker_stream_uses_little_memory() {
     drop((answer, sender));
 }
 
+/// An empty node needs about 38 MiB. The unused metrics of sled would add 21 MiB (see `Cargo.toml`).
+#[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "depends on the number of cores")]
+async fn empty_node_stays_well_below_the_smallest_memory_budget() {
+    let server = TestServer::start_with_args(&["--partitions=1"]).await;
+    let used = resident_mib(server.pid());
+    assert!(used < 50, "{used} MiB");
+}
+
 /// A node above its memory budget refuses new work. Running instances continue.
 #[tokio::test]
 async fn node_above_its_memory_budget_refuses_only_new_work() {
