@@ -306,25 +306,25 @@ async fn empty_node_stays_well_below_the_smallest_memory_budget() {
 /// A node above its memory budget refuses new work. Running instances continue.
 #[tokio::test]
 async fn node_above_its_memory_budget_refuses_only_new_work() {
-    let text = "cache_mb = 16\n";
+    let text = "cache_mb = 1024\n";
     let (server, folder) = with_file(text).await;
     let client = server.client();
     let start = |id: String, bytes: usize| {
         let mut rpc = client.rpc();
-        let input = Some("x".repeat(bytes).into());
+        let input = Some(harness::noise(&id, bytes).to_owned().into());
         let name = "Waits".to_owned();
         let instance_id = id;
         let request =
             wire::CreateInstanceRequest { instance_id, name, input, ..Default::default() };
         async move { rpc.start_instance(request).await }
     };
-    // Fill log and store until the process uses more than the smallest memory budget.
-    let mut started = 0;
-    while started == 0 || resident_mib(server.pid()) < 80 {
-        start(format!("i-{started}"), 256 << 10).await.unwrap();
-        started += 1;
-        assert!(started < 2_000, "{} MiB", resident_mib(server.pid()));
+    // The node must stay above the smallest memory budget. The large cache keeps the inputs in memory, and they do not
+    // compress. So 64 MiB of them are enough, whatever else the node needs.
+    for number in 0..256 {
+        start(format!("i-{number}"), 256 << 10).await.unwrap();
     }
+    let used = resident_mib(server.pid());
+    assert!(used >= 80, "{used} MiB");
     let path = folder.path().join("durahub.toml");
     std::fs::write(&path, format!("{text}memory_budget = '64MiB'\n")).unwrap();
     let number = Cell::new(0);
