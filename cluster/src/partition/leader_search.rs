@@ -4,9 +4,13 @@
 //! of the group, or its replica may not know the newest leader. Therefore each answer can name another leader. If no
 //! leader is known, this node asks the members one after the other.
 
+use std::convert::Infallible;
 use std::future::Future;
+use std::pin::Pin;
 use std::time::Duration;
 
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -51,15 +55,17 @@ impl<M: 'static> Partition<M> {
     /// - Any other error ends the search.
     ///
     /// During an attempt, this node may learn that another node leads now. The old leader may be disconnected and never
-    /// answer. So this node ends the attempt and sends the request to the new leader. If `repetition` forbids this, the
-    /// node continues to wait for the old leader. The request can go to the new leader only after the old leader has
-    /// refused it.
+    /// answer. The next step depends on `repetition`:
+    /// - `UntilKnown`: this node also sends the request to the new leader. If the search then fails, the answer of the
+    ///   old leader decides the outcome.
+    /// - `Read`: this node ends the attempt, and sends the request to the new leader.
+    /// - `Forbidden`: the request goes to the new leader only after the old leader has refused it.
     ///
     /// `search_timeout` is the time limit for finding a leader that accepts the request. After an attempt with unknown
     /// outcome, the time limit of a proposal applies instead, except for reads.
     ///
     /// # Errors
-    /// [`Error::Unavailable`] if the outcome of an attempt is unknown and no later attempt succeeds. Otherwise the
+    /// [`Error::Unavailable`] if the outcome of an attempt is unknown and no other attempt succeeds. Otherwise the
     /// error that has ended the search, or [`Error::NotLeader`] if no leader was found in time.
     pub async fn call_leader<T, F>(
         &self,
@@ -71,12 +77,12 @@ impl<M: 'static> Partition<M> {
         F: Future<Output = Result<T, Error>>,
     {
         let (own_id, begin) = (self.own_id(), Instant::now());
-        let (mut deadline, mut unknown_outcome) = (begin + search_timeout, None);
+        let (mut deadline, mut earlier) = (begin + search_timeout, EarlierAttempts::new());
         let (mut named_leader, mut asked_leader, mut turn) = (None, None, 0);
         let mut leadership = self.leadership();
         let is_repeatable = repetition != Repetition::Forbidden;
         let mut is_own_replica_silent = false;
-        loop {
+        let error = loop {
             let known_leader = leadership.borrow_and_update().known_leader(own_id);
             // The known leader may be outdated. So after a failed attempt, this node asks another member first.
             //
@@ -91,37 +97,51 @@ impl<M: 'static> Partition<M> {
                 .or_else(|| self.next_member(&mut turn))
                 .or(known_leader);
             asked_leader = node.filter(|_| node == known_leader);
+            // `None` if the attempt has no result yet, because this node has learned of a new leader first.
             let result = match node {
-                Some(node) => tokio::select! {
-                    biased;
-                    result = attempt(node) => {
-                        if result.is_ok() && node != own_id {
-                            self.confirm_leader(node);
+                Some(node) => {
+                    let mut current = Box::pin(attempt(node));
+                    tokio::select! {
+                        biased;
+                        result = &mut current => {
+                            if result.is_ok() && node != own_id {
+                                self.confirm_leader(node);
+                            }
+                            Some(result)
                         }
-                        result
-                    }
-                    leader = next_leader(&mut leadership, own_id, node), if node != own_id && is_repeatable => {
-                        named_leader = Some(leader);
-                        Err(Error::Unavailable(format!("node {node} no longer leads")))
-                    }
-                },
-                None => Err(Error::NotLeader { leader: None }),
-            };
-            match result {
-                Ok(answer) => return Ok(answer),
-                Err(Error::NotLeader { leader }) => named_leader = leader,
-                Err(Error::Unavailable(reason)) if is_repeatable => {
-                    is_own_replica_silent = node == Some(own_id);
-                    unknown_outcome = Some(reason);
-                    if repetition == Repetition::UntilKnown {
-                        deadline = begin + self.inner.context.limits.timeout;
+                        leader = next_leader(&mut leadership, own_id, node), if node != own_id && is_repeatable => {
+                            named_leader = Some(leader);
+                            if repetition == Repetition::UntilKnown {
+                                earlier.keep(current);
+                            }
+                            None
+                        }
+                        never = earlier.run() => match never {},
                     }
                 }
-                Err(error) => return Err(unknown_outcome.map_or(error, Error::Unavailable)),
+                None => Some(Err(Error::NotLeader { leader: None })),
+            };
+            let is_outcome_open = match result {
+                Some(Ok(answer)) => return Ok(answer),
+                Some(Err(Error::NotLeader { leader })) => {
+                    named_leader = leader;
+                    false
+                }
+                Some(Err(Error::Unavailable(reason))) if is_repeatable => {
+                    earlier.unknown_outcome = Some(reason);
+                    true
+                }
+                Some(Err(error)) => break error,
+                None => true,
+            };
+            if is_outcome_open {
+                is_own_replica_silent = node == Some(own_id);
+                if repetition == Repetition::UntilKnown {
+                    deadline = begin + self.inner.context.limits.timeout;
+                }
             }
             if Instant::now() >= deadline {
-                let not_found = Error::NotLeader { leader: None };
-                return Err(unknown_outcome.map_or(not_found, Error::Unavailable));
+                break Error::NotLeader { leader: None };
             }
             match named_leader {
                 Some(_) => tokio::time::sleep(NAMED_LEADER_PAUSE).await,
@@ -131,7 +151,8 @@ impl<M: 'static> Partition<M> {
                     drop(tokio::time::timeout(pause, leadership.changed()).await);
                 }
             }
-        }
+        };
+        earlier.outcome(error).await
     }
 
     /// Returns another member, which may know the leader. Each call returns the next member of the list.
@@ -139,6 +160,50 @@ impl<M: 'static> Partition<M> {
         let members = self.members();
         *turn += 1;
         members.get(*turn % members.len().max(1)).copied()
+    }
+}
+
+/// The attempts of a search that may have been accepted, although the search has continued.
+///
+/// For example, a request is on its way to the old leader, and the new leader refuses the second copy because its disk is
+/// full. Only the answer of the old leader tells whether the request was accepted.
+struct EarlierAttempts<T, F> {
+    running: FuturesUnordered<Pin<Box<F>>>,
+    answer: Option<T>,
+    /// The reason why the outcome of an attempt is unknown.
+    unknown_outcome: Option<String>,
+}
+
+impl<T, F: Future<Output = Result<T, Error>>> EarlierAttempts<T, F> {
+    fn new() -> Self {
+        Self { running: FuturesUnordered::new(), answer: None, unknown_outcome: None }
+    }
+
+    fn keep(&mut self, attempt: Pin<Box<F>>) {
+        self.running.push(attempt);
+    }
+
+    /// Lets the attempts continue beside the current one. An attempt that nobody polls could block its connection.
+    async fn run(&mut self) -> Infallible {
+        self.finish().await;
+        std::future::pending().await
+    }
+
+    async fn finish(&mut self) {
+        while let Some(result) = self.running.next().await {
+            match result {
+                Ok(answer) => self.answer = Some(answer),
+                Err(Error::Unavailable(reason)) => self.unknown_outcome = Some(reason),
+                // After any other error, this copy of the request is never accepted.
+                Err(_) => {}
+            }
+        }
+    }
+
+    /// Returns the result of a search that has ended with `error`. Each attempt has a time limit, so this wait ends.
+    async fn outcome(mut self, error: Error) -> Result<T, Error> {
+        self.finish().await;
+        self.answer.ok_or_else(|| self.unknown_outcome.map_or(error, Error::Unavailable))
     }
 }
 

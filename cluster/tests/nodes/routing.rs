@@ -174,6 +174,89 @@ async fn request_that_cannot_be_repeated_reaches_the_next_leader() {
     cluster.stop().await;
 }
 
+fn shortage() -> Refusal {
+    Refusal { reason: "shortage".into(), retry: Duration::from_secs(1) }
+}
+
+/// Makes a call during a leader transfer. The new leader refuses it, and only then the old leader answers.
+async fn call_with_late_answer(
+    repetition: Repetition,
+    late_answer: Result<(), Error>,
+) -> Result<(), Error> {
+    let cluster = TcpCluster::start(false, |_| {}).await;
+    cluster.wait_until_balanced().await;
+    let old = cluster.leader(P1, None).await;
+    let (next, sender) = (old % 3 + 1, (old + 1) % 3 + 1);
+    let (old_leader, group) = (cluster.group(old, P1), cluster.group(sender, P1));
+    let mut leadership = group.leadership();
+    let is_old = |now: &Leadership| *now == Leadership::Follower { leader: Some(old) };
+    drop(within("the sender knows the leader", leadership.wait_for(is_old)).await);
+
+    let (refused, late_answer) = (&tokio::sync::Notify::new(), &late_answer);
+    let attempt = |node: u64| async move {
+        if node != old {
+            refused.notify_one();
+            return Err(Error::Refused(shortage()));
+        }
+        old_leader.transfer_leader(next).await.unwrap();
+        refused.notified().await;
+        late_answer.clone()
+    };
+    let call = group.call_leader(REQUEST_SEARCH_TIMEOUT, repetition, attempt);
+    let result = within("the call ends", call).await;
+    cluster.stop().await;
+    result
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn answer_of_the_old_leader_decides_if_the_new_leader_refuses() {
+    let call = |late_answer| call_with_late_answer(Repetition::UntilKnown, late_answer);
+    assert_eq!(call(Ok(())).await, Ok(()));
+
+    let not_leader = Err(Error::NotLeader { leader: None });
+    assert_eq!(call(not_leader).await, Err(Error::Refused(shortage())));
+
+    let unknown = Err(Error::unavailable("the connection was lost"));
+    assert_eq!(call(unknown.clone()).await, unknown);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn read_does_not_wait_for_the_old_leader() {
+    let result = call_with_late_answer(Repetition::Read, Ok(())).await;
+    assert_eq!(result, Err(Error::Refused(shortage())));
+}
+
+/// Leaders move when disks fill. Callers must still learn that their work was refused, so that they can send it again.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn refusals_stay_refusals_while_leaders_change() {
+    let refuse_new_work = |config: &mut NodeConfig| {
+        config.options.admit = Arc::new(|class| match class {
+            AdmissionClass::NewWork => Err(shortage()),
+            _ => Ok(()),
+        });
+    };
+    let cluster = TcpCluster::start(false, refuse_new_work).await;
+    let stop = AtomicBool::new(false);
+    let call_until_stopped = async |through| {
+        while !stop.load(Ordering::SeqCst) {
+            let (group, command) = (cluster.group(through, P1), Bytes::from_static(b"add n 1"));
+            let result = group.propose_if_admitted(command, AdmissionClass::NewWork).await;
+            assert!(!matches!(result, Err(Error::Unavailable(_))), "{result:?}");
+            tokio::task::yield_now().await;
+        }
+    };
+    let transfers = async {
+        for _ in 0..10 {
+            let leader = cluster.leader(P1, None).await;
+            let _ = cluster.group(leader, P1).transfer_leader(leader % 3 + 1).await;
+        }
+        stop.store(true, Ordering::SeqCst);
+    };
+    let callers = (1..=3).flat_map(|id| [id; 8]).map(call_until_stopped);
+    tokio::join!(futures::future::join_all(callers), transfers);
+    cluster.stop().await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn minority_refuses_writes_and_reads() {
     let cluster = TcpCluster::start(false, |_| {}).await;

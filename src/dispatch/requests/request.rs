@@ -84,6 +84,8 @@ impl LeaderRequest {
         let has_token = match self {
             LeaderRequest::Turn(it) => !it.completion_token.is_empty(),
             LeaderRequest::Activity(it) => !it.completion_token.is_empty(),
+            // A disconnected leader could keep a wait open for a long time, and nobody needs its answer.
+            LeaderRequest::Wait(_) => return Repetition::Read,
             _ => true,
         };
         if has_token { Repetition::UntilKnown } else { Repetition::Forbidden }
