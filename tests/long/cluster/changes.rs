@@ -214,8 +214,15 @@ async fn stopping_node_shares_its_leaders_and_its_lag_is_unknown() {
     let mut cluster =
         Cluster::start_with_options(ClusterOptions { partitions: 11, ..Default::default() }).await;
     cluster.wait_until_balanced(3).await;
-    let taken =
-        |cluster: &Cluster, id| cluster.node(id).log().matches(r#""message":"leading""#).count();
+    // The status shows a new leader before its log does. So a line about another partition can still arrive.
+    let groups = cluster.status(1).await.groups;
+    let led_by_3 = groups.iter().filter(|group| group.leader == Some(3));
+    let lines: Vec<String> =
+        led_by_3.map(|it| format!(r#""message":"leading","partition":{},"#, it.group)).collect();
+    let taken = |cluster: &Cluster, id| -> usize {
+        let log = cluster.node(id).log();
+        lines.iter().map(|line| log.matches(line.as_str()).count()).sum()
+    };
     let before = [1, 2].map(|id| taken(&cluster, id));
     cluster.terminate(3).await;
     assert_eq!([taken(&cluster, 1) - before[0], taken(&cluster, 2) - before[1]], [2, 2]);
