@@ -95,3 +95,14 @@ impl LeaderRequest {
 pub(super) fn encoded(message: &impl Message) -> Bytes {
     Bytes::from(message.encode_to_vec())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Otherwise a client could wait for a disconnected leader, although the instance has ended on the new leader.
+    #[test]
+    fn wait_for_an_instance_is_a_read() {
+        assert_eq!(LeaderRequest::Wait(WaitFor::default()).repetition(), Repetition::Read);
+    }
+}
