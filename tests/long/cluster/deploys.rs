@@ -14,7 +14,6 @@ use harness::nodes::{CLUSTER_LIMIT, Cluster, ClusterOptions};
 use harness::server::previous_binary;
 use harness::wait::until_time;
 use harness::{Program, Worker, WorkerOptions};
-use tonic::Code;
 
 fn good() -> Program {
     let order =
@@ -175,23 +174,14 @@ async fn count_kept_events(cluster: &Cluster, ids: &[String]) -> usize {
     count
 }
 
-/// R4.52, R10.8. A replica of the previous version deletes the inbox at the end, so all replicas must.
+/// R4.52
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "run it with: tests/run-with-tools previous_version"]
-async fn new_rules_for_ends_and_repairs_begin_when_no_node_has_the_previous_version() {
+async fn rewinds_keep_the_same_events_in_the_previous_version() {
     let (mut cluster, ids) = start_mixed_cluster().await;
     let client = cluster.client(1);
-    let with_option = async || {
-        let rewind = wire::RewindInstanceRequest {
-            instance_id: "nobody".into(),
-            repeat_failed: true,
-            ..Default::default()
-        };
-        client.rpc().rewind_instance(rewind).await.unwrap_err().code()
-    };
     let histories = async || join_all(ids.iter().map(|id| client.history(id))).await;
-    assert_eq!(with_option().await, Code::FailedPrecondition);
-    assert_eq!(count_kept_events(&cluster, &ids).await, 0);
+    assert_eq!(count_kept_events(&cluster, &ids).await, ids.len());
     let before = histories().await;
 
     // Other replicas answer for the partitions that the previous version has led.
@@ -201,11 +191,5 @@ async fn new_rules_for_ends_and_repairs_begin_when_no_node_has_the_previous_vers
     cluster.restart(3).await;
     cluster.wait_until_balanced(3).await;
     assert_eq!(histories().await, before);
-
-    until_time(CLUSTER_LIMIT, "the option is known", async || {
-        with_option().await == Code::NotFound
-    })
-    .await;
-    assert_eq!(count_kept_events(&cluster, &ids).await, ids.len());
     assert_eq!(cluster.log_errors(), [""; 0]);
 }

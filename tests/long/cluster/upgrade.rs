@@ -7,7 +7,6 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use durahub_proto::wire;
-use tonic::Code;
 
 use crate::cluster::load::Load;
 use crate::cluster::runbook::{printed, runbook_in};
@@ -92,10 +91,10 @@ async fn upgrade_from_the_previous_version_and_rollback_fail_no_call() {
     assert!(figures.failed.is_empty(), "calls failed: {:#?}", figures.failed);
 }
 
-/// R10.1. The previous version ignores the fields of the extensions, so its replicas would get other rows.
+/// R10.1
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "run it with: tests/run-with-tools previous_version"]
-async fn extensions_begin_when_no_node_has_the_previous_version() {
+async fn extensions_work_beside_the_previous_version() {
     let mut cluster = Cluster::prepare(ClusterOptions::default()).await;
     cluster.options_mut(3).program = Some(previous_binary());
     cluster.start_members_balanced().await;
@@ -112,30 +111,20 @@ async fn extensions_begin_when_no_node_has_the_previous_version() {
     let (instance_id, name, note) = ("@a@1".into(), "Add".into(), "note".into());
     let signal = wire::SignalEntityRequest { instance_id, name, note, ..Default::default() };
 
-    assert!(!is_announced().await);
-    let refusal = client.rpc().signal_entity(signal.clone()).await.unwrap_err();
-    assert_eq!(refusal.code(), Code::FailedPrecondition, "{refusal}");
+    until_time(CLUSTER_LIMIT, "the extensions are announced", is_announced).await;
+    client.rpc().signal_entity(signal).await.unwrap();
     let mut worker = Worker::connect(&client, WorkerOptions::default()).await;
     for id in (0..16).map(|number| format!("order-{number}")) {
         client.start_with(start(&id)).await;
-        let refusal = client.rpc().start_instance(start(&id)).await.unwrap_err();
-        assert_eq!(refusal.code(), Code::AlreadyExists, "{refusal}");
+        client.start_with(start(&id)).await;
 
         let turn = worker.next_turn_of(&id).await;
         worker.complete_turn(&turn, vec![start_child(1, &"i".repeat(101), "C", "")]).await;
         let turn = worker.next_turn_of(&id).await;
         worker.complete_turn(&turn, vec![complete(2, "")]).await;
         let history = format!("{:?}", cluster.client(3).history(&id).await);
-        assert!(history.contains("the limit is 100; choose"), "{history}");
+        assert!(history.contains("limits.max_instance_id_length"), "{history}");
         assert_eq!(history, format!("{:?}", client.history(&id).await));
     }
-
-    cluster.options_mut(3).program = None;
-    cluster.terminate(3).await;
-    cluster.restart(3).await;
-    until_time(CLUSTER_LIMIT, "the extensions are announced", is_announced).await;
-    client.rpc().signal_entity(signal).await.unwrap();
-    client.start_with(start("new")).await;
-    client.start_with(start("new")).await;
     assert_eq!(cluster.log_errors(), [""; 0]);
 }

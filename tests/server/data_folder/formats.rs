@@ -262,6 +262,11 @@ async fn folder_of_format_4_opens_whole() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn folder_of_5aba2fea_opens_whole() {
+    assert_opens_whole("format-4-5aba2fea").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn backup_of_4f2e7ca_is_restored_whole() {
     assert_opens_whole("backup-4f2e7ca").await;
 }
@@ -269,4 +274,9 @@ async fn backup_of_4f2e7ca_is_restored_whole() {
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_of_ca02052_is_restored_whole() {
     assert_opens_whole("backup-ca02052").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_of_5aba2fea_is_restored_whole() {
+    assert_opens_whole("backup-5aba2fea").await;
 }

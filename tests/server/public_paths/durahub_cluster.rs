@@ -22,9 +22,12 @@ names!(durahub_cluster::admin::AdminError: Denied, Refused, Unavailable);
 methods!(durahub_cluster::admin::AdminGrpcService: server);
 names!(durahub_cluster::admission: AdmissionCheck, AdmissionClass, Refusal);
 names!(durahub_cluster::admission::AdmissionClass: Always, Deletion, Growth, NewWork);
-names!(durahub_cluster::backup: BackupStream, SnapshotBody, restore);
+names!(durahub_cluster::backup: BackupStream, SnapshotBody, rearrange, restore);
 names!(durahub_cluster::backup::SnapshotBody: File, Live, Memory);
 methods!(durahub_cluster::backup::SnapshotBody: open);
+names!(durahub_cluster::backup::rearrange: MergedRows, NewGroups);
+methods!(durahub_cluster::backup::rearrange::MergedRows: next_row, open);
+methods!(durahub_cluster::backup::rearrange::NewGroups: add_row, new);
 names!(durahub_cluster::backup::restore: Restore, RestorePoint);
 methods!(durahub_cluster::backup::restore::Restore: begin, finish, load_group, temporary_file);
 names!(durahub_cluster::config: BatchLimits, BatchSizes, EXPELLED_EXIT_CODE, NodeConfig, Options, PARTITIONS_LIMIT,
@@ -51,9 +54,10 @@ names!(durahub_cluster::node::join: );
 names!(durahub_cluster::partition: Partition, leader_search);
 names!(durahub_cluster::partition::leader_search: REQUEST_SEARCH_TIMEOUT, RESPONSE_TIMEOUT, Repetition);
 names!(durahub_cluster::partition::leader_search::Repetition: Forbidden, Read, UntilKnown);
-names!(durahub_cluster::peer: Call, ExpelledHook, GreetingCheck, GreetingError, Method, NoPeers, Peer, PeerError,
-    PeerService, SnapshotBody, SnapshotCall, Transport, address_book, application, certificate);
+names!(durahub_cluster::peer: Call, ExpelledHook, GreetingCheck, GreetingError, IncomingSnapshot, Method, NoPeers, Peer,
+    PeerError, PeerService, SnapshotBody, SnapshotCall, Transport, address_book, application, certificate);
 names!(durahub_cluster::peer::GreetingError: Expelled, Mismatch, NotNow);
+methods!(durahub_cluster::peer::IncomingSnapshot: receive);
 names!(durahub_cluster::peer::PeerError: Failed, Lost, Timeout, Unreachable);
 methods!(durahub_cluster::peer::PeerError: is_unsent, reason);
 names!(durahub_cluster::peer::SnapshotBody: File, Live, Memory);
