@@ -8,7 +8,7 @@ use tonic::Status;
 
 use super::{Api, status};
 use crate::admission::throttle::RequestReservation;
-use crate::dispatch::{StreamRequest, WorkKind, WorkerInfo, WorkerStream};
+use crate::dispatch::{StreamRequest, TurnHabits, WorkKind, WorkerInfo, WorkerStream};
 use crate::engine::{HubId, read};
 use crate::partition::state_machine::EngineView;
 
@@ -89,9 +89,11 @@ impl Api {
     pub(crate) fn complete_turn(
         &self,
         hub: HubId,
-        response: wire::OrchestratorResponse,
+        mut response: wire::OrchestratorResponse,
+        habits: TurnHabits,
         reservation: RequestReservation,
     ) -> impl Future<Output = Result<(), Status>> {
+        habits.mark_possible_repetitions(&mut response);
         let done = self.0.dispatch.leader_client.complete_turn(hub, response, reservation);
         done.map_err(status::from_completion_error)
     }

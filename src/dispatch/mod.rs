@@ -97,6 +97,7 @@ pub use queue::{LeaseTimes, WorkKind};
 pub use registry::WorkerInfo;
 pub use streams::worker_stream::{NodeStopping, StreamRequest, WorkerStream};
 pub use work_queues::HubBacklog;
+pub(crate) use worker_sdk::TurnHabits;
 
 /// Settings of [`Dispatch`].
 #[derive(Clone, Debug)]

@@ -12,7 +12,8 @@
 //! Workers of both SDKs drop entity batches, unless they state a limit for them (R3.2). So they get none
 //! ([`WorkerSdk::accepts_entities`]). Otherwise each batch would wait until its lease expires.
 //!
-//! The SDKs also differ in what they do when a stream ends ([`StreamHabits`]).
+//! The SDKs also differ in what they do when a stream ends ([`StreamHabits`]), and in how they answer a turn
+//! ([`TurnHabits`]).
 
 use durahub_proto::wire;
 use durahub_proto::wire::history_event::EventType;
@@ -101,6 +102,34 @@ impl StreamHabits {
         StreamHabits {
             cancels_items: is_dotnet_sdk || WorkerSdk::detect(user_agent, request) == WorkerSdk::Go,
             drops_results: user_agent.contains("grpc-node"),
+        }
+    }
+}
+
+/// How a worker answers a turn.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct TurnHabits {
+    /// Java stops its replay at continue-as-new. After a change of the code, it can then repeat requests of the history.
+    stops_at_continue_as_new: bool,
+}
+
+impl TurnHabits {
+    /// `user_agent` is the header of the completion, because its lease and its stream may have ended.
+    pub(crate) fn detect(user_agent: Option<&str>) -> TurnHabits {
+        TurnHabits {
+            stops_at_continue_as_new: user_agent.is_some_and(|it| it.contains("grpc-java")),
+        }
+    }
+
+    /// Makes the leader look for repeated requests. It does not if a turn continues as new with the ids 0 to n (R4.26), so
+    /// this method leaves a gap before the last id. No history contains that id.
+    pub(crate) fn mark_possible_repetitions(self, response: &mut wire::OrchestratorResponse) {
+        if self.stops_at_continue_as_new
+            && let Some(last) = response.actions.last_mut()
+            && let Some(Action::CompleteOrchestration(end)) = &last.orchestrator_action_type
+            && end.orchestration_status() == wire::OrchestrationStatus::ContinuedAsNew
+        {
+            last.id = last.id.saturating_add(1);
         }
     }
 }

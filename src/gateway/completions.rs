@@ -9,7 +9,7 @@ use durahub_proto::wire;
 use futures::stream;
 use http_body::Frame;
 use http_body_util::StreamBody;
-use hyper::header::{CONTENT_TYPE, HeaderValue};
+use hyper::header::{CONTENT_TYPE, HeaderValue, USER_AGENT};
 use hyper::{HeaderMap, Response};
 use tonic::body::Body;
 use tonic::metadata::GRPC_CONTENT_TYPE;
@@ -17,7 +17,7 @@ use tonic::{Code, Status};
 
 use super::unreadable::{Completion, IdFields};
 use crate::admission::throttle::{CompletionMessage, RequestReservation};
-use crate::api::{Api, TOO_LARGE, UNREADABLE};
+use crate::api::{Api, TOO_LARGE, TurnHabits, UNREADABLE};
 use crate::auth::CallRule;
 use crate::engine::HubId;
 
@@ -27,7 +27,7 @@ const EMPTY_MESSAGE: &[u8] = &[0; 5];
 /// A gRPC method that completes a work item.
 #[derive(Clone, Copy)]
 pub(super) enum CompletionMethod {
-    Turn,
+    Turn(TurnHabits),
     Activity,
     EntityBatch,
 }
@@ -36,7 +36,9 @@ impl CompletionMethod {
     /// Returns `None` if the call is no completion, or if its message may be compressed.
     pub(super) fn of(rule: &CallRule, headers: &HeaderMap) -> Option<CompletionMethod> {
         let method = match rule.path {
-            "/TaskHubSidecarService/CompleteOrchestratorTask" => CompletionMethod::Turn,
+            "/TaskHubSidecarService/CompleteOrchestratorTask" => {
+                CompletionMethod::Turn(turn_habits(headers))
+            }
             "/TaskHubSidecarService/CompleteActivityTask" => CompletionMethod::Activity,
             "/TaskHubSidecarService/CompleteEntityTask" => CompletionMethod::EntityBatch,
             _ => return None,
@@ -46,7 +48,7 @@ impl CompletionMethod {
 
     pub(super) fn id_fields(self) -> IdFields {
         match self {
-            CompletionMethod::Turn => IdFields::of::<wire::OrchestratorResponse>(),
+            CompletionMethod::Turn(_) => IdFields::of::<wire::OrchestratorResponse>(),
             CompletionMethod::Activity => IdFields::of::<wire::ActivityResponse>(),
             CompletionMethod::EntityBatch => IdFields::of::<wire::EntityBatchResult>(),
         }
@@ -60,7 +62,9 @@ impl CompletionMethod {
         reservation: RequestReservation,
     ) -> Result<Response<Body>, Status> {
         match self {
-            CompletionMethod::Turn => api.complete_turn(hub, decode(message)?, reservation).await?,
+            CompletionMethod::Turn(habits) => {
+                api.complete_turn(hub, decode(message)?, habits, reservation).await?
+            }
             CompletionMethod::Activity => {
                 api.complete_activity(hub, decode(message)?, reservation).await?
             }
@@ -70,6 +74,10 @@ impl CompletionMethod {
         }
         Ok(empty_response())
     }
+}
+
+pub(super) fn turn_habits(headers: &HeaderMap) -> TurnHabits {
+    TurnHabits::detect(headers.get(USER_AGENT).and_then(|agent| agent.to_str().ok()))
 }
 
 /// Decodes a completion. If that is impossible, returns a completion that fails the work item.

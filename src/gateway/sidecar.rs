@@ -8,6 +8,7 @@ use futures::stream::Empty;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
+use super::completions::turn_habits;
 use super::encoded_streams::Messages;
 use super::{RpcResult, empty_response, hub_name, idempotency_key, open_call, resolve_hub};
 use crate::api::{Api, WaitCondition, WorkKind, call_spans};
@@ -171,8 +172,9 @@ impl TaskHubSidecarService for SidecarService {
         &self,
         request: Request<wire::OrchestratorResponse>,
     ) -> RpcResult<wire::CompleteTaskResponse> {
+        let habits = turn_habits(request.metadata().as_ref());
         let (hub, request, reservation) = open_call(&self.0, request).await?;
-        self.0.complete_turn(hub, request, reservation).await.map(empty_response)
+        self.0.complete_turn(hub, request, habits, reservation).await.map(empty_response)
     }
 
     async fn complete_activity_task(

@@ -93,6 +93,8 @@ table! {
         "Work items that ended without a result, because the worker abandoned them or the lease expired.";
     ACTIONS = "durahub_actions_total", Counter, ["hub", "kind"],
         "Work items whose results were committed, which the managed service counts as actions.";
+    ACTIONS_DROPPED = "durahub_orchestrator_actions_dropped_total", Counter, ["hub"],
+        "Actions of orchestrators that were not executed, because the history had them already or the replay had failed.";
     ANSWERS_IGNORED = "durahub_answers_ignored_total", Counter, ["hub", "kind"],
         "Results of workers that changed nothing, because they were late, repeated, or based on an old history.";
     DISK_FREE = "durahub_disk_free_bytes", Gauge, [],

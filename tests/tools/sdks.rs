@@ -115,7 +115,7 @@ impl Sdk {
         Sdk {
             name: "dotnet",
             folder: "sdk/dotnet",
-            pins: &["Programs.csproj", "Hub.cs", "Programs.cs", "Worker.cs"],
+            pins: &["Programs.csproj", "Deploy.cs", "Hub.cs", "Programs.cs", "Worker.cs"],
             programs: Programs::Executable("built/Programs"),
             interpreter: "dotnet",
             options: &["run", "--disable-build-servers", "--property:NoWarn=NU1603", "--file"],

@@ -9,7 +9,9 @@ use std::collections::BTreeSet;
 
 use durahub_proto::wire::orchestrator_action::OrchestratorActionType as Action;
 use durahub_proto::wire::send_entity_message_action::EntityMessageType as Message;
-use durahub_proto::wire::{OrchestratorAction, TaskFailureDetails};
+use durahub_proto::wire::{
+    CompleteOrchestrationAction, OrchestrationStatus, OrchestratorAction, TaskFailureDetails,
+};
 use prost::Message as _;
 
 use super::failures::{is_step_error, nondeterminism_in, quotes_a_step};
@@ -18,25 +20,51 @@ use crate::command::TurnId;
 use crate::read;
 use crate::view::View;
 
-/// Removes the actions that the history already has. If the orchestrator has failed in a part that the history has passed,
-/// removes all actions but the failure, and returns its error.
+/// What [`filter_last_turn`] has found.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct FilteredTurn {
+    /// The error of an orchestrator that has failed in a part that the history has passed.
+    pub replay_error: Option<TaskFailureDetails>,
+    removed: Vec<OrchestratorAction>,
+}
+
+impl FilteredTurn {
+    /// The id, the kind and the name of each request that will not run. A removed unlock does not count, because the end of
+    /// a generation releases its locks.
+    pub fn dropped(&self) -> impl Iterator<Item = (i32, StepKind, &str)> {
+        self.removed.iter().filter_map(|action| {
+            let (kind, name) = request_of(action)?;
+            Some((action.id, kind, name))
+        })
+    }
+}
+
+/// Like [`filter_last_turn`], but returns only the error.
 pub fn check_last_turn(
     view: &dyn View,
     turn: &TurnId,
     actions: &mut Vec<OrchestratorAction>,
 ) -> Option<TaskFailureDetails> {
+    filter_last_turn(view, turn, actions)?.replay_error
+}
+
+/// Removes the actions that the history already has. If the orchestrator has failed in a part that the history has passed,
+/// removes all actions but the failure. Returns `None` if the turn needs no such check.
+pub fn filter_last_turn(
+    view: &dyn View,
+    turn: &TurnId,
+    actions: &mut Vec<OrchestratorAction>,
+) -> Option<FilteredTurn> {
     if let Some(error) = actions.iter().find_map(nondeterminism_in).cloned() {
-        actions.retain(|action| nondeterminism_in(action).is_some());
-        return Some(error);
+        let removed = actions.extract_if(.., |it| nondeterminism_in(it).is_none()).collect();
+        return Some(FilteredTurn { replay_error: Some(error), removed });
     }
-    let (end_id, error) =
-        actions.iter().find_map(|action| match &action.orchestrator_action_type {
-            Some(Action::CompleteOrchestration(end)) => {
-                Some((action.id, end.failure_details.clone()))
-            }
-            _ => None,
-        })?;
-    let error = error.filter(may_come_from_replay);
+    if is_renumbered(actions) {
+        return None;
+    }
+    let (end_id, end) = actions.iter().find_map(|action| Some((action.id, end_of(action)?)))?;
+    let error = end.failure_details.clone().filter(may_come_from_replay);
     if error.is_none() && !actions.iter().any(|action| request_of(action).is_some()) {
         return None;
     }
@@ -52,32 +80,53 @@ pub fn check_last_turn(
     }
 
     let history = History::read(view, &at, &record);
-    let error =
+    let replay_error =
         error.filter(|it| !quotes_a_step(it, &history) && stops_early(&history, end_id, actions));
-    if error.is_some() {
-        actions.retain(|it| {
-            matches!(it.orchestrator_action_type, Some(Action::CompleteOrchestration(_)))
-        });
+    let removed = if replay_error.is_some() {
+        actions.extract_if(.., |it| end_of(it).is_none()).collect()
     } else {
-        // Python gives a retry the id of the failed attempt.
-        let fired =
-            timers_after_failures(&history).filter(|(_, timer)| timer.last >= Some(history.stored));
-        let retry_turns: BTreeSet<_> = fired.map(|(_, timer)| history.turns[timer.first]).collect();
-        let mut known = BTreeSet::new();
-        for (id, step) in requests(&history) {
-            let key = (id, step.kind, history.name(step));
-            match history.failure(step).and(step.last) {
-                Some(failure) if retry_turns.contains(&history.turns[failure]) => {
-                    known.remove(&key)
-                }
-                _ => known.insert(key),
-            };
-        }
-        actions.retain(|it| {
-            request_of(it).is_none_or(|(kind, name)| !known.contains(&(it.id, kind, name)))
-        });
+        let known = known_requests(&history);
+        let is_repeated = |it: &mut OrchestratorAction| {
+            request_of(it).is_some_and(|(kind, name)| known.contains(&(it.id, kind, name)))
+        };
+        actions.extract_if(.., is_repeated).collect()
+    };
+    Some(FilteredTurn { replay_error, removed })
+}
+
+/// Whether a turn continues as new, and has the ids 0 to n. The provider of commit 5aba2fea numbers each such turn from 0,
+/// whatever ids the history has. All its actions are new.
+///
+/// No SDK repeats a request in this shape. Python and JavaScript number from 1. Go and .NET replay the whole history before
+/// they answer. Java does neither, so the gateway leaves a gap before its last id.
+fn is_renumbered(actions: &[OrchestratorAction]) -> bool {
+    let end = actions.last().and_then(end_of);
+    end.is_some_and(|end| end.orchestration_status() == OrchestrationStatus::ContinuedAsNew)
+        && actions.iter().zip(0..).all(|(action, position)| action.id == position)
+}
+
+fn end_of(action: &OrchestratorAction) -> Option<&CompleteOrchestrationAction> {
+    match &action.orchestrator_action_type {
+        Some(Action::CompleteOrchestration(end)) => Some(end),
+        _ => None,
     }
-    error
+}
+
+/// The id, the kind and the name of each request that must not run again.
+fn known_requests(history: &History) -> BTreeSet<(i32, StepKind, &str)> {
+    // Python gives a retry the id of the failed attempt.
+    let fired =
+        timers_after_failures(history).filter(|(_, timer)| timer.last >= Some(history.stored));
+    let retry_turns: BTreeSet<_> = fired.map(|(_, timer)| history.turns[timer.first]).collect();
+    let mut known = BTreeSet::new();
+    for (id, step) in requests(history) {
+        let key = (id, step.kind, history.name(step));
+        match history.failure(step).and(step.last) {
+            Some(failure) if retry_turns.contains(&history.turns[failure]) => known.remove(&key),
+            _ => known.insert(key),
+        };
+    }
+    known
 }
 
 /// The id of a history event.
@@ -132,6 +181,7 @@ fn request_of(action: &OrchestratorAction) -> Option<(StepKind, &str)> {
         Action::CreateSubOrchestration(it) => (StepKind::Child, &it.name),
         Action::CreateTimer(_) => (StepKind::Timer, "Timer"),
         Action::SendEvent(it) => (StepKind::EventSent, &it.name),
+        Action::TerminateOrchestration(_) => (StepKind::Termination, "Termination"),
         Action::SendEntityMessage(it) => match it.entity_message_type.as_ref()? {
             Message::EntityOperationSignaled(it) => (StepKind::Signal, &it.operation),
             Message::EntityOperationCalled(it) => (StepKind::EntityCall, &it.operation),

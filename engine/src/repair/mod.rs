@@ -23,7 +23,7 @@ use crate::state::{InstanceRecord, SkipReason};
 
 pub use failures::{is_nondeterminism, nondeterminism_in};
 pub use family::{Preview, PreviewRefusal};
-pub use last_turn::check_last_turn;
+pub use last_turn::{FilteredTurn, check_last_turn, filter_last_turn};
 pub use next_attempts::{GetNextAttempts, NextAttemptsAnswer};
 pub use pairing::{Pairing, StepChange, StepKind};
 pub use preview::{ChildCheck, Compensation, GetRepair, RepairAnswer, StepGroup, StepRef};

@@ -36,6 +36,7 @@ pub(crate) struct HubMeter {
     /// Instances that were purged at the end of their retention time.
     pub(crate) removed: Counter,
     pub(crate) failed_signals: Counter,
+    pub(crate) dropped_actions: Counter,
     completed: FinishedMeter,
     failed: FinishedMeter,
     terminated: FinishedMeter,
@@ -101,6 +102,7 @@ impl HubMeter {
             started: counter!(names::INSTANCES_STARTED, "hub" => hub.clone()),
             removed: counter!(names::INSTANCES_REMOVED, "hub" => hub.clone()),
             failed_signals: counter!(names::SIGNALS_FAILED, "hub" => hub.clone()),
+            dropped_actions: counter!(names::ACTIONS_DROPPED, "hub" => hub.clone()),
             overdue: gauge!(names::OVERDUE_ACTIVITIES, "hub" => hub.clone()),
             held: gauge!(names::HELD_ORCHESTRATIONS, "hub" => hub.clone()),
             completed: ended("completed"),

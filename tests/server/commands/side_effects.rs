@@ -17,7 +17,7 @@ async fn fail_with(worker: &mut Worker, instance: &str, error_type: &str) {
 /// R4.26, R4.27
 #[tokio::test]
 async fn an_exception_during_a_replay_repeats_no_step_and_is_held() {
-    for (policy, status) in [("fail", Failed), ("hold", Running)] {
+    for (policy, status, dropped) in [("fail", Failed, 1.0), ("hold", Running, 0.0)] {
         let server = TestServer::start_with_args(&["--on-nondeterminism", policy]).await;
         let (client, mut worker) = server.client_and_worker().await;
         client.start("a", "Order", "").await;
@@ -37,6 +37,8 @@ async fn an_exception_during_a_replay_repeats_no_step_and_is_held() {
             1
         );
         assert!(line(&server, "instance get a").await.code(0).out.contains("KeyError"));
+        let series = r#"durahub_orchestrator_actions_dropped_total{hub="default"}"#;
+        assert_eq!(server.metric(series).await, dropped);
     }
 }
 

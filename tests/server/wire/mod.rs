@@ -2,6 +2,7 @@
 //! and limits.
 
 mod bad_results;
+mod continue_as_new;
 mod limit_order;
 mod live_workers;
 mod long_histories;

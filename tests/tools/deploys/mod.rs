@@ -4,14 +4,17 @@
 //! `go`. `bad` calls the activity `check` before `validate`, `longer` calls it afterwards, `renamed` calls it instead, and
 //! `empty` returns at once. Java and Go do not compare the names of activities, so their `bad` is `empty`. With Python and
 //! JavaScript, `order` first signals an entity, and `swapped` signals another operation.
+//!
+//! The orchestrator `eternal` has the same steps as a good `order`. Its version `throws` fails after it has begun `validate`.
+//! With the input `continues`, it continues as new instead, as an error handler would. The next generation calls `check`.
 
 use std::path::Path;
 use std::process::Stdio;
 
 use durahub_proto::wire::OrchestrationStatus::{Completed, Failed, Running};
-use harness::TestServer;
 use harness::nodes::CLUSTER_LIMIT;
 use harness::wait::{until_time, within_time};
+use harness::{Client, TestServer};
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::Command;
@@ -27,7 +30,7 @@ async fn deploy(workers: &mut Workers, sdk: &Sdk, version: &str, endpoint: &str)
         _ => sdk.programs(),
     };
     command
-        .args(["java", "go"].contains(&sdk.name).then_some("--deploy"))
+        .args(["java", "go", "dotnet"].contains(&sdk.name).then_some("--deploy"))
         .args([version, endpoint]);
     workers.spawn(command).await
 }
@@ -73,6 +76,12 @@ async fn replay(
     result
 }
 
+async fn wait_until_validated(client: &Client, id: &str) {
+    let has_validated =
+        async || harness::history::compact(&client.history(id).await).contains("TaskCompleted");
+    until_time(CLUSTER_LIMIT, format!("{id} is validated"), has_validated).await;
+}
+
 async fn bad_deploy(sdk: Sdk) {
     if skipped() {
         return;
@@ -86,9 +95,7 @@ async fn bad_deploy(sdk: Sdk) {
         client.start(id, name, "null").await;
     }
     for id in ["child", "held", "done"] {
-        let has_validated =
-            async || harness::history::compact(&client.history(id).await).contains("TaskCompleted");
-        until_time(CLUSTER_LIMIT, format!("{id} is validated"), has_validated).await;
+        wait_until_validated(&client, id).await;
     }
     client.raise("done", "go", "null").await;
     client.wait_status("done", Completed).await;
@@ -140,6 +147,35 @@ async fn bad_deploy(sdk: Sdk) {
     assert_eq!(workers.runs(), ["validate"; 3]);
 }
 
+/// R4.26, R4.27.
+async fn throwing_deploy(sdk: Sdk) {
+    if skipped() {
+        return;
+    }
+    sdk.install();
+    let server = TestServer::start().await;
+    let (client, endpoint) = (server.client(), server.addresses.grpc.to_string());
+    let mut workers = Workers::new(&endpoint, None);
+    let good = deploy(&mut workers, &sdk, "good", &endpoint).await;
+    let ends = [("fails", Failed), ("continues", Completed)];
+    for (id, _) in ends {
+        client.start(id, "eternal", &format!("\"{id}\"")).await;
+        wait_until_validated(&client, id).await;
+    }
+    workers.kill(good);
+
+    deploy(&mut workers, &sdk, "throws", &endpoint).await;
+    for (id, status) in ends {
+        client.raise(id, "go", "null").await;
+        let state = client.wait(id).await;
+        assert_eq!(state.orchestration_status(), status, "{state:?}");
+    }
+    // The server would have sent a repeated `validate` before `check`.
+    let sent = r#"durahub_work_items_sent_total{hub="default",kind="activity"}"#;
+    assert_eq!(server.metric(sent).await, 3.0);
+    assert_eq!(workers.runs(), ["check", "validate", "validate"]);
+}
+
 /// R4.27.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_step_whose_retry_timeout_has_passed_is_not_held() {
@@ -177,4 +213,29 @@ async fn bad_deploy_with_java() {
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_deploy_with_go() {
     bad_deploy(Sdk::go()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn throwing_deploy_repeats_no_step_with_python() {
+    throwing_deploy(Sdk::python()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn throwing_deploy_repeats_no_step_with_javascript() {
+    throwing_deploy(Sdk::javascript()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn throwing_deploy_repeats_no_step_with_java() {
+    throwing_deploy(Sdk::java()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn throwing_deploy_repeats_no_step_with_go() {
+    throwing_deploy(Sdk::go()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn throwing_deploy_repeats_no_step_with_dotnet() {
+    throwing_deploy(Sdk::dotnet()).await;
 }

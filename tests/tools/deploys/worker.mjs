@@ -18,12 +18,23 @@ async function* order(ctx) {
   yield ctx.waitForExternalEvent("go");
 }
 
+async function* eternal(ctx, mode) {
+  if (mode === "next") return yield ctx.callActivity("check");
+  const validating = ctx.callActivity("validate");
+  if (version === "throws") {
+    if (mode === "continues") return ctx.continueAsNew("next", false);
+    throw new TypeError("currency is undefined");
+  }
+  yield validating;
+  yield ctx.waitForExternalEvent("go");
+}
+
 async function* parent(ctx) {
   yield ctx.callSubOrchestrator("order", undefined, { instanceId: "child" });
 }
 
 const worker = new TaskHubGrpcWorker({ hostAddress });
-for (const orchestrator of [order, parent]) worker.addOrchestrator(orchestrator);
+for (const orchestrator of [order, eternal, parent]) worker.addOrchestrator(orchestrator);
 for (const name of ["check", "validate"]) worker.addNamedActivity(name, async () => void writeSync(1, `run ${name}\n`));
 worker.addNamedEntity("account", () => ({ run: async () => {} }));
 await worker.start();

@@ -39,6 +39,18 @@ def order(ctx, _):
     yield ctx.wait_for_external_event("go")
 
 
+def eternal(ctx, mode):
+    if mode == "next":
+        return (yield ctx.call_activity(check))
+    validating = ctx.call_activity(validate)
+    if version == "throws":
+        if mode == "continues":
+            return ctx.continue_as_new("next")
+        raise KeyError("currency")
+    yield validating
+    yield ctx.wait_for_external_event("go")
+
+
 def parent(ctx, _):
     yield ctx.call_sub_orchestrator("order", instance_id="child")
 
@@ -58,7 +70,7 @@ def impatient(ctx, _):
 worker = DurableTaskSchedulerWorker(
     host_address=endpoint, taskhub="default", token_credential=None, secure_channel=False
 )
-for orchestrator in [order, parent, impatient]:
+for orchestrator in [order, eternal, parent, impatient]:
     worker.add_orchestrator(orchestrator)
 for activity in [check, validate, down]:
     worker.add_activity(activity)

@@ -1,4 +1,4 @@
-//! The check of the answer with which a worker fails an orchestration (R4.27).
+//! The check of the answer with which a worker ends a generation (R4.26, R4.27).
 
 use durahub_proto::wire::{OrchestrationStatus, OrchestratorAction};
 
@@ -65,4 +65,23 @@ fn a_request_counts_however_many_events_have_followed_it() {
     (0..300).for_each(|_| drop(partition.answer("a", Vec::new())));
     partition.raise_event("a", "go");
     assert_eq!(check(&partition, vec![signal(1), fail_with(2, "KeyError", "")]), (vec![2], true));
+}
+
+#[test]
+fn only_a_turn_that_continues_as_new_with_the_ids_0_to_n_may_reuse_ids() {
+    let mut partition = TestPartition::upgraded();
+    partition.answer("a", vec![signal(0), signal(1)]);
+    partition.raise_event("a", "go");
+    let remaining = |signals: &[i32], end_id, status| {
+        let signals = signals.iter().copied().map(signal);
+        check(&partition, signals.chain([action(end_id, complete(status))]).collect()).0
+    };
+    let (continues, completes) =
+        (OrchestrationStatus::ContinuedAsNew, OrchestrationStatus::Completed);
+
+    assert_eq!(remaining(&[0], 1, continues), [0, 1]);
+    assert_eq!(remaining(&[0, 1, 2], 3, continues), [0, 1, 2, 3]);
+    assert_eq!(remaining(&[1, 2], 3, continues), [2, 3]);
+    assert_eq!(remaining(&[0, 1, 2], 4, continues), [2, 4]);
+    assert_eq!(remaining(&[0, 1, 2], 3, completes), [2, 3]);
 }

@@ -32,6 +32,9 @@ switch (args)
     case ["--victim", var endpoint, var hub]:
         await VictimAsync(new Hub(endpoint, hub));
         break;
+    case ["--deploy", var version, var endpoint]:
+        await Deploy.RunAsync(new Hub(endpoint, "default"), version);
+        break;
     case ["--worker", var endpoint, .. var tokenFile]:
         await Worker.RunAsync(endpoint, tokenFile.FirstOrDefault());
         break;

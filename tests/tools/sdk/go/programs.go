@@ -251,6 +251,22 @@ func deploy(hub *taskHub, version string) {
 	check(registry.AddOrchestratorN("parent", func(ctx *task.OrchestrationContext) (any, error) {
 		return nil, ctx.CallSubOrchestrator("order", task.WithSubOrchestrationInstanceID("child")).Await(nil)
 	}))
+	check(registry.AddOrchestratorN("eternal", func(ctx *task.OrchestrationContext) (any, error) {
+		mode := input[string](ctx)
+		if mode == "next" {
+			return nil, ctx.CallActivity("check").Await(nil)
+		}
+		validating := ctx.CallActivity("validate")
+		if version == "throws" {
+			if mode == "continues" {
+				ctx.ContinueAsNew("next")
+				return nil, nil
+			}
+			return nil, errors.New("no currency")
+		}
+		result(validating)
+		return nil, ctx.WaitForSingleEvent("go", -1).Await(nil)
+	}))
 	for _, name := range []string{"check", "validate"} {
 		line := "run " + name
 		check(registry.AddActivityN(name, func(task.ActivityContext) (any, error) {

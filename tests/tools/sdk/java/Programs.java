@@ -232,12 +232,27 @@ final class Programs {
             if (version.equals("longer")) ctx.callActivity("check").await();
             ctx.waitForExternalEvent("go").await();
         };
+        TaskOrchestration eternal = ctx -> {
+            String mode = ctx.getInput(String.class);
+            if (mode.equals("next")) {
+                ctx.callActivity("check").await();
+                return;
+            }
+            var validating = ctx.callActivity("validate");
+            if (version.equals("throws")) {
+                if (!mode.equals("continues")) throw new IllegalStateException("no currency");
+                ctx.continueAsNew("next");
+                return;
+            }
+            validating.await();
+            ctx.waitForExternalEvent("go").await();
+        };
         TaskOrchestration parent = ctx -> ctx.callSubOrchestrator("order", null, "child", Void.class).await();
         TaskActivity report = ctx -> {
             System.out.println("run " + ctx.getName());
             return null;
         };
-        hub.startWorker(Map.of("order", order, "parent", parent), Map.of("check", report, "validate", report));
+        hub.startWorker(Map.of("order", order, "eternal", eternal, "parent", parent), Map.of("check", report, "validate", report));
         System.out.println("started");
         System.in.readAllBytes();
     }
