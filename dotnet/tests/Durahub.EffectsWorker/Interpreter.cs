@@ -160,7 +160,7 @@ internal sealed class Interpreter(World world) : TaskOrchestration<int?, JObject
     private Guid Request(JObject call, bool isSignal)
     {
         (Guid id, var target) = (NewId(), new OrchestrationInstance { InstanceId = Account.ToString() });
-        Send(entities.EmitRequestMessage(target, (string)call["name"]!, isSignal, id, null, call.ToString()));
+        Send(entities.EmitRequestMessage(target, (string)(call["operation"] ?? call["name"])!, isSignal, id, null, call.ToString()));
         return id;
     }
 

@@ -37,6 +37,7 @@ class Checker:
     def __init__(self, statements):
         self.statements = statements
         self.ancestors = {call["name"]: ancestors for call, ancestors in programs.walk(statements)}
+        self.names_in_previews = {call["name"]: call.get("operation", call["name"]) for call, _ in programs.walk(statements)}
         # How often a preview or a command has said that a step may run again. "root" stands for the whole program.
         self.announced = Counter()
         self.completed_by_operator = set()
@@ -56,7 +57,7 @@ class Checker:
 
     def allowed_runs(self, name):
         ancestors = self.ancestors[name]
-        announced = sum(self.announced[it] for it in ["root", name, *(child["name"] for child in ancestors)])
+        announced = sum(self.announced[it] for it in ["root", self.names_in_previews[name], *(child["name"] for child in ancestors)])
         return (1 + announced) * math.prod(child["attempts"] for child in ancestors)
 
     def check_runs(self, lines):

@@ -1,7 +1,8 @@
 """Generates random programs. The workers interpret them.
 
 A program is a list of statements. Each activity, child and entity operation has a name that no other step of the program has,
-so a line of a worker or of a preview identifies one step.
+so a line of a worker or of a preview identifies one step. Only the signals of `Generator.rounds` share an `operation`, which
+previews show instead of their names.
 
     all         begins all calls, and waits for them
     fallback    begins the second call if the first one fails
@@ -84,11 +85,31 @@ class Generator:
             statement["calls"] = [self.entity_call(), self.activity()]
         return statement
 
+    def rounds(self):
+        """The generations of an eternal orchestration. All their signals have one operation, and some of them never wait."""
+        operation, numbers = self.name(), itertools.count()
+
+        def signals():
+            for _ in range(self.random.choice([0, 1, 1, 2])):
+                call = {"kind": "entity", "name": f"{operation}.{next(numbers)}", "operation": operation, "attempts": 1, "time": 0}
+                yield {"kind": "signal", "calls": [call]}
+
+        yield {"kind": "continue", "calls": []}
+        for _ in range(self.random.randint(1, 3)):
+            yield from signals()
+            if self.random.random() < 0.6:
+                yield {"kind": "all", "calls": [self.activity()]}
+            yield from signals()
+            yield {"kind": "continue", "calls": []}
+
     def statements(self, depth, is_retried):
         count = self.random.randint(2, 5) if depth == 0 else self.random.randint(1, 3)
         statements = [{"kind": "all", "calls": [self.activity()]}] if self.random.random() < 0.3 else []
         while len(statements) < count and self.used < NAMES // 2:
             statements.append(self.statement(depth, is_retried))
+        if self.random.random() < (0.35 if depth == 0 else 0.1):
+            position = self.random.randint(0, len(statements))
+            statements[position:position] = self.rounds()
         # Every history gets a step, so that a reset to step 0 is always possible.
         return [*statements, {"kind": "all", "calls": [self.activity()]}]
 

@@ -37,7 +37,7 @@ const account = {
   async run(operation) {
     const call = operation.getInput();
     await sleep(call.time);
-    record(call.case, `done ${operation.name}`);
+    record(call.case, `done ${call.name}`);
   },
 };
 
@@ -89,7 +89,7 @@ async function* orchestrator(ctx, data) {
       const sent = yield ctx.waitForExternalEvent(`from-${calls[0].name}`);
       yield begin(calls[1], { quote: `${sent} ${returned}` });
     } else if (kind === "signal") {
-      begun(ctx.entities.signalEntity(entity, calls[0].name, { ...calls[0], case: data.case }));
+      begun(ctx.entities.signalEntity(entity, calls[0].operation ?? calls[0].name, { ...calls[0], case: data.case }));
     } else if (kind === "lock") {
       const lock = yield begun(ctx.entities.lockEntities(entity, new EntityInstanceId("account", `${data.case}-other`)));
       for (const call of calls) yield begin(call);

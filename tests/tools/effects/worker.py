@@ -45,9 +45,9 @@ def activity(_, call):
     return run
 
 
-def account(ctx, call):
+def account(_, call):
     time.sleep(call["time"] / 1000)
-    record(call["case"], f"done {ctx.operation}")
+    record(call["case"], f"done {call['name']}")
 
 
 def orchestrator(ctx, data):
@@ -108,7 +108,7 @@ def orchestrator(ctx, data):
             sent = yield ctx.wait_for_external_event(f"from-{calls[0]['name']}")
             yield begin(calls[1], quote=f"{sent} {returned}")
         elif kind == "signal":
-            begun(ctx.signal_entity(entity, calls[0]["name"], {**calls[0], "case": case}))
+            begun(ctx.signal_entity(entity, calls[0].get("operation", calls[0]["name"]), {**calls[0], "case": case}))
         elif kind == "lock":
             with (yield begun(ctx.lock_entities([entity, EntityInstanceId("account", f"{case}-other")]))):
                 for call in calls:

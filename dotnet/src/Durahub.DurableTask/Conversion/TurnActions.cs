@@ -77,13 +77,14 @@ internal static class TurnActions
     /// </summary>
     private static List<P.OrchestratorAction> ContinueAsNew(TurnOutcome outcome)
     {
-        IList<HistoryEvent> last = outcome.Last.NewEvents;
-        IEnumerable<TaskMessage> activities = outcome.Activities.SkipLast(last.Count(it => it is TaskScheduledEvent));
-        IEnumerable<TaskMessage> messages = outcome.Messages.Where(IsRequest)
-            .SkipLast(last.Count(it => it is SubOrchestrationInstanceCreatedEvent or EventSentEvent));
+        (IList<HistoryEvent> first, IList<HistoryEvent> last) = (outcome.First.NewEvents, outcome.Last.NewEvents);
+        IEnumerable<TaskMessage> Between(IEnumerable<TaskMessage> all, Func<HistoryEvent, bool> hasMessage) =>
+            all.Skip(first.Count(hasMessage)).SkipLast(last.Count(hasMessage));
+        IEnumerable<TaskMessage> activities = Between(outcome.Activities, it => it is TaskScheduledEvent);
+        IEnumerable<TaskMessage> messages =
+            Between(outcome.Messages.Where(IsRequest), it => it is SubOrchestrationInstanceCreatedEvent or EventSentEvent);
 
-        // The end of a generation withdraws its lock request, and the server accepts only one in a turn.
-        var actions = activities.Concat(messages).Select(ToAction).Where(it => it.SendEntityMessage?.EntityLockRequested is null).ToList();
+        var later = activities.Concat(messages).Select(ToAction).ToList();
         IEnumerable<P.HistoryEvent> carried = last.TakeWhile(it => it is not OrchestratorCompletedEvent)
             .OfType<EventRaisedEvent>()
             .Select(it => new P.HistoryEvent
@@ -92,7 +93,7 @@ internal static class TurnActions
                 Timestamp = it.Timestamp.ToProto(),
                 EventRaised = new() { Name = it.Name, Input = it.Input },
             });
-        actions.Add(new()
+        later.Add(new()
         {
             CompleteOrchestration = new()
             {
@@ -103,13 +104,16 @@ internal static class TurnActions
             },
         });
 
-        // Each generation has numbered its actions from 0.
-        for (int id = 0; id < actions.Count; id++)
+        // The server finds repeated requests by their ids (R4.26). So the first generation keeps its ids, and the later ones
+        // get unused ids. These begin after a gap, because the server does not check a turn with exactly the ids 0 to n.
+        int id = outcome.First.Events.Max(it => it.EventId) + 2;
+        foreach (P.OrchestratorAction action in later)
         {
-            actions[id].Id = id;
+            action.Id = id++;
         }
 
-        return actions;
+        // The end of a generation withdraws its timers and its lock request. The server accepts only one lock request in a turn.
+        return [.. Requests(outcome).Concat(later).Where(it => it.CreateTimer is null && it.SendEntityMessage?.EntityLockRequested is null)];
     }
 
     /// <summary>The other messages are results for the parent, which the server sends itself.</summary>

@@ -16,6 +16,8 @@ public sealed class Node : IDisposable
     private string[] arguments = [];
     private Child? process;
 
+    public string Program { get; init; } = Setup.Durahub;
+
     public int Port { get; } = FreePort();
 
     public string Endpoint => $"http://127.0.0.1:{Port}";
@@ -69,7 +71,7 @@ public sealed class Node : IDisposable
     {
         arguments = settings;
         string[] data = settings.Contains("--ephemeral") ? [] : ["--data-dir", Path.Combine(Folder, "data")];
-        process = new Child(Setup.Durahub, [
+        process = new Child(Program, [
             "serve", "--grpc-addr", $"127.0.0.1:{Port}", "--http-addr", $"127.0.0.1:{ports.Http}",
             "--peer-addr", $"127.0.0.1:{ports.Peer}", "--log-format", "json", .. data, .. settings]);
         await process.LineAsync("\"listening\"");

@@ -10,6 +10,9 @@ public static class Setup
 
     public static string Durahub => Required("TEST_DURAHUB");
 
+    /// <summary>The server of the last release.</summary>
+    public static string PreviousDurahub => Required("TEST_PREVIOUS_DURAHUB");
+
     /// <summary>The folder with the libraries of the Python and Node apps.</summary>
     public static string Libraries => Required("TEST_LIBRARIES");
 
