@@ -13,3 +13,5 @@ mod debug_file;
 #[cfg(target_os = "linux")]
 mod full_disk;
 mod power_failure;
+#[cfg(target_os = "linux")]
+mod start_memory;

@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use prost::Message as _;
 use sled::{IVec, Tree};
 
-use super::tree::{Row, range, to_io};
+use super::tree::{Row, get, range, to_io};
 use crate::store::{WriteBatch, corrupt};
 
 const DELETED: u8 = b'D';
@@ -54,8 +54,8 @@ pub(super) struct FrozenTree {
 /// Reads all keys of a tree. The result holds until the tree changes.
 pub(super) fn read_blocks(tree: &Tree) -> io::Result<Vec<Block>> {
     let mut blocks: Vec<Block> = Vec::new();
-    for (position, key) in tree.iter().keys().enumerate() {
-        let key = key.map_err(to_io)?;
+    for (position, row) in range(tree, &[], None).enumerate() {
+        let (key, _) = row?;
         if position % BLOCK_ROWS == 0 {
             blocks.push(Block { first_key: key[..].into(), live: AtomicU32::new(0) });
         }
@@ -67,8 +67,9 @@ pub(super) fn read_blocks(tree: &Tree) -> io::Result<Vec<Block>> {
 impl FrozenTree {
     pub(super) fn open(tree: Tree, blocks: Vec<Block>, changes: Tree) -> io::Result<Self> {
         let mut frozen = Self { tree, blocks, changes, next_record: Mutex::new(0) };
-        for record in frozen.changes.scan_prefix([DELETED]).values() {
-            let record = Record::decode(&record.map_err(to_io)?[..]);
+        for row in range(&frozen.changes, &[DELETED], Some(&[DELETED + 1])) {
+            let (_, record) = row?;
+            let record = Record::decode(&record[..]);
             let mut position = 0_usize;
             for difference in record.map_err(|_| corrupt("record of deleted rows"))?.differences {
                 position = position.saturating_add(difference as usize);
@@ -80,7 +81,7 @@ impl FrozenTree {
     }
 
     pub(super) fn get(&self, key: &[u8]) -> io::Result<Option<IVec>> {
-        match self.changes.get(row_key(key)).map_err(to_io)? {
+        match get(&self.changes, &row_key(key))? {
             Some(value) => Ok(Some(value)),
             None => Ok(self.find(key)?.map(|(_, (_, value))| value)),
         }

@@ -6,7 +6,7 @@ use std::sync::OnceLock;
 use sled::{Db, IVec, Tree};
 
 use super::frozen::{Block, FrozenTree, read_blocks};
-use super::tree::{Row, range, to_io};
+use super::tree::{Row, get, range, to_io};
 use crate::store::{KeySpace, WriteBatch};
 
 pub(super) struct Table {
@@ -49,7 +49,7 @@ impl Table {
     pub(super) fn get(&self, key: &[u8]) -> io::Result<Option<IVec>> {
         match self.frozen.get() {
             Some(frozen) => frozen.get(key),
-            None => self.tree.get(key).map_err(to_io),
+            None => get(&self.tree, key),
         }
     }
 
