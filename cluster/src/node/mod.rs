@@ -91,7 +91,7 @@ pub struct Node<M = ()> {
     /// The locked data folder. `None` if the node stores its data in memory, or if the node has stopped.
     data_dir: Arc<Mutex<Option<DataDir>>>,
     tasks: Mutex<Vec<JoinHandle<()>>>,
-    is_stopped: AtomicBool,
+    is_stopped: Arc<AtomicBool>,
 }
 
 /// Answers the calls of other nodes ([`peer_requests`]) and the requests of operators ([`admin_requests`]).
@@ -169,6 +169,7 @@ impl Node {
         let greeting = identity.greeting(0, &history);
         config.options.transport.set_identity(greeting, check, Arc::clone(&refused));
 
+        let is_stopped = Arc::<AtomicBool>::default();
         let context = ReplicaContext {
             node: identity.node,
             cluster: identity.cluster_bytes().unwrap_or_default(),
@@ -188,6 +189,7 @@ impl Node {
             snapshot_every: config.options.snapshot_every,
             keep_entries: config.options.keep_entries,
             fault: config.options.fault.clone(),
+            is_node_stopping: Arc::clone(&is_stopped),
             expelled: Arc::clone(&config.options.expelled),
             limits: config.options.limits.clone(),
             stamp: Arc::clone(&config.stamp),
@@ -251,7 +253,7 @@ impl Node {
             flusher,
             data_dir,
             tasks: Mutex::new(tasks),
-            is_stopped: AtomicBool::new(false),
+            is_stopped,
         };
         if must_lead {
             node.wait_until_leading().await?;

@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::FutureExt as _;
 use openraft::async_runtime::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, Fatal, LinearizableReadError, RaftError};
@@ -79,6 +80,8 @@ pub(crate) struct ReplicaContext {
     pub(crate) snapshot_every: u64,
     pub(crate) keep_entries: u64,
     pub(crate) fault: FaultHook,
+    /// True as soon as the node begins to stop. Its store then refuses calls, which is no fault.
+    pub(crate) is_node_stopping: Arc<AtomicBool>,
     /// Called with the reason if this node must not take part in the cluster.
     pub(crate) expelled: ExpelledHook,
     pub(crate) limits: BatchSizes,
@@ -190,9 +193,11 @@ impl Group {
                 voting.remove(&raft, |obstacles| obstacles.has_old_promise = false);
             }
         };
+        let watching = watch_leadership(id, raft.clone(), leadership, Arc::clone(&shared));
+        let reporting = report_failure(context, id, raft.clone());
         let tasks = [
             tokio::spawn(end_of_promise),
-            tokio::spawn(watch_leadership(id, raft.clone(), leadership, Arc::clone(&shared))),
+            tokio::spawn(watching.then(|()| reporting)),
             tokio::spawn(purge_by_size(raft.clone(), Arc::clone(&shared))),
         ];
         metrics::quarantined(id.0).set(0.0);
@@ -497,6 +502,28 @@ pub(super) fn map_fatal_error(error: Fatal<TypeConfig>) -> Error {
     }
 }
 
+/// Reports a storage fault if an error has stopped the group. Only a new process starts such a group again. Without the
+/// report, the node would look healthy, although the group has lost a replica.
+fn report_failure(
+    context: &ReplicaContext,
+    id: GroupId,
+    raft: Raft<TypeConfig, ReplicatedState>,
+) -> impl Future<Output = ()> + use<> {
+    let (fault, is_node_stopping) = (context.fault.clone(), Arc::clone(&context.is_node_stopping));
+    async move {
+        // A stopped group answers each request with the reason of its stop.
+        match raft.with_raft_state(|_| ()).await {
+            Ok(()) | Err(Fatal::Stopped) => {}
+            Err(_) if is_node_stopping.load(Ordering::Acquire) => {}
+            Err(error) => fault.report(&format!(
+                "the Raft group of partition {id} has stopped: {error}; check the disk, and start the node again. See \
+                 docs/recovery.md#damaged-data"
+            )),
+        }
+    }
+}
+
+/// Publishes the leader of the group, until the group has stopped.
 async fn watch_leadership(
     id: GroupId,
     raft: Raft<TypeConfig, ReplicatedState>,

@@ -11,6 +11,7 @@
 //! - [`answers`]: calls of entities and events with keys;
 //! - [`parts`]: five nodes, three of which hold each partition;
 //! - [`quorum`]: the health reports of a node without a quorum;
+//! - [`read_errors`]: a node that cannot read its log;
 //! - [`refusals`]: nodes that may not join;
 //! - [`retention`]: retention while leaders change;
 //! - [`backups`]: backup, restore, and the recovery from a lost majority;
@@ -41,6 +42,7 @@ mod lost_nodes;
 mod moves;
 mod parts;
 mod quorum;
+mod read_errors;
 mod refusals;
 mod repartition;
 mod retention;

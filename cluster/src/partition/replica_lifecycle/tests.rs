@@ -13,11 +13,13 @@ use super::*;
 use crate::admission::admit_all;
 use crate::config::BatchSizes;
 use crate::machine::{ApplyOutcome, Changes, GroupId, Rows, Stamp, StateMachine};
-use crate::peer::{Call, Method, NoPeers};
+use crate::peer::{Call, Method, NoPeers, SnapshotBody};
+use crate::raft::codec;
 use crate::raft::entry_admission::EntryAdmission;
 use crate::raft::group::ReplicaContext;
 use crate::raft::leadership::Leadership;
 use crate::raft::snapshots::incoming::SnapshotAdmission;
+use crate::raft::types::{SnapshotMeta, Vote};
 use crate::store::disk::DiskEngine;
 use crate::store::log::flusher::Flusher;
 use crate::store::memory::MemoryEngine;
@@ -71,6 +73,7 @@ fn new_context(engine: Arc<dyn KeyValueEngine>) -> Arc<ReplicaContext> {
         snapshot_every: 1_000,
         keep_entries: 10,
         fault,
+        is_node_stopping: Arc::default(),
         expelled: Arc::new(|reason| panic!("{reason}")),
         limits: BatchSizes {
             command_bytes: 1 << 20,
@@ -363,4 +366,59 @@ async fn a_joined_node_reports_a_replica_that_the_disk_has_lost_completely() {
     assert!(!open(&context).await.is_damaged());
     context.flusher.log_ends().record(&[(P1.0, 20)]).unwrap();
     assert!(open(&context).await.is_damaged());
+}
+
+/// Returns the faults that a replica reports if `end` stops it.
+async fn faults_after(end: impl AsyncFnOnce(&Partition, &ReplicaContext)) -> Vec<String> {
+    let (sender, mut reported) = tokio::sync::mpsc::unbounded_channel();
+    let fault = FaultHook::new(move |message| drop(sender.send(message.to_owned())));
+    let context = Arc::into_inner(new_context(Arc::<MemoryEngine>::default())).unwrap();
+    let context = Arc::new(ReplicaContext { fault, ..context });
+    let partition = create_with_rows(&context).await;
+    end(&partition, &context).await;
+    drop((partition, context));
+
+    // The channel closes when the last task of the replica has ended.
+    let mut faults = Vec::new();
+    while let Some(fault) = within("the tasks of the replica end", reported.recv()).await {
+        faults.push(fault);
+    }
+    faults
+}
+
+/// A closed flusher fails the next append, and reports no fault itself.
+async fn fail_append(partition: &Partition, context: &ReplicaContext) {
+    context.flusher.close();
+    partition.propose_as_leader(Bytes::from_static(b"x")).await.unwrap_err();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_group_that_stops_with_an_error_is_a_fault() {
+    let faults = faults_after(fail_append).await;
+    assert_eq!(faults.len(), 1, "{faults:?}");
+    assert!(faults[0].starts_with("the Raft group of partition 1 has stopped: "), "{faults:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stop_a_removal_and_a_refused_snapshot_are_no_faults() {
+    let error_during_stop = faults_after(async |partition, context| {
+        context.is_node_stopping.store(true, Ordering::Release);
+        fail_append(partition, context).await;
+    });
+    assert_eq!(error_during_stop.await, [""; 0]);
+
+    let removal = faults_after(async |partition, _| {
+        let membership_index = partition.progress().membership_index + 1;
+        partition.remove(DropReplica { begun: 0, membership_index, leader_term: 0 }).await.unwrap();
+    });
+    assert_eq!(removal.await, [""; 0]);
+
+    let refusal_and_stop = faults_after(async |partition, _| {
+        let body = SnapshotBody::Memory(Bytes::from_static(b"no snapshot"));
+        let call = codec::encode(&(Vote::new_committed(9, 2), SnapshotMeta::default())).unwrap();
+        partition.group().unwrap().install_snapshot(&call.into(), body).await.unwrap_err();
+        partition.propose(Bytes::from_static(b"x")).await.unwrap();
+        partition.stop().await;
+    });
+    assert_eq!(refusal_and_stop.await, [""; 0]);
 }

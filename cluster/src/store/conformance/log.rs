@@ -214,3 +214,19 @@ fn log_is_dropped_if_it_contradicts_the_rows() {
         }
     }
 }
+
+pub(crate) fn missing_chunk_is_damage_only_inside_the_log(fixture: TestEngine) {
+    let flusher = fixture.flusher();
+    let log = fixture.log(&flusher, 1);
+    wait_until_durable(append(&log, 0, 10));
+    // Without the flusher, the records stay, as they do for a read that is in progress.
+    flusher.close();
+    let chunks = [3, 8].map(|index| (crate::store::keys::chunk(1, index, 1), None));
+    fixture.engine.write(KeySpace::Log, chunks.into()).unwrap();
+    assert!(log.read_stored(3).is_err() && log.read_stored(8).is_err());
+
+    log.purge(LogPosition { term: 1, index: 3 });
+    log.truncate_after(Some(LogPosition { term: 1, index: 7 }));
+    drop(append(&log, 8, 10));
+    assert_eq!([3, 8].map(|index| log.read_stored(index).unwrap()), [None, None]);
+}

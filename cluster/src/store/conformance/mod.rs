@@ -97,6 +97,7 @@ on_both_engines! {
     truncation_keeps_earlier_entries
     truncation_and_append_in_one_round_keep_their_order
     purge_deletes_records_and_chunks
+    missing_chunk_is_damage_only_inside_the_log
     rows_of_any_size_are_read_back
     buffered_rows_hide_stored_rows
     write_buffer_is_bounded

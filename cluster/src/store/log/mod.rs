@@ -256,9 +256,21 @@ impl GroupLog {
         Ok(entries)
     }
 
-    fn read_stored(&self, index: u64) -> io::Result<Option<LogEntry>> {
-        let record = self.engine.get(KeySpace::Log, &keys::record(self.group, index))?;
-        record.map(|record| LogEntry::read(&*self.engine, self.group, index, record)).transpose()
+    pub(super) fn read_stored(&self, index: u64) -> io::Result<Option<LogEntry>> {
+        let read = || {
+            let record = self.engine.get(KeySpace::Log, &keys::record(self.group, index))?;
+            record
+                .map(|record| LogEntry::read(&*self.engine, self.group, index, record))
+                .transpose()
+        };
+        // A purge or a truncation can delete or replace the chunks of a record that was just read. That is no damage, and
+        // must not end the node.
+        read().or_else(|_| if self.is_stored(index) { read() } else { Ok(None) })
+    }
+
+    fn is_stored(&self, index: u64) -> bool {
+        let tail = self.tail.lock();
+        (tail.start()..tail.stored_end.load(Ordering::Acquire)).contains(&index)
     }
 
     /// True if all entries from index `from` on are in memory.
