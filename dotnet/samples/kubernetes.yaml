@@ -1,5 +1,6 @@
 # Runs the container of a Functions app, such as that of the samples isolated, python and node. The names and the limits
-# match deploy/keda/workers-external.yaml, which scales this Deployment. Change the image, and create two Secrets:
+# match deploy/keda/workers-external.yaml, which scales this Deployment. Change the image and WEBSITE_HOSTNAME, and create
+# two Secrets:
 #
 #   kubectl create secret generic orders-durahub \
 #     --from-literal=connection-string='Endpoint=http://durahub.durahub.svc.cluster.local:8080;TaskHub=orders'
@@ -10,6 +11,33 @@
 #
 # The host cannot add keys to this Secret. For an HTTP function NAME that needs a key, also add functions.NAME.default,
 # with the name in lower case.
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: orders-workers
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: orders-function-keys
+rules:
+  - apiGroups: [""]
+    resources: [secrets]
+    resourceNames: [orders-function-keys]
+    verbs: [get, watch]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: orders-function-keys
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: orders-function-keys
+subjects:
+  - kind: ServiceAccount
+    name: orders-workers
+---
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -24,8 +52,9 @@ spec:
       labels:
         app: orders-workers
     spec:
-      # Keep this above storageProvider.drainTimeout of host.json, which is 5 minutes by default. In Kubernetes, the
-      # Functions host may use all of this time even if it has no work.
+      serviceAccountName: orders-workers
+      # This time includes the preStop hook. Keep it above storageProvider.drainTimeout of host.json, which is 5 minutes by
+      # default.
       terminationGracePeriodSeconds: 330
       containers:
         - name: app
@@ -37,7 +66,45 @@ spec:
             httpGet:
               path: /
               port: http
+          lifecycle:
+            # After SIGTERM, the host ends within ten seconds, and longer activities would run again. So this hook first
+            # lets the running work end. It uses only Bash, because an image may lack curl.
+            preStop:
+              exec:
+                command:
+                  - /bin/bash
+                  - -c
+                  - |
+                    key=$(</etc/drain/master-key)
+
+                    # call METHOD PATH: prints the response of the host.
+                    call() {
+                      exec 3<>/dev/tcp/127.0.0.1/80 || return
+                      printf '%s %s HTTP/1.0\r\nHost: localhost\r\nContent-Length: 0\r\nx-functions-key: %s\r\n\r\n' \
+                        "$1" "$2" "$key" >&3
+                      cat <&3
+                    }
+
+                    drain() {
+                      response=$(call POST /admin/host/drain)
+                      if [[ $response != HTTP/1.?\ 2* ]]; then
+                        echo "The host does not drain, so its running activities may run again: $response" >&2
+                        exit 1
+                      fi
+                    }
+
+                    # A host that restarts its functions forgets the drain. The grace period limits this loop.
+                    drain
+                    while sleep 1; do
+                      case $(call GET /admin/host/drain/status) in
+                        *'"Completed"'*) exit 0 ;;
+                        *'"Disabled"'*) drain ;;
+                      esac
+                    done
           env:
+            # The name under which callers reach the app. The host builds its management URLs from it, with https.
+            - name: WEBSITE_HOSTNAME
+              value: orders.example.com
             - name: DurahubConnection
               valueFrom:
                 secretKeyRef:
@@ -53,11 +120,18 @@ spec:
             # All replicas read the same keys, so that each one accepts the management URLs of the others.
             - name: AzureWebJobsSecretStorageType
               value: kubernetes
+            # Without this name, the host would watch mounted keys in a loop that can use a whole core.
+            - name: AzureWebJobsKubernetesSecretName
+              value: secrets/orders-function-keys
           volumeMounts:
-            - name: function-keys
-              mountPath: /run/secrets/functions-keys
+            - name: drain
+              mountPath: /etc/drain
               readOnly: true
       volumes:
-        - name: function-keys
+        # Only the hook reads this file. Unlike a variable, it follows a change of the key.
+        - name: drain
           secret:
             secretName: orders-function-keys
+            items:
+              - key: host.master
+                path: master-key

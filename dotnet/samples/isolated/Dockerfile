@@ -16,7 +16,10 @@ FROM mcr.microsoft.com/azure-functions/dotnet-isolated:4-dotnet-isolated10.0
 ENV AzureWebJobsScriptRoot=/home/site/wwwroot \
     AzureWebJobsSecretStorageType=files \
     AzureFunctionsJobHost__Logging__Console__IsEnabled=true
+# Without a host name, each function with a durable client fails with "Webhooks are not configured".
+ENV WEBSITE_HOSTNAME=localhost:80
 WORKDIR /home/site/wwwroot
 COPY --from=build /app .
-# The start script of some base images does not pass SIGTERM on to the host, which then cannot finish its running work.
+# The start script of some base images does not pass SIGTERM on to the host, which then cannot hand back its work.
+# After SIGTERM, running work has ten seconds. ../kubernetes.yaml shows how to let longer work end.
 CMD ["/azure-functions-host/Microsoft.Azure.WebJobs.Script.WebHost"]

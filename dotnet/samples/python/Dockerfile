@@ -16,9 +16,12 @@ FROM mcr.microsoft.com/azure-functions/python:4-python3.12
 ENV AzureWebJobsScriptRoot=/home/site/wwwroot \
     AzureWebJobsSecretStorageType=files \
     AzureFunctionsJobHost__Logging__Console__IsEnabled=true
+# Without a host name, each function with a durable client fails with "Webhooks are not configured".
+ENV WEBSITE_HOSTNAME=localhost:80
 WORKDIR /home/site/wwwroot
 COPY requirements.txt .
 RUN pip install --no-cache-dir --requirement requirements.txt
 COPY --from=build /source .
-# The start script of some base images does not pass SIGTERM on to the host, which then cannot finish its running work.
+# The start script of some base images does not pass SIGTERM on to the host, which then cannot hand back its work.
+# After SIGTERM, running work has ten seconds. ../kubernetes.yaml shows how to let longer work end.
 CMD ["/azure-functions-host/Microsoft.Azure.WebJobs.Script.WebHost"]

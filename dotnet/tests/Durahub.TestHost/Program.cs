@@ -2,7 +2,11 @@
 //
 //   Durahub.TestHost --app in-process|isolated|python|node [--bridge:0 PROGRAM --bridge:1 FILE] [--SETTING VALUE]…
 //
-// It prints the address of its HTTP port, and stops gracefully when its standard input ends.
+// It prints the address of its HTTP port, and stops when its standard input ends. It has these rules of the Functions host:
+//
+// - Without a host name, the extension gets no webhook address. `--hostName` sets the name as an image does. The default is
+//   the host's own address, as with `func start`.
+// - A stop takes at most ten seconds. Only a drain before the stop lets longer work end.
 using System.Collections.Concurrent;
 using System.Diagnostics;
 using Durahub.DurableTask.AzureFunctions;
@@ -59,19 +63,19 @@ web.MapGet("/client", async () =>
 {
     Task call = host.Services.GetRequiredService<IJobHost>().CallAsync("Client");
     await call.ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
-    return call.Exception?.GetBaseException().Message.ReplaceLineEndings(" ") ?? App.ClientResult;
+    return call.Exception?.InnerException?.GetBaseException().Message.ReplaceLineEndings(" ") ?? App.ClientResult;
 });
 web.MapGet("/factory/{hub}/{id}", async (string hub, string id) =>
 {
     IDurableClient client = host.Services.GetRequiredService<IDurableClientFactory>().CreateClient(new DurableClientOptions { TaskHub = hub });
     return (await client.GetStatusAsync(id)).RuntimeStatus.ToString();
 });
+web.MapDrain(settings["masterKey"], () => host.Services);
 web.Map("/runtime/{**path}", ForwardToExtensionAsync);
 await web.StartAsync();
 string address = web.Urls.Single();
 
-// Without this variable, Node's library puts localhost:7071 into status URLs.
-Environment.SetEnvironmentVariable("WEBSITE_HOSTNAME", new Uri(address).Authority);
+Environment.SetEnvironmentVariable("WEBSITE_HOSTNAME", settings["hostName"] ?? new Uri(address).Authority);
 using Bridge? bridge = functions == typeof(BridgedApp) ? new Bridge(settings.GetSection("bridge").Get<string[]>()!) : null;
 BridgedApp.Bridge = bridge!;
 
@@ -83,7 +87,7 @@ host = new HostBuilder()
         new DurahubStartup().Configure(builder);
         builder.AddDurableTask();
 #pragma warning disable CS0618 // The Functions host still implements this interface.
-        builder.Services.AddSingleton<IWebHookProvider>(new WebHook(address));
+        builder.Services.AddSingleton<IWebHookProvider, WebHook>();
         builder.Services.AddSingleton<ITypeLocator>(new OnlyType(functions));
         if (settings.GetValue("typeNames", false))
         {
@@ -101,7 +105,15 @@ using (host)
     Console.WriteLine($"listening on {address}");
     await Console.OpenStandardInput().CopyToAsync(Stream.Null);
     host.Services.GetRequiredService<IHostApplicationLifetime>().StopApplication();
-    await host.StopAsync();
+    try
+    {
+        await host.StopAsync().WaitAsync(TimeSpan.FromSeconds(10));
+    }
+    catch (TimeoutException)
+    {
+        Console.WriteLine("the host has not stopped in time");
+        Environment.Exit(0);
+    }
 }
 
 async Task ForwardToExtensionAsync(HttpContext http)
@@ -126,9 +138,12 @@ async Task ForwardToExtensionAsync(HttpContext http)
     await response.Content.CopyToAsync(http.Response.Body);
 }
 
-internal sealed class WebHook(string address) : IWebHookProvider
+internal sealed class WebHook : IWebHookProvider
 {
-    public Uri GetUrl(IExtensionConfigProvider extension) => new(address + "/runtime/webhooks/durabletask?code=key");
+    public Uri? GetUrl(IExtensionConfigProvider extension) =>
+        Environment.GetEnvironmentVariable("WEBSITE_HOSTNAME") is { Length: > 0 } name
+            ? new($"http://{name}/runtime/webhooks/durabletask?code=key")
+            : null;
 }
 
 internal sealed class OnlyType(Type functions) : ITypeLocator

@@ -5,10 +5,11 @@ public sealed class FaultTests
 {
     /// <summary>Azure-Samples/Durable-Task-Scheduler#331 and #388</summary>
     [Fact]
-    public async Task A_stopping_host_finishes_its_activity_and_a_killed_one_leaves_no_lock()
+    public async Task A_host_with_the_preStop_hook_finishes_its_activity_and_a_killed_one_leaves_no_lock()
     {
         using Node node = await Node.StartAsync();
-        Task<FunctionsHost> StartHostAsync() => FunctionsHost.StartAsync("in-process", node.ConnectionString(), $"folder={node.Folder}");
+        Task<FunctionsHost> StartHostAsync() =>
+            FunctionsHost.StartAsync("in-process", node.ConnectionString(), $"folder={node.Folder}", "masterKey=a%s+/key");
         int Runs(string key) => FunctionsHost.Runs(node.Folder).Count(it => it == key);
         (string activity, string batch) = (Path.Combine(node.Folder, "long"), Path.Combine(node.Folder, "locked"));
         await Task.WhenAll(File.WriteAllTextAsync(activity, ""), File.WriteAllTextAsync(batch, ""));
@@ -16,8 +17,10 @@ public sealed class FaultTests
         using FunctionsHost stopping = await StartHostAsync();
         await stopping.BeginAsync("work", "long");
         await Wait.UntilAsync(() => Runs("long") == 1);
-        Task stop = stopping.StopAsync();
+        using Child hook = Samples.StartHook(stopping, node.Folder, "a%s+/key");
+        Task<int> drain = hook.ExitCodeAsync();
         await stopping.Process.LineAsync("The worker stops");
+        await stopping.Process.LineAsync("the drain is InProgress");
 
         using FunctionsHost killed = await StartHostAsync();
         await killed.BeginAsync("locked-work", "locked");
@@ -31,9 +34,10 @@ public sealed class FaultTests
         Assert.Equal("Completed", (await heir.EndAsync("next")).Status);
         Assert.Equal(2, int.Parse($"{(await heir.GetAsync("entities/Counter/locked")).Body}", provider: null));
 
-        Assert.False(stop.IsCompleted);
+        Assert.False(drain.IsCompleted);
         File.Delete(activity);
-        await stop;
+        Assert.True(await drain == 0, hook.Log);
+        await stopping.StopAsync();
         Assert.Equal(("long", 1), ((string?)(await heir.EndAsync("long")).Output, Runs("long")));
     }
 }
