@@ -1,4 +1,4 @@
-//! A log that cannot be written or is not read must not stop the server.
+//! A log that cannot be written or is not read must not stop the server. A normal stop logs no error.
 
 use std::fs::File;
 use std::process::Stdio;
@@ -95,4 +95,12 @@ async fn unread_log_delays_neither_calls_nor_the_stop() {
     within("the end of the log is read", log.read_to_end(&mut unread)).await.unwrap();
     // The server writes a log line completely or not at all.
     assert!(unread.len() > 60 << 10, "the pipe was full");
+}
+
+#[tokio::test]
+async fn normal_stop_logs_no_error() {
+    let mut server = TestServer::start().await;
+    assert!(server.terminate().await.success());
+    let log = server.log();
+    assert!(log.contains("the node has stopped") && !log.contains(r#""level":"ERROR""#), "{log}");
 }

@@ -511,7 +511,10 @@ fn report_failure(
 ) -> impl Future<Output = ()> + use<> {
     let (fault, is_node_stopping) = (context.fault.clone(), Arc::clone(&context.is_node_stopping));
     async move {
-        // A stopped group answers each request with the reason of its stop.
+        if raft.metrics().borrow_watched().running_state == Err(Fatal::Stopped) {
+            return;
+        }
+        // Unlike the metrics, a request also reveals a panic. But openraft logs an error for it, even after a normal stop.
         match raft.with_raft_state(|_| ()).await {
             Ok(()) | Err(Fatal::Stopped) => {}
             Err(_) if is_node_stopping.load(Ordering::Acquire) => {}
