@@ -35,6 +35,12 @@ pub(crate) async fn run_copies(dispatcher: Arc<Dispatcher>, peers: PeerClient) {
     }
 }
 
+/// Sends what a stopping node has learned since its last copy. Without the run time of its name, an activity in doubt would
+/// wait for its whole lease.
+pub(super) fn send_last_copies(dispatcher: &Dispatcher) {
+    send_copies(dispatcher, &mut BTreeSet::new());
+}
+
 /// `copied` contains the partitions whose last copy had leases. Returns the number of leases.
 fn send_copies(dispatcher: &Dispatcher, copied: &mut BTreeSet<GroupId>) -> usize {
     let (now, mut leases, mut times) = (dispatcher.clock.now(), Vec::new(), Vec::new());

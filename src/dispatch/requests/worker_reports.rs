@@ -16,6 +16,7 @@ use durahub_proto::wire;
 use futures::future::join_all;
 use prost::Message as _;
 
+use crate::dispatch::lease_copies::send_last_copies;
 use crate::dispatch::queue::{WorkKey, WorkKind};
 use crate::dispatch::requests::client::LeaderClient;
 use crate::dispatch::requests::request::encoded;
@@ -88,6 +89,7 @@ impl LeaderClient {
 
     /// Tells the other nodes that the stop of this node loses no result. Call it after the last call of a client.
     pub(crate) async fn announce_stop(&self) {
+        send_last_copies(&self.service.dispatcher);
         let members = self.peers.members().borrow().clone();
         let about = || About::StoppingNode(self.peers.node());
         let requests = join_all(members.into_iter().map(|node| self.ask(node, 0, about())));
