@@ -16,10 +16,13 @@
 //! - [`history`]: streams the history of an orchestration;
 //! - [`restart`]: restarts ended orchestrations;
 //! - [`repair`]: rewinds and resets orchestrations, and changes single steps;
+//! - [`repair_advice`]: says why a repair is refused, and what its user should know;
 //! - [`purge`]: deletes ended instances;
+//! - [`retention`]: explains why retention keeps an ended child;
 //! - [`force_terminate`]: terminates running orchestrations without a worker;
 //! - [`entities`]: signals, reads, lists and deletes entities;
 //! - [`entity_locks`]: lists locked entities;
+//! - [`lock_owners`]: hides the lock owners that have ended;
 //! - [`hubs`]: creates, deletes and lists task hubs, changes their settings, and counts their work items;
 //! - [`limits`]: shows and changes the limits of a task hub;
 //! - [`schedules`]: creates, shows and controls the schedules that the server runs;

@@ -74,7 +74,7 @@ const EVENT_INTERVAL: u32 = 300;
     long_about = "A self-hosted, Raft-replicated scheduler for durable orchestrations: the server behind the \
         Durable Task SDKs.\n\nWithout a command, durahub runs a node. The default settings are for a single node \
         that stores its data on disk, accepts connections from this machine only, and has the task hub \"default\". \
-        Every setting is a flag, a DURAHUB_* variable and a key of the TOML file; the first of these wins. \
+        You can give a setting as a flag, as a DURAHUB_* variable if it has one, or as a key of the TOML file; the first of these wins. \
         `durahub serve --help` lists all settings.",
     override_usage = "durahub [OPTIONS | COMMAND]",
     args_conflicts_with_subcommands = true,

@@ -211,7 +211,7 @@ impl Config {
     #[must_use]
     pub fn to_toml(&self) -> String {
         let mut text = String::from(
-            "# Durahub configuration. Every key is also a flag and a variable. This file contains lists as [\"a\", \"b\"];\n\
+            "# Durahub configuration. Every key is also a flag, and most are variables. This file contains lists as [\"a\", \"b\"];\n\
              # flags and variables separate the items with commas.\n",
         );
         let mut table = String::new();

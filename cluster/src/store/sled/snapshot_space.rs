@@ -1,7 +1,7 @@
 //! The disk space for a received snapshot.
 //!
 //! The reserve holds a copy of the largest shard, so it also holds the compressed file of any snapshot. The new rows take the
-//! place of the old ones. So a node can install each snapshot of a leader with an equal disk.
+//! place of the old ones. Their size is an upper estimate, so a node can refuse a snapshot of a full leader with an equal disk.
 
 use std::io;
 use std::ops::ControlFlow;

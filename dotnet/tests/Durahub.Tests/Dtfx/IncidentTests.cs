@@ -118,7 +118,7 @@ public sealed class IncidentTests : IAsyncLifetime
         await Wait.UntilAsync(() => logs.Count("Connected to") == 2);
         wire.Cut();
 
-        // The server frees the items of a lost worker after five seconds.
+        // The server frees the items of a lost worker after three seconds.
         await other.RunAsync("Later", flow => flow.Context.CreateTimer(flow.Context.CurrentUtcDateTime.AddSeconds(6), 0));
         Assert.False(stop.IsCompleted);
         await FinishAsync(other);
