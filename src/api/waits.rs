@@ -87,6 +87,7 @@ impl<'a> Watch<'a> {
             }
         };
         let Some(registration) = &mut self.registration else { return Ok(()) };
+        tracing::debug!(instance = %at.instance, "a call waits");
         let is_notified = tokio::select! {
             () = registration.notified() => true,
             () = without_notification => false,

@@ -16,6 +16,7 @@ use durahub_proto::peer::{Lease, RunTimes, TakeOver, WorkerProgress, gateway_ite
 
 use crate::dispatch::dispatcher::Dispatcher;
 use crate::dispatch::lease_transfer::encode_lease;
+use crate::dispatch::queue::token::CompletionToken;
 use crate::dispatch::queue::{HubQueue, Progress};
 
 const COPY_INTERVAL: Duration = Duration::from_millis(250);
@@ -98,8 +99,14 @@ pub(super) fn receive_copy(
     TakeOver { partition, term, leases }: TakeOver,
 ) {
     if let Some(partition) = dispatcher.partitions.find(GroupId(partition)) {
+        tracing::trace!(instances = ?instances_of(&leases), "received a copy of leases");
         dispatcher.terms.store_copied_leases(partition, term, leases);
     }
+}
+
+fn instances_of(leases: &[Lease]) -> Vec<String> {
+    let tokens = leases.iter().filter_map(|lease| CompletionToken::from_text(&lease.token));
+    tokens.filter_map(|token| Some(token.work?.key().instance().to_string())).collect()
 }
 
 pub(super) fn receive_run_times(dispatcher: &Dispatcher, RunTimes { times, progress }: RunTimes) {

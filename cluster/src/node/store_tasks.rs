@@ -77,6 +77,7 @@ impl StoreTasks {
             self.may_compact_all.store(is_requested, Ordering::Relaxed);
             if is_short && shortened.elapsed() >= SHORT_LOG_TIME {
                 self.shorten_logs().await;
+                tracing::debug!("shortened the logs to free disk space");
                 shortened = Instant::now();
             }
         }
@@ -99,6 +100,9 @@ impl StoreTasks {
                 (false, false) => Urgency::Busy,
             };
             if self.with_space(move |space| space.compact(urgency)).await != Some(true) {
+                if urgency == Urgency::Short {
+                    tracing::debug!("no compaction can free disk space");
+                }
                 sleep(CHECK_PAUSE).await;
             }
         }

@@ -252,6 +252,7 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
 
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
         self.log.purge(position(&upto));
+        tracing::debug!(partition = self.group, index = upto.index(), "purged the log");
         Ok(())
     }
 }

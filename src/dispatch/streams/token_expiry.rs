@@ -64,6 +64,7 @@ impl TokenWatch {
             let (now, time_limit) = (Instant::now(), self.time_limit());
             let (began, next_probe) = self.expiry.get_or_insert_with(|| {
                 gateway.update_credit(*id, *hub, &WorkKind::ALL, |pool, _| pool.revoke_all());
+                tracing::debug!("a worker stream gets no new items, because its token has expired");
                 (now, now + CHECK_INTERVAL)
             });
             // Each unfinished item uses credit.
