@@ -32,7 +32,7 @@ const MAX_SPLIT_VOTES: u64 = 4;
 /// A leader survives a pause of this length.
 const SHORT_PAUSE: Millis = 500;
 /// Longer than the controller needs for its moves of leaders.
-const QUIET_TIME: Duration = Duration::from_secs(10);
+pub(crate) const QUIET_TIME: Duration = Duration::from_secs(10);
 
 /// Waits until `check` succeeds. The error contains the last error of `check`.
 pub(crate) async fn eventually(
@@ -54,7 +54,7 @@ pub(crate) fn groups() -> impl Iterator<Item = GroupId> {
 }
 
 /// The progress of all running replicas of a group, by node.
-fn replicas(group: GroupId) -> BTreeMap<u64, Progress> {
+pub(crate) fn replicas(group: GroupId) -> BTreeMap<u64, Progress> {
     let replica = |machine: &Machine| {
         let partition = machine.node()?.cluster.group(group).clone();
         partition.has_replica().then(|| (machine.id, partition.progress()))

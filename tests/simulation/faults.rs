@@ -183,7 +183,7 @@ fn cut(from: u64, to: u64, until: Millis) {
 }
 
 /// Separates some machines from all others. Clients still reach both sides.
-fn split(side: &[u64], until: Millis) {
+pub(crate) fn split(side: &[u64], until: Millis) {
     for other in machines().iter().filter(|other| !side.contains(&other.id)) {
         for &id in side {
             cut(id, other.id, until);

@@ -277,7 +277,7 @@ fn run_turn(turn: wire::OrchestratorRequest) -> wire::OrchestratorResponse {
 }
 
 /// Appends the name of each operation to the state. The operation `large` makes the state too large.
-fn run_batch(batch: &wire::EntityRequest) -> wire::EntityBatchResult {
+pub(crate) fn run_batch(batch: &wire::EntityRequest) -> wire::EntityBatchResult {
     let mut state = batch.entity_state.clone().map(String::from).unwrap_or_default();
     for event in &batch.operation_requests {
         let EventType::EntityOperationSignaled(signal) = event_type(event) else { unreachable!() };

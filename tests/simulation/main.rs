@@ -6,10 +6,12 @@
 //! ```
 //!
 //! The first command repeats one seed, and the second one runs the seeds 0 to 4999. `DURAHUB_LOG=info` prints the
-//! faults and the logs of one seed. `DURAHUB_MISTAKE` turns on a known mistake.
+//! faults and the logs of one seed. `DURAHUB_MISTAKE` turns on a known mistake, and `DURAHUB_TIME_BOUNDS=1`
+//! selects the other scenario.
 //! docs/internals/simulation.md says which code runs and which code is replaced.
 //!
 //! - [`scenario`]: the course of a run; [`faults`], [`load`] and [`checks`] are its parts;
+//! - [`time_bounds`]: the course of a run that measures how long calls and timers take;
 //! - [`limited_work`], [`live_worker`], [`restore`]: further parts of some runs;
 //! - [`world`], [`process`], [`machine`]: simulated time, processes and their supervisors;
 //! - [`disk`], [`network`], [`peers`], [`clients`]: the simulated disk and connections;
@@ -34,19 +36,21 @@ mod peers;
 mod process;
 mod restore;
 mod scenario;
+mod time_bounds;
 mod world;
 
 use std::env;
 use std::ops::Range;
 use std::process::Command;
 use std::sync::OnceLock;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use durahub_cluster::testing::Mistake;
 use parking_lot::Mutex;
+use world::Scenario;
 
-/// Without `DURAHUB_SEEDS`, the test begins new seeds for this time.
-const DEFAULT_TIME: Duration = Duration::from_secs(60);
+/// The seeds without `DURAHUB_SEEDS`.
+const DEFAULT_SEEDS: Range<u64> = 0..30;
 /// The simulation must find each known mistake within these seeds.
 const SEEDS_PER_MISTAKE: Range<u64> = 0..500;
 /// A seed that needs more real time is in an endless loop.
@@ -63,22 +67,35 @@ fn one_seed() {
             .unwrap_or_else(|| panic!("DURAHUB_MISTAKE must be one of {:?}", Mistake::ALL))
             .turn_on();
     }
+    let scenario = match env::var_os("DURAHUB_TIME_BOUNDS") {
+        Some(_) => Scenario::TimeBounds,
+        None => Scenario::RandomFaults,
+    };
     let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
     let (path, (finished, result)) = (folder.path().to_owned(), std::sync::mpsc::channel());
     logs::install(env::var("DURAHUB_LOG").ok());
     seeded_random::set_seed(seed);
     let thread = std::thread::Builder::new().stack_size(64 << 20);
-    thread.spawn(move || finished.send(world::run(seed, path))).unwrap();
+    thread.spawn(move || finished.send(world::run(scenario, seed, path))).unwrap();
     match result.recv_timeout(SEED_TIMEOUT).expect("the simulation ends") {
         Ok(fingerprint) => println!("fingerprint {fingerprint:016x}"),
         Err(violations) => panic!("violations:\n{}", violations.join("\n")),
     }
 }
 
-/// Runs a seed in a new process. Returns its fingerprint, or its violations and the command that repeats it.
-fn run_seed(seed: u64, mistake: Option<Mistake>) -> Result<String, String> {
+/// A run that has not passed.
+#[derive(Debug)]
+struct Failure {
+    /// False if the process has crashed or run out of time, so that no check has given a result.
+    is_violation: bool,
+    /// What has happened, and the command that repeats it.
+    text: String,
+}
+
+/// Runs a seed in a new process, optionally with one more variable. Returns its fingerprint.
+fn run_seed(seed: u64, variable: Option<(&str, String)>) -> Result<String, Failure> {
     let mut variables = vec![("DURAHUB_SEED", seed.to_string())];
-    variables.extend(mistake.map(|mistake| ("DURAHUB_MISTAKE", format!("{mistake:?}"))));
+    variables.extend(variable);
     let mut command = Command::new(env::current_exe().unwrap());
     command.args(["one_seed", "--exact", "--ignored", "--nocapture"]).envs(variables.clone());
     let output = command.env("RUST_BACKTRACE", "0").output().unwrap();
@@ -87,14 +104,16 @@ fn run_seed(seed: u64, mistake: Option<Mistake>) -> Result<String, String> {
     if let Some((_, fingerprint)) = stdout.split_once("fingerprint ") {
         return Ok(fingerprint[..16].to_owned());
     }
-    let violations = stderr.split_once("violations:\n").map(|(_, it)| it).unwrap_or(&stderr);
+    let violations = stderr.split_once("violations:\n").map(|(_, it)| it);
+    let reason = violations.unwrap_or(&stderr);
     let variables: String =
         variables.iter().map(|(name, value)| format!("{name}={value} ")).collect();
     let profile = if cfg!(debug_assertions) { "" } else { " --profile simulation" };
-    Err(format!(
-        "seed {seed} fails {violations}Repeat it with:\n  {variables}DURAHUB_LOG=info cargo test -p durahub-simulation{profile} \
+    let text = format!(
+        "seed {seed} fails {reason}Repeat it with:\n  {variables}DURAHUB_LOG=info cargo test -p durahub-simulation{profile} \
          --test simulation one_seed -- --ignored --nocapture\n"
-    ))
+    );
+    Err(Failure { is_violation: violations.is_some(), text })
 }
 
 /// Calls `work` for each item, on all processor cores.
@@ -107,25 +126,32 @@ fn on_all_cores<T>(items: impl Iterator<Item = T> + Send, work: impl Fn(T) + Syn
     });
 }
 
+fn expect_all_to_pass(seeds: Range<u64>, variable: Option<(&str, String)>) {
+    let failed = Mutex::new(Vec::new());
+    on_all_cores(seeds.clone(), |seed| {
+        if let Err(failure) = run_seed(seed, variable.clone()) {
+            println!("{}", failure.text);
+            failed.lock().push(seed);
+        }
+    });
+    let failed = failed.into_inner();
+    assert!(failed.is_empty(), "of the seeds {seeds:?}, {failed:?} have failed");
+}
+
 /// `DURAHUB_SEEDS` is a number of seeds, or a range such as `5000..6000`.
 #[test]
 fn random_faults_violate_no_invariant() {
-    let range = env::var("DURAHUB_SEEDS").ok().map(|text| {
+    let seeds = env::var("DURAHUB_SEEDS").map_or(DEFAULT_SEEDS, |text| {
         let (first, end) = text.split_once("..").unwrap_or(("0", &text));
         first.parse().expect("a number")..end.parse().expect("a number")
     });
-    let (deadline, results) =
-        (range.is_none().then(|| Instant::now() + DEFAULT_TIME), Mutex::new(Vec::new()));
-    let seeds =
-        range.unwrap_or(0..u64::MAX).take_while(|_| deadline.is_none_or(|it| Instant::now() < it));
-    on_all_cores(seeds, |seed| {
-        let result = run_seed(seed, None).inspect_err(|failure| println!("{failure}"));
-        results.lock().push(result);
-    });
-    let results = results.into_inner();
-    let (seeds, failed) = (results.len(), results.iter().filter(|it| it.is_err()).count());
-    println!("{failed} of {seeds} seeds have failed");
-    assert_eq!(failed, 0);
+    expect_all_to_pass(seeds, None);
+}
+
+/// R2.5, R2.34, R2.36, R5.16, R7.3. The three seeds have one, three and five nodes.
+#[test]
+fn calls_and_timers_keep_their_time_bounds() {
+    expect_all_to_pass(0..3, Some(("DURAHUB_TIME_BOUNDS", "1".into())));
 }
 
 #[test]
@@ -157,9 +183,10 @@ fn stored_seed(mistake: Mistake) -> u64 {
     }
 }
 
-/// Whether a seed fails because of a mistake.
+/// Whether a check of a seed fails because of a mistake.
 fn finds(seed: u64, mistake: Mistake) -> bool {
-    let is_found = run_seed(seed, Some(mistake)).is_err();
+    let result = run_seed(seed, Some(("DURAHUB_MISTAKE", format!("{mistake:?}"))));
+    let is_found = result.is_err_and(|failure| failure.is_violation);
     if is_found {
         run_seed(seed, None).expect("the seed passes without the mistake");
     }

@@ -22,7 +22,7 @@ use tokio::time::{self, Instant};
 use tonic::service::Routes;
 
 use crate::machine::Machine;
-use crate::world::{EPOCH, Millis, between, now};
+use crate::world::{EPOCH, Millis, between, now, world};
 
 /// A process spins if it reads the same uptime this often.
 const SPIN_LIMIT: u32 = 1000;
@@ -89,7 +89,8 @@ impl Process {
         // This interval changes the order in which tasks run that other processes have woken.
         builder.enable_time().start_paused(true).global_queue_interval(between(1..32) as u32);
         let runtime = builder.build().unwrap();
-        let speed = if machine.is_some() { between(980..1021) } else { 1000 };
+        let drift = world().layout.clock_drift;
+        let speed = if machine.is_some() { between(1000 - drift..1001 + drift) } else { 1000 };
         let entered = runtime.enter();
         let process = Arc::new(Process {
             id,

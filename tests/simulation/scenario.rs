@@ -36,6 +36,8 @@ pub(crate) struct Layout {
     pub(crate) lease: Duration,
     /// The longest delay of a packet without a fault.
     pub(crate) longest_delay: Millis,
+    /// The clock of a node is at most this many thousandths too fast or too slow.
+    pub(crate) clock_drift: u64,
     /// Each run has only some kinds of faults, so that each kind is frequent in some runs.
     faults: Vec<Fault>,
     pub(crate) faults_end: Millis,
@@ -51,9 +53,25 @@ impl Layout {
             snapshot_every: random.choice([10, 40, 50_000]).unwrap(),
             lease: Duration::from_secs(random.choice([1, 300]).unwrap()),
             longest_delay: random.choice([1, 3, 10]).unwrap(),
+            clock_drift: 20,
             faults: random.choose_multiple(Fault::ALL, kinds),
             faults_end: random.u64(4000..14_000),
             longest_pause_between_faults: random.choice([400, 1200, 2400]).unwrap(),
+        }
+    }
+
+    /// A fast network, and exact clocks.
+    pub(crate) fn without_faults(nodes: u64) -> Layout {
+        Layout {
+            nodes,
+            partitions: 3,
+            snapshot_every: 50_000,
+            lease: Duration::from_secs(300),
+            longest_delay: 3,
+            clock_drift: 0,
+            faults: Vec::new(),
+            faults_end: 0,
+            longest_pause_between_faults: 0,
         }
     }
 }

@@ -10,12 +10,14 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use futures::FutureExt as _;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::machine::Machine;
 use crate::network::Network;
 use crate::process::{Process, RunningProcess};
 use crate::scenario::{self, Layout};
+use crate::time_bounds;
 
 /// Simulated milliseconds since the beginning of the run.
 pub(crate) type Millis = u64;
@@ -26,6 +28,12 @@ pub(crate) const EPOCH: i64 = 1_800_000_000_000_000_000;
 pub(crate) const CLIENTS: u64 = 0;
 /// Length of a step while no packet is on its way.
 const LONGEST_STEP: Millis = 10;
+
+#[derive(Clone, Copy)]
+pub(crate) enum Scenario {
+    RandomFaults,
+    TimeBounds,
+}
 
 /// Everything that outlives a process. A program runs only one seed, so the world is a global value.
 pub(crate) struct World {
@@ -84,9 +92,12 @@ pub(crate) fn machines() -> Vec<Arc<Machine>> {
 }
 
 /// Runs one seed. Returns its fingerprint, or its violations.
-pub(crate) fn run(seed: u64, folder: PathBuf) -> Result<u64, Vec<String>> {
+pub(crate) fn run(scenario: Scenario, seed: u64, folder: PathBuf) -> Result<u64, Vec<String>> {
     let mut random = fastrand::Rng::with_seed(seed);
-    let layout = Layout::choose(&mut random);
+    let layout = match scenario {
+        Scenario::RandomFaults => Layout::choose(&mut random),
+        Scenario::TimeBounds => Layout::without_faults([1, 3, 5][seed as usize % 3]),
+    };
     let world = WORLD.get_or_init(|| World {
         partitions: AtomicU32::new(layout.partitions),
         layout,
@@ -99,7 +110,10 @@ pub(crate) fn run(seed: u64, folder: PathBuf) -> Result<u64, Vec<String>> {
         violations: Mutex::default(),
     });
     let mut clients = Process::start(CLIENTS, None);
-    let scenario = scenario::run(Arc::clone(&clients.process));
+    let scenario = match scenario {
+        Scenario::RandomFaults => scenario::run(Arc::clone(&clients.process)).boxed_local(),
+        Scenario::TimeBounds => time_bounds::run(Arc::clone(&clients.process)).boxed_local(),
+    };
     let scenario = clients.local_tasks.insert(Default::default()).spawn_local(scenario);
     let mut processes = vec![clients];
     while !scenario.is_finished() && world.violations.lock().is_empty() {
