@@ -134,6 +134,23 @@ impl TestServer {
         until(format!("the log contains {text:?}"), async || self.log().contains(text)).await;
     }
 
+    /// The lines with this message in the logs of all processes so far.
+    pub fn log_lines(&self, message: &str) -> Vec<serde_json::Value> {
+        let logs = self.logs();
+        let lines = logs.lines().filter(|line| line.contains(message));
+        // The last line can be incomplete.
+        lines.filter_map(|line| serde_json::from_str(line).ok()).collect()
+    }
+
+    /// Moves the clock of a server with `--ephemeral`, for example by `5m`. So a test lets a lease or a grace period end
+    /// at a moment of its choice.
+    pub fn advance_time(&self, time: &str) {
+        let mut command = Command::new(crate::binary());
+        command.args(["time", "advance", time, "--endpoint", &self.addresses.grpc.to_string()]);
+        let ended = crate::wait::output(&mut command);
+        assert!(ended.status.success(), "{}", String::from_utf8_lossy(&ended.stderr));
+    }
+
     /// The logs of all processes so far.
     pub fn logs(&self) -> String {
         let path = |start| self.folder.path().join(format!("server-{start}.log"));

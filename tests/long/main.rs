@@ -14,4 +14,6 @@ mod debug_file;
 mod full_disk;
 mod power_failure;
 #[cfg(target_os = "linux")]
+mod preload;
+#[cfg(target_os = "linux")]
 mod start_memory;

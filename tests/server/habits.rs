@@ -490,10 +490,37 @@ async fn python_worker_reuses_ids_in_retries() {
     worker.stop().await;
 }
 
-/// R3.61, R3.64, R8.2: a stopping worker abandons the items in its queue. The next worker gets them, and the items
-/// that the first one never received.
+/// R3.61, R3.64, R8.2: a stopping worker abandons the items in its queue. The next worker gets them without a grace period.
 #[tokio::test]
 async fn python_worker_abandons_its_queue_when_it_stops() {
+    let server = TestServer::start_with_args(&["--redelivery-grace=1h"]).await;
+    let client = server.client();
+    let mut only_turns =
+        Worker::connect(&client, WorkerOptions::default().serving(&["Wide"], &[])).await;
+    client.start("wide", "Wide", "").await;
+    let turn = only_turns.next_turn().await;
+    only_turns.complete_turn(&turn, fan_out(1, 10)(&turn.history)).await;
+    let ids = start(&client, "One", 5).await;
+
+    let program = echoing().orchestrator("One", fan_out(1, 1));
+    python::run(&program, &client, 100).stop_with_queue(15).await;
+    for (kind, count) in [("turn", 5.0), ("activity", 10.0)] {
+        let labels = format!(r#"hub="default",kind="{kind}",reason="abandoned""#);
+        let series = format!("durahub_work_items_returned_total{{{labels}}}");
+        assert_eq!(server.metric(&series).await, count, "{series}");
+    }
+
+    let _next = program.run(&client, WorkerOptions::default().serving(&["One"], &["Echo"]));
+    for id in &ids {
+        assert_eq!(client.output(id).await, "1");
+    }
+    let results = r#"durahub_actions_total{hub="default",kind="activity"}"#;
+    until("all activities have run", async || server.metric(results).await == 15.0).await;
+}
+
+/// R3.60: a worker stops under load. The next worker also gets the items that the first one never received.
+#[tokio::test]
+async fn python_worker_that_stops_under_load_loses_no_item() {
     let server = TestServer::start_with_args(&["--redelivery-grace", "1s"]).await;
     let client = server.client();
     let program = Program::new()

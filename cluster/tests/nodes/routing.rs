@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::support::tcp_cluster::TcpCluster;
 use crate::support::{Counters, number, propose};
@@ -56,36 +56,37 @@ async fn queries_through_every_node_are_linearizable() {
     cluster.stop().await;
 }
 
-/// Proposes commands through one node until `stop` is true. Returns the number of acknowledged commands, and writes the
-/// longest response time to `slowest`.
-async fn count(group: Partition<Counters>, stop: Arc<AtomicBool>, slowest: Arc<AtomicU64>) -> u64 {
-    let mut done = 0;
+/// Proposes commands through one node until `stop` is true, and counts the acknowledged ones.
+async fn count(group: Partition<Counters>, stop: Arc<AtomicBool>, acknowledged: Arc<AtomicU64>) {
     while !stop.load(Ordering::SeqCst) {
-        let begun = Instant::now();
-        group.propose(Bytes::from_static(b"add n 1")).await.unwrap();
-        slowest.fetch_max(begun.elapsed().as_millis() as u64, Ordering::SeqCst);
-        done += 1;
+        propose(&group, "add n 1").await;
+        acknowledged.fetch_add(1, Ordering::SeqCst);
     }
-    done
 }
 
+/// The simulation checks how long such calls may take.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn every_call_is_applied_exactly_once_while_leaders_change() {
     let cluster = TcpCluster::start(false, |_| {}).await;
-    let (stop, slowest) = (Arc::new(AtomicBool::new(false)), Arc::<AtomicU64>::default());
+    let stop = Arc::new(AtomicBool::new(false));
+    let acknowledged = Arc::<AtomicU64>::default();
     let counting: Vec<_> = (1..=3)
         .flat_map(|id| [id; 4])
         .map(|id| {
             let group = cluster.group(id, P1).clone();
-            tokio::spawn(count(group, Arc::clone(&stop), Arc::clone(&slowest)))
+            tokio::spawn(count(group, Arc::clone(&stop), Arc::clone(&acknowledged)))
         })
         .collect();
+    let more_calls = async |count| {
+        let goal = acknowledged.load(Ordering::SeqCst) + count;
+        until("more calls succeed", async || acknowledged.load(Ordering::SeqCst) >= goal).await;
+    };
     for _ in 0..3 {
-        tokio::time::sleep(Duration::from_millis(700)).await;
+        more_calls(200).await;
         let leader = cluster.leader(P1, None).await;
         let next = leader % 3 + 1;
         let _ = cluster.group(leader, P1).transfer_leader(next).await;
-        tokio::time::sleep(Duration::from_millis(700)).await;
+        more_calls(200).await;
         // The other nodes lose their connections to the leader while calls are in progress. These nodes do not know
         // whether the leader has applied the commands.
         let leader = cluster.leader(P1, None).await;
@@ -97,22 +98,19 @@ async fn every_call_is_applied_exactly_once_while_leaders_change() {
             cluster.cut(other, leader, false);
         }
     }
+    more_calls(200).await;
     // Finally, the test isolates the leader for longer than an election takes.
     let leader = cluster.leader(P1, None).await;
     cluster.isolate(leader, true);
     cluster.leader(P1, Some(leader)).await;
-    tokio::time::sleep(Duration::from_secs(1)).await;
+    more_calls(20).await;
     cluster.isolate(leader, false);
-    tokio::time::sleep(Duration::from_secs(2)).await;
+    more_calls(200).await;
     stop.store(true, Ordering::SeqCst);
-    let mut acknowledged = 0;
     for task in counting {
-        acknowledged += task.await.unwrap();
+        task.await.unwrap();
     }
-    assert!(acknowledged > 500, "{acknowledged} calls");
-    assert_eq!(number(cluster.group(1, P1), "n").await, acknowledged);
-    let slowest = slowest.load(Ordering::SeqCst);
-    assert!(slowest < 10_000, "the slowest call took {slowest} ms");
+    assert_eq!(number(cluster.group(1, P1), "n").await, acknowledged.load(Ordering::SeqCst));
     cluster.stop().await;
 }
 
@@ -264,15 +262,15 @@ async fn minority_refuses_writes_and_reads() {
     for id in [2, 3] {
         cluster.isolate(id, true);
     }
+    // A leader answers reads until its lease ends. A busy machine does not prolong the lease.
     tokio::time::sleep(Duration::from_secs(4)).await;
-    for id in 1..=3 {
-        let begun = Instant::now();
+    let refuses = async |id| {
         let write = cluster.group(id, P1).propose(Bytes::from_static(b"add n 1")).await;
         assert!(matches!(write, Err(Error::NotLeader { .. } | Error::Unavailable(_))), "{write:?}");
         let read = cluster.group(id, P1).read(|_| ()).await;
         assert!(matches!(read, Err(Error::NotLeader { .. } | Error::Unavailable(_))), "{read:?}");
-        assert!(begun.elapsed() < Duration::from_secs(20), "{:?}", begun.elapsed());
-    }
+    };
+    within("all nodes refuse", futures::future::join_all((1..=3).map(refuses))).await;
     cluster.stop().await;
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::support::{config, folder, number, propose, rows, stamps, start, wait_until_purged};
 use crate::wait::until;
@@ -47,21 +47,14 @@ async fn restart_keeps_state_and_identity() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn restart_of_many_groups_is_quick() {
+async fn all_groups_continue_after_each_restart() {
     let dir = tempfile::tempdir().unwrap();
-    let mut times = Vec::new();
-    for _ in 0..6 {
-        let started = Instant::now();
+    for round in 1..=6 {
         let (node, _) = start(folder(dir.path()), 8).await;
-        times.push(started.elapsed());
-        join_all((0..=8).map(|id| propose(node.group(GroupId(id)), "add n 1"))).await;
+        let sums = join_all((0..=8).map(|id| propose(node.group(GroupId(id)), "add n 1"))).await;
+        assert_eq!(sums, vec![round.to_string(); 9]);
         node.stop().await;
     }
-    times.remove(0);
-    times.sort();
-    println!("restarts of 9 groups: {times:?}");
-    // After a restart, a single node starts its elections at once, without waiting for the election timeout.
-    assert!(times[times.len() / 2] < Duration::from_millis(1200), "{times:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -306,13 +306,17 @@ async fn only_the_first_read_waits_for_a_replica_that_is_behind() {
     let (group, behind) = (cluster.nodes[&leader].group(P1), cluster.nodes[&other].group(P1));
     cluster.filter.delayed_node.send_replace(Some(other));
     assert_eq!(propose(group, &long_command()).await, "1");
-    let begun = Instant::now();
-    for _ in 0..10 {
+    let read_waits = async || {
+        let begun = Instant::now();
         assert!(!behind.prepare_read().await.unwrap());
+        let has_waited = begun.elapsed() >= Duration::from_secs(1);
         assert_eq!(behind.query(Bytes::from_static(b"n")).await.unwrap(), b"1"[..]);
-    }
-    let took = begun.elapsed();
-    assert!(took < Duration::from_secs(5), "ten reads took {took:?}");
+        has_waited
+    };
+    assert!(read_waits().await);
+    // A busy machine can delay any read, but a read that waits can never be faster.
+    let are_short = async || !read_waits().await && !read_waits().await;
+    until("two reads in a row do not wait", are_short).await;
     // When the replica of the follower has caught up, reads use this replica again.
     cluster.filter.delayed_node.send_replace(None);
     until("the replica has caught up", async || behind.prepare_read().await.unwrap()).await;

@@ -17,10 +17,13 @@ use crate::program::{Counts, Program, Running};
 use crate::wait::within;
 use crate::worker::activity_response;
 
+/// The number of items that the worker must have queued before it stops, and the channel that confirms the stop.
+type StopRequest = (usize, oneshot::Sender<()>);
+
 /// A running worker that can be stopped as the SDK does it.
 pub struct Python {
     running: Running,
-    stop: oneshot::Sender<oneshot::Sender<()>>,
+    stop: oneshot::Sender<StopRequest>,
 }
 
 impl Python {
@@ -31,8 +34,13 @@ impl Python {
 
     /// Stops the worker, which abandons its queued items (R3.64).
     pub async fn stop(self) {
+        self.stop_with_queue(0).await;
+    }
+
+    /// Lets the worker begin no further item, and stops it when `count` items wait in its queue.
+    pub async fn stop_with_queue(self, count: usize) {
         let (done, stopped) = oneshot::channel();
-        self.stop.send(done).expect("it runs");
+        self.stop.send((count, done)).expect("it runs");
         within("the worker abandons its queued items", stopped).await.expect("it stops");
         self.running.stop().await;
     }
@@ -71,7 +79,7 @@ struct Worker {
 impl Worker {
     async fn serve(
         &self,
-        stopped: &mut oneshot::Receiver<oneshot::Sender<()>>,
+        stopped: &mut oneshot::Receiver<StopRequest>,
     ) -> Result<Option<oneshot::Sender<()>>, Status> {
         let mut rpc = self.rpc.clone();
         rpc.hello(()).await?;
@@ -84,7 +92,8 @@ impl Worker {
         let mut stream = rpc.get_work_items(request).await?.into_inner();
         let mut queued = VecDeque::new();
         loop {
-            if let Ok(done) = stopped.try_recv() {
+            if let Ok((count, done)) = stopped.try_recv() {
+                while queued.len() < count && self.receive(&mut stream, &mut queued).await? {}
                 self.give_back(queued).await;
                 return Ok(Some(done));
             }
@@ -109,6 +118,7 @@ impl Worker {
                 Err(_) => return Ok(true),
                 Ok(message) => match message? {
                     None => return Ok(false),
+                    Some(wire::WorkItem { request: Some(Work::HealthPing(_)), .. }) => {}
                     Some(item) => queued.push_back(item),
                 },
             }

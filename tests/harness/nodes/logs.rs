@@ -8,6 +8,21 @@ use super::{CLUSTER_LIMIT, Cluster};
 use crate::wait::until_time;
 
 impl Cluster {
+    /// Lets the nodes log more from their next start on. `filter` is a list such as `durahub::api::waits=debug`.
+    pub fn log_also(&mut self, filter: &str) {
+        for node in self.nodes.values_mut() {
+            let mut variables = node.options_mut().env.iter_mut();
+            let (_, level) = variables.find(|(name, _)| name == "DURAHUB_LOG_LEVEL").unwrap();
+            *level = format!("{level},{filter}");
+        }
+    }
+
+    /// The last entry that a node has purged from the log of a partition. Needs `durahub_cluster::raft::log_storage=debug`.
+    pub fn purged_index(&self, id: u64, partition: u32) -> Option<u64> {
+        let purges = self.node(id).log_lines("purged the log");
+        purges.iter().rfind(|line| line["partition"] == partition)?["index"].as_u64()
+    }
+
     /// The logs of all starts of a node.
     pub fn log_text(&self, id: u64) -> String {
         self.node(id).logs()

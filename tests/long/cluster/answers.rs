@@ -200,6 +200,7 @@ async fn waits_at_a_follower_end_when_it_catches_up_by_a_snapshot() {
     let options =
         ClusterOptions { partitions: 1, links: true, snapshot_every: 100, ..Default::default() };
     let mut cluster = Cluster::prepare(options).await;
+    cluster.log_also("durahub::api::waits=debug,durahub_cluster::raft::log_storage=debug");
     cluster.start_members_balanced().await;
     let leader = cluster.leader(1, 1).unwrap();
     let (follower, client) = (leader % 3 + 1, cluster.client(leader));
@@ -209,8 +210,11 @@ async fn waits_at_a_follower_end_when_it_catches_up_by_a_snapshot() {
     for request in [Request::get("/orchestrations/order").wait(600), call().wait(600)] {
         waiting.push(request.begin(http).await.unwrap());
     }
-    // Nothing shows that a wait has begun. This one begins later than the other two, and lasts a second.
-    Request::get("/orchestrations/order").wait(1).send(http).await;
+    let both_wait = async || {
+        let waits = cluster.node(follower).log_lines("a call waits");
+        waits.iter().any(|line| line["instance"] != waits[0]["instance"])
+    };
+    until_time(CLUSTER_LIMIT, "both requests wait", both_wait).await;
 
     let others = || (1..=3).filter(|id| *id != follower);
     cluster.links.cut(others().flat_map(|id| [(id, follower), (follower, id)]));
@@ -218,15 +222,15 @@ async fn waits_at_a_follower_end_when_it_catches_up_by_a_snapshot() {
     client.terminate("order", "").await;
     assert_eq!(call().wait(30).send(cluster.node(leader).addresses.http).await.status, 200);
     let before = cluster.snapshots(follower);
-    let fill_log = async || {
-        for _ in 0..5 * options.snapshot_every {
+    let replicas = cluster.status(leader).await.groups.remove(1).replicas;
+    let missed = replicas.iter().filter_map(|it| it.applied_index).max();
+    let is_purged = async || {
+        for _ in 0..options.snapshot_every {
             client.start("", "Filler", "").await;
         }
+        others().all(|id| cluster.purged_index(id, 1) > missed)
     };
-    fill_log().await;
-    // The leader keeps its log for a follower until that has made no progress for three seconds.
-    tokio::time::sleep(std::time::Duration::from_secs(4)).await;
-    fill_log().await;
+    until_time(CLUSTER_LIMIT, "the others purge entries that the follower lacks", is_purged).await;
     cluster.links.heal();
     for request in waiting {
         assert_eq!(request.answer().await.unwrap().status, 200);

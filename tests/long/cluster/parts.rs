@@ -57,11 +57,12 @@ async fn every_gateway_serves_all_partitions_while_they_move() {
     load.end(&cluster, "five nodes").await;
 }
 
-/// Calls wait at each gateway for instances of each partition. They return as soon as the instance ends, and survive
-/// a new leader.
+/// Calls wait at each gateway for instances of each partition. They return when the instance ends, and survive a new
+/// leader. The simulation checks how soon they return.
 #[tokio::test(flavor = "multi_thread")]
 async fn waiting_calls_return_at_every_gateway() {
     let mut cluster = Cluster::prepare(FIVE).await;
+    cluster.log_also("durahub::api::waits=debug");
     cluster.start_members_balanced().await;
     let mut waits = Vec::new();
     for node in 1..=5 {
@@ -81,11 +82,16 @@ async fn waiting_calls_return_at_every_gateway() {
                     get_inputs_and_outputs: true,
                 };
                 let answer = client.rpc().wait_for_instance_completion(request).await;
-                (id, Instant::now(), answer)
+                (id, answer)
             })
         })
         .collect();
-    tokio::time::sleep(Duration::from_secs(1)).await;
+    for (node, id) in &waits {
+        let has_begun = async || {
+            cluster.node(*node).log_lines("a call waits").iter().any(|it| it["instance"] == *id)
+        };
+        until_time(CLUSTER_LIMIT, format!("a call waits for {id}"), has_begun).await;
+    }
     // A node that leads partition 1 is killed. Calls that wait at other nodes must continue.
     let leader = cluster.leader(1, 1).expect("a leader");
     let killed = leader;
@@ -102,20 +108,18 @@ async fn waiting_calls_return_at_every_gateway() {
         if *node == killed {
             continue;
         }
-        let (id, _, answer) = ended;
+        let (id, answer) = ended;
         let state = answer.expect("an answer").into_inner().orchestration_state.expect("a state");
         assert_eq!(state.output, Some("done".into()), "{id}");
     }
     cluster.restart(killed).await;
     cluster.wait_until_balanced(5).await;
-    // Calls that wait for a new instance return soon after its end, at every gateway.
+    // Calls that wait for a new instance return at every gateway.
     for node in 1..=5 {
-        let (client, begun) = (cluster.client(node), Instant::now());
+        let client = cluster.client(node);
         for id in one_per_partition(&cluster, &format!("again-{node}")) {
             start(&client, &id, "Waited", "").await;
             assert_eq!(client.output(&id).await, "done", "{id}");
         }
-        let took = begun.elapsed();
-        assert!(took < Duration::from_secs(20), "waits of node {node} took {took:?}");
     }
 }

@@ -48,7 +48,8 @@ fn has_shared_database(nodes: &Nodes) -> bool {
 async fn write_files() {
     assert!(std::env::var_os("DURAHUB_TEST_BINARY").is_some(), "this would replace the old data");
     let mut nodes = Nodes::start(1, DISK_MIB).await;
-    nodes.fill(20_000).await;
+    // That version does not log its attempts to free space.
+    nodes.fill_until(&super::nodes::start(20_000), |_| true).await;
     nodes.cluster.kill9(1);
     tar(&nodes, "--create", FULL);
 

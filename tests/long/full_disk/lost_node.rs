@@ -1,18 +1,19 @@
 //! The loss of one node fills no disk: neither those of the others while it is away, nor its own when it returns.
 
-use std::time::{Duration, Instant};
+use std::os::unix::process::ExitStatusExt as _;
+use std::time::Duration;
 
 use durahub_proto::peer::StatusResponse;
 use futures::future::join_all;
 
 use super::nodes::{Deletion, Nodes, RECOVERY_LIMIT, run, start};
 use harness::actions::complete;
-use harness::wait::until_time;
+use harness::wait::{until_time, within_time};
 use harness::{Program, WorkerOptions};
 
 const DISK_MIB: u64 = 160;
 const PAYLOAD_BYTES: usize = 100_000;
-const INSTALLING: &str = "installing a snapshot";
+const SIGKILL: i32 = 9;
 
 impl Nodes {
     /// Lets the running nodes purge their logs, so that node 3 needs snapshots.
@@ -44,16 +45,18 @@ impl Nodes {
         }
     }
 
-    /// Starts node 3, and kills it during an installation.
-    async fn interrupt_installation(&mut self) {
-        self.cluster.launch(3);
-        // An installation is short, so the usual pauses between two looks would miss it.
-        let began = Instant::now();
-        while !self.cluster.node(3).log().contains(INSTALLING) {
-            assert!(began.elapsed() < RECOVERY_LIMIT, "node 3 installs no snapshot");
-            tokio::task::yield_now().await;
-        }
-        self.cluster.kill9(3);
+    /// Starts node 3, and kills it when it has installed this part of a snapshot.
+    async fn interrupt_installation(&mut self, percent: u32) {
+        let library = crate::preload::compile("full_disk/interrupt.c");
+        let node = self.cluster.node_mut(3);
+        let usual = node.options().clone();
+        node.options_mut().env.extend([
+            ("LD_PRELOAD".into(), library.display().to_string()),
+            ("KILL_AT_PERCENT".into(), percent.to_string()),
+        ]);
+        node.launch();
+        assert_eq!(node.ended().await.signal(), Some(SIGKILL));
+        node.set_options(usual);
     }
 
     async fn wait_until_caught_up(&mut self, through: u64) {
@@ -77,8 +80,8 @@ async fn return_to_full_cluster(input: String) {
     nodes.delete("tenth", Deletion::TaskHub);
     nodes.shorten_logs();
 
-    for _ in 0..3 {
-        nodes.interrupt_installation().await;
+    for percent in [0, 50, 90] {
+        nodes.interrupt_installation(percent).await;
     }
     nodes.cluster.launch(3);
     nodes.wait_until_caught_up(1).await;
@@ -88,7 +91,9 @@ async fn return_to_full_cluster(input: String) {
         if (own / rows - 1.0).abs() < 0.01 { Ok(()) } else { Err((own, rows)) }
     };
     until_time(RECOVERY_LIMIT, "node 3 has the rows of node 1", has_all_rows).await;
-    assert!(!nodes.cluster.node(3).logs().contains("damaged"));
+    let logs = nodes.cluster.node(3).logs();
+    assert_eq!(logs.matches("repeating an interrupted snapshot install").count(), 3);
+    assert!(!logs.contains("damaged"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -113,10 +118,13 @@ async fn node_whose_disk_is_too_small_stays_up_and_says_how_much_it_needs() {
 
     // The partitions that it has caught up with grow further, and another program takes the space that the reserve frees.
     let mut ids = Vec::new();
-    while !nodes.cluster.node(3).log().contains("accepts no log entries") {
-        nodes.leave_free_on(3, 4);
-        ids.extend(nodes.start_instances(50).await);
-    }
+    let grow = async {
+        while !nodes.cluster.node(3).log().contains("accepts no log entries") {
+            nodes.leave_free_on(3, 4);
+            ids.extend(nodes.start_instances(50).await);
+        }
+    };
+    within_time(RECOVERY_LIMIT, "node 3 refuses log entries", grow).await;
     ids.extend(nodes.start_instances(200).await);
     nodes.cluster.node_mut(3).assert_runs("got more space");
     assert!(nodes.disks[2].inside(&["rm", &nodes.disks[2].path("ballast")]));
@@ -132,11 +140,8 @@ async fn node_that_cannot_repeat_an_installation_discards_it_and_elects_no_leade
     nodes.cluster.terminate(3).await;
     let ids = nodes.start_instances(1200).await;
     nodes.shorten_logs();
-    // The first snapshot may be the small one of the metadata, whose installation ends before the kill.
-    let has_large_file = |nodes: &Nodes| nodes.disks[2].used_bytes("data/snap") > 8 << 20;
-    while !has_large_file(&nodes) {
-        nodes.interrupt_installation().await;
-    }
+    nodes.interrupt_installation(0).await;
+    assert!(nodes.disks[2].used_bytes("data/snap") > 8 << 20);
     assert!(nodes.disks[2].inside(&["rm", "-f", &nodes.disks[2].path("data/reserve")]));
     nodes.leave_free_on(3, 40);
     nodes.cluster.kill9(1);
@@ -168,11 +173,19 @@ async fn others_keep_a_short_log_and_accept_work_while_a_node_is_dead() {
         .run(&client, WorkerOptions::default());
     nodes.cluster.wait_until_balanced(3).await;
     nodes.cluster.kill9(3);
-    // For a few seconds, the others cannot know that the node is dead.
-    tokio::time::sleep(Duration::from_secs(3)).await;
 
     // The log has the inputs in full, and the rows compress them.
     let input = harness::noise("input", 2000).repeat(250);
+    // For a few seconds, the others cannot know that the node is dead, and keep their logs. So the load begins slowly.
+    for group in &nodes.cluster.status(1).await.groups[1..] {
+        let last = group.replicas.iter().filter_map(|it| it.applied_index).max();
+        let is_purged = async || {
+            client.start("", "End", &input).await;
+            tokio::time::sleep(Duration::from_millis(50)).await;
+            nodes.cluster.purged_index(1, group.group) > last
+        };
+        until_time(RECOVERY_LIMIT, "node 1 purges entries that node 3 lacks", is_purged).await;
+    }
     let mut largest_log = 0;
     for _ in 0..200 {
         let start = async |_| {

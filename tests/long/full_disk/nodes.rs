@@ -19,8 +19,12 @@ use harness::{Client, Program, TestServer, WorkerOptions};
 const HUBS: [(&str, usize); 3] = [("tenth", 1), ("to-half", 4), ("rest", 5)];
 /// A node must accept new work within this time after a deletion.
 pub(super) const RECOVERY_LIMIT: Duration = Duration::from_secs(120);
-/// The disk counts as full when the node has refused starts for this time. A compaction can end a shorter refusal.
-const REFUSAL_TIME: Duration = Duration::from_secs(8);
+const DISK_PRESSURE: &str = r#"durahub_pressure{source="disk"}"#;
+/// A node that is short of space has freed all that it can when it has logged these lines in this order. The second
+/// shortening purges the log up to the first one. Between the last two lines, the node measures its disk again.
+const ALL_IS_FREED: [&str; 4] = [SHORTENED, SHORTENED, NO_COMPACTION, NO_COMPACTION];
+const SHORTENED: &str = "shortened the logs";
+const NO_COMPACTION: &str = "no compaction can free disk space";
 
 #[derive(Clone, Copy)]
 pub(super) enum Deletion {
@@ -41,6 +45,9 @@ impl Nodes {
     pub(super) async fn prepare(members: u64, disk_mib: u64) -> Nodes {
         let options = ClusterOptions { members, partitions: 8, ..Default::default() };
         let mut cluster = Cluster::prepare(options).await;
+        cluster.log_also(
+            "durahub_cluster::node::store_tasks=debug,durahub_cluster::raft::log_storage=debug",
+        );
         let disks: Vec<_> = (0..members).map(|_| SmallDisk::mount(disk_mib << 20)).collect();
         for (id, disk) in (1..).zip(&disks) {
             let options = cluster.options_mut(id);
@@ -69,12 +76,25 @@ impl Nodes {
         self.cluster.node(1).metric("durahub_store_row_bytes").await
     }
 
-    /// Runs instances until each start is refused for lack of disk space.
+    /// Runs instances until each start is refused for lack of disk space, and the nodes can free no more.
     pub(super) async fn fill(&self, payload_bytes: usize) {
         self.fill_with(&start(payload_bytes)).await;
     }
 
     pub(super) async fn fill_with(&self, request: &wire::CreateInstanceRequest) {
+        self.fill_until(request, |log| {
+            let mut lines = log.lines();
+            ALL_IS_FREED.iter().all(|message| lines.any(|line| line.contains(message)))
+        })
+        .await;
+    }
+
+    /// `is_full` gets what a node that is short of space has logged since the last accepted start.
+    pub(super) async fn fill_until(
+        &self,
+        request: &wire::CreateInstanceRequest,
+        is_full: impl Fn(&str) -> bool,
+    ) {
         let payload_bytes = request.input.as_ref().map_or(1, |it| it.as_str().len());
         let client = self.cluster.node(1).client();
         let program = Program::new().orchestrator("End", |_| vec![complete(1, "")]);
@@ -82,20 +102,43 @@ impl Nodes {
             HUBS.map(|(hub, _)| program.run(&client.in_hub(hub), WorkerOptions::default()));
         let hubs: Vec<_> = HUBS.iter().flat_map(|(hub, tenths)| vec![*hub; *tenths]).collect();
         let at_once = (2_000_000 / payload_bytes).min(100);
-        let (mut accepted_at, mut number) = (Instant::now(), 0);
-        while accepted_at.elapsed() < REFUSAL_TIME {
-            let runs = (number..number + at_once).map(|number| {
+        let run_batch = async |first: usize| {
+            let runs = (first..first + at_once).map(|number| {
                 run_request(client.in_hub(hubs[number % hubs.len()]), request.clone())
             });
-            match join_all(runs).await.contains(&true) {
-                true => (accepted_at, number) = (Instant::now(), number + at_once),
-                false => tokio::time::sleep(Duration::from_millis(200)).await,
+            join_all(runs).await.contains(&true)
+        };
+        let mut number = 0;
+        loop {
+            let log_starts: Vec<_> = self.servers().map(|server| server.log().len()).collect();
+            let has_room = async || {
+                if run_batch(number).await {
+                    return Some(true);
+                }
+                tokio::time::sleep(Duration::from_millis(200)).await;
+                let logs = self.logs_of_short_nodes(&log_starts).await;
+                (!logs.is_empty() && logs.iter().all(|log| is_full(log))).then_some(false)
+            };
+            if !until_time(RECOVERY_LIMIT, "the nodes accept work or are full", has_room).await {
+                break;
             }
+            number += at_once;
         }
         eprintln!(
             "{number} instances of {payload_bytes} bytes fill {} % of the disk",
             self.percent_used()
         );
+    }
+
+    /// The logs of the nodes that are short of disk space, from these positions on.
+    async fn logs_of_short_nodes(&self, starts: &[usize]) -> Vec<String> {
+        let mut logs = Vec::new();
+        for (server, start) in self.servers().zip(starts) {
+            if server.metric(DISK_PRESSURE).await > 0.0 {
+                logs.push(server.log().split_off(*start));
+            }
+        }
+        logs
     }
 
     /// The largest size of a data folder without its reserve, in percent of the disk.
@@ -153,8 +196,7 @@ impl Nodes {
     pub(super) async fn wait_until_all_accept_work(&self) {
         let began = Instant::now();
         for server in self.servers() {
-            let is_normal =
-                async || server.metric(r#"durahub_pressure{source="disk"}"#).await == 0.0;
+            let is_normal = async || server.metric(DISK_PRESSURE).await == 0.0;
             until_time(RECOVERY_LIMIT, "the node has enough disk space", is_normal).await;
         }
         let client = self.cluster.node(1).client_in("rest");

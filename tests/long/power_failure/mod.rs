@@ -6,12 +6,10 @@
 #![cfg(target_os = "linux")]
 
 use std::path::Path;
-use std::process::Command;
 
 use durahub_proto::wire;
 use harness::actions::{complete, schedule_task};
 use harness::server::ServerOptions;
-use harness::wait::output;
 use harness::{Client, Program, TestServer, WorkerOptions};
 
 /// The exit code of a process whose power has failed.
@@ -117,13 +115,7 @@ async fn check_folder(library: &Path, random: &mut fastrand::Rng) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_starts_with_all_acknowledged_calls_after_each_power_failure() {
-    let folder = tempfile::tempdir().unwrap();
-    let library = folder.path().join("disk.so");
-    let source = harness::project("tests/long/power_failure/disk.c");
-    let mut compile = Command::new("cc");
-    compile.args(["-O1", "-Wall", "-Wextra", "-Werror", "-shared", "-fPIC", "-o"]);
-    let compiled = output(compile.arg(&library).arg(source));
-    assert!(compiled.status.success(), "{}", String::from_utf8_lossy(&compiled.stderr));
+    let library = crate::preload::compile("power_failure/disk.c");
     let folders = std::env::var("DURAHUB_POWER_FOLDERS").map_or(6, |text| text.parse().unwrap());
     for seed in 0..folders {
         check_folder(&library, &mut fastrand::Rng::with_seed(seed)).await;

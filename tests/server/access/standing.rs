@@ -1,15 +1,15 @@
 //! Worker streams and waiting calls end when their token or role is withdrawn. Streams of other callers stay open. The
 //! expiry of a token ends no running work.
+//!
+//! These tests use static tokens, whose expiry they can change. `tests/tools/workers/` lets JSON Web Tokens expire.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use durahub_proto::wire;
-use serde_json::json;
 use tonic::{Code, Status};
 
 use super::SecuredServer;
 use harness::actions::{complete, schedule_task};
-use harness::security::now;
 use harness::wait::{LIMIT, until, within};
 use harness::{Client, Worker, WorkerOptions};
 
@@ -29,13 +29,45 @@ fn one_turn() -> WorkerOptions {
     WorkerOptions { orchestrations: 1, ..Default::default() }
 }
 
-/// Returns two clients on one connection. The token of the first one expires after some seconds.
-fn short_and_long(secured: &SecuredServer) -> [Client; 2] {
-    let over = Client::over(secured.channel(None)).in_hub("a");
-    [4, 3600].map(|seconds| {
-        let claims = json!({ "role": "contributor", "exp": now() + seconds });
-        over.with_token(&secured.signer.token(&claims))
-    })
+/// A server with two more tokens of one caller. The test chooses when the short one expires.
+struct TwoTokens {
+    secured: SecuredServer,
+    /// Both clients use the same connection.
+    short: Client,
+    long: Client,
+    long_token: String,
+}
+
+impl TwoTokens {
+    async fn start(args: &[&str]) -> TwoTokens {
+        let log = "--log-level=info,durahub::api::waits=debug,durahub::dispatch::streams=debug";
+        let secured = SecuredServer::start(&[&[log], args].concat()).await;
+        let connection = Client::over(secured.channel(None)).in_hub("a");
+        let [long_token, short_token] = ["expires = 2200-01-01", ""].map(|expiry| {
+            let (token, sha256) = durahub::auth::new_token().unwrap();
+            let entry = format!("name = 'app'\nsha256 = '{sha256}'\ngrants = ['contributor@a']");
+            append_to_tokens(&secured, &format!("[[token]]\n{entry}\n{expiry}"));
+            token
+        });
+        let [long, short] = [&long_token, &short_token].map(|token| connection.with_token(token));
+        until("the server knows the tokens", async || short.rpc().hello(()).await).await;
+        TwoTokens { secured, short, long, long_token }
+    }
+
+    /// Lets the short token expire, and waits until its worker stream has noticed that.
+    async fn expire_short(&self) {
+        // The time is in the future, so that a timer of the stream must notice the expiry. The short token is the last entry.
+        let soon = humantime::format_rfc3339_seconds(SystemTime::now() + Duration::from_secs(2));
+        append_to_tokens(&self.secured, &format!("expires = {soon}"));
+        self.secured.server.wait_for_log("gets no new items, because its token has expired").await;
+    }
+}
+
+fn append_to_tokens(secured: &SecuredServer, lines: &str) {
+    let tokens = std::fs::read_to_string(secured.path("tokens.toml")).unwrap();
+    std::fs::write(secured.path("tokens.new"), format!("{tokens}{lines}\n")).unwrap();
+    std::fs::rename(secured.path("tokens.new"), secured.path("tokens.toml")).unwrap();
+    secured.send_sighup();
 }
 
 /// Gives the worker a running activity of the instance "a".
@@ -47,24 +79,20 @@ async fn begin_activity(client: &Client, worker: &mut Worker) -> wire::ActivityR
     wire::ActivityResponse { completion_token, ..Default::default() }
 }
 
-/// Waits until the token of a client has expired, and until its open calls have noticed that.
-async fn until_expired(client: &Client, worker: &mut Worker) {
-    until("the token expires", async || client.rpc().hello(()).await.is_err()).await;
-    worker.expect_nothing(Duration::from_secs(1)).await;
-}
-
 #[tokio::test]
-#[cfg_attr(not(feature = "slow-tests"), ignore = "depends on speed")]
 async fn stream_with_an_expired_token_gets_no_work_and_ends_after_its_activity() {
-    let secured = SecuredServer::start(&["--auth-jwt-clock-skew=1s"]).await;
-    let ([short, _], [_, other]) = (short_and_long(&secured), short_and_long(&secured));
-    let mut worker = Worker::connect(&short, one_turn()).await;
+    let tokens = TwoTokens::start(&[]).await;
+    let TwoTokens { secured, short, long_token, .. } = &tokens;
+    let other = Client::over(secured.channel(None)).in_hub("a").with_token(long_token);
+    let mut worker = Worker::connect(short, one_turn()).await;
     let result = begin_activity(&other, &mut worker).await;
     let waiting = tokio::spawn({
         let short = short.clone();
         async move { short.output("a").await }
     });
-    until_expired(&short, &mut worker).await;
+    secured.server.wait_for_log("a call waits").await;
+    tokens.expire_short().await;
+    worker.expect_nothing(Duration::from_millis(300)).await;
 
     // A token on another connection does not renew the stream, so the next turn does not arrive.
     other.rpc().complete_activity_task(result).await.unwrap();
@@ -81,13 +109,12 @@ async fn stream_with_an_expired_token_gets_no_work_and_ends_after_its_activity()
 }
 
 #[tokio::test]
-#[cfg_attr(not(feature = "slow-tests"), ignore = "depends on speed")]
 async fn completion_with_a_fresh_token_renews_the_stream() {
-    let secured = SecuredServer::start(&["--auth-jwt-clock-skew=1s"]).await;
-    let [short, long] = short_and_long(&secured);
-    let mut worker = Worker::connect(&short, one_turn()).await;
-    begin_activity(&long, &mut worker).await;
-    until_expired(&short, &mut worker).await;
+    let tokens = TwoTokens::start(&[]).await;
+    let TwoTokens { short, long, .. } = &tokens;
+    let mut worker = Worker::connect(short, one_turn()).await;
+    begin_activity(long, &mut worker).await;
+    tokens.expire_short().await;
     long.start("b", "A", "").await;
     worker.expect_nothing(Duration::from_millis(300)).await;
 
@@ -96,18 +123,22 @@ async fn completion_with_a_fresh_token_renews_the_stream() {
 }
 
 #[tokio::test]
-#[cfg_attr(not(feature = "slow-tests"), ignore = "depends on speed")]
 async fn worker_with_an_id_keeps_its_activity_when_it_connects_with_a_new_token() {
-    let args = ["--auth-jwt-clock-skew=1s", "--live-worker-grace=0s", "--redelivery-grace=1s"];
-    let secured = SecuredServer::start(&args).await;
-    let [short, long] = short_and_long(&secured);
+    let args =
+        ["--ephemeral", "--live-worker-grace=0s", "--redelivery-grace=2m", "--overdue-after=1h"];
+    let tokens = TwoTokens::start(&args).await;
+    let TwoTokens { short, long, .. } = &tokens;
     let options = WorkerOptions { worker_id: Some("w".into()), ..one_turn() };
-    let mut worker = Worker::connect(&short, options.clone()).await;
-    let result = begin_activity(&long, &mut worker).await;
+    let mut worker = Worker::connect(short, options.clone()).await;
+    let result = begin_activity(long, &mut worker).await;
+    tokens.expire_short().await;
     assert_eq!(end_of(&mut worker).await.code(), Code::Unauthenticated);
 
-    let mut worker = Worker::connect(&long, options).await;
-    worker.expect_nothing(Duration::from_secs(2)).await;
+    let mut worker = Worker::connect(long, options).await;
+    let as_root = [("DURAHUB_TOKEN", tokens.secured.token("root"))];
+    let (code, _, errors) = tokens.secured.run(&["time", "advance", "3m"], &as_root);
+    assert_eq!(code, 0, "{errors}");
+    worker.expect_nothing(Duration::from_secs(1)).await;
     long.rpc().complete_activity_task(result).await.unwrap();
     worker.next_turn_of("a").await;
 }
@@ -171,33 +202,31 @@ async fn withdrawn_token_or_role_ends_only_its_own_streams() {
 }
 
 #[tokio::test]
-#[cfg_attr(not(feature = "slow-tests"), ignore = "depends on speed")]
 async fn quiet_javascript_worker_gets_only_probes_until_it_answers_with_a_fresh_token() {
-    let secured =
-        SecuredServer::start(&["--auth-jwt-clock-skew=1s", "--live-worker-grace=0s"]).await;
-    let [short, long] = short_and_long(&secured);
+    let tokens = TwoTokens::start(&["--live-worker-grace=0s"]).await;
+    let TwoTokens { short, long, .. } = &tokens;
     let mut worker =
         Worker::connect(&short.with_user_agent("grpc-node-js/1.14.0"), one_turn()).await;
-    begin_activity(&long, &mut worker).await;
+    begin_activity(long, &mut worker).await;
+    tokens.expire_short().await;
     let probe = worker.next_turn_of("durahub-token-probe").await;
     long.start("b", "A", "").await;
     worker.next_turn_of("durahub-token-probe").await;
 
     long.rpc().complete_orchestrator_task(worker.response(&probe, Vec::new())).await.unwrap();
-    while worker.next_turn().await.request.instance_id != "b" {}
+    let after_probes = async { while worker.next_turn().await.request.instance_id != "b" {} };
+    within("the worker gets work again", after_probes).await;
 }
 
 #[tokio::test]
-#[cfg_attr(not(feature = "slow-tests"), ignore = "depends on speed")]
 async fn javascript_worker_without_a_fresh_token_loses_its_stream() {
-    let secured =
-        SecuredServer::start(&["--auth-jwt-clock-skew=1s", "--live-worker-grace=0s"]).await;
-    let [short, long] = short_and_long(&secured);
+    let tokens = TwoTokens::start(&["--live-worker-grace=0s"]).await;
+    let TwoTokens { short, long, .. } = &tokens;
     let mut worker =
         Worker::connect(&short.with_user_agent("grpc-node-js/1.14.0"), one_turn()).await;
-    begin_activity(&long, &mut worker).await;
+    begin_activity(long, &mut worker).await;
+    tokens.expire_short().await;
     let probe = worker.next_turn_of("durahub-token-probe").await;
-    until("the token expires", async || short.rpc().hello(()).await.is_err()).await;
     short.rpc().complete_orchestrator_task(worker.response(&probe, Vec::new())).await.unwrap_err();
     let end = async {
         loop {

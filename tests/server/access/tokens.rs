@@ -17,21 +17,20 @@ async fn refusal(secured: &SecuredServer, token: &str) -> (Code, String) {
 }
 
 #[tokio::test]
-#[cfg_attr(not(feature = "slow-tests"), ignore = "depends on speed")]
 async fn invalid_tokens_are_refused_with_a_reason() {
-    let secured = SecuredServer::start(&["--auth-jwt-clock-skew=5s"]).await;
+    let secured = SecuredServer::start(&["--auth-jwt-clock-skew=5m"]).await;
     let signer = &secured.signer;
     assert_eq!(refusal(&secured, &signer.token(&json!({}))).await.0, Code::Ok);
     // One matching audience is enough. An expired token is valid within the clock skew.
-    let several = json!({ "aud": ["x", super::AUDIENCE], "exp": now() - 1 });
+    let several = json!({ "aud": ["x", super::AUDIENCE], "exp": now() - 120 });
     assert_eq!(refusal(&secured, &signer.token(&several)).await.0, Code::Ok);
 
     let valid = signer.token(&json!({}));
     let parts: Vec<&str> = valid.split('.').collect();
     let same_name = Signer::new(&signer.kid);
     for (token, reason) in [
-        (signer.token(&json!({ "exp": now() - 60 })), "expired"),
-        (signer.token(&json!({ "nbf": now() + 60 })), "not valid yet"),
+        (signer.token(&json!({ "exp": now() - 360 })), "expired"),
+        (signer.token(&json!({ "nbf": now() + 600 })), "not valid yet"),
         (signer.token(&json!({ "aud": "another" })), "another audience"),
         (signer.token(&json!({ "iss": "https://another.test" })), "another issuer"),
         (signer.token(&json!({ "sub": "" })), "no claim sub"),

@@ -68,17 +68,17 @@ async fn a_wait_that_ends_early_says_where_to_wait_again() {
     assert_eq!((ended.status, &ended.body["output"]), (200, &json!("7")));
 }
 
-/// R2.36: the wait for a missing instance ends after 30 seconds, but this one exists by then.
+/// R2.36. The simulation checks that such a wait can last longer than that for a missing instance.
 #[tokio::test]
-async fn a_wait_that_began_before_the_start_lasts_as_long_as_the_instance() {
-    let server = TestServer::start().await;
+async fn a_wait_that_began_before_the_start_gets_the_result() {
+    let server = TestServer::start_with_args(&["--log-level=info,durahub::api::waits=debug"]).await;
     let (client, _worker) = (server.client(), greeter(&server));
     let mut rpc = client.rpc();
     let request = wire::GetInstanceRequest { instance_id: "a".into(), ..Default::default() };
     let waiting = tokio::spawn(async move { rpc.wait_for_instance_completion(request).await });
+    server.wait_for_log("a call waits").await;
     line(&server, "instance get a").await.code(3);
     client.start("a", "Await", "").await;
-    tokio::time::sleep(Duration::from_secs(31)).await;
     client.raise("a", "Go", "7").await;
     assert!(within("the wait ends", waiting).await.unwrap().unwrap().into_inner().exists);
 }

@@ -58,12 +58,12 @@ async fn large_result_does_not_fail_its_batch_and_a_state_may_exceed_a_payload()
 }
 
 #[tokio::test]
-#[cfg_attr(not(feature = "slow-tests"), ignore = "depends on speed")]
 async fn slow_batch_commits_and_the_next_batches_are_small() {
-    let server = TestServer::start_with_args(&["--entity-lease=1s"]).await;
+    let server = TestServer::start_with_args(&["--ephemeral"]).await;
     let client = server.client();
     let mut worker = worker_after_signals(&client, &["a", "b"]).await;
     let slow = worker.next_entity().await;
+    server.advance_time("6m");
     server.wait_for_log("takes longer than limits.entity_lease").await;
     worker.expect_nothing(Duration::from_millis(500)).await;
     signal(&client, "@a@1", "c").await;
@@ -72,6 +72,7 @@ async fn slow_batch_commits_and_the_next_batches_are_small() {
     assert_eq!(state(&client).await, "2");
     assert_eq!(names(&worker.next_entity().await), ["c"]);
     // This result is lost.
+    server.advance_time("26m");
     assert_eq!(names(&worker.next_entity().await), ["c"]);
 }
 

@@ -1,14 +1,12 @@
 //! Clients can create and delete task hubs (R2.97).
 
-use std::time::Duration;
-
 use durahub_proto::wire;
 use tonic::Code;
 
 use crate::reading::lists::ids;
 use harness::actions::complete;
 use harness::client::expect_ok;
-use harness::wait::until;
+use harness::wait::{LIMIT, until, within};
 use harness::{Client, TestServer, Worker, WorkerOptions};
 
 async fn create(client: &Client, recreate_if_exists: bool) {
@@ -28,9 +26,8 @@ async fn check_unknown(client: &Client) {
 }
 
 #[tokio::test]
-#[cfg_attr(not(feature = "slow-tests"), ignore = "depends on speed")]
 async fn hubs_can_be_created_and_deleted() {
-    let server = TestServer::start().await;
+    let server = TestServer::start_with_args(&["--log-level=info,durahub::api::waits=debug"]).await;
     let client = server.client_in("orders");
     check_unknown(&client).await;
     create(&client, false).await;
@@ -47,13 +44,13 @@ async fn hubs_can_be_created_and_deleted() {
         async move { client.rpc().wait_for_instance_completion(request).await }
     });
     // The call must wait for an existing instance before the hub is deleted.
-    tokio::time::sleep(Duration::from_millis(200)).await;
+    server.wait_for_log("a call waits").await;
     create(&client, true).await;
-    let answer = tokio::time::timeout(Duration::from_secs(10), waiting).await;
-    let answer = expect_ok("wait", answer.expect("the waiting call returns").expect("no panic"));
+    let answer = within("the waiting call returns", waiting).await;
+    let answer = expect_ok("wait", answer.expect("no panic"));
     assert!(!answer.exists, "{answer:?} (R2.37)");
     assert!(client.get("a").await.is_none());
-    let ended = worker.next_within(Duration::from_secs(10)).await;
+    let ended = worker.next_within(LIMIT).await;
     let ended = ended.expect_err("the stream of a deleted hub ends");
     assert_eq!(ended.code(), Code::Unavailable, "{ended} (R1.40)");
     worker.complete_turn(&old, vec![complete(1, "too late")]).await;

@@ -6,6 +6,7 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 
 use harness::actions::{complete, schedule_task};
+use harness::wait::until;
 use harness::worker::Activity;
 use harness::{TestServer, Worker, WorkerOptions};
 
@@ -91,16 +92,22 @@ async fn live_worker_keeps_its_activity_for_a_limited_time_and_its_late_result_w
 }
 
 #[tokio::test]
-#[cfg_attr(not(feature = "slow-tests"), ignore = "depends on speed")]
-async fn worker_that_comes_back_keeps_its_activity_unless_its_sdk_drops_results() {
-    let server = server(&["--proxy-grace=500ms"]).await;
+async fn worker_that_comes_back_keeps_its_activity_beyond_the_grace_period() {
+    let server = server(&["--ephemeral", "--proxy-grace=2m"]).await;
     let (mut worker, activity) = busy_worker(&server, "a", named("w")).await;
+    worker.drop_stream();
+    let streams = r#"durahub_worker_streams{hub="default"}"#;
+    until("the stream has ended", async || server.metric(streams).await == 0.0).await;
     worker.reconnect().await.unwrap();
+    server.advance_time("3m");
     worker.expect_nothing(LONG).await;
     worker.complete_activity(&activity, "once").await;
     expect_result(&mut worker, "once").await;
-    drop(worker);
+}
 
+#[tokio::test]
+async fn worker_that_comes_back_gets_its_activity_again_if_its_sdk_drops_results() {
+    let server = server(&["--proxy-grace=500ms"]).await;
     let (worker, _) = busy_worker(&server, "b", named("w")).await;
     drop(worker);
     let javascript = server.client().with_user_agent("grpc-node-js/1.14.0");

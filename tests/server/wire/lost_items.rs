@@ -115,9 +115,9 @@ async fn empty_filter_list_of_a_go_worker_accepts_all_names() {
 
     let list = run_command(&server, &["worker", "list", "--output=json"]);
     let list: serde_json::Value = serde_json::from_str(&list).unwrap();
-    let slots = |kind: &str| list["workers"][0][kind].to_string();
-    assert!(slots("orchestrators").contains("Order"), "{list}");
-    assert!(!slots("activities").contains("[]"), "{list}");
+    let names = |kind: &str| list["workers"][0][kind].get("names");
+    assert_eq!(names("orchestrators"), Some(&serde_json::json!(["Order"])), "{list}");
+    assert_eq!(names("activities"), Some(&serde_json::Value::Null), "{list}");
 }
 
 fn grpc_failure(code: &str, detail: &str) -> Vec<wire::OrchestratorAction> {

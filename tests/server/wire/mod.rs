@@ -9,12 +9,12 @@ mod long_histories;
 mod lost_items;
 mod overdue;
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use durahub_proto::{own, wire};
 use harness::actions::{complete, create_timer, schedule_task};
 use harness::server::http_get;
-use harness::wait::{LIMIT, until, within};
+use harness::wait::{LIMIT, until};
 use harness::{TestServer, Worker, WorkerOptions};
 use tonic::Code;
 
@@ -217,18 +217,16 @@ async fn item_above_the_message_size_fails_only_its_instance() {
 
 /// R3.49, R3.61, R3.62, S5: items of a lost stream and abandoned items are sent again with a new token.
 #[tokio::test]
-#[cfg_attr(not(feature = "slow-tests"), ignore = "depends on speed")]
 async fn items_are_sent_again_after_disconnect_and_abandon() {
     let server = TestServer::start().await;
     let (client, mut worker) = server.client_and_worker().await;
-    assert!(worker.next_within(Duration::from_millis(300)).await.expect("lives").is_none());
-    assert_eq!(worker.pings(), 1, "the first ping comes before the first item (R1.28)");
-
     client.start("a1", "Greet", "").await;
     let abandoned = worker.next_turn().await;
+    assert_eq!(worker.pings(), 1, "the first ping comes before the first item (R1.28)");
+    let before = Instant::now();
     worker.abandon_turn(&abandoned).await;
-    worker.expect_nothing(Duration::from_millis(700)).await;
     let turn = worker.next_turn().await;
+    assert!(before.elapsed() >= Duration::from_secs(1), "an abandoned item waits");
     assert_ne!(abandoned.token, turn.token);
     worker.complete_turn(&turn, vec![schedule_task(1, "Hello", "")]).await;
     worker.complete_turn(&abandoned, vec![complete(1, "too late")]).await;
@@ -325,22 +323,16 @@ async fn items_wait_for_a_worker_with_a_matching_filter() {
 /// `UNAVAILABLE`.
 #[tokio::test]
 async fn stopping_node_waits_for_work_and_ends_streams_with_unavailable() {
-    let mut server = TestServer::start().await;
+    let mut server = TestServer::start_with_args(&["--drain-timeout=5m"]).await;
     let (client, mut worker) = server.client_and_worker().await;
     client.start("a1", "Greet", "").await;
     let turn = worker.next_turn().await;
-    let (status, ended) = tokio::join!(server.terminate(), async {
-        tokio::time::sleep(Duration::from_millis(300)).await;
-        worker.complete_turn(&turn, vec![complete(1, "in time")]).await;
-        let ends = async {
-            loop {
-                if let Err(status) = worker.next_within(LIMIT).await {
-                    return status;
-                }
-            }
-        };
-        within("the worker's stream ends", ends).await
-    });
+    server.signal("TERM");
+    server.wait_for_log("draining").await;
+    worker.expect_nothing(Duration::from_millis(300)).await;
+    worker.complete_turn(&turn, vec![complete(1, "in time")]).await;
+    let ended = worker.next_within(LIMIT).await.expect_err("the worker's stream ends");
+    let status = server.ended().await;
     assert!(status.success(), "{status}");
     assert_eq!(ended.code(), Code::Unavailable);
     server.restart().await;

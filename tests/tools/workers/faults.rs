@@ -1,19 +1,19 @@
 //! Each real worker meets each fault under load. All work must end in time, and nothing may run twice that the table in
 //! `docs/workers.md` does not name.
 //!
-//! `tests/run-with-tools workers::faults --include-ignored` runs the whole table. With `FAULT_TIMES=default`, the server
+//! `tests/run-with-tools workers::faults` runs the whole table. With `FAULT_TIMES=default`, the server
 //! has its default settings, and the export takes five minutes.
 //!
 //! Each worker has two orchestrations. `load` runs short steps one after the other, and `report` runs one long export,
 //! whose name has no known run. Each ends when a file of its name exists in the folder `SIGNALS`.
 
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
-use durahub_proto::wire::OrchestrationStatus;
+use durahub_proto::wire::{HistoryEvent, OrchestrationStatus};
 use harness::Client;
 use harness::nodes::{CLUSTER_LIMIT, Cluster, ClusterOptions};
-use harness::wait::until_time;
+use harness::wait::{until, until_time};
 use tokio::time::sleep;
 
 use super::processes::Workers;
@@ -73,6 +73,8 @@ fn repeated(worker: Worker, fault: Fault) -> Repeated {
 
 struct Times {
     server_args: &'static [&'static str],
+    /// The value of `overdue_after` with these arguments.
+    overdue: Duration,
     /// For how long the export goes on after the fault. It outlasts the grace period and the overdue time.
     export: Duration,
     /// The load must continue within this time.
@@ -83,6 +85,7 @@ fn times() -> Times {
     match std::env::var("FAULT_TIMES").as_deref() {
         Ok("default") => Times {
             server_args: &[],
+            overdue: Duration::from_secs(60),
             export: Duration::from_secs(300),
             recovery: Duration::from_secs(75),
         },
@@ -93,6 +96,7 @@ fn times() -> Times {
                 "--redelivery-grace=6s",
                 "--orchestrator-lease=5s",
             ],
+            overdue: Duration::from_secs(3),
             export: Duration::from_secs(9),
             recovery: CLUSTER_LIMIT,
         },
@@ -139,6 +143,8 @@ impl Cell {
             if matches!(fault, Fault::FailedCompletion | Fault::KilledNode) { 3 } else { 1 };
         let mut cluster = Cluster::prepare(ClusterOptions { members, ..Default::default() }).await;
         let issuer = (fault == Fault::ExpiredToken).then(|| Issuer::start(TOKEN_SECONDS));
+        cluster
+            .log_also("durahub::dispatch::lease_copies=trace,durahub::dispatch::completion=debug");
         cluster.add_args(times().server_args);
         cluster.options_mut(1).args.extend(issuer.iter().flat_map(Issuer::server_args));
         match members {
@@ -176,6 +182,17 @@ impl Cell {
     async fn start_export(&self) {
         self.client.start("report", "report", "null").await;
         until_time(CLUSTER_LIMIT, "the export runs", async || self.count_runs("export") > 0).await;
+    }
+
+    /// A new leader would send the export again if it had no copy of its lease.
+    async fn wait_until_export_is_copied(&self) {
+        for id in 2..=self.cluster.options.members {
+            let has_copy = async || {
+                let copies = self.cluster.node(id).log_lines("received a copy of leases");
+                copies.iter().any(|line| line["instances"].as_str().unwrap().contains("report"))
+            };
+            until_time(CLUSTER_LIMIT, format!("node {id} knows the export"), has_copy).await;
+        }
     }
 
     fn let_end(&self, what: &str) {
@@ -221,8 +238,7 @@ impl Cell {
         self.start_load().await;
         self.expect_progress().await;
         self.start_export().await;
-        // The other nodes need a moment to get a copy of the lease.
-        sleep(Duration::from_secs(1)).await;
+        self.wait_until_export_is_copied().await;
         if matches!(fault, Fault::GracefulStop | Fault::KilledWorker) {
             self.start_worker().await;
         }
@@ -242,7 +258,22 @@ impl Cell {
         assert_eq!(self.client.status(id).await, OrchestrationStatus::Completed, "{id}");
     }
 
-    fn check_repetitions(&self, allowed: Repeated) {
+    /// The steps of an orchestration that were overdue, and whose two runs have both returned a result.
+    ///
+    /// On a busy machine, a step in doubt can take longer than `overdue_after`, and the server must then send it again.
+    /// A step that runs again because its result was lost does not count.
+    async fn count_overdue_steps(&self, id: &str) -> usize {
+        let history = self.client.history(id).await;
+        let time = |event: &HistoryEvent| SystemTime::try_from(event.timestamp.unwrap()).unwrap();
+        let long_steps =
+            history.windows(2).filter(|it| time(&it[1]) >= time(&it[0]) + times().overdue);
+        let second_results = (1..=self.cluster.options.members)
+            .flat_map(|node| self.cluster.node(node).log_lines("ignored the completion"))
+            .filter(|line| line["instance"] == id && line["kind"] == "Activity");
+        long_steps.count().min(second_results.count())
+    }
+
+    async fn check_repetitions(&self, allowed: Repeated) {
         let runs = self.workers.runs();
         let repeated: Vec<_> =
             runs.windows(2).filter(|it| it[0] == it[1]).map(|it| &it[0]).collect();
@@ -250,7 +281,10 @@ impl Cell {
         let count = |prefix| repeated.iter().filter(|run| run.starts_with(prefix)).count();
         assert!(count("export") <= usize::from(allowed == Repeated::Running), "{repeated:?}");
         for id in LOADS {
-            assert!(count(id) <= usize::from(allowed != Repeated::Nothing), "{repeated:?}");
+            let by_fault = usize::from(allowed != Repeated::Nothing);
+            // The second result of an overdue step can follow the end of its orchestration.
+            let is_explained = async || count(id) <= by_fault + self.count_overdue_steps(id).await;
+            until(format!("each repeated step of {id} has a reason"), is_explained).await;
         }
     }
 }
@@ -277,7 +311,7 @@ async fn check(worker: Worker, fault: Fault) {
     for id in LOADS.into_iter().chain(["report"]) {
         cell.expect_completed(id).await;
     }
-    cell.check_repetitions(repeated(worker, fault));
+    cell.check_repetitions(repeated(worker, fault)).await;
 }
 
 macro_rules! row {
@@ -286,15 +320,14 @@ macro_rules! row {
             use super::{Fault, Worker, check};
             row!(@cell cut_connection, $worker, CutConnection);
             row!(@cell graceful_stop, $worker, GracefulStop);
-            row!(@cell failed_completion, $worker, FailedCompletion, ignore = "runs by hand");
-            row!(@cell killed_worker, $worker, KilledWorker, ignore = "runs by hand");
-            row!(@cell killed_node, $worker, KilledNode, ignore = "runs by hand");
-            row!(@cell expired_token, $worker, ExpiredToken, ignore = "runs by hand");
+            row!(@cell failed_completion, $worker, FailedCompletion);
+            row!(@cell killed_worker, $worker, KilledWorker);
+            row!(@cell killed_node, $worker, KilledNode);
+            row!(@cell expired_token, $worker, ExpiredToken);
         }
     };
-    (@cell $name:ident, $worker:ident, $fault:ident $(, $attribute:meta)?) => {
+    (@cell $name:ident, $worker:ident, $fault:ident) => {
         #[tokio::test(flavor = "multi_thread")]
-        $(#[$attribute])?
         async fn $name() {
             check(Worker::$worker, Fault::$fault).await;
         }

@@ -167,8 +167,8 @@ entities.entity_locks = async (hub) => {
 };
 
 /**
- * Delayed signals of a client and an orchestration arrive in order, not early, and soon after their time (R5.16,
- * R7.3).
+ * Delayed signals of a client and an orchestration arrive once, and not early (R5.16). The simulation checks their
+ * order and their precision.
  */
 entities.entity_delays = async (hub) => {
   const later = async function later(ctx, at) {
@@ -184,17 +184,8 @@ entities.entity_delays = async (hub) => {
       const { state } = (await client.getEntity(id("log", "clock"))) ?? {};
       return state?.length === 3 && state;
     });
-    equal(ticks.map(([wanted]) => wanted), due.toSorted(), "in the order of their times");
+    equal(ticks.map(([wanted]) => wanted).toSorted(), due.toSorted(), "each once");
     for (const [wanted, came] of ticks) assert(came >= wanted - 5, `early by ${wanted - came} ms`);
-    // A signal without a delay shows how long delivery takes on this machine. The rest is caused by the delay.
-    for (let sent = 1; sent <= 3; sent += 1) {
-      await client.signalEntity(id("log", "now"), "tick", Date.now());
-      await until("it came", async () => (await client.getEntity(id("log", "now")))?.state?.length === sent);
-    }
-    const times = (entries) => entries.map(([wanted, came]) => came - wanted);
-    const usual = Math.max(...times((await client.getEntity(id("log", "now"))).state));
-    const late = Math.min(...times(ticks));
-    assert(late < 100 + usual, `late by ${late} ms, and a signal for now takes ${usual} ms (R7.3)`);
   });
 };
 

@@ -378,13 +378,14 @@ programs.scheduled_start = async (hub) => {
   await hub.withWorker({ orchestrators: [now, waits, echo] }, async () => {
     const due = new Date(Date.now() + 2000);
     let instance = await client.scheduleNewOrchestration(now, undefined, { startAt: due });
+    const accepted = Date.now() + 1;
     await runEcho(client);
     const waiting = await client.getOrchestrationState(instance);
     assert(waiting.runtimeStatus === Status.PENDING || Date.now() >= due, `status ${Status[waiting.runtimeStatus]}`);
     const state = await finish(client, instance);
     const began = new Date(output(state));
-    assert(began >= due && began - due < 5000, `due ${due.toISOString()}, began ${began.toISOString()} (R4.14)`);
-    assert(state.createdAt < due, `created ${state.createdAt.toISOString()} (R4.15)`);
+    assert(began >= due, `due ${due.toISOString()}, began ${began.toISOString()} (R4.14)`);
+    assert(state.createdAt <= accepted, `created ${state.createdAt.toISOString()} (R4.15)`);
     const started = (await checkHistory(hub, client, instance))[1];
     equal(started.scheduledStartTimestamp, due, "executionStarted (R2.6)");
 

@@ -1,12 +1,11 @@
 """Work of a healthy worker runs once, and one bad item fails alone. `tests/tools/sdk/live_workers.rs` runs this program.
 
-The server has a grace period of 0.3 s, an entity lease of 1 s, and accepts messages of 8 MiB. For `large_conversation`,
-it has the default settings.
+The arguments are the name of a function, the endpoint of an ephemeral server, and the program `durahub`.
 """
 
+import subprocess
 import sys
 import threading
-import time
 
 from durabletask import task
 from durabletask.client import OrchestrationStatus
@@ -17,12 +16,18 @@ hub = Hub(sys.argv[2], "default")
 client = hub.client()
 
 
+def outlast_entity_lease():
+    """Moves the clock of the server beyond the default lease of five minutes."""
+    subprocess.run([sys.argv[3], "time", "advance", "6m", "--endpoint", sys.argv[2]], check=True)
+
+
 def rolling_update():
     runs = []
+    may_end = threading.Event()
 
     def charge(_, number):
         runs.append(number)
-        time.sleep(2)
+        may_end.wait(60)
 
     def order(ctx, _):
         yield task.when_all([ctx.call_activity(charge, input=number) for number in range(5)])
@@ -31,6 +36,7 @@ def rolling_update():
         instance = client.schedule_new_orchestration(order)
         until("all activities run", lambda: len(runs) == 5)
         with hub.worker([order], [charge]):
+            threading.Timer(2, may_end.set).start()
             old.stop()
             finish(client, instance)
     equal(sorted(runs), list(range(5)), "runs")
@@ -41,7 +47,7 @@ def slow_entity():
 
     def agent(ctx, _):
         runs.append(ctx.operation)
-        time.sleep(0.6)
+        outlast_entity_lease()
         ctx.set_state(ctx.get_state(int, 0) + 1)
 
     for operation in "abc":
@@ -93,8 +99,8 @@ def oversized_turn():
     equal(runs, [1], "runs")
 
 
-def durable_agent(questions, seconds=0):
-    """Asks a model that takes `seconds` for an answer. The answer counts the messages, and repeats the question."""
+def durable_agent(questions, think=lambda: None):
+    """Asks a model that calls `think` before an answer. The answer counts the messages, and repeats the question."""
     from agent_framework import Agent, BaseChatClient, ChatResponse, ChatResponseUpdate, Content, ResponseStream
     from agent_framework_durabletask import DurableAIAgentClient, DurableAIAgentWorker
 
@@ -107,7 +113,7 @@ def durable_agent(questions, seconds=0):
 
         async def answer(self, messages):
             calls.append(messages[-1].text)
-            time.sleep(seconds)
+            think()
             text = f"{len(messages)} messages, {messages[-1].text}"
             yield ChatResponseUpdate(role="assistant", contents=[Content.from_text(text)])
 
@@ -126,7 +132,7 @@ def durable_agent(questions, seconds=0):
 
 def slow_agent():
     """Each answer takes longer than the entity lease."""
-    durable_agent(list("abcd"), seconds=1.2)
+    durable_agent(list("abcd"), think=outlast_entity_lease)
 
 
 def large_conversation():

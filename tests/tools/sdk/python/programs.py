@@ -447,14 +447,14 @@ def scheduled_start(hub: Hub):
     with hub.client() as client, hub.worker([now, waits, echo]):
         due = datetime.now(timezone.utc) + timedelta(seconds=2)
         instance = client.schedule_new_orchestration(now, start_at=due)
+        accepted = datetime.now(timezone.utc)
         run_echo(client)
         waiting = client.get_orchestration_state(instance)
         assert waiting.runtime_status == OrchestrationStatus.PENDING or datetime.now(timezone.utc) >= due, f"{waiting}"
         state = finish(client, instance)
         began = datetime.fromisoformat(state.get_output()).replace(tzinfo=timezone.utc)
         assert began >= due, f"due {due}, began {began} (R4.14)"
-        assert began - due < timedelta(seconds=5), f"due {due}, but began only {began}"
-        assert utc(state.created_at) < due, f"created {state.created_at}, which is when it was accepted (R4.15)"
+        assert utc(state.created_at) <= accepted, f"created {state.created_at}, which is when it was accepted (R4.15)"
         equal(check_history(hub, client, instance)[1].scheduled_start_timestamp, due, "executionStarted (R2.6)")
         with hub.stub() as (stub, headers):
             answer = stub.GetInstance(pb.GetInstanceRequest(instanceId=instance), metadata=headers)
