@@ -1,8 +1,8 @@
 //! The files in `deploy/`: they match the program, and the tools of operators accept them.
 //!
 //! The tests render the chart with the template engine of helm, and check the result with the schemas of Kubernetes.
-//! A parser checks the PromQL expressions. `deploy/tools.rs` installs the Python packages for this into
-//! `target/deploy`. The script `deploy/check-image` checks the image. Run it by hand, because it builds a release.
+//! A parser checks the PromQL expressions. `tests/install-tools` installs the Python packages for this into
+//! `target/sdk/deploy`. The script `deploy/check-image` checks the image. Run it by hand, because it builds a release.
 //! `packages/check.py` builds the packages around the program of the tests, and installs them.
 
 mod tools;
