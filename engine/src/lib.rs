@@ -53,6 +53,18 @@
 //!
 //! Comments cite rules of the protocol contract (`R4.11`, "contract section 2.1"; see `proto/CONTRACT.md`) and
 //! invariants (`S7`; see `docs/internals/invariants.md`).
+//!
+//! # Compatibility
+//!
+//! A program that compiles with one release also compiles with the next one, by these rules:
+//!
+//! 1. Paths, fields, signatures and implemented traits stay.
+//! 2. Enums may gain variants, and structs that implement `Default` may gain fields, if rule 1 still holds. So write
+//!    `..Default::default()` in a literal, `..` in a pattern, and an arm `_` in a `match`.
+//! 3. A struct with only public fields and without `Default` gains no fields. A trait gains only provided methods, so
+//!    new RPCs go into new services.
+//! 4. New items are `pub(crate)` or `#[doc(hidden)]`, except for those of protocols and metrics. Hidden items carry no
+//!    promise.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
