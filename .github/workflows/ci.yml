@@ -1,23 +1,31 @@
-# Runs all checks that a change must pass.
+# Runs the first tier of the checks for each change. Both tiers run each night, before a release, and on request.
 name: CI
 
 on:
   push:
     branches: [main]
   pull_request:
+  schedule:
+    - cron: "23 2 * * *"
+  workflow_dispatch:
   workflow_call:
+    inputs:
+      all:
+        description: Whether the second tier runs too.
+        type: boolean
+        default: false
 
 permissions:
   contents: read
 
 concurrency:
-  group: ci-${{ github.workflow }}-${{ github.ref }}
+  group: ci-${{ github.workflow }}-${{ github.event_name }}-${{ github.ref }}
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 jobs:
   checks:
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 240
     steps:
       - uses: actions/checkout@v5
         with:
@@ -43,4 +51,8 @@ jobs:
           restore-keys: checks-
       # The tests of full disks mount small file systems in user namespaces.
       - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
-      - run: .ci/run
+      - run: .ci/run ${ALL:+--all}
+        env:
+          ALL: ${{ (inputs.all || github.event_name == 'schedule' || github.event_name == 'workflow_dispatch') && 'yes' || '' }}
+      - name: Keep only the dependencies in the cache
+        run: cargo clean --workspace --target-dir ~/.cache/durahub/target

@@ -23,6 +23,8 @@ jobs:
   checks:
     needs: tag
     uses: ./.github/workflows/ci.yml
+    with:
+      all: true
 
   build:
     needs: tag
