@@ -45,7 +45,7 @@ class Api:
         self.names: set[str] = set()
         # Types of fields and constants, and signatures of functions.
         self.types: dict[str, Any] = {}
-        # The traits of each type, with their associated types.
+        # The traits of each type, each with the implementing type and the associated types.
         self.traits: dict[str, list[Any]] = {}
         self.field_names: dict[str, set[str]] = {}
         # The structs that a program builds by naming all their fields.
@@ -60,7 +60,9 @@ class Api:
         if not isinstance(value, dict):
             return value
         if "path" in value:
-            crate, *_, name = self.paths[str(value["id"])]["path"]
+            # rustdoc lists no path for an item inside a function.
+            listed = self.paths.get(str(value["id"]))
+            crate, *_, name = listed["path"] if listed else ["", *value["path"].split("::")]
             return {f"{crate}::{name}": self.comparable(value["args"])}
         if "is_c_variadic" in value:
             return self.comparable([[type_ for _, type_ in value["inputs"]], value["output"]])
@@ -94,14 +96,14 @@ class Api:
             case "struct":
                 fields = self.fields(definition["kind"])
                 self.add_parts(path, list(filter(is_shown, fields)))
-                self.add_implementations(path, definition)
+                self.add_implementations(path, definition["impls"])
                 is_open = all(it["visibility"] == "public" for it in fields) and "non_exhaustive" not in item["attrs"]
                 if is_open and not any("core::Default" in trait for trait, _ in self.traits[path]):
                     self.fixed_structs.add(path)
                 self.field_names[path] = {it["name"] for it in fields}
             case "enum":
                 self.add_parts(path, self.items(definition["variants"]))
-                self.add_implementations(path, definition)
+                self.add_implementations(path, definition["impls"])
             case "variant":
                 self.add_parts(path, self.fields(definition["kind"]))
             case "trait":
@@ -114,19 +116,27 @@ class Api:
             case "constant" | "assoc_const" | "static" | "type_alias":
                 self.types[path] = self.comparable(definition["type"])
 
-    def add_implementations(self, path: str, definition: Item) -> None:
+    def add_implementations(self, path: str, ids: list[int]) -> None:
         self.traits[path] = []
-        for block in (it["inner"]["impl"] for it in self.items(definition["impls"]) if not is_hidden(it)):
+        for block in (it["inner"]["impl"] for it in self.items(ids) if not is_hidden(it)):
             if block["trait"] is None:
                 shown = list(filter(is_shown, self.items(block["items"])))
                 self.names.update(f"{path}::{it['name']}" for it in shown)
                 self.add_parts(path, shown)
-            elif not block["is_synthetic"] and block["blanket_impl"] is None:
-                own_trait = self.index.get(str(block["trait"]["id"]))
-                if own_trait is None or is_shown(own_trait):
-                    parts = self.items(block["items"])
-                    types = [it["inner"]["assoc_type"] for it in parts if "assoc_type" in it["inner"]]
-                    self.traits[path].append(self.comparable([block["trait"], types]))
+            elif self.is_promised(block):
+                parts = self.items(block["items"])
+                types = [it["inner"]["assoc_type"] for it in parts if "assoc_type" in it["inner"]]
+                self.traits[path].append(self.comparable([block["trait"], [block["for"], types]]))
+
+    def is_promised(self, block: Item) -> bool:
+        """Whether the sources have this implementation, and a program can name its trait and its type.
+
+        The implementations of a type also include those of other types, such as `From<Public> for Private`.
+        """
+        if block["is_synthetic"] or block["blanket_impl"] is not None:
+            return False
+        ids = [str(it["id"]) for it in (block["trait"], block["for"].get("resolved_path")) if it]
+        return all(is_shown(self.index[it]) if it in self.index else it in self.paths for it in ids)
 
 
 def own_violations(old: Api, new: Api) -> Iterator[str]:

@@ -24,6 +24,8 @@ impl From<i8> for Point { fn from(_: i8) -> Point { loop {} } }
 pub struct Closed { own: u8 }
 impl Closed { pub fn get(&self) -> u8 { 0 } }
 impl Iterator for Closed { type Item = u8; fn next(&mut self) -> Option<Self::Item> { None } }
+struct Private;
+impl From<Point> for Private { fn from(_: Point) -> Self { Self } }
 use std::time::Instant;
 pub fn at(time: Instant) {}
 #[doc(hidden)] pub fn internal() {}
@@ -54,6 +56,7 @@ ALLOWED = [
     ("fn first(&self);", "fn first(&self); fn second(&self) {}"),
     ("Start(u8)", "Start(u8), Stop"),
     ("size: u16", "size: u16, pub depth: u16"),
+    ("impl From<Point> for Private", "impl Private"),
     ("own: u8", "own: u16, more: u8"),
     ("pub fn internal() {}", "pub fn other() {} pub(crate) fn private() {}"),
 ]
