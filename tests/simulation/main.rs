@@ -88,7 +88,7 @@ fn one_seed() {
 struct Failure {
     /// False if the process has crashed or run out of time, so that no check has given a result.
     is_violation: bool,
-    /// What has happened, and the command that repeats it.
+    /// The error message of the run, with the command that repeats the run.
     text: String,
 }
 
