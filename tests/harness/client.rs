@@ -174,6 +174,16 @@ impl Client {
         state.output.map(String::from).unwrap_or_default()
     }
 
+    /// Like [`Client::output`], but the time limit applies to each turn.
+    pub async fn output_of_long_run(&self, id: &str) -> String {
+        let mut state = self.wait_started(id).await;
+        while state.orchestration_status() == OrchestrationStatus::Running {
+            let changed = async || self.get(id).await.filter(|now| *now != state);
+            state = until(format!("{id:?} makes progress"), changed).await;
+        }
+        self.output(id).await
+    }
+
     /// Waits until the instance has this status.
     pub async fn wait_status(&self, id: &str, status: OrchestrationStatus) -> OrchestrationState {
         let has_status = async || match self.get(id).await {

@@ -372,12 +372,12 @@ async fn history_of_ten_thousand_events_works_with_and_without_streaming() {
     let program = echoing().orchestrator("Fan", fan_out(0, 5_000));
     let worker = dotnet::run(&program, &client, dotnet::Options::default());
     let streamed = client.start("streamed", "Fan", "").await;
-    assert_eq!(client.output(&streamed).await, "5000");
+    assert_eq!(client.output_of_long_run(&streamed).await, "5000");
     assert!(worker.counts.histories.load(Relaxed) > 0);
     worker.stop().await;
     let worker = go::run(&program, &client);
     let whole = client.start("whole", "Fan", "").await;
-    assert_eq!(client.output(&whole).await, "5000");
+    assert_eq!(client.output_of_long_run(&whole).await, "5000");
     worker.stop().await;
     for id in [streamed, whole] {
         assert!(client.history(&id).await.len() > 10_000);

@@ -175,10 +175,14 @@ impl Nodes {
     pub(super) fn leave_free_on(&self, id: usize, mib: u64) {
         let disk = &self.disks[id - 1];
         let ballast = disk.path("ballast");
+        // A running node could take the space between the measurement and the allocation.
+        let running = Some(self.cluster.node(id as u64)).filter(|it| it.has_process());
+        running.inspect(|node| node.signal("STOP"));
         let bytes = self.disk_bytes - disk.used_bytes("data") - (mib << 20);
         // The file is never deleted, because the node would use the space at once.
         assert!(disk.inside(&["truncate", "-s", &bytes.to_string(), &ballast]));
         assert!(disk.inside(&["fallocate", "-l", &bytes.to_string(), &ballast]));
+        running.inspect(|node| node.signal("CONT"));
     }
 
     /// Waits until the live rows of each node have at most this size.

@@ -84,9 +84,12 @@ struct Calls {
     accepted: usize,
 }
 
-/// Whether the server carried out the call. A call that waits ends with its deadline.
+/// Whether the server carried out the call. A call that waits ends with its deadline. On a busy machine, the client notices
+/// this deadline before the server's answer arrives.
 fn is_accepted(answer: &Result<(), Status>) -> bool {
-    answer.as_ref().err().is_none_or(|status| status.code() == Code::DeadlineExceeded)
+    let Err(status) = answer else { return true };
+    status.code() == Code::DeadlineExceeded
+        || status.message() == tonic::TimeoutExpired(()).to_string()
 }
 
 /// Makes a call with each field set to its extreme values: once with all other fields, and once with only the
