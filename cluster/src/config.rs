@@ -10,6 +10,7 @@ use crate::error::StartError;
 use crate::peer::{ExpelledHook, NoPeers, Transport};
 use crate::raft::batch::COMMANDS_LIMIT;
 use crate::store::FaultHook;
+use crate::store::state::progress::CheckProgress;
 
 /// Maximum number of partitions in a cluster.
 pub const PARTITIONS_LIMIT: u32 = 1024;
@@ -115,6 +116,9 @@ pub struct Options {
     pub compare_every: Duration,
     /// Hook that the node calls when the disk fails or stored data is corrupt. The default hook ends the process.
     pub fault: FaultHook,
+    /// Receives the progress of the start.
+    #[doc(hidden)]
+    pub check_progress: Arc<CheckProgress>,
 }
 
 impl Default for Options {
@@ -140,6 +144,7 @@ impl Default for Options {
             keep_entries: 10_000,
             compare_every: Duration::from_secs(60),
             fault: FaultHook::default(),
+            check_progress: Arc::default(),
         }
     }
 }

@@ -78,4 +78,6 @@ pub use partition::Partition;
 pub use peer::application::{ApplicationHandler, MessageChannel, PeerClient};
 pub use raft::group::Progress;
 pub use raft::leadership::Leadership;
+#[doc(hidden)]
+pub use store::state::progress::CheckProgress;
 pub use store::{FAULT_EXIT_CODE, FaultHook};

@@ -52,6 +52,8 @@ table! {
             "Size of the files of the database and of the log";
         ROW_BYTES = "durahub_store_row_bytes", Bytes,
             "Size of the live rows. After a compaction, their files are about twice as large";
+        STORE_MEMORY = "durahub_store_memory_bytes", Bytes,
+            "Estimated memory that the stored rows need beside the cache";
         RESERVE_BYTES = "durahub_store_reserve_bytes", Bytes,
             "Disk space that the node has reserved for a start and for a compaction";
     }

@@ -12,6 +12,11 @@ use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{ClientConfigKey, ObjectStore, ObjectStoreExt as _};
 
+use crate::input::size;
+
+/// Size of a part. S3 allows 10,000 parts, so this size allows a file of 97 GiB.
+const PART_BYTES: usize = 10 << 20;
+
 /// A part of an error of a bucket, and its remedy.
 const HINTS: [(&str, &str); 2] = [
     ("Object Lock", "; for a bucket with Object Lock, set AWS_CHECKSUM_ALGORITHM=sha256"),
@@ -20,6 +25,22 @@ const HINTS: [(&str, &str); 2] = [
         "; no credentials are set, and Durahub does not read AWS_PROFILE or ~/.aws, so set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
     ),
 ];
+
+/// The size of a snapshot is unknown before its end, and some stores need equal parts. So only the operator can choose.
+/// Like the other settings of a bucket, this one is a variable.
+pub(super) fn part_bytes() -> anyhow::Result<usize> {
+    let Some(text) = std::env::var("BACKUP_PART_SIZE").ok().filter(|it| !it.is_empty()) else {
+        return Ok(PART_BYTES);
+    };
+    let bytes = size::parse(&text).ok().filter(|bytes| (5 << 20..=1 << 30).contains(bytes));
+    bytes.context("BACKUP_PART_SIZE: write a size from 5MiB to 1GiB")
+}
+
+/// The time limit for the response of a bucket. It includes the upload of a part, so it grows with the parts.
+fn response_timeout() -> String {
+    let minutes = 2 * part_bytes().unwrap_or(PART_BYTES).div_ceil(PART_BYTES);
+    format!("{minutes}m")
+}
 
 /// A folder, or a prefix in a bucket. The folder need not exist.
 #[derive(Clone)]
@@ -47,7 +68,10 @@ impl Location {
                     // Some stores lack the call for several files, and a backup has few files.
                     .with_config(AmazonS3ConfigKey::DisableBulkDelete, "true")
                     .with_config(AmazonS3ConfigKey::Client(ClientConfigKey::Timeout), "24h")
-                    .with_config(AmazonS3ConfigKey::Client(ClientConfigKey::ReadTimeout), "2m")
+                    .with_config(
+                        AmazonS3ConfigKey::Client(ClientConfigKey::ReadTimeout),
+                        response_timeout(),
+                    )
                     .build();
                 (Arc::new(store.with_context(invalid)?), Path::parse(prefix), None)
             }

@@ -18,16 +18,13 @@ use tokio::time::Instant;
 
 use super::encryption::{FileEncryption, PublicKeys};
 use super::list;
-use super::location::{Location, flatten};
+use super::location::{Location, flatten, part_bytes};
 use super::manifest::{
     BackupKind, BackupName, CHECKSUMS, Checksums, MANIFEST, Manifest, short_origin,
 };
-use crate::input::size;
 
 /// Number of parts of a large file that are uploaded at the same time.
 const PARALLEL_PARTS: usize = 2;
-/// Size of a part. S3 allows 10,000 parts, so this size allows a file of 97 GiB.
-const PART_BYTES: usize = 10 << 20;
 /// Number of backups that may begin and fail, before the error is final.
 const MAX_BACKUPS: u32 = 5;
 /// The error is also final if no backup can begin for this time.
@@ -91,16 +88,6 @@ pub(crate) async fn write(
             Err(error)
         }
     }
-}
-
-/// The size of a snapshot is unknown before its end, and some stores need equal parts. So only the operator can choose.
-/// Like the other settings of a bucket, this one is a variable.
-fn part_bytes() -> anyhow::Result<usize> {
-    let Some(text) = std::env::var("BACKUP_PART_SIZE").ok().filter(|it| !it.is_empty()) else {
-        return Ok(PART_BYTES);
-    };
-    let bytes = size::parse(&text).ok().filter(|bytes| (5 << 20..=1 << 30).contains(bytes));
-    bytes.context("BACKUP_PART_SIZE: write a size from 5MiB to 1GiB")
 }
 
 async fn write_files(

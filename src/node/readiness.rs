@@ -3,6 +3,9 @@
 //! The health check `partitions` fails if the node does not reach the leader of the metadata, or if it reaches no
 //! leader of any partition. If the node does not reach the leaders of some partitions, the check passes with a warning
 //! that names them. The node then stays ready. Otherwise a load balancer would also cut off the partitions that work.
+//!
+//! A starting node also waits until it has caught up. Otherwise a rolling restart would stop the next node, and
+//! the partitions would have no quorum until its snapshots end.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -89,6 +92,9 @@ struct Leaders {
     silent_since: BTreeMap<u64, Instant>,
     /// True if the node has reached the leaders of the metadata and of a partition at least once since its start.
     had_leaders: bool,
+    was_ready: bool,
+    /// The groups in which this node was far behind when their leader last answered.
+    behind: BTreeSet<GroupId>,
     /// The lost groups and missing nodes that were last logged.
     logged: (BTreeSet<GroupId>, BTreeSet<u64>),
 }
@@ -109,6 +115,8 @@ impl Leaders {
             missing_since: vec![None; partitions as usize + 1],
             silent_since: BTreeMap::new(),
             had_leaders: false,
+            was_ready: false,
+            behind: BTreeSet::new(),
             logged: Default::default(),
         }
     }
@@ -138,6 +146,14 @@ impl Leaders {
         let is_waiting = !self.had_leaders && !found.silent.is_empty();
         let missing = if is_waiting { &found.without_leader } else { &lost };
         let problem = (!missing.is_empty()).then(|| self.describe(missing, &found.silent));
+        self.behind.retain(|group| found.without_leader.contains(group));
+        self.behind.extend(&found.far_behind);
+        if is_ready && !self.was_ready && !self.behind.is_empty() {
+            let groups = self.group_names(&self.behind);
+            let problem = problem.or(Some(format!("this node is still catching up with {groups}")));
+            return Verdict { is_ready: false, lost, missing_nodes, problem };
+        }
+        self.was_ready |= is_ready;
         Verdict { is_ready, lost, missing_nodes, problem }
     }
 
@@ -152,7 +168,7 @@ impl Leaders {
                 count if count == self.missing_since.len() - 1 => "all instances stand still",
                 _ => "the instances of some partitions stand still",
             };
-            match problem {
+            match problem.as_ref().filter(|_| !lost.is_empty() || !self.had_leaders) {
                 None => tracing::info!("all partitions have a leader again"),
                 Some(problem) if self.had_leaders => tracing::error!("{effect}: {problem}"),
                 Some(problem) => tracing::warn!("this node waits for a quorum: {problem}"),
@@ -170,7 +186,7 @@ impl Leaders {
         !groups.contains(&GroupId::METADATA) && groups.len() < self.missing_since.len() - 1
     }
 
-    fn describe(&self, missing: &BTreeSet<GroupId>, silent: &BTreeSet<u64>) -> String {
+    fn group_names(&self, missing: &BTreeSet<GroupId>) -> String {
         let partitions = missing.iter().filter(|group| **group != GroupId::METADATA);
         let partitions: Vec<_> = partitions.map(GroupId::to_string).collect();
         let mut groups = Vec::new();
@@ -185,7 +201,11 @@ impl Leaders {
             1 => groups.push(format!("partition {}", partitions[0])),
             _ => groups.push(format!("partitions {}", partitions.join(", "))),
         }
-        let mut text = format!("no leader with a quorum for {}", groups.join(" and "));
+        groups.join(" and ")
+    }
+
+    fn describe(&self, missing: &BTreeSet<GroupId>, silent: &BTreeSet<u64>) -> String {
+        let mut text = format!("no leader with a quorum for {}", self.group_names(missing));
         if !silent.is_empty() {
             text += &format!("; no answer from {}", node_names(silent));
         }
@@ -203,7 +223,19 @@ mod tests {
 
     fn without(groups: &[u32]) -> Reachability {
         let without_leader = groups.iter().copied().map(GroupId).collect();
-        Reachability { without_leader, silent: BTreeSet::from([2, 3]) }
+        Reachability { without_leader, silent: BTreeSet::from([2, 3]), ..Default::default() }
+    }
+
+    #[test]
+    fn only_a_starting_node_waits_until_it_has_caught_up() {
+        let mut leaders = Leaders::new(3);
+        let behind = Reachability { far_behind: [GroupId(2)].into(), ..Default::default() };
+        let verdict = leaders.judge(Instant::now(), &behind);
+        assert!(!verdict.is_ready);
+        assert_eq!(verdict.problem.unwrap(), "this node is still catching up with partition 2");
+        assert!(!leaders.judge(Instant::now(), &without(&[2])).is_ready);
+        assert!(leaders.judge(Instant::now(), &Reachability::default()).is_ready);
+        assert!(leaders.judge(Instant::now(), &behind).is_ready);
     }
 
     /// Returns the verdict on a node with four partitions. All groups had a leader at first; then `groups` had none

@@ -27,10 +27,11 @@ use crate::peer::Method;
 const RETRY_TIME: Duration = Duration::from_secs(20);
 /// The groups accept commands for this time between two attempts.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// The backup fails if its receiver reads nothing for this time. The exports need more memory the longer they run.
-const RECEIVER_TIMEOUT: Duration = Duration::from_secs(300);
+/// The backup fails if its receiver reads nothing for this time. A slow bucket can take long for one large part.
+const RECEIVER_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// Memory for the old values of rows that change during a backup, for all groups together.
+/// Memory for the old values of rows that change during a backup, for all groups together. A node uses it only if its
+/// disk has no space for them.
 const MEMORY_LIMIT: u64 = 512 << 20;
 
 /// Lost replicas may have sent messages with positions that no remaining log has reached. Their receivers ignore all
@@ -146,7 +147,7 @@ impl Capture {
 
     fn request(&self, step: ExportStep) -> ExportRequest {
         let memory_limit = MEMORY_LIMIT / self.groups.len() as u64;
-        ExportRequest { export: self.id, step: step.into(), memory_limit }
+        ExportRequest { export: self.id, step: step.into(), memory_limit, accepts_empty: true }
     }
 
     async fn call(
@@ -194,7 +195,11 @@ impl Capture {
         for &BackupSource { group, node, .. } in sources {
             let mut is_last = false;
             while !is_last {
-                let data = self.call(group, node, ExportStep::Read).await?.data;
+                let ExportResponse { data, has_more, .. } =
+                    self.call(group, node, ExportStep::Read).await?;
+                if data.is_empty() && has_more {
+                    continue;
+                }
                 is_last = data.is_empty();
                 let sent = sender.send_timeout(Ok(BackupData { group, data }), RECEIVER_TIMEOUT);
                 sent.await.map_err(|_| failure(group, "the receiver has stopped reading"))?;

@@ -1,9 +1,9 @@
 //! An export is the snapshot of one replica. The node that captures a backup reads the export piece by piece.
 //!
-//! An export has a lease, which each request renews. So a lost caller cannot pause a group or use its memory for long.
+//! An export has a lease, which each request renews. So a lost caller cannot pause a group or use its disk for long.
 
 use std::collections::BTreeMap;
-use std::io::{self, Read as _};
+use std::io::{self, Read};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,7 +23,9 @@ const PAUSE_LIMIT: Duration = Duration::from_millis(500);
 /// An export ends after this time without a request.
 pub(super) const LEASE: Duration = Duration::from_secs(60);
 /// Size of the data in one response.
-const PIECE_BYTES: u64 = 1 << 20;
+const PIECE_BYTES: usize = 1 << 20;
+/// A response ends after this many reads without a result, so that it arrives in time.
+const EMPTY_READS: usize = 64;
 
 struct Export {
     snapshot: Mutex<SnapshotStream>,
@@ -53,12 +55,7 @@ pub(crate) async fn answer(
         ExportStep::Renew => renew().map(|_| ExportResponse::default()),
         ExportStep::Read => {
             let export = renew()?;
-            let data = run_blocking(move || {
-                let mut data = Vec::new();
-                export.snapshot.lock().by_ref().take(PIECE_BYTES).read_to_end(&mut data)?;
-                Ok(Bytes::from(data))
-            });
-            Ok(ExportResponse { data: data.await?, position: None })
+            run_blocking(move || read_piece(&mut *export.snapshot.lock(), request)).await
         }
         ExportStep::End => {
             exports.lock().remove(&id).inspect(|export| export.requested.notify_one());
@@ -94,7 +91,26 @@ async fn begin(partition: &Partition, request: ExportRequest) -> Result<ExportRe
         while is_open() && timeout(LEASE, export.requested.notified()).await.is_ok() {}
         state.exports.0.lock().remove(&id);
     });
-    Ok(ExportResponse { position: Some(position), data: Bytes::new() })
+    Ok(ExportResponse { position: Some(position), ..Default::default() })
+}
+
+fn read_piece(snapshot: &mut dyn Read, request: ExportRequest) -> io::Result<ExportResponse> {
+    let mut data = vec![0; PIECE_BYTES];
+    let mut filled = 0;
+    let mut empty_reads = 0;
+    let mut has_more = true;
+    while has_more && filled < data.len() && empty_reads < EMPTY_READS {
+        match snapshot.read(&mut data[filled..]) {
+            Ok(0) => has_more = false,
+            Ok(read) => filled += read,
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {
+                empty_reads += usize::from(request.accepts_empty);
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    data.truncate(filled);
+    Ok(ExportResponse { data: Bytes::from(data), has_more, position: None })
 }
 
 async fn run_blocking<T: Send + 'static>(

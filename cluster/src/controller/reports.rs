@@ -35,6 +35,8 @@ pub(crate) struct StoreReport {
     pub(crate) row_bytes: u64,
     pub(crate) is_compaction_requested: bool,
     pub(crate) obstacle: String,
+    /// Only this node uses this field.
+    pub(crate) memory_bytes: u64,
 }
 
 /// Creates the report of this node about its replicas, and requests the reports of the other nodes.
@@ -48,6 +50,8 @@ pub(crate) struct ReportCollector {
     /// Commit of this build, and the newest format of the data folder that it knows.
     commit: String,
     data_format: u32,
+    /// The newest format that each other node knows, from its last report.
+    other_formats: Mutex<BTreeMap<u64, u32>>,
     pub(crate) store: Mutex<StoreReport>,
     is_draining: AtomicBool,
     is_registered: AtomicBool,
@@ -74,6 +78,7 @@ impl ReportCollector {
             disk_is_short: Arc::clone(&options.disk_is_short),
             commit: options.commit.clone(),
             data_format,
+            other_formats: Mutex::default(),
             store: Mutex::default(),
             is_draining: AtomicBool::new(false),
             is_registered: AtomicBool::new(false),
@@ -176,20 +181,23 @@ impl ReportCollector {
         self.clock_skew.update(answers.iter().filter_map(|(_, _, lead)| *lead).collect());
         let reported = answers.iter().map(|(node, report, _)| (*node, report.command_set));
         self.command_sets.record(reported);
+        self.other_formats
+            .lock()
+            .extend(answers.iter().map(|(node, report, _)| (*node, report.data_format)));
         self.update_common_command_set(metadata);
         answers.into_iter().map(|(node, report, _)| (node, report)).collect()
     }
 
-    /// Whether all members answer, and know the newest format of the data folder that this node knows.
-    pub(crate) async fn do_all_nodes_know_format(&self) -> bool {
+    /// Whether all members know this format of the data folder. As for the command set, the last report of a node counts.
+    pub(crate) async fn do_all_nodes_know_format(&self, format: u32) -> bool {
         let (node, metadata) = (self.metadata.node_id, self.metadata.read_stale_or_initial());
         if !metadata.nodes.contains_key(&node) {
             // The local metadata does not list this node yet, so other members may be missing from it too.
             return self.groups[0].is_only_member();
         }
-        let reports = self.collect_from_others(&metadata, REPORT_TIMEOUT, |_| Vec::new()).await;
-        let knows = |report: &NodeReport| report.data_format >= self.data_format;
-        metadata.other_members(node).all(|other| reports.get(&other.node).is_some_and(knows))
+        self.collect_from_others(&metadata, REPORT_TIMEOUT, |_| Vec::new()).await;
+        let formats = self.other_formats.lock();
+        metadata.other_members(node).all(|other| formats.get(&other.node) >= Some(&format))
     }
 
     /// Determines the newest command set that all nodes know.

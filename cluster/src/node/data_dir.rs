@@ -26,7 +26,9 @@ use std::path::{Path, PathBuf};
 use prost::Message as _;
 
 pub use super::identity::{FORMAT, NodeIdentity, has_node};
-use super::identity::{IDENTITY, LOG_FILES_FORMAT, Record, read_record, write_record};
+use super::identity::{
+    IDENTITY, LOG_FILES_FORMAT, Record, SHARDS_FORMAT, read_record, write_record,
+};
 use crate::error::StartError;
 use crate::metadata::starts::StartHistory;
 use crate::store::disk::{DATABASE_FOLDER, LOG_FOLDER};
@@ -118,15 +120,11 @@ impl DataDir {
         }
         // A node that loses its data later must not return with the same incarnation.
         let _ = fs::remove_file(self.path.join(JOINING));
-        self.set_format(if is_shared { LOG_FILES_FORMAT } else { FORMAT })
+        self.set_format(if is_shared { LOG_FILES_FORMAT } else { SHARDS_FORMAT })
     }
 
-    /// From now on, older versions refuse the folder.
-    pub(crate) fn set_newest_format(&mut self) -> io::Result<()> {
-        self.set_format(FORMAT)
-    }
-
-    fn set_format(&mut self, format: u32) -> io::Result<()> {
+    /// From now on, versions that do not know this format refuse the folder.
+    pub(crate) fn set_format(&mut self, format: u32) -> io::Result<()> {
         let identity = NodeIdentity { format, ..self.identity().clone() };
         let record = Record { identity, has_database: true };
         store_record(&self.path, &record)?;
@@ -326,7 +324,7 @@ mod tests {
 
     fn wanted() -> NodeIdentity {
         NodeIdentity {
-            format: FORMAT,
+            format: SHARDS_FORMAT,
             cluster: CLUSTER.to_owned(),
             node: 1,
             partitions: 8,
@@ -472,7 +470,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("node"), r#"{"format": 7, "name": "x"}"#).unwrap();
         let error = open(dir.path()).unwrap_err();
-        assert!(matches!(error, StartError::NewerFormat { found: 7, known: 4, .. }), "{error}");
+        assert!(matches!(error, StartError::NewerFormat { found: 7, known: 5, .. }), "{error}");
     }
 
     #[test]

@@ -14,9 +14,13 @@ use crate::metadata::starts::StartHistory;
 use crate::store::files::replace_file;
 use crate::transport::PROTOCOL;
 
-/// Newest format of the data folder that this version can read. New folders get this format. An older folder gets it
-/// when all nodes of the cluster know it.
-pub const FORMAT: u32 = 4;
+/// Newest format of the data folder that this version can read. A folder gets it when all nodes of the cluster know it.
+///
+/// Format 5 has the files of format 4. But an older version would not find all its histories, and must refuse it.
+pub const FORMAT: u32 = 5;
+
+/// First format with one database per shard. A new folder begins with it, so that its node can still be rolled back.
+pub(super) const SHARDS_FORMAT: u32 = 4;
 
 /// First format in which the Raft log has its own files. An older folder gets it at the next start.
 pub(super) const LOG_FILES_FORMAT: u32 = 3;

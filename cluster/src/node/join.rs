@@ -22,7 +22,8 @@ use crate::config::{NodeConfig, Options, Storage};
 use crate::error::StartError;
 use crate::hash::mix;
 use crate::metadata::Metadata;
-use crate::node::data_dir::{DataDir, FORMAT, NodeIdentity};
+use crate::node::data_dir::{DataDir, NodeIdentity};
+use crate::node::identity::SHARDS_FORMAT;
 use crate::peer::PeerError;
 
 /// Time limit for joining a cluster.
@@ -59,7 +60,7 @@ pub(crate) async fn determine_identity(
         check_with_members(config, node, cluster).await?;
     }
     Ok(NodeIdentity {
-        format: FORMAT,
+        format: SHARDS_FORMAT,
         cluster: cluster_of_list.unwrap_or_else(|| format!("{:016x}{:016x}", random(), random())),
         node,
         partitions: config.partitions,
@@ -193,7 +194,7 @@ async fn join(config: &NodeConfig, incarnation: u64) -> Result<NodeIdentity, Sta
                         address_book.extend(members.map(|member| (member.node, member.address)));
                     }
                     return Ok(NodeIdentity {
-                        format: FORMAT,
+                        format: SHARDS_FORMAT,
                         cluster: answer.cluster,
                         node: answer.node,
                         partitions: answer.partitions,

@@ -189,6 +189,7 @@ impl Node {
             snapshot_every: config.options.snapshot_every,
             keep_entries: config.options.keep_entries,
             fault: config.options.fault.clone(),
+            check_progress: Arc::clone(&config.options.check_progress),
             is_node_stopping: Arc::clone(&is_stopped),
             expelled: Arc::clone(&config.options.expelled),
             limits: config.options.limits.clone(),
@@ -228,7 +229,7 @@ impl Node {
         let tasks = vec![
             tokio::spawn(Arc::clone(&store).store_rows_regularly()),
             tokio::spawn(Arc::clone(&store).compact_regularly()),
-            tokio::spawn(store.allow_split(Arc::clone(&data_dir))),
+            tokio::spawn(store.raise_format(Arc::clone(&data_dir))),
         ];
         let replica_changes =
             Arc::new(ReplicaChanges::new(Arc::clone(&groups), Arc::clone(&metadata)));
@@ -385,6 +386,13 @@ impl<M: 'static> Node<M> {
                 metrics::leader_term(id).set(term as f64);
             }
         }
+    }
+
+    /// Returns a function that estimates the bytes of memory that the stored rows need beside the cache.
+    #[doc(hidden)]
+    pub fn memory_of_rows(&self) -> impl Fn() -> u64 + Send + 'static {
+        let reports = Arc::clone(&self.services.reports);
+        move || reports.store.lock().memory_bytes
     }
 
     /// Sets the handler for messages from the application on other nodes. The node uses the handler until it stops.

@@ -6,8 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use durahub_proto::peer::NodeReport;
+use durahub_proto::peer::{GroupReport, NodeReport};
 
+use crate::controller::plan::CAUGHT_UP_LAG;
+use crate::controller::reports::leader_report;
 use crate::machine::GroupId;
 use crate::node::NodeServices;
 
@@ -22,6 +24,9 @@ pub struct Reachability {
     pub without_leader: BTreeSet<GroupId>,
     /// Other nodes that did not answer in time.
     pub silent: BTreeSet<u64>,
+    /// Raft groups in which this node is a voter, but needs a snapshot or many entries before it can store new ones.
+    #[doc(hidden)]
+    pub far_behind: BTreeSet<GroupId>,
 }
 
 impl NodeServices {
@@ -34,10 +39,27 @@ impl NodeServices {
         let silent = others.map(|node| node.node).filter(|node| !answers.contains_key(node));
         let silent = silent.collect();
         let own = self.reports.local();
+        let far_behind = far_behind(&own, &answers);
         answers.insert(own.node, own);
         let without_leader = without_leader(self.identity.partitions, &answers);
-        Reachability { without_leader, silent }
+        Reachability { without_leader, silent, far_behind }
     }
+}
+
+fn far_behind(own: &NodeReport, others: &BTreeMap<u64, NodeReport>) -> BTreeSet<GroupId> {
+    let is_behind = |replica: &&GroupReport| {
+        leader_report(replica.group, others).is_some_and(|(_, leader)| {
+            let recent = leader.applied_index.and_then(|it| it.checked_sub(CAUGHT_UP_LAG));
+            leader.voters.contains(&own.node)
+                && replica.applied_index < recent.max(leader.purged_index)
+        })
+    };
+    own.groups
+        .iter()
+        .filter(|it| !it.quarantined)
+        .filter(is_behind)
+        .map(|it| GroupId(it.group))
+        .collect()
 }
 
 /// Returns the Raft groups that have no working leader. A working leader has sent a report and has a quorum. If two
@@ -59,8 +81,6 @@ fn without_leader(partitions: u32, reports: &BTreeMap<u64, NodeReport>) -> BTree
 
 #[cfg(test)]
 mod tests {
-    use durahub_proto::peer::GroupReport;
-
     use super::*;
 
     #[test]

@@ -14,8 +14,9 @@ use crate::controller::reports::{ReportCollector, StoreReport};
 use crate::host::spawn_blocking;
 use crate::metrics;
 use crate::node::data_dir::{DataDir, FORMAT};
+use crate::node::identity::SHARDS_FORMAT;
 use crate::partition::Partition;
-use crate::store::space::{DiskSpace, Urgency};
+use crate::store::space::{DiskSpace, StoreSizes, Urgency};
 use crate::store::{FaultHook, KeyValueEngine, WriteBatch};
 
 /// Time between two checks of the disk space.
@@ -68,6 +69,9 @@ impl StoreTasks {
         loop {
             sleep(CHECK_PAUSE).await;
             let is_short = (self.disk_is_short)();
+            if is_short {
+                self.free_space_of_snapshots();
+            }
             let is_requested = self.reports.store.lock().is_compaction_requested;
             let is_due = is_short || is_requested || stored.elapsed() >= IDLE_TIME;
             if is_due {
@@ -108,30 +112,42 @@ impl StoreTasks {
         }
     }
 
-    /// Allows the split of a shared database when no node can return to an older version.
-    pub(crate) async fn allow_split(self: Arc<Self>, data_dir: Arc<Mutex<Option<DataDir>>>) {
+    /// Raises the format of the data folder as far as no node can return to an older version.
+    pub(crate) async fn raise_format(self: Arc<Self>, data_dir: Arc<Mutex<Option<DataDir>>>) {
+        if self.reach_format(&data_dir, SHARDS_FORMAT).await {
+            self.allow_split();
+            self.reach_format(&data_dir, FORMAT).await;
+        }
+    }
+
+    /// Sets a format when all nodes know it. Returns false if the node has no data folder.
+    async fn reach_format(&self, data_dir: &Arc<Mutex<Option<DataDir>>>, format: u32) -> bool {
+        loop {
+            let current = data_dir.lock().as_ref().map(|folder| folder.identity().format);
+            if current.is_none_or(|current| current >= format) {
+                return current.is_some();
+            }
+            if !self.reports.do_all_nodes_know_format(format).await {
+                sleep(CHECK_PAUSE).await;
+                continue;
+            }
+            let data_dir = Arc::clone(data_dir);
+            let write = move || data_dir.lock().as_mut().map(|it| it.set_format(format));
+            match spawn_blocking(write).await {
+                Ok(Some(Ok(()))) => return true,
+                Ok(Some(Err(error))) => {
+                    tracing::warn!(%error, "could not store the format of the data folder");
+                    sleep(IDLE_TIME).await;
+                }
+                _ => return false,
+            }
+        }
+    }
+
+    fn allow_split(&self) {
         let Some(space) = self.engine.disk_space().filter(|it| it.has_shared_database()) else {
             return;
         };
-        loop {
-            let format = data_dir.lock().as_ref().map(|folder| folder.identity().format);
-            if format == Some(FORMAT) {
-                break;
-            }
-            if self.reports.do_all_nodes_know_format().await {
-                let data_dir = Arc::clone(&data_dir);
-                let write = move || data_dir.lock().as_mut().map(DataDir::set_newest_format);
-                match spawn_blocking(write).await {
-                    Ok(Some(Ok(()))) => break,
-                    Ok(Some(Err(error))) => {
-                        tracing::warn!(%error, "could not store the format of the data folder");
-                        sleep(IDLE_TIME).await;
-                    }
-                    _ => return,
-                }
-            }
-            sleep(CHECK_PAUSE).await;
-        }
         space.allow_split();
         if let Some(reason) = space.obstacle() {
             tracing::warn!(
@@ -161,6 +177,14 @@ impl StoreTasks {
                     break;
                 }
             }
+        }
+    }
+
+    /// Ends the backups and snapshots for which this node keeps much on its disk.
+    fn free_space_of_snapshots(&self) {
+        for replica in self.groups.iter().filter_map(|partition| partition.local_replica().ok()) {
+            replica.rows.free_space_of_dumps();
+            replica.group.shared_state().node_log.report_shortage();
         }
     }
 
@@ -215,8 +239,10 @@ impl StoreTasks {
         metrics::SIZE_ON_DISK.set(store_bytes as f64);
         metrics::ROW_BYTES.set(sizes.row_bytes as f64);
         metrics::RESERVE_BYTES.set(sizes.reserve_bytes as f64);
+        metrics::STORE_MEMORY.set(sizes.memory_bytes as f64);
+        let StoreSizes { row_bytes, memory_bytes, .. } = sizes;
         let mut report = self.reports.store.lock();
-        *report = StoreReport { store_bytes, row_bytes: sizes.row_bytes, obstacle, ..*report };
+        *report = StoreReport { store_bytes, row_bytes, memory_bytes, obstacle, ..*report };
     }
 }
 

@@ -282,6 +282,12 @@ impl<M: 'static> Partition<M> {
         })
     }
 
+    /// Whether this node has disk space for background work, beyond what it needs to accept new work.
+    #[doc(hidden)]
+    pub fn has_spare_disk_space(&self) -> bool {
+        self.inner.context.engine.disk_space().is_none_or(|space| space.spare_bytes() > 0)
+    }
+
     /// Whether all nodes of the cluster know the commands of this [`COMMAND_SET`](crate::StateMachine::COMMAND_SET). During an upgrade,
     /// some nodes may not know a new command yet. They would reject the command, and their rows would then differ from
     /// those of the other replicas.

@@ -33,7 +33,7 @@ impl Replica {
         leadership: watch::Sender<Leadership>,
     ) -> io::Result<Self> {
         let rows = StateRows::new(Arc::clone(&context.engine), id.0, context.fault.clone());
-        let rows = Arc::new(rows);
+        let rows = Arc::new(rows.with_progress(Arc::clone(&context.check_progress)));
         let group = Group::start(context, id, record, Arc::clone(&rows), leadership).await?;
         let group = Arc::new(group);
         let (proposals, receiver) = mpsc::channel(context.limits.waiting);

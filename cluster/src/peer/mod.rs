@@ -185,7 +185,8 @@ pub trait Transport: Send + Sync + 'static {
         Err(not_supported(to.id))
     }
 
-    /// Sends a snapshot and waits until the other node has installed it.
+    /// Sends a snapshot and waits until the other node has installed it. `timeout` limits the time without progress, and an
+    /// installation counts as progress.
     async fn send_snapshot(
         &self,
         to: &Peer,

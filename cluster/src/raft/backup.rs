@@ -48,7 +48,7 @@ impl Group {
             if rows.applied()?.as_ref() != Some(dump.applied()) {
                 return Err(io::Error::other("the replica still applies its log; try again"));
             }
-            dump.add_changes(changes);
+            dump.add_changes(&changes)?;
             applied = last;
         }
         let last = applied.last.as_ref().map(position).unwrap_or_default();

@@ -25,7 +25,7 @@ use tokio::task::JoinHandle;
 use super::codec::{self, AppliedState};
 use super::entry_admission::EntryAdmission;
 use super::leadership::Leadership;
-use super::log_purge::{NodeLog, purge_by_size};
+use super::log_purge::{AppliedEntries, NodeLog, purge_log};
 use super::log_storage::{LogStorage, position};
 use super::lost_entries::LostEntryCheck;
 use super::network::{self, Network};
@@ -42,6 +42,7 @@ use crate::metrics;
 use crate::peer::{Call, ExpelledHook, Method, SnapshotBody, Transport};
 use crate::store::log::flusher::Flusher;
 use crate::store::replica_record::{ReplicaRecord, ReplicaState};
+use crate::store::state::progress::CheckProgress;
 use crate::store::state::rows::StateRows;
 use crate::store::{FaultHook, KeySpace, KeyValueEngine, keys};
 
@@ -80,6 +81,7 @@ pub(crate) struct ReplicaContext {
     pub(crate) snapshot_every: u64,
     pub(crate) keep_entries: u64,
     pub(crate) fault: FaultHook,
+    pub(crate) check_progress: Arc<CheckProgress>,
     /// True as soon as the node begins to stop. Its store then refuses calls, which is no fault.
     pub(crate) is_node_stopping: Arc<AtomicBool>,
     /// Called with the reason if this node must not take part in the cluster.
@@ -153,8 +155,11 @@ impl Group {
         let folder = context.snapshots_of(id);
         let snapshots =
             SnapshotStore::new(context.cluster, id, folder, engine, Arc::clone(&flusher));
-        let shared =
-            SharedGroupState { node_log: Arc::clone(&context.node_log), ..Default::default() };
+        let shared = SharedGroupState {
+            node_log: Arc::clone(&context.node_log),
+            applied_entries: AppliedEntries::new(context.snapshot_every),
+            ..Default::default()
+        };
         let (snapshots, shared) = (Arc::new(snapshots), Arc::new(shared));
         let mut state = ReplicatedState::open(
             id,
@@ -177,7 +182,7 @@ impl Group {
         let obstacles = Obstacles { is_catching_up: !has_caught_up, has_old_promise };
         let config = Config {
             enable_elect: obstacles.reason().is_none(),
-            ..config(id, context.snapshot_every, context.keep_entries)
+            ..config(id, context.keep_entries)
         };
         let config = config.validate().map_err(io::Error::other)?;
         let raft = Raft::new(context.node, Arc::new(config), network, log.clone(), state)
@@ -198,7 +203,7 @@ impl Group {
         let tasks = [
             tokio::spawn(end_of_promise),
             tokio::spawn(watching.then(|()| reporting)),
-            tokio::spawn(purge_by_size(raft.clone(), Arc::clone(&shared))),
+            tokio::spawn(purge_log(raft.clone(), Arc::clone(&shared), context.keep_entries)),
         ];
         metrics::quarantined(id.0).set(0.0);
         let group = Self {
@@ -450,7 +455,7 @@ pub struct Progress {
     pub has_quorum: bool,
 }
 
-fn config(id: GroupId, snapshot_every: u64, keep_entries: u64) -> Config {
+fn config(id: GroupId, keep_entries: u64) -> Config {
     Config {
         cluster_name: format!("group-{id}"),
         // These timeouts replace a lost leader within 1.1 to 1.5 s, or within about 2 s if the first election has no
@@ -460,11 +465,9 @@ fn config(id: GroupId, snapshot_every: u64, keep_entries: u64) -> Config {
         election_timeout_min: 400,
         election_timeout_max: LEASE.as_millis() as u64,
         install_snapshot_timeout: 600_000,
-        snapshot_policy: SnapshotPolicy::LogsSinceLast(snapshot_every),
-        max_in_snapshot_log_to_keep: keep_entries,
-        // openraft purges log entries in batches. Large batches are cheaper. But a batch must not be larger than the
-        // number of log entries between two snapshots.
-        purge_batch_size: snapshot_every.min(1024),
+        // `log_purge` decides. openraft would purge the entries that a follower needs after a long snapshot.
+        snapshot_policy: SnapshotPolicy::Never,
+        max_in_snapshot_log_to_keep: u64::MAX,
         replication_lag_threshold: 20_000.max(keep_entries * 2),
         enable_pre_vote: Some(true),
         enable_leader_restore: Some(false),

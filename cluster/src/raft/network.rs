@@ -16,7 +16,9 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
-use openraft::{BasicNode, OptionalSend, Raft, RaftNetworkFactory, RaftNetworkV2};
+use openraft::{
+    BasicNode, LogIdOptionExt as _, OptionalSend, Raft, RaftNetworkFactory, RaftNetworkV2,
+};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -159,16 +161,26 @@ impl RaftNetworkV2<TypeConfig> for Connection {
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let network = |error: io::Error| StreamingError::Network(NetworkError::new(&error));
         let payload = codec::encode(&(vote, &snapshot.meta)).map_err(network)?;
-        let sent =
-            self.network.shared.sent_snapshots.begin(self.peer.id, snapshot.meta.last_log_id);
+        let sent = self
+            .network
+            .shared
+            .sent_snapshots
+            .begin(self.peer.id, snapshot.meta.last_log_id.next_index());
         let call = SnapshotCall {
             group: self.network.group,
             payload: Bytes::from(payload),
             body: snapshot.snapshot,
         };
         let send = self.network.transport.send_snapshot(&self.peer, call, option.hard_ttl());
+        let shared = &self.network.shared;
         tokio::select! {
             closed = cancel => Err(StreamingError::Closed(closed)),
+            () = shared.node_log.fills_the_disk(&shared.applied_bytes) => {
+                let text = "the log that waits for the end of a snapshot fills the disk, so the snapshot begins again: make \
+                            the disk larger, or lower the load";
+                tracing::warn!(partition = self.network.group.0, follower = self.peer.id, "{text}");
+                Err(network(io::Error::other(text)))
+            }
             response = send => {
                 let response = response
                     .map_err(|error| self.rpc_error(error, RPCTypes::InstallSnapshot))?;

@@ -10,19 +10,19 @@
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
-use openraft::{EntryPayload, OptionalSend};
+use openraft::{EntryPayload, LogIdOptionExt as _, OptionalSend};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 use super::codec::{self, AppliedState};
 use super::commit_coalescing::AwaitedCommit;
 use super::deduplication::SessionTable;
-use super::log_purge::{NodeLog, PURGE_STEP_BYTES, SentSnapshots};
+use super::log_purge::{AppliedEntries, NodeLog, PURGE_STEP_BYTES, SentSnapshots};
 use super::snapshots::{CompactionPointBuilder, SnapshotStore};
 use super::state_hash::StateHashChain;
 use super::types::{Entry, LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
@@ -63,6 +63,9 @@ pub(crate) struct SharedGroupState {
     pub(crate) is_only_member: AtomicBool,
     /// Notified whenever the replica has applied another [`PURGE_STEP_BYTES`] of log entries.
     pub(crate) log_has_grown: Notify,
+    /// Size of the log entries that the replica has applied since its start.
+    pub(crate) applied_bytes: AtomicU64,
+    pub(crate) applied_entries: AppliedEntries,
     pub(crate) node_log: Arc<NodeLog>,
     pub(crate) sent_snapshots: SentSnapshots,
     /// Notified if the log should keep only the entries since the previous notification.
@@ -126,6 +129,8 @@ impl ReplicatedState {
             log_bytes: 0,
         };
         state.update_shared_state();
+        // Nobody listens yet, so the first interval begins here.
+        state.shared.applied_entries.set(state.applied.last.next_index());
         Ok(state)
     }
 
@@ -181,6 +186,7 @@ impl ReplicatedState {
             self.log_bytes = 0;
             self.shared.log_has_grown.notify_one();
         }
+        self.shared.applied_entries.set(self.applied.last.next_index());
         commands.committed(self.group);
         Ok(())
     }
@@ -201,6 +207,7 @@ impl ReplicatedState {
             EntryPayload::Normal(proposal) => {
                 self.log_bytes += proposal.0.len();
                 self.shared.node_log.add(proposal.0.len() as u64);
+                self.shared.applied_bytes.fetch_add(proposal.0.len() as u64, Ordering::Relaxed);
                 let batch = Batch::read(proposal.0)?;
                 replies.reserve(batch.commands.len());
                 for (position, command) in batch.commands.iter().enumerate() {

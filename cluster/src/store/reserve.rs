@@ -113,6 +113,17 @@ impl Reserve {
         }
     }
 
+    /// Creates a file without a name on the same disk.
+    pub(crate) fn scratch_file(&self) -> io::Result<File> {
+        // All these files have the same name for a moment, so a crash leaves at most one empty file.
+        let _only_user = self.resizing.lock();
+        let path = self.folder.join("scratch");
+        let file =
+            File::options().create(true).read(true).write(true).truncate(true).open(&path)?;
+        fs::remove_file(path)?;
+        Ok(file)
+    }
+
     fn open(&self) -> io::Result<File> {
         File::options().create(true).write(true).truncate(false).open(self.path())
     }

@@ -9,6 +9,7 @@
 //!
 //! A follower also refuses snapshots and log entries that its disk cannot hold ([`SnapshotSpace`]).
 
+use std::fs::File;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,6 +41,8 @@ pub(crate) struct StoreSizes {
     /// Size of the live rows.
     pub(crate) row_bytes: u64,
     pub(crate) reserve_bytes: u64,
+    /// Estimated memory that the rows need beside the cache.
+    pub(crate) memory_bytes: u64,
 }
 
 /// The state of a node, which decides how much space a compaction must free.
@@ -67,6 +70,12 @@ pub(crate) trait DiskSpace: SnapshotSpace + Send + Sync {
 
     /// Size of the file system. `None` if it cannot be measured.
     fn disk_bytes(&self) -> Option<u64>;
+
+    /// Bytes that background work may use, so that the node still accepts new work. 0 before the reserve has its size.
+    fn spare_bytes(&self) -> u64;
+
+    /// Creates a file without a name. Its space is free again when it is dropped, or when the process ends.
+    fn scratch_file(&self) -> io::Result<File>;
 
     /// Whether a follower has the space for log entries of this size.
     fn admits_entries(&self, bytes: usize) -> bool;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::{Buf as _, Bytes, BytesMut};
 use durahub_proto::peer::peer_client::PeerClient;
 use durahub_proto::peer::{Hello, SnapshotCall as CallFrame, SnapshotEnd, SnapshotFrame};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
@@ -24,6 +24,9 @@ const FRAMES_AHEAD: usize = 8;
 const FRAME_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Sends a snapshot and waits until the other node has installed it.
+///
+/// The transfer fails if it makes no progress for `timeout`. The installation has no time limit, because it grows with the
+/// rows. The pings of the connection show that the other node is still running.
 pub(super) async fn send(
     shared: &Shared,
     to: &Peer,
@@ -46,10 +49,20 @@ pub(super) async fn send(
         ..SnapshotFrame::default()
     };
     let body = call.body;
-    let reading = tokio::task::spawn_blocking(move || read_frames(head, &body, &frames));
+    let (progress, sent_frames) = watch::channel(());
+    let reading = tokio::task::spawn_blocking(move || {
+        read_frames(head, &body, |frame| {
+            frames.blocking_send(frame).map_err(|_| io::ErrorKind::BrokenPipe)?;
+            progress.send_replace(());
+            Ok(())
+        })
+    });
     let mut client = PeerClient::new(channel);
     let sending = client.install_snapshot(ReceiverStream::new(outgoing));
-    let response = receive_response(to.id, timeout, sending).await;
+    let response = tokio::select! {
+        response = receive_response(to.id, Duration::MAX, sending) => response,
+        () = stall(sent_frames, timeout) => return Err(PeerError::Timeout { peer: to.id, timeout }),
+    };
     // If the connection is closed, the task that reads the snapshot also ends. So it is safe to wait for this task.
     match (reading.await, response) {
         (Ok(Err(error)), Err(_)) if error.kind() != io::ErrorKind::BrokenPipe => {
@@ -59,14 +72,21 @@ pub(super) async fn send(
     }
 }
 
-/// Reads a snapshot and sends it as frames to the channel `frames`. The first frame is `head`.
+/// Returns when no frame has been sent for `timeout`. Never returns after the last frame.
+async fn stall(mut sent_frames: watch::Receiver<()>, timeout: Duration) {
+    while let Ok(changed) = tokio::time::timeout(timeout, sent_frames.changed()).await {
+        if changed.is_err() {
+            std::future::pending::<()>().await;
+        }
+    }
+}
+
+/// Reads a snapshot and passes its frames to `push`. The first frame is `head`.
 fn read_frames(
     head: SnapshotFrame,
     body: &SnapshotBody,
-    frames: &mpsc::Sender<SnapshotFrame>,
+    push: impl Fn(SnapshotFrame) -> io::Result<()>,
 ) -> io::Result<()> {
-    let push =
-        |frame| frames.blocking_send(frame).map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe));
     push(head)?;
     let mut source = body.open()?;
     let mut crc = crc32fast::Hasher::new();
@@ -75,9 +95,14 @@ fn read_frames(
         let mut data = BytesMut::zeroed(FRAME_BYTES);
         let mut filled = 0;
         while filled < data.len() {
-            match source.read(&mut data[filled..])? {
-                0 => break,
-                read => filled += read,
+            match source.read(&mut data[filled..]) {
+                Ok(0) => break,
+                Ok(read) => filled += read,
+                // An empty frame tells the other node that the transfer goes on.
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {
+                    push(SnapshotFrame::default())?
+                }
+                Err(error) => return Err(error),
             }
         }
         data.truncate(filled);
@@ -175,5 +200,31 @@ async fn next_frame(frames: &mut Streaming<SnapshotFrame>) -> Result<SnapshotFra
         Ok(Ok(None)) => Err(Status::invalid_argument("the snapshot transfer ended too early")),
         Ok(Err(status)) => Err(status),
         Err(_) => Err(Status::deadline_exceeded(format!("no frame within {FRAME_TIMEOUT:?}"))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn only_a_transfer_without_progress_exceeds_its_time() {
+        let limit = Duration::from_millis(5);
+        for has_sent_all in [false, true] {
+            let (progress, sent_frames) = watch::channel(());
+            let mut stalled = std::pin::pin!(stall(sent_frames, limit));
+            let mut has_stalled_later = async || {
+                tokio::time::sleep(3 * limit).await;
+                (&mut stalled).now_or_never().is_some()
+            };
+            for _ in 0..3 {
+                progress.send_replace(());
+                assert!(!has_stalled_later().await);
+            }
+            let _unfinished = (!has_sent_all).then_some(progress);
+            assert_eq!(has_stalled_later().await, !has_sent_all);
+        }
     }
 }

@@ -344,3 +344,36 @@ async fn large_log_is_purged_without_new_commands_after_a_follower_has_caught_up
         node.stop().await;
     }
 }
+
+/// Otherwise a follower of a large and busy partition would need one snapshot after the other.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn leader_keeps_any_number_of_entries_during_a_slow_snapshot() {
+    let cluster = Cluster::start(false).await;
+    let (leader, follower) = cluster.wait_until_balanced().await;
+    let group = cluster.nodes[&leader].group(P1);
+    let write = async || {
+        for _ in 0..700 {
+            propose(group, "add n 1").await;
+        }
+    };
+    let snapshots = || cluster.network.snapshots.load(Ordering::SeqCst);
+    let is_behind =
+        async || cluster.nodes[&follower].reachability()().await.far_behind.contains(&P1);
+    cluster.network.set_isolated(follower, true);
+    write().await;
+    wait_until_purged(group, 300).await;
+
+    let pause = cluster.network.installations.write().await;
+    let before = snapshots();
+    let position = group.progress().last_index;
+    cluster.network.set_isolated(follower, false);
+    until("the follower has received a snapshot", async || snapshots() > before).await;
+    write().await;
+    assert!(group.progress().purged_index < position.map(|it| it + 100), "{:?}", group.progress());
+    until("the follower knows that it is behind", is_behind).await;
+
+    drop(pause);
+    cluster.wait_until_converged(P1, None).await;
+    until("the follower knows that it has caught up", async || !is_behind().await).await;
+    cluster.stop().await;
+}

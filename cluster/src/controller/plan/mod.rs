@@ -30,7 +30,7 @@ use std::fmt;
 use crate::metadata::MemberState;
 
 /// A replica counts as caught up if it lacks at most this number of log entries.
-const CAUGHT_UP_LAG: u64 = 1_000;
+pub(crate) const CAUGHT_UP_LAG: u64 = 1_000;
 /// Maximum number of new replicas that may catch up at the same time to replace missing voters. Replicas that only
 /// improve the balance are created one at a time.
 const MAX_CATCHING_UP: usize = 4;
@@ -553,7 +553,8 @@ fn balance_leaders(view: &ClusterView) -> Option<Step> {
             let led = view
                 .groups
                 .iter()
-                .filter(|(_, group)| group.leader.is_some_and(|leader| reached.contains(&leader)));
+                .filter(|(_, group)| group.leader.is_some_and(|leader| reached.contains(&leader)))
+                .filter(|(_, group)| !may_send_snapshot(view, group));
             let next: Vec<(u64, u32)> = led
                 .flat_map(|(id, group)| suitable_voters(view, (*id, group)).map(|to| (to, *id)))
                 .filter(|(to, _)| !visited.contains(to))
@@ -570,6 +571,13 @@ fn balance_leaders(view: &ClusterView) -> Option<Step> {
         }
         None
     })
+}
+
+/// Whether a reachable follower is far behind. Another leader would have to begin its snapshot again.
+fn may_send_snapshot(view: &ClusterView, group: &GroupView) -> bool {
+    let is_reachable = |node: &&u64| view.nodes.get(node).is_some_and(|it| it.is_reachable);
+    let mut followers = group.voters.union(&group.learners).filter(is_reachable);
+    followers.any(|node| group.lag.get(node).is_none_or(|lag| *lag > CAUGHT_UP_LAG))
 }
 
 #[cfg(test)]

@@ -561,3 +561,15 @@ fn a_leader_without_a_vote_moves_even_to_a_short_node() {
     let step = move_leader_without_vote(&view, 0, &view.groups[&0]);
     assert_eq!(step, Some(Step::HandOver { group: 0, to: 2 }));
 }
+
+#[test]
+fn the_balance_of_leaders_interrupts_no_snapshot() {
+    let mut view = view(&[(1, "", A), (2, "", A), (3, "", A)], 3, &[1, 2, 3]);
+    for group in view.groups.values_mut() {
+        group.leader = Some(1);
+        group.lag.insert(3, CAUGHT_UP_LAG + 1);
+    }
+    assert_eq!(balance_leaders(&view), None);
+    view.nodes.get_mut(&3).unwrap().is_reachable = false;
+    assert_eq!(balance_leaders(&view), Some(Step::HandOver { group: 0, to: 2 }));
+}

@@ -73,6 +73,7 @@ fn new_context(engine: Arc<dyn KeyValueEngine>) -> Arc<ReplicaContext> {
         snapshot_every: 1_000,
         keep_entries: 10,
         fault,
+        check_progress: Arc::default(),
         is_node_stopping: Arc::default(),
         expelled: Arc::new(|reason| panic!("{reason}")),
         limits: BatchSizes {

@@ -47,6 +47,11 @@ impl TestEngine {
         Self { engine, dir: Some(dir) }
     }
 
+    /// Sets the free bytes that background work must leave.
+    fn keep_free(&self, bytes: u64) {
+        self.engine.disk_space().inspect(|it| it.resize_reserve(&|_| bytes, false).unwrap());
+    }
+
     fn flusher(&self) -> Arc<Flusher> {
         Arc::new(Flusher::start(Arc::clone(&self.engine), fault()).unwrap())
     }

@@ -283,6 +283,9 @@ pub(crate) fn dump_shows_one_moment(fixture: TestEngine) {
     };
     change(&mut now, 600);
     let mut begun = vec![(rows.dump().unwrap(), now.clone(), BTreeMap::new())];
+    // The keys of the first dump go into many runs.
+    fixture.keep_free(0);
+    begun[0].0.set_memory_limit(20_000);
     let mut compared = 0;
     for round in 0.. {
         change(&mut now, 40);
@@ -291,8 +294,8 @@ pub(crate) fn dump_shows_one_moment(fixture: TestEngine) {
         }
         begun.retain_mut(|(dump, expected, seen)| {
             let piece = dump.next(30_000).unwrap();
-            let ended = piece.is_empty();
-            for (key, value) in piece {
+            let ended = piece.is_none();
+            for (key, value) in piece.into_iter().flatten() {
                 assert!(seen.last_key_value().is_none_or(|(last, _)| *last < key));
                 seen.insert(key, value);
             }
@@ -398,24 +401,56 @@ fn reader_does_not_wait_for_the_installation_of_a_snapshot() {
     assert_eq!(read(), Some(()));
 }
 
-#[test]
-fn dump_fails_if_it_holds_too_many_old_values_at_once() {
-    let fixture = TestEngine::memory();
-    let rows = Arc::new(fixture.rows(1));
-    let write = |keys: &[&[u8]]| {
-        rows.write(
-            changes(&keys.iter().map(|key| (*key, Some(1000))).collect::<Vec<_>>()),
-            Vec::new(),
-        );
-        rows.flush_buffer().unwrap();
+/// Stores or deletes rows of 1,000 bytes that do not compress.
+fn write_noise(rows: &StateRows, keys: std::ops::Range<u32>, exist: bool) {
+    let value = |key: u32| {
+        let mut random = fastrand::Rng::with_seed(key.into());
+        exist.then(|| (0..1000).map(|_| random.u8(..)).collect())
     };
-    write(&[b"a", b"b", b"c", b"d", b"e"]);
+    rows.write(keys.map(|key| (key.to_be_bytes().to_vec(), value(key))).collect(), Vec::new());
+    rows.flush_buffer().unwrap();
+}
+
+#[test]
+fn dump_returns_deleted_rows_and_skips_new_ones_in_small_pieces() {
+    let fixture = TestEngine::disk();
+    fixture.keep_free(0);
+    let rows = Arc::new(fixture.rows(1));
+    write_noise(&rows, 0..500, true);
+    let expected = rows.dump().unwrap().next(usize::MAX).unwrap().unwrap();
     let mut dump = rows.dump().unwrap();
-    dump.set_memory_limit(1500);
-    for key in [b"a", b"b", b"c"] {
-        write(&[key]);
-        assert_eq!(dump.next(1).unwrap()[0].0, key);
-    }
-    write(&[b"d", b"e"]);
-    assert!(dump.next(1).unwrap_err().to_string().contains("too many rows"));
+    dump.set_memory_limit(50_000);
+    write_noise(&rows, 0..500, false);
+    write_noise(&rows, 500..1000, true);
+
+    let pieces: Vec<_> = std::iter::from_fn(|| dump.next(10_000).unwrap()).collect();
+    assert_eq!(pieces.iter().map(BTreeMap::len).max(), Some(10));
+    assert_eq!(pieces.iter().filter(|it| it.is_empty()).count(), 50);
+    assert!(pieces.into_iter().flatten().eq(expected));
+}
+
+#[test]
+fn dump_uses_its_memory_on_a_full_disk_and_then_fails_alone() {
+    let fixture = TestEngine::disk();
+    let rows = Arc::new(fixture.rows(1));
+    write_noise(&rows, 0..500, true);
+    let begin = || {
+        let mut dump = rows.dump().unwrap();
+        dump.set_memory_limit(50_000);
+        dump
+    };
+    fixture.keep_free(0);
+    let mut with_file = begin();
+    write_noise(&rows, 0..100, false);
+
+    fixture.keep_free(u64::MAX);
+    let mut in_memory = begin();
+    write_noise(&rows, 100..110, false);
+    assert!(with_file.next(1).is_ok());
+    rows.free_space_of_dumps();
+    assert!(with_file.next(1).unwrap_err().to_string().contains("too little disk space"));
+    assert!(in_memory.next(1).is_ok());
+    write_noise(&rows, 110..500, false);
+    assert!(in_memory.next(1).unwrap_err().to_string().contains("too little disk space"));
+    fixture.rows(1).verify(true).unwrap();
 }

@@ -1,5 +1,6 @@
 //! Keeps the disk from filling up: chooses the shards to compact, sizes the reserve, and lets writes wait.
 
+use std::fs::File;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -30,6 +31,8 @@ const FAILURE_PAUSE: Duration = Duration::from_secs(30);
 const PURGE_PAUSE: Duration = Duration::from_secs(3);
 /// A follower measures its disk after this many bytes of log entries.
 const ENTRIES_PER_CHECK: u64 = 256 << 10;
+/// sled keeps its page table in memory. It needs about 350 bytes for a page, and a page has eight keys after its split.
+const MEMORY_PER_KEY: u64 = 48;
 
 pub(super) struct SpaceState {
     /// The stored rows of each group, and the history of each shard.
@@ -40,6 +43,8 @@ pub(super) struct SpaceState {
     admitted_entries: AtomicU64,
     /// Bytes that the reserve lacks for the largest copy, for example after a start on a full disk.
     unreserved: AtomicU64,
+    /// Free bytes that background work must leave.
+    spare_floor: AtomicU64,
     /// Each running write holds a reference.
     writes: Mutex<Arc<()>>,
     /// Time and free bytes of the last write to the shared database on an almost full disk.
@@ -62,6 +67,7 @@ impl SpaceState {
             snapshot: Mutex::default(),
             admitted_entries: AtomicU64::new(0),
             unreserved: AtomicU64::new(0),
+            spare_floor: AtomicU64::new(u64::MAX),
             writes: Mutex::default(),
             last_shared_write: Mutex::default(),
             may_split: AtomicBool::new(false),
@@ -262,13 +268,28 @@ impl DiskSpace for SledEngine {
 
     fn sizes(&self) -> StoreSizes {
         let own: u64 = self.usages(Sharing::OneShard).iter().map(|(_, it)| it.file_bytes).sum();
-        let row_bytes = self.space.rows.lock().0.iter().map(|rows| rows.bytes).sum();
+        let rows: RowTotals = self.space.rows.lock().0.iter().copied().sum();
         let database_bytes = own + self.shared_bytes().unwrap_or(0);
-        StoreSizes { database_bytes, row_bytes, reserve_bytes: self.reserve.bytes() }
+        StoreSizes {
+            database_bytes,
+            row_bytes: rows.bytes,
+            reserve_bytes: self.reserve.bytes(),
+            memory_bytes: rows.keys * MEMORY_PER_KEY,
+        }
     }
 
     fn disk_bytes(&self) -> Option<u64> {
         Some(self.reserve.disk().ok()?.total)
+    }
+
+    fn spare_bytes(&self) -> u64 {
+        // If the disk cannot be measured, the write finds out whether it works.
+        let Ok(disk) = self.reserve.disk() else { return u64::MAX };
+        self.writable_bytes(disk).saturating_sub(self.space.spare_floor.load(Ordering::Relaxed))
+    }
+
+    fn scratch_file(&self) -> io::Result<File> {
+        self.reserve.scratch_file()
     }
 
     fn admits_entries(&self, bytes: usize) -> bool {
@@ -320,6 +341,9 @@ impl DiskSpace for SledEngine {
         let resized = self.reserve.resize(wanted, kept_free, needed_free);
         let unreserved = copy.saturating_sub(self.reserve.bytes() + lent);
         self.space.unreserved.store(unreserved, Ordering::Relaxed);
+        // The node refuses new work at `kept_free`, and accepts it at twice as much.
+        let floor = kept_free(disk.total).max(disk.margin()).saturating_mul(2);
+        self.space.spare_floor.store(floor, Ordering::Relaxed);
         resized
     }
 

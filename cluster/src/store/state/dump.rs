@@ -4,7 +4,7 @@
 //! old value is saved first, and the dump returns the saved value. Writers wait for a dump only while it reads one
 //! piece.
 //!
-//! The saved values are limited in size. If a dump exceeds this limit, it fails, and the caller must begin a new dump.
+//! If the disk has no space for the saved values, the dump fails. The writers continue.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,43 +13,24 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::old_values::OldValues;
 use super::rows::StateRows;
+use super::scratch::no_space;
 use crate::machine::Changes;
 use crate::store::{KEY_LIMIT, keys};
 
-/// Default limit for the saved values of one dump, in bytes.
-const SAVED_LIMIT: usize = 256 << 20;
-
-/// Approximate memory of a saved value, in bytes.
-fn saved_size(key: &[u8], value: Option<&Bytes>) -> usize {
-    96 + key.len() + value.map_or(0, Bytes::len)
-}
-
 /// Progress and saved values of one dump.
-#[derive(Default)]
 struct ActiveDump {
     /// Lowest key that the dump has not read yet.
     next: Vec<u8>,
     /// Values that the dump returns instead of the stored ones: buffered changes from before the dump, and the old
     /// values of rows that have changed since.
-    saved: Changes,
-    saved_bytes: usize,
-    saved_limit: usize,
-}
-
-impl ActiveDump {
-    fn save(&mut self, key: Vec<u8>, value: Option<Bytes>) {
-        if let Some(replaced) = self.saved.get(&key) {
-            self.saved_bytes -= saved_size(&key, replaced.as_ref());
-        }
-        self.saved_bytes += saved_size(&key, value.as_ref());
-        self.saved.insert(key, value);
-    }
+    saved: OldValues,
 }
 
 /// All running dumps of a group, by id. If a dump has failed, the map contains the reason instead of the dump.
 #[derive(Default)]
-pub(crate) struct Dumps(BTreeMap<u64, Result<ActiveDump, &'static str>>);
+pub(crate) struct Dumps(BTreeMap<u64, io::Result<ActiveDump>>);
 
 impl Dumps {
     pub(crate) fn is_empty(&self) -> bool {
@@ -65,12 +46,12 @@ impl Dumps {
     ) -> io::Result<()> {
         for dump in self.0.values_mut() {
             let Ok(active) = dump else { continue };
-            if key < active.next.as_slice() || active.saved.contains_key(key) {
+            if key < active.next.as_slice() || active.saved.is_recent(key) {
                 continue;
             }
-            active.save(key.to_vec(), old()?);
-            if active.saved_bytes > active.saved_limit {
-                *dump = Err("too many rows have changed since the snapshot began");
+            let saved = active.saved.save(key, old()?.as_deref());
+            if let Err(error) = saved.and_then(|()| active.saved.write_run_if_due()) {
+                *dump = Err(error);
             }
         }
         Ok(())
@@ -78,9 +59,23 @@ impl Dumps {
 
     /// Ends all dumps with an error. Must be called before all rows are replaced.
     pub(crate) fn fail_all(&mut self) {
-        self.0
-            .values_mut()
-            .for_each(|dump| *dump = Err("all rows were replaced during the snapshot"));
+        for dump in self.0.values_mut() {
+            *dump = Err(io::Error::other("all rows were replaced during the snapshot"));
+        }
+    }
+
+    /// Ends the dumps that use much disk space.
+    pub(super) fn fail_those_with_files(&mut self) {
+        for dump in self.0.values_mut() {
+            if dump.as_ref().is_ok_and(|it| it.saved.scratch.has_large_file()) {
+                *dump = Err(no_space());
+            }
+        }
+    }
+
+    fn active(&mut self, id: u64) -> io::Result<&mut ActiveDump> {
+        let dump = self.0.get_mut(&id).ok_or_else(|| io::Error::other("the dump has ended"))?;
+        dump.as_mut().map_err(|error| io::Error::other(error.to_string()))
     }
 }
 
@@ -98,23 +93,24 @@ impl Dump {
         let id = {
             let Dumps(dumps) = &mut *rows.dumps.lock();
             let id = dumps.last_key_value().map_or(0, |(last, _)| last + 1);
-            dumps.insert(id, Ok(ActiveDump { saved_limit: SAVED_LIMIT, ..ActiveDump::default() }));
+            let saved = OldValues::new(Arc::clone(&rows.engine));
+            dumps.insert(id, Ok(ActiveDump { next: Vec::new(), saved }));
             id
         };
         Self { rows, id, applied }
     }
 
     /// Makes the dump return these values instead of the stored ones. Must be called before the first read.
-    pub(crate) fn add_changes(&mut self, changes: Changes) {
-        if let Some(Ok(dump)) = self.rows.dumps.lock().0.get_mut(&self.id) {
-            changes.into_iter().for_each(|(key, value)| dump.save(key, value));
-        }
+    pub(crate) fn add_changes(&mut self, changes: &Changes) -> io::Result<()> {
+        let mut dumps = self.rows.dumps.lock();
+        let saved = &mut dumps.active(self.id)?.saved;
+        changes.iter().try_for_each(|(key, value)| saved.save(key, value.as_deref()))
     }
 
-    /// Sets the limit for the saved values, in bytes.
+    /// Sets how many bytes of saved values may stay in memory if the disk has no space for them.
     pub(crate) fn set_memory_limit(&mut self, bytes: usize) {
-        if let Some(Ok(dump)) = self.rows.dumps.lock().0.get_mut(&self.id) {
-            dump.saved_limit = bytes;
+        if let Ok(dump) = self.rows.dumps.lock().active(self.id) {
+            dump.saved.scratch.memory_limit = bytes;
         }
     }
 
@@ -123,26 +119,13 @@ impl Dump {
         &self.applied
     }
 
-    /// Returns the next rows in key order, about `bytes` bytes. An empty result means that the dump has returned all
-    /// rows.
-    pub(crate) fn next(&mut self, bytes: usize) -> io::Result<Vec<(Vec<u8>, Bytes)>> {
-        loop {
-            let (piece, has_ended) = self.next_piece(bytes)?;
-            // An empty piece does not mean the end: all rows of the piece may have been created after the dump began.
-            // Then the next piece is read.
-            if has_ended || !piece.is_empty() {
-                return Ok(piece.into_iter().collect());
-            }
-        }
-    }
-
-    /// Reads the next stored rows, about `bytes` bytes. Returns the rows that belong to the dump, and whether the dump
-    /// has reached the end. Rows that were created after the dump began are left out of the result. They count towards
-    /// `bytes`, because writers wait during the read.
-    fn next_piece(&mut self, bytes: usize) -> io::Result<(BTreeMap<Vec<u8>, Bytes>, bool)> {
-        let Dumps(dumps) = &mut *self.rows.dumps.lock();
-        let dump = dumps.get_mut(&self.id).ok_or_else(|| io::Error::other("the dump has ended"))?;
-        let dump = dump.as_mut().map_err(|reason| io::Error::other(*reason))?;
+    /// Returns the next rows, about `bytes` bytes, or `None` after the last row.
+    ///
+    /// A piece is empty if all its rows were created after the dump began. They count towards `bytes`, because writers wait
+    /// during the read.
+    pub(crate) fn next(&mut self, bytes: usize) -> io::Result<Option<BTreeMap<Vec<u8>, Bytes>>> {
+        let mut dumps = self.rows.dumps.lock();
+        let dump = dumps.active(self.id)?;
         let (mut piece, mut size, mut last) = (BTreeMap::new(), 0, None);
         let from = keys::row(&dump.next);
         self.rows.scan_stored(&from, &[keys::ROW_CHUNK], &mut |key, value| {
@@ -154,17 +137,26 @@ impl Dump {
             last = Some(key.to_vec());
             ControlFlow::Break(())
         })?;
-        let has_ended = last.is_none();
+        if piece.is_empty() && dump.saved.first_key().is_none() {
+            return Ok(None);
+        }
         dump.next = last.map_or_else(|| vec![0xff; KEY_LIMIT + 1], |last| keys::next(&last));
-        let later = dump.saved.split_off(&dump.next);
-        for (key, old) in std::mem::replace(&mut dump.saved, later) {
-            dump.saved_bytes -= saved_size(&key, old.as_ref());
+        let mut saved_size = 0;
+        while let Some(key) = dump.saved.first_key().filter(|it| **it < dump.next).cloned() {
+            // After a purge, any number of saved rows can lie between two stored ones.
+            if saved_size >= bytes {
+                piece.split_off(&key);
+                dump.next = key;
+                break;
+            }
+            let old = dump.saved.take(&key)?;
+            saved_size += key.len() + old.as_ref().map_or(0, Bytes::len);
             match old {
                 Some(old) => piece.insert(key, old),
                 None => piece.remove(&key),
             };
         }
-        Ok((piece, has_ended))
+        Ok(Some(piece))
     }
 }
 

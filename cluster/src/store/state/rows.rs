@@ -25,6 +25,7 @@ use parking_lot::{Mutex, RwLock, RwLockUpgradableReadGuard};
 use super::dump::{Dump, Dumps};
 use super::erase::erase_rows;
 use super::overlay::scan_under;
+use super::progress::CheckProgress;
 use super::read_cache::ReadCache;
 use super::stored::{INLINE, INLINE_LIMIT, StoredRows, is_chunked, unpack};
 use crate::machine::{Changes, NO_ROWS, Rows};
@@ -44,7 +45,7 @@ const LOCK_WAIT: Duration = Duration::from_millis(10);
 
 /// The state rows of one group.
 pub(crate) struct StateRows {
-    engine: Arc<dyn KeyValueEngine>,
+    pub(super) engine: Arc<dyn KeyValueEngine>,
     group: u32,
     space: KeySpace,
     /// `None` if the replica was removed from this node. Then reads return no rows, and writes are ignored.
@@ -56,6 +57,7 @@ pub(crate) struct StateRows {
     pub(super) dumps: Mutex<Dumps>,
     stored: Mutex<StoredRows>,
     fault: FaultHook,
+    progress: Arc<CheckProgress>,
 }
 
 /// Changed rows that are not yet written to the engine.
@@ -94,7 +96,13 @@ impl StateRows {
             dumps: Mutex::default(),
             stored: Mutex::new(StoredRows::empty(group)),
             fault,
+            progress: Arc::default(),
         }
+    }
+
+    /// Makes [`StateRows::verify`] report its progress.
+    pub(crate) fn with_progress(self, progress: Arc<CheckProgress>) -> Self {
+        Self { progress, ..self }
     }
 
     /// Reads all stored rows and compares them with their checksum. If the engine contains rows, this method must be
@@ -106,7 +114,8 @@ impl StateRows {
     /// # Errors
     /// The rows are damaged, or cannot be read.
     pub(crate) fn verify(&self, has_checksum: bool) -> io::Result<()> {
-        *self.stored.lock() = StoredRows::verify(&*self.engine, self.group, has_checksum)?;
+        *self.stored.lock() =
+            StoredRows::verify(&*self.engine, self.group, has_checksum, &self.progress)?;
         Ok(())
     }
 
@@ -250,8 +259,15 @@ impl StateRows {
         let applied =
             applied.ok_or_else(|| io::Error::other("the group has not applied any entry yet"))?;
         let mut dump = Dump::begin(Arc::clone(self), applied);
-        dump.add_changes(open.changes.clone());
+        dump.add_changes(&open.changes)?;
         Ok(dump)
+    }
+
+    /// Ends the dumps that use much disk space. Does nothing instead of waiting long for a lock.
+    pub(crate) fn free_space_of_dumps(&self) {
+        if let Some(mut dumps) = self.dumps.try_lock_for(LOCK_WAIT) {
+            dumps.fail_those_with_files();
+        }
     }
 
     /// Replaces all rows with the rows that `next` returns, until `next` returns `None`.

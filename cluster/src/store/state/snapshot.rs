@@ -54,7 +54,7 @@ impl std::fmt::Debug for SnapshotBody {
 }
 
 impl SnapshotBody {
-    /// Opens the snapshot for reading. Reads block the calling thread.
+    /// Opens the snapshot for reading. Reads block the calling thread. Repeat a read that fails with `Interrupted`.
     pub fn open(&self) -> io::Result<Box<dyn Read + Send>> {
         Ok(match self {
             Self::File(path) => snapshot_file::open(path)?,
@@ -73,6 +73,9 @@ pub(crate) struct SnapshotHeader {
 }
 
 /// Produces the bytes of a snapshot from a [`Dump`] while they are read.
+///
+/// A long dump can pass gigabytes of new rows without a result. Its reads fail with `Interrupted` meanwhile, so that the caller
+/// can tell the receiver that the snapshot goes on.
 pub(crate) struct SnapshotStream {
     dump: Dump,
     /// Bytes that were produced and not read yet.
@@ -111,13 +114,15 @@ impl SnapshotStream {
 
     /// Produces the next block of rows, or the footer after the last block.
     fn produce(&mut self) -> io::Result<()> {
-        let rows = self.dump.next(BLOCK_BYTES)?;
-        if rows.is_empty() {
+        let Some(rows) = self.dump.next(BLOCK_BYTES)? else {
             self.put(&0_u32.to_le_bytes());
             self.put(&self.rows.to_le_bytes());
             self.put_checksum();
             self.ended = true;
             return Ok(());
+        };
+        if rows.is_empty() {
+            return Err(io::ErrorKind::Interrupted.into());
         }
         self.rows += rows.len() as u64;
         let mut block = Vec::with_capacity(BLOCK_BYTES * 2);

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use super::checksum::Checksum;
+use super::progress::CheckProgress;
 use crate::store::space::{DiskSpace, RowTotals};
 use crate::store::{
     KeySpace, KeyValueEngine, VALUE_LIMIT, WriteBatch, corrupt, damaged, keys, push_chunks,
@@ -63,17 +64,21 @@ impl StoredRows {
         engine: &dyn KeyValueEngine,
         group: u32,
         has_checksum: bool,
+        progress: &CheckProgress,
     ) -> io::Result<Self> {
-        let (mut rows, mut stored, mut applied) = (Self::empty(group), None, None);
+        let mut rows = Self::empty(group);
+        let stored = engine.get(rows.space(), keys::CHECKSUM)?.map(Checksum::decode);
+        let stored = stored.transpose().map_err(|_| corrupt("checksum"))?;
+        progress.add_total(stored.map_or(0, |it| it.keys));
+        let mut applied = None;
         let (mut used_chunks, mut chunks) = (0, 0);
         engine.scan(rows.space(), &[], keys::STATE_END, &mut |key, value| {
             match key {
                 keys::APPLIED => applied = Some(value.to_vec()),
-                keys::CHECKSUM => {
-                    stored = Some(Checksum::decode(value).map_err(|_| corrupt("checksum"))?);
-                }
+                keys::CHECKSUM => return Ok(ControlFlow::Continue(())),
                 _ => rows.add(key, value),
             }
+            progress.add_checked_key();
             match key.first() {
                 Some(&keys::ROW) => used_chunks += u64::from(chunk_count(value).unwrap_or(0)),
                 Some(&keys::ROW_CHUNK) => chunks += 1,

@@ -2,6 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 use std::io;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -15,6 +16,10 @@ use parking_lot::RwLock;
 pub(crate) struct LocalNetwork {
     services: RwLock<HashMap<u64, Weak<dyn PeerService>>>,
     isolated: RwLock<HashSet<u64>>,
+    /// Number of the snapshots that nodes have received.
+    pub(crate) snapshots: AtomicUsize,
+    /// No installation begins while a test holds the write lock.
+    pub(crate) installations: tokio::sync::RwLock<()>,
 }
 
 impl LocalNetwork {
@@ -92,6 +97,8 @@ impl Transport for LocalTransport {
             incoming.receive(&mut source.open()?).map(|body| (body, incoming))
         });
         let (body, _incoming) = copy.await.map_err(io::Error::other).flatten().map_err(failed)?;
+        self.network.snapshots.fetch_add(1, Ordering::SeqCst);
+        drop(self.network.installations.read().await);
         service.install_snapshot(SnapshotCall { body, ..call }).await
     }
 }
