@@ -4,13 +4,14 @@
 //! task hubs and all these partitions, one after the other. The metadata group stores the retention times, and every
 //! partition has an index by time of completion. So retention needs no other state, and a new leader can continue.
 //!
-//! A pass reads only the expired part of the index and proposes one small `Purge` command at a time. The command purges
+//! A pass reads only the expired part of the index and proposes small `Purge` commands. Such a command purges
 //! an instance only if the instance still has the expected status and its retention time is over. So an instance that
-//! was restarted in the meantime remains. To leave time for other work, a pass pauses three times as long as it works,
-//! but at most half a second at a time.
+//! was restarted in the meantime remains. [`pace`] leaves time for other work.
 //!
 //! Each instance is purged according to its own status and time. It stays as long as one of its descendants is running,
 //! and as long as a rewind of its parent may need it.
+
+mod pace;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,8 +21,8 @@ use durahub_cluster::AdmissionClass::Deletion;
 use durahub_cluster::{Error, GroupId};
 use durahub_proto::wire::OrchestrationStatus;
 use tokio::sync::watch;
-use tokio::time::Instant;
 
+use self::pace::Pace;
 use crate::clock::Clock;
 use crate::dispatch::reporting::hub_metrics::HubMetrics;
 use crate::engine::command::{Feature, Purge, PurgeTarget};
@@ -35,14 +36,8 @@ use crate::partition::state_machine::{EngineView, Partition, VersionGate as _};
 use crate::partition::{Partitions, leads, reader, run_blocking};
 use crate::policy::PolicyHandle;
 
-/// Maximum number of instances that one command purges or one read examines.
+/// Maximum number of instances that one command purges.
 const STEP: usize = 32;
-/// Ratio of pauses to working time in a retention pass. It leaves most of the time to other work.
-const PAUSE_FACTOR: u32 = 3;
-/// The retention task works at least this long before it pauses again.
-const WORK_MIN: Duration = Duration::from_millis(5);
-/// Maximum length of a pause within a retention pass.
-const PAUSE_MAX: Duration = Duration::from_millis(500);
 /// Maximum time between two retention passes.
 const PASS_MAX: Duration = Duration::from_secs(60);
 /// Minimum time between two retention passes. A change of the retention times starts a pass earlier.
@@ -96,20 +91,6 @@ fn status_label(status: OrchestrationStatus) -> &'static str {
     }
 }
 
-/// Pauses if the retention pass has worked long enough since the end of its last pause.
-async fn pause_if_due(last_pause: &mut Instant) {
-    if let Some(pause) = pause_after(last_pause.elapsed()) {
-        tokio::time::sleep(pause).await;
-        *last_pause = Instant::now();
-    }
-}
-
-/// Returns how long a retention pass must pause after it has worked for the time `worked`. `None` if this time is too
-/// short for a pause.
-fn pause_after(worked: Duration) -> Option<Duration> {
-    (worked >= WORK_MIN).then(|| (worked * PAUSE_FACTOR).min(PAUSE_MAX))
-}
-
 /// Purges expired instances in the partitions that this node leads.
 pub(crate) struct RetentionTask {
     pub(crate) metadata: Partition,
@@ -145,7 +126,7 @@ impl RetentionTask {
         // the next pass must not be longer than the shortest default time.
         let defaults = self.policy.get().retention;
         let mut next = defaults.expiring_statuses().map(|(_, time)| time).min();
-        let mut last_pause = Instant::now();
+        let mut pace = Pace::begin();
         for (name, hub) in hubs.iter().filter(|(_, hub)| !hub.is_frozen()) {
             let mut summary = PurgeSummary {
                 hub: name.clone(),
@@ -156,9 +137,8 @@ impl RetentionTask {
             for (status, time) in defaults.for_hub(hub).expiring_statuses() {
                 next = next.into_iter().chain([time]).min();
                 for partition in self.partitions.all().iter().filter(|partition| leads(partition)) {
-                    let (last_pause, summary) = (&mut last_pause, &mut summary);
                     match self
-                        .purge_expired(partition, hub.id, status, time, last_pause, summary)
+                        .purge_expired(partition, hub.id, status, time, &mut pace, &mut summary)
                         .await
                     {
                         Ok(due) => next = next.into_iter().chain(due).min(),
@@ -186,7 +166,7 @@ impl RetentionTask {
         hub: HubId,
         status: OrchestrationStatus,
         time: Duration,
-        last_pause: &mut Instant,
+        pace: &mut Pace,
         summary: &mut PurgeSummary,
     ) -> Result<Option<Duration>, Error> {
         let time = i64::try_from(time.as_nanos()).unwrap_or(i64::MAX);
@@ -201,10 +181,10 @@ impl RetentionTask {
         let mut after = None::<ListCursor>;
         let is_frozen = || partition.read_stale(|rows| read::hub_frozen(&EngineView(rows), hub));
         while leads(partition) && !is_frozen() {
-            pause_if_due(last_pause).await;
+            let limit = STEP * pace.next_step().await;
             let (part, cursor) = (list.clone(), after.take());
             let (expired, reached) = read_local(partition, move |view| {
-                let slice = read::list(view, &part, cursor.as_ref(), STEP);
+                let slice = read::list(view, &part, cursor.as_ref(), limit);
                 let ids = slice.cursors.into_iter().map(|it| it.instance);
                 let nodes = ids.filter_map(|id| {
                     read::tree_node(view, part.hub, &TreeNodeRef::root(id), 0, None)
@@ -222,8 +202,10 @@ impl RetentionTask {
                     targets.push(node.target);
                 }
             }
-            let count = self.propose_purge(partition, hub, status, cut_off, targets).await?;
-            summary.count(partition.id(), status, count);
+            let purge = |it: &[_]| self.propose_purge(partition, hub, status, cut_off, it.to_vec());
+            let counts = futures::future::join_all(targets.chunks(STEP).map(purge)).await;
+            summary.count(partition.id(), status, counts.iter().flatten().sum());
+            counts.into_iter().try_for_each(|count| count.map(drop))?;
             after = reached;
             if after.is_none() {
                 break;
@@ -247,9 +229,6 @@ impl RetentionTask {
         cut_off: i64,
         targets: Vec<PurgeTarget>,
     ) -> Result<usize, Error> {
-        if targets.is_empty() {
-            return Ok(0);
-        }
         let command = Command::Purge(Purge {
             hub,
             targets,
@@ -317,29 +296,5 @@ async fn read_local<T: Send + 'static>(
         Some(found) => found,
         // The node is stopping.
         None => futures::future::pending().await,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Retention leaves three quarters of the time to other work, regardless of the number of task hubs and instances.
-    #[test]
-    fn a_pass_pauses_three_times_as_long_as_it_works() {
-        for step in [100, 1300, 100_000].map(Duration::from_micros) {
-            let (mut since, mut worked, mut paused) =
-                (Duration::ZERO, Duration::ZERO, Duration::ZERO);
-            for _ in 0..1000 {
-                (since, worked) = (since + step, worked + step);
-                if let Some(pause) = pause_after(since) {
-                    (since, paused) = (Duration::ZERO, paused + pause);
-                }
-            }
-            assert!(
-                paused >= (worked - WORK_MIN) * PAUSE_FACTOR,
-                "{paused:?} with steps of {step:?}"
-            );
-        }
     }
 }
