@@ -14,7 +14,7 @@ use super::state::{
     ActionKey, ChildIndex, ChildRecord, CountCursor, CounterKey, DeletedHubRecord, EntityRecord,
     HubRecord, InstanceKey, InstanceRecord, JobProgress, JobRecord, KeyRecord, LimitCounter,
     LockOwner, MessageRecord, PermitRecord, Position, QueuePosition, QueuedRequest, ScheduleRecord,
-    TaskRecord, TimerRecord, Tombstone, WorkLimits,
+    TaskRecord, TermIndex, TimerRecord, Tombstone, WorkLimits,
 };
 use super::time::{nanos, timestamp};
 
@@ -343,6 +343,14 @@ pub enum Event {
     RowsDeleted {
         /// Keys of the deleted rows.
         keys: Vec<Vec<u8>>,
+    },
+    /// Existing orchestrations were added to the search index.
+    #[doc(hidden)]
+    TermsIndexed {
+        /// Their keys in the index.
+        rows: Vec<Vec<u8>>,
+        /// Progress of the scan after these orchestrations.
+        index: TermIndex,
     },
 }
 

@@ -16,6 +16,7 @@ pub(crate) fn admission_class(command: &Command) -> AdmissionClass {
         | Command::Rewind(_)
         | Command::Repair(_)
         | Command::AddRuns(_)
+        | Command::IndexTerms(_)
         | Command::PutSchedule(_) => AdmissionClass::NewWork,
         // With `recreate`, a `CreateHub` command first deletes the existing task hub, and so frees disk space.
         Command::CreateHub(create) if !create.recreate => AdmissionClass::NewWork,

@@ -6,7 +6,7 @@
 //! - fires timers that are due, and advances [`schedules`];
 //! - runs the [`outbox`] delivery, which sends messages to other instances;
 //! - runs the [`sweeper`], which deletes the rows of purged instances;
-//! - starts the stored counts of orchestrations ([`counting`]);
+//! - starts the stored counts of orchestrations ([`counting`]) and the search index ([`indexing`]);
 //! - acquires and releases the permits of limits ([`keeper`]);
 //! - ends terminated orchestrations that no worker ends ([`termination`]).
 //!
@@ -20,6 +20,7 @@
 
 mod counting;
 pub(crate) mod hub_deletion;
+pub(crate) mod indexing;
 pub(crate) mod outbox;
 pub(crate) mod retention;
 mod schedules;
@@ -141,6 +142,7 @@ pub(crate) struct PartitionLeader {
     outbox_delivery: Option<LeaderTask>,
     sweeper: Option<LeaderTask>,
     counting: Option<LeaderTask>,
+    indexing: Option<LeaderTask>,
     permit_keeper: Option<LeaderTask>,
     schedules: Option<LeaderTask>,
     /// The task that ends terminated orchestrations, and the channel to it.
@@ -160,6 +162,7 @@ impl PartitionLeader {
             outbox_delivery: None,
             sweeper: None,
             counting: None,
+            indexing: None,
             permit_keeper: None,
             schedules: None,
             terminations: None,
@@ -284,6 +287,7 @@ impl PartitionLeader {
             self.counting = Some(LeaderTask::start(|_| {
                 counting::run(partition.clone(), partitions.all().len() as u32)
             }));
+            self.indexing = Some(LeaderTask::start(|_| indexing::run(partition.clone())));
             let dispatcher = self.dispatcher.clone();
             let keeper = keeper::run(
                 dispatcher.limiter.clone(),
@@ -339,6 +343,7 @@ impl PartitionLeader {
         self.outbox_delivery = None;
         self.sweeper = None;
         self.counting = None;
+        self.indexing = None;
         self.schedules = None;
         self.permit_keeper = None;
         self.dispatcher.limiter.end_term(&self.partition);

@@ -31,6 +31,7 @@ mod scheduler;
 pub(crate) mod security;
 pub(crate) mod settings;
 pub mod shutdown;
+mod storage_health;
 
 use std::future::Future;
 use std::io::Write as _;
@@ -60,8 +61,8 @@ use crate::clock::Clock;
 use crate::config::{Config, ConfigErrors};
 use crate::dispatch::Dispatch;
 use crate::gateway::{self, CallGuards, ChangePolicy, OperatorRequests};
-use crate::leader::EffectRouter;
 use crate::leader::retention::PurgeSummary;
+use crate::leader::{EffectRouter, indexing};
 use crate::partition::state_machine::{EngineStateMachine, Node};
 use crate::telemetry::IS_SLOW_BUILD;
 use crate::telemetry::health::Health;
@@ -159,7 +160,7 @@ pub async fn run(
     let connections = PortThrottles::new(&config.limits, OpenFiles::raise_limit());
     let grpc = tls::accept(grpc, security.tls.grpc.clone(), connections.grpc.clone(), tls::HTTP2);
     let http = tls::accept(http, security.tls.http.clone(), connections.http.clone(), tls::HTTP1);
-    let health = Health::new(&["storage", readiness::PARTITIONS, "task hubs"]);
+    let health = Health::new(&[storage_health::STORAGE, readiness::PARTITIONS, "task hubs"]);
     let throttle = Throttle::new(throttle_settings(&config), clock.clone());
     let http_state = Arc::new(http::HttpState {
         settings: http_settings(&config, addresses.0),
@@ -207,7 +208,13 @@ pub async fn run(
     let pressure = Pressure::new();
     configure_pressure(&pressure, &config);
     let settings = node_settings(&config, &scheduler_clock, addresses.2, &pressure);
-    let node = start_node(settings, state_machine, &peer_security).await?;
+    let progress = Arc::clone(&settings.options.check_progress);
+    let node = tokio::select! {
+        node = start_node(settings, state_machine, &peer_security) => node?,
+        never = storage_health::report_start(&progress, &health) => match never {},
+        // A long start would outlast any grace period. The node has served nobody, and its next start repeats all steps.
+        () = tokio::time::sleep(storage_health::LONG_START).then(|()| &mut shutdown) => logs::exit(0),
+    };
     pressure.set_node_id(node.identity().node);
     let peers = PeerServer::start(
         peer.listen()?,
@@ -224,7 +231,7 @@ pub async fn run(
         (false, true) => ChangePolicy::Refused,
     };
     services.start_operators(OperatorRequests { cluster: node.admin(), changes });
-    health.pass("storage");
+    health.pass(storage_health::STORAGE);
     let (spans, span_exporter) = start_spans(&config, node.identity().node, &scheduler_clock)?;
     let (audit, node_id) = (security.audit.clone(), node.identity().node);
     let inputs = SchedulerInputs {
@@ -245,6 +252,7 @@ pub async fn run(
     metrics.set_collect_hook(move || {
         update_node_gauges();
         gauges.0.update_gauges();
+        indexing::update_gauge(&gauges.0.partitions);
         gauges.1.update_gauges();
         let (bytes, waiting) = gauges.2.memory_usage();
         gauge!(names::REQUEST_BYTES).set(bytes as f64);
@@ -261,6 +269,11 @@ pub async fn run(
     tasks.spawn(readiness);
     let data_dir = (!config.ephemeral).then(|| config.data_dir.clone());
     tasks.spawn(ResourceMonitor::start(pressure.clone(), data_dir).await.run());
+    tasks.spawn(storage_health::watch_memory(
+        node.memory_of_rows(),
+        pressure.clone(),
+        health.clone(),
+    ));
     tasks.spawn(security.authorizer.clone().run_key_refresh());
     tasks.spawn(certificate_expiry::run(security.clone()));
     let reloader = Reloader {

@@ -55,6 +55,8 @@ table! {
         "1 if the node is ready for work, otherwise 0.";
     PARTITIONS_LED = "durahub_partitions_led", Gauge, [],
         "Partitions that this node leads.";
+    SEARCH_INDEX = "durahub_search_index_ratio", Gauge, [],
+        "Part of the search index that the replicas of this node have. Below 1, a search by name or tag is slow.";
     PARTITION_UNREACHABLE = "durahub_partition_unreachable", Gauge, ["partition"],
         "1 if this node reaches no leader with a quorum for the partition (0: metadata), otherwise 0.";
     REQUESTS = "durahub_requests_total", Counter, ["rpc", "code"],

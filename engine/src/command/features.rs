@@ -104,4 +104,8 @@ features! {
     Freezing = 9;
     /// The commands [`SendEvent`](super::SendEvent) and [`CallEntity`](super::CallEntity), and the queries for their answers.
     RequestKeys = 10;
+    /// The command `IndexTerms`, after which new histories are keyed by generation. Also the query for a count by name.
+    SearchIndex = 11;
+    /// The filter for the custom status.
+    CustomStatusFilter = 11;
 }

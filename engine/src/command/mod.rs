@@ -53,7 +53,7 @@ struct Envelope {
     version: u32,
     #[prost(
         oneof = "Command",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 27, 28, 40, 41, 42, 43, 70, 80, 81, 82, 83, 90, 91, 100, 101, 102, 103, 104, 110, 111, 112, 113, 120, 121"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 27, 28, 40, 41, 42, 43, 70, 80, 81, 82, 83, 90, 91, 100, 101, 102, 103, 104, 110, 111, 112, 113, 120, 121, 130"
     )]
     command: Option<Command>,
     /// Instance limits for this command. Unset means [`InstanceSizes::DEFAULT`].
@@ -205,6 +205,10 @@ pub enum Command {
     /// Sends an operation to an entity, and stores its answer for a client.
     #[prost(message, tag = "121")]
     CallEntity(CallEntity),
+    /// Adds a limited number of existing orchestrations to the search index.
+    #[doc(hidden)]
+    #[prost(message, tag = "130")]
+    IndexTerms(IndexTerms),
 }
 
 impl Command {
@@ -708,3 +712,8 @@ pub struct IndexChildren {
     #[prost(uint32, tag = "1")]
     pub partitions: u32,
 }
+
+/// Adds a limited number of existing orchestrations to the search index. The reply says whether the index is complete.
+#[doc(hidden)]
+#[derive(Clone, Copy, Eq, PartialEq, prost::Message)]
+pub struct IndexTerms {}

@@ -42,7 +42,7 @@ impl TurnCommit {
             created: old.created,
             updated: now,
             execution_id: new_execution_id(plan.stamp.seed),
-            generation: plan.stamp.sequence,
+            generation: plan.new_generation(),
             scheduled_start: old.scheduled_start,
             tags,
             parent: old.parent,

@@ -81,7 +81,8 @@ fn changed_hub(command: &Command) -> Option<HubId> {
         | Command::UpdatePermits(_)
         | Command::Sweep(_)
         | Command::CountInstances(_)
-        | Command::IndexChildren(_) => None,
+        | Command::IndexChildren(_)
+        | Command::IndexTerms(_) => None,
         // An operator can prepare the end of the freeze, or delete a task hub that has moved to another cluster.
         Command::SetFrozen(_)
         | Command::SetRetention(_)

@@ -35,6 +35,7 @@ pub(super) mod start;
 mod step_control;
 mod suspend;
 mod terminate;
+mod terms;
 mod timers;
 mod turn;
 
@@ -93,6 +94,7 @@ pub(super) fn decide(plan: &mut Plan<'_>, command: Command) -> CommandResult {
         Command::ControlStep(command) => step_control::control_step(plan, command),
         Command::HoldTurn(command) => turn::hold_turn(plan, command),
         Command::IndexChildren(command) => descendants::index_children(plan, command),
+        Command::IndexTerms(_) => terms::index_terms(plan),
         Command::SendEvent(command) => send_event::send_event(plan, command),
         Command::CallEntity(command) => call_entity::call_entity(plan, command),
     }

@@ -8,7 +8,9 @@ use crate::command::Feature;
 use crate::event::{EventCategory, NO_ID, history, orchestrator_started};
 use crate::reply::Rejection;
 use crate::sizes::InstanceSizes;
+use crate::state::history::KEYED_BY_GENERATION;
 use crate::state::message::MessageBody;
+use crate::state::tables::TERM_INDEX;
 use crate::state::{
     ActionKey, FORMAT, InstanceKey, InstanceRecord, MessageRecord, Position, TimerRecord,
 };
@@ -55,6 +57,17 @@ impl<'a> Plan<'a> {
     /// Whether the command has this behaviour. Only for [`Feature::StatedCommandSet`] and later features.
     pub(super) fn has(&self, feature: Feature) -> bool {
         self.command_set >= feature.command_set()
+    }
+
+    /// Returns the number for a generation that this command begins.
+    ///
+    /// A row chooses the layout of the history, and not [`Plan::has`]. A later command can state a lower command set, but
+    /// the generations of an id must ascend.
+    pub(super) fn new_generation(&self) -> u64 {
+        match TERM_INDEX.contains(self.view, ()) {
+            true => self.stamp.sequence | KEYED_BY_GENERATION,
+            false => self.stamp.sequence,
+        }
     }
 
     /// Returns the record of an orchestration, or a rejection if the orchestration does not exist.

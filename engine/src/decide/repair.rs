@@ -198,7 +198,7 @@ fn next_generation(
         updated: plan.stamp.now,
         completed: None,
         execution_id: new_execution_id(plan.stamp.seed),
-        generation: plan.stamp.sequence,
+        generation: plan.new_generation(),
         first_generation: read::first_generation(plan.view, at, &old),
         history_events: 0,
         history_bytes: 0,

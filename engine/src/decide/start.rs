@@ -202,7 +202,7 @@ fn new_record_at(
         created: now,
         updated: now,
         execution_id,
-        generation: plan.stamp.sequence,
+        generation: plan.new_generation(),
         scheduled_start: requested,
         start_timer: due.map(|_| 0),
         next_number: u64::from(due.is_some()),

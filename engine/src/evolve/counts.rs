@@ -4,7 +4,7 @@ use durahub_proto::wire::OrchestrationStatus;
 
 use crate::state::keys::{Table, WriteKey};
 use crate::state::tables::{COUNT_CURSOR, HUB_COUNTS, NAME_COUNTS};
-use crate::state::{CountsRecord, InstanceKey, InstanceRecord};
+use crate::state::{CountsRecord, InstanceKey, InstanceRecord, counted_name};
 use crate::view::{Changes, Overlay, View};
 
 /// Updates the counts for an orchestration whose record `new` replaces `old`. Skips an orchestration that the scan of
@@ -40,7 +40,7 @@ pub(super) fn add(
     changes: &mut Changes,
 ) {
     add_to_row(view, &HUB_COUNTS, hub, deltas, changes);
-    add_to_row(view, &NAME_COUNTS, (hub, name), deltas, changes);
+    add_to_row(view, &NAME_COUNTS, (hub, &*counted_name(name)), deltas, changes);
 }
 
 fn add_to_row<K>(

@@ -4,8 +4,9 @@ use bytes::Bytes;
 
 use crate::state::tables::{
     CHILD_INDEX, CHILDREN_BY_PARENT, HELD_COUNTS, INSTANCES, INSTANCES_BY_CREATION,
-    INSTANCES_BY_END,
+    INSTANCES_BY_END, TERM_INDEX,
 };
+use crate::state::terms::term_rows;
 use crate::state::{InstanceKey, InstanceRecord};
 use crate::view::{Changes, Overlay, View};
 
@@ -26,6 +27,7 @@ pub(super) fn write_record(
     let old = delete_index_rows(view, at, changes);
     super::counts::replace(view, at, old.as_ref(), Some(record), changes);
     replace_parent_and_hold(view, at, old.as_ref(), Some(record), changes);
+    replace_terms(view, at, old.as_ref(), Some(record), changes);
     changes.extend(index_rows(at, record).map(|key| (key, Some(Bytes::new()))));
     let record = InstanceRecord {
         indexed_status: Some(record.status),
@@ -33,6 +35,29 @@ pub(super) fn write_record(
         ..record.clone()
     };
     INSTANCES.put(changes, at, &record);
+}
+
+/// Updates the search index for an orchestration whose record `new` replaces `old`. Writes only the rows that differ. If the
+/// others are missing, `IndexTerms` has not reached the orchestration yet, and will add them.
+pub(super) fn replace_terms(
+    view: &dyn View,
+    at: &InstanceKey,
+    old: Option<&InstanceRecord>,
+    new: Option<&InstanceRecord>,
+    changes: &mut Changes,
+) {
+    let [before, after] =
+        [old, new].map(|it| it.map(|it| (it.created, it.completed, &it.name, &it.tags)));
+    if before == after || !TERM_INDEX.contains(view, ()) {
+        return;
+    }
+    let mut obsolete = old.map(|old| term_rows(at, old)).unwrap_or_default();
+    for key in new.into_iter().flat_map(|new| term_rows(at, new)) {
+        if !obsolete.remove(&key) {
+            changes.insert(key, Some(Bytes::new()));
+        }
+    }
+    changes.extend(obsolete.into_iter().map(|key| (key, None)));
 }
 
 /// Updates the index by parent and the number of held orchestrations, for an orchestration whose record `new` replaces

@@ -14,13 +14,13 @@ use super::Event;
 use super::state::tables::{
     CHILD_INDEX, CHILDREN, CHILDREN_BY_PARENT, CLOSED_HUBS, COUNT_CURSOR, COUNTER_CURSOR,
     DELETED_HUBS, DELIVERED, DUE_SCHEDULES, DUE_TIMERS, ENTITY_QUEUES, ENTITY_STATES, FROZEN_HUBS,
-    HISTORY, HUBS, INBOX, INSTANCES, JOB_PROGRESS, JOBS, KEPT_EVENTS, LAST_HUB, LIMIT_COUNTERS,
+    HUBS, INBOX, INSTANCES, JOB_PROGRESS, JOBS, KEPT_EVENTS, LAST_HUB, LIMIT_COUNTERS,
     LOCK_REQUEST, LOCK_REQUESTS, OUTBOX, PERMIT_OWNERS, PERMITS, REQUEST_IDS, RUNNING_JOBS,
-    SCHEDULES, TASKS, TIMERS, TOMBSTONES, WORK_LIMITS,
+    SCHEDULES, TASKS, TERM_INDEX, TIMERS, TOMBSTONES, WORK_LIMITS,
 };
 use super::state::{
-    DeliveredRecord, FORMAT, InstanceKey, InstanceRecord, JobState, QueueRecord, QueuedRequest,
-    ScheduleRecord, encode_chunk,
+    DeliveredRecord, FORMAT, HistoryRows, InstanceKey, InstanceRecord, JobState, QueueRecord,
+    QueuedRequest, ScheduleRecord, encode_chunk,
 };
 use super::view::{Changes, Overlay, View};
 
@@ -61,7 +61,8 @@ pub(crate) fn evolve(view: &dyn View, event: &Event, changes: &mut Changes) {
             KEPT_EVENTS.put_raw(changes, (at, number), event.clone());
         }
         Event::HistoryAppended { at, generation, first, events } => {
-            HISTORY.put_raw(changes, (at, generation, first), encode_chunk(events));
+            let key = HistoryRows::of(at, *generation).key(*first);
+            changes.insert(key, Some(encode_chunk(events)));
         }
         Event::HistoryMerged { at, generation } => merge_history(view, at, *generation, changes),
         Event::TaskOpened { item, task } | Event::DeliveryLost { item, task } => {
@@ -123,6 +124,10 @@ pub(crate) fn evolve(view: &dyn View, event: &Event, changes: &mut Changes) {
             }
             CHILD_INDEX.put(changes, (), index);
         }
+        Event::TermsIndexed { rows, index } => {
+            changes.extend(rows.iter().map(|key| (key.clone(), Some(Bytes::new()))));
+            TERM_INDEX.put(changes, (), index);
+        }
         Event::JobWritten { job } => {
             let key = (job.spec.filter.hub, job.number);
             JOBS.put(changes, key, job);
@@ -181,13 +186,14 @@ fn write_schedule(
 
 fn merge_history(view: &dyn View, at: &InstanceKey, generation: u64, changes: &mut Changes) {
     let (mut keys, mut merged) = (Vec::new(), Vec::new());
-    HISTORY.with((at, generation)).scan(&Overlay::new(view, changes), &mut |key, row| {
-        keys.push((key.to_vec(), None));
+    let history = HistoryRows::of(at, generation);
+    history.visit(&Overlay::new(view, changes), 0..u32::MAX, |first, row| {
+        keys.push((history.key(first), None));
         merged.extend_from_slice(row);
         ControlFlow::Continue(())
     });
     changes.extend(keys);
-    HISTORY.put_raw(changes, (at, generation, 0u32), merged.into());
+    changes.insert(history.key(0), Some(merged.into()));
 }
 
 fn delete(keys: &[Vec<u8>], changes: &mut Changes) {

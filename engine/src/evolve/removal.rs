@@ -1,11 +1,15 @@
 //! Deletes all rows of an instance or of a generation, or marks them with a tombstone for later deletion.
 
+use std::collections::BTreeSet;
+
 use super::{counts, listing};
 use crate::read;
+use crate::state::history::is_keyed_by_generation;
 use crate::state::keys::KeyRange;
 use crate::state::tables::{INSTANCES, TOMBSTONES};
-use crate::state::{InstanceKey, Tombstone};
-use crate::view::{Changes, View};
+use crate::state::tombstone::TombstoneRecord;
+use crate::state::{HistoryRows, InstanceKey, InstanceRecord};
+use crate::view::{Changes, Overlay, View};
 
 /// Deletes the record and the index rows of an instance. The inbox of the instance must already be empty. If `later` is
 /// `true`, a tombstone marks the other rows, and the sweeper deletes them later. Otherwise they are deleted now.
@@ -19,11 +23,13 @@ pub(super) fn remove_instance(
     let old = listing::delete_index_rows(view, at, changes);
     counts::replace(view, at, old.as_ref(), None, changes);
     listing::replace_parent_and_hold(view, at, old.as_ref(), None, changes);
+    listing::replace_terms(view, at, old.as_ref(), None, changes);
     INSTANCES.delete(changes, at);
+    let histories = histories_by_generation(old.as_ref(), generation);
     if later {
-        store_tombstone(&Tombstone { at: at.clone(), generation, whole: true }, changes);
+        store_tombstone(view, at, generation, TombstoneRecord { whole: true, histories }, changes);
     } else {
-        delete_rows(view, &read::generation_ranges(at, 0, generation), changes);
+        delete_rows(view, &read::instance_ranges(at, generation, &histories), changes);
     }
 }
 
@@ -37,18 +43,33 @@ pub(super) fn remove_generation(
     later: bool,
     changes: &mut Changes,
 ) {
-    let ranges = read::generation_ranges(at, generation, generation);
+    delete_rows(view, &read::action_ranges(at, generation, generation), changes);
     if later {
-        store_tombstone(&Tombstone { at: at.clone(), generation, whole: false }, changes);
-        delete_rows(view, &ranges[1..], changes);
+        let old = INSTANCES.get(&Overlay::new(view, changes), at);
+        let histories = histories_by_generation(old.as_ref(), generation);
+        store_tombstone(view, at, generation, TombstoneRecord { whole: false, histories }, changes);
     } else {
-        delete_rows(view, &ranges, changes);
+        delete_rows(view, &[HistoryRows::of(at, generation).range()], changes);
     }
 }
 
-fn store_tombstone(tombstone: &Tombstone, changes: &mut Changes) {
-    let whole = vec![tombstone.whole.into()].into();
-    TOMBSTONES.put_raw(changes, (&tombstone.at, tombstone.generation), whole);
+/// Returns [`TombstoneRecord::histories`] for a generation and for the earlier executions of its record.
+fn histories_by_generation(record: Option<&InstanceRecord>, generation: u64) -> BTreeSet<u64> {
+    let stored = record.into_iter().flat_map(InstanceRecord::stored_generations);
+    stored.chain([generation]).filter(|it| is_keyed_by_generation(*it)).collect()
+}
+
+fn store_tombstone(
+    view: &dyn View,
+    at: &InstanceKey,
+    generation: u64,
+    mut record: TombstoneRecord,
+    changes: &mut Changes,
+) {
+    // The messages of one delivery can begin two generations with the same number.
+    let replaced = TOMBSTONES.get(&Overlay::new(view, changes), (at, generation));
+    record.histories.extend(replaced.into_iter().flat_map(|it| it.histories));
+    TOMBSTONES.put(changes, (at, generation), &record);
 }
 
 fn delete_rows(view: &dyn View, ranges: &[KeyRange], changes: &mut Changes) {

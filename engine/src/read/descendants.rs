@@ -3,9 +3,8 @@
 use super::inbox::first_event;
 use super::{TreeNodeRef, head};
 use crate::event::time_of;
-use crate::state::keys::Raw;
-use crate::state::tables::{CHILD_INDEX, CHILDREN_BY_PARENT, HISTORY};
-use crate::state::{ChunkEvents, InstanceKey, InstanceRecord};
+use crate::state::tables::{CHILD_INDEX, CHILDREN_BY_PARENT};
+use crate::state::{ChunkEvents, HistoryRows, InstanceKey, InstanceRecord};
 use crate::view::View;
 
 /// Maximum number of index rows that one query reads.
@@ -120,8 +119,8 @@ pub(crate) fn has_earlier_generations(
     at: &InstanceKey,
     record: &InstanceRecord,
 ) -> bool {
-    let started = match HISTORY.get(view, (at, record.generation, 0u32)) {
-        Some(Raw(row)) => ChunkEvents::of(row).nth(1),
+    let started = match HistoryRows::of(at, record.generation).row(view, 0) {
+        Some(row) => ChunkEvents::of(row).nth(1),
         None => first_event(view, at),
     };
     record.is_rewound() || started.is_some_and(|event| time_of(&event) > record.created)

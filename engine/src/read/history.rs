@@ -5,18 +5,13 @@ use std::ops::{ControlFlow, Range};
 use bytes::Bytes;
 
 use super::query::{GetHistoryPart, HistoryPartAnswer};
-use crate::state::keys::Raw;
-use crate::state::tables::HISTORY;
-use crate::state::{ChunkEvents, InstanceKey, InstanceRecord};
+use crate::state::{ChunkEvents, HistoryRows, InstanceKey, InstanceRecord};
 use crate::view::{View, continue_if};
 
 /// Returns the encoded history events of a generation. `count` is their number.
 pub fn events(view: &dyn View, at: &InstanceKey, generation: u64, count: u32) -> Vec<Bytes> {
     let mut events = Vec::with_capacity(count as usize);
-    HISTORY.with((at, generation)).scan(view, &mut |_, value| {
-        events.extend(ChunkEvents::of(Bytes::copy_from_slice(value)));
-        ControlFlow::Continue(())
-    });
+    HistoryRows::of(at, generation).read_events(view, 0, &mut events);
     events
 }
 
@@ -55,19 +50,17 @@ impl GetHistoryPart {
     fn read_rows(&self, view: &dyn View, mut next: u32) -> Option<HistoryPart> {
         let GetHistoryPart { at, generation, from, end, bytes } = self;
         let (mut events, mut size) = (Vec::new(), 0);
-        let rows = HISTORY.with((at, generation)).from((at, generation, next));
-        rows.before((at, generation, end)).visit(view, |(_, _, first), Raw(row)| {
+        HistoryRows::of(at, *generation).visit(view, next..*end, |first, row| {
             // If the indices of the events have a gap, the sweeper has already deleted the missing events.
             if first != next {
                 return ControlFlow::Break(());
             }
-            let row_bytes = row.len();
-            for event in ChunkEvents::of(row).take((end - first) as usize) {
+            for event in ChunkEvents::of(Bytes::copy_from_slice(row)).take((end - first) as usize) {
                 events.extend((next >= *from).then_some(event));
                 next += 1;
             }
             // Rows before `from` do not count.
-            size += if events.is_empty() { 0 } else { row_bytes };
+            size += if events.is_empty() { 0 } else { row.len() };
             continue_if(next <= *from || size < *bytes as usize)
         });
         (next > *from).then_some(HistoryPart { events, next })
@@ -85,7 +78,7 @@ pub(crate) fn last_events(
         record.history_bytes.checked_div(record.history_events.into()).unwrap_or(1).max(1);
     let count = ((256 << 10) / average).clamp(16, 256) as u32;
     let from = record.history_events.saturating_sub(count).min(record.last_chunk);
-    let rows =
-        HISTORY.with((at, record.generation)).from((at, record.generation, from)).values(view);
-    rows.into_iter().flat_map(|Raw(row)| ChunkEvents::of(row)).collect()
+    let mut events = Vec::new();
+    HistoryRows::of(at, record.generation).read_events(view, from, &mut events);
+    events
 }

@@ -7,9 +7,8 @@ use durahub_proto::wire::{self};
 
 use super::inbox::first_event;
 use crate::event::event_type;
-use crate::state::keys::Raw;
-use crate::state::tables::{HISTORY, INSTANCES};
-use crate::state::{ChunkEvents, InstanceKey, InstanceRecord};
+use crate::state::tables::INSTANCES;
+use crate::state::{ChunkEvents, HistoryRows, InstanceKey, InstanceRecord};
 use crate::time::timestamp;
 use crate::view::View;
 
@@ -73,7 +72,7 @@ pub(crate) fn input(view: &dyn View, at: &InstanceKey, record: &InstanceRecord) 
         first_event(view, at).into_iter().collect()
     } else {
         // The first event of a history is `orchestratorStarted`, the second is `executionStarted`.
-        let Raw(row) = HISTORY.get(view, (at, record.generation, 0u32))?;
+        let row = HistoryRows::of(at, record.generation).row(view, 0)?;
         ChunkEvents::of(row).take(2).collect()
     };
     events.into_iter().find_map(|event| match event_type(&event)? {
@@ -89,7 +88,7 @@ pub(crate) fn completion(
     at: &InstanceKey,
     record: &InstanceRecord,
 ) -> Option<wire::ExecutionCompletedEvent> {
-    let Raw(row) = HISTORY.get(view, (at, record.generation, record.last_chunk))?;
+    let row = HistoryRows::of(at, record.generation).row(view, record.last_chunk)?;
     match event_type(&ChunkEvents::of(row).last()?)? {
         EventType::ExecutionCompleted(completed) => Some(completed),
         _ => None,
@@ -130,7 +129,7 @@ pub(super) fn failure_chain(
     if record.status() != wire::OrchestrationStatus::Failed {
         return Vec::new();
     }
-    let Some(Raw(row)) = HISTORY.get(view, (at, record.generation, record.last_chunk)) else {
+    let Some(row) = HistoryRows::of(at, record.generation).row(view, record.last_chunk) else {
         return Vec::new();
     };
     let events: Vec<_> = ChunkEvents::of(row).collect();

@@ -30,6 +30,8 @@ mod turn;
 pub use actions::{children, next_due, next_due_of_instances, task};
 pub use answers::{GetCompletedRun, GetRequestKey, RequestKeyAnswer, request_key};
 pub use counts::{COUNTED_NAMES_MAX, CountsAnswer, GetCounts, counts_are_complete, held_counts};
+#[doc(hidden)]
+pub use counts::{CountByName, CountByNameAnswer};
 pub use descendants::{ChildrenAnswer, EarlierGenerations, GetChildren, children_are_indexed};
 pub(crate) use descendants::{earlier_generations, first_generation, has_earlier_generations};
 pub use details::{DetailsAnswer, GetDetails};
@@ -52,6 +54,8 @@ pub(crate) use instance::{active, completion, input};
 pub use instance::{excerpt, head, short_error_type, state, wraps_step_error};
 pub use jobs::{GetJobs, JobsAnswer, running_jobs};
 pub(crate) use list::listed_record;
+#[doc(hidden)]
+pub use list::search_index_percent;
 pub use list::{
     ListFilter, ListOrder, ListSlice, TextCondition, TextField, TextPattern, TimeRange, list,
     listed_state, newest_first,
@@ -71,7 +75,7 @@ pub use speculation::ExpectedEvent;
 pub(crate) use speculation::hash_event;
 pub use tombstones::sweep_due;
 pub(crate) use tombstones::{
-    deletable_rows, entity_ranges, generation_ranges, tombstone_rows, tombstones,
+    action_ranges, deletable_rows, entity_ranges, instance_ranges, tombstone_rows, tombstones,
 };
 pub use tree::{TreeNode, TreeNodeRef, tree_node};
 pub use turn::{

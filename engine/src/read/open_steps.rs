@@ -3,7 +3,6 @@
 //! The cost is limited: the query reads only the first rows of each kind, and the last events of the history.
 
 use std::collections::BTreeMap;
-use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use durahub_proto::Text;
@@ -13,9 +12,8 @@ use prost::Message as _;
 
 use super::inbox::first_event;
 use crate::event::{event_type, time_of};
-use crate::state::keys::Raw;
-use crate::state::tables::{CHILDREN, HISTORY, TASKS, TIMERS};
-use crate::state::{ChunkEvents, InstanceKey, InstanceRecord, TimerKind};
+use crate::state::tables::{CHILDREN, TASKS, TIMERS};
+use crate::state::{HistoryRows, InstanceKey, InstanceRecord, TimerKind};
 use crate::view::{View, continue_if};
 
 /// Maximum number of steps of each kind in the result.
@@ -157,11 +155,7 @@ fn last_events(view: &dyn View, at: &InstanceKey, record: &InstanceRecord) -> Ve
     let count = (EVENT_BYTES / average).clamp(1, EVENTS_MAX) as u32;
     let from = record.history_events.saturating_sub(count).min(record.last_chunk);
     let mut events = Vec::new();
-    let rows = HISTORY.with((at, record.generation)).from((at, record.generation, from));
-    rows.visit(view, |_, Raw(row)| {
-        events.extend(ChunkEvents::of(row));
-        ControlFlow::Continue(())
-    });
+    HistoryRows::of(at, record.generation).read_events(view, from, &mut events);
     events
 }
 

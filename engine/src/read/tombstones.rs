@@ -1,20 +1,22 @@
 //! Finds rows to delete: tombstoned rows, and rows of deleted generations and task hubs.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 
-use crate::state::keys::{KeyRange, Raw, Table, Value};
+use crate::state::keys::{KeyRange, Table, Value};
 use crate::state::tables::{
     CHILDREN, CONTENDED_ENTITIES, DUE_TIMERS, ENTITIES, ENTITIES_BY_CHANGE, ENTITY_QUEUES,
-    ENTITY_STATES, EXPIRING_KEYS, HISTORY, KEY_USAGE, REQUEST_IDS, REQUEST_KEYS, TASKS, TIMERS,
-    TOMBSTONES,
+    ENTITY_STATES, EXPIRING_KEYS, HISTORY_BY_INSTANCE, KEY_USAGE, REQUEST_IDS, REQUEST_KEYS, TASKS,
+    TIMERS, TOMBSTONES,
 };
-use crate::state::{InstanceKey, TimerRecord, Tombstone};
+use crate::state::{HistoryRows, InstanceKey, TimerRecord, Tombstone};
 use crate::view::{View, continue_if};
 
 /// Returns the first `limit` tombstones. A tombstone marks rows for deletion.
 pub(crate) fn tombstones(view: &dyn View, limit: usize) -> Vec<Tombstone> {
     let rows = TOMBSTONES.with(()).limit(limit).rows(view).into_iter();
-    rows.map(|((at, generation), Raw(whole))| Tombstone { at, generation, whole: whole[..] == [1] })
+    rows.map(|((at, generation), record)| Tombstone { at, generation, whole: record.whole })
         .collect()
 }
 
@@ -64,15 +66,25 @@ pub(crate) fn deletable_rows(
     found
 }
 
-/// Returns the key ranges of the history, activities, timers and children of the generations `first` to `last`, in this
-/// order.
-pub(crate) fn generation_ranges(at: &InstanceKey, first: u64, last: u64) -> [KeyRange; 4] {
+/// Returns the key ranges of the activities, timers and children of the generations `first` to `last`.
+pub(crate) fn action_ranges(at: &InstanceKey, first: u64, last: u64) -> [KeyRange; 3] {
     [
-        range(&HISTORY, at, first, last),
         range(&TASKS, at, first, last),
         range(&TIMERS, at, first, last),
         range(&CHILDREN, at, first, last),
     ]
+}
+
+/// Returns the key ranges of all generations up to `last`. `histories` lists those that are keyed by generation.
+pub(crate) fn instance_ranges(
+    at: &InstanceKey,
+    last: u64,
+    histories: &BTreeSet<u64>,
+) -> Vec<KeyRange> {
+    let mut ranges = vec![range(&HISTORY_BY_INSTANCE, at, 0, last)];
+    ranges.extend(histories.iter().map(|it| HistoryRows::of(at, *it).range()));
+    ranges.extend(action_ranges(at, 0, last));
+    ranges
 }
 
 fn range<K, V>(table: &Table<K, V>, at: &InstanceKey, first: u64, last: u64) -> KeyRange {
@@ -87,14 +99,20 @@ pub(crate) fn tombstone_rows(
     bytes: usize,
 ) -> DeletableRows {
     let (at, last) = (&tombstone.at, tombstone.generation);
+    let histories = TOMBSTONES.get(view, (at, last)).map(|it| it.histories).unwrap_or_default();
     if tombstone.whole {
-        return deletable_rows(view, &generation_ranges(at, 0, last), rows, bytes);
+        return deletable_rows(view, &instance_ranges(at, last, &histories), rows, bytes);
     }
     // The histories of the earlier executions stay.
-    let kept = super::head(view, at).into_iter().flat_map(|record| record.earlier);
-    let (mut marked, mut first) = (Vec::new(), 0);
-    for generation in kept.map(|it| it.generation).filter(|it| *it <= last).chain([last + 1]) {
-        marked.extend((first < generation).then(|| range(&HISTORY, at, first, generation - 1)));
+    let record = super::head(view, at).unwrap_or_default();
+    let unlisted = &histories - &record.stored_generations().collect();
+    let mut marked: Vec<_> = unlisted.iter().map(|it| HistoryRows::of(at, *it).range()).collect();
+    let mut first = 0;
+    let kept = record.earlier.iter().map(|it| it.generation).filter(|it| *it <= last);
+    for generation in kept.chain([last + 1]) {
+        if first < generation {
+            marked.push(range(&HISTORY_BY_INSTANCE, at, first, generation - 1));
+        }
         first = generation + 1;
     }
     deletable_rows(view, &marked, rows, bytes)

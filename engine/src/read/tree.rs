@@ -9,10 +9,9 @@ use prost::Message as _;
 use super::{EarlierGenerations, earlier_generations, head};
 use crate::command::PurgeTarget;
 use crate::event::event_type;
-use crate::state::keys::Raw;
 use crate::state::message::{ChildRef, ParentRef};
-use crate::state::tables::{CHILDREN, HISTORY};
-use crate::state::{ChunkEvents, InstanceKey, InstanceRecord};
+use crate::state::tables::CHILDREN;
+use crate::state::{ChunkEvents, HistoryRows, InstanceKey, InstanceRecord};
 use crate::view::View;
 
 /// Identifies an orchestration in a tree.
@@ -117,8 +116,8 @@ fn was_terminated_recursively(view: &dyn View, at: &InstanceKey, record: &Instan
     if record.status() != OrchestrationStatus::Terminated {
         return false;
     }
-    let last_turn = HISTORY.get(view, (at, record.generation, record.last_chunk));
-    last_turn.is_some_and(|Raw(row)| {
+    let last_turn = HistoryRows::of(at, record.generation).row(view, record.last_chunk);
+    last_turn.is_some_and(|row| {
         ChunkEvents::of(row).any(|event| match event_type(&event) {
             Some(EventType::ExecutionTerminated(terminated)) => terminated.recurse,
             _ => false,

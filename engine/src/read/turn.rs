@@ -15,8 +15,8 @@ use crate::event::{
     EventCategory, NO_ID, event_type, orchestrator_started, time_of, without_start,
 };
 use crate::state::keys::Raw;
-use crate::state::tables::{HISTORY, INBOX};
-use crate::state::{ChunkEvents, InstanceKey, InstanceRecord, Position};
+use crate::state::tables::INBOX;
+use crate::state::{ChunkEvents, HistoryRows, InstanceKey, InstanceRecord, Position};
 use crate::view::{View, continue_if};
 
 /// A turn: the work item with which a worker continues an orchestration.
@@ -229,7 +229,7 @@ pub fn termination(view: &dyn View, at: &InstanceKey, now: i64) -> Option<Comman
     if record.suspension.is_none() || record.critical_section.is_some() {
         return None;
     }
-    let Raw(last_turn) = HISTORY.get(view, (at, record.generation, record.last_chunk))?;
+    let last_turn = HistoryRows::of(at, record.generation).row(view, record.last_chunk)?;
     let reason = termination_output(ChunkEvents::of(last_turn))?;
     let instances = vec![at.instance.clone()];
     let generation = Some(record.generation);

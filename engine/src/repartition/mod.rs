@@ -25,11 +25,11 @@ use bytes::Bytes;
 use self::jobs::MergedJob;
 use crate::decide::{expiry_timer, request_ids_timer};
 use crate::state::keys::{Table, Value, WriteKey};
-use crate::state::tables::{CHILD_INDEX, DUE_TIMERS, HELD_COUNTS, KEY_USAGE, TIMERS};
-use crate::state::{ChildIndex, HubId, InstanceKey, KeyUsage, Position};
+use crate::state::tables::{CHILD_INDEX, DUE_TIMERS, HELD_COUNTS, KEY_USAGE, TERM_INDEX, TIMERS};
+use crate::state::{ChildIndex, HubId, InstanceKey, KeyUsage, Position, TermIndex};
 
 /// Version of the rules. Raise it when the same backup gives other rows, so that nodes of two versions form no cluster.
-pub const RULES_VERSION: u32 = 1;
+pub const RULES_VERSION: u32 = 2;
 
 /// Number of the group that stores the task hubs. The partitions begin at 1.
 const METADATA: u32 = 0;
@@ -101,9 +101,10 @@ pub struct Repartition {
     request_periods: BTreeSet<(u32, HubId, u32)>,
     /// The idempotency keys and their first expiry, by new partition and task hub.
     keys: BTreeMap<(u32, HubId), (KeyUsage, Option<i64>)>,
-    /// The old partitions with orchestrations, and those whose index of children is complete.
+    /// The old partitions with orchestrations, and those whose index of children or search index is complete.
     with_instances: BTreeSet<u32>,
     with_child_index: BTreeSet<u32>,
+    with_term_index: BTreeSet<u32>,
     /// The last applied message, by old sending and old receiving partition.
     delivered: BTreeMap<(u32, u32), Position>,
     /// The key at which [`Repartition::deliver_next`] continues, by new partition.
@@ -124,6 +125,7 @@ impl Repartition {
             keys: BTreeMap::new(),
             with_instances: BTreeSet::new(),
             with_child_index: BTreeSet::new(),
+            with_term_index: BTreeSet::new(),
             delivered: BTreeMap::new(),
             next_messages: BTreeMap::new(),
         }
@@ -173,11 +175,14 @@ impl Repartition {
             self.put(partition, &DUE_TIMERS, (timer.due, &item), &());
         }
         // If an old partition had not finished its index, the new leaders scan all instances again.
-        let is_complete = self.with_instances.is_subset(&self.with_child_index);
-        let through = (!is_complete).then(InstanceKey::default);
-        let index = ChildIndex { through, partitions: self.layout.new_partitions };
+        let through =
+            |complete| (!self.with_instances.is_subset(complete)).then(InstanceKey::default);
+        let partitions = self.layout.new_partitions;
+        let children = ChildIndex { through: through(&self.with_child_index), partitions };
+        let terms = TermIndex { through: through(&self.with_term_index), scanned: 0 };
         for partition in self.new_partitions() {
-            self.put(partition, &CHILD_INDEX, (), &index);
+            self.put(partition, &CHILD_INDEX, (), &children);
+            self.put(partition, &TERM_INDEX, (), &terms);
         }
         std::mem::take(&mut self.converted)
     }

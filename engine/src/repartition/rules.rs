@@ -6,7 +6,7 @@ use super::{METADATA, Repartition, Row};
 use crate::state::tables::*;
 use crate::state::{
     ChildIndex, HubId, HubRecord, InstanceKey, InstanceRecord, KeyRecord, LimitCounter, ListCursor,
-    PermitRecord,
+    PermitRecord, TermIndex,
 };
 
 /// Converts one row. Returns `None` if the row is invalid.
@@ -18,7 +18,8 @@ static RULES: &[(&[u8], Rule)] = &[
     // These rows belong to an orchestration, an entity or a schedule, and move with it.
     (INSTANCES.prefix(), Repartition::move_instance),
     (INBOX.prefix(), |it, row| it.move_with(&INBOX.parse(&row.key)?.0, row)),
-    (HISTORY.prefix(), |it, row| it.move_with(&HISTORY.parse(&row.key)?.0, row)),
+    (HISTORY_BY_INSTANCE.prefix(), |it, row| it.move_with(&HISTORY_BY_INSTANCE.parse(&row.key)?.0, row)),
+    (HISTORY_BY_GENERATION.prefix(), |it, row| it.move_with(&HISTORY_BY_GENERATION.parse(&row.key)?.1, row)),
     (KEPT_EVENTS.prefix(), |it, row| it.move_with(&KEPT_EVENTS.parse(&row.key)?.0, row)),
     (TASKS.prefix(), |it, row| it.move_with(&TASKS.parse(&row.key)?.at, row)),
     (TIMERS.prefix(), |it, row| it.move_timer(&TIMERS.parse(&row.key)?.at, row)),
@@ -28,6 +29,7 @@ static RULES: &[(&[u8], Rule)] = &[
     (TOMBSTONES.prefix(), |it, row| it.move_with(&TOMBSTONES.parse(&row.key)?.0, row)),
     (INSTANCES_BY_CREATION.prefix(), |it, row| it.move_listed(&INSTANCES_BY_CREATION, row)),
     (INSTANCES_BY_END.prefix(), |it, row| it.move_listed(&INSTANCES_BY_END, row)),
+    (INSTANCES_BY_TERM.prefix(), Repartition::move_term),
     (ENTITIES.prefix(), |it, row| it.move_with(&ENTITIES.parse(&row.key)?, row)),
     (ENTITY_STATES.prefix(), |it, row| it.move_with(&ENTITY_STATES.parse(&row.key)?, row)),
     (ENTITIES_BY_CHANGE.prefix(), Repartition::move_listed_entity),
@@ -54,6 +56,7 @@ static RULES: &[(&[u8], Rule)] = &[
     (DELIVERED.prefix(), Repartition::add_delivered),
     (JOB_PROGRESS.prefix(), Repartition::add_job_progress),
     (CHILD_INDEX.prefix(), Repartition::add_child_index),
+    (TERM_INDEX.prefix(), Repartition::add_term_index),
     (FROZEN_HUBS.prefix(), Repartition::freeze_all_groups),
 
     // `move_instance` counts the held orchestrations, and the new leaders count the others.
@@ -111,6 +114,11 @@ impl Repartition {
 
     fn move_listed(&mut self, index: &ListIndex, row: Row) -> Option<()> {
         let (hub, _status, ListCursor { instance, .. }) = index.parse(&row.key)?;
+        self.move_with(&InstanceKey::new(hub, instance), row)
+    }
+
+    fn move_term(&mut self, row: Row) -> Option<()> {
+        let (hub, _term, _kind, ListCursor { instance, .. }) = INSTANCES_BY_TERM.parse(&row.key)?;
         self.move_with(&InstanceKey::new(hub, instance), row)
     }
 
@@ -182,6 +190,13 @@ impl Repartition {
     fn add_child_index(&mut self, row: Row) -> Option<()> {
         if ChildIndex::decode(&row.value[..]).ok()?.through.is_none() {
             self.with_child_index.insert(row.group);
+        }
+        Some(())
+    }
+
+    fn add_term_index(&mut self, row: Row) -> Option<()> {
+        if TermIndex::decode(&row.value[..]).ok()?.through.is_none() {
+            self.with_term_index.insert(row.group);
         }
         Some(())
     }

@@ -1,8 +1,25 @@
 //! Stored numbers of orchestrations. They let a reader count a task hub without reading its instances.
 
+use std::borrow::Cow;
+
 use durahub_proto::wire::OrchestrationStatus;
 
 use super::InstanceKey;
+use super::keys::KEY_BYTES;
+use super::tables::NAME_COUNTS;
+
+/// The end of a name that [`counted_name`] has shortened.
+pub(crate) const SHORTENED: char = '…';
+
+/// Returns the name under which an orchestration is counted. The limit for names counts characters, so a name can be too
+/// long for a key.
+pub(crate) fn counted_name(name: &str) -> Cow<'_, str> {
+    const SHORT: usize = 500;
+    match name.len() <= SHORT || NAME_COUNTS.key((0u32, name)).len() <= KEY_BYTES {
+        true => name.into(),
+        false => name.chars().take(SHORT).chain([SHORTENED]).collect(),
+    }
+}
 
 /// Numbers of orchestrations by status.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
@@ -28,6 +45,19 @@ pub struct CountsRecord {
 }
 
 impl CountsRecord {
+    /// Adds up the statuses for which `is_included` returns `true`.
+    pub(crate) fn sum(&self, is_included: impl Fn(OrchestrationStatus) -> bool) -> u64 {
+        let counts = [
+            (OrchestrationStatus::Pending, self.pending),
+            (OrchestrationStatus::Running, self.running),
+            (OrchestrationStatus::Suspended, self.suspended),
+            (OrchestrationStatus::Completed, self.completed),
+            (OrchestrationStatus::Failed, self.failed),
+            (OrchestrationStatus::Terminated, self.terminated),
+        ];
+        counts.into_iter().filter(|(status, _)| is_included(*status)).map(|(_, count)| count).sum()
+    }
+
     /// Changes the number of orchestrations with a status.
     pub fn add(&mut self, status: OrchestrationStatus, change: i64) {
         let count = match status {

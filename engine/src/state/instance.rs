@@ -39,8 +39,8 @@ pub struct InstanceRecord {
     /// Execution id that clients see. It consists of 32 hex digits unless the client has chosen it (R2.12).
     #[prost(string, tag = "8")]
     pub execution_id: String,
-    /// Number of the current generation: the sequence number of the command that started the generation. The keys of
-    /// the generation's rows contain this number.
+    /// Number of the current generation: the sequence number of the command that started the generation, and one bit
+    /// for the layout of its history. The keys of the generation's rows contain this number.
     #[prost(uint64, tag = "9")]
     pub generation: u64,
     /// Start time that the client has requested (R2.6).
@@ -237,6 +237,11 @@ impl InstanceRecord {
     /// Whether the orchestration `parent` has started this orchestration as the child `link`.
     pub fn is_child(&self, parent: &str, link: ChildRef) -> bool {
         self.parent().is_some_and(|own| own.instance() == parent && own.link == link)
+    }
+
+    /// The generations whose histories are stored, the oldest first.
+    pub(crate) fn stored_generations(&self) -> impl Iterator<Item = u64> {
+        self.earlier.iter().map(|it| it.generation).chain([self.generation])
     }
 
     /// Returns the key of the next task, timer or child of this orchestration.

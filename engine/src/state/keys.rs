@@ -12,6 +12,9 @@ use bytes::Bytes;
 use super::{GenerationRef, LockOwner, Position, QueueLane, entity_name};
 use crate::view::{Changes, View, after_prefix, continue_if};
 
+/// The store accepts no longer key.
+pub(crate) const KEY_BYTES: usize = 2047;
+
 /// Identifies an instance: an orchestration or an entity of a task hub.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, prost::Message)]
 pub struct InstanceKey {
@@ -151,12 +154,6 @@ impl<K, V> Rows<K, V> {
         if let Some(fields) = fields {
             self.range.start = self.range.start.max(after_prefix(&self.table.key(fields)));
         }
-        self
-    }
-
-    /// Ends the range before the key with these `fields`.
-    pub(crate) fn before(mut self, fields: impl WriteKey) -> Self {
-        self.range.end = self.range.end.min(self.table.key(fields));
         self
     }
 

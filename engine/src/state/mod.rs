@@ -9,6 +9,7 @@
 mod child;
 mod counts;
 mod entity;
+pub(crate) mod history;
 pub(crate) mod history_chunk;
 mod hub;
 mod instance;
@@ -21,15 +22,18 @@ mod request_key;
 mod schedule;
 pub(crate) mod tables;
 mod task;
+pub(crate) mod terms;
 mod timer;
 pub(crate) mod tombstone;
 
 pub use child::{ChildIndex, ChildRecord};
 pub use counts::{CountCursor, CountsRecord};
+pub(crate) use counts::{SHORTENED, counted_name};
 pub use entity::{
     CriticalSection, EntityRecord, FailedSignals, GenerationRef, Lock, LockOwner, LockRequest,
     Operation, QueueLane, QueuePosition, QueueRecord, QueuedRequest, entity_id, entity_name,
 };
+pub(crate) use history::HistoryRows;
 pub(crate) use history_chunk::{ChunkEvents, encode_chunk};
 pub use hub::{DeletedHubRecord, HubId, HubRecord, RetentionRecord};
 pub use instance::{InstanceRecord, Suspension, TerminationCascade, is_terminal};
@@ -49,6 +53,8 @@ pub use repair::{
 pub use request_key::{CLIENT_CALLER, KeyRecord, KeyUsage};
 pub use schedule::{PlannedRun, RunRef, ScheduleRecord, WAITING_RUNS_MAX};
 pub use task::TaskRecord;
+#[doc(hidden)]
+pub use terms::TermIndex;
 pub use timer::{TimerKind, TimerRecord};
 pub use tombstone::Tombstone;
 

@@ -6,12 +6,13 @@
 //! A new table needs a rule in `repartition/rules.rs`.
 
 use super::keys::{Raw, Table};
+use super::tombstone::TombstoneRecord;
 use super::{
     ActionKey, ChildIndex, ChildRecord, CountCursor, CountsRecord, DeletedHubRecord,
     DeliveredRecord, EntityRecord, HubRecord, InstanceKey, InstanceRecord, JobProgress, JobRecord,
     KeyRecord, KeyUsage, LimitCounter, ListCursor, LockOwner, MessageRecord, PermitKey,
-    PermitRecord, Position, QueuePosition, QueueRecord, ScheduleRecord, TaskRecord, TimerRecord,
-    WorkLimits,
+    PermitRecord, Position, QueuePosition, QueueRecord, ScheduleRecord, TaskRecord, TermIndex,
+    TimerRecord, WorkLimits,
 };
 
 /// Task hubs by name.
@@ -39,9 +40,9 @@ pub(crate) static PERMIT_OWNERS: Table<u32, u64> = Table::new(&[0x0a]);
 pub(crate) static INSTANCES: Table<InstanceKey, InstanceRecord> = Table::new(&[0x10]);
 /// Inboxes: the encoded history events that wait for an orchestration.
 pub(crate) static INBOX: Table<(InstanceKey, Position), Raw> = Table::new(&[0x11]);
-/// Histories by instance and generation. Each row contains several events (see `history_chunk`). The last field of its
-/// key is the index of the first event.
-pub(crate) static HISTORY: Table<(InstanceKey, u64, u32), Raw> = Table::new(&[0x12]);
+/// Histories of the generations that began before the partition had a [`TERM_INDEX`]. Each row contains several events (see
+/// `history_chunk`). The last field of its key is the index of the first event.
+pub(crate) static HISTORY_BY_INSTANCE: Table<(InstanceKey, u64, u32), Raw> = Table::new(&[0x12]);
 /// Activities without a result.
 pub(crate) static TASKS: Table<ActionKey, TaskRecord> = Table::new(&[0x13]);
 /// Timers that have not fired.
@@ -58,8 +59,8 @@ pub(crate) static INSTANCES_BY_CREATION: ListIndex = Table::new(&[0x18]);
 pub(crate) static INSTANCES_BY_END: ListIndex = Table::new(&[0x19]);
 /// Numbers of deleted task hubs. The partition rejects new instances of these task hubs.
 pub(crate) static CLOSED_HUBS: Table<u32, ()> = Table::new(&[0x1a]);
-/// Tombstones by instance and generation. The value is one byte: 1 if the instance itself is deleted, otherwise 0.
-pub(crate) static TOMBSTONES: Table<(InstanceKey, u64), Raw> = Table::new(&[0x1b]);
+/// Tombstones by instance and generation.
+pub(crate) static TOMBSTONES: Table<(InstanceKey, u64), TombstoneRecord> = Table::new(&[0x1b]);
 /// Children, by parent.
 pub(crate) static CHILDREN: Table<ActionKey, ChildRecord> = Table::new(&[0x1c]);
 
@@ -118,6 +119,13 @@ pub(crate) static REQUEST_KEYS: Table<(InstanceKey, String), KeyRecord> = Table:
 pub(crate) static EXPIRING_KEYS: Table<(u32, i64, String, String), u64> = Table::new(&[0x2d]);
 /// Number and size of the keys, by task hub.
 pub(crate) static KEY_USAGE: Table<u32, KeyUsage> = Table::new(&[0x2e]);
+/// One row: the progress of `IndexTerms`. Without this row, the partition has none of the next two tables.
+pub(crate) static TERM_INDEX: Table<(), TermIndex> = Table::new(&[0x2f]);
+/// The search index: orchestrations by task hub, [term](super::terms), kind of time, this time and id.
+pub(crate) static INSTANCES_BY_TERM: Table<(u32, String, u8, ListCursor), ()> = Table::new(&[0x30]);
+/// Like [`HISTORY_BY_INSTANCE`], for all later generations. Several instances can have the same generation. Read both tables
+/// with [`HistoryRows`](super::HistoryRows).
+pub(crate) static HISTORY_BY_GENERATION: Table<(u64, InstanceKey, u32), Raw> = Table::new(&[0x31]);
 
 /// Index for lists of orchestrations: task hub, number of the status, and position in the list. A list of several
 /// statuses merges the rows of these statuses. Entities are in other indexes.

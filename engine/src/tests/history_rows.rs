@@ -8,7 +8,7 @@ use super::partition::{TestPartition, encoded_history};
 use crate::Command;
 use crate::command::CompleteTurn;
 use crate::read::{self, GetHistoryPart, Query as _};
-use crate::state::tables::HISTORY;
+use crate::state::tables::HISTORY_BY_INSTANCE;
 
 /// Runs the instance "a" with two activities, which need three turns.
 fn run(merges_history: bool, status: wire::OrchestrationStatus, result: &str) -> TestPartition {
@@ -33,7 +33,12 @@ fn run(merges_history: bool, status: wire::OrchestrationStatus, result: &str) ->
 
 /// Returns the index of the first event in each history row.
 fn rows(partition: &TestPartition) -> Vec<u32> {
-    HISTORY.with(key("a")).keys(&partition.rows).into_iter().map(|(_, _, first)| first).collect()
+    HISTORY_BY_INSTANCE
+        .with(key("a"))
+        .keys(&partition.rows)
+        .into_iter()
+        .map(|(_, _, first)| first)
+        .collect()
 }
 
 #[test]

@@ -1,14 +1,16 @@
-//! Checks that a partition contains exactly the index rows that its instances and entities require.
+//! Checks that a partition contains exactly the index rows and histories that its instances and entities require.
 
 use std::collections::BTreeSet;
 
 use super::partition::Rows;
 use crate::evolve::listing::index_rows;
 use crate::state::tables::{
-    CONTENDED_ENTITIES, ENTITIES, ENTITIES_BY_CHANGE, INSTANCES, INSTANCES_BY_CREATION,
-    INSTANCES_BY_END,
+    CONTENDED_ENTITIES, ENTITIES, ENTITIES_BY_CHANGE, HISTORY_BY_GENERATION, HISTORY_BY_INSTANCE,
+    INSTANCES, INSTANCES_BY_CREATION, INSTANCES_BY_END, INSTANCES_BY_TERM, TERM_INDEX, TOMBSTONES,
 };
+use crate::state::terms::term_rows;
 use crate::time::seconds;
+use crate::{InstanceKey, read};
 
 /// Checks the index rows of all instances and entities in a partition.
 pub(crate) fn check_index(rows: &Rows) {
@@ -20,6 +22,46 @@ pub(crate) fn check_index(rows: &Rows) {
         indexes.into_iter().flat_map(|index| rows.range(index)).map(|(key, _)| key.clone());
     assert_eq!(stored.collect::<BTreeSet<_>>(), expected, "index rows of instances");
     check_entity_index(rows);
+    check_search_index(rows);
+    check_histories(rows);
+}
+
+/// No row is outdated. A row may be missing only for an instance that the first scan has not reached.
+fn check_search_index(rows: &Rows) {
+    let stored = rows.range(INSTANCES_BY_TERM.with(()).range);
+    let mut stored: BTreeSet<_> = stored.map(|(key, _)| key).collect();
+    if let Some(index) = TERM_INDEX.get(rows, ()) {
+        for (at, record) in INSTANCES.with(()).rows(rows) {
+            let may_lack = index.through.as_ref().is_some_and(|through| at > *through);
+            for key in term_rows(&at, &record) {
+                assert!(stored.remove(&key) || may_lack, "terms of {at:?}");
+            }
+        }
+    }
+    assert_eq!(stored, BTreeSet::new(), "rows of the search index without an instance");
+}
+
+/// Each history that a record lists is complete. Each other one has a tombstone.
+fn check_histories(rows: &Rows) {
+    let mut unlisted = stored_histories(rows);
+    for (at, record) in INSTANCES.with(()).rows(rows) {
+        let earlier = record.earlier.iter().map(|it| (it.generation, it.history_events));
+        for (generation, events) in earlier.chain([(record.generation, record.history_events)]) {
+            let stored = read::events(rows, &at, generation, events).len();
+            assert_eq!(stored, events as usize, "generation {generation} of {at:?}");
+            unlisted.remove(&(at.clone(), generation));
+        }
+    }
+    unlisted.retain(|(at, _)| TOMBSTONES.with(at).is_empty(rows));
+    assert_eq!(unlisted, BTreeSet::new(), "histories that nothing deletes");
+}
+
+/// Returns the instance and the generation of each history, in both layouts.
+pub(crate) fn stored_histories(rows: &Rows) -> BTreeSet<(InstanceKey, u64)> {
+    let by_instance = HISTORY_BY_INSTANCE.with(()).keys(rows).into_iter().map(|it| (it.0, it.1));
+    let by_generation =
+        HISTORY_BY_GENERATION.with(()).keys(rows).into_iter().map(|it| (it.1, it.0));
+    by_instance.chain(by_generation).collect()
 }
 
 /// Checks the index rows of entities. Each entity has one row in the index by time. It has a row in another index while

@@ -12,6 +12,7 @@
 //! - [`repairs`] rewinds and resets random programs.
 //! - [`repartition`] moves rows into other partitions, and freezes task hubs.
 //! - [`requests`] repeats events and calls with keys, and starts orchestrations with events.
+//! - [`search`] compares searches with scans, and checks that deletions find the histories of both layouts.
 //! - [`golden`] checks that the encodings of commands, stored records, queries and replies never change.
 
 pub(crate) mod builders;
@@ -32,6 +33,7 @@ mod repairs;
 mod repartition;
 mod requests;
 mod scripts;
+mod search;
 mod seeds;
 mod simulation;
 mod speculation;

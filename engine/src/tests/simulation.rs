@@ -14,7 +14,9 @@ use super::index_checks::check_index;
 use super::partition::{Rows, TestPartition, outbox};
 use super::repartition::{metadata, placement, repartition};
 use super::seeds::{Counts, Random, command_set_of};
-use crate::command::{Deliver, Delivery, Repair, RepairOptions, Revision, TruncateOutbox};
+use crate::command::{
+    Deliver, Delivery, IndexTerms, Repair, RepairOptions, Revision, TruncateOutbox,
+};
 use crate::state::Position;
 use crate::{Command, CommandResult, read};
 
@@ -116,6 +118,10 @@ impl<S> Simulation<S> {
         self.now += 1_000_000;
         let this = &mut self.senders[partition as usize].partition;
         this.now = self.now;
+        // The layout of the histories changes in the middle of a run, at another time in each partition.
+        if self.command_set > 0 && this.log.len() == 20 * partition as usize {
+            this.propose(Command::IndexTerms(IndexTerms {}));
+        }
         let outcome = this.apply(
             command.into_bytes_for(self.command_set, &this.limits),
             Some(self.random.next()),

@@ -3,6 +3,8 @@
 //! A filter is one line of words, such as `status:failed ended:-1h name:"Order flow"`. An orchestration must match all
 //! words. Commas separate alternatives, `*` stands for any text, and a text in quotes means exactly this text.
 
+mod custom_status;
+
 use std::collections::BTreeSet;
 
 use tonic::Status;
@@ -26,7 +28,7 @@ const ALTERNATIVES_MAX: usize = 250;
 const DAY: i64 = 86_400 * SECOND;
 
 /// Each kind of word, with an example value and its meaning.
-pub(crate) const KEYS: [(&str, &str, &str); 15] = [
+pub(crate) const KEYS: [(&str, &str, &str); 16] = [
     ("status", "failed,terminated", "pending, running, suspended, completed, failed or terminated"),
     ("name", "Order*", "name of the orchestrator, in any case"),
     ("error", "TimeoutError", "type of the instance's error or of its cause, in any case"),
@@ -35,6 +37,7 @@ pub(crate) const KEYS: [(&str, &str, &str); 15] = [
     ("ended", "2026-01-31..2026-02-02", "ended on one of these days; sorts by the time of the end"),
     ("id", "order-*", "id of the instance; sorts by id"),
     ("tag", "tenant=acme", "tag with this value; can be repeated"),
+    ("custom", "approval", "text in the custom status, in any case"),
     ("version", "2", "version of the orchestrator"),
     ("root", "yes", "yes hides child orchestrations, no shows only them"),
     ("parent", "order-7", "children of this instance"),
@@ -95,6 +98,9 @@ impl super::Api {
         let list = parse(field, text, base, now, self.knows_patterns())?;
         if list.is_held.is_some() {
             self.check_upgraded(Feature::Hold, "filters with held:")?;
+        }
+        if list.texts.iter().any(|it| it.field() == TextField::CustomStatus) {
+            self.check_upgraded(Feature::CustomStatusFilter, "filters with custom:")?;
         }
         if !list.texts.is_empty() {
             self.check_upgraded(Feature::FilterPatterns, "filters with message:")?;
@@ -177,6 +183,7 @@ pub(super) fn text_condition(key: &str, raw: &str) -> Result<Option<TextConditio
         "version" => TextField::Version,
         "error" => TextField::ErrorType,
         "message" => TextField::ErrorMessage,
+        "custom" => return custom_status::condition(raw).map(Some),
         "tag" => return tag_condition(raw).map(Some),
         _ => return Ok(None),
     };
@@ -213,12 +220,12 @@ fn patterns(field: TextField, raw: &str) -> Result<Vec<TextPattern>, String> {
         {
             return Err(NO_VALUE.to_owned());
         }
-        if field == TextField::ErrorMessage {
+        if matches!(field, TextField::ErrorMessage | TextField::CustomStatus) {
             parts = [vec![String::new()], parts, vec![String::new()]].concat();
         }
         let ignores_case = match field {
             // A phrase needs quotes because of its spaces.
-            TextField::ErrorMessage => true,
+            TextField::ErrorMessage | TextField::CustomStatus => true,
             TextField::Name | TextField::ErrorType => !value.contains('"'),
             // Ids and tags that differ in case belong to different orders or tenants.
             _ => false,

@@ -244,12 +244,14 @@ impl HubView {
             ListFilter { hub: self.id, ..Default::default() },
             now.0,
         )?;
-        // The matches of a search would reveal the messages.
-        if !self.shows_payloads && list.texts.iter().any(|it| it.field() == TextField::ErrorMessage)
+        // The matches of a search would reveal these texts.
+        for (field, word) in
+            [(TextField::ErrorMessage, "message"), (TextField::CustomStatus, "custom")]
         {
-            return Err(Status::permission_denied(
-                "the word message: needs the role reader in this task hub",
-            ));
+            if !self.shows_payloads && list.texts.iter().any(|it| it.field() == field) {
+                let text = format!("the word {word}: needs the role reader in this task hub");
+                return Err(Status::permission_denied(text));
+            }
         }
         Ok(list)
     }

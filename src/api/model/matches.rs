@@ -5,19 +5,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
+use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use tonic::Status;
 use utoipa::ToSchema;
 
 use super::{HubView, Instance, InstanceStatus, Time, excerpt, short_error_type};
-use crate::api::filter;
 use crate::api::hub_settings::change_of;
 use crate::api::list::StateDetail;
 use crate::api::pages::{PAGE_MAX, PageToken};
-use crate::engine::read::{ListFilter, ListInstances, TextCondition, TextField};
+use crate::api::{filter, read_partition};
+use crate::engine::command::Feature;
+use crate::engine::read::{CountByName, ListFilter, ListInstances, TextCondition, TextField};
 use crate::input::choice::most_similar;
 use crate::input::words::{clean, key_and_value, quote, words};
+use crate::partition::state_machine::VersionGate as _;
 
 /// Maximum number of pages that one count reads.
 const COUNTED_PAGES: usize = 20;
@@ -71,6 +74,11 @@ impl HubView {
                 });
             }
         }
+        if after.is_none()
+            && let Some(count) = self.count_by_name(&list).boxed().await?
+        {
+            return Ok(Count { count, next: None });
+        }
         let mut count = 0;
         for _ in 0..pages {
             let _search = self.shared().searches.acquire().await;
@@ -82,6 +90,14 @@ impl HubView {
             }
         }
         Ok(Count { count, next: PageToken::encode_next(list.order, after) })
+    }
+
+    /// Returns `None` if the stored counts cannot answer.
+    async fn count_by_name(&self, list: &ListFilter) -> Result<Option<u64>, Status> {
+        let is_known = self.api.0.metadata.supports(Feature::SearchIndex);
+        let Some(query) = CountByName::of(list).filter(|_| is_known) else { return Ok(None) };
+        let reads = self.api.0.partitions.all().iter().map(|it| read_partition(it, query.clone()));
+        Ok(try_join_all(reads).await?.into_iter().map(|it| it.count).sum())
     }
 
     /// Counts the ended instances that retention would purge at once because these settings shorten it.
@@ -189,7 +205,7 @@ fn text_of<'a>(instance: &'a Instance, condition: &TextCondition) -> Option<&'a 
         TextField::Version => instance.version.as_deref(),
         TextField::Tag => instance.tags.get(&condition.tag).map(String::as_str),
         TextField::ErrorType => Some(short_error_type(&instance.failure.as_ref()?.error_type)),
-        TextField::ErrorMessage => None,
+        TextField::ErrorMessage | TextField::CustomStatus => None,
     }
 }
 

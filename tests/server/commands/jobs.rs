@@ -188,14 +188,18 @@ async fn a_count_and_a_download_include_all_pages() {
         drop(client.start(&format!("a{number}"), ["Even", "Odd"][number as usize % 2], "").await)
     };
     futures::StreamExt::for_each_concurrent(futures::stream::iter(0..2100), 64, start).await;
-    assert_eq!(rest(&server, "/count?q=name:odd").await, json!({ "count": 1050, "next": null }));
+    // The stored counts answer only the first of these.
+    for path in ["/count?q=name:odd", "/count?q=name:odd+root:yes"] {
+        assert_eq!(rest(&server, path).await, json!({ "count": 1050, "next": null }));
+    }
     let all = rest(&server, "/export?q=name:odd").await;
     let ids: std::collections::BTreeSet<_> =
         all.as_array().unwrap().iter().map(|it| it["instanceId"].as_str()).collect();
     assert_eq!([ids.len(), all.as_array().unwrap().len()], [1050; 2]);
     for (filter, text) in [
         ("status:pending", "50 of 2,100 instances"),
-        ("name:odd", "50 of at least "),
+        ("name:odd", "50 of 1,050 instances"),
+        ("name:odd+root:yes", "50 of at least "),
         ("id:a10*", "50 of 111 instances"),
     ] {
         let page = request(&server, "GET", &format!("/hubs/default/orchestrations?q={filter}"), "")

@@ -223,7 +223,8 @@ pageTest("A search with few matches continues in steps, and the user can stop it
   let release;
   const held = new Promise((resolve) => (release = resolve));
   await page.route(/found=/, (route) => held.then(() => route.abort()), { times: 1 });
-  await page.goto(`${hub.url}/orchestrations?q=name:Approval`);
+  // No index answers a name with `*`.
+  await page.goto(`${hub.url}/orchestrations?q=name:Approval*`);
   await shows(page, "#end", /^0 found. The search is not complete, and has reached/);
   await link(page, "Stop").click();
   release();

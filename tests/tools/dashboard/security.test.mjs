@@ -87,6 +87,8 @@ test("each page requires its role", async () => {
     ...each(READ, "/payload?id=a&field=input /payload?id=a&field=history /payload?id=@thing@a&field=state"),
     ["/orchestrations?q=message:a", READ],
     ["/export?q=message:a", READ],
+    ["/orchestrations?q=custom:a", READ],
+    ["/export?q=custom:a", READ],
     ...each(CONTRIBUTE, "/start?like=a /start?schedule=a"),
   ];
   for (const [route, users] of inHub) await checkRoles(users, [200, 302], `/hubs/shop${route}`);

@@ -126,6 +126,16 @@ def alerts_fire_for_nodes_that_are_gone():
     alerts.expect(rules, [*gone, node("second", 0)], {25: [("DurahubClusterMissing", "engine")]})
 
 
+def alert_fires_before_the_data_outgrows_the_memory():
+    rules = yaml.safe_load((deploy / "prometheus/rules.yaml").read_text())
+    labels = '{namespace="work", job="engine", instance="engine-0"}'
+    memory = [
+        {"series": f"durahub_store_memory_bytes{labels}", "values": "100+2x180"},
+        {"series": f"durahub_memory_budget_bytes{labels}", "values": "1000x180"},
+    ]
+    alerts.expect(rules, [alerts.node("engine", 0), memory], {60: [], 70: [("DurahubDataOutgrowsMemory", "engine")]})
+
+
 def samples():
     """Tests that the checks above can fail."""
     for bad in ["sum(durahub_ready", "durahub_raedy", 'durahub_ready{hub="x"}', "sum by (hub) (durahub_ready)", "1"]:
@@ -139,5 +149,6 @@ def samples():
 samples()
 scaler()
 alerts_fire_for_nodes_that_are_gone()
+alert_fires_before_the_data_outgrows_the_memory()
 counts = rules(), board()
 print(f"{counts[0]} rules, {counts[1]} expressions of the board: ok")

@@ -79,6 +79,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is critically low on {{ $labels.source }}. It refuses new events and hands out no work."
           runbook: "docs/alerts.md#durahubspacecritical"
+      - alert: DurahubDataOutgrowsMemory
+        expr: max by (namespace, job, instance) (durahub_store_memory_bytes / durahub_memory_budget_bytes) > 0.2
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The stored data of {{ $labels.instance }} needs {{ $value | humanizePercentage }} of its memory."
+          runbook: "docs/alerts.md#durahubdataoutgrowsmemory"
       - alert: DurahubCallsFail
         expr: |
           sum by (namespace, job) (rate(durahub_requests_total{code=~"INTERNAL|UNKNOWN|DATA_LOSS|UNAVAILABLE"}[5m]))

@@ -112,7 +112,7 @@ fn begin_rewound_generation(
         updated: plan.stamp.now,
         completed: None,
         execution_id: execution.clone(),
-        generation: plan.stamp.sequence,
+        generation: plan.new_generation(),
         first_generation: read::first_generation(plan.view, at, &old),
         parent: info,
         link,

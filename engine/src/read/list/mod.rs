@@ -4,14 +4,20 @@
 //! many index rows as it returns orchestrations. An orchestration keeps its position as long as it is in the list.
 //! Therefore a client that reads all pages receives each orchestration once.
 //!
-//! A list by time can also begin with the newest orchestrations ([`EarlierRows`]).
+//! - [`time_scan`] reads the indexes by time, also with the newest orchestrations first;
+//! - [`term_search`] finds names and tags in the search index;
+//! - [`patterns`] compares texts.
 
 mod patterns;
+mod term_search;
+mod time_scan;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
 use durahub_proto::wire::{self, OrchestrationStatus};
 
+use self::term_search::{IndexedCondition, SORTED_MAX, sorted_by_id, sparsest};
+use self::time_scan::{Candidates, Search};
 use super::instance::{cause_chain, excerpt, failure_chain, head, short_error_type, state_of};
 use super::retrying::retried_failure;
 use crate::state::keys::{Rows, TextPrefix};
@@ -20,9 +26,8 @@ use crate::state::{InstanceKey, InstanceRecord, ListCursor, is_terminal};
 use crate::view::{MeteredView, View, continue_if};
 
 pub use patterns::{TextCondition, TextField, TextPattern};
+pub use term_search::search_index_percent;
 
-/// Number of index rows that a query reads at once for each status.
-const SCAN_ROWS: usize = 8;
 /// Maximum number of instance records that a slice reads. A list by time reads these records only if its filter tests
 /// a field that the index does not contain.
 const RECORDS_MAX: usize = 128;
@@ -160,7 +165,7 @@ impl ListFilter {
             && self.texts.iter().all(|text| TextField::is_valid(text.field))
     }
 
-    fn includes_status(&self, status: OrchestrationStatus) -> bool {
+    pub(super) fn includes_status(&self, status: OrchestrationStatus) -> bool {
         (self.statuses.is_empty() || self.statuses.contains(&status.into()))
             && (self.order() != ListOrder::Ended || is_terminal(status))
     }
@@ -269,11 +274,7 @@ pub fn list(
     after: Option<&ListCursor>,
     limit: usize,
 ) -> ListSlice {
-    match list.order() {
-        ListOrder::Created => by_time(view, list, &INSTANCES_BY_CREATION, after, limit, false),
-        ListOrder::Ended => by_time(view, list, &INSTANCES_BY_END, after, limit, false),
-        ListOrder::Id => by_id(view, list, after, limit),
-    }
+    read_slice(view, Search { list, after, newest_first: false }, limit)
 }
 
 /// Like [`list`], but the newest orchestrations come first. Orchestrations with equal times are still ordered by id. A
@@ -284,11 +285,7 @@ pub fn newest_first(
     after: Option<&ListCursor>,
     limit: usize,
 ) -> ListSlice {
-    match list.order() {
-        ListOrder::Created => by_time(view, list, &INSTANCES_BY_CREATION, after, limit, true),
-        ListOrder::Ended => by_time(view, list, &INSTANCES_BY_END, after, limit, true),
-        ListOrder::Id => by_id(view, list, after, limit),
-    }
+    read_slice(view, Search { list, after, newest_first: list.order() != ListOrder::Id }, limit)
 }
 
 /// Returns the state of the orchestration at `cursor`. Returns `None` if the orchestration has moved or left the list
@@ -329,189 +326,77 @@ pub(crate) fn listed_record(
     is_listed.then_some((at, record))
 }
 
-type IndexRows = Rows<(u32, u32, ListCursor), ()>;
-
-/// Reads the index rows of one status, a few at a time.
-struct StatusScan<'a> {
-    buffer: VecDeque<ListCursor>,
-    /// The index rows that follow those in `buffer`. `None` if there are no further rows.
-    rest: Option<IndexRows>,
-    /// Older rows, to be read after `rest`. Set only for newest-first lists.
-    earlier: Option<EarlierRows<'a>>,
-}
-
-impl StatusScan<'_> {
-    /// Returns the next orchestration of this status without removing it.
-    fn peek(&mut self, view: &dyn View, rows: &mut u64) -> Option<&ListCursor> {
-        if self.buffer.is_empty()
-            && let Some(rest) = self.rest.take()
-        {
-            let found = rest.keys(view);
-            *rows += found.len() as u64;
-            if found.len() == SCAN_ROWS {
-                self.rest = Some(rest.after(found.last()));
-            }
-            self.buffer = found.into_iter().map(|(_, _, cursor)| cursor).collect();
-        }
-        if self.buffer.is_empty()
-            && let Some(earlier) = &mut self.earlier
-        {
-            (self.buffer, self.rest) = earlier.next_block(view, rows);
-        }
-        self.buffer.front()
-    }
-}
-
-/// Reads the index rows of one status in the time range `from..end`, in blocks, newest first.
-///
-/// A `View` cannot scan backward, because sled 0.34 can loop forever in a backward scan. Instead, this type scans a
-/// short time window just before `end`. If the window has too many rows, a binary search over time narrows it.
-struct EarlierRows<'a> {
-    index: &'a ListIndex,
-    /// Task hub and status.
-    prefix: (u32, u32),
-    from: i64,
-    end: i64,
-    /// Length of the time range that is read next, in nanoseconds.
-    span: u64,
-}
-
-impl EarlierRows<'_> {
-    /// Returns the newest block of unread rows, and moves `end` back past it. An empty block means that no rows remain.
-    ///
-    /// If more than [`SCAN_ROWS`] rows share one timestamp, the block may not hold all of them. The function then also
-    /// returns the range of the remaining rows with that timestamp.
-    fn next_block(
-        &mut self,
-        view: &dyn View,
-        rows: &mut u64,
-    ) -> (VecDeque<ListCursor>, Option<IndexRows>) {
-        while self.from < self.end {
-            let start = self.end.saturating_sub_unsigned(self.span).max(self.from);
-            let length = self.end.abs_diff(start);
-            let range = self.rows_from(start, SCAN_ROWS + 1);
-            let found = range.keys(view);
-            *rows += found.len() as u64;
-            let is_full = found.len() > SCAN_ROWS;
-            if let ([(_, _, first), .., (_, _, last)], true) = (&found[..], is_full && length > 1) {
-                // Too many rows. Shrink the window to the time that these rows cover, which should hold about one
-                // block.
-                self.span = first.time.abs_diff(last.time).clamp(1, length / 2);
-                self.skip_empty_end(view, last.time, rows);
-                continue;
-            }
-            self.end = start;
-            if found.len() <= SCAN_ROWS / 2 {
-                self.span = self.span.saturating_mul(2);
-            }
-            if !found.is_empty() {
-                let rest = is_full.then(|| range.limit(SCAN_ROWS).after(found.last()));
-                let mut block: Vec<_> = found.into_iter().map(|(_, _, cursor)| cursor).collect();
-                block.sort_by(|a, b| sort_key(a, true).cmp(&sort_key(b, true)));
-                return (block.into(), rest);
-            }
-        }
-        Default::default()
-    }
-
-    /// Lowers `end` by binary search until it is at most `span` after the newest unread row. The search starts at
-    /// `known`, the time of any unread row.
-    fn skip_empty_end(&mut self, view: &dyn View, mut known: i64, rows: &mut u64) {
-        while self.end.abs_diff(known) > self.span {
-            let middle = known.saturating_add_unsigned(self.end.abs_diff(known).div_ceil(2));
-            match self.rows_from(middle, 1).first_key(view) {
-                Some((_, _, cursor)) => {
-                    known = cursor.time;
-                    *rows += 1;
-                }
-                None => self.end = middle,
-            }
-        }
-    }
-
-    fn rows_from(&self, start: i64, limit: usize) -> IndexRows {
-        let rows = self.index.with(self.prefix).from((self.prefix, start));
-        rows.before((self.prefix, self.end)).limit(limit)
-    }
-}
-
-/// Sort key of an orchestration in a list by time.
-fn sort_key(cursor: &ListCursor, newest_first: bool) -> (i64, &str) {
-    // The bitwise complement reverses the order of the times, and it cannot overflow.
-    (if newest_first { !cursor.time } else { cursor.time }, &cursor.instance)
-}
-
-fn by_time(
-    view: &dyn View,
-    list: &ListFilter,
-    index: &ListIndex,
-    after: Option<&ListCursor>,
-    limit: usize,
-    newest_first: bool,
-) -> ListSlice {
-    use OrchestrationStatus::{Completed, Failed, Pending, Running, Suspended, Terminated};
-    let statuses = [Pending, Running, Suspended, Completed, Failed, Terminated];
-    let statuses = statuses.into_iter().filter(|status| list.includes_status(*status));
-    let mut scans: Vec<StatusScan<'_>> = statuses
-        .map(|status| {
-            let prefix = (list.hub, status as u32);
-            let mut rows = index.with(prefix).after(after.map(|after| (prefix, after)));
-            if let Some(from) = list.from {
-                rows = rows.from((prefix, from));
-            }
-            if let Some(before) = list.before {
-                rows = rows.before((prefix, before));
-            }
-            let (rows, buffer) = (rows.limit(SCAN_ROWS), VecDeque::new());
-            if !newest_first {
-                return StatusScan { buffer, rest: Some(rows), earlier: None };
-            }
-            // The orchestrations with the same time as `after` come first, then those with an earlier time.
-            let rest = after.map(|after| rows.before((prefix, after.time.saturating_add(1))));
-            let end = list.before.unwrap_or(i64::MAX);
-            let end = after.map_or(end, |after| end.min(after.time));
-            let from = list.from.unwrap_or(i64::MIN);
-            let earlier = Some(EarlierRows { index, prefix, from, end, span: u64::MAX });
-            StatusScan { buffer, rest, earlier }
-        })
-        .collect();
-    let mut slice = ListSlice { newest_first, ..Default::default() };
-    let (mut reached, mut records) = (None, 0);
+fn read_slice(view: &dyn View, search: Search<'_>, limit: usize) -> ListSlice {
+    let list = search.list;
+    let mut slice = ListSlice { newest_first: search.newest_first, ..Default::default() };
+    let conditions = IndexedCondition::all_of(view, list);
+    let Some(mut candidates) = choose_candidates(view, search, &conditions, &mut slice.rows) else {
+        // The next slice may look into the index in vain again, so this one reads at least as many records.
+        let records =
+            limit.saturating_mul(4).max(if conditions.is_empty() { 0 } else { SORTED_MAX });
+        return by_id(view, search, limit, records);
+    };
+    let mut records = 0;
     let view = &MeteredView::new(view);
     while slice.cursors.len() < limit && records < RECORDS_MAX && !view.is_exhausted() {
-        let mut first: Option<(usize, ListCursor)> = None;
-        for (index, scan) in scans.iter_mut().enumerate() {
-            if let Some(cursor) = scan.peek(view, &mut slice.rows)
-                && first.as_ref().is_none_or(|(_, first)| {
-                    sort_key(cursor, newest_first) < sort_key(first, newest_first)
-                })
-            {
-                first = Some((index, cursor.clone()));
-            }
-        }
-        let Some((index, cursor)) = first else { return slice };
-        scans[index].buffer.pop_front();
-        reached = Some(cursor.clone());
+        slice.reached = candidates.pop(view, &mut slice.rows);
+        let Some(cursor) = &slice.reached else { break };
         if list.needs_record() {
             records += 1;
             slice.rows += 1;
-            if listed_record(view, list, &cursor).is_none() {
+            if listed_record(view, list, cursor).is_none() {
                 continue;
             }
         }
-        slice.cursors.push(cursor);
+        slice.cursors.push(cursor.clone());
     }
-    slice.reached = reached;
     slice
 }
 
-/// Lists orchestrations by id. The instance records serve as the index, so a query also reads records that do not match
-/// the conditions. The slice ends early when the query has read four records for each requested orchestration.
-fn by_id(
+/// Chooses the index for a slice. `None` if a list by id must read the records themselves.
+fn choose_candidates(
     view: &dyn View,
+    search: Search<'_>,
+    conditions: &[IndexedCondition],
+    rows: &mut u64,
+) -> Option<Candidates> {
+    let list = search.list;
+    let index = match list.order() {
+        ListOrder::Created => &INSTANCES_BY_CREATION,
+        ListOrder::Ended => &INSTANCES_BY_END,
+        ListOrder::Id if conditions.is_empty() || !list.ids.is_empty() => return None,
+        ListOrder::Id => return sorted_by_id(view, search, conditions, rows),
+    };
+    if conditions.is_empty() {
+        return Some(by_status(index, search));
+    }
+    let statuses = (!list.statuses.is_empty()).then(|| by_status(index, search));
+    let terms = conditions.iter().map(|it| it.scan(search));
+    sparsest(view, search, statuses.into_iter().chain(terms), rows)
+}
+
+fn by_status(index: &ListIndex, search: Search<'_>) -> Candidates {
+    use OrchestrationStatus::{Completed, Failed, Pending, Running, Suspended, Terminated};
+    let statuses = [Pending, Running, Suspended, Completed, Failed, Terminated];
+    let statuses = statuses.into_iter().filter(|status| search.list.includes_status(*status));
+    Candidates::scan(search, statuses.map(|status| index.key((search.list.hub, status as u32))))
+}
+
+fn records_after(
     list: &ListFilter,
     after: Option<&ListCursor>,
+) -> Rows<InstanceKey, InstanceRecord> {
+    let rows = INSTANCES.with((list.hub, TextPrefix(&list.prefix)));
+    rows.after(after.map(|after| (list.hub, &after.instance)))
+}
+
+/// Lists orchestrations by id. The instance records serve as the index, so a query also reads records that do not match
+/// the conditions. The slice ends early when the query has read this number of `records`.
+fn by_id(
+    view: &dyn View,
+    Search { list, after, .. }: Search<'_>,
     limit: usize,
+    records: usize,
 ) -> ListSlice {
     let mut slice = ListSlice::default();
     if !list.ids.is_empty() {
@@ -525,15 +410,14 @@ fn by_id(
         return slice;
     }
     let view = &MeteredView::new(view);
-    let rows = INSTANCES.with((list.hub, TextPrefix(&list.prefix)));
-    rows.after(after.map(|after| (list.hub, &after.instance))).visit(view, |at, record| {
+    records_after(list, after).visit(view, |at, record| {
         slice.rows += 1;
         let cursor = list.cursor(&at, &record);
         if list.matches(view, &at, &record) {
             slice.cursors.push(cursor.clone());
         }
         let is_full =
-            slice.cursors.len() >= limit || slice.rows >= limit as u64 * 4 || view.is_exhausted();
+            slice.cursors.len() >= limit || slice.rows >= records as u64 || view.is_exhausted();
         slice.reached = is_full.then_some(cursor);
         continue_if(!is_full)
     });

@@ -23,6 +23,8 @@ pub enum TextField {
     ErrorType = 5,
     /// Beginning of the message of one of these errors.
     ErrorMessage = 6,
+    /// The custom status, as the worker has encoded it.
+    CustomStatus = 7,
 }
 
 /// A text of an orchestration must match one of the patterns.
@@ -85,6 +87,9 @@ impl TextCondition {
             TextField::ErrorType => errors()
                 .any(|it| matches(&it.error_type) || matches(short_error_type(&it.error_type))),
             TextField::ErrorMessage => errors().any(|it| matches(&it.error_message)),
+            TextField::CustomStatus => {
+                record.custom_status.as_ref().is_some_and(|it| matches(it.as_str()))
+            }
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Tests for lists of orchestrations: order, conditions, cost, and changes between two pages.
 
+use super::time_scan::SCAN_ROWS;
 use super::*;
 use crate::state::message::{ChildRef, MessageBody, Parent, StartMessage};
 use crate::tests::counting_partition::{CountingPartition, deliver_message};

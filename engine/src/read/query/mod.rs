@@ -12,10 +12,10 @@ use durahub_proto::{own, wire};
 use prost::Message as _;
 
 use super::{
-    ChildrenAnswer, CountsAnswer, DetailsAnswer, EntityListFilter, EntityLock, EntitySlice,
-    GetChildren, GetCompletedRun, GetCounts, GetDetails, GetJobs, GetParent, GetRequestKey,
-    GetSchedules, HistoryPart, JobsAnswer, ListFilter, ListSlice, OpenSteps, ParentAnswer,
-    RequestKeyAnswer, TreeNode, TreeNodeRef,
+    ChildrenAnswer, CountByName, CountByNameAnswer, CountsAnswer, DetailsAnswer, EntityListFilter,
+    EntityLock, EntitySlice, GetChildren, GetCompletedRun, GetCounts, GetDetails, GetJobs,
+    GetParent, GetRequestKey, GetSchedules, HistoryPart, JobsAnswer, ListFilter, ListSlice,
+    OpenSteps, ParentAnswer, RequestKeyAnswer, TreeNode, TreeNodeRef,
 };
 use crate::repair::{GetNextAttempts, GetRepair, NextAttemptsAnswer, RepairAnswer};
 use crate::state::{InstanceKey, InstanceRecord, ListCursor};
@@ -48,7 +48,7 @@ struct Envelope {
     version: u32,
     #[prost(
         oneof = "AnyQuery",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22"
     )]
     query: Option<AnyQuery>,
 }
@@ -107,6 +107,7 @@ queries! {
     NextAttempts(GetNextAttempts) => NextAttemptsAnswer, "19";
     RequestKey(GetRequestKey) => RequestKeyAnswer, "20";
     CompletedRun(GetCompletedRun) => StateAnswer, "21";
+    CountByName(CountByName) => CountByNameAnswer, "22";
 }
 
 impl AnyQuery {
@@ -115,6 +116,7 @@ impl AnyQuery {
     fn is_known(&self) -> bool {
         match self {
             AnyQuery::List(ListInstances { list, .. })
+            | AnyQuery::CountByName(CountByName { list })
             | AnyQuery::Listed(GetListedStates { list, .. }) => list.is_known(),
             _ => true,
         }

@@ -194,6 +194,7 @@ pub(crate) fn table() -> Vec<Entry> {
     entries.extend(super::schedules::commands());
     entries.extend(super::repairs::commands());
     entries.extend(super::requests::commands());
+    entries.extend(super::search::commands());
     entries
 }
 

@@ -28,6 +28,7 @@ mod repair_options;
 mod repairs;
 mod requests;
 mod schedules;
+mod search;
 mod source;
 
 use std::collections::BTreeSet;
@@ -100,6 +101,7 @@ fn tables() -> Vec<Entry> {
         repairs::records(),
         repair_options::records(),
         requests::records(),
+        search::records(),
     ];
     tables.into_iter().flatten().collect()
 }

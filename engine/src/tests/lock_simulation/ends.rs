@@ -118,7 +118,7 @@ impl LockSimulation {
 }
 
 /// Whether a row may remain after the deletion of a task hub: the mark of the deleted task hub (key prefix 0x1a), the
-/// positions of received messages (0x17), and the state of the index of children (0x26), which a repartition writes.
+/// positions of received messages (0x17), and the states of the index of children (0x26) and of the search index (0x2f).
 fn is_kept(key: &[u8]) -> bool {
-    matches!(key[0], 0x17 | 0x1a | 0x26)
+    matches!(key[0], 0x17 | 0x1a | 0x26 | 0x2f)
 }

@@ -9,7 +9,7 @@ use super::number;
 use super::partition::*;
 use crate::command::{Purge, PurgeTarget, Restart, Sweep};
 use crate::repair::{StepEffect, StepRef, is_nondeterminism};
-use crate::state::tables::{CHILDREN_BY_PARENT, HISTORY};
+use crate::state::tables::{CHILDREN_BY_PARENT, HISTORY_BY_INSTANCE};
 use crate::state::{EARLIER_EXECUTIONS_MAX, SkipReason};
 use crate::tests::HUB;
 use crate::tests::builders::*;
@@ -213,8 +213,12 @@ fn earlier_executions_stay_until_a_purge_or_a_restart() {
             while read::sweep_due(&partition.rows) {
                 partition.propose(Command::Sweep(Sweep {}));
             }
-            let mut generations: Vec<_> =
-                HISTORY.with(()).keys(&partition.rows).into_iter().map(|it| it.1).collect();
+            let mut generations: Vec<_> = HISTORY_BY_INSTANCE
+                .with(())
+                .keys(&partition.rows)
+                .into_iter()
+                .map(|it| it.1)
+                .collect();
             generations.dedup();
             generations
         };

@@ -24,7 +24,8 @@ use crate::command::{CompleteActivity, FireTimers, Repair, RepairOptions, Sweep}
 use crate::read::{self, GetChildren, Query as _};
 use crate::repair::{GetRepair, Preview, PreviewRefusal, StepRef};
 use crate::state::SkipReason;
-use crate::state::tables::{HISTORY, INSTANCES, TASKS};
+use crate::state::tables::{INSTANCES, TASKS};
+use crate::tests::index_checks::stored_histories;
 use crate::{Command, InstanceRecord};
 
 /// Returns the preview of a repair, and its command. `partitions` are the rows of all partitions.
@@ -226,8 +227,9 @@ fn run_case(seed: u64) -> Counts {
         }
     }
     for (instance, record) in world.instances() {
-        let rows = HISTORY.with(key(&instance)).keys(world.rows_of(&instance));
-        let stored: BTreeSet<_> = rows.into_iter().map(|(_, generation, _)| generation).collect();
+        let all = stored_histories(world.rows_of(&instance)).into_iter();
+        let stored: BTreeSet<_> =
+            all.filter(|(at, _)| at.instance == instance).map(|it| it.1).collect();
         let listed = record.earlier.iter().map(|it| it.generation).chain([record.generation]);
         assert_eq!(
             stored,
