@@ -12,6 +12,7 @@ mod crash;
 mod debug_file;
 #[cfg(target_os = "linux")]
 mod full_disk;
+mod large_data;
 mod power_failure;
 #[cfg(target_os = "linux")]
 mod preload;

@@ -36,7 +36,7 @@ pub(super) struct Counters {
     pub(super) refused: AtomicU64,
 }
 
-/// A task hub that exists only while the benchmark runs.
+/// A task hub that the benchmark has created.
 pub(super) struct TemporaryHub {
     pub(super) name: String,
     rpc: Rpc,
@@ -53,6 +53,14 @@ impl TemporaryHub {
             "cannot create a task hub for the benchmark; to use an existing task hub, set --task-hub",
         )?;
         Ok(TemporaryHub { name, rpc })
+    }
+
+    #[allow(clippy::print_stderr)]
+    pub(super) fn keep(self) {
+        let name = self.name;
+        eprintln!(
+            "the instances stay in the task hub {name}; to delete them, run durahub hub delete {name} --yes"
+        );
     }
 
     /// Deletes the task hub with all instances. If this fails, the function prints how to delete the task hub.

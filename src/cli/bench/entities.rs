@@ -191,7 +191,7 @@ async fn run_job(
     client.wait_for_output(&instance).await.map(drop)
 }
 
-async fn send_signal(client: &Client, entity: String) -> Result<(), JobError> {
+pub(super) async fn send_signal(client: &Client, entity: String) -> Result<(), JobError> {
     let request = wire::SignalEntityRequest {
         instance_id: entity,
         name: "add".into(),

@@ -44,6 +44,20 @@ pub(super) enum JobError {
     Lost(String),
 }
 
+impl JobError {
+    pub(super) fn unknown_instance() -> JobError {
+        JobError::Lost("the server does not know the instance".into())
+    }
+
+    /// The error for an instance with an unexpected status.
+    pub(super) fn of_status(state: wire::OrchestrationState) -> JobError {
+        let status = state.orchestration_status().as_str_name();
+        let message = state.failure_details.map(|details| details.error_message);
+        let message = message.as_deref().unwrap_or("no failure details");
+        JobError::Failed(format!("{status}: {message}"))
+    }
+}
+
 /// Runs `count` jobs, with at most `in_flight` jobs at the same time. `job` creates a job from its index.
 ///
 /// # Errors
@@ -148,6 +162,13 @@ impl Client {
             input: Some(input),
             ..Default::default()
         };
+        self.start_with(request).await
+    }
+
+    pub(super) async fn start_with(
+        &self,
+        request: wire::CreateInstanceRequest,
+    ) -> Result<(), JobError> {
         let start = |mut rpc: Rpc, failures| {
             let request = request.clone();
             async move {
@@ -165,6 +186,16 @@ impl Client {
 
     /// Waits until an instance has completed, and returns its output.
     pub(super) async fn wait_for_output(&self, id: &str) -> Result<Option<Text>, JobError> {
+        match self.wait_for_end(id).await? {
+            state if state.orchestration_status() == Completed => Ok(state.output),
+            state => Err(JobError::of_status(state)),
+        }
+    }
+
+    pub(super) async fn wait_for_end(
+        &self,
+        id: &str,
+    ) -> Result<wire::OrchestrationState, JobError> {
         let request =
             wire::GetInstanceRequest { instance_id: id.into(), get_inputs_and_outputs: true };
         let wait = |mut rpc: Rpc, _| {
@@ -182,15 +213,7 @@ impl Client {
             }
         };
         let state = self.call(wait).await.map_err(refused("wait"))?.orchestration_state;
-        let lost = || JobError::Lost("the server does not know the instance".into());
-        let state = state.ok_or_else(lost)?;
-        let status = state.orchestration_status();
-        if status == Completed {
-            return Ok(state.output);
-        }
-        let message = state.failure_details.map(|details| details.error_message);
-        let message = message.as_deref().unwrap_or("no failure details");
-        Err(JobError::Failed(format!("{}: {message}", status.as_str_name())))
+        state.ok_or_else(JobError::unknown_instance)
     }
 }
 

@@ -7,6 +7,7 @@
 //!
 //! - [`workload`] defines what an instance does and which result is correct. It also contains the orchestrators.
 //! - [`entities`] measures entity signals, calls and locks.
+//! - [`orders`] creates data like that of an application.
 //! - [`worker`] receives work items and completes them.
 //! - [`load`] keeps instances in flight, waits for their end and measures the latency.
 //! - [`client`] opens the connections and repeats calls after transient errors.
@@ -18,13 +19,13 @@
 //! that its orchestrators need.
 //!
 //! The benchmark uses only the public protocol of the server. Its modules may import `durahub_proto`, external crates
-//! and the connection code of the command line, but no server code. The workloads contain no timers and no child
-//! orchestrations.
+//! and the connection code of the command line, but no server code. The workloads contain no child orchestrations.
 
 mod client;
 mod disk;
 mod entities;
 mod load;
+mod orders;
 mod report;
 mod worker;
 mod workload;
@@ -39,10 +40,12 @@ use tokio::task::JoinSet;
 
 use self::client::{Client, Target, TemporaryHub};
 use self::load::JobError;
+use self::orders::Order;
 use self::report::Report;
 use self::workload::{Plan, Workload};
 use crate::cli::client_args::ClientArgs;
 use crate::cli::connect::{Output, Rpc, ServerAddress, select_task_hub};
+use crate::cli::failure::{Failure, Reason};
 use crate::cli::output;
 
 /// Arguments of `durahub bench`.
@@ -73,6 +76,10 @@ pub(super) struct BenchArgs {
     #[arg(long, value_name = "NAME")]
     task_hub: Option<String>,
 
+    /// Do not delete the new task hub at the end. To add more instances later, pass its name to --task-hub.
+    #[arg(long)]
+    keep: bool,
+
     /// Number of instances. For the workload entities: a part with signals sends N signals, and each other part runs
     /// N/10 orchestrations.
     #[arg(long, value_name = "N", default_value_t = 2000)]
@@ -87,8 +94,14 @@ pub(super) struct BenchArgs {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=100_000))]
     activities: Option<u32>,
 
-    /// Size of each activity input, activity output and event, in bytes.
-    #[arg(long, value_name = "BYTES", default_value_t = 100)]
+    /// Size of each activity input, activity output and event, in bytes. For the workload orders: average size of all
+    /// JSON of an instance, with the default 10000.
+    #[arg(
+        long,
+        value_name = "BYTES",
+        default_value_t = 100,
+        default_value_if("workload", "orders", "10000")
+    )]
     payload: u32,
 
     /// Number of worker streams of the built-in worker. Each stream has its own connection.
@@ -126,6 +139,10 @@ pub(super) struct BenchArgs {
 /// - If the server is not reachable or the task hub does not exist. In this case there is no report.
 /// - If an instance failed or was lost. In this case the report is printed before the error.
 pub(super) fn run(args: &BenchArgs) -> anyhow::Result<()> {
+    if args.workload == Workload::Orders && (args.activities.is_some() || args.no_worker) {
+        let text = "each order has one activity, and needs the built-in worker; remove --activities and --no-worker";
+        return Err(Failure::new(Reason::Usage, text).into());
+    }
     let mut builder = match args.threads {
         1 => tokio::runtime::Builder::new_current_thread(),
         _ => tokio::runtime::Builder::new_multi_thread(),
@@ -142,7 +159,11 @@ async fn measure(args: &BenchArgs) -> anyhow::Result<()> {
     // benchmark, which they cannot execute.
     let hub = TemporaryHub::create(args).await?;
     let result = measure_in(&hub.name, args).await;
-    hub.delete().await;
+    if args.keep {
+        hub.keep()
+    } else {
+        hub.delete().await
+    }
     result
 }
 
@@ -172,10 +193,22 @@ async fn measure_in(task_hub: &str, args: &BenchArgs) -> anyhow::Result<()> {
     let first_seed = fastrand::u64(1..1_000_000);
     let run = fastrand::u32(..);
     let cpu_before = thread_cpu();
-    let result = load::run(&target, args, args.instances, args.concurrency, |client, index| {
-        run_instance(client, plan, format!("bench-{run:08x}-{index}"), first_seed + index)
-    })
-    .await?;
+    let result =
+        load::run(&target, args, args.instances, args.concurrency, |client, index| async move {
+            match plan.kind {
+                Workload::Orders => Box::pin(Order::random(plan.payload).run(client, index)).await,
+                _ => {
+                    run_instance(
+                        client,
+                        plan,
+                        format!("bench-{run:08x}-{index}"),
+                        first_seed + index,
+                    )
+                    .await
+                }
+            }
+        })
+        .await?;
     drop(workers);
     let cpu = thread_cpu().zip(cpu_before).filter(|_| args.threads == 1);
     let cpu = cpu.map(|(after, before)| after.saturating_sub(before));

@@ -1,5 +1,5 @@
-//! The report of the workloads `sequence`, `fanout` and `events`. The workload `entities` has its own report, because
-//! its results have other fields.
+//! The report of the workloads `sequence`, `fanout`, `events` and `orders`. The workload `entities` has its own report,
+//! because its results have other fields.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -182,13 +182,14 @@ impl Report {
     /// Formats the report as aligned lines of text.
     pub(super) fn table(&self) -> String {
         let unit = if self.workload == Workload::Events { "events" } else { "activities" };
-        let workload = format!(
-            "{}, {} {unit} of {} bytes, {} in flight",
-            self.workload.orchestration(),
-            self.activities,
-            self.payload_bytes,
-            self.concurrency
-        );
+        let Report { activities, payload_bytes, concurrency, .. } = self;
+        let workload = match self.workload {
+            Workload::Orders => format!("orders with {payload_bytes} bytes of JSON"),
+            other => {
+                format!("{}, {activities} {unit} of {payload_bytes} bytes", other.orchestration())
+            }
+        };
+        let workload = format!("{workload}, {concurrency} in flight");
         let mut generator = format!("{} threads, {} worker streams", self.threads, self.workers);
         if let Some(us) = self.generator_cpu_us {
             generator += &format!(", {us:.0} us of CPU per instance");

@@ -14,7 +14,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
-use durahub_proto::wire;
+use durahub_proto::{Text, wire};
 use prost::Message as _;
 use tonic::Status;
 use wire::history_event::EventType;
@@ -22,6 +22,7 @@ use wire::work_item::Request as Work;
 
 use super::client::{Client, backoff};
 use super::entities;
+use super::orders::{self, Order};
 use super::workload::{self, ACTIVITY, Workload};
 use crate::cli::connect::Rpc;
 
@@ -65,9 +66,11 @@ async fn serve(
 
 fn request(concurrency: u32) -> wire::GetWorkItemsRequest {
     let names = Workload::ALL.map(Workload::orchestration);
-    let orchestrations = names.into_iter().chain([entities::CALLS, entities::LOCKS]);
+    let orchestrations =
+        names.into_iter().chain([entities::CALLS, entities::LOCKS]).chain(orders::NAMES);
     let orchestrations = orchestrations
         .map(|name| wire::OrchestrationFilter { name: name.into(), ..Default::default() });
+    let activity = |name: &str| wire::ActivityFilter { name: name.into(), ..Default::default() };
     let limit = concurrency.saturating_mul(2).clamp(100, 20_000) as i32;
     wire::GetWorkItemsRequest {
         max_concurrent_orchestration_work_items: limit,
@@ -78,7 +81,7 @@ fn request(concurrency: u32) -> wire::GetWorkItemsRequest {
         capabilities: vec![wire::WorkerCapability::HistoryStreaming.into()],
         work_item_filters: Some(wire::WorkItemFilters {
             orchestrations: orchestrations.collect(),
-            activities: vec![wire::ActivityFilter { name: ACTIVITY.into(), ..Default::default() }],
+            activities: [ACTIVITY, orders::ACTIVITY].map(activity).into(),
             entities: vec![wire::EntityFilter { name: entities::ENTITY.into() }],
         }),
         ..Default::default()
@@ -137,9 +140,11 @@ async fn complete_turn(
         history = long_history(client, request).await.ok()?;
     }
     history.extend(request.new_events.iter().cloned());
+    let (actions, custom_status) = run_turn(&request.instance_id, history)?;
     let response = wire::OrchestratorResponse {
         instance_id: request.instance_id.clone(),
-        actions: run_turn(history)?,
+        actions,
+        custom_status,
         completion_token: token.to_owned(),
         ..Default::default()
     };
@@ -151,25 +156,33 @@ async fn complete_turn(
     client.call(complete).await.ok()
 }
 
-/// Runs one orchestrator turn and returns its actions. If the history is invalid, the only action fails the instance.
-fn run_turn(history: Vec<Bytes>) -> Option<Vec<wire::OrchestratorAction>> {
+/// Runs one orchestrator turn and returns its actions and its custom status. If the history is invalid, the only action
+/// fails the instance.
+fn run_turn(
+    id: &str,
+    history: Vec<Bytes>,
+) -> Option<(Vec<wire::OrchestratorAction>, Option<Text>)> {
     let events = history.into_iter().map(wire::HistoryEvent::decode);
     let events: Result<Vec<_>, _> = events.map(|event| Ok(event?.event_type)).collect();
     let Ok::<_, prost::DecodeError>(events) = events else {
-        return Some(vec![workload::fail("an event of the history cannot be decoded")]);
+        return Some((vec![workload::fail("an event of the history cannot be decoded")], None));
     };
     let events: Vec<_> = events.into_iter().flatten().collect();
     let started = events.iter().find_map(|event| match event {
         EventType::ExecutionStarted(started) => Some(started),
         _ => None,
     })?;
+    if orders::NAMES.contains(&started.name.as_str()) {
+        let (actions, status) = Order::parse(id)?.run_turn(&events);
+        return Some((actions, Some(status)));
+    }
     let input = started.input.as_ref()?.as_str();
     let kind = Workload::ALL.into_iter().find(|kind| kind.orchestration() == started.name);
     let actions = match kind {
         Some(kind) => workload::run_turn(kind, serde_json::from_str(input).ok()?, &events),
         None => entities::run_turn(&started.name, input, &events),
     };
-    Some(actions.unwrap_or_else(|reason| vec![workload::fail(reason)]))
+    Some((actions.unwrap_or_else(|reason| vec![workload::fail(reason)]), None))
 }
 
 /// Requests the history of a turn with a separate call. This is necessary if the history is too long for the work item
@@ -199,9 +212,14 @@ async fn complete_activity(
     request: &wire::ActivityRequest,
     token: &str,
 ) -> Option<wire::CompleteTaskResponse> {
-    let result = workload::run_activity(&request.input).filter(|_| request.name == ACTIVITY)?;
+    let instance_id = request.orchestration_instance.clone()?.instance_id;
+    let result = match request.name.as_str() {
+        ACTIVITY => workload::run_activity(&request.input)?,
+        orders::ACTIVITY => Order::parse(&instance_id)?.run_activity(&request.input)?,
+        _ => return None,
+    };
     let response = wire::ActivityResponse {
-        instance_id: request.orchestration_instance.clone()?.instance_id,
+        instance_id,
         task_id: request.task_id,
         result: Some(result),
         failure_details: None,

@@ -47,10 +47,13 @@ pub(super) enum Workload {
     /// Each run measures entities in five parts: signals to one entity, signals to 1,000 entities, calls, and two parts
     /// with locks.
     Entities,
+    /// Each instance has data like that of an application: a random id, three tags, a custom status, one activity and
+    /// 10 kB of JSON. On purpose, 3 % fail and 15 % sleep for 30 days.
+    Orders,
 }
 
 impl Workload {
-    /// All workloads that this module implements. The workload `entities` has its own module.
+    /// All workloads that this module implements. The others have their own modules.
     pub(super) const ALL: [Workload; 3] = [Workload::Sequence, Workload::Fanout, Workload::Events];
 
     /// Returns the name of the orchestrator.
@@ -59,14 +62,18 @@ impl Workload {
             Workload::Sequence => "BenchSequence",
             Workload::Fanout => "BenchFanout",
             Workload::Events => "BenchEvents",
-            // The workload `entities` has its own orchestrators in another module.
-            Workload::Entities => "",
+            // These workloads have several orchestrators.
+            Workload::Entities | Workload::Orders => "",
         }
     }
 
     /// Returns the number of activities or events per instance if `--activities` is not set.
     pub(super) fn default_count(self) -> u32 {
-        if self == Workload::Fanout { 20 } else { 5 }
+        match self {
+            Workload::Fanout => 20,
+            Workload::Orders => 1,
+            _ => 5,
+        }
     }
 }
 
@@ -102,7 +109,7 @@ impl Plan {
             Workload::Sequence => (seed + u64::from(self.count)).to_string(),
             Workload::Fanout => hash(values.map(|k| seed + k + 1)).to_string(),
             Workload::Events => hash(values.map(|k| seed + k)).to_string(),
-            Workload::Entities => String::new(),
+            Workload::Entities | Workload::Orders => String::new(),
         }
     }
 

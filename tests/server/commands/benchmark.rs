@@ -147,3 +147,27 @@ async fn error_names_the_unreachable_server() {
     let output = run(&server, &line("http://127.0.0.1:1", "sequence")).await.code(1);
     assert!(output.err.contains("http://127.0.0.1:1"), "{output:?}");
 }
+
+#[tokio::test]
+async fn kept_orders_are_found_by_name_tag_and_custom_status() {
+    let server = TestServer::start().await;
+    let endpoint = endpoint(&server);
+    let report =
+        run(&server, &line(&endpoint, "orders --instances 200 --keep")).await.code(0).json();
+    assert_eq!((&report["completed"], &report["payload_bytes"]), (&200.into(), &10_000.into()));
+    let hub = report["task_hub"].as_str().unwrap();
+    let find = async |filter: &str| {
+        let list = ["instance", "list", "--task-hub", hub, "--output=json", filter];
+        let found = run(&server, &[&list[..], &["--limit=1000"]].concat()).await.code(0).json();
+        let found = found["instances"].as_array().unwrap().iter();
+        let ids: Vec<_> = found.map(|it| it["instanceId"].as_str().unwrap().to_owned()).collect();
+        let count = run(&server, &[&list[..], &["--count"]].concat()).await.code(0).json();
+        assert_eq!(count["count"], ids.len(), "{filter}");
+        ids
+    };
+    assert_eq!(find("tag:region=eu").await.len(), 200);
+    let sleeping = find("status:running").await;
+    assert_eq!(find("name:benchSUBSCRIPTION").await, sleeping);
+    assert_eq!(find("custom:\"Awaiting renewal\"").await, sleeping);
+    assert_eq!(find(&format!("tag:order={}", &sleeping[0][..12])).await, sleeping[..1]);
+}
