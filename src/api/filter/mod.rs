@@ -3,8 +3,6 @@
 //! A filter is one line of words, such as `status:failed ended:-1h name:"Order flow"`. An orchestration must match all
 //! words. Commas separate alternatives, `*` stands for any text, and a text in quotes means exactly this text.
 
-mod custom_status;
-
 use std::collections::BTreeSet;
 
 use tonic::Status;
@@ -37,7 +35,7 @@ pub(crate) const KEYS: [(&str, &str, &str); 16] = [
     ("ended", "2026-01-31..2026-02-02", "ended on one of these days; sorts by the time of the end"),
     ("id", "order-*", "id of the instance; sorts by id"),
     ("tag", "tenant=acme", "tag with this value; can be repeated"),
-    ("custom", "approval", "text in the custom status, in any case"),
+    ("custom", "approval", "text in the custom status"),
     ("version", "2", "version of the orchestrator"),
     ("root", "yes", "yes hides child orchestrations, no shows only them"),
     ("parent", "order-7", "children of this instance"),
@@ -183,7 +181,7 @@ pub(super) fn text_condition(key: &str, raw: &str) -> Result<Option<TextConditio
         "version" => TextField::Version,
         "error" => TextField::ErrorType,
         "message" => TextField::ErrorMessage,
-        "custom" => return custom_status::condition(raw).map(Some),
+        "custom" => TextField::CustomStatus,
         "tag" => return tag_condition(raw).map(Some),
         _ => return Ok(None),
     };

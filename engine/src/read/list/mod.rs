@@ -6,8 +6,9 @@
 //!
 //! - [`time_scan`] reads the indexes by time, also with the newest orchestrations first;
 //! - [`term_search`] finds names and tags in the search index;
-//! - [`patterns`] compares texts.
+//! - [`patterns`] and [`custom_status`] compare texts.
 
+mod custom_status;
 mod patterns;
 mod term_search;
 mod time_scan;

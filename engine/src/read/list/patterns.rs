@@ -2,6 +2,7 @@
 
 use durahub_proto::wire::TaskFailureDetails;
 
+use super::custom_status;
 use crate::read::instance::short_error_type;
 use crate::state::{InstanceKey, InstanceRecord};
 
@@ -23,7 +24,7 @@ pub enum TextField {
     ErrorType = 5,
     /// Beginning of the message of one of these errors.
     ErrorMessage = 6,
-    /// The custom status, as the worker has encoded it.
+    /// The custom status, without the escapes of JSON.
     CustomStatus = 7,
 }
 
@@ -87,9 +88,10 @@ impl TextCondition {
             TextField::ErrorType => errors()
                 .any(|it| matches(&it.error_type) || matches(short_error_type(&it.error_type))),
             TextField::ErrorMessage => errors().any(|it| matches(&it.error_message)),
-            TextField::CustomStatus => {
-                record.custom_status.as_ref().is_some_and(|it| matches(it.as_str()))
-            }
+            TextField::CustomStatus => record
+                .custom_status
+                .as_ref()
+                .is_some_and(|it| custom_status::matches(&self.patterns, it.as_str())),
         }
     }
 }
