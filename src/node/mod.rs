@@ -211,7 +211,7 @@ pub async fn run(
     let progress = Arc::clone(&settings.options.check_progress);
     let node = tokio::select! {
         node = start_node(settings, state_machine, &peer_security) => node?,
-        never = storage_health::report_start(&progress, &health) => match never {},
+        never = storage_health::report_start(&config, &progress, &health) => match never {},
         // A long start would outlast any grace period. The node has served nobody, and its next start repeats all steps.
         () = tokio::time::sleep(storage_health::LONG_START).then(|()| &mut shutdown) => logs::exit(0),
     };

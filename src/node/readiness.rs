@@ -150,7 +150,8 @@ impl Leaders {
         self.behind.extend(&found.far_behind);
         if is_ready && !self.was_ready && !self.behind.is_empty() {
             let groups = self.group_names(&self.behind);
-            let problem = problem.or(Some(format!("this node is still catching up with {groups}")));
+            let problem =
+                problem.or_else(|| Some(format!("this node is still catching up with {groups}")));
             return Verdict { is_ready: false, lost, missing_nodes, problem };
         }
         self.was_ready |= is_ready;

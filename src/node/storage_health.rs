@@ -4,9 +4,11 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use durahub_cluster::CheckProgress;
+use durahub_cluster::node::data_dir::has_node;
 use tokio::time::{Instant, sleep};
 
 use crate::admission::pressure::{Pressure, ResourceKind};
+use crate::config::Config;
 use crate::telemetry::health::Health;
 
 /// Name of the health check that this module reports.
@@ -21,12 +23,19 @@ const CHECK_PAUSE: Duration = Duration::from_secs(1);
 const MEMORY_FRACTION: u64 = 5;
 
 /// Reports the progress of the start until the future is dropped.
-pub(super) async fn report_start(progress: &CheckProgress, health: &Health) -> Infallible {
+pub(super) async fn report_start(
+    config: &Config,
+    progress: &CheckProgress,
+    health: &Health,
+) -> Infallible {
     let began = Instant::now();
     let mut logged = began;
     loop {
         sleep(CHECK_PAUSE).await;
         let step = match progress.keys() {
+            None if !config.join.is_empty() && !has_node(&config.data_dir) => {
+                "joining the cluster".to_owned()
+            }
             None => "opening the database".to_owned(),
             Some((checked, total)) if checked < total => {
                 format!("checking the stored rows: {} % of {total}", checked * 100 / total)
