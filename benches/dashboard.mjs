@@ -38,7 +38,7 @@ async function measure(hasDashboards) {
   let isRunning = true;
   const searching = (async () => {
     for (let page = ""; hasDashboards && search && isRunning; ) {
-      page = (await hub.api("GET", `/orchestrations?q=tag:no=match&page=${page}`)).next ?? "";
+      page = (await hub.api("GET", `/orchestrations?q=tag:no=match*&page=${page}`)).next ?? "";
       if (!page) await new Promise((resolve) => setTimeout(resolve, 1000));
     }
   })();

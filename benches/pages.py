@@ -48,7 +48,7 @@ def tab(path, stop):
 def search(stop):
     connection, cursor = connect(), ""
     while not stop.is_set():
-        page = request(connection, f"/api/v1{HUB}/orchestrations?q=tag:no=match&page={cursor}")
+        page = request(connection, f"/api/v1{HUB}/orchestrations?q=tag:no=match*&page={cursor}")
         cursor = json.loads(page).get("next") or ""
 
 

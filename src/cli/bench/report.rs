@@ -52,7 +52,7 @@ pub(super) struct Report {
     interrupted: bool,
     /// Time from the start of the load to the end of the last instance, in seconds.
     seconds: f64,
-    /// Number of instances that completed with the correct result.
+    /// Number of instances that completed with the correct result. It includes orders that fail or sleep on purpose.
     completed: u64,
     /// Number of instances that failed, had a wrong result, or were refused by the server.
     failed: u64,
@@ -195,8 +195,9 @@ impl Report {
             generator += &format!(", {us:.0} us of CPU per instance");
         }
         let suffix = if self.interrupted { ", interrupted" } else { "" };
+        let verb = if self.workload == Workload::Orders { "ran as planned" } else { "completed" };
         let instances = format!(
-            "{} of {} completed in {:.2} s{suffix}",
+            "{} of {} {verb} in {:.2} s{suffix}",
             self.completed, self.instances, self.seconds
         );
         let mut rows = vec![
