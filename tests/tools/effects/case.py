@@ -329,7 +329,9 @@ class Case:
         if preview["refusal"]:
             self.checker.check_refusal(preview["refusal"])
             raise Refused(409, preview["refusal"])
-        if "to" not in options:
+        # The successor of a forgotten child may have replaced its descendants, because they have the same ids.
+        is_forgotten = instance != self.root and self.checker.is_orphan(target, self.hub.instances())
+        if "to" not in options and not is_forgotten:
             self.checker.check_rewind(preview)
         self.checker.is_family_cut |= instance != self.root or any(it["effect"] == "startsAgain" for it in preview["steps"])
         self.checker.accept_preview(preview)
