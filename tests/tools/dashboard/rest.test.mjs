@@ -269,6 +269,7 @@ test("every filter word selects the same instances in the API and on the command
     "held:yes": [],
     "retrying:no name:Invoice": invoices,
     'message:"DID NOT answer"': ["order-failed", "order-failed:ship"],
+    'custom:"IS reserved" status:running': ["order-slow", "order-stuck"],
     "job:99": [],
   };
   for (const [q, expected] of Object.entries(cases)) {
