@@ -120,7 +120,11 @@ impl DataDir {
         }
         // A node that loses its data later must not return with the same incarnation.
         let _ = fs::remove_file(self.path.join(JOINING));
-        self.set_format(if is_shared { LOG_FILES_FORMAT } else { SHARDS_FORMAT })
+        self.set_format(if is_shared {
+            LOG_FILES_FORMAT
+        } else {
+            self.identity().format.max(SHARDS_FORMAT)
+        })
     }
 
     /// From now on, versions that do not know this format refuse the folder.

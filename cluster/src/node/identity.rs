@@ -19,7 +19,7 @@ use crate::transport::PROTOCOL;
 /// Format 5 has the files of format 4. But an older version would not find all its histories, and must refuse it.
 pub const FORMAT: u32 = 5;
 
-/// First format with one database per shard. A new folder begins with it, so that its node can still be rolled back.
+/// First format with one database per shard. A new node of a cluster begins with it, so that it can still be rolled back.
 pub(super) const SHARDS_FORMAT: u32 = 4;
 
 /// First format in which the Raft log has its own files. An older folder gets it at the next start.

@@ -22,7 +22,7 @@ use crate::config::{NodeConfig, Options, Storage};
 use crate::error::StartError;
 use crate::hash::mix;
 use crate::metadata::Metadata;
-use crate::node::data_dir::{DataDir, NodeIdentity};
+use crate::node::data_dir::{DataDir, FORMAT, NodeIdentity};
 use crate::node::identity::SHARDS_FORMAT;
 use crate::peer::PeerError;
 
@@ -60,7 +60,8 @@ pub(crate) async fn determine_identity(
         check_with_members(config, node, cluster).await?;
     }
     Ok(NodeIdentity {
-        format: SHARDS_FORMAT,
+        // Other members may have an older version.
+        format: if config.options.initial_members.len() > 1 { SHARDS_FORMAT } else { FORMAT },
         cluster: cluster_of_list.unwrap_or_else(|| format!("{:016x}{:016x}", random(), random())),
         node,
         partitions: config.partitions,
