@@ -360,6 +360,8 @@ async fn leader_keeps_any_number_of_entries_during_a_slow_snapshot() {
     let is_behind =
         async || cluster.nodes[&follower].reachability()().await.far_behind.contains(&P1);
     cluster.network.set_isolated(follower, true);
+    // With a lag of at most 1,000 entries, the controller may move the leader when the follower returns.
+    write().await;
     write().await;
     wait_until_purged(group, 300).await;
 
