@@ -332,7 +332,7 @@ fn read_slice(view: &dyn View, search: Search<'_>, limit: usize) -> ListSlice {
     let mut slice = ListSlice { newest_first: search.newest_first, ..Default::default() };
     let conditions = IndexedCondition::all_of(view, list);
     let Some(mut candidates) = choose_candidates(view, search, &conditions, &mut slice.rows) else {
-        // The next slice may look into the index in vain again, so this one reads at least as many records.
+        // Each slice can read `SORTED_MAX` index rows before it falls back to the records. Longer slices do that less often.
         let records =
             limit.saturating_mul(4).max(if conditions.is_empty() { 0 } else { SORTED_MAX });
         return by_id(view, search, limit, records);
