@@ -7,7 +7,7 @@ use crate::wire::operation_action::OperationActionType;
 use crate::wire::orchestrator_action::OrchestratorActionType;
 use crate::wire::send_entity_message_action::EntityMessageType;
 
-/// The version of the extensions. It grows by one with each release that adds some.
+/// The version of the extensions. It grows only for an extension that an older server must not ignore.
 const VERSION: u32 = 1;
 
 /// What a server with the extensions tells its clients.
@@ -37,6 +37,10 @@ pub const KEY_SECONDS_HEADER: &str = "durahub-key-seconds";
 pub const KNOWS_KEYS_HEADER: &str = "durahub-idempotency-keys";
 /// Trailer of an error after which the same request could succeed without its key.
 pub const KEY_REFUSED_TRAILER: &str = "durahub-key-refused";
+/// Header of a change that counts once if the server can store its key (R10.10).
+pub const CALL_KEY_HEADER: &str = "durahub-call-key";
+/// Header with the size of the largest response that a client accepts (R10.3).
+pub const RECEIVE_BYTES_HEADER: &str = "durahub-max-receive-bytes";
 
 impl wire::OrchestratorAction {
     /// Whether the action sends an entity operation with a note (R10.2).

@@ -28,6 +28,7 @@ mod instance;
 mod limit;
 #[cfg(feature = "testing")]
 pub mod mistakes;
+mod reason;
 mod schedule;
 mod text;
 mod turn;
@@ -53,12 +54,15 @@ mod own_wire {
 }
 
 pub use extensions::{
-    Extensions, KEY_HEADER, KEY_REFUSED_TRAILER, KEY_SECONDS_HEADER, KNOWS_KEYS_HEADER,
+    CALL_KEY_HEADER, Extensions, KEY_HEADER, KEY_REFUSED_TRAILER, KEY_SECONDS_HEADER,
+    KNOWS_KEYS_HEADER, RECEIVE_BYTES_HEADER,
 };
 /// Durahub's own services. Generated from the files in `durahub/`.
 pub use own_wire::durahub::v1 as own;
 /// The protocol between KEDA and an external scaler. Generated from `durahub/scaler.proto`.
 pub use own_wire::externalscaler as scaler;
+#[doc(hidden)]
+pub use reason::ErrorReason;
 pub use text::Text;
 pub use wire::durabletask::protos::backend::v1 as backend;
 pub use wire::microsoft::durabletask::sandboxes as sandbox;

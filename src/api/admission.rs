@@ -11,6 +11,9 @@ use crate::engine::state::JobAction;
 /// Returns the admission class of a command.
 pub(crate) fn admission_class(command: &Command) -> AdmissionClass {
     match command {
+        Command::Keyed(keyed) => {
+            keyed.change.as_ref().map_or(AdmissionClass::Growth, admission_class)
+        }
         Command::Start(_)
         | Command::Restart(_)
         | Command::Rewind(_)

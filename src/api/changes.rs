@@ -315,7 +315,7 @@ impl Change {
                     scheduled_time,
                     ..Default::default()
                 };
-                api.signal_entity(view().await?.id, signal).await?;
+                api.signal_entity(view().await?.id, signal, None).await?;
             }
             Change::PurgeEntity { id } => {
                 let view = view().await?;
@@ -329,6 +329,7 @@ impl Change {
                     api.signal_entity(
                         view.id,
                         wire::SignalEntityRequest { instance_id, name, ..Default::default() },
+                        None,
                     )
                     .await?;
                 }
@@ -384,7 +385,7 @@ impl StartRequest {
 }
 
 async fn start(hub: &HubView, id: String, request: StartRequest) -> Result<Outcome, Status> {
-    match hub.api.start(hub.id, request.clone().into_wire(id.clone())).await {
+    match hub.api.start(hub.id, request.clone().into_wire(id.clone()), None).await {
         Ok(started) => Ok(Outcome { instance_id: started.instance_id, ..Default::default() }),
         Err(status) if status.code() == Code::AlreadyExists => {
             let old = hub.instance(&id).await?;
@@ -440,13 +441,14 @@ async fn act(
         && recursive
         && status.has_ended()
         && hub.api.terminates_descendants(hub.id, &instance_id).await?;
-    let no_effect = no_effect(action, status)
-        .filter(|_| !reaches_children)
-        .map(|it| format!("nothing has changed: instance {instance_id} {}", it.reason));
+    let no_effect = no_effect(action, status).filter(|_| !reaches_children).map(|it| {
+        (it.error_reason, format!("nothing has changed: instance {instance_id} {}", it.reason))
+    });
     // Version 1 of the REST API answers the other actions with success.
-    if let (Some(text), Action::Raise | Action::Purge) = (&no_effect, action) {
-        return Err(Status::failed_precondition(text));
+    if let (Some((reason, text)), Action::Raise | Action::Purge) = (&no_effect, action) {
+        return Err(reason.error(text));
     }
+    let no_effect = no_effect.map(|(_, text)| text);
     let (api, reason) = (&hub.api, payload.as_deref().map(Text::from));
     let mut warnings = Vec::new();
     match action {
@@ -455,12 +457,18 @@ async fn act(
                 .await?
         }
         Action::Suspend => {
-            api.suspend(hub.id, wire::SuspendRequest { instance_id, reason }).await?
+            api.suspend(hub.id, wire::SuspendRequest { instance_id, reason }, None).await?
         }
-        Action::Resume => api.resume(hub.id, wire::ResumeRequest { instance_id, reason }).await?,
+        Action::Resume => {
+            api.resume(hub.id, wire::ResumeRequest { instance_id, reason }, None).await?
+        }
         Action::Terminate => {
-            api.terminate(hub.id, wire::TerminateRequest { instance_id, output: reason, recursive })
-                .await?
+            api.terminate(
+                hub.id,
+                wire::TerminateRequest { instance_id, output: reason, recursive },
+                None,
+            )
+            .await?
         }
         Action::Rewind => {
             let request =
@@ -489,7 +497,7 @@ async fn purge(hub: &HubView, id: String, recursive: bool) -> Result<(), Status>
     let request = wire::PurgeInstancesRequest {
         request: Some(PurgeSelection::InstanceId(id)),
         recursive,
-        is_orchestration: false,
+        ..Default::default()
     };
-    hub.api.purge(hub.id, request).boxed().await.map(drop)
+    hub.api.purge(hub.id, request, None).boxed().await.map(drop)
 }

@@ -1,6 +1,8 @@
 //! When an action on an orchestration changes nothing. The protocol of the SDKs answers these cases with success, but a
 //! person needs to know. The command line, the REST API and the dashboard all use this rule.
 
+use durahub_proto::ErrorReason;
+
 use super::model::{Action, InstanceStatus};
 
 /// The reason why an action changes nothing.
@@ -10,6 +12,8 @@ pub(crate) struct NoEffect {
     pub(crate) reason: String,
     /// Whether the instance already has the state that the action leads to.
     pub(crate) is_wanted_state: bool,
+    /// The reason for programs.
+    pub(crate) error_reason: ErrorReason,
 }
 
 /// Returns `None` if the action changes the instance, or if the server refuses it with its own error.
@@ -25,5 +29,10 @@ pub(crate) fn no_effect(action: Action, status: InstanceStatus) -> Option<NoEffe
         Action::Suspend => ("is already suspended".to_owned(), true),
         Action::Resume | Action::Raise | Action::Terminate => ("is not suspended".to_owned(), true),
     };
-    Some(NoEffect { reason, is_wanted_state })
+    let error_reason = match action {
+        Action::Purge => ErrorReason::InstanceNotEnded,
+        _ if status.has_ended() => ErrorReason::InstanceEnded,
+        _ => ErrorReason::WrongState,
+    };
+    Some(NoEffect { reason, is_wanted_state, error_reason })
 }

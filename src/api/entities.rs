@@ -6,10 +6,11 @@ use durahub_proto::{Text, wire};
 use prost::Message as _;
 use tonic::{Response, Status};
 
+use super::keyed_requests::with_key;
 use super::pages::{Slice, SliceQuery, page_size, wrong_token};
 use super::{Api, open_partition, status};
 use crate::admission::throttle::RequestReservation;
-use crate::engine::command::{Feature, PurgeEntities, SignalEntity};
+use crate::engine::command::{Feature, PurgeEntities, RequestKey, SignalEntity};
 use crate::engine::read::{EntityListFilter, EntitySlice, GetEntity, ListEntities, ListedEntity};
 use crate::engine::state::entity_id;
 use crate::engine::time::nanos;
@@ -20,9 +21,11 @@ impl Api {
         &self,
         hub: HubId,
         mut request: wire::SignalEntityRequest,
+        key: Option<RequestKey>,
     ) -> Result<(), Status> {
         request.instance_id = self.check_entity(&request.instance_id)?;
-        if request.name.is_empty() {
+        // Durable Functions allows an empty name. Its provider then sends a note (R10.2).
+        if request.name.is_empty() && request.note.is_empty() {
             return Err(Status::invalid_argument("name: must name the operation"));
         }
         let limits = self.limits();
@@ -35,7 +38,7 @@ impl Api {
         }
         let entity = request.instance_id.clone();
         let command = Command::SignalEntity(SignalEntity { hub, request });
-        self.propose(hub, &entity, command).await.map(drop)
+        self.propose(hub, &entity, with_key(hub, &entity, command, key)).await.map(drop)
     }
 
     /// Returns an entity. For clients, an entity without a state does not exist (R2.101).
@@ -62,7 +65,7 @@ impl Api {
         // The response counts only waiting operations, not those that a worker is executing (R5.9).
         let executing = i32::try_from(executing).unwrap_or(i32::MAX);
         entity.backlog_queue_size = entity.backlog_queue_size.saturating_sub(executing).max(0);
-        let (bytes, limit) = (entity.encoded_len(), self.0.settings.send_bytes);
+        let (bytes, limit) = (entity.encoded_len(), self.send_limit(reservation));
         if bytes > limit {
             return Err(Status::resource_exhausted(format!(
                 "the state of this entity takes {bytes} bytes, the limit of a message is {limit} \
@@ -100,6 +103,7 @@ impl Api {
         let reserved = self.reserve_response(reservation).await?;
         let query = ListEntities { list, ..Default::default() };
         let mut page = self.read_page(query, after, count).await?;
+        page.check_size(self.send_limit(reservation), |it| &it.instance_id)?;
         self.hide_ended_owners(hub, &mut page.entries).await;
         Ok(reserved.respond(wire::QueryEntitiesResponse {
             entities: page.entries,

@@ -7,7 +7,7 @@
 
 use std::collections::VecDeque;
 
-use durahub_proto::{Text, wire};
+use durahub_proto::{ErrorReason, Text, wire};
 use futures::stream::{self, Stream};
 use prost::Message as _;
 use tonic::Status;
@@ -140,7 +140,7 @@ impl HistoryReader {
     async fn next_chunk(&mut self) -> Result<Option<Chunk>, Status> {
         while self.chunks.is_empty() && self.next < self.end {
             if !self.read_chunks().await? {
-                return Err(Status::aborted(
+                return Err(ErrorReason::Interrupted.error(
                     "the history changed during the call, because the instance was purged or a new generation began; \
                      repeat the call",
                 ));
@@ -183,7 +183,7 @@ impl HistoryReader {
                 continue;
             }
             if event.len() > limit {
-                return Err(Status::resource_exhausted(format!(
+                return Err(ErrorReason::MessageTooLarge.error(format!(
                     "event {number} of this history takes {} bytes, the limit of a message is {limit} \
                      (limits.worker_message_bytes)",
                     event.len()

@@ -5,7 +5,7 @@ use std::ops::Bound;
 use std::time::Duration;
 
 use durahub_cluster::AdmissionClass;
-use durahub_proto::{own, wire};
+use durahub_proto::{ErrorReason, own, wire};
 use futures::future::try_join_all;
 use tonic::{Response, Status};
 
@@ -108,7 +108,7 @@ impl Api {
                 Box::pin(self.create_hub_for_client(name, false)).await
             }
             // The protocol contract prescribes the beginning of this error text (R1.9).
-            None => Err(Status::not_found(format!(
+            None => Err(ErrorReason::HubNotFound.error(format!(
                 "Task hub not found: {name:.200}. `durahub hub list` shows the task hubs, and `durahub hub create` \
                  adds one"
             ))),
@@ -202,7 +202,7 @@ impl Api {
         name: &str,
         values: &BTreeMap<String, String>,
     ) -> Result<own::TaskHub, Status> {
-        let not_found = || Status::not_found(format!("Task hub not found: {name}"));
+        let not_found = || ErrorReason::HubNotFound.error(format!("Task hub not found: {name}"));
         let id = self.read_hub(name).await?.ok_or_else(not_found)?.id;
         let change = hub_settings::change_of(name, values).map_err(Status::invalid_argument)?;
         let is_frozen = change.values.get(FROZEN).map(|value| !value.is_empty());
@@ -243,7 +243,7 @@ impl Api {
                 "the task hub may be frozen in only some partitions; repeat the call: {}",
                 status.message()
             );
-            Status::new(status.code(), text)
+            ErrorReason::of(&status).error(text)
         })
     }
 

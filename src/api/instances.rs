@@ -4,9 +4,10 @@ use durahub_proto::wire;
 use prost::Message as _;
 use tonic::{Response, Status};
 
+use super::keyed_requests::with_key;
 use super::{Api, open_partition, status};
 use crate::admission::throttle::{RequestReservation, ResponseReservation};
-use crate::engine::command::{Feature, RaiseEvent, Resume, Start, Suspend, Terminate};
+use crate::engine::command::{Feature, RaiseEvent, RequestKey, Resume, Start, Suspend, Terminate};
 use crate::engine::read::{GetState, StateAnswer};
 use crate::engine::state::is_entity;
 use crate::engine::{Command, HubId, InstanceKey, Reply};
@@ -17,6 +18,7 @@ impl Api {
         &self,
         hub: HubId,
         mut request: wire::CreateInstanceRequest,
+        key: Option<RequestKey>,
     ) -> Result<wire::CreateInstanceResponse, Status> {
         if request.instance_id.is_empty() {
             request.instance_id = self.new_id();
@@ -26,7 +28,7 @@ impl Api {
         let is_repeatable =
             request.execution_id.is_some() && self.0.metadata.supports(Feature::Extensions);
         let command = Command::Start(Start { hub, request, is_repeatable });
-        match self.propose(hub, &instance, command).await? {
+        match self.propose(hub, &instance, with_key(hub, &instance, command, key)).await? {
             Reply::Started { instance } => {
                 Ok(wire::CreateInstanceResponse { instance_id: instance })
             }
@@ -34,13 +36,18 @@ impl Api {
         }
     }
 
-    pub(super) fn check_start(&self, request: &wire::CreateInstanceRequest) -> Result<(), Status> {
-        self.check_id("instanceId", &request.instance_id)?;
-        if is_entity(&request.instance_id) {
+    pub(super) fn check_orchestration_id(&self, id: &str) -> Result<(), Status> {
+        self.check_id("instanceId", id)?;
+        if is_entity(id) {
             return Err(Status::invalid_argument(
                 "instanceId: '@name@key' is the id of an entity; choose another id for the orchestration",
             ));
         }
+        Ok(())
+    }
+
+    pub(super) fn check_start(&self, request: &wire::CreateInstanceRequest) -> Result<(), Status> {
+        self.check_orchestration_id(&request.instance_id)?;
         if request.name.is_empty() {
             return Err(Status::invalid_argument(
                 "name: is empty; set it to the name of the orchestration",
@@ -69,7 +76,7 @@ impl Api {
         let partition = self.0.partitions.of(hub, &at.instance);
         let reader = open_partition(partition).await?;
         let reserved = self.reserve_response(reservation).await?;
-        let limit = self.0.settings.send_bytes as u64;
+        let limit = self.send_limit(reservation) as u64;
         let answer = reader.read_inline(GetState { at, payloads, limit }).await;
         state_response(answer.map_err(status::from_cluster_error)?, reserved, limit)
     }
@@ -99,10 +106,12 @@ impl Api {
         &self,
         hub: HubId,
         request: wire::TerminateRequest,
+        key: Option<RequestKey>,
     ) -> Result<(), Status> {
         self.check_payload("output", request.output.as_ref())?;
         let instance = request.instance_id.clone();
         let command = Command::Terminate(Terminate { hub, request });
+        let command = with_key(hub, &instance, command, key);
         self.change(hub, &instance, command, "instance termination requested").await
     }
 
@@ -126,10 +135,12 @@ impl Api {
         &self,
         hub: HubId,
         request: wire::SuspendRequest,
+        key: Option<RequestKey>,
     ) -> Result<(), Status> {
         self.check_payload("reason", request.reason.as_ref())?;
         let instance = request.instance_id.clone();
         let command = Command::Suspend(Suspend { hub, request });
+        let command = with_key(hub, &instance, command, key);
         self.change(hub, &instance, command, "instance suspended").await
     }
 
@@ -137,10 +148,12 @@ impl Api {
         &self,
         hub: HubId,
         request: wire::ResumeRequest,
+        key: Option<RequestKey>,
     ) -> Result<(), Status> {
         self.check_payload("reason", request.reason.as_ref())?;
         let instance = request.instance_id.clone();
         let command = Command::Resume(Resume { hub, request });
+        let command = with_key(hub, &instance, command, key);
         self.change(hub, &instance, command, "instance resumed").await
     }
 }

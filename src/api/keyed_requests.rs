@@ -1,15 +1,17 @@
-//! Requests that count once: events with an idempotency key or a start, and calls of entities (R10.9).
+//! Requests that count once: events with an idempotency key or a start, calls of entities (R10.9), and changes with a call
+//! key (R10.10).
 
 use std::time::Duration;
 
-use durahub_proto::{Text, wire};
+use durahub_proto::{ErrorReason, Text, wire};
 use prost::Message as _;
 use ring::digest::{SHA256, digest};
 use tonic::Status;
 
 use super::{Api, status};
-use crate::engine::command::{CallEntity, Feature, RequestKey, SendEvent};
-use crate::engine::{Command, HubId, Rejection, Reply};
+use crate::engine::command::{CallEntity, Feature, Keyed, RequestKey, SendEvent};
+use crate::engine::{Command, HubId, InstanceKey, Rejection, Reply};
+use crate::partition::state_machine::VersionGate as _;
 
 pub(crate) use durahub_proto::KEY_HEADER;
 
@@ -18,6 +20,9 @@ const GENERATED_KEY_LIFETIME: Duration = Duration::from_secs(600);
 
 /// Number of the bytes of a hash that the server stores.
 const HASH_BYTES: usize = 16;
+
+/// A change of an instance with a longer id gets no key.
+const KEYED_ID_BYTES: usize = 900;
 
 /// The key with which a client recognizes its request.
 #[derive(Clone, Debug)]
@@ -44,7 +49,41 @@ pub(crate) fn id_from_key(key: &[u8]) -> String {
     digest(&SHA256, key).as_ref()[..HASH_BYTES].iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
+/// Lets a change of one instance count once, if it has a key.
+pub(super) fn with_key(
+    hub: HubId,
+    instance: &str,
+    change: Command,
+    key: Option<RequestKey>,
+) -> Command {
+    // A termination and a purge accept an id of any length, and the rows of a key contain it.
+    let Some(key) = key.filter(|_| instance.len() <= KEYED_ID_BYTES) else { return change };
+    Command::Keyed(Box::new(Keyed {
+        at: InstanceKey::new(hub, instance),
+        key,
+        change: Some(change),
+    }))
+}
+
 impl Api {
+    /// Returns the key for a change. `None` while a node does not know such keys.
+    pub(crate) fn call_key(
+        &self,
+        key: IdempotencyKey,
+        kind: &str,
+        request: &impl prost::Message,
+    ) -> Option<RequestKey> {
+        if !self.0.metadata.supports(Feature::KeyedChanges) {
+            return None;
+        }
+        let mut content = request.encode_to_vec();
+        content.extend_from_slice(kind.as_bytes());
+        let key = self.stored_key(key, &content);
+        // The last tenth is for events and calls, which are refused without room.
+        let share = |limit: u64| limit - limit / 10;
+        Some(RequestKey { max_keys: share(key.max_keys), max_bytes: share(key.max_bytes), ..key })
+    }
+
     /// Raises an event for a client of the SDKs, which expects success if the instance has ended (R2.43).
     pub(crate) async fn raise_once(
         &self,
@@ -70,7 +109,7 @@ impl Api {
         match self.propose_event(hub, request, key, start).await? {
             Ok(reply) => Ok(reply == Reply::EventSent { has_started: true }),
             Err(ended @ Rejection::Ended { .. }) if has_start => {
-                Err(Status::failed_precondition(format!(
+                Err(ErrorReason::InstanceEnded.error(format!(
                     "{ended}; to begin a new run anyway, add this status to start.replace, or to --replace on the command line"
                 )))
             }
@@ -87,6 +126,9 @@ impl Api {
     ) -> Result<Result<Reply, Rejection>, Status> {
         self.check_event(&request)?;
         if let Some(start) = &start {
+            self.check_orchestration_id(&start.instance_id)?;
+            // The event has a name and an input too.
+            let of_start = |it: Status| Status::invalid_argument(format!("start.{}", it.message()));
             self.check_start(start).map_err(of_start)?;
         }
         self.check_upgraded(Feature::RequestKeys, "events with a key or a start")
@@ -145,13 +187,5 @@ impl Api {
             max_keys: share(limits.count),
             max_bytes: share(limits.bytes),
         }
-    }
-}
-
-/// Names the field of an error as a part of `start`, because the event has a name and an input too.
-fn of_start(error: Status) -> Status {
-    match error.message().starts_with("instanceId") {
-        true => error,
-        false => Status::new(error.code(), format!("start.{}", error.message())),
     }
 }

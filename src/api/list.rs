@@ -1,7 +1,7 @@
 //! Lists of orchestrations: `QueryInstances` (contract section 2.9), `ListInstanceIds` (contract section 2.10), and
 //! `ListInstances`, which Durahub adds to the protocol for its command line.
 
-use durahub_proto::{Text, own, wire};
+use durahub_proto::{ErrorReason, Text, own, wire};
 use futures::FutureExt as _;
 use prost::Message;
 use tonic::{Response, Status};
@@ -61,7 +61,9 @@ impl Api {
         let after = PageToken::parse("query.continuationToken", token, order)?;
         let reserved = self.reserve_response(reservation).await?;
         let detail = StateDetail::requested(query.fetch_inputs_and_outputs);
-        let page = self.read_states(list, false, after, count, detail).await?;
+        let page =
+            self.read_states::<wire::OrchestrationState>(list, false, after, count, detail).await?;
+        page.check_size(self.send_limit(reservation), |it| &it.instance_id)?;
         Ok(reserved.respond(wire::QueryInstancesResponse {
             orchestration_state: page.entries,
             continuation_token: PageToken::encode_next(order, page.next).map(Text::from),
@@ -121,6 +123,7 @@ impl Api {
         let is_first = after.is_none();
         let mut page =
             self.read_states::<own::Instance>(list, newest_first, after, count, detail).await?;
+        page.check_size(self.send_limit(reservation), |it| &it.instance_id)?;
         page.entries
             .iter_mut()
             .filter(|_| !request.payloads)
@@ -227,12 +230,12 @@ impl SliceQuery for ListInstances {
 
     fn check(&self, answer: &ListSlice) -> Result<(), Status> {
         if self.list.is_extended() && !answer.extended_filter {
-            return Err(Status::failed_precondition(
+            return Err(ErrorReason::UpgradePending.error(
                 "a node of an older version does not know a word of this filter; update all nodes",
             ));
         }
         if self.newest_first && !answer.newest_first {
-            return Err(Status::failed_precondition(
+            return Err(ErrorReason::UpgradePending.error(
                 "a node of an older version cannot list the newest instances first; update all nodes, or list the \
                  oldest instances first",
             ));

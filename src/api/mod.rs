@@ -9,7 +9,7 @@
 //!
 //! - [`instances`]: starts, reads, terminates, suspends and resumes orchestrations, and raises events;
 //! - [`waits`]: waits for an orchestration, or for the answer of an entity;
-//! - [`keyed_requests`]: events and calls of entities that count once;
+//! - [`keyed_requests`]: events, calls of entities and changes that count once;
 //! - [`changes`]: the changes that the dashboard, the REST API and Durahub's own gRPC services share;
 //! - [`list`]: lists orchestrations and the ids of ended ones;
 //! - [`pages`]: builds the pages of lists whose entries are spread over all partitions;
@@ -73,7 +73,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use durahub_cluster::AdmissionClass;
-use durahub_proto::{Extensions, Text};
+use durahub_proto::{ErrorReason, Extensions, Text};
 use tokio::sync::watch;
 use tonic::Status;
 
@@ -210,7 +210,7 @@ impl Api {
     fn check_upgraded(&self, feature: Feature, name: &str) -> Result<(), Status> {
         match self.0.metadata.supports(feature) {
             true => Ok(()),
-            false => Err(Status::failed_precondition(format!(
+            false => Err(ErrorReason::UpgradePending.error(format!(
                 "{name} need a newer version on all nodes; finish the upgrade, or start each node that is down and has \
                  not reported its version"
             ))),
@@ -238,6 +238,11 @@ impl Api {
 
     fn limits(&self) -> MessageSizes {
         self.0.settings.policy.get().limits
+    }
+
+    /// The size of the largest state that the client of a request accepts, in bytes.
+    fn send_limit(&self, reservation: &RequestReservation) -> usize {
+        self.limits().send_limit(reservation.receive_bytes, self.0.settings.send_bytes)
     }
 
     fn check_payload(&self, field: &str, payload: Option<&Text>) -> Result<(), Status> {
@@ -302,7 +307,7 @@ async fn open_partition(partition: &Partition) -> Result<PartitionReader<'_>, St
 
 /// Error for a call that is interrupted because the node stops.
 pub(crate) fn stopping_status() -> Status {
-    Status::unavailable("this server is shutting down; repeat the call")
+    ErrorReason::Unavailable.error("this server is shutting down; repeat the call")
 }
 
 /// Proposes a command that does not depend on the size limits of instances.

@@ -120,10 +120,8 @@ impl Api {
             }
             for (cursor, entry) in load(batch).await? {
                 bytes += entry.encoded_len() + ENTRY_OVERHEAD;
-                if bytes > SEND_LIMIT && entries.is_empty() {
-                    return Err(entry_too_large(&cursor.instance, entry.encoded_len()));
-                }
-                if entries.len() == count || bytes > SEND_LIMIT {
+                // An entry above the limit gets a page of its own.
+                if entries.len() == count || (bytes > SEND_LIMIT && !entries.is_empty()) {
                     return Ok(Page { entries, next: last, rows: list.rows });
                 }
                 entries.push(entry);
@@ -133,12 +131,21 @@ impl Api {
     }
 }
 
-/// Error for an entry that is too large for any page. Earlier pages contain all entries before this one.
-fn entry_too_large(instance: &str, bytes: usize) -> Status {
-    Status::resource_exhausted(format!(
-        "{instance} takes {bytes} bytes in this list, the limit of a message is {SEND_LIMIT}; list without inputs, \
-         outputs and entity states"
-    ))
+impl<T: Message> Page<T> {
+    /// Fails if the only entry exceeds what the client accepts. Earlier pages contain all entries before this one.
+    pub(super) fn check_size(&self, limit: usize, id: fn(&T) -> &str) -> Result<(), Status> {
+        let [entry] = &self.entries[..] else { return Ok(()) };
+        let limit = limit.max(SEND_LIMIT);
+        let bytes = entry.encoded_len();
+        if PAGE_OVERHEAD + ENTRY_OVERHEAD + bytes <= limit {
+            return Ok(());
+        }
+        Err(Status::resource_exhausted(format!(
+            "{} takes {bytes} bytes in this list, the limit of a message is {limit}; list without inputs, \
+             outputs and entity states",
+            id(entry)
+        )))
+    }
 }
 
 /// Merges the entries of all partitions into one order.

@@ -12,21 +12,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use durahub_cluster::GroupId;
-use durahub_proto::wire;
 use durahub_proto::wire::OrchestrationStatus::{Completed, Failed, Terminated};
 use durahub_proto::wire::purge_instances_request::Request;
+use durahub_proto::{ErrorReason, wire};
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use tokio::time::Instant;
 use tonic::Status;
 
 use super::force_terminate::check_id_count;
+use super::keyed_requests::with_key;
 use super::list::{exclusive_end, statuses};
 use super::{Api, propose, read_partition, status, stopping_status};
 use crate::clock;
-use crate::engine::command::{Purge, PurgeTarget};
-use crate::engine::read::{ListFilter, ListInstances, ListOrder, TreeNode, TreeNodeRef};
+use crate::engine::command::{Purge, PurgeEntities, PurgeTarget, RequestKey};
+use crate::engine::read::{GetHead, ListFilter, ListInstances, ListOrder, TreeNode, TreeNodeRef};
+use crate::engine::state::entity_id;
 use crate::engine::time::nanos;
-use crate::engine::{Command, HubId, ListCursor, Reply, is_entity};
+use crate::engine::{Command, HubId, InstanceKey, ListCursor, Reply, is_entity};
 use crate::partition::reader;
 use crate::partition::state_machine::Partition;
 
@@ -38,7 +40,9 @@ const PARTITIONS_AT_ONCE: usize = 2;
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// Maximum time that a purge by id waits for the end of descendants that are being terminated.
 const TERMINATION_TIMEOUT: Duration = Duration::from_secs(30);
-/// Minimum polling interval while a purge waits for descendants to terminate.
+/// The same for the instance itself, if the client asks for it.
+const OWN_TERMINATION_TIMEOUT: Duration = Duration::from_secs(10);
+/// Minimum polling interval while a purge waits for a termination.
 const TERMINATION_PAUSE: Duration = Duration::from_millis(50);
 /// Maximum number of purges by filter that run at the same time on this node. Further purges wait.
 pub(crate) const FILTERS_AT_ONCE: usize = 2;
@@ -48,8 +52,17 @@ impl Api {
         &self,
         hub: HubId,
         request: wire::PurgeInstancesRequest,
+        key: Option<RequestKey>,
     ) -> Result<wire::PurgeInstancesResponse, Status> {
-        let wire::PurgeInstancesRequest { request, recursive, is_orchestration } = request;
+        let wire::PurgeInstancesRequest {
+            request,
+            recursive,
+            is_orchestration,
+            waits_for_termination,
+        } = request;
+        if let (Some(Request::InstanceId(id)), true) = (&request, waits_for_termination) {
+            self.wait_while_terminating(hub, id).await?;
+        }
         let by_id = async |ids: Vec<String>| {
             // With `isOrchestration`, the client purges only orchestrations (R2.90).
             let entities =
@@ -57,6 +70,9 @@ impl Api {
             Ok::<_, Status>((entities + self.purge_ids(hub, ids, recursive).await?, true))
         };
         let (count, complete) = match request {
+            Some(Request::InstanceId(id)) if !recursive => {
+                (self.purge_one(hub, id, is_orchestration, key).await?, true)
+            }
             Some(Request::InstanceId(id)) => by_id(vec![id]).await?,
             Some(Request::InstanceBatch(batch)) => {
                 check_id_count("instanceBatch.instanceIds", &batch.instance_ids)?;
@@ -79,6 +95,49 @@ impl Api {
         })
     }
 
+    /// Gives a worker time for the turn that ends a terminated orchestration (R10.12).
+    async fn wait_while_terminating(&self, hub: HubId, id: &str) -> Result<(), Status> {
+        let until = Instant::now() + OWN_TERMINATION_TIMEOUT;
+        while Instant::now() < until {
+            let query = GetHead { at: InstanceKey::new(hub, id), steps: false };
+            let record = read_partition(self.0.partitions.of(hub, id), query).await?.record;
+            if !record.is_some_and(|it| it.terminating && !it.is_terminal()) {
+                break;
+            }
+            self.pause(TERMINATION_PAUSE).await?;
+        }
+        Ok(())
+    }
+
+    /// Fails if the node stops meanwhile.
+    async fn pause(&self, time: Duration) -> Result<(), Status> {
+        tokio::select! {
+            () = tokio::time::sleep(time) => Ok(()),
+            () = self.wait_for_shutdown() => Err(stopping_status()),
+        }
+    }
+
+    /// Purges one orchestration without its children, or the state of one entity.
+    async fn purge_one(
+        &self,
+        hub: HubId,
+        id: String,
+        is_orchestration: bool,
+        key: Option<RequestKey>,
+    ) -> Result<usize, Status> {
+        let entity = entity_id(&id);
+        let command = match entity.clone() {
+            Some(_) if is_orchestration => return Ok(0),
+            Some(entity) => Command::PurgeEntities(PurgeEntities { hub, instances: vec![entity] }),
+            None => {
+                let targets = vec![PurgeTarget { instance: id.clone(), generation: 0 }];
+                Command::Purge(Purge { hub, targets, ..Default::default() })
+            }
+        };
+        let id = entity.unwrap_or(id);
+        purged_count(self.propose(hub, &id, with_key(hub, &id, command, key)).await?)
+    }
+
     /// Purges orchestrations. Ignores the ids of entities.
     async fn purge_ids(
         &self,
@@ -95,7 +154,7 @@ impl Api {
         for id in ids {
             let wait_until = Instant::now() + TERMINATION_TIMEOUT;
             count += self.purge_tree(hub, id.clone(), wait_until).await?.map_err(|child| {
-                Status::failed_precondition(format!(
+                ErrorReason::DescendantNotEnded.error(format!(
                     "instanceId: {id} has ended, but its descendant {child} has not; wait until it ends or \
                      terminate it, or purge without recursive"
                 ))
@@ -304,11 +363,8 @@ impl Api {
                 must_wait = true;
             }
             if must_wait {
-                let pause = began.elapsed().max(TERMINATION_PAUSE);
-                tokio::select! {
-                    () = tokio::time::sleep(pause) => continue,
-                    () = self.wait_for_shutdown() => return Err(stopping_status()),
-                }
+                self.pause(began.elapsed().max(TERMINATION_PAUSE)).await?;
+                continue;
             }
             let (mut targets, mut next_level) = (Vec::new(), Vec::new());
             for node in nodes.into_iter().filter(|it| known.insert(it.target.instance.clone())) {
@@ -359,7 +415,11 @@ async fn propose_purge(partition: &Partition, command: Purge) -> Result<usize, S
     if command.targets.is_empty() {
         return Ok(0);
     }
-    match propose(partition, Command::Purge(command)).await? {
+    purged_count(propose(partition, Command::Purge(command)).await?)
+}
+
+fn purged_count(reply: Reply) -> Result<usize, Status> {
+    match reply {
         Reply::Purged { count } => Ok(count as usize),
         other => Err(Status::internal(format!("unexpected reply: {other:?}"))),
     }

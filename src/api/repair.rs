@@ -4,7 +4,7 @@
 //! if each can follow. The command applies only to the history that the node has checked.
 
 use durahub_proto::wire::OrchestrationStatus;
-use durahub_proto::{Text, own, wire};
+use durahub_proto::{ErrorReason, Text, own, wire};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use tonic::Status;
 
@@ -87,7 +87,7 @@ impl Api {
         let options = self.complete_options(hub, options).await?;
         let checked = Box::pin(self.check_repair(hub, &instance, step.as_ref(), options)).await?;
         if token.is_some_and(|token| token != checked.token) {
-            return Err(Status::failed_precondition(format!(
+            return Err(ErrorReason::ChangedMeanwhile.error(format!(
                 "{instance} has changed since the preview; look at the new preview, and suspend the instance if it keeps changing"
             )));
         }
@@ -95,7 +95,7 @@ impl Api {
         if let Some(refusal) =
             repair_advice::refusal(&hub_name, &instance, step.as_ref(), &checked.preview)
         {
-            return Err(Status::failed_precondition(refusal));
+            return Err(ErrorReason::RepairRefused.error(refusal));
         }
         let warnings = self.repair_warnings(hub, &instance, &checked).await;
         let done = if step.is_some() { "instance reset" } else { "instance rewound" };

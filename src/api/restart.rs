@@ -1,6 +1,6 @@
 //! Restarts ended orchestrations (contract section 2.8).
 
-use durahub_proto::wire;
+use durahub_proto::{ErrorReason, wire};
 use tonic::Status;
 
 use super::{Api, read_partition};
@@ -60,7 +60,8 @@ impl Api {
             )));
         }
         let Some(state) = answer.state.filter(|_| !is_entity(instance)) else {
-            return Err(Status::not_found(format!("orchestration instance not found: {instance}")));
+            return Err(ErrorReason::InstanceNotFound
+                .error(format!("orchestration instance not found: {instance}")));
         };
         Ok(wire::CreateInstanceRequest {
             instance_id: self.new_id(),

@@ -1,6 +1,7 @@
-//! Converts errors to gRPC status codes (contract section 1.10).
+//! Converts errors to gRPC status codes and reasons (contract section 1.10).
 
 use durahub_cluster::Error;
+use durahub_proto::ErrorReason;
 use tonic::Status;
 use tonic::metadata::MetadataValue;
 
@@ -14,40 +15,37 @@ const PUSHBACK: &str = "grpc-retry-pushback-ms";
 pub(crate) fn from_rejection(rejection: Rejection) -> Status {
     // A text can repeat an id of any length, and clients limit the size of a status.
     let text = format!("{:.1000}", rejection.to_string());
-    match rejection {
-        Rejection::NotFound { .. } | Rejection::NoSchedule { .. } | Rejection::HubDeleted => {
-            Status::not_found(text)
-        }
-        Rejection::AlreadyExists { .. } | Rejection::ScheduleExists { .. } => {
-            Status::already_exists(text)
-        }
-        Rejection::InvalidReusePolicy => Status::invalid_argument(text),
-        Rejection::InboxFull { .. } | Rejection::QueueFull { .. } => {
-            Status::resource_exhausted(text)
-        }
+    let reason = match rejection {
+        Rejection::NotFound { .. } => ErrorReason::InstanceNotFound,
+        Rejection::NoSchedule { .. } => ErrorReason::ScheduleNotFound,
+        Rejection::HubDeleted => ErrorReason::HubNotFound,
+        Rejection::AlreadyExists { .. } => ErrorReason::InstanceExists,
+        Rejection::ScheduleExists { .. } => ErrorReason::ScheduleExists,
+        Rejection::InvalidReusePolicy => ErrorReason::InvalidRequest,
+        Rejection::InboxFull { .. } | Rejection::QueueFull { .. } => ErrorReason::QueueFull,
         Rejection::TooManyKeys | Rejection::KeysTooLarge => {
-            refusal_of_key(Status::resource_exhausted(text))
+            return refusal_of_key(ErrorReason::NoRoomForKey.error(text));
         }
-        Rejection::UnknownCommand => Status::internal(text),
-        Rejection::NotFailed { .. }
-        | Rejection::HubFrozen
-        | Rejection::Ended { .. }
-        | Rejection::Terminating { .. }
-        | Rejection::KeyReused { .. }
-        | Rejection::NotEnded { .. }
-        | Rejection::LocksLost { .. }
-        | Rejection::InstanceChanged { .. }
-        | Rejection::TooManyLimits
-        | Rejection::ScheduleChanged { .. }
+        Rejection::UnknownCommand => ErrorReason::Internal,
+        Rejection::NotFailed { .. } | Rejection::LocksLost { .. } => ErrorReason::RepairRefused,
+        Rejection::HubFrozen => ErrorReason::HubFrozen,
+        Rejection::Ended { .. } => ErrorReason::InstanceEnded,
+        Rejection::Terminating { .. } => ErrorReason::InstanceTerminating,
+        Rejection::KeyReused { .. } => ErrorReason::KeyReused,
+        Rejection::NotEnded { .. } => ErrorReason::InstanceNotEnded,
+        Rejection::InstanceChanged { .. } | Rejection::ScheduleChanged { .. } => {
+            ErrorReason::ChangedMeanwhile
+        }
+        Rejection::TooManyLimits
         | Rejection::TooManyRuns { .. }
-        | Rejection::StalePermitOwner
-        | Rejection::TooManyJobs { .. } => Status::failed_precondition(text),
-        // Only results from workers cause these rejections. No caller receives this status, because the server answers
-        // a stale result with OK (R3.55).
-        Rejection::StaleTurn | Rejection::StaleBatch | Rejection::TaskNotOpen => {
-            Status::failed_precondition(text)
-        }
-    }
+        | Rejection::TooManyJobs { .. } => ErrorReason::LimitReached,
+        // No worker receives these errors, because the server answers a stale result with OK (R3.55).
+        Rejection::StaleTurn
+        | Rejection::StaleBatch
+        | Rejection::TaskNotOpen
+        | Rejection::StalePermitOwner => ErrorReason::WrongState,
+    };
+    reason.error(text)
 }
 
 /// Marks an error that only the idempotency key of a request has caused (R10.9).
@@ -62,12 +60,12 @@ pub(crate) fn from_cluster_error(error: Error) -> Status {
     match error {
         // Clients repeat a call after `UNAVAILABLE`, so this code is allowed only if nothing was committed (R1.32,
         // R1.33).
-        Error::NotLeader { .. } | Error::Stopping => Status::unavailable(text),
+        Error::NotLeader { .. } | Error::Stopping => ErrorReason::Unavailable.error(text),
         // The command may have been committed. `UNKNOWN` prevents clients from repeating the call automatically.
-        Error::Unavailable(_) => Status::unknown(text),
-        Error::TooLarge { .. } => Status::resource_exhausted(text),
+        Error::Unavailable(_) => ErrorReason::OutcomeUnknown.error(text),
+        Error::TooLarge { .. } => ErrorReason::MessageTooLarge.error(text),
         Error::Refused(refusal) => {
-            let mut status = Status::resource_exhausted(text);
+            let mut status = ErrorReason::NodeOverloaded.error(text);
             let retry = refusal.retry.as_millis().try_into().unwrap_or(u64::MAX);
             status.metadata_mut().insert(PUSHBACK, MetadataValue::from(retry));
             status

@@ -122,7 +122,7 @@ impl Api {
         if is_entity(&request.instance_id) {
             return Ok(no_instance());
         }
-        let limit = self.0.settings.send_bytes as u64;
+        let limit = self.send_limit(reservation) as u64;
         let at = InstanceKey::new(hub, request.instance_id);
         let query = GetState { at, payloads: request.get_inputs_and_outputs, limit };
         match self.wait_for_state(&query, condition, UNKNOWN_WAIT, reservation).await? {

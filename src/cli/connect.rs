@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use durahub_cluster::admin::AdminClient;
+use durahub_proto::ErrorReason;
 use durahub_proto::wire::task_hub_sidecar_service_client::TaskHubSidecarServiceClient;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::service::Interceptor;
@@ -106,13 +107,16 @@ impl<C: clap::Subcommand + ChangesData> InHub<C> {
             return Ok(());
         };
         // The server cannot name a similar task hub, because the caller may have no role in it.
-        if error.to_string().starts_with("Task hub not found")
+        if error
+            .downcast_ref()
+            .is_some_and(|it: &Failure| it.error_reason == Some(ErrorReason::HubNotFound))
             && let Some(similar) = hub::similar_name(&self.server, &task_hub).await
         {
             return Err(Failure::new(
                 Reason::NotFound,
                 format!("Task hub not found: {task_hub}. Did you mean {similar}?"),
             )
+            .because(ErrorReason::HubNotFound)
             .into());
         }
         Err(error)

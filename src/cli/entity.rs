@@ -2,7 +2,7 @@
 
 use clap::Subcommand;
 use durahub_proto::own::entity_service_client::EntityServiceClient;
-use durahub_proto::{own, wire};
+use durahub_proto::{ErrorReason, own, wire};
 use prost_types::Timestamp;
 use serde_json::{Value, json};
 
@@ -129,6 +129,7 @@ async fn get(server: &ServerArgs, hub: &str, id: &str) -> anyhow::Result<()> {
             Reason::NotFound,
             format!("there is no entity {}", output::escape_controls(id)),
         )
+        .because(ErrorReason::EntityNotFound)
     })?;
     // Other servers of the Durable Task protocol do not have this call.
     let mut own = EntityServiceClient::new(server.connect(Some(hub)).await?);

@@ -5,6 +5,7 @@
 
 use std::fmt;
 
+use durahub_proto::ErrorReason;
 use tonic::{Code, Status};
 
 use crate::input::controls::escape_controls;
@@ -50,12 +51,26 @@ pub(super) enum Reason {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Failure {
     pub(super) reason: Reason,
+    /// The reason in the JSON of the error.
+    pub(super) error_reason: Option<ErrorReason>,
     message: String,
 }
 
 impl Failure {
     pub(super) fn new(reason: Reason, message: impl Into<String>) -> Failure {
-        Failure { reason, message: message.into() }
+        let error_reason = match reason {
+            Reason::NotFound => Some(ErrorReason::NotFound),
+            Reason::Refused | Reason::Unchanged => Some(ErrorReason::WrongState),
+            Reason::Unreachable => Some(ErrorReason::Unavailable),
+            Reason::Denied => Some(ErrorReason::PermissionDenied),
+            Reason::Other | Reason::Usage | Reason::NotCompleted | Reason::TimedOut => None,
+        };
+        Failure { reason, error_reason, message: message.into() }
+    }
+
+    /// Replaces the general reason of the exit code.
+    pub(super) fn because(self, error_reason: impl Into<Option<ErrorReason>>) -> Failure {
+        Failure { error_reason: error_reason.into(), ..self }
     }
 
     /// Fails, unless `--idempotent` accepts the state that the command has found. The message is then only a note.
@@ -98,8 +113,18 @@ impl From<Status> for Failure {
         // If the connection breaks, the message of the gRPC status is very general. Its source errors contain the real
         // cause.
         add_causes(&mut message, &status);
-        Failure::new(reason, message)
+        Failure::new(reason, message).because(error_reason(&status))
     }
+}
+
+/// Returns the reason of an error. Older servers state none, so their texts decide.
+pub(super) fn error_reason(status: &Status) -> Option<ErrorReason> {
+    ErrorReason::stated_in(status).or_else(|| match status.message() {
+        text if text.starts_with("Task hub not found") => Some(ErrorReason::HubNotFound),
+        text if text.starts_with("schedule not found") => Some(ErrorReason::ScheduleNotFound),
+        text if text.starts_with("nothing has changed") => Some(ErrorReason::InstanceEnded),
+        _ => None,
+    })
 }
 
 /// Appends the causes of an error to its message. Causes that the message already contains are omitted.
@@ -138,6 +163,14 @@ mod tests {
     }
 
     #[test]
+    fn only_the_text_of_an_older_server_decides_the_reason() {
+        let text = "Task hub not found: a";
+        assert_eq!(error_reason(&Status::not_found(text)), Some(ErrorReason::HubNotFound));
+        let stated = ErrorReason::InstanceNotFound;
+        assert_eq!(error_reason(&stated.error(text)), Some(stated));
+    }
+
+    #[test]
     fn grpc_status_determines_exit_code() {
         for (code, reason) in [
             (Code::NotFound, Reason::NotFound),
@@ -147,7 +180,8 @@ mod tests {
             (Code::Unauthenticated, Reason::Denied),
             (Code::Internal, Reason::Other),
         ] {
-            assert_eq!(Failure::from(Status::new(code, "x")), Failure::new(reason, "x"));
+            let expected = Failure::new(reason, "x").because(None);
+            assert_eq!(Failure::from(Status::new(code, "x")), expected);
         }
         assert!(!Failure::from(Status::new(Code::Internal, "")).to_string().is_empty());
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{Arg, ArgMatches, Args, FromArgMatches, Subcommand};
 use durahub_proto::own::task_hub_service_client::TaskHubServiceClient;
-use durahub_proto::{own, wire};
+use durahub_proto::{ErrorReason, own, wire};
 use serde_json::{Value, json};
 
 use super::connect::{Output, ServerArgs};
@@ -295,7 +295,10 @@ fn parse_retention(text: &str) -> Result<own::KeepFor, &'static str> {
 
 async fn find(server: &ServerArgs, name: &str) -> anyhow::Result<own::TaskHub> {
     let hub = list_hubs(server).await?.into_iter().find(|hub| hub.name == name);
-    Ok(hub.ok_or_else(|| Failure::new(Reason::NotFound, format!("there is no task hub {name}")))?)
+    Ok(hub.ok_or_else(|| {
+        Failure::new(Reason::NotFound, format!("there is no task hub {name}"))
+            .because(ErrorReason::HubNotFound)
+    })?)
 }
 
 async fn list_hubs(server: &ServerArgs) -> anyhow::Result<Vec<own::TaskHub>> {

@@ -1,6 +1,7 @@
 //! Reads and prints the answers that contain the JSON of the REST API. They have the types of `api::model`.
 
 use anyhow::Context as _;
+use durahub_proto::ErrorReason;
 use durahub_proto::own::JsonResponse;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -23,7 +24,8 @@ pub(super) fn text_of(answer: Result<Response<JsonResponse>, Status>) -> Result<
         Err(status) if status.code() == Code::Unimplemented => Err(Failure::new(
             Reason::Refused,
             "the server has an older version without this call; update it",
-        )),
+        )
+        .because(ErrorReason::NotSupported)),
         Err(status) => Err(status.into()),
     }
 }

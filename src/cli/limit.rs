@@ -4,6 +4,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use clap::{ArgGroup, Args};
+use durahub_proto::ErrorReason;
 use durahub_proto::own::task_hub_service_client::TaskHubServiceClient;
 use durahub_proto::own::{self, WorkKind};
 use serde_json::json;
@@ -152,7 +153,9 @@ pub(super) async fn run(server: &ServerArgs, args: LimitArgs) -> anyhow::Result<
             && !stored.any(|it| it.has_same_target(&limit) && it.lease().is_some())
         {
             let text = "this server is too old for --lease and has ignored it; upgrade the server";
-            return Err(Failure::new(Reason::Refused, text).into());
+            return Err(Failure::new(Reason::Refused, text)
+                .because(ErrorReason::NotSupported)
+                .into());
         }
     }
     let limits = answer.into_inner().limits;

@@ -215,9 +215,21 @@ pub fn main() -> ExitCode {
             let lines: Vec<_> =
                 format!("error: {error:#}").lines().map(output::escape_controls).collect();
             logs::print_error(&(lines.join("\n") + "\n"));
+            let reason = error.downcast_ref::<failure::Failure>().and_then(|it| it.error_reason);
+            if let Some(reason) = reason.filter(|_| has_json_output(&matches)) {
+                // Scripts take any text on standard output for a result.
+                let json =
+                    serde_json::json!({ "message": format!("{error:#}"), "reason": reason.name() });
+                logs::print_error(&format!("{json}\n"));
+            }
             exit_code(&error)
         }
     }
+}
+
+fn has_json_output(matches: &clap::ArgMatches) -> bool {
+    matches!(matches.try_get_one("output"), Ok(Some(connect::Output::Json)))
+        || matches.subcommand().is_some_and(|(_, inner)| has_json_output(inner))
 }
 
 fn exit_code(error: &anyhow::Error) -> ExitCode {

@@ -68,6 +68,7 @@ pub(crate) async fn run_deadlines(dispatcher: Arc<Dispatcher>) {
                 );
             }
             end_unread_streams(&dispatcher, hub);
+            dispatcher.check_restored_leases(hub);
             for (key, lease) in lost {
                 tokio::spawn(record_lost_delivery(
                     dispatcher.clone(),

@@ -165,6 +165,12 @@ impl LeaseTransfer {
         mut open: Vec<OpenItem>,
     ) -> Vec<OpenItem> {
         let Dispatcher { queues, partitions, clock, .. } = &*self.dispatcher;
+        self.wait_for_lists(&open);
+        // All batches of an entity have the same key, so a committed one must not replace the running one.
+        let is_no_old_batch = |lease: &TransferredLease| {
+            !matches!(lease.work, LeasedWork::Entity(_))
+                || partition.read_stale(|rows| is_current(&EngineView(rows), &lease.work))
+        };
         let mut leases: HashMap<(HubId, WorkKey), TransferredLease> = HashMap::default();
         for hub in queues.hub_ids() {
             let is_affected = partitions.instance_filter(partition, hub);
@@ -172,12 +178,17 @@ impl LeaseTransfer {
                 tables.release_retained_credit(|_, instance| is_affected(instance));
                 tables.listed_leases(clock.now())
             });
-            let own = listed.into_iter().filter(|lease| lease.work.hub() == hub);
+            let own =
+                listed.into_iter().filter(|lease| lease.work.hub() == hub).filter(is_no_old_batch);
             leases.extend(own.map(|lease| ((hub, lease.work.key()), lease)));
         }
         let streams = queues.stream_registry.lock().by_global_id();
         let received = received.into_iter().filter_map(|lease| decode_lease(lease, &streams));
-        leases.extend(received.map(|lease| ((lease.work.hub(), lease.work.key()), lease)));
+        leases.extend(
+            received
+                .filter(is_no_old_batch)
+                .map(|lease| ((lease.work.hub(), lease.work.key()), lease)),
+        );
         if leases.is_empty() {
             return open;
         }
@@ -203,6 +214,34 @@ impl LeaseTransfer {
         // at once.
         changed_hubs.into_iter().for_each(|hub| self.dispatcher.dispatch_ready(hub));
         open
+    }
+
+    /// Begins the wait for the lists of workers in the task hubs with work from before the start of this node.
+    fn wait_for_lists(&self, open: &[OpenItem]) {
+        let Dispatcher { queues, clock, .. } = &*self.dispatcher;
+        let older = open.iter().filter(|it| it.since < queues.node_start);
+        let hubs: BTreeSet<_> =
+            older.filter_map(|it| Some(work_key(it.effect.clone())?.0)).collect();
+        for hub in hubs {
+            queues.with_hub(hub, |queue| queue.wait_for_lists(queues.node_start, clock.now()));
+        }
+    }
+}
+
+impl Dispatcher {
+    /// Ends the restored leases whose results were committed after their workers made the lists. An old batch would
+    /// otherwise block the next operations of its entity.
+    pub(super) fn check_restored_leases(&self, hub: HubId) {
+        for (id, work) in self.queues.with_hub(hub, |it| std::mem::take(&mut it.restored_leases)) {
+            let key = work.key();
+            let partition = self.partitions.of(hub, key.instance());
+            let is_open = partition.try_read_stale(|rows| is_current(&EngineView(rows), &work));
+            if is_open != Some(true) || work.hub() != hub {
+                let now = self.clock.now();
+                self.queues
+                    .with_hub(hub, |it| it.end_unclaimed_lease(&key, id, LeaseEnd::Retry, now));
+            }
+        }
     }
 }
 

@@ -153,7 +153,7 @@ impl Dispatch {
         } = settings;
         let watchers = InstanceWatchers::default();
         let metrics = Arc::new(HubMetrics::default());
-        let queues = Arc::new(WorkQueues::new(leases, clock.entropy()));
+        let queues = Arc::new(WorkQueues::new(leases, clock.entropy(), clock.now()));
         let dispatcher = Arc::new(Dispatcher {
             item_bytes,
             stream_history_above,

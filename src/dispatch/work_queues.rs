@@ -17,6 +17,8 @@ pub(crate) struct WorkQueues {
     /// Random id that the node chooses at each start. It is part of every completion token, because lease ids are
     /// unique only within one run.
     run: u64,
+    /// When the node started, in nanoseconds since the Unix epoch.
+    pub(super) node_start: i64,
     next_id: AtomicU64,
     hubs: Mutex<HashMap<HubId, HubQueue>>,
     /// The worker streams, and the connection to each worker. If a function needs this lock and the lock of the queues,
@@ -31,10 +33,11 @@ pub(crate) struct WorkQueues {
 }
 
 impl WorkQueues {
-    pub(crate) fn new(lease_times: LeaseTimes, run: u64) -> WorkQueues {
+    pub(crate) fn new(lease_times: LeaseTimes, run: u64, node_start: i64) -> WorkQueues {
         WorkQueues {
             lease_times,
             run,
+            node_start,
             next_id: AtomicU64::new(1),
             hubs: Mutex::default(),
             stream_registry: Mutex::new(StreamRegistry::new(run)),

@@ -29,7 +29,7 @@ mod work_items;
 
 use std::time::Duration;
 
-use durahub_proto::{KEY_HEADER, KEY_SECONDS_HEADER};
+use durahub_proto::{CALL_KEY_HEADER, KEY_HEADER, KEY_SECONDS_HEADER, RECEIVE_BYTES_HEADER};
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
@@ -38,6 +38,7 @@ use crate::api::Api;
 use crate::api::keyed_requests::IdempotencyKey;
 use crate::auth::DEFAULT_HUB;
 use crate::engine::HubId;
+use crate::engine::command::RequestKey;
 
 pub(crate) use operators::{ChangePolicy, OperatorRequests};
 pub(crate) use server::{CallGuards, serve};
@@ -72,13 +73,33 @@ async fn open_call<T>(
     request: Request<T>,
 ) -> Result<(HubId, T, RequestReservation), Status> {
     let hub = resolve_hub(api, request.metadata()).await?;
-    let reservation = RequestReservation::of(request.extensions());
+    let mut reservation = RequestReservation::of(request.extensions());
+    if let Some(bytes) = request.metadata().get(RECEIVE_BYTES_HEADER) {
+        let invalid =
+            || Status::invalid_argument(format!("{RECEIVE_BYTES_HEADER}: write a number of bytes"));
+        reservation.receive_bytes =
+            bytes.to_str().ok().and_then(|it| it.parse().ok()).ok_or_else(invalid)?;
+    }
     Ok((hub, request.into_inner(), reservation))
+}
+
+/// Returns the key of a change (R10.10). `kind` tells apart the methods whose requests have the same encoding.
+fn call_key(
+    api: &Api,
+    kind: &str,
+    request: &Request<impl prost::Message>,
+) -> Result<Option<RequestKey>, Status> {
+    let key = key_in(request.metadata(), CALL_KEY_HEADER)?;
+    Ok(key.and_then(|key| api.call_key(key, kind, request.get_ref())))
 }
 
 /// Returns the idempotency key in the headers of a call (R10.9).
 fn idempotency_key(headers: &MetadataMap) -> Result<Option<IdempotencyKey>, Status> {
-    let Some(key) = headers.get(KEY_HEADER) else { return Ok(None) };
+    key_in(headers, KEY_HEADER)
+}
+
+fn key_in(headers: &MetadataMap, name: &str) -> Result<Option<IdempotencyKey>, Status> {
+    let Some(key) = headers.get(name) else { return Ok(None) };
     let mut key = IdempotencyKey::new(key.as_bytes())?;
     if let Some(seconds) = headers.get(KEY_SECONDS_HEADER) {
         let seconds = seconds.to_str().ok().and_then(|it| it.parse().ok());

@@ -12,6 +12,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use durahub_proto::ErrorReason;
 use durahub_proto::scaler::external_scaler_server::ExternalScaler;
 use durahub_proto::scaler::{
     GetMetricSpecResponse, GetMetricsRequest, GetMetricsResponse, IsActiveResponse, MetricSpec,
@@ -115,7 +116,8 @@ impl ScalerService {
         // The lookup changes nothing, so KEDA may repeat the call after any error. Therefore the error gets the code
         // `UNAVAILABLE`.
         let hub = hub.map_err(|error| Status::unavailable(error.message()))?.ok_or_else(|| {
-            Status::not_found(format!("{TASK_HUB}: the task hub {name:?} does not exist"))
+            ErrorReason::HubNotFound
+                .error(format!("{TASK_HUB}: the task hub {name:?} does not exist"))
         })?;
         Ok((hub, trigger))
     }
@@ -150,7 +152,7 @@ impl ExternalScaler for ScalerService {
                     tokio::select! {
                         () = api.wait_until_closing() => return Err(stopping_status()),
                         () = api.hub_deleted(hub) => {
-                            return Err(Status::not_found(format!("{TASK_HUB}: the task hub was deleted")));
+                            return Err(ErrorReason::HubNotFound.error(format!("{TASK_HUB}: the task hub was deleted")));
                         }
                         // The stream reports its first value without a delay.
                         () = tokio::time::sleep(previous.map_or(Duration::ZERO, |_| ACTIVITY_CHECK_INTERVAL)) => {}

@@ -1,8 +1,8 @@
 //! `TaskHubSidecarService`, the gRPC service of the SDKs. Each method finds the task hub of the call and calls a method
 //! of [`Api`].
 
-use durahub_proto::wire;
 use durahub_proto::wire::task_hub_sidecar_service_server::TaskHubSidecarService;
+use durahub_proto::{ErrorReason, wire};
 use futures::StreamExt as _;
 use futures::stream::Empty;
 use tonic::metadata::MetadataMap;
@@ -10,7 +10,9 @@ use tonic::{Request, Response, Status};
 
 use super::completions::turn_habits;
 use super::encoded_streams::Messages;
-use super::{RpcResult, empty_response, hub_name, idempotency_key, open_call, resolve_hub};
+use super::{
+    RpcResult, call_key, empty_response, hub_name, idempotency_key, open_call, resolve_hub,
+};
 use crate::api::{Api, WaitCondition, WorkKind, call_spans};
 use crate::auth::AuditSubject;
 
@@ -44,9 +46,8 @@ async fn wait_for_instance(
     let instance = is_dotnet.then(|| request.instance_id.clone());
     let response = api.wait(hub, request, condition, &reservation).await?;
     match instance.filter(|_| !response.get_ref().exists) {
-        Some(instance) => {
-            Err(Status::not_found(format!("orchestration instance not found: {instance}")))
-        }
+        Some(instance) => Err(ErrorReason::InstanceNotFound
+            .error(format!("orchestration instance not found: {instance}"))),
         None => Ok(response),
     }
 }
@@ -79,8 +80,9 @@ impl TaskHubSidecarService for SidecarService {
     ) -> RpcResult<wire::CreateInstanceResponse> {
         let subject = audit_subject(&request, |request| &request.instance_id);
         let hub = resolve_hub(&self.0, request.metadata()).await?;
+        let key = call_key(&self.0, "start", &request)?;
         let span = self.0.start_span(hub, request.get_ref(), trace_header(request.metadata()));
-        let response = self.0.start(hub, request.into_inner()).await;
+        let response = self.0.start(hub, request.into_inner(), key).await;
         call_spans::end(span, &response, |response| Some(&response.instance_id));
         let response = response?;
         subject.set_instance(&response.instance_id);
@@ -127,7 +129,8 @@ impl TaskHubSidecarService for SidecarService {
     ) -> RpcResult<wire::TerminateResponse> {
         audit_subject(&request, |request| &request.instance_id);
         let hub = resolve_hub(&self.0, request.metadata()).await?;
-        self.0.terminate(hub, request.into_inner()).await.map(empty_response)
+        let key = call_key(&self.0, "terminate", &request)?;
+        self.0.terminate(hub, request.into_inner(), key).await.map(empty_response)
     }
 
     async fn suspend_instance(
@@ -136,7 +139,8 @@ impl TaskHubSidecarService for SidecarService {
     ) -> RpcResult<wire::SuspendResponse> {
         audit_subject(&request, |request| &request.instance_id);
         let hub = resolve_hub(&self.0, request.metadata()).await?;
-        self.0.suspend(hub, request.into_inner()).await.map(empty_response)
+        let key = call_key(&self.0, "suspend", &request)?;
+        self.0.suspend(hub, request.into_inner(), key).await.map(empty_response)
     }
 
     async fn resume_instance(
@@ -145,7 +149,8 @@ impl TaskHubSidecarService for SidecarService {
     ) -> RpcResult<wire::ResumeResponse> {
         audit_subject(&request, |request| &request.instance_id);
         let hub = resolve_hub(&self.0, request.metadata()).await?;
-        self.0.resume(hub, request.into_inner()).await.map(empty_response)
+        let key = call_key(&self.0, "resume", &request)?;
+        self.0.resume(hub, request.into_inner(), key).await.map(empty_response)
     }
 
     type StreamInstanceHistoryStream = Empty<Result<wire::HistoryChunk, Status>>;
@@ -269,7 +274,8 @@ impl TaskHubSidecarService for SidecarService {
             _ => "",
         });
         let hub = resolve_hub(&self.0, request.metadata()).await?;
-        self.0.purge(hub, request.into_inner()).await.map(Response::new)
+        let key = call_key(&self.0, "purge", &request)?;
+        self.0.purge(hub, request.into_inner(), key).await.map(Response::new)
     }
 
     async fn create_task_hub(
@@ -293,8 +299,9 @@ impl TaskHubSidecarService for SidecarService {
         request: Request<wire::SignalEntityRequest>,
     ) -> RpcResult<wire::SignalEntityResponse> {
         let hub = resolve_hub(&self.0, request.metadata()).await?;
+        let key = call_key(&self.0, "signal", &request)?;
         let span = self.0.signal_span(hub, request.get_ref(), trace_header(request.metadata()));
-        let response = self.0.signal_entity(hub, request.into_inner()).await;
+        let response = self.0.signal_entity(hub, request.into_inner(), key).await;
         call_spans::end(span, &response, |_| None);
         response.map(empty_response)
     }

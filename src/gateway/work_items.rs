@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use durahub_proto::wire;
+use durahub_proto::{ErrorReason, wire};
 use futures::future::OptionFuture;
 use futures::stream::poll_fn;
 use futures::{StreamExt as _, TryStreamExt as _};
@@ -52,12 +52,10 @@ pub(super) async fn open(
     // Workers connect again after a delay if the stream ends with an error. If it ended with OK, some of them would
     // connect again without any delay (R1.40).
     let closing = move |NodeStopping| match &access {
-        Some(access) if *access.is_expired.borrow() => {
-            Status::unauthenticated("the token has expired; connect again with a new token")
-        }
-        _ => Status::unavailable(
-            "this server is shutting down, or the task hub was deleted; connect again",
-        ),
+        Some(access) if *access.is_expired.borrow() => ErrorReason::Unauthenticated
+            .error("the token has expired; connect again with a new token"),
+        _ => ErrorReason::Unavailable
+            .error("this server is shutting down, or the task hub was deleted; connect again"),
     };
     Ok(Response::new(poll_fn(move |cx| stream.poll_item(cx).map(Some)).map_err(closing).boxed()))
 }

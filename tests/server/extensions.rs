@@ -212,6 +212,67 @@ async fn expect_lease_and_permit_after(outage: impl AsyncFnOnce(&mut TestServer,
     assert!(next.iter().any(|it| matches!(it, Some(wire::work_item::Request::ActivityRequest(_)))));
 }
 
+/// R10.5. The worker has made its list before it sent the result.
+#[tokio::test]
+async fn listed_batch_that_is_committed_does_not_block_its_entity() {
+    let mut server = TestServer::start().await;
+    let (client, mut first) = server.client_and_worker().await;
+    let signal = |note: &str| wire::SignalEntityRequest {
+        instance_id: "@a@1".into(),
+        note: note.into(),
+        ..Default::default()
+    };
+    let without_name = client.rpc().signal_entity(signal("")).await.unwrap_err();
+    assert_eq!(without_name.code(), Code::InvalidArgument);
+    expect_ok("signal", client.rpc().signal_entity(signal("first")).await);
+    let batch = first.next_entity().await;
+    let result =
+        wire::EntityBatchResult { results: vec![Default::default()], ..Default::default() };
+    first.complete_entity(&batch, result).await;
+    server.kill9();
+    server.restart().await;
+
+    let client = server.client();
+    expect_ok("signal", client.rpc().signal_entity(signal("second")).await);
+    let stream = wire::GetWorkItemsRequest {
+        stream_number: 2,
+        held_tokens: vec![batch.token],
+        renews_held_tokens: true,
+        ..Default::default()
+    };
+    assert_eq!(note_of(&connect(&client, stream).await.next_entity().await), "second");
+}
+
+/// R10.12, R10.13
+#[tokio::test]
+async fn purge_waits_for_a_termination_only_on_request() {
+    let server = TestServer::start().await;
+    let (client, mut worker) = server.client_and_worker().await;
+    let purge = async |waits_for_termination| {
+        let request = Some(wire::purge_instances_request::Request::InstanceId("o1".into()));
+        let request =
+            wire::PurgeInstancesRequest { request, waits_for_termination, ..Default::default() };
+        expect_ok("purge", client.rpc().purge_instances(request).await).deleted_instance_count
+    };
+    client.start("o1", "O", "").await;
+    let turn = worker.next_turn().await;
+    worker.complete_turn(&turn, Vec::new()).await;
+    let suspend = wire::SuspendRequest { instance_id: "o1".into(), reason: Some("audit".into()) };
+    expect_ok("suspend", client.rpc().suspend_instance(suspend).await);
+    assert_eq!(purge(true).await, 0);
+    let state = client.get("o1").await.unwrap();
+    assert_eq!((state.output, state.suspension_reason), (None, Some("audit".into())));
+
+    client.terminate("o1", "").await;
+    let turn = worker.next_turn().await;
+    assert_eq!(purge(false).await, 0);
+    let end_later = async {
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        worker.complete_turn(&turn, Vec::new()).await;
+    };
+    assert_eq!(tokio::join!(purge(true), end_later).0, 1);
+}
+
 /// R10.6
 #[tokio::test]
 async fn repeated_start_changes_nothing() {

@@ -27,6 +27,7 @@ mod program;
 mod public_interface;
 mod public_paths;
 mod reading;
+mod reasons;
 mod speculation;
 mod three_nodes;
 mod wire;

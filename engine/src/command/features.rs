@@ -108,4 +108,8 @@ features! {
     SearchIndex = 11;
     /// The filter for the custom status.
     CustomStatusFilter = 11;
+    /// The command `Keyed`.
+    KeyedChanges = 11;
+    /// The field `CompleteTurn::next_custom_status`.
+    NextCustomStatus = 11;
 }

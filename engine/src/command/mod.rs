@@ -28,6 +28,8 @@ pub use permits::{PermitRequest, SetLimit, UpdatePermits};
 pub use repairs::{
     ControlStep, HoldTurn, Repair, RepairOptions, Revision, StepControl, StepResult,
 };
+#[doc(hidden)]
+pub use requests::Keyed;
 pub use requests::{CallEntity, RequestKey, SendEvent};
 pub use schedules::{AddRuns, AdvanceSchedule, DeleteSchedule, PauseSchedule, PutSchedule};
 
@@ -53,7 +55,7 @@ struct Envelope {
     version: u32,
     #[prost(
         oneof = "Command",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 27, 28, 40, 41, 42, 43, 70, 80, 81, 82, 83, 90, 91, 100, 101, 102, 103, 104, 110, 111, 112, 113, 120, 121, 130"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 27, 28, 40, 41, 42, 43, 70, 80, 81, 82, 83, 90, 91, 100, 101, 102, 103, 104, 110, 111, 112, 113, 120, 121, 122, 130"
     )]
     command: Option<Command>,
     /// Instance limits for this command. Unset means [`InstanceSizes::DEFAULT`].
@@ -205,6 +207,10 @@ pub enum Command {
     /// Sends an operation to an entity, and stores its answer for a client.
     #[prost(message, tag = "121")]
     CallEntity(CallEntity),
+    /// Applies another command once.
+    #[doc(hidden)]
+    #[prost(message, tag = "122")]
+    Keyed(Box<Keyed>),
     /// Adds a limited number of existing orchestrations to the search index.
     #[doc(hidden)]
     #[prost(message, tag = "130")]
@@ -291,6 +297,10 @@ pub struct CompleteTurn {
     /// The error for an id that is too long names the setting. Older replicas write a shorter text.
     #[prost(bool, tag = "15")]
     pub names_id_setting: bool,
+    /// If the turn continues as new, the next one has this custom status unless it sets its own (R10.11).
+    #[doc(hidden)]
+    #[prost(message, optional, tag = "16")]
+    pub next_custom_status: Option<Text>,
 }
 
 /// Fails an instance because its turn cannot be sent to a worker (R1.27).

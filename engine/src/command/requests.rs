@@ -1,7 +1,10 @@
-//! Commands of clients that count once: events with a key or a start, and calls of entities.
+//! Commands of clients that count once: events with a key or a start, calls of entities, and changes with a key.
 
 use bytes::Bytes;
 use durahub_proto::wire;
+
+use super::Command;
+use crate::state::InstanceKey;
 
 /// The idempotency key of a request, and the rules with which the engine stores it.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
@@ -58,4 +61,19 @@ pub struct CallEntity {
     /// Identifies the call.
     #[prost(message, required, tag = "5")]
     pub key: RequestKey,
+}
+
+/// Applies a change of one instance once, and gives each repetition the first reply (R10.10).
+#[doc(hidden)]
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Keyed {
+    /// The instance that owns the key.
+    #[prost(message, required, tag = "1")]
+    pub at: InstanceKey,
+    /// Without room for this key, the change is applied as if it had none.
+    #[prost(message, required, tag = "30")]
+    pub key: RequestKey,
+    /// A start, a termination, a suspension, a resumption, a purge or a signal.
+    #[prost(oneof = "Command", tags = "2, 8, 9, 10, 20, 40, 43")]
+    pub change: Option<Command>,
 }

@@ -53,6 +53,7 @@ impl TurnCommit {
             start_id: old.start_id,
             first_generation,
             custom_status: old.custom_status,
+            next_custom_status: self.next_custom_status,
             span: old.span,
             parent_trace: old.parent_trace,
             suspension: old.suspension,

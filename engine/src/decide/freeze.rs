@@ -37,6 +37,7 @@ fn has_known_key(view: &dyn View, command: &Command) -> bool {
         Command::CallEntity(CallEntity { hub, instance, key, .. }) => {
             REQUEST_KEYS.contains(view, (hub, instance, &key.id))
         }
+        Command::Keyed(keyed) => REQUEST_KEYS.contains(view, (&keyed.at, &keyed.key.id)),
         _ => false,
     }
 }
@@ -63,6 +64,7 @@ fn changed_hub(command: &Command) -> Option<HubId> {
         Command::PauseSchedule(PauseSchedule { at, .. })
         | Command::DeleteSchedule(DeleteSchedule { at })
         | Command::AddRuns(AddRuns { at, .. }) => Some(at.hub),
+        Command::Keyed(keyed) => Some(keyed.at.hub),
         Command::CreateJob(command) => Some(command.job.spec.filter.hub),
         Command::AdvanceJob(AdvanceJob { spec, .. }) => Some(spec.filter.hub),
         // With a generation, the leader ends an orchestration whose termination was accepted earlier.

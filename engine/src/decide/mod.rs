@@ -97,5 +97,6 @@ pub(super) fn decide(plan: &mut Plan<'_>, command: Command) -> CommandResult {
         Command::IndexTerms(_) => terms::index_terms(plan),
         Command::SendEvent(command) => send_event::send_event(plan, command),
         Command::CallEntity(command) => call_entity::call_entity(plan, command),
+        Command::Keyed(command) => request_keys::apply_once(plan, *command),
     }
 }

@@ -3,8 +3,8 @@
 //! Each task hub has one timer in a partition. It is due when the next key expires.
 
 use super::Plan;
-use crate::command::RequestKey;
-use crate::reply::Rejection;
+use crate::command::{Keyed, RequestKey};
+use crate::reply::{self, CommandResult, Rejection};
 use crate::sizes::InstanceSizes;
 use crate::state::tables::{EXPIRING_KEYS, KEY_USAGE, REQUEST_KEYS, TIMERS};
 use crate::state::{ActionKey, FORMAT, InstanceKey, KeyRecord, TimerKind, TimerRecord};
@@ -68,6 +68,22 @@ impl Plan<'_> {
             None => {}
         }
         self.store_timer(item, timer);
+    }
+}
+
+pub(super) fn apply_once(plan: &mut Plan<'_>, command: Keyed) -> CommandResult {
+    let Keyed { at, key, change } = command;
+    let change = change.ok_or(Rejection::UnknownCommand)?;
+    match plan.earlier_request(&at, &key) {
+        Ok(Some(earlier)) => reply::decode(earlier.reply).ok_or(Rejection::UnknownCommand)?,
+        Ok(None) => {
+            let result = Ok(super::decide(plan, change)?);
+            let record = KeyRecord { reply: reply::encode(&result), ..key.record() };
+            plan.store_answer(&at, key.id, record);
+            result
+        }
+        Err(Rejection::TooManyKeys | Rejection::KeysTooLarge) => super::decide(plan, change),
+        Err(rejection) => Err(rejection),
     }
 }
 

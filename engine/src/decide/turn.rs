@@ -6,6 +6,7 @@
 //! the events of the actions, and `executionCompleted` if the orchestration ends.
 
 use bytes::Bytes;
+use durahub_proto::Text;
 use durahub_proto::wire::history_event::EventType;
 use durahub_proto::wire::orchestrator_action::OrchestratorActionType as Action;
 use durahub_proto::wire::{self, OrchestrationStatus};
@@ -36,7 +37,9 @@ pub(crate) fn complete_turn(plan: &mut Plan<'_>, command: CompleteTurn) -> Comma
     turn.id_limit = IdLimit { length: command.id_length, names_setting: command.names_id_setting };
     turn.merges_history = command.merges_history;
     turn.inherits_tags = command.inherits_tags;
-    turn.record.custom_status = command.custom_status.filter(|text| !text.is_empty());
+    turn.next_custom_status = command.next_custom_status;
+    let inherited = turn.record.next_custom_status.take();
+    turn.record.custom_status = command.custom_status.or(inherited).filter(|text| !text.is_empty());
     // If the worker returns no tracing span, the instance record keeps the previous one (R6.6).
     if let Some(span) =
         command.span.filter(|span| span.span_id.as_ref().is_some_and(|id| !id.is_empty()))
@@ -95,6 +98,7 @@ pub(super) struct TurnCommit {
     pub(super) id_limit: IdLimit,
     merges_history: bool,
     pub(super) inherits_tags: bool,
+    pub(super) next_custom_status: Option<Text>,
     pub(super) now: i64,
 }
 

@@ -57,6 +57,11 @@ pub(super) fn state_of(
     if payloads {
         state.input = input(view, at, &record);
         state.custom_status = record.custom_status.clone();
+        if let Some(suspension) = record.suspension.as_ref().filter(|_| !record.is_terminal())
+            && let Some(EventType::ExecutionSuspended(event)) = event_type(&suspension.event)
+        {
+            state.suspension_reason = event.input;
+        }
         if record.is_terminal()
             && let Some(completed) = completion(view, at, &record)
         {

@@ -140,6 +140,10 @@ pub struct InstanceRecord {
     /// The execution id of the start request, if the client has chosen one. It identifies a repeated request (R10.6).
     #[prost(string, optional, tag = "86")]
     pub start_id: Option<String>,
+    /// The custom status after the first turn of this generation, unless this turn sets one (R10.11).
+    #[doc(hidden)]
+    #[prost(message, optional, tag = "94")]
+    pub next_custom_status: Option<Text>,
     /// Number of the events that an ended orchestration keeps for a repair.
     #[prost(uint32, tag = "87")]
     pub kept_events: u32,

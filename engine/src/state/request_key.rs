@@ -33,6 +33,10 @@ pub struct KeyRecord {
     /// Set if the called operation has failed.
     #[prost(message, optional, tag = "7")]
     pub failure: Option<wire::TaskFailureDetails>,
+    /// The encoded reply of a `Keyed` command.
+    #[doc(hidden)]
+    #[prost(bytes = "bytes", tag = "8")]
+    pub reply: Bytes,
 }
 
 impl KeyRecord {

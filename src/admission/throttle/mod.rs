@@ -31,6 +31,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use durahub_proto::ErrorReason;
 use http_body_util::BodyExt as _;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -401,7 +402,7 @@ pub(crate) fn header_bytes(headers: &HeaderMap) -> usize {
 
 /// Returns the error for a refused call that the client should repeat after `retry_ms` milliseconds.
 fn retry_later(text: impl Into<String>, retry_ms: u64) -> Status {
-    let mut status = Status::resource_exhausted(text);
+    let mut status = ErrorReason::Throttled.error(text);
     status.metadata_mut().insert(PUSHBACK, MetadataValue::from(retry_ms));
     status
 }

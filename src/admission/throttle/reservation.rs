@@ -34,6 +34,8 @@ pub struct RequestReservation {
     unread: Option<Arc<Semaphore>>,
     /// Permits for response messages that have not been passed to the HTTP/2 layer yet.
     unsent: Unsent,
+    /// The size of the largest response that the client accepts. 0 if it has stated none (R10.3).
+    pub(crate) receive_bytes: usize,
 }
 
 type Unsent = Arc<Mutex<Vec<OwnedSemaphorePermit>>>;
@@ -51,7 +53,7 @@ impl RequestReservation {
         unread: Arc<Semaphore>,
     ) -> RequestReservation {
         let message = message.filter(|it| !it.is_empty()).map(|it| Arc::new(Mutex::new(Some(it))));
-        RequestReservation { message, unread: Some(unread), unsent: Arc::default() }
+        RequestReservation { message, unread: Some(unread), ..Default::default() }
     }
 
     /// Releases the permits of the message early. A handler calls it when it has dropped the message and begins to wait.

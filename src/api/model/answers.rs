@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use durahub_proto::ErrorReason;
 use futures::FutureExt as _;
 use serde::{Deserialize, Serialize};
 use tonic::{Code, Status};
@@ -51,7 +52,7 @@ pub(crate) struct SentEvent {
 }
 
 fn no_call(query: &GetRequestKey) -> Status {
-    Status::not_found(format!(
+    ErrorReason::CallNotFound.error(format!(
         "entity {} has no call {}; its answer may have expired (retention.idempotency_keys), or its task hub was deleted",
         excerpt(&query.at.instance),
         excerpt(&query.id)

@@ -1,7 +1,7 @@
 //! Entities, their queues and their locks.
 
 use durahub_proto::wire::history_event::EventType;
-use durahub_proto::{Text, own, wire};
+use durahub_proto::{ErrorReason, Text, own, wire};
 use futures::FutureExt as _;
 use prost::Message as _;
 use serde::{Deserialize, Serialize};
@@ -184,7 +184,7 @@ impl HubView {
 
     pub(crate) async fn entity(&self, id: &str) -> Result<EntityDetails, Status> {
         let missing = || {
-            Status::not_found(format!(
+            ErrorReason::EntityNotFound.error(format!(
                 "entity {} does not exist in task hub {}",
                 excerpt(id),
                 self.name

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use durahub_proto::own;
+use durahub_proto::{ErrorReason, own};
 use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
 use tonic::Status;
@@ -165,8 +165,9 @@ impl HubView {
     pub(crate) fn settings(&self) -> Result<TaskHub, Status> {
         let record =
             self.api.0.metadata.read_stale(|rows| read::hub(&EngineView(rows), &self.name));
-        let record = record
-            .ok_or_else(|| Status::not_found(format!("task hub {} was deleted", self.name)))?;
+        let record = record.ok_or_else(|| {
+            ErrorReason::HubNotFound.error(format!("task hub {} was deleted", self.name))
+        })?;
         Ok(hub_response(&self.name, &record, &self.api.0.settings.policy.get()).into())
     }
 

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use durahub_proto::Text;
 use durahub_proto::own::WaitingFor;
 use durahub_proto::wire::{self, OrchestrationStatus};
+use durahub_proto::{ErrorReason, Text};
 use futures::FutureExt as _;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -293,7 +293,7 @@ impl HubView {
     }
 
     pub(crate) fn no_instance(&self, id: &str) -> Status {
-        Status::not_found(format!(
+        ErrorReason::InstanceNotFound.error(format!(
             "instance {} does not exist in task hub {}",
             excerpt(id),
             self.name

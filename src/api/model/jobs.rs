@@ -1,6 +1,6 @@
 //! Jobs as callers see them: dry run, creation, progress, and changes of their state. `api::job_runner` executes them.
 
-use durahub_proto::Text;
+use durahub_proto::{ErrorReason, Text};
 use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
 use tonic::Status;
@@ -358,7 +358,7 @@ impl HubView {
         self.check_job(&request)?;
         let metadata = &self.api.0.metadata;
         if !metadata.supports(Feature::Jobs) {
-            return Err(Status::failed_precondition(
+            return Err(ErrorReason::UpgradePending.error(
                 "a node has an older version without jobs, or has not answered since this node started; \
                  update or start that node",
             ));
@@ -428,7 +428,8 @@ impl HubView {
     }
 
     fn no_job(&self, number: u32) -> Status {
-        Status::not_found(format!("job {number} does not exist in task hub {}", self.name))
+        ErrorReason::JobNotFound
+            .error(format!("job {number} does not exist in task hub {}", self.name))
     }
 
     async fn read_jobs(&self, number: Option<u32>) -> Result<Vec<Job>, Status> {

@@ -24,6 +24,7 @@ mod workers;
 use std::fmt;
 use std::hash::{BuildHasher as _, RandomState};
 
+use durahub_proto::ErrorReason;
 use prost_types::Timestamp;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use tokio::sync::Semaphore;
@@ -115,7 +116,8 @@ impl Default for SharedReads {
 impl Api {
     /// Opens a task hub for a caller. Never creates the task hub.
     pub(crate) async fn view(&self, name: &str, shows_payloads: bool) -> Result<HubView, Status> {
-        let missing = || Status::not_found(format!("task hub {} does not exist", excerpt(name)));
+        let missing =
+            || ErrorReason::HubNotFound.error(format!("task hub {} does not exist", excerpt(name)));
         let id = self.find_hub(name).await?.ok_or_else(missing)?;
         Ok(HubView { api: self.clone(), id, name: name.to_owned(), shows_payloads })
     }

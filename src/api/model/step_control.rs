@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use durahub_proto::{Text, own, wire};
+use durahub_proto::{ErrorReason, Text, own, wire};
 use serde::{Deserialize, Serialize};
 use tonic::Status;
 use utoipa::ToSchema;
@@ -152,7 +152,9 @@ impl HubView {
         let (result, run) = (result.map(Text::from), self.execution(id).await?);
         self.api.check_payload("result", result.as_ref())?;
         if execution_id.is_some_and(|it| it != run.execution_id) {
-            return Err(Status::failed_precondition(format!("{id} has begun another execution")));
+            return Err(
+                ErrorReason::ChangedMeanwhile.error(format!("{id} has begun another execution"))
+            );
         }
         let retried = self.next_attempts(&run).await?;
         let number = Self::find_step(&run, &retried, step, action)?.number;

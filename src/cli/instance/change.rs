@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::{Context as _, anyhow};
 use durahub_proto::own::instance_service_client::InstanceServiceClient;
 use durahub_proto::own::{self, Instance};
-use durahub_proto::{Text, wire};
+use durahub_proto::{ErrorReason, Text, wire};
 use serde_json::json;
 use tonic::{Code, Status};
 
@@ -41,7 +41,9 @@ impl Input {
                  (limits.max_payload_bytes); send less, or keep the data elsewhere and send a reference",
                 text.len()
             );
-            return Err(Failure::new(Reason::Refused, text).into());
+            return Err(Failure::new(Reason::Refused, text)
+                .because(ErrorReason::InvalidRequest)
+                .into());
         }
         payload::warning(&name, &text).inspect(|warning| output::note(warning));
         Ok(Some(text.into()))
@@ -126,7 +128,7 @@ async fn accept_existing(
         "instance {id} exists and has the status {status}; choose another --id, or add --replace {} to delete it first",
         status.to_lowercase()
     );
-    Err(Failure::new(Reason::Refused, text))
+    Err(Failure::new(Reason::Refused, text).because(ErrorReason::InstanceExists))
 }
 
 /// An older server, which cannot terminate these descendants, answers no.
@@ -207,12 +209,13 @@ impl Target {
         match effect_on(action, &read::get_state(&mut self.rpc, &self.id, false).await?) {
             None => Ok(true),
             Some(NoEffect { is_wanted_state: true, .. }) if self.is_idempotent => Ok(false),
-            Some(NoEffect { reason, .. }) => {
+            Some(NoEffect { reason, error_reason, .. }) => {
                 let id = output::escape_controls(&self.id);
                 Err(Failure::new(
                     Reason::Unchanged,
                     format!("nothing has changed: instance {id} {reason}"),
-                ))
+                )
+                .because(error_reason))
             }
         }
     }

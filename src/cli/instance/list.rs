@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::Args;
-use durahub_proto::own;
 use durahub_proto::own::instance_service_client::InstanceServiceClient;
+use durahub_proto::{ErrorReason, own};
 use serde_json::{Value, json};
 
 use super::read::Reconnect;
@@ -232,11 +232,15 @@ async fn read_list(
         if page.newest_filter_field < NEEDED_FILTER_FIELD && needs_new_server {
             let text = "the server has an older version: it ignores --parent and --idle-for, and it lists the oldest \
                         instances first; update the server, or use --oldest-first";
-            return Err(Failure::new(Reason::Refused, text).into());
+            return Err(Failure::new(Reason::Refused, text)
+                .because(ErrorReason::NotSupported)
+                .into());
         }
         if page.newest_filter_field < QUERY_FIELD && !args.words.is_empty() {
             let text = "the server has an older version, which ignores FILTER; update the server, or use the options";
-            return Err(Failure::new(Reason::Refused, text).into());
+            return Err(Failure::new(Reason::Refused, text)
+                .because(ErrorReason::NotSupported)
+                .into());
         }
         // The notes of an empty first page name near matches, which a later match makes wrong.
         if request.after.is_empty() || !page.instances.is_empty() {

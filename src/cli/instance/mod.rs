@@ -325,6 +325,7 @@ pub(super) async fn run(
                 Reason::NotFound,
                 format!("{failure}; for all matches of a filter, use `durahub job create`"),
             )
+            .because(failure.error_reason)
             .into(),
             _ => error,
         }

@@ -1,7 +1,7 @@
 //! `durahub instance purge`: deletes ended instances.
 
 use durahub_proto::own::instance_service_client::InstanceServiceClient;
-use durahub_proto::{own, wire};
+use durahub_proto::{ErrorReason, own, wire};
 use serde_json::json;
 use wire::purge_instances_request::Request as Selection;
 
@@ -70,9 +70,12 @@ pub(super) async fn run(
     let is_missing = problems.iter().all(|problem| problem.reason == Reason::NotFound);
     if !ids.is_empty() && count == 0 && !(server.idempotent && is_missing) {
         let reason = if is_missing { Reason::NotFound } else { Reason::Unchanged };
+        let first = problems.iter().find(|it| it.reason == reason);
         // `problems` never lists a missing entity, because the server does not say whether an entity existed.
         let texts = problems.iter().map(|problem| format!("; {problem}")).collect::<String>();
-        return Err(Failure::new(reason, format!("nothing was purged{texts}")).into());
+        return Err(Failure::new(reason, format!("nothing was purged{texts}"))
+            .because(first.map_or(Some(ErrorReason::EntityNotFound), |it| it.error_reason))
+            .into());
     }
     problems.iter().for_each(|problem| logs::print_error(&format!("not purged: {problem}\n")));
     match server.output {
@@ -101,6 +104,7 @@ async fn find_unpurgeable(rpc: &mut Rpc, ids: &[String]) -> Result<Vec<Failure>,
                     Reason::Unchanged,
                     format!("instance {} {}", output::escape_controls(id), it.reason),
                 )
+                .because(it.error_reason)
             })),
             Err(failure) if failure.reason == Reason::NotFound => problems.push(failure),
             Err(failure) => return Err(failure),

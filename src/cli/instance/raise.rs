@@ -2,7 +2,7 @@
 
 use clap::Args;
 use durahub_proto::own::instance_service_client::InstanceServiceClient;
-use durahub_proto::{own, wire};
+use durahub_proto::{ErrorReason, own, wire};
 use serde_json::json;
 
 use super::change::Target;
@@ -10,7 +10,7 @@ use super::{Input, StatusName};
 use crate::api::changes::{EventRequest, StartRequest};
 use crate::api::model::{Action, SentEvent};
 use crate::cli::connect::{Connection, Output};
-use crate::cli::failure::{Failure, Reason};
+use crate::cli::failure::{Failure, Reason, error_reason};
 use crate::cli::json;
 use crate::cli::values::{parse_json, parse_tag};
 
@@ -79,8 +79,15 @@ pub(super) async fn run(
     let request = own::SendEventRequest { instance_id, name, json, idempotency_key };
     let sent: SentEvent = match InstanceServiceClient::new(connection).send_event(request).await {
         // An ended instance has the same exit code as without a key.
-        Err(status) if status.message().starts_with("nothing has changed") => {
-            return Err(Failure::new(Reason::Unchanged, Failure::from(status).to_string()).into());
+        Err(status)
+            if matches!(
+                error_reason(&status),
+                Some(ErrorReason::InstanceEnded | ErrorReason::InstanceTerminating)
+            ) =>
+        {
+            let mut failure = Failure::from(status);
+            failure.reason = Reason::Unchanged;
+            return Err(failure.into());
         }
         answer => json::parse(answer)?,
     };

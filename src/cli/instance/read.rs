@@ -6,7 +6,7 @@ use durahub_proto::own::instance_service_client::InstanceServiceClient;
 use durahub_proto::own::{
     self, GetWaitingReasonsResponse as Notes, Instance, InstanceStatus, WaitingReason,
 };
-use durahub_proto::wire;
+use durahub_proto::{ErrorReason, wire};
 use serde_json::Value;
 use tokio::time::Instant;
 use tonic::{Code, Status};
@@ -110,6 +110,7 @@ fn existing_state(id: &str, response: wire::GetInstanceResponse) -> Result<Insta
             Reason::NotFound,
             format!("there is no instance {}", output::escape_controls(id)),
         )
+        .because(ErrorReason::InstanceNotFound)
     })
 }
 

@@ -2,7 +2,7 @@
 
 use clap::{Args, ValueEnum};
 use durahub_proto::own::instance_service_client::InstanceServiceClient;
-use durahub_proto::{own, wire};
+use durahub_proto::{ErrorReason, own, wire};
 use serde::Deserialize;
 use serde_json::json;
 
@@ -191,7 +191,9 @@ impl Repairs {
             && *options != own::RepairOptions::default()
         {
             let text = "this server is too old for --repeat-failed, --shift-timers and --drop-event; upgrade the server";
-            return Err(Failure::new(Reason::Refused, text).into());
+            return Err(Failure::new(Reason::Refused, text)
+                .because(ErrorReason::NotSupported)
+                .into());
         }
         json::decode(&preview)
     }
@@ -210,7 +212,11 @@ impl Repairs {
                 output::print(&format!("Warning: {}.\n", output::escape_controls(warning)))?;
             }
         }
-        if refusal.is_empty() { Ok(()) } else { Err(Failure::new(Reason::Refused, refusal).into()) }
+        if refusal.is_empty() {
+            Ok(())
+        } else {
+            Err(Failure::new(Reason::Refused, refusal).because(ErrorReason::RepairRefused).into())
+        }
     }
 
     pub(super) async fn rewind(mut self, mut rpc: Rpc, args: RewindArgs) -> anyhow::Result<()> {

@@ -4,6 +4,7 @@ mod settings;
 mod show;
 
 use clap::{Args, Subcommand};
+use durahub_proto::ErrorReason;
 use durahub_proto::own::schedule_service_client::ScheduleServiceClient;
 use durahub_proto::own::{self, Overlap};
 use serde_json::json;
@@ -11,7 +12,7 @@ use tonic::Code;
 
 use self::settings::{Settings, overlap_parser, to_nanos};
 use super::connect::{ChangesData, Output, ServerArgs};
-use super::failure::{Failure, Reason};
+use super::failure::{Failure, Reason, error_reason};
 use super::output;
 use super::values::Boundary;
 use crate::input::cron;
@@ -190,8 +191,7 @@ pub(super) async fn run(
         ScheduleCommand::Delete(Name { name }) => {
             if let Err(status) = rpc.delete_schedule(own::ScheduleName { name: name.clone() }).await
             {
-                let is_gone =
-                    status.code() == Code::NotFound && !status.message().starts_with("Task hub");
+                let is_gone = error_reason(&status) == Some(ErrorReason::ScheduleNotFound);
                 Failure::from(status).unless(server.idempotent && is_gone)?;
             }
             return match format {

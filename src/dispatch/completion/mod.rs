@@ -187,6 +187,11 @@ impl CompletionHandler {
             merges_history: partition.supports(Feature::MergedHistory),
             inherits_tags: partition.supports(Feature::InheritedTags),
             names_id_setting: partition.supports(Feature::IdSettingInErrors),
+            // A status above the limit fails only the turn that sets it.
+            next_custom_status: response.next_custom_status.filter(|it| {
+                partition.supports(Feature::NextCustomStatus)
+                    && it.len() <= policy.limits.custom_status_bytes
+            }),
         });
         self.commit(guard, command).await
     }

@@ -291,9 +291,9 @@ impl PermitKeeper {
         watched.extend(changed.drain(changed.len().saturating_sub(BATCH)..));
         watched.retain(|item| {
             let Some(permit) = permits.get_mut(item) else { return false };
-            // The worker of a lost activity can get its lease back (R10.5).
+            // The worker of a lost item can get its lease back (R10.5).
             if matches!(permit.state, PermitState::Lost(_))
-                && item.1.kind() == WorkKind::Activity
+                && item.1.kind() != WorkKind::Turn
                 && self.limiter.queues.with_hub(item.0, |it| it.attach_permit(&item.1, None))
             {
                 permit.state = PermitState::InUse;

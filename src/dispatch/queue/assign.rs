@@ -57,7 +57,7 @@ impl HubQueue {
         let mut checked = Vec::new();
         self.streams.with_credit(kind).find_map(|(stream, it)| {
             let last_refusal = refusals.range(..stream).next_back();
-            let filter = (Arc::as_ptr(&it.filter), it.format, last_refusal);
+            let filter = (Arc::as_ptr(&it.filter), it.format, last_refusal, it.waits_for_lists);
             if checked.contains(&filter) {
                 return None;
             }
@@ -177,7 +177,8 @@ impl HubQueue {
         let Some(lease) = lease_mut(&mut self.items, key, *id) else { return false };
         let mut ready_key = ReadyKey::clone(&lease.item.ready_key);
         need(&mut ready_key);
-        if !self.streams.all().any(|stream| stream.accepts(key.kind(), &ready_key)) {
+        let after_the_wait = ReadyKey { may_be_running: false, ..ready_key.clone() };
+        if !self.streams.all().any(|stream| stream.accepts(key.kind(), &after_the_wait)) {
             return false;
         }
         lease.item.ready_key = Arc::new(ready_key);

@@ -66,6 +66,7 @@ impl CompletionParts {
         for part in parts {
             whole.actions.extend(part.actions);
             whole.custom_status = part.custom_status;
+            whole.next_custom_status = part.next_custom_status;
             whole.orchestration_trace_context =
                 whole.orchestration_trace_context.or(part.orchestration_trace_context);
         }

@@ -51,7 +51,7 @@ impl HubQueue {
             self.streams.open(id, offer);
             self.doubt_older_streams(id, now);
             self.take_over_leases(now);
-            self.restore_held_activities(id, now);
+            self.restore_held_items(id, now);
         }
     }
 

@@ -6,10 +6,12 @@
 //! A gateway announces a stream again after it has lost its channel to this node, and the list is then outdated. So each
 //! stream of such a worker has a number, and a list applies only to the leases of streams with lower numbers.
 
+use std::cmp::Reverse;
 use std::time::Duration;
 
 use super::item::ItemState;
-use super::lease::Lease;
+use super::lease::{Afterwards, Lease};
+use super::stream::StreamState;
 use super::token::CompletionToken;
 use super::{
     HubQueue, LeaseId, LeasedWork, Phase, StreamEnd, StreamId, StreamOffer, TransferredLease,
@@ -27,6 +29,9 @@ pub(crate) struct HeldItems {
     pub(super) stream_number: u64,
     /// When the stream was opened, in nanoseconds since the Unix epoch.
     pub(super) received: i64,
+    /// Whether the worker opens a new stream after it has handed back a listed item. Otherwise a restored lease is in doubt,
+    /// because the item may have come back since the worker made its list.
+    pub(crate) is_renewed: bool,
     /// The `run` and the work of each token, by the item and the `lease` of the token.
     tokens: HashMap<(WorkKey, LeaseId), (u64, LeasedWork)>,
 }
@@ -38,7 +43,7 @@ impl HeldItems {
             let CompletionToken { run, lease, work, .. } = CompletionToken::from_text(text)?;
             work.map(|work| ((work.key(), lease), (run, work)))
         });
-        HeldItems { stream_number, received: 0, tokens: tokens.collect() }
+        HeldItems { stream_number, tokens: tokens.collect(), ..Default::default() }
     }
 }
 
@@ -71,21 +76,32 @@ impl HubQueue {
             .then(|| held.tokens.contains_key(&(key.clone(), id_in_token)))
     }
 
-    /// Leases the listed activities that wait for a worker to the stream `id`. Their leases have ended during a long outage,
+    /// Leases the listed items that wait for a worker to the stream `id`. Their leases have ended during a long outage,
     /// or with a restart, but the worker still runs them.
-    pub(super) fn restore_held_activities(&mut self, id: StreamId, now: i64) {
-        let tokens = self.streams.get(id).map(|it| it.held.tokens.clone()).unwrap_or_default();
+    pub(super) fn restore_held_items(&mut self, id: StreamId, now: i64) {
+        let held = self.streams.get(id).map(|it| it.held.clone()).unwrap_or_default();
+        let phase = Phase::open((!held.is_renewed).then_some(now));
+        // A worker also lists the previous batch of an entity, if the answer to its result was lost.
+        let mut tokens = Vec::from_iter(held.tokens);
+        tokens.sort_by_key(|(_, (_, work))| match work {
+            LeasedWork::Entity(batch) => Reverse(batch.version),
+            _ => Reverse(0),
+        });
         for ((key, lease_id), (run, work)) in tokens {
             let Some(ItemState::Ready(item)) = self.items.get(&key) else { continue };
             let past = item.retry_history.as_ref();
             let is_returned = past.is_some_and(|it| it.abandoned > 0 && it.expired_lease.is_none());
-            if key.kind() != WorkKind::Activity || is_returned {
+            if key.kind() == WorkKind::Turn || is_returned {
                 continue;
             }
             let Some(item) = self.take_ready(&key) else { continue };
             self.streams.take_over_lease(id, &key);
-            // The worker may have abandoned the item since it made the list.
-            let lease = Lease::new(lease_id, item, id, Phase::InDoubt { since: now }, now);
+            self.restored_leases.push((lease_id, work.clone()));
+            let mut lease = Lease::new(lease_id, item, id, phase, now);
+            if key.kind() == WorkKind::Entity {
+                // The batch may just have been committed, and the entity be ready because of later operations.
+                lease.afterwards = Afterwards::NewWork;
+            }
             self.add_lease(
                 &key,
                 Lease { work: Some(work), original: Some((run, lease_id)), ..lease },
@@ -93,15 +109,18 @@ impl HubQueue {
         }
     }
 
-    /// Returns a lease for each activity in a recent list. A new leader needs them, because the previous one has not
+    pub(super) fn recent_lists(&self, now: i64) -> impl Iterator<Item = &StreamState> {
+        self.streams.all().filter(move |it| now - it.held.received < nanos(LIST_LIFETIME))
+    }
+
+    /// Returns a lease for each item in a recent list. A new leader needs them, because the previous one has not
     /// reported its last leases.
     pub(crate) fn listed_leases(&self, now: i64) -> Vec<TransferredLease> {
-        let recent = self.streams.all().filter(|it| now - it.held.received < nanos(LIST_LIFETIME));
         let mut leases = Vec::new();
-        for stream in recent {
+        for stream in self.recent_lists(now) {
             let tokens = stream.held.tokens.iter();
-            let activities = tokens.filter(|((key, _), _)| key.kind() == WorkKind::Activity);
-            leases.extend(activities.map(|((_, id), (run, work))| TransferredLease {
+            let items = tokens.filter(|((key, _), _)| key.kind() != WorkKind::Turn);
+            leases.extend(items.map(|((_, id), (run, work))| TransferredLease {
                 work: work.clone(),
                 original: (*run, *id),
                 stream: Some(stream.id),
@@ -112,7 +131,7 @@ impl HubQueue {
                 stream_number: stream.held.stream_number,
                 queued: 0,
                 timeouts: 0,
-                doubt_age: Some(0),
+                doubt_age: (!stream.held.is_renewed).then_some(0),
             }));
         }
         leases

@@ -125,7 +125,9 @@ impl QueuedItem {
     /// Deletes the record of earlier attempts, because they do not apply to the new work of the item.
     pub(crate) fn reset(&mut self, age: Age) {
         (self.age, self.retry_history) = (age, None);
-        if self.ready_key.needs_history_streaming || self.ready_key.needed_bytes > 0 {
+        let ReadyKey { needs_history_streaming, needed_bytes, may_be_running, .. } =
+            *self.ready_key;
+        if needs_history_streaming || needed_bytes > 0 || may_be_running {
             self.ready_key = Arc::new(ReadyKey::new(self.ready_key.class.clone()));
         }
     }

@@ -182,7 +182,9 @@ impl HubQueue {
         transferred: TransferredLease,
         now: i64,
     ) {
-        let (age, ready_key) = (self.new_age(since), Arc::new(ReadyKey::new(class)));
+        let may_be_running = self.may_be_running(key.kind(), since);
+        let ready_key = Arc::new(ReadyKey { may_be_running, ..ReadyKey::new(class) });
+        let age = self.new_age(since);
         let mut item = QueuedItem { ready_key, age, retry_history: None };
         if transferred.timeouts > 0 {
             item.retry_history_mut().timeouts = transferred.timeouts;

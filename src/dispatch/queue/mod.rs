@@ -33,6 +33,7 @@
 //! - [`completion`]: completions of workers; [`completion_parts`]: completions that arrive in several parts;
 //! - [`credit`]: credit that this leader requests from gateways and returns to them;
 //! - [`ended_streams`]: leases that outlive their worker stream; [`held_items`]: workers that list their items;
+//! - [`after_start`]: items that wait for these lists;
 //! - [`unread_streams`]: streams that a worker may have left open; [`worker_progress`]: items that wait in a worker;
 //! - [`retries`]: items that come back without a result;
 //! - [`single_operations`]: entities with small batches;
@@ -41,6 +42,7 @@
 //! - [`limited`]: items that wait for a limit of the task hub;
 //! - [`inspect`]: descriptions of work items for operators; [`invariants`]: checks in debug builds.
 
+mod after_start;
 mod assign;
 pub(crate) mod completion;
 pub(crate) mod completion_parts;
@@ -85,6 +87,7 @@ pub(crate) use self::stream::{ItemFormat, StreamId, StreamOffer};
 pub(crate) use self::unread_streams::StreamOrigin;
 pub(crate) use self::worker_progress::Progress;
 
+use self::after_start::ListWait;
 use self::ended_streams::EndedStream;
 use self::item::{Delayed, ItemState, QueuedItem};
 use self::lease::{Afterwards, Lease, OutstandingActivities, ResultState};
@@ -162,6 +165,9 @@ pub(crate) struct HubQueue {
     pub(crate) ended_permit_leases: Vec<(WorkKey, LeaseEnd)>,
     /// Time at which the dispatcher continues after a pause, in nanoseconds since the Unix epoch.
     pub(crate) resume_at: Option<i64>,
+    list_wait: Option<ListWait>,
+    /// Leases that a worker's list has restored. The dispatcher takes them out, and ends those whose work is done.
+    pub(crate) restored_leases: Vec<(LeaseId, LeasedWork)>,
     next_age: u64,
     next_kind: usize,
     unchecked_changes: usize,
@@ -192,6 +198,8 @@ impl HubQueue {
             expired_spans: Vec::new(),
             ended_permit_leases: Vec::new(),
             resume_at: None,
+            list_wait: None,
+            restored_leases: Vec::new(),
             next_age: 0,
             next_kind: 0,
             unchecked_changes: 0,
@@ -217,7 +225,9 @@ impl HubQueue {
                 &mut lease.item
             }
             None => {
-                let (ready_key, age) = (Arc::new(ready_key), self.new_age(since));
+                let may_be_running = self.may_be_running(key.kind(), since);
+                let ready_key = Arc::new(ReadyKey { may_be_running, ..ready_key });
+                let age = self.new_age(since);
                 return self.enqueue(key, QueuedItem { ready_key, age, retry_history: None });
             }
         };
@@ -331,6 +341,7 @@ impl HubQueue {
     pub(crate) fn process_deadlines(&mut self, now: i64) -> Vec<WorkKey> {
         self.release_retained_credit(|until, _| until <= now);
         self.resume_at = None;
+        self.end_list_wait_if_due(now);
         let mut expired = Vec::new();
         while self.deadlines.first().is_some_and(|(time, _)| *time <= now)
             && let Some((time, key)) = self.deadlines.pop_first()
@@ -390,7 +401,10 @@ impl HubQueue {
         let retained = self.retained_credit.keys().next().map(|(time, _)| *time);
         let first = self.deadlines.first().map(|(time, _)| *time);
         let earlier = |a: Option<i64>, b: Option<i64>| a.zip(b).map(|(a, b)| a.min(b)).or(a).or(b);
-        earlier(earlier(first, retained), self.resume_at)
+        earlier(
+            earlier(first, retained),
+            earlier(self.resume_at, self.list_wait.map(|it| it.until)),
+        )
     }
 
     /// Removes the items of a partition that this node no longer leads. `is_affected` selects the items by instance id.

@@ -36,6 +36,8 @@ pub(crate) struct ReadyKey {
     /// Streams with ids up to this one cannot receive the item during its retry delay. They were already open when a
     /// worker abandoned the item. 0 if there is no restriction.
     pub(crate) refused_up_to: StreamId,
+    /// Whether a worker may have received the item before this node started ([`super::after_start`]).
+    pub(crate) may_be_running: bool,
     /// The queue in which the item waits for a limit. `None` if the item waits for a worker.
     pub(crate) limit_queue: Option<Arc<LimitQueueKey>>,
 }
@@ -51,6 +53,7 @@ impl ReadyKey {
             needs_history_streaming: false,
             needed_bytes: 0,
             refused_up_to: 0,
+            may_be_running: false,
             limit_queue: None,
         }
     }
@@ -60,10 +63,10 @@ impl ReadyKey {
 struct GroupKey(Arc<ReadyKey>);
 
 impl GroupKey {
-    fn fields(&self) -> (&str, &str, u8, (bool, usize), StreamId) {
+    fn fields(&self) -> (&str, &str, u8, (bool, usize), StreamId, bool) {
         let ReadyKey { class, needs_history_streaming, needed_bytes, refused_up_to, .. } = &*self.0;
         let needs = (*needs_history_streaming, *needed_bytes);
-        (&class.name, &class.version, class.priority, needs, *refused_up_to)
+        (&class.name, &class.version, class.priority, needs, *refused_up_to, self.0.may_be_running)
     }
 }
 

@@ -58,6 +58,8 @@ pub(crate) struct StreamState {
     pub(crate) filter: Arc<WorkItemFilter>,
     pub(crate) format: ItemFormat,
     pub(super) held: HeldItems,
+    /// Whether the stream gets no item that another worker may still list ([`super::after_start`]).
+    pub(super) waits_for_lists: bool,
     pub(super) origin: Option<StreamOrigin>,
     /// The time since which the worker may no longer read this stream ([`super::unread_streams`]).
     doubted_since: Option<i64>,
@@ -82,7 +84,9 @@ pub(crate) struct StreamState {
 
 impl StreamState {
     pub(crate) fn accepts(&self, kind: WorkKind, ready_key: &ReadyKey) -> bool {
-        self.id > ready_key.refused_up_to && self.handles(kind, ready_key)
+        self.id > ready_key.refused_up_to
+            && !(self.waits_for_lists && ready_key.may_be_running)
+            && self.handles(kind, ready_key)
     }
 
     /// Whether the worker's filter and capabilities match an item. Ignores the item's retry delay.
@@ -183,6 +187,7 @@ pub(crate) struct StreamTable {
     returned: CreditAmounts,
     /// Credit that is in use by leases from the previous leader. This leader has not reported it to the gateways yet.
     claimed: CreditAmounts,
+    waits_for_lists: bool,
 }
 
 impl StreamTable {
@@ -194,6 +199,7 @@ impl StreamTable {
             worker: offer.worker,
             filter,
             format: offer.format,
+            waits_for_lists: self.waits_for_lists && offer.held.stream_number > 0,
             held: offer.held,
             origin: offer.origin,
             doubted_since: None,
@@ -209,6 +215,13 @@ impl StreamTable {
         };
         self.all.insert(id, stream);
         self.change(id, |_| ());
+    }
+
+    pub(super) fn set_waiting_for_lists(&mut self, waits: bool) {
+        self.waits_for_lists = waits;
+        for stream in self.all.values_mut() {
+            stream.waits_for_lists = waits && stream.held.stream_number > 0;
+        }
     }
 
     /// Removes a worker stream. Returns its leased items.

@@ -127,6 +127,7 @@ impl GatewaySession {
                 );
                 hub.open_stream(id, offer, now);
             });
+            dispatcher.check_restored_leases(open.hub);
             return dispatcher.dispatch_ready(open.hub);
         }
         if let Item::Close(close) = item {

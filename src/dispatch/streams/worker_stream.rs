@@ -142,6 +142,7 @@ impl WorkerStreams {
                 queues.stream_registry.lock().open(id, hub, worker, encoded, capacity, sender);
             tables.open_stream(id, offer, now);
         });
+        self.dispatcher.check_restored_leases(hub);
         self.dispatcher.dispatch_ready(hub);
         WorkerStream {
             handle,
@@ -181,9 +182,11 @@ pub(crate) fn stream_offer(
     if traits.empty_filters_accept_all {
         filter.open_empty_lists();
     }
+    let mut held = HeldItems::new(request.stream_number, &request.held_tokens);
+    held.is_renewed = request.renews_held_tokens;
     StreamOffer {
         format,
-        held: HeldItems::new(request.stream_number, &request.held_tokens),
+        held,
         filter,
         worker: traits.worker_id,
         origin: traits.origin,

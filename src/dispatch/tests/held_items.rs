@@ -1,9 +1,10 @@
 //! Workers that list the items which they hold (R10.5).
 
-use super::super::queue::token::CompletionToken;
+use super::super::queue::token::{CompletionToken, LeasedWork};
 use super::super::queue::{HeldItems, StreamEnd, TransferredLease};
 use super::workers::work;
 use super::*;
+use crate::engine::command::BatchId;
 
 /// The token of the activity `number` in [`busy_hub`].
 fn token(number: u64) -> String {
@@ -120,4 +121,99 @@ fn an_abandon_prevents_only_the_return_of_its_own_lease() {
         open(&mut hub, 2, 2, &[1, 2]);
         assert_eq!(assign(&mut hub, 30 * SECOND, 20).is_some(), is_last_end);
     }
+}
+
+fn open_renewing(hub: &mut HubQueue, id: u64, held: &[u64]) {
+    let mut held = HeldItems::new(2, &held.iter().copied().map(token).collect::<Vec<_>>());
+    held.is_renewed = true;
+    let credit = [10; WorkKind::COUNT];
+    hub.open_stream(
+        id,
+        StreamOffer { credit, worker: id.to_string(), held, ..Default::default() },
+        0,
+    );
+}
+
+/// A queue whose node has started at the time 0, with three older activities.
+fn restarted_hub() -> HubQueue {
+    let mut hub = hub();
+    hub.wait_for_lists(0, 0);
+    (1..=3).for_each(|number| hub.mark_ready(activity(number), class(), -1));
+    hub
+}
+
+#[test]
+fn after_a_start_older_activities_wait_for_the_lists_of_all_workers() {
+    let mut hub = restarted_hub();
+    open_renewing(&mut hub, 1, &[1]);
+    assert_eq!(assign(&mut hub, 0, 20), None);
+    open_renewing(&mut hub, 2, &[2]);
+    assert_eq!(hub.next_deadline(), Some(3 * SECOND));
+    hub.process_deadlines(3 * SECOND);
+    assert_eq!(assign(&mut hub, 3 * SECOND, 20), Some((activity(3), 1)));
+    assert_eq!(assign(&mut hub, 3 * SECOND, 21), None);
+    hub.update_deadlines();
+    assert_eq!(hub.next_deadline(), None, "no listed activity is in doubt");
+}
+
+#[test]
+fn after_a_start_turns_newer_work_and_workers_without_a_list_do_not_wait() {
+    let mut hub = restarted_hub();
+    open_renewing(&mut hub, 1, &[]);
+    hub.mark_ready(turn("a"), class(), -1);
+    hub.mark_ready(activity(4), class(), 0);
+    assert_eq!(assign(&mut hub, 0, 20), Some((turn("a"), 1)));
+    assert_eq!(assign(&mut hub, 0, 21), Some((activity(4), 1)));
+    stream(&mut hub, 2, 10);
+    for number in 1..=3 {
+        assert_eq!(assign(&mut hub, 0, 30 + number), Some((activity(number), 2)));
+    }
+}
+
+#[test]
+fn a_list_that_arrives_before_its_item_applies_at_the_end_of_the_wait() {
+    let mut hub = hub();
+    hub.wait_for_lists(0, 0);
+    open_renewing(&mut hub, 1, &[1]);
+    hub.mark_ready(activity(1), class(), -1);
+    hub.process_deadlines(3 * SECOND);
+    assert_eq!(hub.imported_lease(&activity(1), (42, 11)), Some(11));
+}
+
+#[test]
+fn a_restored_lease_ends_if_its_worker_does_not_renew_its_list() {
+    let mut hub = restarted_hub();
+    open(&mut hub, 1, 2, &[1]);
+    assert_eq!(hub.process_deadlines(3600 * SECOND), [activity(1)]);
+}
+
+#[test]
+fn the_newest_listed_batch_gets_the_lease_and_later_operations_follow_it() {
+    let key = WorkKey::Entity { instance: "@a@1".into() };
+    let token = |version| {
+        let batch = BatchId { instance: "@a@1".into(), version, ..Default::default() };
+        CompletionToken::new(42, version, LeasedWork::Entity(batch)).to_text()
+    };
+    let mut hub = hub();
+    hub.mark_ready(key.clone(), class(), 0);
+    let held = HeldItems::new(2, &[1, 5, 9, 3].map(token));
+    hub.open_stream(
+        1,
+        StreamOffer { credit: [10; WorkKind::COUNT], held, ..Default::default() },
+        0,
+    );
+    assert_eq!(hub.imported_lease(&key, (42, 9)), Some(9));
+    hub.end_lease(&key, 9, LeaseEnd::Done, 0);
+    assert_eq!(assign(&mut hub, 0, 20), Some((key, 1)));
+}
+
+#[test]
+fn after_a_start_a_large_item_waits_for_the_worker_that_accepts_it() {
+    let mut hub = restarted_hub();
+    let mut large = StreamOffer { held: HeldItems::new(1, &[]), ..Default::default() };
+    large.format.receive_bytes = 2000;
+    hub.open_stream(1, large, 0);
+    stream(&mut hub, 2, 10);
+    let to_small = hub.assign(0, 20).unwrap();
+    assert!(hub.require_larger_messages(&to_small, 1000, 0));
 }

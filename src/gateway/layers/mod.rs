@@ -8,6 +8,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Instant;
 
+use durahub_proto::ErrorReason;
 use durahub_proto::peer::RejectedClient;
 use futures::TryFutureExt as _;
 use futures::future::BoxFuture;
@@ -85,8 +86,9 @@ impl GuardedConnection {
                     guards.throttle.read_completion(&self.info, header_bytes, body, skim).await?;
                 method.commit(&api, hub, (message, ids), reservation).await
             };
-            let response =
+            let mut response =
                 deadline::end_after(time, pin!(commit.unwrap_or_else(Status::into_http))).await;
+            add_reason(&mut response);
             metrics.of_method(rule.path).count(&response, began);
             response
         })
@@ -131,6 +133,7 @@ impl GuardedConnection {
         if response.headers().get("grpc-status").is_some_and(|code| code == "14") {
             response.headers_mut().insert("durahub-not-executed", HeaderValue::from_static("1"));
         }
+        add_reason(&mut response);
         meter.count(&response, began);
         if let Some(client) = rejected_client(rule, hub, self.info.remote.ip(), &response)
             && !is_command_line
@@ -138,6 +141,17 @@ impl GuardedConnection {
             rejected.record(client);
         }
         response
+    }
+}
+
+/// Gives an error without a reason the general reason of its code (R10.14).
+fn add_reason(response: &mut Response<Body>) {
+    if let Some(error) = Status::from_header_map(response.headers())
+        && error.code() != Code::Ok
+        && error.details().is_empty()
+    {
+        // This cannot fail, because the same text was a valid header before.
+        let _ = ErrorReason::added_to(&error).add_header(response.headers_mut());
     }
 }
 
@@ -150,9 +164,9 @@ fn rejected_client(
 ) -> Option<RejectedClient> {
     let status = Status::from_header_map(response.headers())?;
     let is_worker = rule?.name() == "GetWorkItems";
-    // The contract prescribes the beginning of this message (R1.9).
-    let is_hub_missing =
-        status.code() == Code::NotFound && status.message().starts_with("Task hub not found");
+    // KEDA names its task hub in the request, and not in the header.
+    let is_scaler = rule?.path.starts_with("/externalscaler.");
+    let is_hub_missing = ErrorReason::of(&status) == ErrorReason::HubNotFound && !is_scaler;
     let is_denied = matches!(status.code(), Code::Unauthenticated | Code::PermissionDenied);
     if !(is_hub_missing || is_worker && is_denied) {
         return None;

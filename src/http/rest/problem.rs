@@ -3,6 +3,7 @@
 use axum::Json;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use durahub_proto::ErrorReason;
 use serde::Serialize;
 use tonic::{Code, Status};
 use utoipa::ToSchema;
@@ -73,6 +74,8 @@ pub(super) struct ProblemBody {
     detail: String,
     /// Name of the gRPC code.
     code: &'static str,
+    /// The cause for programs, such as `TASK_HUB_FROZEN`. Later versions can add reasons.
+    reason: &'static str,
     /// The invalid field or parameter.
     field: Option<String>,
 }
@@ -96,6 +99,7 @@ impl IntoResponse for Problem {
             status: kind.status.as_u16(),
             detail: detail.to_owned(),
             code: kind.name,
+            reason: ErrorReason::of(&self.0).name(),
             field: field.map(str::to_owned),
         };
         let mut response =

@@ -16,13 +16,13 @@ use opentelemetry_proto::tonic::collector::trace::v1::trace_service_client::Trac
 use opentelemetry_proto::tonic::common::v1::InstrumentationScope;
 use opentelemetry_proto::tonic::resource::v1::Resource;
 use opentelemetry_proto::tonic::trace::v1::{ResourceSpans, ScopeSpans, Span};
-use prost::Message as _;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio_stream::StreamExt as _;
 use tonic::metadata::{Ascii, MetadataKey, MetadataValue};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
+use tonic_types::StatusExt as _;
 
 use super::{SpanSettings, otlp};
 use crate::telemetry::metrics as names;
@@ -246,25 +246,9 @@ impl Exporter {
     }
 }
 
-/// The field of `google.rpc.Status` that the exporter reads.
-#[derive(prost::Message)]
-struct StatusDetails {
-    #[prost(message, repeated, tag = "3")]
-    details: Vec<prost_types::Any>,
-}
-
-/// `google.rpc.RetryInfo`.
-#[derive(prost::Message)]
-struct RetryInfo {
-    #[prost(message, optional, tag = "1")]
-    delay: Option<prost_types::Duration>,
-}
-
 /// Returns the time after which a collector that throttles wants to get the spans again.
 fn requested_delay(status: &Status) -> Option<Duration> {
-    let details = StatusDetails::decode(status.details()).ok()?.details;
-    let info = details.iter().find(|it| it.type_url.ends_with("google.rpc.RetryInfo"))?;
-    let delay = Duration::try_from(RetryInfo::decode(&*info.value).ok()?.delay?).ok()?;
+    let delay = status.get_details_retry_info()?.retry_delay?;
     (status.code() == Code::ResourceExhausted || is_worth_repeating(status))
         .then(|| delay.clamp(PAUSE, DELAY_MAX))
 }

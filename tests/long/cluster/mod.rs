@@ -34,6 +34,7 @@ mod clocks;
 mod copies;
 mod cuts;
 mod deploys;
+mod extensions;
 mod feeds;
 mod idle;
 mod kills;

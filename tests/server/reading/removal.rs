@@ -13,8 +13,12 @@ use harness::client::expect_ok;
 use harness::{Client, Program, TestServer, Worker, WorkerOptions};
 
 async fn purge(client: &Client, what: Request, recursive: bool) -> (i32, Option<bool>) {
-    let request =
-        wire::PurgeInstancesRequest { request: Some(what), recursive, is_orchestration: true };
+    let request = wire::PurgeInstancesRequest {
+        request: Some(what),
+        recursive,
+        is_orchestration: true,
+        ..Default::default()
+    };
     let answer = expect_ok("purge", client.rpc().purge_instances(request).await);
     (answer.deleted_instance_count, answer.is_complete)
 }

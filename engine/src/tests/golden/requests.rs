@@ -5,10 +5,10 @@ use durahub_proto::wire;
 use super::commands::{HUB, command, failure};
 use super::records::answer;
 use super::{Entry, TIME, record};
-use crate::command::{CallEntity, RequestKey, SendEvent};
+use crate::command::{CallEntity, CompleteTurn, Keyed, RequestKey, SendEvent};
 use crate::event::StartExtension;
 use crate::read::{GetCompletedRun, GetRequestKey, RequestKeyAnswer};
-use crate::state::{KeyRecord, KeyUsage, Operation};
+use crate::state::{InstanceRecord, KeyRecord, KeyUsage, Operation};
 use crate::{Command, InstanceKey, Rejection, Reply};
 
 fn key() -> RequestKey {
@@ -17,6 +17,10 @@ fn key() -> RequestKey {
 
 fn start() -> wire::CreateInstanceRequest {
     wire::CreateInstanceRequest { name: "N".into(), ..Default::default() }
+}
+
+fn keyed(change: Command) -> Keyed {
+    Keyed { at: InstanceKey::new(HUB, "o1"), key: key(), change: Some(change) }
 }
 
 pub(super) fn commands() -> Vec<Entry> {
@@ -34,6 +38,11 @@ pub(super) fn commands() -> Vec<Entry> {
         key: key(),
     };
     vec![
+        command(
+            |it| Command::Keyed(Box::new(it)),
+            keyed(Command::Start(Default::default())),
+            &["0801d2071b 0a06080712026f31 12021200 f2010c0a016b120166180320042805"],
+        ),
         command(
             Command::SendEvent,
             event,
@@ -58,6 +67,7 @@ pub(super) fn records() -> Vec<Entry> {
         has_started: true,
         output: Some("o".into()),
         failure: Some(failure()),
+        ..Default::default()
     };
     let instance = || "o1".to_owned();
     vec![
@@ -65,6 +75,39 @@ pub(super) fn records() -> Vec<Entry> {
         record(
             stored,
             &["0801 120166 1803 20959a97ece39fe7cb17 2801 32030a016f 3a0a0a044f6f707312026e6f"],
+        ),
+        record(
+            keyed(Command::Terminate(Default::default())),
+            &["0a06080712026f31 42021200 f2010c0a016b120166180320042805"],
+        ),
+        record(
+            keyed(Command::Suspend(Default::default())),
+            &["0a06080712026f31 4a021200 f2010c0a016b120166180320042805"],
+        ),
+        record(
+            keyed(Command::Resume(Default::default())),
+            &["0a06080712026f31 52021200 f2010c0a016b120166180320042805"],
+        ),
+        record(
+            keyed(Command::Purge(Default::default())),
+            &["0a06080712026f31 a20100 f2010c0a016b120166180320042805"],
+        ),
+        record(
+            keyed(Command::SignalEntity(Default::default())),
+            &["0a06080712026f31 c202021200 f2010c0a016b120166180320042805"],
+        ),
+        record(
+            keyed(Command::PurgeEntities(Default::default())),
+            &["0a06080712026f31 da0200 f2010c0a016b120166180320042805"],
+        ),
+        record(KeyRecord { reply: "r".into(), ..Default::default() }, &["420172"]),
+        record(
+            CompleteTurn { next_custom_status: Some("s".into()), ..Default::default() },
+            &["0a00 8201030a0173"],
+        ),
+        record(
+            InstanceRecord { next_custom_status: Some("s".into()), ..Default::default() },
+            &["f205030a0173"],
         ),
         record(KeyUsage { keys: 1, bytes: 2 }, &["0801 1002"]),
         record(Operation { key_id: Some("k".into()), ..Default::default() }, &["2a016b"]),

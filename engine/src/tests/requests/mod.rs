@@ -1,5 +1,6 @@
 //! Tests of idempotency keys and of the calls of clients. [`starts`] has the events that start their orchestration.
 
+mod changes;
 mod random;
 mod starts;
 

@@ -1,0 +1,104 @@
+//! The reasons of errors (R10.14). A text may change between versions, so programs read the reason instead.
+
+use std::collections::HashMap;
+
+use tonic::{Code, Status};
+use tonic_types::{ErrorDetails, StatusExt as _};
+
+const DOMAIN: &str = "durahub";
+/// The details repeat the text, as the standard demands. But clients limit all trailers to 8 KiB.
+const REPEATED_TEXT_BYTES: usize = 1500;
+
+macro_rules! reasons {
+    ($($reason:ident = $name:literal, $code:ident;)*) => {
+        /// Why the server has refused a request. `docs/errors.md` explains each reason.
+        #[doc(hidden)]
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum ErrorReason { $($reason,)* }
+
+        impl ErrorReason {
+            /// All reasons.
+            pub const ALL: &[ErrorReason] = &[$(ErrorReason::$reason,)*];
+
+            /// The name that programs see. It never changes.
+            pub fn name(self) -> &'static str {
+                match self { $(ErrorReason::$reason => $name,)* }
+            }
+
+            /// The gRPC code of errors with this reason.
+            pub fn code(self) -> Code {
+                match self { $(ErrorReason::$reason => Code::$code,)* }
+            }
+        }
+    };
+}
+
+// An error that states no reason has the first one of its code.
+reasons! {
+    InvalidRequest = "INVALID_REQUEST", InvalidArgument;
+    Unauthenticated = "UNAUTHENTICATED", Unauthenticated;
+    PermissionDenied = "PERMISSION_DENIED", PermissionDenied;
+    NotSupported = "NOT_SUPPORTED", Unimplemented;
+    NotFound = "NOT_FOUND", NotFound;
+    HubNotFound = "TASK_HUB_NOT_FOUND", NotFound;
+    InstanceNotFound = "INSTANCE_NOT_FOUND", NotFound;
+    EntityNotFound = "ENTITY_NOT_FOUND", NotFound;
+    CallNotFound = "CALL_NOT_FOUND", NotFound;
+    ScheduleNotFound = "SCHEDULE_NOT_FOUND", NotFound;
+    JobNotFound = "JOB_NOT_FOUND", NotFound;
+    InstanceExists = "INSTANCE_EXISTS", AlreadyExists;
+    ScheduleExists = "SCHEDULE_EXISTS", AlreadyExists;
+    WrongState = "WRONG_STATE", FailedPrecondition;
+    InstanceEnded = "INSTANCE_ENDED", FailedPrecondition;
+    InstanceTerminating = "INSTANCE_TERMINATING", FailedPrecondition;
+    InstanceNotEnded = "INSTANCE_NOT_ENDED", FailedPrecondition;
+    DescendantNotEnded = "DESCENDANT_NOT_ENDED", FailedPrecondition;
+    RepairRefused = "REPAIR_REFUSED", FailedPrecondition;
+    ChangedMeanwhile = "CHANGED_MEANWHILE", FailedPrecondition;
+    KeyReused = "KEY_REUSED", FailedPrecondition;
+    LimitReached = "LIMIT_REACHED", FailedPrecondition;
+    HubFrozen = "TASK_HUB_FROZEN", FailedPrecondition;
+    UpgradePending = "UPGRADE_PENDING", FailedPrecondition;
+    Interrupted = "INTERRUPTED", Aborted;
+    BodyTooLarge = "BODY_TOO_LARGE", OutOfRange;
+    MessageTooLarge = "MESSAGE_TOO_LARGE", ResourceExhausted;
+    Throttled = "THROTTLED", ResourceExhausted;
+    QueueFull = "QUEUE_FULL", ResourceExhausted;
+    NoRoomForKey = "NO_ROOM_FOR_KEY", ResourceExhausted;
+    NodeOverloaded = "NODE_OVERLOADED", ResourceExhausted;
+    Unavailable = "UNAVAILABLE", Unavailable;
+    OutcomeUnknown = "OUTCOME_UNKNOWN", Unknown;
+    DeadlineExceeded = "DEADLINE_EXCEEDED", DeadlineExceeded;
+    Internal = "INTERNAL", Internal;
+}
+
+impl ErrorReason {
+    /// Creates an error with this reason.
+    pub fn error(self, text: impl Into<String>) -> Status {
+        self.with_code(self.code(), text.into())
+    }
+
+    fn with_code(self, code: Code, text: String) -> Status {
+        let repeated = if text.len() <= REPEATED_TEXT_BYTES { text.as_str() } else { "" };
+        let info = ErrorDetails::with_error_info(self.name(), DOMAIN, HashMap::new());
+        let details = Status::with_error_details(code, repeated, info).details().to_vec();
+        Status::with_details(code, text, details.into())
+    }
+
+    /// Returns the reason of an error of this version.
+    pub fn of(error: &Status) -> ErrorReason {
+        let of_code = || Self::ALL.iter().copied().find(|it| it.code() == error.code());
+        Self::stated_in(error).or_else(of_code).unwrap_or(ErrorReason::Internal)
+    }
+
+    /// Returns `None` if the error states no reason, or one of a later version.
+    pub fn stated_in(error: &Status) -> Option<ErrorReason> {
+        let info = error.get_details_error_info().filter(|it| it.domain == DOMAIN)?;
+        Self::ALL.iter().copied().find(|it| it.name() == info.reason)
+    }
+
+    /// Returns an error with the same code and text that states its reason.
+    pub fn added_to(error: &Status) -> Status {
+        Self::of(error).with_code(error.code(), error.message().to_owned())
+    }
+}

@@ -1,0 +1,66 @@
+//! The extensions of the protocol that need the newest command set, during an upgrade.
+
+use durahub_proto::{CALL_KEY_HEADER, wire};
+use harness::actions::continue_as_new;
+use harness::nodes::{CLUSTER_LIMIT, Cluster, ClusterOptions};
+use harness::server::previous_binary;
+use harness::wait::until_time;
+
+/// Sends a start with a call key twice, through node 1. Returns whether the server has recognized the repetition.
+async fn start_twice(cluster: &Cluster, id: &str) -> bool {
+    let start = async || {
+        let request = wire::CreateInstanceRequest {
+            instance_id: id.into(),
+            name: "O".into(),
+            ..Default::default()
+        };
+        let mut request = tonic::Request::new(request);
+        request.metadata_mut().insert(CALL_KEY_HEADER, 1.into());
+        cluster.client(1).rpc().start_instance(request).await
+    };
+    start().await.unwrap();
+    start().await.is_ok()
+}
+
+/// Returns for each node whether its replica has used the next custom status.
+async fn continue_with_status(cluster: &Cluster, id: &str) -> Vec<bool> {
+    let (client, mut worker) = cluster.node(1).client_and_worker().await;
+    let turn = worker.next_turn_of(id).await;
+    let mut response = worker.response(&turn, vec![continue_as_new(1, "", Vec::new())]);
+    response.next_custom_status = Some("kept".into());
+    client.rpc().complete_orchestrator_task(response).await.unwrap();
+    let turn = worker.next_turn_of(id).await;
+    worker.complete_turn(&turn, Vec::new()).await;
+    let mut has_status = Vec::new();
+    for node in 1..=3 {
+        has_status.push(cluster.client(node).get(id).await.unwrap().custom_status.is_some());
+    }
+    has_status
+}
+
+/// R10.10, R10.11
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "run it with: tests/run-with-tools previous_version"]
+async fn call_keys_and_the_next_custom_status_wait_for_the_last_node_of_the_previous_version() {
+    let mut cluster = Cluster::prepare(ClusterOptions::default()).await;
+    cluster.options_mut(3).program = Some(previous_binary());
+    cluster.start_members_balanced().await;
+    // These instances have leaders of both versions.
+    for id in ["a", "b", "c", "d"] {
+        assert!(!start_twice(&cluster, id).await);
+        assert_eq!(continue_with_status(&cluster, id).await, [false; 3]);
+    }
+
+    cluster.terminate(3).await;
+    cluster.options_mut(3).program = None;
+    cluster.restart(3).await;
+    cluster.wait_until_balanced(3).await;
+    for node in 1..=3 {
+        let search = harness::rest::Request::get("/orchestrations?q=custom:kept");
+        let is_upgraded =
+            async || search.send(cluster.node(node).addresses.http).await.status == 200;
+        until_time(CLUSTER_LIMIT, "the node uses the newest command set", is_upgraded).await;
+    }
+    assert!(start_twice(&cluster, "e").await);
+    assert_eq!(continue_with_status(&cluster, "e").await, [true; 3]);
+}
