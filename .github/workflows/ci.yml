@@ -41,8 +41,8 @@ jobs:
           dotnet-version: |
             8.0.x
             10.0.x
-      - uses: mamba-org/setup-micromamba@v2
-      - uses: actions/cache@v4
+      - uses: mamba-org/setup-micromamba@v3
+      - uses: actions/cache@v5
         with:
           path: |
             ~/.cache/durahub

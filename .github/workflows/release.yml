@@ -67,7 +67,7 @@ jobs:
         run: |
           version=$(sed -n 's/^version = "\(.*\)"$/\1/p' Cargo.toml | head -n 1)
           rm target/packages/durahub-chart-* "target/packages/durahub-npm-$version.tgz"*
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v6
         with:
           name: packages-${{ matrix.runner }}
           path: target/packages
@@ -87,13 +87,13 @@ jobs:
     permissions:
       contents: write
       packages: write
-      # PyPI and npm accept the identity of this workflow in place of a password.
+      # PyPI, npm and NuGet accept the identity of this workflow in place of a password.
       id-token: write
     steps:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - uses: actions/download-artifact@v5
+      - uses: actions/download-artifact@v7
         with:
           path: target/packages
           merge-multiple: true
@@ -108,6 +108,11 @@ jobs:
         if: matrix.destination == 'nuget'
         with:
           dotnet-version: 10.0.x
+      - uses: NuGet/login@v1
+        id: nuget
+        if: matrix.destination == 'nuget'
+        with:
+          user: ${{ vars.NUGET_USER }}
       - name: Log in to the registry of GitHub
         if: matrix.destination == 'image' || matrix.destination == 'chart'
         env:
@@ -119,7 +124,7 @@ jobs:
           DESTINATION: ${{ matrix.destination }}
           GH_TOKEN: ${{ matrix.destination == 'github' && github.token || '' }}
           NPM_CONFIG_PROVENANCE: "true"
-          NUGET_API_KEY: ${{ matrix.destination == 'nuget' && secrets.NUGET_API_KEY || '' }}
+          NUGET_API_KEY: ${{ steps.nuget.outputs.NUGET_API_KEY }}
         run: |
           IMAGE="ghcr.io/${GITHUB_REPOSITORY,,}" CHARTS="oci://ghcr.io/${GITHUB_REPOSITORY_OWNER,,}/charts" \
             deploy/packages/publish "$DESTINATION" target/packages
