@@ -45,7 +45,7 @@ internal sealed class Provider(DurahubOrchestrationService service, DurahubOptio
     /// <summary>Replaces an orchestration in one call. Without a list of statuses, the extension wants to replace any.</summary>
     public override Task CreateTaskOrchestrationAsync(
         TaskMessage creationMessage, OrchestrationStatus[]? dedupeStatuses, CancellationToken cancellationToken) =>
-        Service.StartInstanceAsync(creationMessage, dedupeStatuses ?? [], cancellationToken);
+        Service.StartInstanceAsync(creationMessage, DurahubOrchestrationService.ReusePolicy(dedupeStatuses ?? []), cancellationToken);
 
     public override Task RewindAsync(string instanceId, string reason) => Service.RewindAsync(instanceId, reason);
 

@@ -1,3 +1,4 @@
+using Durahub.DurableTask.Conversion;
 using Microsoft.Azure.WebJobs.Extensions.DurableTask;
 using Microsoft.Extensions.Logging;
 using Microsoft.Extensions.Options;
@@ -12,6 +13,7 @@ internal sealed class ProviderFactory(
     IOptions<DurableTaskOptions> hostOptions,
     IConnectionInfoResolver connections,
     ILoggerFactory loggerFactory,
+    IEnumerable<IMessageSerializerSettingsFactory> serializers,
     IEnumerable<IConfigureOptions<DurahubOptions>> appChanges) : IDurabilityProviderFactory, IDisposable
 {
     public const string ProviderName = "durahub";
@@ -74,15 +76,34 @@ internal sealed class ProviderFactory(
             {
                 DurahubOptions options = ReadOptions(connectionName, taskHub);
                 provider = providers.Values.FirstOrDefault(it => it.ConnectionName == connectionName && it.TaskHub == options.TaskHub)
-                    ?? new Provider(
-                        new DurahubOrchestrationService(options, logger) { IsClassic = isClassic, AppVersion = host.DefaultVersion },
-                        options,
-                        connectionName);
+                    ?? new Provider(CreateService(options), options, connectionName);
                 providers[requested] = provider;
             }
 
             return provider;
         }
+    }
+
+    private DurahubOrchestrationService CreateService(DurahubOptions options) => new(options, logger)
+    {
+        IsClassic = isClassic,
+        AppVersion = hostOptions.Value.DefaultVersion,
+        AppFormat = FindAppFormat(),
+        FailedStartLifetime = TimeSpan.FromSeconds(2),
+    };
+
+    private AppFormat? FindAppFormat()
+    {
+        Type known = typeof(IMessageSerializerSettingsFactory);
+        if (serializers.LastOrDefault() is not { } factory || factory.GetType().Assembly == known.Assembly)
+        {
+            return null;
+        }
+
+        Type FindType(string name) => known.Assembly.GetType($"{known.Namespace}.{name}") ?? throw new NotSupportedException(
+            $"Durahub: this version of Durable Functions lacks the type {name}, which the provider needs for the app's JSON "
+            + "settings. Upgrade the package Durahub.DurableTask.AzureFunctions, or use the version that it depends on.");
+        return new AppFormat(factory.CreateJsonSerializerSettings(), FindType);
     }
 
     private DurahubOptions ReadOptions(string connectionName, string? taskHub)

@@ -1,3 +1,6 @@
+using Durahub.DurableTask.Connection;
+using Grpc.Core;
+
 namespace Durahub.DurableTask;
 
 /// <summary>A call could not reach Durahub, or Durahub has refused it. The message says what to do.</summary>
@@ -10,4 +13,14 @@ public sealed class DurahubException : Exception
         : base(message, innerException)
     {
     }
+
+    /// <summary>Returns why Durahub has refused a call, for example <c>TASK_HUB_FROZEN</c>.</summary>
+    /// <param name="exception">An exception of any type that the call has thrown.</param>
+    /// <returns>The reason, or null if the server has not answered or states none.</returns>
+    public static string? ReasonOf(Exception? exception) => exception switch
+    {
+        null => null,
+        RpcException error => error.Reason(),
+        _ => ReasonOf(exception.InnerException),
+    };
 }

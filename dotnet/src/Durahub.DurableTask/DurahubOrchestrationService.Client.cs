@@ -49,7 +49,7 @@ public sealed partial class DurahubOrchestrationService : IOrchestrationServiceC
 
     /// <inheritdoc/>
     public Task CreateTaskOrchestrationAsync(TaskMessage creationMessage, OrchestrationStatus[]? dedupeStatuses) =>
-        StartInstanceAsync(creationMessage, dedupeStatuses, CancellationToken.None);
+        StartInstanceAsync(creationMessage, dedupeStatuses is null ? null : ForAnyList(ReusePolicy(dedupeStatuses)), CancellationToken.None);
 
     /// <summary>Sends an event, a signal, or a command. A message for an orchestration that does not exist is dropped.</summary>
     /// <inheritdoc/>
@@ -57,14 +57,14 @@ public sealed partial class DurahubOrchestrationService : IOrchestrationServiceC
     {
         ArgumentNullException.ThrowIfNull(message);
         string id = message.OrchestrationInstance.InstanceId;
-        return message.Event switch
+        return (AppFormat?.ReadMessage(message) ?? message).Event switch
         {
             EventRaisedEvent raised when EntityMessages.IsEntity(id) => SignalAsync(id, raised),
             EventRaisedEvent raised => DeliverAsync(message, Repeat.WithKey, call =>
                 server.Rpc.RaiseEventAsync(new() { InstanceId = id, Name = raised.Name, Input = raised.Input }, call).ResponseAsync),
-            ExecutionSuspendedEvent suspended => DeliverAsync(message, Repeat.Always, call =>
+            ExecutionSuspendedEvent suspended => DeliverAsync(message, Repeat.WithCallKey, call =>
                 server.Rpc.SuspendInstanceAsync(new() { InstanceId = id, Reason = suspended.Reason }, call).ResponseAsync),
-            ExecutionResumedEvent resumed => DeliverAsync(message, Repeat.Always, call =>
+            ExecutionResumedEvent resumed => DeliverAsync(message, Repeat.WithCallKey, call =>
                 server.Rpc.ResumeInstanceAsync(new() { InstanceId = id, Reason = resumed.Reason }, call).ResponseAsync),
             ExecutionTerminatedEvent terminated => ForceTerminateTaskOrchestrationAsync(id, terminated.Input),
             ExecutionRewoundEvent rewound => RewindAsync(id, rewound.Reason),
@@ -87,12 +87,12 @@ public sealed partial class DurahubOrchestrationService : IOrchestrationServiceC
     /// <summary>Terminates an orchestration. Its children keep running.</summary>
     /// <inheritdoc/>
     public Task ForceTerminateTaskOrchestrationAsync(string instanceId, string? reason) => server.CallAsync(
-        Repeat.Always,
+        Repeat.WithCallKey,
         call => server.Rpc.TerminateInstanceAsync(new() { InstanceId = instanceId, Output = reason }, call).ResponseAsync,
         CancellationToken.None);
 
-    /// <summary>Without a list of statuses, the start replaces only an orchestration that has ended.</summary>
-    internal Task StartInstanceAsync(TaskMessage message, OrchestrationStatus[]? dedupeStatuses, CancellationToken cancellation)
+    /// <summary>Without a policy, the start replaces only an orchestration that has ended.</summary>
+    internal Task StartInstanceAsync(TaskMessage message, P.OrchestrationIdReusePolicy? policy, CancellationToken cancellation)
     {
         ArgumentNullException.ThrowIfNull(message);
         var started = (ExecutionStartedEvent)message.Event;
@@ -108,18 +108,29 @@ public sealed partial class DurahubOrchestrationService : IOrchestrationServiceC
             ScheduledStartTimestamp = started.ScheduledStartTime?.ToProto(),
             Tags = { started.Tags.ToProto() },
             ParentTraceContext = started.ParentTraceContext.ToProto(),
-            OrchestrationIdReusePolicy = dedupeStatuses is null
-                ? null
-                : new() { ReplaceableStatus = { Replaceable(dedupeStatuses) } },
+            OrchestrationIdReusePolicy = policy,
         };
-        return server.CallAsync(Repeat.Always, call => server.Rpc.StartInstanceAsync(request, call).ResponseAsync, cancellation);
+        return server.CallAsync(Repeat.WithCallKey, call => server.Rpc.StartInstanceAsync(request, call).ResponseAsync, cancellation);
     }
 
     /// <summary>The lists of older programs lack the status Suspended. So a list with Running also protects a suspended instance.</summary>
-    private static IEnumerable<P.OrchestrationStatus> Replaceable(OrchestrationStatus[] dedupeStatuses) => VisibleStatuses
-        .Except(dedupeStatuses)
-        .Where(it => it != OrchestrationStatus.Suspended || !dedupeStatuses.Contains(OrchestrationStatus.Running))
-        .Select(it => it.ToProto());
+    internal static P.OrchestrationIdReusePolicy ReusePolicy(OrchestrationStatus[] dedupeStatuses)
+    {
+        IEnumerable<OrchestrationStatus> replaceable = VisibleStatuses
+            .Except(dedupeStatuses)
+            .Where(it => it != OrchestrationStatus.Suspended || !dedupeStatuses.Contains(OrchestrationStatus.Running));
+        return new() { ReplaceableStatus = { replaceable.Select(it => it.ToProto()) } };
+    }
+
+    /// <summary>
+    /// DTFx allows a list that protects a terminated instance but no running one. The server accepts this only in the older
+    /// form of a policy, whose reserved field 2 has the value 2 (R2.19, R2.21).
+    /// </summary>
+    private static P.OrchestrationIdReusePolicy ForAnyList(P.OrchestrationIdReusePolicy policy)
+    {
+        policy.MergeFrom(P.OrchestrationIdReusePolicy.Parser.ParseFrom(new byte[] { 2 << 3, 2 }));
+        return policy;
+    }
 
     private Task SignalAsync(string id, EventRaisedEvent raised)
     {
@@ -132,11 +143,14 @@ public sealed partial class DurahubOrchestrationService : IOrchestrationServiceC
             Name = signal.Operation,
             Input = signal.Input,
             ScheduledTime = signal.ScheduledTime,
-            Note = signal.Note,
+
+            // The server accepts an empty name only with a note (R10.2).
+            Note = signal is { Operation: "", Note: "" } ? "{}" : signal.Note,
         };
 
-        // The server recognizes a repeated signal by its request id (R5.14).
-        return server.CallAsync(Repeat.Always, call => server.Rpc.SignalEntityAsync(request, call).ResponseAsync, CancellationToken.None);
+        // The server recognizes a repeated signal by its request id, but only for 150 seconds (R5.14).
+        Repeat repeat = options.RetryTimeout <= TimeSpan.FromMinutes(1) ? Repeat.Always : Repeat.WithCallKey;
+        return server.CallAsync(repeat, call => server.Rpc.SignalEntityAsync(request, call).ResponseAsync, CancellationToken.None);
     }
 
     private async Task DeliverAsync<T>(TaskMessage message, Repeat repeat, Func<CallOptions, Task<T>> send)
@@ -148,7 +162,7 @@ public sealed partial class DurahubOrchestrationService : IOrchestrationServiceC
         catch (ArgumentException error) when (error.InnerException is RpcException refusal)
         {
             // Durable Functions takes an ArgumentException for a missing instance, and may then report success.
-            if (!Server.IsMissingInstance(refusal))
+            if (!refusal.IsMissingInstance())
             {
                 throw new DurahubException(server.Describe(refusal), refusal);
             }

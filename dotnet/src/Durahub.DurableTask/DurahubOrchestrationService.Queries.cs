@@ -88,28 +88,41 @@ public sealed partial class DurahubOrchestrationService : IOrchestrationServiceQ
         return new OrchestrationQueryResult([.. page.OrchestrationState.Select(it => it.ToCore())], page.ContinuationToken);
     }
 
-    /// <summary>Deletes an orchestration that has ended, or the state of an entity.</summary>
+    /// <summary>Deletes an orchestration that has ended, or the state of an entity. It waits for an accepted termination.</summary>
     /// <inheritdoc/>
-    public Task<PurgeResult> PurgeInstanceStateAsync(string instanceId) => PurgeAsync(new() { InstanceId = instanceId });
+    public Task<PurgeResult> PurgeInstanceStateAsync(string instanceId) => server.CallAsync(
+        Repeat.WithCallKey, call => PurgeAsync(new() { InstanceId = instanceId, WaitsForTermination = true }, call), CancellationToken.None);
 
     /// <summary>Deletes the orchestrations that match the filter and have ended.</summary>
     /// <inheritdoc/>
     public Task<PurgeResult> PurgeInstanceStateAsync(PurgeInstanceFilter purgeInstanceFilter)
     {
         ArgumentNullException.ThrowIfNull(purgeInstanceFilter);
-        return PurgeAsync(new()
+        var filter = new P.PurgeInstanceFilter
         {
-            PurgeInstanceFilter = new()
+            // A bound at either extreme is sent too. Without it, a filter that matches nothing would delete everything.
+            CreatedTimeFrom = purgeInstanceFilter.CreatedTimeFrom.ToProto(),
+            CreatedTimeTo = purgeInstanceFilter.CreatedTimeTo?.ToProto(),
+            RuntimeStatus = { purgeInstanceFilter.RuntimeStatus?.Select(it => it.ToProto()) ?? [] },
+            Timeout = purgeInstanceFilter.Timeout is { } timeout && timeout != Timeout.InfiniteTimeSpan && timeout.TotalDays < 365
+                ? Duration.FromTimeSpan(timeout)
+                : null,
+        };
+        return server.CallAsync(Repeat.Always, async _ =>
+        {
+            Timestamp begin = DateTime.UtcNow.ToProto();
+            try
             {
-                // A bound at either extreme is sent too. Without it, a filter that matches nothing would delete everything.
-                CreatedTimeFrom = purgeInstanceFilter.CreatedTimeFrom.ToProto(),
-                CreatedTimeTo = purgeInstanceFilter.CreatedTimeTo?.ToProto(),
-                RuntimeStatus = { purgeInstanceFilter.RuntimeStatus?.Select(it => it.ToProto()) ?? [] },
-                Timeout = purgeInstanceFilter.Timeout is { } timeout && timeout != Timeout.InfiniteTimeSpan && timeout.TotalDays < 365
-                    ? Duration.FromTimeSpan(timeout)
-                    : null,
-            },
-        });
+                // A purge by filter can take any time, so it gets no deadline.
+                return await PurgeAsync(new() { PurgeInstanceFilter = filter }, default).ConfigureAwait(false);
+            }
+            catch (RpcException error) when (Server.IsTransient(error) && !Server.IsNotExecuted(error))
+            {
+                // The repetition must not delete a run that has started meanwhile.
+                filter.CreatedTimeTo = filter.CreatedTimeTo is { } bound && bound < begin ? bound : begin;
+                throw;
+            }
+        }, CancellationToken.None);
     }
 
     /// <summary>Deletes the orchestrations that have ended, and whose chosen time is before the threshold.</summary>
@@ -126,14 +139,17 @@ public sealed partial class DurahubOrchestrationService : IOrchestrationServiceQ
         var request = new P.ListInstanceIdsRequest { CompletedTimeTo = thresholdDateTimeUtc.ToProto(), PageSize = PurgeBatchSize };
         do
         {
-            P.ListInstanceIdsResponse page = await server.CallAsync(
-                Repeat.Always, call => server.Rpc.ListInstanceIdsAsync(request, call).ResponseAsync, CancellationToken.None).ConfigureAwait(false);
-            if (page.InstanceIds.Count > 0)
+            // A repetition lists the ids again, because one of them may have a later run by then.
+            request.LastInstanceKey = await server.CallAsync(Repeat.Always, async call =>
             {
-                await PurgeAsync(new() { InstanceBatch = new() { InstanceIds = { page.InstanceIds } } }).ConfigureAwait(false);
-            }
+                P.ListInstanceIdsResponse page = await server.Rpc.ListInstanceIdsAsync(request, call).ConfigureAwait(false);
+                if (page.InstanceIds.Count > 0)
+                {
+                    await PurgeAsync(new() { InstanceBatch = new() { InstanceIds = { page.InstanceIds } } }, call).ConfigureAwait(false);
+                }
 
-            request.LastInstanceKey = page.LastInstanceKey;
+                return page.LastInstanceKey;
+            }, CancellationToken.None).ConfigureAwait(false);
         }
         while (!string.IsNullOrEmpty(request.LastInstanceKey));
     }
@@ -165,7 +181,7 @@ public sealed partial class DurahubOrchestrationService : IOrchestrationServiceQ
             catch (RpcException error)
             {
                 // The orchestration may still be started, for example by an entity.
-                if (!Server.IsTransient(error) && !Server.IsMissingInstance(error))
+                if (!Server.IsTransient(error) && !error.IsMissingInstance())
                 {
                     throw server.ToException(error);
                 }
@@ -177,13 +193,9 @@ public sealed partial class DurahubOrchestrationService : IOrchestrationServiceQ
         return null;
     }
 
-    private async Task<PurgeResult> PurgeAsync(P.PurgeInstancesRequest request)
+    private async Task<PurgeResult> PurgeAsync(P.PurgeInstancesRequest request, CallOptions call)
     {
-        // A purge by filter can take any time, so it gets no deadline.
-        P.PurgeInstancesResponse response = await server.CallAsync(
-            Repeat.Always,
-            call => server.Rpc.PurgeInstancesAsync(request, request.PurgeInstanceFilter is null ? call : default).ResponseAsync,
-            CancellationToken.None).ConfigureAwait(false);
+        P.PurgeInstancesResponse response = await server.Rpc.PurgeInstancesAsync(request, call).ConfigureAwait(false);
         return new PurgeResult(response.DeletedInstanceCount, response.IsComplete);
     }
 }

@@ -1,3 +1,4 @@
+using System.Diagnostics;
 using DurableTask.Core;
 using DurableTask.Core.Entities;
 using Durahub.DurableTask.Connection;
@@ -19,6 +20,7 @@ public sealed partial class DurahubOrchestrationService : IEntityOrchestrationSe
     private readonly Server server;
     private readonly ILogger logger;
     private Worker? worker;
+    private (long Timestamp, DurahubException? Error) failedStart;
 
     /// <summary>Creates a service with default options.</summary>
     /// <param name="connectionString">See <see cref="DurahubOptions.FromConnectionString"/>.</param>
@@ -79,22 +81,21 @@ public sealed partial class DurahubOrchestrationService : IEntityOrchestrationSe
     /// <summary>The <c>defaultVersion</c> of a Functions app.</summary>
     internal string? AppVersion { get; init; }
 
+    /// <summary>Null unless a Functions app has JSON settings of its own.</summary>
+    internal AppFormat? AppFormat { get; init; }
+
+    /// <summary>
+    /// How long a failed start is the answer to further starts. A Functions host starts the worker once for each function,
+    /// and each start would wait for the whole <see cref="DurahubOptions.RetryTimeout"/>.
+    /// </summary>
+    internal TimeSpan FailedStartLifetime { get; init; }
+
     private Worker RunningWorker => worker ?? throw new InvalidOperationException("The worker has not been started.");
 
     /// <summary>Creates the task hub unless it exists. Does nothing if only an administrator may create it.</summary>
     /// <inheritdoc/>
-    public Task CreateIfNotExistsAsync() => server.CallAsync(Repeat.Always, async call =>
-    {
-        try
-        {
-            return await server.Rpc.CreateTaskHubAsync(new(), call).ConfigureAwait(false);
-        }
-        catch (RpcException error) when (error.StatusCode is StatusCode.PermissionDenied or StatusCode.Unimplemented)
-        {
-            // The next call reports a missing task hub. `durahub replay` has no task hubs.
-            return null;
-        }
-    }, CancellationToken.None);
+    public Task CreateIfNotExistsAsync() => RunStartStepAsync(() => server.CallAsync(
+        Repeat.Always, TryCreateAsync, CancellationToken.None, problem => logger.StartWaits(options.RetryTimeout, problem)));
 
     /// <summary>Creates the task hub unless it exists. Unlike in some other providers, this call deletes nothing.</summary>
     /// <inheritdoc/>
@@ -128,12 +129,12 @@ public sealed partial class DurahubOrchestrationService : IEntityOrchestrationSe
         server.Dispose();
     }
 
-    async Task IOrchestrationService.StartAsync()
+    Task IOrchestrationService.StartAsync() => RunStartStepAsync(() =>
     {
         worker?.Dispose();
         worker = new Worker(server, options, logger, IsClassic);
-        await worker.StartAsync().ConfigureAwait(false);
-    }
+        return worker.StartAsync();
+    });
 
     Task IOrchestrationService.StopAsync() => worker?.StopAsync() ?? Task.CompletedTask;
 
@@ -198,7 +199,38 @@ public sealed partial class DurahubOrchestrationService : IEntityOrchestrationSe
 
     private static Task AbandonAsync(Lease lease) => lease.Worker.AbandonAsync(lease);
 
+    private async Task RunStartStepAsync(Func<Task> step)
+    {
+        if (failedStart is (var timestamp, { } earlier) && Stopwatch.GetElapsedTime(timestamp) < FailedStartLifetime)
+        {
+            throw new DurahubException(earlier.Message, earlier.InnerException);
+        }
+
+        try
+        {
+            await step().ConfigureAwait(false);
+        }
+        catch (DurahubException error)
+        {
+            failedStart = (Stopwatch.GetTimestamp(), error);
+            throw;
+        }
+    }
+
+    private async Task<P.CreateTaskHubResponse?> TryCreateAsync(CallOptions call)
+    {
+        try
+        {
+            return await server.Rpc.CreateTaskHubAsync(new(), call).ConfigureAwait(false);
+        }
+        catch (RpcException error) when (error.StatusCode is StatusCode.PermissionDenied or StatusCode.Unimplemented)
+        {
+            // The next call reports a missing task hub. `durahub replay` has no task hubs.
+            return null;
+        }
+    }
+
     private TaskOrchestrationWorkItem ToInstanceItem(Lease lease) => lease.Item.OrchestratorRequest is null
-        ? new BatchItem(lease, IsClassic, AppVersion)
-        : new TurnItem(lease, IsClassic);
+        ? new BatchItem(lease, IsClassic, AppVersion, IsClassic ? AppFormat : null)
+        : new TurnItem(lease, IsClassic, IsClassic ? AppFormat : null);
 }

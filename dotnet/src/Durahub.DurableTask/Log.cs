@@ -40,4 +40,7 @@ internal static partial class Log
 
     [LoggerMessage(12, LogLevel.Warning, "Durahub does not support extended sessions, so extendedSessionsEnabled has no effect.")]
     public static partial void NoExtendedSessions(this ILogger logger);
+
+    [LoggerMessage(13, LogLevel.Warning, "The start waits up to {Timeout} for the server. {Problem}")]
+    public static partial void StartWaits(this ILogger logger, TimeSpan timeout, string problem);
 }

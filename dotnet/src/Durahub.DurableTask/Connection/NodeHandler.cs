@@ -15,6 +15,8 @@ internal sealed class NodeHandler : DelegatingHandler
     private static readonly string UserAgent =
         $"durahub-dotnet/{typeof(NodeHandler).Assembly.GetName().Version?.ToString(3)}";
 
+    private static readonly string ReceiveBytes = $"{Server.ReceiveBytes}";
+
     private readonly Uri[] nodes;
     private readonly string taskHub;
     private readonly TokenSource? tokens;
@@ -22,7 +24,7 @@ internal sealed class NodeHandler : DelegatingHandler
     private int current;
 
     public NodeHandler(DurahubOptions options)
-        : base(Transport(options))
+        : base(new Transport(options))
     {
         nodes = [.. options.Endpoints];
         taskHub = options.TaskHub ?? "default";
@@ -72,23 +74,6 @@ internal sealed class NodeHandler : DelegatingHandler
         base.Dispose(disposing);
     }
 
-    private static SocketsHttpHandler Transport(DurahubOptions options) => new()
-    {
-        ConnectTimeout = TimeSpan.FromSeconds(5),
-
-        // Finds a dead node, or a connection that broke without a sign, within half a minute.
-        KeepAlivePingDelay = TimeSpan.FromSeconds(15),
-        KeepAlivePingTimeout = TimeSpan.FromSeconds(15),
-        KeepAlivePingPolicy = HttpKeepAlivePingPolicy.WithActiveRequests,
-        EnableMultipleHttp2Connections = true,
-        UseCookies = false,
-        AllowAutoRedirect = false,
-
-        // A proxy from the environment can only tunnel TLS, and cannot reach this machine.
-        UseProxy = options.Endpoints.All(it => it.Scheme == "https" && !it.IsLoopback),
-        SslOptions = Tls.Options(options),
-    };
-
     /// <summary>Describes an error after which the request has certainly not been sent. Otherwise returns null.</summary>
     private static string? ConnectionProblem(Exception error) => error switch
     {
@@ -106,6 +91,7 @@ internal sealed class NodeHandler : DelegatingHandler
     {
         headers.TryAddWithoutValidation("taskhub", taskHub);
         headers.TryAddWithoutValidation("x-user-agent", UserAgent);
+        headers.TryAddWithoutValidation("durahub-max-receive-bytes", ReceiveBytes);
         if (!headers.NonValidated.Contains(WorkerIdHeader))
         {
             headers.TryAddWithoutValidation(WorkerIdHeader, workerId);

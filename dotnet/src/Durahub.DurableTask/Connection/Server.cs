@@ -21,6 +21,12 @@ internal enum Repeat
 
     /// <summary>A repetition counts once if the server accepts an idempotency key. Otherwise like <see cref="IfNotExecuted"/>.</summary>
     WithKey,
+
+    /// <summary>
+    /// A repetition could reach a later run of the same id. A key prevents this if the server can store it (R10.10).
+    /// Otherwise like <see cref="Always"/>.
+    /// </summary>
+    WithCallKey,
 }
 
 /// <summary>One task hub of a server. Repeats calls, and turns their errors into exceptions that say what to do.</summary>
@@ -31,12 +37,14 @@ internal sealed class Server : IDisposable
 
     private readonly GrpcChannel channel;
     private readonly TimeSpan retryTimeout;
+    private readonly string certificateHint;
     private volatile ServerLimits? limits;
 
     public Server(DurahubOptions options)
     {
         channel = DurahubChannel.Create(options);
         retryTimeout = options.RetryTimeout;
+        certificateHint = options.CertFile is null ? "" : " The server must also trust the certificate in CertFile, or a CA of its chain.";
         Rpc = new P.TaskHubSidecarService.TaskHubSidecarServiceClient(channel);
         string endpoints = string.Join(", ", options.Endpoints.Select(it => it.GetLeftPart(UriPartial.Authority)));
         Name = $"Durahub at {endpoints}, task hub {options.TaskHub ?? "default"}";
@@ -53,10 +61,6 @@ internal sealed class Server : IDisposable
     public static bool IsTransient(RpcException error) => error.StatusCode
         is StatusCode.Unavailable or StatusCode.Unknown or StatusCode.DeadlineExceeded or StatusCode.Cancelled
         || (error.StatusCode == StatusCode.Internal && error.Status.DebugException is not null);
-
-    /// <summary>A missing task hub has the same code as a missing instance (R1.9).</summary>
-    public static bool IsMissingInstance(RpcException error) => error.StatusCode == StatusCode.NotFound
-        && !error.Status.Detail.Contains("task hub", StringComparison.OrdinalIgnoreCase);
 
     /// <summary>The options of one attempt. Its deadline frees the caller from a node that hangs.</summary>
     public static CallOptions Attempt(CancellationToken cancellation) =>
@@ -89,11 +93,14 @@ internal sealed class Server : IDisposable
     /// <param name="repeat">Whether the call may count twice.</param>
     /// <param name="call">Makes one attempt.</param>
     /// <param name="cancellation">Ends the call.</param>
-    public async Task<T> CallAsync<T>(Repeat repeat, Func<CallOptions, Task<T>> call, CancellationToken cancellation)
+    /// <param name="report">Gets the problem of the first attempt, if another one follows.</param>
+    public async Task<T> CallAsync<T>(
+        Repeat repeat, Func<CallOptions, Task<T>> call, CancellationToken cancellation, Action<string>? report = null)
     {
         long start = Stopwatch.GetTimestamp();
         var backoff = new Backoff();
-        Metadata? key = repeat == Repeat.WithKey ? NewKey() : null;
+        Metadata? key = repeat == Repeat.WithKey ? NewKey("idempotency-key") : null;
+        Metadata? callKey = repeat == Repeat.WithCallKey ? NewKey("durahub-call-key") : null;
         bool mayBeExecuted = false;
         while (true)
         {
@@ -109,12 +116,12 @@ internal sealed class Server : IDisposable
                 key = Limits.KnowsKeys || mayBeExecuted ? key : null;
                 isSent = true;
                 CallOptions attempt = Attempt(cancellation);
-                return await call(key is null ? attempt : attempt.WithHeaders(key)).ConfigureAwait(false);
+                return await call((key ?? callKey) is { } headers ? attempt.WithHeaders(headers) : attempt).ConfigureAwait(false);
             }
             catch (RpcException error)
             {
                 cancellation.ThrowIfCancellationRequested();
-                mayBeExecuted |= IsTransient(error) && isSent && repeat != Repeat.Always && !IsNotExecuted(error);
+                mayBeExecuted |= IsTransient(error) && isSent && repeat is Repeat.IfNotExecuted or Repeat.WithKey && !IsNotExecuted(error);
                 if (key is not null && !mayBeExecuted && error.Trailers.Get("durahub-key-refused") is not null)
                 {
                     key = null;
@@ -129,6 +136,8 @@ internal sealed class Server : IDisposable
                         : ToException(error);
                 }
 
+                report?.Invoke(Describe(error));
+                report = null;
                 await Task.Delay(pause.Value, cancellation).ConfigureAwait(false);
             }
 
@@ -156,7 +165,7 @@ internal sealed class Server : IDisposable
     {
         StatusCode.AlreadyExists => new OrchestrationAlreadyExistsException(error.Status.Detail, error),
         StatusCode.InvalidArgument => new ArgumentException(error.Status.Detail, error),
-        StatusCode.NotFound when IsMissingInstance(error) => new ArgumentException(error.Status.Detail, error),
+        StatusCode.NotFound when error.IsMissingInstance() => new ArgumentException(error.Status.Detail, error),
         StatusCode.FailedPrecondition => new InvalidOperationException(error.Status.Detail, error),
         _ => new DurahubException(Describe(error), error),
     };
@@ -167,10 +176,12 @@ internal sealed class Server : IDisposable
         string detail = error.Status.Detail.TrimEnd('.');
         return $"{Name}: " + error.Status switch
         {
+            { DebugException: NotSentException { InnerException: HttpRequestException { HttpRequestError: HttpRequestError.SecureConnectionError } } tls } =>
+                tls.Message + certificateHint,
             { DebugException: NotSentException notSent } => notSent.Message,
             { DebugException: { } broken } =>
                 $"the connection has failed: {broken.GetBaseException().Message.TrimEnd('.')}. If this is the first "
-                + "connection, check that Endpoint names the gRPC port, and that https:// is right.",
+                + "connection, check that Endpoint names the gRPC port, and that https:// is right." + certificateHint,
             { StatusCode: StatusCode.Unauthenticated } =>
                 $"the server has refused the credentials: {detail}. Check Token, TokenFile or CertFile.",
             { StatusCode: StatusCode.PermissionDenied } =>
@@ -182,13 +193,13 @@ internal sealed class Server : IDisposable
     public void Dispose() => channel.Dispose();
 
     /// <summary>The code alone does not tell, because it may come from a proxy (R10.7).</summary>
-    private static bool IsNotExecuted(RpcException error) =>
+    public static bool IsNotExecuted(RpcException error) =>
         error.Status.DebugException is NotSentException || error.Trailers.Get("durahub-not-executed") is not null;
 
     /// <summary>The key outlives the last attempt of its call by some minutes (R10.9).</summary>
-    private Metadata NewKey() => new()
+    private Metadata NewKey(string header) => new()
     {
-        { "idempotency-key", Guid.NewGuid().ToString("N") },
+        { header, Guid.NewGuid().ToString("N") },
         { "durahub-key-seconds", ((long)retryTimeout.TotalSeconds + 300).ToString(CultureInfo.InvariantCulture) },
     };
 

@@ -5,12 +5,18 @@ using System.Security.Cryptography.X509Certificates;
 
 namespace Durahub.DurableTask.Connection;
 
-/// <summary>Private CAs and client certificates. Each handshake reads the files, so they may be replaced at any time.</summary>
+/// <summary>Private CAs and client certificates. Each handshake reads the CAs, so they may be replaced at any time.</summary>
 internal static class Tls
 {
+    private const string IdentityFiles = "CertFile and KeyFile";
+
     private static readonly Oid ServerAuthentication = new("1.3.6.1.5.5.7.3.1");
 
-    public static SslClientAuthenticationOptions Options(DurahubOptions options)
+    /// <summary>Returns the text of <c>CertFile</c>: the client certificate, and then its intermediate CAs.</summary>
+    public static string? ReadCertificates(DurahubOptions options) =>
+        options.CertFile is { } file ? Read(IdentityFiles, () => File.ReadAllText(file)) : null;
+
+    public static SslClientAuthenticationOptions Options(DurahubOptions options, string? certificates)
     {
         var tls = new SslClientAuthenticationOptions();
         if (options.CaFile is { } caFile)
@@ -21,10 +27,14 @@ internal static class Tls
                 Validate(ReadAuthorities(caFile), (X509Certificate2?)certificate, sent, errors);
         }
 
-        if (options.CertFile is { } certFile)
+        if (certificates is not null)
         {
-            ReadIdentity(certFile, options.KeyFile).Dispose();
-            tls.LocalCertificateSelectionCallback = (_, _, _, _, _) => ReadIdentity(certFile, options.KeyFile);
+            tls.ClientCertificateContext = Read(IdentityFiles, () =>
+            {
+                var chain = new X509Certificate2Collection();
+                chain.ImportFromPem(certificates);
+                return SslStreamCertificateContext.Create(ReadIdentity(certificates, options.KeyFile), chain, offline: true);
+            });
         }
 
         return tls;
@@ -62,9 +72,9 @@ internal static class Tls
         return authorities.Count > 0 ? authorities : throw new CryptographicException($"{file} has no certificate.");
     });
 
-    private static X509Certificate2 ReadIdentity(string certFile, string? keyFile) => Read("CertFile and KeyFile", () =>
+    private static X509Certificate2 ReadIdentity(string certificates, string? keyFile)
     {
-        var identity = X509Certificate2.CreateFromPemFile(certFile, keyFile);
+        var identity = X509Certificate2.CreateFromPem(certificates, keyFile is null ? certificates : File.ReadAllText(keyFile));
         if (!OperatingSystem.IsWindows())
         {
             return identity;
@@ -75,7 +85,7 @@ internal static class Tls
         {
             return new X509Certificate2(identity.Export(X509ContentType.Pkcs12));
         }
-    });
+    }
 
     private static T Read<T>(string option, Func<T> read)
     {

@@ -12,8 +12,8 @@ namespace Durahub.DurableTask.Conversion;
 /// </summary>
 internal static class EntityMessages
 {
-    private const string OperationEvent = "op";
-    private const string ReleaseEvent = "release";
+    public const string OperationEvent = "op";
+    public const string ReleaseEvent = "release";
 
     /// <summary>The fields of a request that only the note can carry (R10.2).</summary>
     private static readonly string[] TraceFields = ["parentTraceContext", "requestTime", "createTrace"];
@@ -43,7 +43,7 @@ internal static class EntityMessages
             return new() { EntityLockRequested = new() { CriticalSectionId = id, ParentInstanceId = parent, LockSet = { ids } } };
         }
 
-        // The app's serializer has written the time, possibly as "/Date(…)/".
+        // The time in the name of the event is not enough, because the isolated SDK limits it to a few days.
         Timestamp? due = request.Field("due") is { } time ? Json.Deserialize<DateTime>(Json.Serialize(time)).ToProto() : null;
         (string operation, string? input, string note) = (request.Text("op") ?? "", request.Text("input"), Note(raised, request));
         return (bool?)request.Field("signal") == true

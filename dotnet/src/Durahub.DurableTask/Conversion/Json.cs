@@ -34,10 +34,12 @@ internal static class Json
         return writer.ToString();
     }
 
-    public static T? Deserialize<T>(string text)
+    public static T? Deserialize<T>(string text) => (T?)Deserialize(text, typeof(T));
+
+    public static object? Deserialize(string text, Type type)
     {
         using var reader = new JsonTextReader(new StringReader(text));
-        return JsonSerializer.Create().Deserialize<T>(reader);
+        return JsonSerializer.Create().Deserialize(reader, type);
     }
 
     /// <summary>Returns null if the field is missing or null. An app's serializer may have changed the case of its name.</summary>

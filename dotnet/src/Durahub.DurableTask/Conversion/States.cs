@@ -18,7 +18,7 @@ internal static class States
             Input = state.Input,
 
             // The status URL of Durable Functions shows only the output, so it must contain the error.
-            Output = failure?.Structured?.ToString() ?? failure?.Reason ?? state.Output,
+            Output = failure?.Structured?.ToString() ?? failure?.Reason ?? state.Output ?? state.SuspensionReason,
             FailureDetails = failure?.Structured,
             CreatedTime = state.CreatedTimestamp.ToDateTime(),
             LastUpdatedTime = state.LastUpdatedTimestamp.ToDateTime(),

@@ -18,8 +18,9 @@ internal sealed class BatchItem : InstanceItem
     /// <param name="lease">The batch.</param>
     /// <param name="isClassic">Whether the extension runs the entity as an orchestration.</param>
     /// <param name="version">The app's version. With strict matching, DTFx refuses any other for such an orchestration.</param>
-    public BatchItem(Lease lease, bool isClassic, string? version)
-        : base(lease)
+    /// <param name="format">The app's format for entity messages, if it has its own.</param>
+    public BatchItem(Lease lease, bool isClassic, string? version, AppFormat? format)
+        : base(lease, format)
     {
         this.isClassic = isClassic;
         P.EntityRequest request = lease.Item.EntityRequestV2;
@@ -39,7 +40,7 @@ internal sealed class BatchItem : InstanceItem
             Version = version,
             OrchestrationInstance = instance,
         };
-        IEnumerable<HistoryEvent> events = [started, .. operations.Select(EntityMessages.ToReceived)];
+        IEnumerable<HistoryEvent> events = [started, .. operations.Select(ToReceived)];
         OrchestrationRuntimeState = new OrchestrationRuntimeState();
         NewMessages = [.. events.Select(it => new TaskMessage { OrchestrationInstance = instance, Event = it })];
     }
@@ -49,7 +50,7 @@ internal sealed class BatchItem : InstanceItem
         P.EntityBatchResult result;
         try
         {
-            result = ToResult(outcome);
+            result = ToResult(WithStandardMessages(outcome));
         }
         catch (Exception error)
         {
@@ -62,8 +63,16 @@ internal sealed class BatchItem : InstanceItem
             return Lease.Worker.AbandonAsync(Lease);
         }
 
+        Lease.IsHandedBack |= result.FailureDetails is not null;
         result.CompletionToken = Lease.Token;
         return Lease.Worker.CompleteAsync(Lease, (rpc, options) => rpc.CompleteEntityTaskAsync(result, options).ResponseAsync);
+    }
+
+    private EventRaisedEvent ToReceived(EntityMessages.Operation operation)
+    {
+        EventRaisedEvent received = EntityMessages.ToReceived(operation);
+        received.Input = Format?.WriteRequest(received.Input) ?? received.Input;
+        return received;
     }
 
     private string? Input(string? state)
@@ -74,7 +83,8 @@ internal sealed class BatchItem : InstanceItem
         }
 
         // Without "exists", the classic mode resets the state.
-        return Json.Serialize(isClassic ? new JObject { ["exists"] = true, ["state"] = state } : new JObject { ["state"] = state });
+        string input = Json.Serialize(isClassic ? new JObject { ["exists"] = true, ["state"] = state } : new JObject { ["state"] = state });
+        return Format?.WriteState(input) ?? input;
     }
 
     private P.EntityBatchResult ToResult(TurnOutcome outcome)
@@ -84,7 +94,7 @@ internal sealed class BatchItem : InstanceItem
             throw new InvalidOperationException($"the entity has not saved its state. {outcome.First.Output}");
         }
 
-        JToken? next = outcome.Last.Input is { } input ? Json.Parse(input) : null;
+        JToken? next = outcome.Last.Input is { } input ? Json.Parse(Format?.ReadState(input) ?? input) : null;
         bool exists = !isClassic || (bool?)next.Field("exists") == true;
         var result = new P.EntityBatchResult { EntityState = exists ? next.Text("state") : null };
 
@@ -96,7 +106,7 @@ internal sealed class BatchItem : InstanceItem
             string target = message.OrchestrationInstance.InstanceId ?? "";
             if (message.Event is EventRaisedEvent reply && !EntityMessages.IsEntity(target) && Guid.TryParse(reply.Name, out _))
             {
-                replies[reply.Name] = reply.Input;
+                replies[reply.Name] = Format?.ReadReply(reply.Input) ?? reply.Input;
             }
             else if (ToAction(target, message.Event) is { } action)
             {

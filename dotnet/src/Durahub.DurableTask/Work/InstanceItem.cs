@@ -6,9 +6,10 @@ namespace Durahub.DurableTask.Work;
 /// <summary>A turn of an orchestration or a batch of an entity. DTFx has one type of work item for both.</summary>
 internal abstract class InstanceItem : TaskOrchestrationWorkItem
 {
-    protected InstanceItem(Lease lease)
+    protected InstanceItem(Lease lease, AppFormat? format)
     {
         Lease = lease;
+        Format = format;
         InstanceId = lease.InstanceId;
 
         // The lease follows the worker, so DTFx need not renew it.
@@ -17,5 +18,11 @@ internal abstract class InstanceItem : TaskOrchestrationWorkItem
 
     public Lease Lease { get; }
 
+    /// <summary>Null if the app uses the standard format for entity messages.</summary>
+    protected AppFormat? Format { get; }
+
     public abstract Task CompleteAsync(TurnOutcome outcome);
+
+    protected TurnOutcome WithStandardMessages(TurnOutcome outcome) =>
+        Format is null ? outcome : outcome with { Messages = [.. outcome.Messages.Select(Format.ReadMessage)] };
 }

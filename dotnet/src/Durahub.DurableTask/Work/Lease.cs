@@ -19,6 +19,12 @@ internal sealed class Lease(Worker worker, P.WorkItem item)
     /// <summary>Whether DTFx has begun to run the activity.</summary>
     public bool HasBegun { get; set; }
 
+    /// <summary>Whether a stream has told the server that this worker holds the item.</summary>
+    public bool IsListed { get; set; }
+
+    /// <summary>Whether the answer leaves the work open.</summary>
+    public bool IsHandedBack { get; set; }
+
     /// <summary>Records that a completion or an abandon has begun. Returns false if one had begun before.</summary>
     public bool BeginAnswer() => Interlocked.Exchange(ref isAnswered, 1) == 0;
 }

@@ -13,13 +13,13 @@ internal sealed class TurnItem : InstanceItem
 {
     private readonly DateTime clock;
 
-    public TurnItem(Lease lease, bool isClassic)
-        : base(lease)
+    public TurnItem(Lease lease, bool isClassic, AppFormat? format)
+        : base(lease, format)
     {
         P.OrchestratorRequest request = lease.Item.OrchestratorRequest;
         var instance = new OrchestrationInstance { InstanceId = request.InstanceId, ExecutionId = request.ExecutionId };
-        List<HistoryEvent> past = [.. request.PastEvents.Select(it => it.ToPlayed(instance, isClassic))];
-        List<HistoryEvent> news = [.. request.NewEvents.Select(it => it.ToCore(instance, isClassic))];
+        List<HistoryEvent> past = [.. request.PastEvents.Select(it => InAppFormat(it, it.ToPlayed(instance, isClassic)))];
+        List<HistoryEvent> news = [.. request.NewEvents.Select(it => InAppFormat(it, it.ToCore(instance, isClassic)))];
 
         // DTFx adds its own event for the beginning of the turn.
         clock = news.OfType<OrchestratorStartedEvent>().First().Timestamp;
@@ -44,6 +44,9 @@ internal sealed class TurnItem : InstanceItem
             InstanceId = InstanceId,
             CompletionToken = Lease.Token,
             CustomStatus = outcome.First.Status,
+
+            // DTFx has given the last generation the status of the one before, unless it has set its own.
+            NextCustomStatus = outcome.Last == outcome.First ? null : outcome.Last.Status,
         };
         if (outcome.First.ExecutionStartedEvent?.ParentTraceContext is { SpanId: { } spanId, ActivityStartTime: { } start })
         {
@@ -52,7 +55,7 @@ internal sealed class TurnItem : InstanceItem
 
         try
         {
-            response.Actions.Add(TurnActions.From(outcome, Lease.Worker.Server.Limits.PayloadBytes));
+            response.Actions.Add(TurnActions.From(WithStandardMessages(outcome), Lease.Worker.Server.Limits.PayloadBytes));
         }
         catch (Exception error)
         {
@@ -76,6 +79,16 @@ internal sealed class TurnItem : InstanceItem
             trace.Id = $"00-{parent.TraceId}-{span.SpanID}-{(int)parent.TraceFlags:x2}";
             trace.ActivityStartTime = span.SpanStartTime?.ToDateTimeOffset();
         }
+    }
+
+    private HistoryEvent InAppFormat(P.HistoryEvent stored, HistoryEvent converted)
+    {
+        if (Format is not null && stored.EventRaised is null && converted is EventRaisedEvent reply)
+        {
+            reply.Input = Format.WriteReply(reply.Input);
+        }
+
+        return converted;
     }
 
     /// <summary>

@@ -19,8 +19,17 @@ internal sealed class WorkStream(
     /// <summary>The server sends a ping every 30 seconds (R1.28).</summary>
     private static readonly TimeSpan SilenceLimit = TimeSpan.FromMinutes(2);
 
+    /// <summary>A new stream gets abandoned items without their pause, so streams must not follow each other quickly.</summary>
+    private static readonly TimeSpan RenewalDelay = TimeSpan.FromSeconds(5);
+
     private readonly string workerId = NodeHandler.NewWorkerId();
     private ulong streamNumber;
+
+    /// <summary>Ends the current stream. Null if its end is already planned.</summary>
+    private CancellationTokenSource? renewal;
+
+    /// <summary>Replaces the current stream, because its list of items is outdated.</summary>
+    public void RenewSoon() => Interlocked.Exchange(ref renewal, null)?.CancelAfter(RenewalDelay);
 
     /// <summary>Receives items until the cancellation. It can be called again after that.</summary>
     /// <param name="opened">Completes when the first stream is open. It fails with the reason if none can be opened.</param>
@@ -46,6 +55,11 @@ internal sealed class WorkStream(
                 {
                     opened.SetException(new DurahubException(problem, error));
                     return;
+                }
+
+                if (reported is null)
+                {
+                    logger.StartWaits(openTimeout, reported = problem);
                 }
             }
             else if (wasOpen)
@@ -73,7 +87,10 @@ internal sealed class WorkStream(
     /// <summary>Reads one stream, and returns why it has ended.</summary>
     private async Task<RpcException> ReceiveAsync(Action onOpen, CancellationToken cancellation)
     {
-        using var silence = CancellationTokenSource.CreateLinkedTokenSource(cancellation);
+        // This source is not disposed, because RenewSoon may still use it.
+        var outdated = new CancellationTokenSource();
+        Volatile.Write(ref renewal, outdated);
+        using var silence = CancellationTokenSource.CreateLinkedTokenSource(cancellation, outdated.Token);
         try
         {
             await server.GreetAsync(cancellation).ConfigureAwait(false);
@@ -96,6 +113,10 @@ internal sealed class WorkStream(
 
                 receive(call.ResponseStream.Current);
             }
+        }
+        catch (RpcException) when (outdated.IsCancellationRequested)
+        {
+            return Unavailable("the worker renews its list of running items");
         }
         catch (RpcException error)
         {

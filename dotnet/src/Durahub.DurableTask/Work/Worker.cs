@@ -94,6 +94,7 @@ internal sealed class Worker : IDisposable
         lease.BeginAnswer();
         if (!await SendAsync(lease, complete).ConfigureAwait(false))
         {
+            lease.IsHandedBack = true;
             await SendAbandonAsync(lease).ConfigureAwait(false);
         }
 
@@ -105,6 +106,7 @@ internal sealed class Worker : IDisposable
     {
         if (lease.BeginAnswer())
         {
+            lease.IsHandedBack = true;
             await SendAbandonAsync(lease).ConfigureAwait(false);
             Forget(lease);
         }
@@ -184,11 +186,22 @@ internal sealed class Worker : IDisposable
         Capabilities = { P.WorkerCapability.HistoryStreaming },
         MaxReceiveBytes = Server.ReceiveBytes,
         WantsOrchestrationTags = true,
-        HeldTokens = { held.Keys.Where(it => it.Item.OrchestratorRequest is null).Select(it => it.Token) },
+        HeldTokens = { ListHeldTokens() },
+        RenewsHeldTokens = true,
 
         // Empty filters would accept everything (R3.8). Operators see this name in the list of workers.
         WorkItemFilters = draining.IsCancellationRequested ? new() { Orchestrations = { new P.OrchestrationFilter { Name = "(stopping)" } } } : null,
     };
+
+    private List<string> ListHeldTokens()
+    {
+        lock (held)
+        {
+            List<Lease> listed = [.. held.Keys.Where(it => it.Item.OrchestratorRequest is null)];
+            listed.ForEach(it => it.IsListed = true);
+            return listed.ConvertAll(it => it.Token);
+        }
+    }
 
     private void Receive(P.WorkItem item)
     {
@@ -296,7 +309,17 @@ internal sealed class Worker : IDisposable
 
     private void Forget(Lease lease)
     {
-        held.TryRemove(lease, out _);
+        lock (held)
+        {
+            held.TryRemove(lease, out _);
+        }
+
+        // A leader that gets the list after the answer would leave the item with this worker for ever.
+        if (lease is { IsListed: true, IsHandedBack: true })
+        {
+            stream.RenewSoon();
+        }
+
         if (draining.IsCancellationRequested && receiving.IsCompleted && held.IsEmpty)
         {
             drained.TrySetResult();
