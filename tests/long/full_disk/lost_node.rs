@@ -17,7 +17,7 @@ const SIGKILL: i32 = 9;
 
 impl Nodes {
     /// Lets the running nodes purge their logs, so that node 3 needs snapshots.
-    fn shorten_logs(&self) {
+    pub(super) fn shorten_logs(&self) {
         for id in ["1", "2"] {
             // A full node reports that it cannot compact its rows, but it has shortened its log by then.
             self.cluster.run_command(1, &["compact", id]);
@@ -25,7 +25,7 @@ impl Nodes {
     }
 
     /// Starts instances that never end. Returns their ids.
-    async fn start_instances(&self, count: usize) -> Vec<String> {
+    pub(super) async fn start_instances(&self, count: usize) -> Vec<String> {
         let (client, mut ids) = (self.cluster.node(1).client_in("rest"), Vec::new());
         for _ in 0..count {
             let started = client.rpc().start_instance(start(PAYLOAD_BYTES)).await.unwrap();
@@ -34,7 +34,7 @@ impl Nodes {
         ids
     }
 
-    async fn expect_instances(&self, through: u64, ids: &[String]) {
+    pub(super) async fn expect_instances(&self, through: u64, ids: &[String]) {
         let client = self.cluster.node(through).client_in("rest");
         for id in ids {
             assert_eq!(
@@ -59,7 +59,7 @@ impl Nodes {
         node.set_options(usual);
     }
 
-    async fn wait_until_caught_up(&mut self, through: u64) {
+    pub(super) async fn wait_until_caught_up(&mut self, through: u64) {
         let is_current = |status: &StatusResponse| {
             let mut replicas =
                 status.groups.iter().map(|group| group.replicas.iter().find(|it| it.node == 3));

@@ -11,6 +11,7 @@ mod lost_node;
 mod nodes;
 mod purge;
 mod short;
+mod slow_readers;
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};

@@ -23,7 +23,7 @@ const DISK_PRESSURE: &str = r#"durahub_pressure{source="disk"}"#;
 /// A node that is short of space has freed all that it can when it has logged these lines in this order. The second
 /// shortening purges the log up to the first one. Between the last two lines, the node measures its disk again.
 const ALL_IS_FREED: [&str; 4] = [SHORTENED, SHORTENED, NO_COMPACTION, NO_COMPACTION];
-const SHORTENED: &str = "shortened the logs";
+pub(super) const SHORTENED: &str = "shortened the logs";
 const NO_COMPACTION: &str = "no compaction can free disk space";
 
 #[derive(Clone, Copy)]
@@ -43,7 +43,12 @@ pub(super) struct Nodes {
 impl Nodes {
     /// Creates the disks, and starts no process.
     pub(super) async fn prepare(members: u64, disk_mib: u64) -> Nodes {
-        let options = ClusterOptions { members, partitions: 8, ..Default::default() };
+        Nodes::prepare_partitions(members, disk_mib, 8).await
+    }
+
+    /// A single node always has the default number of partitions.
+    pub(super) async fn prepare_partitions(members: u64, disk_mib: u64, partitions: u32) -> Nodes {
+        let options = ClusterOptions { members, partitions, ..Default::default() };
         let mut cluster = Cluster::prepare(options).await;
         cluster.log_also(
             "durahub_cluster::node::store_tasks=debug,durahub_cluster::raft::log_storage=debug",
