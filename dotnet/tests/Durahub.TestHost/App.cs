@@ -12,7 +12,8 @@ public static class App
     /// <summary>A JSON parser may rewrite a text that looks like a date.</summary>
     public const string DateLike = "2024-01-02T03:04:05.000Z";
 
-    private static readonly ConcurrentDictionary<string, int> Attempts = new();
+    /// <summary>How often the activity Flaky has run for each key.</summary>
+    public static ConcurrentDictionary<string, int> Attempts { get; } = new();
 
     public static IConfiguration Settings { get; set; } = null!;
 
@@ -22,10 +23,12 @@ public static class App
     /// <summary>Whether this host runs a deploy whose code does not fit the old histories.</summary>
     public static bool IsChanged => Settings.GetValue("changed", false);
 
+    public static int CountAttempt(string key) => Attempts.AddOrUpdate(key, 1, (_, last) => last + 1);
+
     /// <summary>Fails as often as the input says, and then returns the number of the attempt.</summary>
     public static int Flaky(Input input)
     {
-        int attempt = Attempts.AddOrUpdate(input.Key, 1, (_, last) => last + 1);
+        int attempt = CountAttempt(input.Key);
         return attempt > input.Number ? attempt : throw new TimeoutException("no answer from the bank");
     }
 

@@ -18,6 +18,10 @@ public static class BridgedApp
     public static string Scenario([OrchestrationTrigger] string history) =>
         Bridge.CallAsync(nameof(Scenario), history).GetAwaiter().GetResult();
 
+    [FunctionName(nameof(Interpret))]
+    public static string Interpret([OrchestrationTrigger] string history) =>
+        Bridge.CallAsync(nameof(Interpret), history).GetAwaiter().GetResult();
+
     [FunctionName(nameof(Counter))]
     public static async Task<JObject> Counter([EntityTrigger] string batch) => (JObject)await CallAsync(nameof(Counter), batch);
 
@@ -25,7 +29,11 @@ public static class BridgedApp
     public static Task<JToken> Echo([ActivityTrigger] string input) => CallAsync(nameof(Echo), input);
 
     [FunctionName(nameof(Flaky))]
-    public static Task<JToken> Flaky([ActivityTrigger] string input) => CallAsync(nameof(Flaky), input);
+    public static Task<JToken> Flaky([ActivityTrigger] string input)
+    {
+        App.CountAttempt((string)JObject.Parse(input)["key"]!);
+        return CallAsync(nameof(Flaky), input);
+    }
 
     private static async Task<JToken> CallAsync(string name, string? input)
     {

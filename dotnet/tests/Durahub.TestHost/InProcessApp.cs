@@ -67,6 +67,13 @@ public static class InProcessApp
         return result;
     }
 
+    [FunctionName(nameof(Interpret))]
+    public static Task<List<string>> Interpret([OrchestrationTrigger] IDurableOrchestrationContext context)
+    {
+        ProgramInput input = context.GetInput<ProgramInput>();
+        return new InProcessInterpreter(context, input).RunAsync(input.Steps);
+    }
+
     [FunctionName(nameof(Echo))]
     public static string? Echo([ActivityTrigger] string? text) => text;
 

@@ -69,6 +69,10 @@ public static class IsolatedApp
     public static string Scenario([OrchestrationTrigger] string request) =>
         GrpcOrchestrationRunner.LoadAndRun(request, new Orchestrator(), Services);
 
+    [FunctionName(nameof(Interpret))]
+    public static string Interpret([OrchestrationTrigger] string request) => GrpcOrchestrationRunner.LoadAndRun<ProgramInput, List<string>>(
+        request, (context, input) => new IsolatedInterpreter(context, input!).RunAsync(input!.Steps), Services);
+
     [FunctionName(nameof(Counter))]
     public static Task<string> Counter([EntityTrigger] string request) => GrpcEntityRunner.LoadAndRunAsync(request, new CounterEntity());
 
@@ -78,11 +82,20 @@ public static class IsolatedApp
     [FunctionName(nameof(Flaky))]
     public static int Flaky([ActivityTrigger] string json) => App.Flaky(JsonSerializer.Deserialize<Input>(json, Json)!);
 
+    [FunctionName(nameof(Work))]
+    public static Task<string> Work([ActivityTrigger] string json) => App.WorkAsync(JsonSerializer.Deserialize<string>(json)!);
+
     private sealed class CounterEntity : TaskEntity<int>
     {
         public int Add(int amount) => State += amount;
 
         public int Get() => State;
+
+        public async Task Work(string key)
+        {
+            await App.WorkAsync(key);
+            State++;
+        }
 
         public void Fail() => throw new InvalidDataException($"the account is closed with {State}");
 
@@ -158,7 +171,7 @@ public static class IsolatedApp
                     string identity = $"{context.NewGuid()} {context.CurrentUtcDateTime.Ticks}";
                     return new { isStable = await EchoAsync(context, identity) == identity, context.Version };
                 case "event":
-                    await EchoAsync(context, "before");
+                    await (App.IsChanged ? context.CreateTimer(Moment, default) : EchoAsync(context, "before"));
                     context.SetCustomStatus(new { step = "waiting" });
                     return await context.WaitForExternalEvent<string>("Go");
                 case "children":
@@ -198,19 +211,32 @@ public static class IsolatedApp
                     await entities.SignalEntityAsync(counter, "Add", 1);
                     await entities.CallEntityAsync(counter, "Get");
                     return await context.CallSubOrchestratorAsync<object>(nameof(Scenario), new Input("timers"));
+                case "work":
+                    return await context.CallActivityAsync<string>(nameof(Work), input.Key);
+                case "locked-work":
+                    await using (await entities.LockEntitiesAsync(counter))
+                    {
+                        return await entities.CallEntityAsync<object>(counter, "Work", input.Key);
+                    }
+
+                case "transfer":
+                    await TransferAsync(entities, Account(input.Number), Account((input.Number * 7) + 3), input.Number);
+                    return await context.CallActivityAsync<string>(nameof(Work), input.Key);
                 default:
                     throw new ArgumentException($"There is no scenario {input.Scenario}.");
             }
         }
 
+        private static EntityInstanceId Account(int number) => new(nameof(Counter), $"account-{number % 20}");
+
         private static Task<string?> EchoAsync(TaskOrchestrationContext context, string? text) =>
             context.CallActivityAsync<string?>(nameof(Echo), text);
 
-        private static async Task<int[]> TransferAsync(TaskOrchestrationEntityFeature entities, EntityInstanceId from, EntityInstanceId to)
+        private static async Task<int[]> TransferAsync(TaskOrchestrationEntityFeature entities, EntityInstanceId from, EntityInstanceId to, int amount = 10)
         {
             await using (await entities.LockEntitiesAsync(from, to))
             {
-                return [await entities.CallEntityAsync<int>(from, "Add", -10), await entities.CallEntityAsync<int>(to, "Add", 10)];
+                return [await entities.CallEntityAsync<int>(from, "Add", -amount), await entities.CallEntityAsync<int>(to, "Add", amount)];
             }
         }
 

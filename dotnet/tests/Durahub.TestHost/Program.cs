@@ -56,6 +56,7 @@ WebApplication web = webBuilder.Build();
 web.Urls.Add("http://127.0.0.1:0");
 IHost host = null!;
 web.MapGet("/hello", () => "Hello over HTTP");
+web.MapGet("/attempts", () => App.Attempts);
 web.MapGet("/spans/{trace}", (string trace) => spans
     .Where(span => span.TraceId.ToString() == trace)
     .Select(span => new { Name = $"{span.Kind} {span.OperationName}", Id = span.SpanId.ToString(), Parent = span.ParentSpanId.ToString() }));

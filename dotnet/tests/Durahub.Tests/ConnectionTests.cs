@@ -84,6 +84,20 @@ public sealed class ConnectionTests(ConnectionTests.Secured server) : IClassFixt
     }
 
     [Fact]
+    public async Task A_client_certificate_can_change_and_is_sent_with_its_chain()
+    {
+        string InFolder(string name) => Path.Combine(server.Node.Folder, name);
+        DurahubOptions options = server.Options($"{{tls}};CertFile={InFolder("app.crt")};KeyFile={InFolder("app.key")}");
+        options.RetryTimeout = TimeSpan.Zero;
+        await using var app = new DtfxApp(options);
+        Task ReadAsync() => app.Client.GetOrchestrationStateAsync("any");
+        Assert.Contains("CertFile", (await Assert.ThrowsAsync<DurahubException>(ReadAsync)).Message);
+
+        await File.AppendAllTextAsync(InFolder("app.crt"), "\r\n" + await File.ReadAllTextAsync(InFolder("team-ca.crt")));
+        await Wait.UntilAsync(async () => await Record.ExceptionAsync(ReadAsync) is null);
+    }
+
+    [Fact]
     public async Task A_token_file_can_change()
     {
         string file = Path.Combine(server.Node.Folder, "changing.token");
@@ -151,6 +165,8 @@ public sealed class ConnectionTests(ConnectionTests.Secured server) : IClassFixt
             Issue("other-ca", null).Dispose();
             Issue("localhost", authority).Dispose();
             Issue("shop", authority).Dispose();
+            using X509Certificate2 intermediate = Issue("team-ca", authority);
+            Issue("app", intermediate).Dispose();
             string InFolder(string name) => Path.Combine(Node.Folder, name);
             foreach (string role in new[] { "worker", "reader" })
             {
@@ -164,7 +180,7 @@ public sealed class ConnectionTests(ConnectionTests.Secured server) : IClassFixt
             values["tls"] = $"Endpoint=https://localhost:{Node.Port};CaFile={InFolder("ca.crt")}";
             await Node.RunAsync(
                 "--tls-cert-file", InFolder("localhost.crt"), "--tls-key-file", InFolder("localhost.key"), "--tls-client-ca-file", InFolder("ca.crt"),
-                "--auth-mode", "token,certificate", "--auth-tokens-file", InFolder("tokens.toml"), "--auth-grants", "shop=contributor@*",
+                "--auth-mode", "token,certificate", "--auth-tokens-file", InFolder("tokens.toml"), "--auth-grants", "shop=contributor@*,app=reader@*",
                 "--task-hubs", "default,functions,portable", "--tls-http=false");
         }
 
@@ -174,7 +190,7 @@ public sealed class ConnectionTests(ConnectionTests.Secured server) : IClassFixt
             return Task.CompletedTask;
         }
 
-        /// <summary>Writes <c>NAME.crt</c> and <c>NAME.key</c>. Without an issuer, the certificate is that of a CA.</summary>
+        /// <summary>Writes <c>NAME.crt</c> and <c>NAME.key</c>. The name of a CA ends with "ca".</summary>
         private X509Certificate2 Issue(string name, X509Certificate2? issuer)
         {
             using var key = ECDsa.Create(ECCurve.NamedCurves.nistP256);
@@ -182,10 +198,10 @@ public sealed class ConnectionTests(ConnectionTests.Secured server) : IClassFixt
             var names = new SubjectAlternativeNameBuilder();
             names.AddDnsName(name);
             request.CertificateExtensions.Add(names.Build());
-            request.CertificateExtensions.Add(new X509BasicConstraintsExtension(issuer is null, false, 0, critical: true));
+            request.CertificateExtensions.Add(new X509BasicConstraintsExtension(name.EndsWith("ca", StringComparison.Ordinal), false, 0, critical: true));
             X509Certificate2 certificate = issuer is null
                 ? request.CreateSelfSigned(DateTimeOffset.UtcNow.AddDays(-1), DateTimeOffset.UtcNow.AddDays(2))
-                : request.Create(issuer, issuer.NotBefore, issuer.NotAfter, RandomNumberGenerator.GetBytes(8));
+                : request.Create(issuer, issuer.NotBefore, issuer.NotAfter, RandomNumberGenerator.GetBytes(8)).CopyWithPrivateKey(key);
             File.WriteAllText(Path.Combine(Node.Folder, name + ".crt"), certificate.ExportCertificatePem());
             File.WriteAllText(Path.Combine(Node.Folder, name + ".key"), key.ExportPkcs8PrivateKeyPem());
             return certificate;

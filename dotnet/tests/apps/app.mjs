@@ -2,6 +2,7 @@
 import { createRequire } from "node:module";
 import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
+import { runSteps } from "./interpreter.mjs";
 
 // The libraries are installed outside the sources. Unlike an import, require searches NODE_PATH.
 const require = createRequire(import.meta.url);
@@ -150,6 +151,11 @@ df.app.orchestration("Scenario", function* ({ df: context }) {
   const result = yield* scenarios[scenario](context, key);
   yield context.callActivity("Echo", "one more turn");
   return result;
+});
+
+df.app.orchestration("Interpret", function* ({ df: context }) {
+  const { Prefix, Steps, Notes } = context.getInput();
+  return yield* runSteps(context, Prefix, Steps, Notes);
 });
 
 async function runClient(binding) {

@@ -10,6 +10,7 @@ from datetime import datetime, timedelta, timezone
 import azure.durable_functions as df
 from azure.functions.durable_functions import ActivityTriggerConverter
 from azure.functions.meta import Datum
+from interpreter import run_steps
 
 DATE_LIKE = "2024-01-02T03:04:05.000Z"
 MOMENT = timedelta(milliseconds=200)
@@ -122,6 +123,13 @@ def scenario(context):
     result = yield from run(context, name, key)
     yield context.call_activity("Echo", "one more turn")
     return result
+
+
+@app.function_name("Interpret")
+@app.orchestration_trigger(context_name="context")
+def interpret(context):
+    given = context.get_input()
+    return (yield from run_steps(context, given["Prefix"], given["Steps"], given["Notes"]))
 
 
 async def run_client(binding):

@@ -53,6 +53,45 @@ public sealed class IncidentTests : IAsyncLifetime
         await FinishAsync(app);
     }
 
+    /// <summary>A leader that gets the old list after the abandon would leave the activity with this worker for ever.</summary>
+    [Fact]
+    public async Task A_worker_renews_its_list_after_it_has_abandoned_a_listed_activity()
+    {
+        var logs = new Logs();
+        await using DtfxApp app = await StartAsync(node.Endpoint, options => options.LoggerFactory = logs);
+        app.Worker.AddActivityDispatcherMiddleware(async (_, next) =>
+        {
+            await next();
+            if (runs.Count == 1)
+            {
+                throw new SessionAbortedException();
+            }
+        });
+        await BlockAsync(app);
+        node.Kill();
+        await node.RestartAsync();
+        await Wait.UntilAsync(() => logs.Count("Connected to") == 2);
+        release.SetResult(7);
+        Assert.Equal(("7", 2), (await app.OutputAsync("Blocked"), runs.Count));
+        await Wait.UntilAsync(() => logs.Count("renews its list") == 1 && logs.Count("Connected to") == 3);
+    }
+
+    [Fact]
+    public async Task The_starts_of_a_host_share_one_wait_for_the_server()
+    {
+        var logs = new Logs();
+        DurahubOptions options = DurahubOptions.FromConnectionString(node.ConnectionString());
+        options.RetryTimeout = TimeSpan.FromSeconds(5);
+        using var service = new DurahubOrchestrationService(options, logs) { FailedStartLifetime = Wait.Limit };
+        node.Kill();
+        for (int function = 0; function < 5; function++)
+        {
+            await Assert.ThrowsAsync<DurahubException>(service.CreateIfNotExistsAsync);
+        }
+
+        Assert.Matches("The start waits up to 00:00:05 .* Check that the server runs", Assert.Single(logs.Lines));
+    }
+
     [Fact]
     public async Task A_result_is_repeated_until_the_server_is_back()
     {

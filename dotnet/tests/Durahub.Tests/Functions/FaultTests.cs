@@ -4,12 +4,14 @@ namespace Durahub.Tests.Functions;
 public sealed class FaultTests
 {
     /// <summary>Azure-Samples/Durable-Task-Scheduler#331 and #388</summary>
-    [Fact]
-    public async Task A_host_with_the_preStop_hook_finishes_its_activity_and_a_killed_one_leaves_no_lock()
+    [Theory]
+    [InlineData("in-process")]
+    [InlineData("isolated")]
+    public async Task A_host_with_the_preStop_hook_finishes_its_activity_and_a_killed_one_leaves_no_lock(string app)
     {
         using Node node = await Node.StartAsync();
         Task<FunctionsHost> StartHostAsync() =>
-            FunctionsHost.StartAsync("in-process", node.ConnectionString(), $"folder={node.Folder}", "masterKey=a%s+/key");
+            FunctionsHost.StartAsync(app, node.ConnectionString(), $"folder={node.Folder}", "masterKey=a%s+/key");
         int Runs(string key) => FunctionsHost.Runs(node.Folder).Count(it => it == key);
         (string activity, string batch) = (Path.Combine(node.Folder, "long"), Path.Combine(node.Folder, "locked"));
         await Task.WhenAll(File.WriteAllTextAsync(activity, ""), File.WriteAllTextAsync(batch, ""));
@@ -40,6 +42,34 @@ public sealed class FaultTests
         await stopping.StopAsync();
         Assert.Equal(("long", 1), ((string?)(await heir.EndAsync("long")).Output, Runs("long")));
     }
+
+    [Theory]
+    [InlineData("in-process")]
+    [InlineData("isolated")]
+    public async Task Hosts_keep_their_activities_and_batches_through_a_restart_of_the_server(string app)
+    {
+        using Node node = await Node.StartAsync("--overdue-after", "1s");
+        string gate = Path.Combine(node.Folder, "slow");
+        await File.WriteAllTextAsync(gate, "");
+        using FunctionsHost first = await FunctionsHost.StartAsync(app, node.ConnectionString(), $"folder={node.Folder}");
+        using FunctionsHost second = await FunctionsHost.StartAsync(app, node.ConnectionString(), $"folder={node.Folder}");
+        string[] ids = [.. Enumerable.Range(0, 9).Select(it => $"slow-{it}")];
+        await Task.WhenAll(ids.Select(id => first.BeginAsync(id == ids[0] ? "locked-work" : "work", id, "slow")));
+        int Runs() => FunctionsHost.Runs(node.Folder).Count(it => it == "slow");
+        await Wait.UntilAsync(() => Runs() == ids.Length);
+        Assert.Equal(2, Directory.GetFiles(node.Folder, "runs-*").Length);
+
+        node.Kill();
+        await node.RestartAsync();
+
+        // After a quick run of the same name, a lease that is in doubt would end within a second.
+        await first.BeginAsync("work", "quick");
+        await first.EndAsync("quick");
+        await Task.Delay(TimeSpan.FromSeconds(4));
+        File.Delete(gate);
+        Assert.All(await Task.WhenAll(ids.Select(first.EndAsync)), it => Assert.Equal("Completed", it.Status));
+        Assert.Equal(ids.Length, Runs());
+    }
 }
 
 /// <summary>This test needs both cores, so no other runs beside it.</summary>
@@ -62,13 +92,15 @@ public sealed class TransferTests : IAsyncLifetime
         return Task.CompletedTask;
     }
 
-    [Fact]
-    public async Task Transfers_are_exact_through_a_cut_a_stop_and_the_loss_of_a_node()
+    [Theory]
+    [InlineData("in-process")]
+    [InlineData("isolated")]
+    public async Task Transfers_are_exact_through_a_cut_a_stop_and_the_loss_of_a_node(string app)
     {
         Wire[] wires = [.. nodes.Select(node => new Wire(node))];
         string connection = $"Endpoint={string.Join(',', wires.Select(it => it.Endpoint))};TaskHub=default";
-        using FunctionsHost staying = await FunctionsHost.StartAsync("in-process", connection, $"folder={Folder}");
-        using FunctionsHost stopping = await FunctionsHost.StartAsync("in-process", connection, $"folder={Folder}");
+        using FunctionsHost staying = await FunctionsHost.StartAsync(app, connection, $"folder={Folder}");
+        using FunctionsHost stopping = await FunctionsHost.StartAsync(app, connection, $"folder={Folder}");
 
         // Each fault happens in the middle of its own part of the transfers.
         async Task RunAsync(int from, int to, Func<Task> fault)

@@ -29,7 +29,7 @@ public sealed class FunctionsHost : IDisposable
     public static FunctionsHost Launch(string app, string? connectionString, params string[] settings)
     {
         string[] provider = connectionString is null
-            ? [$"AzureWebJobsStorage={Setup.Reference}", ":storageProvider:maxQueuePollingInterval=00:00:00.2", ":storageProvider:partitionCount=1"]
+            ? [$"AzureWebJobsStorage={Setup.Azurite}", ":storageProvider:maxQueuePollingInterval=00:00:00.2", ":storageProvider:partitionCount=1"]
             : [$"Orders={connectionString}", ":storageProvider:type=durahub", ":storageProvider:connectionStringName=Orders"];
         string[] bridge = app switch
         {

@@ -12,19 +12,21 @@ using Microsoft.Extensions.DependencyInjection;
 
 namespace Durahub.Tests.Functions;
 
-/// <summary>Durahub's own features, with the classic mode, in which DTFx reports errors only as text.</summary>
+/// <summary>Durahub's own features. The shared host has the classic mode, in which DTFx reports errors only as text.</summary>
 public sealed class OperationTests(OperationTests.Fixture shared) : IClassFixture<OperationTests.Fixture>
 {
     private Node Node => shared.Node;
 
     private FunctionsHost Host => shared.Host;
 
-    [Fact]
-    public async Task Replay_finds_a_bad_deploy_and_hold_survives_it()
+    [Theory]
+    [InlineData("in-process")]
+    [InlineData("isolated")]
+    public async Task Replay_finds_a_bad_deploy_and_hold_survives_it(string app)
     {
-        await Node.AskAsync("hub", "create", "deploys");
-        await Node.AskAsync("hub", "set", "deploys", "--on-nondeterminism", "hold");
-        using (FunctionsHost good = await FunctionsHost.StartAsync("in-process", Node.ConnectionString("deploys")))
+        await Node.AskAsync("hub", "create", app);
+        await Node.AskAsync("hub", "set", app, "--on-nondeterminism", "hold");
+        using (FunctionsHost good = await FunctionsHost.StartAsync(app, Node.ConnectionString(app)))
         {
             await good.BeginAsync("event", "order");
             await good.BeginAsync("signals", "fits");
@@ -34,23 +36,33 @@ public sealed class OperationTests(OperationTests.Fixture shared) : IClassFixtur
         }
 
         int port = Node.FreePort();
-        using var replay = new Child(Setup.Durahub, ["replay", "status:running,completed", "--port", $"{port}", "--endpoint", Node.Endpoint, "--task-hub", "deploys"]);
-        using (FunctionsHost.Launch("in-process", $"Endpoint=http://127.0.0.1:{port}", "changed=true"))
+        using var replay = new Child(Setup.Durahub, ["replay", "status:running,completed", "--port", $"{port}", "--endpoint", Node.Endpoint, "--task-hub", app]);
+        using (FunctionsHost.Launch(app, $"Endpoint=http://127.0.0.1:{port}", "changed=true"))
         {
             Assert.True(await replay.ExitCodeAsync() == 1, replay.Log);
             Assert.Matches("order .*NonDeterministicOrchestrationException", replay.Log);
             Assert.DoesNotContain("fits ", replay.Log);
         }
 
-        using (FunctionsHost bad = await FunctionsHost.StartAsync("in-process", Node.ConnectionString("deploys"), "changed=true"))
+        using (FunctionsHost bad = await FunctionsHost.StartAsync(app, Node.ConnectionString(app), "changed=true"))
         {
             await bad.PostAsync("instances/order/raiseEvent/Go", "kept");
-            await Wait.UntilAsync(async () => (await Node.AskAsync("instance", "list", "held:yes", "--task-hub", "deploys")).Contains("order"));
+            await Wait.UntilAsync(async () => (await Node.AskAsync("instance", "list", "held:yes", "--task-hub", app)).Contains("order"));
             await bad.StopAsync();
         }
 
-        using FunctionsHost rollback = await FunctionsHost.StartAsync("in-process", Node.ConnectionString("deploys"));
+        using FunctionsHost rollback = await FunctionsHost.StartAsync(app, Node.ConnectionString(app));
         Assert.Equal("kept", (string?)(await rollback.EndAsync("order")).Output);
+    }
+
+    [Fact]
+    public async Task A_reset_repeats_the_steps_of_an_isolated_app()
+    {
+        using FunctionsHost host = await FunctionsHost.StartAsync("isolated", Node.ConnectionString("resets"));
+        await host.BeginAsync("flaky", "reset");
+        await host.EndAsync("reset");
+        await Node.AskAsync("instance", "reset", "reset", "--to", "Flaky", "--yes", "--task-hub", "resets");
+        Assert.Equal("[1,2]", (await host.EndAsync("reset")).Output!.ToJsonString());
     }
 
     [Fact]

@@ -16,11 +16,14 @@ public static class Setup
     /// <summary>The folder with the libraries of the Python and Node apps.</summary>
     public static string Libraries => Required("TEST_LIBRARIES");
 
+    /// <summary>The connection string of Azurite.</summary>
+    public static string Azurite => Required("TEST_AZURITE");
+
     /// <summary>The connection string of Azurite, if the tests run on Microsoft's provider instead of Durahub.</summary>
-    public static string? Reference => Environment.GetEnvironmentVariable("TEST_AZURITE");
+    public static string? Reference => Environment.GetEnvironmentVariable("TEST_REFERENCE");
 
     /// <summary>The folder of this assembly is <c>bin/Durahub.Tests/CONFIGURATION</c>.</summary>
-    public static string TestHost { get; } = Path.Combine(
+    public static string TestHost { get; } = Environment.GetEnvironmentVariable("TEST_HOST") ?? Path.Combine(
         AppContext.BaseDirectory, "../../Durahub.TestHost", new DirectoryInfo(AppContext.BaseDirectory).Name, "Durahub.TestHost.dll");
 
     private static string Required(string name) =>
