@@ -11,14 +11,21 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use parking_lot::RwLockWriteGuard;
+use sled::IVec;
 
 use super::database::Database;
 use super::folders::Folders;
+use super::table::Table;
+use super::tree::Row;
+use super::usage::copy_bytes;
 use super::{Shard, SledEngine, close_if_unused};
+use crate::store::space::RowTotals;
 use crate::store::{KeySpace, closed};
 
 /// Number of rows that are copied between two checks of the free disk space.
 const ROWS_PER_STEP: usize = 256;
+/// For smaller rows, a second write of the key needs more space than it saves.
+const LARGE_ROW_BYTES: usize = 512;
 /// When at most this number of changed keys is left, the last round begins. Writes are blocked during this round.
 const FINAL_KEYS: usize = 5_000;
 /// During the first copy, changed keys are recorded in memory. If there are more than this number, their rows are
@@ -50,6 +57,8 @@ struct Compaction<'a, 'b> {
     options: CopyOptions,
     /// Size of the new database at the last check.
     bytes: u64,
+    /// The rows that the first round has copied so far.
+    copied: RowTotals,
 }
 
 impl SledEngine {
@@ -97,7 +106,10 @@ impl SledEngine {
         *shard.changed.lock() = Some(BTreeSet::new());
         // Writes that began earlier may not be recorded. The write lock waits until they have ended.
         let old = shard.database.write().clone().ok_or_else(closed)?;
-        match (Compaction { engine: self, shard, old: &old, new: &new, options, bytes: 0 }).run() {
+        let copied = RowTotals::default();
+        let compaction =
+            Compaction { engine: self, shard, old: &old, new: &new, options, bytes: 0, copied };
+        match compaction.run() {
             Ok(current) => Ok((new, current)),
             Err(error) => {
                 new.close();
@@ -130,14 +142,12 @@ impl<'a> Compaction<'a, '_> {
         let (from, to) = (self.old.table(space)?, self.new.table(space)?);
         let mut start = Vec::new();
         loop {
-            let (started, mut last) = (Instant::now(), None);
-            for row in from.rows(&start, None).take(ROWS_PER_STEP) {
-                let (key, value) = row?;
-                to.set(&key, Some(value))?;
-                last = Some(key);
-            }
-            let Some(last) = last else { return Ok(()) };
+            let started = Instant::now();
+            let rows: Vec<_> =
+                from.rows(&start, None).take(ROWS_PER_STEP).collect::<Result<_, _>>()?;
+            let Some((last, _)) = rows.last() else { return Ok(()) };
             start = [&last[..], &[0]].concat();
+            self.append(to, rows)?;
             self.check_space()?;
             if self.shard.changed.lock().as_ref().map_or(0, BTreeSet::len) > CHANGED_KEYS_LIMIT {
                 self.copy_changed()?;
@@ -146,6 +156,20 @@ impl<'a> Compaction<'a, '_> {
                 std::thread::sleep(started.elapsed().min(Duration::from_secs(1)));
             }
         }
+    }
+
+    /// sled writes a page again at each split, so a copy can have almost three times the size of its rows. The reserve has
+    /// room only for the estimate. A copy above it therefore writes the keys first, and the pages split without their values.
+    ///
+    /// Other copies do not, because such a page needs one read for each row.
+    fn append(&mut self, to: &Table, rows: Vec<Row>) -> io::Result<()> {
+        let bytes: usize = rows.iter().map(|(key, value)| key.len() + value.len()).sum();
+        if self.bytes > copy_bytes(self.copied) && bytes > rows.len() * LARGE_ROW_BYTES {
+            rows.iter().try_for_each(|(key, _)| to.set(key, Some(IVec::default())))?;
+        }
+        self.copied.keys += rows.len() as u64;
+        self.copied.bytes += bytes as u64;
+        rows.into_iter().try_for_each(|(key, value)| to.set(&key, Some(value)))
     }
 
     /// Copies the keys that have changed since the last call, and syncs the new database. Returns the number of keys.

@@ -95,6 +95,33 @@ fn compaction_frees_space_while_rows_change() {
     });
 }
 
+/// The rows are like those of orders with tags: small index rows, and then the histories.
+#[test]
+fn copy_of_small_and_large_rows_fits_into_its_estimate() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path());
+    let value =
+        |row: usize| vec![row as u8; if row < 30_000 { 20 } else { 500 + row * 997 % 3500 }];
+    let expected: Rows =
+        (0..38_000).map(|row| (format!("{row:08}").repeat(8).into_bytes(), value(row))).collect();
+    for part in Vec::from_iter(&expected).chunks(500) {
+        engine
+            .write(
+                STATE,
+                part.iter().map(|(key, value)| (key.to_vec(), Some(value.to_vec()))).collect(),
+            )
+            .unwrap();
+    }
+    let (copy, _blocked) = engine.copy_shard(&engine.folders.lock(), 1, UNBOUNDED).unwrap();
+
+    let bytes = expected.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum();
+    let estimate = usage::copy_bytes(RowTotals { keys: 38_000, bytes });
+    // The last step can add its writes to a copy that has just reached the estimate.
+    assert!(copy.size() < estimate + (3 << 20), "{} bytes, estimated {estimate}", copy.size());
+    let copied = copy.table(STATE).unwrap().rows(&[], None).map(Result::unwrap);
+    assert!(copied.map(|(key, value)| (key.to_vec(), value.to_vec())).eq(expected));
+}
+
 #[test]
 fn shared_database_is_split_only_when_that_is_allowed() {
     let dir = tempfile::tempdir().unwrap();

@@ -7,7 +7,8 @@ const EMPTY_BYTES: u64 = 1 << 20;
 /// A busy node ignores this number of unused bytes per shard.
 const IGNORED_BYTES: u64 = 16 << 20;
 
-/// Upper estimate for the size of a new database with these rows. Measured sizes are between 70 and 100 % of it.
+/// Estimate for the size of a new database with these rows. Most have 70 to 100 % of it. A mix of small and large rows can
+/// need a quarter more, which a compaction prevents.
 pub(super) fn copy_bytes(rows: RowTotals) -> u64 {
     EMPTY_BYTES + 2 * rows.bytes + 96 * rows.keys
 }
