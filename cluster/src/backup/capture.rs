@@ -29,6 +29,9 @@ const RETRY_TIME: Duration = Duration::from_secs(20);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// The backup fails if its receiver reads nothing for this time. A slow bucket can take long for one large part.
 const RECEIVER_TIMEOUT: Duration = Duration::from_secs(3600);
+/// A large backup has thousands of reads, and one that fails begins it again. So a busy disk gets much time. The pings of
+/// the connection find a lost node earlier.
+const READ_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Memory for the old values of rows that change during a backup, for all groups together. A node uses it only if its
 /// disk has no space for them.
@@ -237,6 +240,9 @@ async fn send(
 ) -> Result<ExportResponse, Error> {
     match node == partition.inner.context.node {
         true => export::answer(partition, request).await,
+        false if request.step() == ExportStep::Read => {
+            partition.request_within(READ_TIMEOUT, node, Method::Export, &request).await
+        }
         false => partition.request(node, Method::Export, &request).await,
     }
 }

@@ -320,10 +320,20 @@ impl<M: 'static> Partition<M> {
         method: Method,
         request: &impl Message,
     ) -> Result<A, Error> {
+        self.request_within(RESPONSE_TIMEOUT, node, method, request).await
+    }
+
+    pub(crate) async fn request_within<A: Message + Default>(
+        &self,
+        response_time: Duration,
+        node: u64,
+        method: Method,
+        request: &impl Message,
+    ) -> Result<A, Error> {
         let address = self.group().ok().and_then(|group| group.address(node)).unwrap_or_default();
         let payload = Bytes::from(request.encode_to_vec());
         let call = Call { group: self.id(), method, payload };
-        let timeout = call.timeout(RESPONSE_TIMEOUT);
+        let timeout = call.timeout(response_time);
         let peer = Peer { id: node, address };
         let answer = self.inner.context.transport.call(&peer, call, timeout).await?;
         A::decode(answer).map_err(Error::unavailable)

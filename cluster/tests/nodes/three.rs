@@ -12,6 +12,7 @@ use crate::support::{Counters, config, number, propose, rows, same_rows, wait_un
 use crate::wait::{until, within};
 use bytes::Bytes;
 use durahub_cluster::{GroupId, Leadership, Node, NodeConfig, Storage};
+use futures::TryStreamExt as _;
 use parking_lot::Mutex;
 
 const P1: GroupId = GroupId(1);
@@ -343,6 +344,21 @@ async fn large_log_is_purged_without_new_commands_after_a_follower_has_caught_up
     for node in cluster.nodes.values() {
         node.stop().await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn backup_waits_for_a_slow_read_of_another_node() {
+    let cluster = Cluster::start(false).await;
+    let (_, follower) = cluster.wait_until_balanced().await;
+    let backup = cluster.nodes[&follower].admin().backup(false).await.unwrap();
+    let blocked = cluster.network.exports.write().await;
+    let reading = tokio::spawn(backup.data.try_collect::<Vec<_>>());
+    // Other requests have five seconds. The end of an export may use them up before the next read begins.
+    tokio::time::sleep(Duration::from_secs(11)).await;
+    assert!(!reading.is_finished());
+    drop(blocked);
+    let pieces = within("the backup ends", reading).await.unwrap().unwrap();
+    assert!(pieces.iter().any(|it| it.group == P1.0));
 }
 
 /// Otherwise a follower of a large and busy partition would need one snapshot after the other.

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use durahub_cluster::peer::application::MessageChannel;
-use durahub_cluster::peer::{Call, Peer, PeerError, PeerService, SnapshotCall, Transport};
+use durahub_cluster::peer::{Call, Method, Peer, PeerError, PeerService, SnapshotCall, Transport};
 use parking_lot::RwLock;
 
 /// A network of test nodes. An isolated node cannot reach the other nodes.
@@ -20,6 +20,8 @@ pub(crate) struct LocalNetwork {
     pub(crate) snapshots: AtomicUsize,
     /// No installation begins while a test holds the write lock.
     pub(crate) installations: tokio::sync::RwLock<()>,
+    /// The same for the steps of a backup.
+    pub(crate) exports: tokio::sync::RwLock<()>,
 }
 
 impl LocalNetwork {
@@ -71,7 +73,13 @@ struct LocalTransport {
 impl Transport for LocalTransport {
     async fn call(&self, to: &Peer, call: Call, timeout: Duration) -> Result<Bytes, PeerError> {
         let service = self.network.find(self.from, to.id)?;
-        tokio::time::timeout(timeout, service.call(call))
+        let answer = async {
+            if matches!(call.method, Method::Export) {
+                drop(self.network.exports.read().await);
+            }
+            service.call(call).await
+        };
+        tokio::time::timeout(timeout, answer)
             .await
             .unwrap_or(Err(PeerError::Timeout { peer: to.id, timeout }))
     }
