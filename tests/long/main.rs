@@ -16,5 +16,6 @@ mod large_data;
 mod power_failure;
 #[cfg(target_os = "linux")]
 mod preload;
+mod relay;
 #[cfg(target_os = "linux")]
 mod start_memory;

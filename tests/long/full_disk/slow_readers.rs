@@ -37,7 +37,8 @@ async fn backup_fails_when_its_old_values_find_no_room() {
 
     let location = tempfile::tempdir().unwrap();
     let mut command = tokio::process::Command::new(harness::binary());
-    command.args(["backup", "--endpoint", &nodes.cluster.grpc(1), "--to"]).arg(location.path());
+    let relay = crate::relay::start(nodes.cluster.node(1).addresses.grpc).await;
+    command.args(["backup", "--endpoint", &relay, "--to"]).arg(location.path());
     command.stdout(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true);
     let backup = command.spawn().unwrap();
     let signal = |name| {

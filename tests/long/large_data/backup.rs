@@ -35,6 +35,7 @@ async fn paused_backup_contains_what_a_purge_deletes_meanwhile() {
     let location = tempfile::tempdir().unwrap();
     let mut backup = tokio::process::Command::from(command(&server, "backup --to"));
     backup.arg(location.path()).stdout(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true);
+    backup.env("DURAHUB_ENDPOINT", crate::relay::start(server.addresses.grpc).await);
     let backup = backup.spawn().unwrap();
     let signal = |name| {
         run(Command::new("sh").args(["-c", &format!("kill -{name} {}", backup.id().unwrap())]))
