@@ -45,7 +45,7 @@ internal sealed class TurnItem : InstanceItem
             CompletionToken = Lease.Token,
             CustomStatus = outcome.First.Status,
 
-            // DTFx has given the last generation the status of the one before, unless it has set its own.
+            // DTFx has given the newest generation the status of the previous generation, unless it has set its own.
             NextCustomStatus = outcome.Last == outcome.First ? null : outcome.Last.Status,
         };
         if (outcome.First.ExecutionStartedEvent?.ParentTraceContext is { SpanId: { } spanId, ActivityStartTime: { } start })
