@@ -6,6 +6,7 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use rustix::fs::FallocateFlags;
@@ -44,11 +45,16 @@ pub(crate) struct Reserve {
     folder: PathBuf,
     /// Held while the size of the file changes.
     resizing: Mutex<()>,
+    /// Bytes that [`Reserve::resize`] leaves in the file on a full disk.
+    kept: AtomicU64,
+    /// The part of the kept bytes that batches of rows have taken nevertheless.
+    borrowed: AtomicU64,
 }
 
 impl Reserve {
     pub(crate) fn new(folder: &Path) -> Self {
-        Self { folder: folder.to_owned(), resizing: Mutex::default() }
+        let (resizing, kept, borrowed) = Default::default();
+        Self { folder: folder.to_owned(), resizing, kept, borrowed }
     }
 
     pub(crate) fn disk(&self) -> io::Result<Disk> {
@@ -88,6 +94,30 @@ impl Reserve {
         }
     }
 
+    /// Frees the space for one batch of rows on a full disk.
+    ///
+    /// Rows need several times the space of their log entries, and a follower writes them seconds after it has accepted
+    /// the entries. It cannot refuse them then. A part of the file stays for a start, because another program may take all
+    /// that is freed.
+    pub(crate) fn lend_for_rows(&self) -> io::Result<()> {
+        let _resizing = self.resizing.lock();
+        let (disk, reserved) = (self.disk()?, self.bytes());
+        let kept = self.kept.load(Ordering::Relaxed);
+        let smallest = kept.saturating_sub(disk.margin()).max(disk.start_bytes() / 2);
+        let lacking = (disk.margin() / 2).saturating_sub(disk.free);
+        let bytes = reserved.saturating_sub(lacking).max(smallest);
+        if bytes < reserved {
+            self.borrowed.fetch_add(kept.min(reserved).saturating_sub(bytes), Ordering::Relaxed);
+            self.open()?.set_len(bytes)?;
+        }
+        Ok(())
+    }
+
+    /// Free bytes for new log entries. The space that is borrowed for the rows of earlier entries does not count.
+    pub(crate) fn free_for_entries(&self, disk: Disk) -> u64 {
+        disk.free.saturating_sub(self.borrowed.load(Ordering::Relaxed))
+    }
+
     /// Brings the file close to `wanted` bytes. The file grows only as long as `kept_free(total bytes)` remain free.
     ///
     /// If less than `needed_free` bytes are free, up to half of the reserve keeps the node running.
@@ -103,7 +133,10 @@ impl Reserve {
         let spare = disk.free.saturating_sub(kept_free(disk.total).max(disk.margin()));
         let mut bytes = wanted.min(reserved + spare / MIB * MIB);
         let lacking = needed_free.saturating_sub(disk.free);
-        bytes = bytes.saturating_sub(lacking).max(bytes.min(wanted / 2));
+        let kept = wanted / 2;
+        bytes = bytes.saturating_sub(lacking).max(bytes.min(kept));
+        self.kept.store(kept, Ordering::Relaxed);
+        self.borrowed.fetch_min(kept.saturating_sub(bytes), Ordering::Relaxed);
         if bytes > reserved {
             enlarge(&self.open()?, reserved, bytes, allocate)
         } else if bytes < reserved {

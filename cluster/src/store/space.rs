@@ -5,7 +5,7 @@
 //!
 //! - The [`reserve`](super::reserve) holds the space for one compaction.
 //! - Each write to the database has a limited size.
-//! - A write waits if the disk is almost full and a compaction can free space.
+//! - A write waits if the disk is almost full and a compaction can free space. If none can, it uses the reserve.
 //!
 //! A follower also refuses snapshots and log entries that its disk cannot hold ([`SnapshotSpace`]).
 

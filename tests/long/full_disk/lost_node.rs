@@ -6,7 +6,7 @@ use std::time::Duration;
 use durahub_proto::peer::StatusResponse;
 use futures::future::join_all;
 
-use super::nodes::{Deletion, Nodes, RECOVERY_LIMIT, run, start};
+use super::nodes::{Deletion, Nodes, RECOVERY_LIMIT, SHORTENED, run, start};
 use harness::actions::complete;
 use harness::wait::{until_time, within_time};
 use harness::{Program, WorkerOptions};
@@ -127,6 +127,34 @@ async fn node_whose_disk_is_too_small_stays_up_and_says_how_much_it_needs() {
     within_time(RECOVERY_LIMIT, "node 3 refuses log entries", grow).await;
     ids.extend(nodes.start_instances(200).await);
     nodes.cluster.node_mut(3).assert_runs("got more space");
+    assert!(nodes.disks[2].inside(&["rm", &nodes.disks[2].path("ballast")]));
+    nodes.wait_until_caught_up(1).await;
+    nodes.cluster.kill9(1);
+    nodes.expect_instances(3, &ids).await;
+}
+
+/// The leaders have space, so only the follower's own rules protect its disk.
+#[tokio::test(flavor = "multi_thread")]
+async fn full_follower_has_space_for_the_rows_of_the_entries_that_it_accepts() {
+    let mut nodes = Nodes::start(3, 2 * DISK_MIB).await;
+    assert!(nodes.cluster.run_command(1, &["drain", "3"]).status.success());
+    nodes.start_instances(200).await;
+    assert!(nodes.cluster.run_command(1, &["compact", "3"]).status.success());
+    nodes.leave_free_on(3, 12);
+
+    let mut ids = Vec::new();
+    for _ in 0..4 {
+        ids.extend(join_all((0..10).map(|_| nodes.start_instances(8))).await.concat());
+        // A node that is short of space writes its rows before it shortens its logs.
+        let log_start = nodes.cluster.node(3).log().len();
+        let has_written = async || {
+            let log = nodes.cluster.node(3).log().split_off(log_start);
+            assert!(!nodes.cluster.node(3).log().contains("storage fault"));
+            log.contains(SHORTENED)
+        };
+        until_time(RECOVERY_LIMIT, "node 3 has written its rows", has_written).await;
+    }
+    assert!(nodes.cluster.node(3).log().contains("accepts no log entries"));
     assert!(nodes.disks[2].inside(&["rm", &nodes.disks[2].path("ballast")]));
     nodes.wait_until_caught_up(1).await;
     nodes.cluster.kill9(1);

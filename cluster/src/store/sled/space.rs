@@ -299,7 +299,8 @@ impl DiskSpace for SledEngine {
             return true;
         }
         // Above this floor, the deletions that free a full disk get through. A shared database has its own floor.
-        let is_full = |disk: Disk| disk.free < (disk.margin() / 4).max(disk.last_bytes() + bytes);
+        let floor = |disk: Disk| (disk.margin() / 4).max(disk.last_bytes() + bytes);
+        let is_full = |disk: Disk| self.reserve.free_for_entries(disk) < floor(disk);
         // The rest of an installation needs the space that it was admitted for.
         let is_promised = || self.space.snapshot.lock().1.keys > 0 && self.snapshot_budget() == 0;
         let has_space = !(self.reserve.disk().is_ok_and(is_full) || is_promised())
@@ -315,10 +316,16 @@ impl DiskSpace for SledEngine {
         let writes = self.space.writes.lock();
         let running = Arc::strong_count(&writes) as u64 - 1;
         // If the disk cannot be measured, the write finds out whether it works.
-        let must_wait = self.reserve.disk().is_ok_and(|disk| match running {
+        let Ok(disk) = self.reserve.disk() else { return Some(Arc::clone(&writes)) };
+        let must_wait = match running {
             0 => self.must_wait(disk),
             _ => self.writable_bytes(disk) < disk.margin() * (running + 1),
-        });
+        };
+        // The reserve of a shared database is for its page table, and its writes wait at their own floor.
+        if !must_wait && disk.free < disk.margin() && !self.has_shared_database() {
+            // If this fails and the space is too small, the write reports that.
+            let _ = self.reserve.lend_for_rows();
+        }
         (!must_wait).then(|| Arc::clone(&writes))
     }
 
