@@ -185,17 +185,22 @@ async fn listed_activity_gets_its_lease_and_its_permit_back_after_they_have_expi
     .await;
 }
 
-async fn expect_lease_and_permit_after(outage: impl AsyncFnOnce(&mut TestServer, &mut Worker)) {
-    let mut server =
-        TestServer::start_with_args(&["--redelivery-grace=1s", "--live-worker-grace=0s"]).await;
+/// Limits the name `A`. A permit without a lease ends after three seconds.
+async fn allow_one_at_a_time(server: &TestServer, kind: own::WorkKind) {
     let limit = own::Limit {
-        kind: own::WorkKind::Activity.into(),
+        kind: kind.into(),
         name: "A".into(),
         concurrent: Some(1),
         grace_milliseconds: Some(3000),
         ..Default::default()
     };
     TaskHubServiceClient::new(server.client().channel()).set_limit(limit).await.unwrap();
+}
+
+async fn expect_lease_and_permit_after(outage: impl AsyncFnOnce(&mut TestServer, &mut Worker)) {
+    let mut server =
+        TestServer::start_with_args(&["--redelivery-grace=1s", "--live-worker-grace=0s"]).await;
+    allow_one_at_a_time(&server, own::WorkKind::Activity).await;
     let (client, mut first) = server.client_and_worker().await;
     client.start("o1", "O", "").await;
     let turn = first.next_turn().await;
@@ -210,6 +215,32 @@ async fn expect_lease_and_permit_after(outage: impl AsyncFnOnce(&mut TestServer,
     second.complete_activity(&held, "done").await;
     let next = [second.next().await, second.next().await].map(|it| it.request);
     assert!(next.iter().any(|it| matches!(it, Some(wire::work_item::Request::ActivityRequest(_)))));
+}
+
+/// R10.5
+#[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "depends on speed")]
+async fn listed_batch_gets_its_permit_back_after_a_restart() {
+    let mut server = TestServer::start().await;
+    allow_one_at_a_time(&server, own::WorkKind::Entity).await;
+    let (client, mut first) = server.client_and_worker().await;
+    for id in ["@a@1", "@a@2"] {
+        let (instance_id, name) = (id.into(), "Add".into());
+        let signal = wire::SignalEntityRequest { instance_id, name, ..Default::default() };
+        expect_ok("signal", client.rpc().signal_entity(signal).await);
+    }
+    let held = first.next_entity().await;
+    server.kill9();
+    server.restart().await;
+
+    let held_tokens = vec![held.token.clone()];
+    let stream = wire::GetWorkItemsRequest { stream_number: 2, held_tokens, ..Default::default() };
+    let mut second = connect(&server.client(), stream).await;
+    second.expect_nothing(Duration::from_secs(4)).await;
+    let result =
+        wire::EntityBatchResult { results: vec![Default::default()], ..Default::default() };
+    second.complete_entity(&held, result).await;
+    assert_ne!(second.next_entity().await.request.instance_id, held.request.instance_id);
 }
 
 /// R10.5. The worker has made its list before it sent the result.
