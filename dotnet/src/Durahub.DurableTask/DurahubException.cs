@@ -14,12 +14,15 @@ public sealed class DurahubException : Exception
     {
     }
 
+    internal bool MayBeExecuted { get; init; }
+
     /// <summary>Returns why Durahub has refused a call, for example <c>TASK_HUB_FROZEN</c>.</summary>
     /// <param name="exception">An exception of any type that the call has thrown.</param>
-    /// <returns>The reason, or null if the server has not answered or states none.</returns>
+    /// <returns>The server's reason, or null if it states none. <c>OUTCOME_UNKNOWN</c> if the answer to a change was lost.</returns>
     public static string? ReasonOf(Exception? exception) => exception switch
     {
         null => null,
+        DurahubException { MayBeExecuted: true } => "OUTCOME_UNKNOWN",
         RpcException error => error.Reason(),
         _ => ReasonOf(exception.InnerException),
     };

@@ -121,7 +121,7 @@ internal sealed class Server : IDisposable
             catch (RpcException error)
             {
                 cancellation.ThrowIfCancellationRequested();
-                mayBeExecuted |= IsTransient(error) && isSent && repeat is Repeat.IfNotExecuted or Repeat.WithKey && !IsNotExecuted(error);
+                mayBeExecuted |= IsTransient(error) && isSent && repeat != Repeat.Always && !IsNotExecuted(error);
                 if (key is not null && !mayBeExecuted && error.Trailers.Get("durahub-key-refused") is not null)
                 {
                     key = null;
@@ -129,10 +129,11 @@ internal sealed class Server : IDisposable
                 }
 
                 TimeSpan? pause = IsTransient(error) ? TimeSpan.Zero : Pushback(error);
-                if (pause is null || (mayBeExecuted && key is null) || Stopwatch.GetElapsedTime(start) + pause >= retryTimeout)
+                if (pause is null || (mayBeExecuted && (key ?? callKey) is null) || Stopwatch.GetElapsedTime(start) + pause >= retryTimeout)
                 {
-                    throw mayBeExecuted
-                        ? new DurahubException($"{Describe(error)} The call may have been executed.", error)
+                    // A refusal of a repeated start keeps its type, because programs catch it.
+                    throw mayBeExecuted && (callKey is null || pause is not null)
+                        ? new DurahubException($"{Describe(error)} The call may have been executed.", error) { MayBeExecuted = true }
                         : ToException(error);
                 }
 

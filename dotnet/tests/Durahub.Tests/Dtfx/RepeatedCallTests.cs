@@ -1,5 +1,6 @@
 using DurableTask.Core;
 using DurableTask.Core.Entities;
+using Durahub.DurableTask;
 
 namespace Durahub.Tests.Dtfx;
 
@@ -100,16 +101,35 @@ public sealed class RepeatedCallTests : IAsyncLifetime
         Assert.Equal("2", await StateAsync());
     }
 
+    [Theory]
+    [InlineData("start")]
+    [InlineData("restart")]
+    public async Task A_change_that_cannot_be_repeated_reports_an_unknown_outcome(string change)
+    {
+        async Task<string?> ExecutionAsync() => (await other.Client.GetOrchestrationStateAsync("order"))?.OrchestrationInstance.ExecutionId;
+        await RunAsync(1);
+        string? first = await ExecutionAsync();
+        DurahubException error = await Assert.ThrowsAsync<DurahubException>(() => LoseAnswerAsync(
+            app => change == "start" ? app.BeginAsync("Returns", 2, "order") : app.Durahub.RestartAsync("order"),
+            () => Wait.UntilAsync(async () => await ExecutionAsync() != first),
+            retryTimeout: change == "start" ? TimeSpan.Zero : null));
+        Assert.Equal("OUTCOME_UNKNOWN", DurahubException.ReasonOf(error));
+    }
+
     private async Task RunAsync(int input)
     {
         await other.BeginAsync("Returns", input, "order");
         await other.OutputAsync("order");
     }
 
-    private async Task LoseAnswerAsync(Func<DtfxApp, Task> call, Func<Task> meanwhile)
+    private async Task LoseAnswerAsync(Func<DtfxApp, Task> call, Func<Task> meanwhile, TimeSpan? retryTimeout = null)
     {
         using var wire = new Wire(node);
-        await using DtfxApp client = DtfxApp.On(wire.Endpoint, options => options.TaskHub = "default");
+        await using DtfxApp client = DtfxApp.On(wire.Endpoint, options =>
+        {
+            options.TaskHub = "default";
+            options.RetryTimeout = retryTimeout ?? options.RetryTimeout;
+        });
         await client.Client.GetOrchestrationStateAsync("connects");
         wire.DropResponses();
         Task repeated = call(client);
