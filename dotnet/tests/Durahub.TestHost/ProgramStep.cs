@@ -21,7 +21,8 @@ public sealed record ProgramInput(string Prefix, ProgramStep[] Steps, string[] N
 
     public object ForEntity(ProgramStep step) => step.Operation switch
     {
-        "forward" => Prefix + "shared",
+        // No step locks this entity. Azure Storage would hold back the signal of an isolated entity after a lock of both.
+        "forward" => Prefix + "forwarded",
         "start" => IdOf(step),
         _ => step.Number,
     };

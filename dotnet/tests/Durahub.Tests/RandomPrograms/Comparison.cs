@@ -54,7 +54,8 @@ public sealed class Comparison(string app) : IAsyncDisposable
                 var keys = onAzure.Keys.Union(onDurahub.Keys).Where(it => it.Id.StartsWith(Prefix(index), StringComparison.Ordinal)).Order().ToList();
                 Assert.NotEmpty(keys);
                 found[index] = [.. keys
-                    .Select(key => new Difference(app, key.Id, key.Field, onAzure.GetValueOrDefault(key), onDurahub.GetValueOrDefault(key)))
+                    .Select(key => new Difference(
+                        app, key.Id, onAzure.GetValueOrDefault((key.Id, "input"), ""), key.Field, onAzure.GetValueOrDefault(key), onDurahub.GetValueOrDefault(key)))
                     .Where(it => it.OnAzure != it.OnDurahub && !Difference.Allowed.Values.Any(allows => allows(it)))];
 
                 // A parent that waits for its child gets events too, and keeps them for later.

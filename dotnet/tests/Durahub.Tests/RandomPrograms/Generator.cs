@@ -4,7 +4,7 @@ namespace Durahub.Tests.RandomPrograms;
 
 /// <summary>
 /// Generates programs whose results depend on no race. Each generation reads only its own entity, because messages of
-/// different generations have no order. All of them add to one shared entity, and read it only under a lock.
+/// different generations have no order. All of them add to shared entities, and read one only under a lock.
 /// </summary>
 public sealed class Generator(int seed, string app)
 {
@@ -22,9 +22,17 @@ public sealed class Generator(int seed, string app)
 
         // Count says whether the next generation gets the unread events.
         return depth < 4 && random.Next(5) < 4 - depth
-            ? [.. steps, New("continue") with { Count = Pick(0, 1, 1), Steps = Generation(depth + 1) }]
+            ? [.. WithSignalsTo($"sum{depth}", steps), New("continue") with { Count = Pick(0, 1, 1), Steps = Generation(depth + 1) }]
             : steps;
     }
+
+    /// <summary>Azure Storage holds a signal back if a message of the next generation reaches the same entity first.</summary>
+    private static ProgramStep[] WithSignalsTo(string entity, ProgramStep[] steps) => [.. steps.Select(it => it switch
+    {
+        { Kind: "signal", Entity: "shared" } => it with { Entity = entity },
+        { Kind: "try" } => it with { Steps = WithSignalsTo(entity, it.Steps) },
+        _ => it,
+    })];
 
     private ProgramStep[] Block(string entity, int depth, bool mayFail) =>
         [.. Enumerable.Range(0, random.Next(1, depth < 2 ? 7 : 4)).Select(_ => Step(entity, depth, mayFail))];
