@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use durahub_cluster::admin::AdminClient;
-use durahub_proto::ErrorReason;
 use durahub_proto::wire::task_hub_sidecar_service_client::TaskHubSidecarServiceClient;
+use durahub_proto::{ErrorReason, RECEIVE_BYTES_HEADER};
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
@@ -293,6 +293,7 @@ impl Interceptor for Headers {
         let metadata = request.metadata_mut();
         let agent = MetadataValue::from_static(concat!("durahub-cli/", env!("CARGO_PKG_VERSION")));
         metadata.insert("x-user-agent", agent);
+        metadata.insert(RECEIVE_BYTES_HEADER, MAX_MESSAGE.into());
         for (name, value) in [
             ("taskhub", &self.task_hub),
             ("workerid", &self.worker),

@@ -165,7 +165,8 @@ pub(super) async fn run(args: HubArgs) -> anyhow::Result<()> {
             rpc.delete_task_hub(wire::DeleteTaskHubRequest {}).await.map_err(Failure::from)?;
             let result = match existed {
                 true => "deleted; the server removes its data in the background",
-                false => unchanged(&args.server, &name, "does not exist")?,
+                false => unchanged(&args.server, &name, "does not exist")
+                    .map_err(|it| it.because(ErrorReason::HubNotFound))?,
             };
             print_done(args.server.output, &name, result)
         }

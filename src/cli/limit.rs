@@ -131,7 +131,8 @@ impl LimitArgs {
                 "task hub {0} has no such limit, so nothing has changed; `durahub hub limit {0}` lists its limits",
                 self.hub
             );
-            return Failure::new(Reason::Unchanged, text).unless(is_idempotent).map(|()| None);
+            let failure = Failure::new(Reason::Unchanged, text).because(ErrorReason::NotFound);
+            return failure.unless(is_idempotent).map(|()| None);
         }
         Ok(Some(limit))
     }

@@ -12,7 +12,7 @@ use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor};
 use serde_json::{Value, json};
 
 use super::read;
-use crate::cli::connect::{Output, Rpc};
+use crate::cli::connect::{MAX_MESSAGE, Output, Rpc};
 use crate::cli::failure::Failure;
 use crate::cli::output;
 use crate::engine::repair::{Pairing, StepChange};
@@ -113,6 +113,7 @@ async fn read_events(
     let request = wire::StreamInstanceHistoryRequest {
         instance_id: id.to_owned(),
         execution_id: execution.map(Into::into),
+        max_receive_bytes: MAX_MESSAGE as u64,
         ..Default::default()
     };
     let mut chunks =

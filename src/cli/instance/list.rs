@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::read::Reconnect;
 use super::{Filter, StatusName, statuses};
 use crate::api::model::{Count, Failures};
-use crate::cli::connect::{Connection, Output};
+use crate::cli::connect::{Connection, MAX_MESSAGE, Output};
 use crate::cli::failure::{Failure, Reason};
 use crate::cli::json;
 use crate::cli::output;
@@ -199,7 +199,7 @@ async fn read_list(
     let prefix = args.prefix.clone().unwrap_or_default();
     let newest_first = !args.oldest_first && prefix.is_empty();
     let needs_new_server = newest_first || args.idle_for.is_some() || args.parent.is_some();
-    let mut rpc = InstanceServiceClient::new(connection);
+    let mut rpc = InstanceServiceClient::new(connection).max_decoding_message_size(MAX_MESSAGE);
     let limit = if args.all { usize::MAX } else { args.limit };
     let mut request = own::ListInstancesRequest {
         filter: Some(own::InstanceFilter {

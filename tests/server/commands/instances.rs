@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, BufReader, Lines};
 use tokio::process::ChildStdout;
 
-use crate::commands::{command, greeter, run};
+use crate::commands::{command, greeter, line, run};
 use harness::actions::{complete, start_child};
 use harness::wait::{until, within};
 use harness::{Program, TestServer, WorkerOptions};
@@ -375,4 +375,17 @@ async fn watched_list_and_followed_history_show_later_changes() {
     read_until(&mut rows, "Completed").await;
     read_until(&mut events, "executionCompleted").await;
     assert!(within("the history ends", history.wait()).await.unwrap().success());
+}
+
+/// R10.3
+#[tokio::test]
+async fn commands_read_an_instance_that_is_larger_than_a_work_item() {
+    let server = TestServer::start_with_args(&["--max-payload-bytes=8MiB"]).await;
+    let input = "x".repeat(5 << 20);
+    server.client().start("large", "O", &input).await;
+    server.client().terminate("large", "").await;
+    for words in ["get large", "history large", "list --payloads"] {
+        let ended = line(&server, &format!("instance {words} --output json")).await.code(0);
+        assert!(ended.out.contains(&input), "{words}");
+    }
 }
