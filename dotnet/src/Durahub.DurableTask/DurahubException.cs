@@ -18,7 +18,10 @@ public sealed class DurahubException : Exception
 
     /// <summary>Returns why Durahub has refused a call, for example <c>TASK_HUB_FROZEN</c>.</summary>
     /// <param name="exception">An exception of any type that the call has thrown.</param>
-    /// <returns>The server's reason, or null if it states none. <c>OUTCOME_UNKNOWN</c> if the answer to a change was lost.</returns>
+    /// <returns>
+    /// The server's reason, or null if it states none. <c>OUTCOME_UNKNOWN</c> if the message says that the call may
+    /// have been executed.
+    /// </returns>
     public static string? ReasonOf(Exception? exception) => exception switch
     {
         null => null,
