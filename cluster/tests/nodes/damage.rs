@@ -122,15 +122,20 @@ async fn damaged_replicas_are_fetched_again() {
     })
     .await;
     let groups = [1, 2].map(GroupId);
-    for group in groups {
-        for _ in 0..500 {
+    let Storage::Folder(folder) = cluster.storage(3) else { panic!("the nodes have no folders") };
+    let mut lengths = Vec::new();
+    for count in [100, 400] {
+        for group in groups.into_iter().cycle().take(2 * count) {
             propose(cluster.group(1, group), "add n 1").await;
         }
+        lengths.push(fs::metadata(database(&folder)).unwrap().len());
     }
+    // The file keeps at most the first 100 commands, and the log has lost the following ones.
+    let is_purged = async || cluster.group(3, groups[0]).progress().purged_index > Some(200);
+    until("node 3 has purged its log", is_purged).await;
     cluster.stop_node(3).await;
-    let Storage::Folder(folder) = cluster.storage(3) else { panic!("the nodes have no folders") };
     let file = OpenOptions::new().write(true).open(database(&folder)).unwrap();
-    file.set_len(file.metadata().unwrap().len() / 2).unwrap();
+    file.set_len(lengths[0]).unwrap();
     cluster.start_node(3).await;
     let is_damaged = |group: &GroupId| !cluster.group(3, *group).has_replica();
     assert!(groups.iter().any(is_damaged), "the node has not found the damage");
