@@ -99,6 +99,19 @@ pub trait StateMachine: Send + Sync + 'static {
     /// Applies one command. Each replica calls it once per command, in log order.
     fn apply(&self, rows: &dyn Rows, stamp: Stamp, command: &Bytes) -> ApplyOutcome<Self::Effect>;
 
+    /// Like [`StateMachine::apply`], with the time that the leader's clock has shown. Unlike [`Stamp::now`], this time can
+    /// go back.
+    #[doc(hidden)]
+    fn apply_with_clock(
+        &self,
+        rows: &dyn Rows,
+        stamp: Stamp,
+        _clock: i64,
+        command: &Bytes,
+    ) -> ApplyOutcome<Self::Effect> {
+        self.apply(rows, stamp, command)
+    }
+
     /// Answers a query on the rows, usually for another node that has no replica of the group. Only the state machine
     /// knows the format of `query` and of the answer. Returns `None` if this version does not know the query.
     ///
@@ -132,7 +145,13 @@ pub(crate) trait AnyMachine: Send + Sync {
 /// Applies commands, and keeps their effects until the changed rows are readable.
 pub(crate) trait AppliedCommands {
     /// Returns the changed rows and the reply.
-    fn apply(&mut self, rows: &dyn Rows, stamp: Stamp, command: &Bytes) -> (Changes, Bytes);
+    fn apply(
+        &mut self,
+        rows: &dyn Rows,
+        stamp: Stamp,
+        clock: i64,
+        command: &Bytes,
+    ) -> (Changes, Bytes);
 
     /// See [`StateMachine::is_awaited`].
     fn is_awaited(&self) -> bool;
@@ -155,8 +174,15 @@ impl<M: StateMachine> AnyMachine for M {
 }
 
 impl<M: StateMachine> AppliedCommands for (&M, Vec<M::Effect>) {
-    fn apply(&mut self, rows: &dyn Rows, stamp: Stamp, command: &Bytes) -> (Changes, Bytes) {
-        let ApplyOutcome { changes, reply, effects } = self.0.apply(rows, stamp, command);
+    fn apply(
+        &mut self,
+        rows: &dyn Rows,
+        stamp: Stamp,
+        clock: i64,
+        command: &Bytes,
+    ) -> (Changes, Bytes) {
+        let ApplyOutcome { changes, reply, effects } =
+            self.0.apply_with_clock(rows, stamp, clock, command);
         self.1.extend(effects);
         (changes, reply)
     }

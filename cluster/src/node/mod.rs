@@ -343,6 +343,13 @@ impl<M: 'static> Node<M> {
         self.services.reports.clock_skew.nanos()
     }
 
+    /// Returns a function that reads [`Node::clock_skew`].
+    #[doc(hidden)]
+    pub fn clock_skew_reader(&self) -> impl Fn() -> i64 + Send + Sync + 'static {
+        let reports = Arc::clone(&self.services.reports);
+        move || reports.clock_skew.nanos()
+    }
+
     /// Returns a future that ends when the cluster has removed this node. The node can no longer serve clients then. It
     /// still answers operators until [`Node::stop`].
     pub fn removed(&self) -> impl Future<Output = ()> + Send + 'static {

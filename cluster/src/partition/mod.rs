@@ -324,6 +324,13 @@ impl<M: 'static> Partition<M> {
             })
     }
 
+    /// The time of the last applied command, in nanoseconds since the Unix epoch. It never decreases, so it is in the future
+    /// after a leader's clock was ahead. `None` without a replica.
+    #[doc(hidden)]
+    pub fn time(&self) -> Option<i64> {
+        Some(self.inner.replica.read().as_ref()?.group.shared_state().time.load(Ordering::Relaxed))
+    }
+
     /// Whether this node has a replica of the group, and the rows of this replica can be read.
     pub fn has_replica(&self) -> bool {
         self.readable_replica().is_some()

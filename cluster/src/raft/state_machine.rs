@@ -10,7 +10,7 @@
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
@@ -61,6 +61,8 @@ pub(crate) struct ReplicatedState {
 pub(crate) struct SharedGroupState {
     /// True if no other node is a member of the group.
     pub(crate) is_only_member: AtomicBool,
+    /// The time in the stamp of the last applied command.
+    pub(crate) time: AtomicI64,
     /// Notified whenever the replica has applied another [`PURGE_STEP_BYTES`] of log entries.
     pub(crate) log_has_grown: Notify,
     /// Size of the log entries that the replica has applied since its start.
@@ -149,6 +151,7 @@ impl ReplicatedState {
     fn update_shared_state(&self) {
         let alone = self.applied.membership.nodes().count() <= 1;
         self.shared.is_only_member.store(alone, Ordering::Release);
+        self.shared.time.store(self.applied.time, Ordering::Relaxed);
     }
 
     fn apply_chunk(&mut self, chunk: Vec<CommittedEntry>) -> io::Result<()> {
@@ -187,6 +190,7 @@ impl ReplicatedState {
             self.shared.log_has_grown.notify_one();
         }
         self.shared.applied_entries.set(self.applied.last.next_index());
+        self.shared.time.store(self.applied.time, Ordering::Relaxed);
         commands.committed(self.group);
         Ok(())
     }
@@ -234,7 +238,7 @@ impl ReplicatedState {
                         self.cluster_command_applied = true;
                         reply
                     } else {
-                        let (changes, reply) = commands.apply(&*overlay, stamp, command);
+                        let (changes, reply) = commands.apply(&*overlay, stamp, batch.now, command);
                         self.chain.add(&changes);
                         overlay.extend(changes);
                         reply
