@@ -224,7 +224,10 @@ internal sealed class Worker : IDisposable
     {
         bool isWhole = lease.Item.OrchestratorRequest is not { RequiresHistoryStreaming: true } turn
             || await TryLoadHistoryAsync(turn).ConfigureAwait(false);
-        if (!isWhole || !queue.TryAdd(lease))
+
+        // A probe has no orchestration, and any answer will do (R3.77).
+        bool isProbe = lease.Token.StartsWith("durahub-probe-", StringComparison.Ordinal);
+        if (isProbe || !isWhole || !queue.TryAdd(lease))
         {
             await AbandonAsync(lease).ConfigureAwait(false);
         }
