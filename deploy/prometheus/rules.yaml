@@ -155,6 +155,33 @@ groups:
         annotations:
           summary: "{{ $value }} activities of the task hub {{ $labels.hub }} run far longer than others of their name."
           runbook: "docs/alerts.md#durahubactivityoverdue"
+      - alert: DurahubItemEndsWorkers
+        expr: sum by (namespace, job, hub, name) (durahub_harmful_items{reason="ends_worker"}) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} work items with the name {{ $labels.name }} end the workers of the task hub {{ $labels.hub }}."
+          runbook: "docs/alerts.md#durahubitemendsworkers"
+      - alert: DurahubActivityHangs
+        expr: sum by (namespace, job, hub, name) (durahub_harmful_items{reason="hangs"}) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} activities with the name {{ $labels.name }} hang in all workers of the task hub {{ $labels.hub }}."
+          runbook: "docs/alerts.md#durahubactivityhangs"
+      - alert: DurahubActivitiesTimeOut
+        expr: sum by (namespace, job, hub) (increase(durahub_activity_timeouts_total[15m])) > 2
+        labels: {severity: warning}
+        annotations:
+          summary: "Activities of the task hub {{ $labels.hub }} time out, and their runs may still block threads."
+          runbook: "docs/alerts.md#durahubactivitiestimeout"
+      - alert: DurahubWorkerSilent
+        expr: sum by (namespace, job, hub) (durahub_silent_workers) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} workers of the task hub {{ $labels.hub }} let work expire, and answer nothing."
+          runbook: "docs/alerts.md#durahubworkersilent"
       - alert: DurahubOrchestrationsHeld
         expr: sum by (namespace, job, hub) (durahub_held_orchestrations) > 0
         for: 2m
@@ -185,6 +212,13 @@ groups:
         annotations:
           summary: "The clock of {{ $labels.instance }} differs from most other nodes by {{ $value | humanizeDuration }}."
           runbook: "docs/alerts.md#durahubclockskew"
+      - alert: DurahubClockBehind
+        expr: durahub_clock_behind_seconds > 60
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The clock of {{ $labels.instance }} is {{ $value | humanizeDuration }} behind the time of a partition."
+          runbook: "docs/alerts.md#durahubclockbehind"
       - alert: DurahubCertificateExpires
         expr: durahub_certificate_expiry_timestamp_seconds - time() < 30 * 86400
         labels: {severity: warning}

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::command::Feature;
 use super::decide::{Plan, decide, deliver, freeze};
 use super::reply::{self, CommandResult, Rejection};
 use super::state::tables::TASKS;
@@ -25,18 +26,26 @@ pub struct Applied {
 ///
 /// Invalid input must result in a rejection and never in a panic, because every replica would panic.
 pub fn apply(view: &dyn View, stamp: Stamp, command: &Bytes) -> Applied {
+    apply_with_clock(view, stamp, stamp.now, command)
+}
+
+/// Like [`apply`]. `clock` is the time that the leader's clock has shown, which can be earlier than that of the stamp.
+#[doc(hidden)]
+pub fn apply_with_clock(view: &dyn View, stamp: Stamp, clock: i64, command: &Bytes) -> Applied {
     let Some((command, rules)) = Command::from_bytes(command) else {
         return finish(Plan::new(view, stamp), &Err(Rejection::UnknownCommand));
     };
     if freeze::is_refused(view, &command) {
         return finish(Plan::new(view, stamp), &Err(Rejection::HubFrozen));
     }
+    let uses_clock = rules.command_set >= Feature::LeaderClock.command_set();
+    let clock = if uses_clock { clock } else { stamp.now };
     let is_result = matches!(command, Command::CompleteActivity(_));
     let mut applied = match command {
-        Command::Deliver(command) => deliver(view, stamp, rules.command_set, command),
+        Command::Deliver(command) => deliver(view, stamp, clock, rules.command_set, command),
         command => {
             let mut plan = Plan::new(view, stamp);
-            (plan.limits, plan.command_set) = (rules.limits, rules.command_set);
+            (plan.limits, plan.command_set, plan.clock) = (rules.limits, rules.command_set, clock);
             let answer = decide(&mut plan, command);
             finish(plan, &answer)
         }

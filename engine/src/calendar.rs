@@ -163,6 +163,23 @@ pub fn advance(
     })
 }
 
+/// Whether a schedule has passed times that have not come yet, because a clock was ahead.
+#[doc(hidden)]
+pub fn is_ahead(record: &ScheduleRecord, now: i64) -> bool {
+    let latest = now.saturating_add(crate::time::CLOCK_TOLERANCE);
+    let skips_a_time = || {
+        let Ok(calendar) = Calendar::new(&record.spec) else { return false };
+        let first = calendar.times_after(record.cursor.max(now)).next();
+        first.is_some_and(|first| record.next.is_none_or(|next| first < next))
+    };
+    match (record.next, record.due) {
+        _ if record.cursor > latest => true,
+        _ if record.is_paused => false,
+        (None, Some(changed)) => changed > latest,
+        _ => skips_a_time(),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

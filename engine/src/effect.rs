@@ -119,6 +119,12 @@ pub enum Effect {
         /// Number of the task hub.
         hub: u32,
     },
+    /// An operator has ended the operations of an entity. A worker that has some of them may never answer.
+    #[doc(hidden)]
+    BatchGivenUp {
+        /// The entity.
+        at: InstanceKey,
+    },
 }
 
 impl Effect {

@@ -16,6 +16,7 @@ use durahub_proto::own::Limit;
 use super::View;
 use super::state::tables::{LIMIT_COUNTERS, PERMITS, WORK_LIMITS};
 use super::state::{CounterKey, LimitCounter, PermitKey, PermitRank, PermitWaiter, WorkLimits};
+use super::time::CLOCK_TOLERANCE;
 use super::work_class::PRIORITY_RATIO;
 
 const SECOND: i64 = 1_000_000_000;
@@ -31,6 +32,9 @@ pub struct PermitLedger<'a> {
     now: i64,
     /// The rank of the work for the following checks and permits.
     pub rank: Option<PermitRank>,
+    /// Whether a counter forgets the times of a clock that was ahead. They would stop its work until they have come.
+    #[doc(hidden)]
+    pub forgets_wrong_times: bool,
     limits: BTreeMap<u32, WorkLimits>,
     pub(super) counters: BTreeMap<(u32, CounterKey), LimitCounter>,
 }
@@ -50,7 +54,15 @@ impl<'a> PermitLedger<'a> {
     /// Opens the rows of the metadata group for one partition. `now` is in nanoseconds since the Unix epoch.
     pub fn new(view: &'a dyn View, partition: u32, now: i64) -> PermitLedger<'a> {
         let (limits, counters) = Default::default();
-        PermitLedger { view, partition, now, rank: None, limits, counters }
+        PermitLedger {
+            view,
+            partition,
+            now,
+            rank: None,
+            forgets_wrong_times: false,
+            limits,
+            counters,
+        }
     }
 
     /// Returns the counters that this ledger has used, each with the number of its task hub.
@@ -71,6 +83,9 @@ impl<'a> PermitLedger<'a> {
         let counter = self.counters.entry((hub, key.clone())).or_insert_with(|| {
             let mut counter = LIMIT_COUNTERS.get(self.view, (hub, key)).unwrap_or_default();
             counter.waiters.retain(|it| it.deadline.is_none_or(|deadline| deadline > self.now));
+            if self.forgets_wrong_times {
+                counter.forget_wrong_times(self.now);
+            }
             // The conversion saturates, and the division gives the same result on all machines.
             counter.set_interval(
                 limit.and_then(|it| it.per_second).map_or(0, |rate| (SECOND as f64 / rate) as i64),
@@ -172,6 +187,17 @@ impl LimitCounter {
         }
         self.waiters.insert(place, PermitWaiter { partition, rank, ..waiter });
         old != Some(place) || waiter.rank != rank
+    }
+
+    /// Removes the times that are later than any that a right clock could have produced.
+    fn forget_wrong_times(&mut self, now: i64) {
+        let latest_start = now.saturating_add(CLOCK_TOLERANCE).saturating_add(self.interval);
+        let queue_time = self.interval.saturating_mul(self.waiters.len() as i64);
+        let latest_deadline = Some(latest_start.saturating_add(queue_time));
+        self.waiters.retain(|it| it.deadline <= latest_deadline);
+        if self.next_start > latest_start {
+            self.next_start = now;
+        }
     }
 
     /// Applies a changed rate to the next start. The reservations stem from the old rate, so they end.

@@ -89,6 +89,8 @@ mod work_class;
 #[cfg(test)]
 mod tests;
 
+#[doc(hidden)]
+pub use apply::apply_with_clock;
 pub use apply::{Applied, apply};
 pub use command::{Command, Stamp};
 pub use effect::Effect;

@@ -62,6 +62,16 @@ pub enum Reply {
         /// Whether the operation is complete.
         done: bool,
     },
+    /// An entity was deleted.
+    #[doc(hidden)]
+    EntityDeleted {
+        /// Whether it had a state.
+        had_state: bool,
+        /// Number of operations that the command has ended.
+        ended: u32,
+        /// Whether the command has stopped at its limit for operations.
+        has_more: bool,
+    },
 }
 
 /// Reason why a command was rejected. All replicas reject the same commands for the same reasons. A rejected command
@@ -243,6 +253,17 @@ pub enum Rejection {
     /// The activity already has a result, or its generation no longer exists.
     #[error("task is not open")]
     TaskNotOpen,
+    /// The owner of a lock relies on the state of the entity.
+    #[doc(hidden)]
+    #[error(
+        "entity {instance} is locked by orchestration {owner}; wait until it releases the lock, or terminate it"
+    )]
+    EntityLocked {
+        /// Id of the entity.
+        instance: String,
+        /// Id of the orchestration.
+        owner: String,
+    },
 }
 
 /// Result of a command. The replica that applied the command sends it to the caller.
@@ -283,6 +304,10 @@ struct ResultRecord {
     skipped: u32,
     #[prost(string, tag = "120")]
     status: String,
+    #[prost(bool, tag = "64")]
+    has_more: bool,
+    #[prost(string, tag = "65")]
+    owner: String,
 }
 
 /// Declares the encoding of each result: the number of its `kind`, and the fields of [`ResultRecord`] that contain its
@@ -322,6 +347,7 @@ results! {
     41 => Ok Reply::NotTerminated { instances: instances };
     42 => Ok Reply::Progress { done: done };
     62 => Ok Reply::BatchFailed {};
+    64 => Ok Reply::EntityDeleted { had_state: done, ended: count, has_more: has_more };
     110 => Ok Reply::Held {};
     80 => Ok Reply::Job { number: count };
     90 => Ok Reply::Permits { granted: counts };
@@ -341,6 +367,7 @@ results! {
     60 => Err Rejection::StaleBatch {};
     61 => Err Rejection::LocksLost { instance: instance };
     63 => Err Rejection::QueueFull { instance: instance, limit: limit };
+    65 => Err Rejection::EntityLocked { instance: instance, owner: owner };
     81 => Err Rejection::TooManyJobs { oldest: count };
     91 => Err Rejection::TooManyLimits {};
     92 => Err Rejection::StalePermitOwner {};

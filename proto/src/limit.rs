@@ -16,7 +16,10 @@ impl Limit {
 
     /// Whether the limit has a number. A limit without a number is removed.
     pub fn is_set(&self) -> bool {
-        self.needs_permits() || self.lease_milliseconds.is_some()
+        self.needs_permits()
+            || self.lease_milliseconds.is_some()
+            || self.timeout_milliseconds.is_some()
+            || self.batch.is_some()
     }
 
     /// Whether the limit can delay the start of work.
@@ -42,6 +45,12 @@ impl Limit {
     /// Time after which an activity without a result is sent again.
     pub fn lease(&self) -> Option<Duration> {
         self.lease_milliseconds.map(Duration::from_millis)
+    }
+
+    /// Time after which an attempt of an activity fails.
+    #[doc(hidden)]
+    pub fn timeout(&self) -> Option<Duration> {
+        self.timeout_milliseconds.map(Duration::from_millis)
     }
 
     /// Time for which lost work counts as running.

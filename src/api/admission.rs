@@ -41,6 +41,7 @@ pub(crate) fn admission_class(command: &Command) -> AdmissionClass {
         },
         Command::Purge(_)
         | Command::PurgeEntities(_)
+        | Command::DeleteEntity(_)
         | Command::Sweep(_)
         | Command::ClearHub(_) => AdmissionClass::Deletion,
         Command::CreateHub(_)
@@ -59,6 +60,7 @@ pub(crate) fn admission_class(command: &Command) -> AdmissionClass {
         | Command::PauseSchedule(_)
         | Command::DeleteSchedule(_)
         | Command::AdvanceSchedule(_)
+        | Command::ReplanSchedule(_)
         | Command::UpdatePermits(_)
         | Command::CompleteTurn(_)
         | Command::FailTurn(_)

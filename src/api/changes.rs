@@ -65,6 +65,11 @@ pub(crate) enum Change {
     PurgeEntity {
         id: String,
     },
+    /// Unlike a purge, this refuses a locked entity. With `waiting`, it also ends the operations.
+    DeleteEntity {
+        id: String,
+        waiting: bool,
+    },
     Schedule {
         id: String,
         change: ScheduleChange,
@@ -132,6 +137,7 @@ pub(crate) struct Outcome {
     pub(crate) job: u32,
     /// The runs of a schedule's trigger or backfill.
     pub(crate) runs: AddedRuns,
+    pub(crate) deleted_entity: durahub_proto::own::DeleteEntityResponse,
     /// A sentence that says why the change has changed nothing.
     pub(crate) no_effect: Option<String>,
     /// Sentences about effects that the user may not expect.
@@ -226,6 +232,10 @@ impl Change {
             Change::Event { id, .. } => ("SendEvent", id.clone()),
             Change::Call { id, operation, .. } => ("CallEntity", format!("{id}, {operation}")),
             Change::PurgeEntity { id } => ("PurgeInstances", id.clone()),
+            Change::DeleteEntity { id, waiting: false } => ("DeleteEntity", id.clone()),
+            Change::DeleteEntity { id, waiting: true } => {
+                ("DeleteEntity", format!("{id}, waiting"))
+            }
             Change::ServerSchedule { name, change } => {
                 let call = match change {
                     ServerScheduleChange::Put { .. } => "PutSchedule",
@@ -320,6 +330,9 @@ impl Change {
             Change::PurgeEntity { id } => {
                 let view = view().await?;
                 purge(&view, view.entity(&id).await?.entity.entity_id, false).await?;
+            }
+            Change::DeleteEntity { id, waiting } => {
+                return delete_entity(&view().await?, &id, waiting).boxed().await;
             }
             Change::Schedule { id, change } => {
                 let view = view().await?;
@@ -491,6 +504,15 @@ async fn act(
         }
     }
     Ok(Outcome { no_effect, warnings, ..Default::default() })
+}
+
+async fn delete_entity(hub: &HubView, id: &str, waiting: bool) -> Result<Outcome, Status> {
+    let found = hub.entity(&hub.api.check_entity(id)?).await?;
+    let mut deleted = hub.api.delete_entity(hub.id, &found.entity.entity_id, waiting).await?;
+    deleted.has_operations |= !waiting && !found.operations.is_empty();
+    let warning = "operations still wait, and can create a new state; waiting=true ends them";
+    let warnings = Vec::from_iter(deleted.has_operations.then(|| warning.to_owned()));
+    Ok(Outcome { deleted_entity: deleted, warnings, ..Default::default() })
 }
 
 async fn purge(hub: &HubView, id: String, recursive: bool) -> Result<(), Status> {

@@ -2,7 +2,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use durahub_proto::{Text, wire};
+use durahub_proto::{Text, own, wire};
 use prost::Message as _;
 use tonic::{Response, Status};
 
@@ -10,11 +10,11 @@ use super::keyed_requests::with_key;
 use super::pages::{Slice, SliceQuery, page_size, wrong_token};
 use super::{Api, open_partition, status};
 use crate::admission::throttle::RequestReservation;
-use crate::engine::command::{Feature, PurgeEntities, RequestKey, SignalEntity};
+use crate::engine::command::{DeleteEntity, Feature, PurgeEntities, RequestKey, SignalEntity};
 use crate::engine::read::{EntityListFilter, EntitySlice, GetEntity, ListEntities, ListedEntity};
 use crate::engine::state::entity_id;
 use crate::engine::time::nanos;
-use crate::engine::{Command, HubId, InstanceKey, ListCursor, Reply};
+use crate::engine::{Command, HubId, InstanceKey, ListCursor, Rejection, Reply};
 
 impl Api {
     pub(crate) async fn signal_entity(
@@ -39,6 +39,43 @@ impl Api {
         let entity = request.instance_id.clone();
         let command = Command::SignalEntity(SignalEntity { hub, request });
         self.propose(hub, &entity, with_key(hub, &entity, command, key)).await.map(drop)
+    }
+
+    /// Deletes the state of an entity that is not locked. `instance` is its stored id.
+    pub(super) async fn delete_entity(
+        &self,
+        hub: HubId,
+        instance: &str,
+        ends_operations: bool,
+    ) -> Result<own::DeleteEntityResponse, Status> {
+        self.check_upgraded(Feature::EntityDeletion, "deletions of entities")?;
+        let command = DeleteEntity { at: InstanceKey::new(hub, instance), ends_operations };
+        let mut response = own::DeleteEntityResponse::default();
+        loop {
+            match self.submit(hub, instance, Command::DeleteEntity(command.clone())).await? {
+                Ok(Reply::EntityDeleted { had_state, ended, has_more }) => {
+                    response.had_state |= had_state;
+                    response.ended_operations += ended;
+                    if !has_more {
+                        break;
+                    }
+                }
+                // A waiting orchestration has got the lock between two commands.
+                Err(Rejection::EntityLocked { .. }) if response.ended_operations > 0 => {
+                    response.has_operations = true;
+                    break;
+                }
+                Err(rejection) => return Err(status::from_rejection(rejection)),
+                Ok(_) => return Err(Status::internal("the deletion has an unexpected reply")),
+            }
+        }
+        tracing::info!(
+            hub = %self.0.dispatch.metrics.hub_name(hub),
+            instance,
+            ended_operations = response.ended_operations,
+            "entity deleted"
+        );
+        Ok(response)
     }
 
     /// Returns an entity. For clients, an entity without a state does not exist (R2.101).

@@ -9,6 +9,7 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::{Api, propose, status};
+use crate::dispatch::queue::BATCH_OPERATIONS;
 use crate::engine::command::{Feature, SetLimit};
 use crate::engine::read::TextPattern;
 use crate::engine::state::WorkLimit;
@@ -22,7 +23,7 @@ const REPORT_TIME: Duration = Duration::from_secs(3);
 const RATES: RangeInclusive<f64> = 0.000_01..=1_000_000.0;
 /// One day, in milliseconds.
 const GRACE_MAX: u64 = 86_400_000;
-/// One second to one week, in milliseconds.
+/// Allowed leases and timeouts: one second to one week, in milliseconds.
 const LEASES: RangeInclusive<u64> = 1000..=7 * GRACE_MAX;
 /// Number of counters that one read adds up. The metadata group applies no commands during a read.
 const COUNTERS_AT_ONCE: usize = 1000;
@@ -56,6 +57,9 @@ impl Api {
         if limit.lease().is_some() {
             self.check_upgraded(Feature::LeasesOfNames, "leases of activity names")?;
         }
+        if limit.timeout().is_some() || limit.batch.is_some() {
+            self.check_upgraded(Feature::TimeoutsAndBatches, "timeouts and sizes of batches")?;
+        }
         if limit.is_paused() && limit.resumes_with.is_some() {
             self.check_upgraded(Feature::PausedLimits, "pauses that keep the number of a limit")?;
         }
@@ -63,7 +67,15 @@ impl Api {
         limit.resumes_with = limit.resumes_with.filter(|count| *count > 0 && limit.is_paused());
         let command = SetLimit { hub_name: hub_name.to_owned(), limit: limit.clone() };
         propose(&self.0.metadata, Command::SetLimit(command)).await?;
-        tracing::info!(hub = hub_name, kind = limit.kind_name(), %limit, lease_ms = limit.lease_milliseconds, "a limit of the task hub changed");
+        tracing::info!(
+            hub = hub_name,
+            kind = limit.kind_name(),
+            %limit,
+            lease_ms = limit.lease_milliseconds,
+            timeout_ms = limit.timeout_milliseconds,
+            batch = limit.batch,
+            "a limit of the task hub changed"
+        );
         self.stored_limits(hub).await?;
         // This node obeys the limit before it answers. The other nodes follow when they apply the command.
         self.0.dispatch.dispatcher.limiter.read_limits(&self.0.metadata);
@@ -163,6 +175,17 @@ impl Api {
             "lease: is the same for all values of a tag; set it without perTag"
         } else if limit.lease_milliseconds.is_some_and(|lease| !LEASES.contains(&lease)) {
             "lease: is out of range; use one second to seven days"
+        } else if limit.timeout().is_some() && limit.kind() != own::WorkKind::Activity {
+            "timeout: only activities have one; remove this setting"
+        } else if limit.timeout().is_some() && !limit.per_tag.is_empty() {
+            "timeout: is the same for all values of a tag; set it without perTag"
+        } else if limit.timeout_milliseconds.is_some_and(|timeout| !LEASES.contains(&timeout)) {
+            "timeout: is out of range; use one second to seven days"
+        } else if limit.batch.is_some() && limit.kind() != own::WorkKind::Entity {
+            "batch: only entities have batches; remove this setting"
+        } else if limit.batch.is_some_and(|size| !(1..=BATCH_OPERATIONS).contains(&(size as usize)))
+        {
+            "batch: is out of range; use 1 to 100"
         } else {
             return Ok(());
         };

@@ -88,7 +88,7 @@ use crate::partition::state_machine::{Partition, VersionGate as _};
 use crate::policy::{MessageSizes, PolicyHandle};
 use crate::telemetry::spans::SpanRecorder;
 
-pub(crate) use crate::dispatch::TurnHabits;
+pub(crate) use crate::dispatch::SdkHabits;
 pub(crate) use crate::dispatch::outgoing_item::OutgoingItem;
 pub use crate::dispatch::{HubBacklog, NodeStopping, WorkKind, WorkerInfo, WorkerStream};
 pub use crate::partition::watch::WaitCondition;

@@ -28,6 +28,7 @@ pub(crate) fn from_rejection(rejection: Rejection) -> Status {
         }
         Rejection::UnknownCommand => ErrorReason::Internal,
         Rejection::NotFailed { .. } | Rejection::LocksLost { .. } => ErrorReason::RepairRefused,
+        Rejection::EntityLocked { .. } => ErrorReason::WrongState,
         Rejection::HubFrozen => ErrorReason::HubFrozen,
         Rejection::Ended { .. } => ErrorReason::InstanceEnded,
         Rejection::Terminating { .. } => ErrorReason::InstanceTerminating,

@@ -6,13 +6,14 @@
 use std::collections::HashMap;
 
 use durahub_proto::own::{self, WaitingFor, WaitingReason};
-use durahub_proto::peer::{ActivityItem, ItemPhase, ItemState, ItemStates};
+use durahub_proto::peer::{ActivityItem, Isolation, ItemPhase, ItemState, ItemStates};
 use tokio::sync::OnceCell;
 use tonic::{Response, Status};
 
 use super::{Api, read_partition};
 use crate::admission::throttle::RequestReservation;
 use crate::clock;
+use crate::dispatch::queue::COPIES_MAX;
 use crate::engine::read::{GetHead, ListLocks, LockParty, OpenCall, OpenSteps, RepeatedFailure};
 use crate::engine::time::{nanos, timestamp};
 use crate::engine::{HubId, InstanceKey, is_entity};
@@ -25,7 +26,7 @@ const CHILD_DEPTH_MAX: usize = 4;
 const LOCKS_MAX: usize = 50;
 
 /// Name and node of each connected worker, by its cluster-wide stream id.
-type WorkerNames = HashMap<(u64, u64), (String, u64)>;
+type WorkerNames = HashMap<(u64, u64), (String, Option<u64>)>;
 
 /// What the leader knows about an open activity.
 #[derive(PartialEq, Eq)]
@@ -201,12 +202,37 @@ impl Api {
             let (kind, instance_id) = (WaitingFor::Child.into(), child.clone());
             reasons.push(WaitingReason { kind, text, name, instance_id, ..Default::default() });
         }
-        reasons.extend(timer_reason(&steps, reasons.is_empty()));
+        let may_need_event = reasons.is_empty();
+        reasons.extend(timer_reason(&steps, may_need_event));
         if reasons.is_empty() {
             reasons.push(event_reason(record.pending));
         }
+        if let Some(event) = steps.event_without_step.filter(|_| may_need_event) {
+            reasons[0].text +=
+                &format!(" The last event was {event}, and no step has followed it.");
+        }
         reasons.truncate(REASONS_MAX);
         Ok(Some((record.name, reasons)))
+    }
+
+    /// Says which worker executes the first operation of an entity, or why none does. `None` if no operation can run.
+    pub(super) async fn explain_entity(
+        &self,
+        hub: HubId,
+        entity: &str,
+        operation: &str,
+    ) -> Option<String> {
+        // Applications poll entities, so this function does not ask all nodes for their workers.
+        let labels = self.0.dispatch.queues.stream_registry.lock().labels();
+        let workers = OnceCell::from(
+            labels.into_iter().map(|(id, name)| (id, (name, None))).collect::<WorkerNames>(),
+        );
+        let states = self.item_states(hub, entity, Vec::new(), &workers).await;
+        match states.states.items.first()?.phase() {
+            ItemPhase::Unspecified => None,
+            ItemPhase::Waiting if self.is_frozen(hub) => Some("The task hub is frozen.".to_owned()),
+            _ => Some(states.reason(0, &format!("operation {operation}"), operation, 0).text),
+        }
     }
 
     /// Asks the partition's leader for the states of an instance's work items. If an item is leased, also looks up the
@@ -226,7 +252,7 @@ impl Api {
             true => Some(workers.get_or_init(|| self.worker_names(hub)).await),
             false => None,
         };
-        WorkStates { states, hub_name, workers }
+        WorkStates { states, hub_name, workers, is_entity: is_entity(instance) }
     }
 
     /// Returns the task ids of the oldest open activities, each with its state.
@@ -271,7 +297,7 @@ impl Api {
         {
             for worker in report.into_iter().flat_map(|report| report.workers) {
                 let name = if worker.name.is_empty() { worker.address } else { worker.name };
-                names.insert((worker.run, worker.stream), (name, node));
+                names.insert((worker.run, worker.stream), (name, Some(node)));
             }
         }
         names
@@ -353,6 +379,7 @@ struct WorkStates<'a> {
     hub_name: String,
     /// `None` if no worker has any of the work items.
     workers: Option<&'a WorkerNames>,
+    is_entity: bool,
 }
 
 impl WorkStates<'_> {
@@ -376,8 +403,8 @@ impl WorkStates<'_> {
             let time = for_time(state.since);
             match self.workers.and_then(|workers| workers.get(&(state.run, state.stream))) {
                 Some((worker, node)) => {
-                    reason.text =
-                        format!("{worker} (node {node}) has been executing {what}{time}.");
+                    let node = node.map(|it| format!(" (node {it})")).unwrap_or_default();
+                    reason.text = format!("{worker}{node} has been executing {what}{time}.");
                     reason.worker.clone_from(worker);
                 }
                 None if state.run == 0 => {
@@ -385,6 +412,12 @@ impl WorkStates<'_> {
                 }
                 None => reason.text = format!("A worker has been executing {what}{time}."),
             }
+            if state.is_worker_silent {
+                reason.text += " This worker is silent: it lets work expire, and answers nothing.";
+            }
+            reason
+                .text
+                .extend(isolation_text(&state, self.is_entity).map(|text| format!(" {text}")));
             if state.in_doubt {
                 reason.text +=
                     " The work or its result may have been lost with a connection or a node.";
@@ -410,11 +443,13 @@ impl WorkStates<'_> {
             reason.text[..1].make_ascii_uppercase();
             return reason;
         }
+        let isolation = isolation_text(&state, self.is_entity);
         let problem = match state {
             _ if self.states.streams == 0 => {
                 format!("No worker is connected to task hub {}.", self.hub_name)
             }
             ItemState { accepting: 0, .. } => "No connected worker handles this name.".to_owned(),
+            _ if isolation.is_some() => String::new(),
             ItemState { abandoned: 1.., .. } => {
                 format!(
                     "Workers have returned it without a result, {} times. A worker does this, for example, if it rejects the version.",
@@ -423,10 +458,40 @@ impl WorkStates<'_> {
             }
             _ => "All workers that handle it are busy.".to_owned(),
         };
+        let problem = format!("{problem} {}", isolation.unwrap_or_default());
+        let problem = problem.trim();
         reason.text = format!("{what} has waited for a worker{}. {problem}", for_time(state.since));
         reason.text[..1].make_ascii_uppercase();
         reason
     }
+}
+
+/// Says why an item is kept apart from other work.
+fn isolation_text(state: &ItemState, is_entity: bool) -> Option<String> {
+    let losses = state.losses;
+    // The operation of a caller may only wait behind the bad one.
+    let item = if is_entity { "The entity's first operation" } else { "It" };
+    Some(match state.isolation() {
+        Isolation::Unspecified => return None,
+        Isolation::Suspect => format!(
+            "{item} was lost with its worker {losses} times, so it runs apart from other such work."
+        ),
+        Isolation::Culprit => {
+            let mut text = format!(
+                "{item} probably ends its worker: it was lost {losses} times, also as the only suspect."
+            );
+            if state.pause_nanos > 0 {
+                text += &format!(
+                    " It pauses for at least {}.",
+                    clock::rough_duration(state.pause_nanos)
+                );
+            }
+            text + " See docs/workers.md#an-item-ends-its-worker."
+        }
+        Isolation::TooManyCopies => format!(
+            "It hangs: each worker that handles it has {COPIES_MAX} unanswered copies. Only a new worker gets another one."
+        ),
+    })
 }
 
 fn suspension_reason(since: i64, reason: &str, events: u32) -> WaitingReason {
@@ -443,12 +508,19 @@ fn suspension_reason(since: i64, reason: &str, events: u32) -> WaitingReason {
     WaitingReason { kind, text, since, ..Default::default() }
 }
 
-/// Describes the wait for the earliest timer. `is_only` is true if no other reason was found. In that case, the text
+/// Describes the wait for the earliest and the newest timer. `is_only` is true if no other reason was found. Then the text
 /// adds that the orchestration may also be waiting for an event.
 fn timer_reason(steps: &OpenSteps, is_only: bool) -> Option<WaitingReason> {
     let until = timestamp(*steps.timers.first()?);
     let event = if is_only { ", or for an event" } else { "" };
     let mut text = format!("Waiting for a timer {}{event}.", at_time(&until));
+    // The SDKs do not report that the code has cancelled a timer.
+    if let Some(newest) = steps.newest_timer.map(timestamp).filter(|it| *it != until) {
+        text += &format!(
+            " The newest timer is due {}; the code may no longer wait for older ones.",
+            at_time(&newest)
+        );
+    }
     // The timer may be the SDK's backoff before it retries a failed activity, so mention the failures.
     if let Some(failures) = steps.failures.as_ref().filter(|_| steps.activities.is_empty()) {
         text += &failure_text(failures);

@@ -1,6 +1,6 @@
 //! The list of connected workers, and the work that none of them accepts, for operators.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use durahub_proto::own;
 use durahub_proto::peer::{ConnectedWorker, WorkerReport};
@@ -39,6 +39,7 @@ pub(super) fn merge(reports: Vec<(u64, Option<WorkerReport>)>) -> own::ListWorke
     let mut response = own::ListWorkersResponse::default();
     let (mut workers, mut unclaimed) = (Vec::new(), Vec::new());
     let mut leased: HashMap<(u64, u64), [u32; 3]> = HashMap::new();
+    let mut silent = HashSet::new();
     for (node, report) in reports {
         let Some(report) = report else {
             response.missing_nodes.push(node);
@@ -48,6 +49,7 @@ pub(super) fn merge(reports: Vec<(u64, Option<WorkerReport>)>) -> own::ListWorke
             report.queues.iter().map(|it| it.leased).sum::<u64>();
         workers.extend(report.workers.into_iter().map(|worker| (node, worker)));
         for load in report.loads {
+            silent.extend(load.is_silent.then_some((load.run, load.stream)));
             let sum = leased.entry((load.run, load.stream)).or_default();
             sum.iter_mut().zip(load.leased).for_each(|(sum, count)| *sum += count);
         }
@@ -57,7 +59,8 @@ pub(super) fn merge(reports: Vec<(u64, Option<WorkerReport>)>) -> own::ListWorke
     let mut bytes = 0;
     for (node, worker) in workers {
         let used = leased.get(&(worker.run, worker.stream)).copied().unwrap_or_default();
-        let worker = worker_response(node, worker, used);
+        let is_silent = silent.contains(&(worker.run, worker.stream));
+        let worker = worker_response(node, worker, used, is_silent);
         bytes += worker.encoded_len();
         if bytes <= WORKERS_BYTES {
             response.workers.push(worker);
@@ -87,7 +90,12 @@ pub(super) fn merge(reports: Vec<(u64, Option<WorkerReport>)>) -> own::ListWorke
     response
 }
 
-fn worker_response(node: u64, worker: ConnectedWorker, used: [u32; 3]) -> own::Worker {
+fn worker_response(
+    node: u64,
+    worker: ConnectedWorker,
+    used: [u32; 3],
+    is_silent: bool,
+) -> own::Worker {
     let slots = |kind: usize| {
         Some(own::Slots {
             used: used[kind],
@@ -101,6 +109,7 @@ fn worker_response(node: u64, worker: ConnectedWorker, used: [u32; 3]) -> own::W
         activities: slots(1),
         entities: slots(2),
         node,
+        is_silent,
         connected: Some(timestamp(worker.connected)),
         name: worker.name,
         address: worker.address,
@@ -124,7 +133,12 @@ mod tests {
             capacity: vec![10, 20, 30],
             ..Default::default()
         };
-        let load = |stream, leased: [u32; 3]| StreamLoad { run: 1, stream, leased: leased.into() };
+        let load = |stream, leased: [u32; 3]| StreamLoad {
+            run: 1,
+            stream,
+            leased: leased.into(),
+            is_silent: false,
+        };
         let work = |waiting, since| UnclaimedItems {
             kind: 1,
             name: "charge".into(),

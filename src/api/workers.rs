@@ -8,7 +8,7 @@ use tonic::Status;
 
 use super::{Api, status};
 use crate::admission::throttle::RequestReservation;
-use crate::dispatch::{StreamRequest, TurnHabits, WorkKind, WorkerInfo, WorkerStream};
+use crate::dispatch::{SdkHabits, StreamRequest, WorkKind, WorkerInfo, WorkerStream};
 use crate::engine::{HubId, read};
 use crate::partition::state_machine::EngineView;
 
@@ -90,7 +90,7 @@ impl Api {
         &self,
         hub: HubId,
         mut response: wire::OrchestratorResponse,
-        habits: TurnHabits,
+        habits: SdkHabits,
         reservation: RequestReservation,
     ) -> impl Future<Output = Result<(), Status>> {
         habits.mark_possible_repetitions(&mut response);

@@ -1,4 +1,4 @@
-//! `durahub entity`: shows the state of entities and the owners of their locks, and signals and calls entities.
+//! `durahub entity`: shows the state of entities and the owners of their locks, and signals, calls and deletes entities.
 
 use clap::Subcommand;
 use durahub_proto::own::entity_service_client::EntityServiceClient;
@@ -10,7 +10,7 @@ use super::connect::{ChangesData, Output, ServerArgs};
 use super::failure::{Failure, Reason};
 use super::instance::Input;
 use super::values::{Period, parse_future_time, parse_period, parse_time};
-use super::{call, json, output};
+use super::{call, confirm, json, output};
 use crate::api::model::EntityDetails;
 use crate::clock;
 
@@ -19,7 +19,7 @@ const PAGE_MAX: usize = 1000;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum EntityCommand {
-    /// Show one entity and its state.
+    /// Show one entity, its state, and what its operations wait for.
     Get {
         /// Id of the entity, as @name@key.
         id: String,
@@ -69,6 +69,19 @@ pub(super) enum EntityCommand {
     /// The operation waits behind earlier operations, and behind a lock. If it fails, the command prints its error and exits
     /// with 7.
     Call(call::CallArgs),
+    /// Delete the state of an entity.
+    ///
+    /// No code of the entity runs. The next operation begins with an empty state. The command refuses a locked entity.
+    Delete {
+        /// Id of the entity, as @name@key.
+        id: String,
+        /// Also end the waiting, running and delayed operations. Their callers get the failure DurahubEntityDeleted.
+        #[arg(long)]
+        waiting: bool,
+        /// Do not ask for a confirmation at a terminal.
+        #[arg(long)]
+        yes: bool,
+    },
     /// List locked entities, their lock owners and the waiting orchestrations.
     ///
     /// Use this command to find the orchestration that blocks an entity.
@@ -81,7 +94,10 @@ pub(super) enum EntityCommand {
 
 impl ChangesData for EntityCommand {
     fn changes_data(&self) -> bool {
-        matches!(self, EntityCommand::Signal { .. } | EntityCommand::Call(_))
+        matches!(
+            self,
+            EntityCommand::Signal { .. } | EntityCommand::Call(_) | EntityCommand::Delete { .. }
+        )
     }
 }
 
@@ -116,6 +132,16 @@ pub(super) async fn run(
             signal(server, task_hub, request).await
         }
         EntityCommand::Call(args) => call::run(server, task_hub, args).await,
+        EntityCommand::Delete { id, waiting, yes } => {
+            if !yes && confirm::has_terminal() {
+                let what = if waiting { "the state and the operations" } else { "the state" };
+                confirm::ask(
+                    &format!("Delete {what} of {}?", output::escape_controls(&id)),
+                    "deletion",
+                )?;
+            }
+            delete(server, task_hub, id, waiting).await
+        }
         EntityCommand::Locks { prefix } => locks(server, task_hub, prefix).await,
     }
 }
@@ -124,18 +150,27 @@ async fn get(server: &ServerArgs, hub: &str, id: &str) -> anyhow::Result<()> {
     let request = wire::GetEntityRequest { instance_id: id.to_owned(), include_state: true };
     let mut rpc = server.connect_to_hub(hub).await?;
     let answer = rpc.get_entity(request).await.map_err(Failure::from)?.into_inner();
-    let entity = answer.entity.filter(|_| answer.exists).ok_or_else(|| {
+    // Other servers of the Durable Task protocol do not have this call.
+    let mut own = EntityServiceClient::new(server.connect(Some(hub)).await?);
+    let details =
+        own.get_entity_details(own::GetEntityDetailsRequest { entity_id: id.to_owned() }).await;
+    let details: EntityDetails = json::parse(details).unwrap_or_default();
+    // For the SDKs, an entity without a state does not exist. But it can have operations.
+    let without_state = (!details.operations.is_empty()).then(|| wire::EntityMetadata {
+        instance_id: details.entity.entity_id,
+        backlog_queue_size: details.entity.waiting_operations,
+        locked_by: details.entity.locked_by.map(Into::into),
+        ..Default::default()
+    });
+    let entity = answer.entity.filter(|_| answer.exists).or(without_state).ok_or_else(|| {
         Failure::new(
             Reason::NotFound,
             format!("there is no entity {}", output::escape_controls(id)),
         )
         .because(ErrorReason::EntityNotFound)
     })?;
-    // Other servers of the Durable Task protocol do not have this call.
-    let mut own = EntityServiceClient::new(server.connect(Some(hub)).await?);
-    let details =
-        own.get_entity_details(own::GetEntityDetailsRequest { entity_id: id.to_owned() }).await;
-    let details: EntityDetails = json::parse(details).unwrap_or_default();
+    let delayed =
+        details.operations.iter().filter_map(|it| it.due_at).max().filter(|it| it.age() <= 0);
     let lock_requests = details.lock.map_or(0, |lock| lock.waiting_count);
     match server.output {
         Output::Table => {
@@ -144,6 +179,10 @@ async fn get(server: &ServerArgs, hub: &str, id: &str) -> anyhow::Result<()> {
                 ("Changed", output::time(entity.last_modified_time.as_ref())),
                 ("Waiting", entity.backlog_queue_size.to_string()),
             ];
+            rows.extend(details.waiting_reason.map(|it| ("Reason", output::escape_controls(&it))));
+            rows.extend(
+                delayed.map(|due| ("Delayed signals", format!("until {}", json::time(due)))),
+            );
             let mut text = |name, value: &Option<durahub_proto::Text>| {
                 rows.extend(
                     value.iter().map(|value| (name, output::escape_controls(value.as_str()))),
@@ -170,6 +209,9 @@ async fn get(server: &ServerArgs, hub: &str, id: &str) -> anyhow::Result<()> {
             if let Some(failed) = details.failed_signals {
                 json["failedSignals"] = json!(failed);
             }
+            if let Some(reason) = details.waiting_reason {
+                json["waitingReason"] = reason.into();
+            }
             output::print_json(&json)
         }
     }
@@ -190,6 +232,35 @@ async fn signal(
         }
         Output::Json => output::print_json(&json!({ "entityId": id })),
     }
+}
+
+async fn delete(server: &ServerArgs, hub: &str, id: String, waiting: bool) -> anyhow::Result<()> {
+    let mut rpc = EntityServiceClient::new(server.connect(Some(hub)).await?);
+    let request = own::DeleteEntityRequest { entity_id: id.clone(), waiting };
+    let own::DeleteEntityResponse { had_state, ended_operations, has_operations } =
+        match rpc.delete_entity(request).await {
+            Err(status)
+                if server.idempotent && ErrorReason::of(&status) == ErrorReason::EntityNotFound =>
+            {
+                Default::default()
+            }
+            answer => json::answer_of(answer)?,
+        };
+    if has_operations {
+        output::note("operations still wait, and can create a new state; --waiting ends them");
+    }
+    if server.output == Output::Json {
+        return output::print_json(
+            &json!({ "entityId": id, "hadState": had_state, "endedOperations": ended_operations }),
+        );
+    }
+    let state = if had_state { "the state was deleted" } else { "it had no state" };
+    let operations = match ended_operations {
+        0 => String::new(),
+        1 => "; 1 operation was ended".to_owned(),
+        count => format!("; {count} operations were ended"),
+    };
+    output::print(&format!("{}: {state}{operations}\n", output::escape_controls(&id)))
 }
 
 fn entity_json(entity: &wire::EntityMetadata) -> Value {

@@ -19,8 +19,13 @@ pub(super) fn parse<T: DeserializeOwned>(
 }
 
 pub(super) fn text_of(answer: Result<Response<JsonResponse>, Status>) -> Result<String, Failure> {
+    Ok(answer_of(answer)?.json)
+}
+
+/// Returns the response to a call that an older server may lack.
+pub(super) fn answer_of<T>(answer: Result<Response<T>, Status>) -> Result<T, Failure> {
     match answer {
-        Ok(answer) => Ok(answer.into_inner().json),
+        Ok(answer) => Ok(answer.into_inner()),
         Err(status) if status.code() == Code::Unimplemented => Err(Failure::new(
             Reason::Refused,
             "the server has an older version without this call; update it",

@@ -20,13 +20,15 @@ const EXAMPLES: &str = "Examples:
   durahub hub limit default --orchestration 'import-*' --per-tag tenant --concurrent 1
   durahub hub limit default --activity charge-card --pause
   durahub hub limit default --activity send-mail --lease 2m
+  durahub hub limit default --activity charge-card --timeout 2m
+  durahub hub limit default --entity chat --batch 1
   durahub hub limit default --activity charge-card --lift";
 
 /// Arguments of `durahub hub limit`.
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
 #[command(group(ArgGroup::new("target").args(["activity", "orchestration", "entity"]).requires("change")))]
-#[command(group(ArgGroup::new("change").args(["concurrent", "per_second", "grace", "lease", "lift", "pause", "resume"]).multiple(true).requires("target")))]
+#[command(group(ArgGroup::new("change").args(["concurrent", "per_second", "grace", "lease", "timeout", "batch", "lift", "pause", "resume"]).multiple(true).requires("target")))]
 pub(super) struct LimitArgs {
     /// Name of the task hub.
     hub: String,
@@ -56,10 +58,18 @@ pub(super) struct LimitArgs {
     grace: Option<Duration>,
     /// Send an activity again if it has no result after this time, for example because a proxy has lost the result. Also
     /// applies to running activities. Use more than the longest run time. off: the setting limits.activity_lease applies.
-    #[arg(long, value_name = "DURATION", value_parser = parse_lease)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration_or_off)]
     lease: Option<OrOff<Duration>>,
+    /// Fail an attempt of an activity with DurahubTimeout if it has run for this time. The orchestrator's retry policy or
+    /// error handler then decides. The run itself is not stopped. A timeout replaces a lease. off: no timeout.
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration_or_off)]
+    timeout: Option<OrOff<Duration>>,
+    /// How many operations of an entity a worker gets at once. Their answers return together, so use 1 for slow
+    /// operations. off: 100.
+    #[arg(long, value_name = "COUNT")]
+    batch: Option<OrOff<u32>>,
     /// Remove the limit.
-    #[arg(long, conflicts_with_all = ["concurrent", "per_second", "grace", "lease"])]
+    #[arg(long, conflicts_with_all = ["concurrent", "per_second", "grace", "lease", "timeout", "batch"])]
     lift: bool,
     /// Start no further work with this name. Running work continues. With --concurrent, that number applies after the
     /// resume. Without --pause, --concurrent ends a pause.
@@ -85,9 +95,9 @@ impl<T: FromStr> FromStr for OrOff<T> {
     }
 }
 
-fn parse_lease(text: &str) -> Result<OrOff<Duration>, String> {
-    let lease = (!choice::is(text, "off")).then(|| parse_duration(text)).transpose();
-    lease.map(OrOff).map_err(|_| "write a duration such as 2m, or off".to_owned())
+fn parse_duration_or_off(text: &str) -> Result<OrOff<Duration>, String> {
+    let time = (!choice::is(text, "off")).then(|| parse_duration(text)).transpose();
+    time.map(OrOff).map_err(|_| "write a duration such as 2m, or off".to_owned())
 }
 
 fn milliseconds(duration: Duration) -> u64 {
@@ -116,6 +126,15 @@ impl LimitArgs {
         limit.grace_milliseconds = self.grace.map(milliseconds).or(limit.grace_milliseconds);
         limit.lease_milliseconds =
             self.lease.map_or(limit.lease_milliseconds, |it| it.0.map(milliseconds));
+        limit.timeout_milliseconds =
+            self.timeout.map_or(limit.timeout_milliseconds, |it| it.0.map(milliseconds));
+        limit.batch = self.batch.map_or(limit.batch, |size| size.0);
+        if limit.lease().is_some()
+            && limit.timeout().is_some()
+            && self.lease.or(self.timeout).is_some()
+        {
+            output::note("the lease has no effect while this name has a timeout");
+        }
         if self.pause || self.resume {
             limit = limit.with_pause(self.pause);
         }
@@ -138,6 +157,16 @@ impl LimitArgs {
     }
 }
 
+/// Returns a flag whose value the server has not stored.
+fn ignored_flag(sent: &own::Limit, stored: &own::Limit) -> Option<&'static str> {
+    let flags = [
+        ("--lease", sent.lease().is_some() && stored.lease().is_none()),
+        ("--timeout", sent.timeout().is_some() && stored.timeout().is_none()),
+        ("--batch", sent.batch.is_some() && stored.batch.is_none()),
+    ];
+    flags.into_iter().find_map(|(flag, is_ignored)| is_ignored.then_some(flag))
+}
+
 /// Changes a limit if the arguments name one, and prints all limits.
 pub(super) async fn run(server: &ServerArgs, args: LimitArgs) -> anyhow::Result<()> {
     let mut rpc = TaskHubServiceClient::new(server.connect(Some(&args.hub)).await?);
@@ -150,10 +179,10 @@ pub(super) async fn run(server: &ServerArgs, args: LimitArgs) -> anyhow::Result<
         }
         answer = rpc.set_limit(limit.clone()).await.map_err(Failure::from)?;
         let mut stored = answer.get_ref().limits.iter().flat_map(|it| &it.limit);
-        if limit.lease().is_some()
-            && !stored.any(|it| it.has_same_target(&limit) && it.lease().is_some())
-        {
-            let text = "this server is too old for --lease and has ignored it; upgrade the server";
+        let stored = stored.find(|it| it.has_same_target(&limit)).cloned().unwrap_or_default();
+        if let Some(flag) = ignored_flag(&limit, &stored) {
+            let text =
+                format!("this server is too old for {flag} and has ignored it; upgrade the server");
             return Err(Failure::new(Reason::Refused, text)
                 .because(ErrorReason::NotSupported)
                 .into());
@@ -174,6 +203,8 @@ pub(super) async fn run(server: &ServerArgs, args: LimitArgs) -> anyhow::Result<
                 "perSecond": limit.per_second,
                 "grace": humantime::format_duration(limit.grace()).to_string(),
                 "lease": limit.lease().map(|it| humantime::format_duration(it).to_string()),
+                "timeout": limit.timeout().map(|it| humantime::format_duration(it).to_string()),
+                "batch": limit.batch,
                 "running": limit.concurrent.map(|_| running),
                 "waiting": waiting,
                 "isPaused": limit.is_paused(),
@@ -191,6 +222,8 @@ pub(super) async fn run(server: &ServerArgs, args: LimitArgs) -> anyhow::Result<
         "GRACE",
         "RUNNING",
         "LEASE",
+        "TIMEOUT",
+        "BATCH",
         "WAITING",
     ];
     output::print(&output::list(head, &limits, |(limit, running, waiting)| {
@@ -204,6 +237,8 @@ pub(super) async fn run(server: &ServerArgs, args: LimitArgs) -> anyhow::Result<
             has_grace.then(|| duration::format(limit.grace())),
             limit.concurrent.map(|_| running.to_string()),
             limit.lease().map(duration::format),
+            limit.timeout().map(duration::format),
+            limit.batch.map(|size| size.to_string()),
             Some(waiting.to_string()),
         ]
         .map(|cell| cell.unwrap_or_else(|| "-".to_owned()))

@@ -15,6 +15,8 @@ pub(super) enum WorkerCommand {
     ///
     /// The columns ORCHESTRATORS, ACTIVITIES and ENTITIES show how many work items a worker executes, and how many it
     /// accepts at the same time. --output json also shows the names that a worker accepts.
+    ///
+    /// A silent worker lets work expire, and answers nothing. It gets no work that another worker accepts.
     List,
 }
 
@@ -48,8 +50,16 @@ fn table(task_hub: &str, answer: &own::ListWorkersResponse) -> String {
     let mut text = if answer.workers.is_empty() {
         format!("no worker is connected to task hub {task_hub}\n")
     } else {
-        let head =
-            ["WORKER", "SDK", "NODE", "CONNECTED", "ORCHESTRATORS", "ACTIVITIES", "ENTITIES"];
+        let head = [
+            "WORKER",
+            "SDK",
+            "NODE",
+            "CONNECTED",
+            "ORCHESTRATORS",
+            "ACTIVITIES",
+            "ENTITIES",
+            "STATE",
+        ];
         output::list(head, &answer.workers, |worker| {
             let name = if worker.name.is_empty() { &worker.address } else { &worker.name };
             [
@@ -60,6 +70,7 @@ fn table(task_hub: &str, answer: &own::ListWorkersResponse) -> String {
                 slots(worker.orchestrators.as_ref()),
                 slots(worker.activities.as_ref()),
                 slots(worker.entities.as_ref()),
+                if worker.is_silent { "silent" } else { "ok" }.to_owned(),
             ]
         })
     };
@@ -116,6 +127,7 @@ fn worker_json(worker: &own::Worker) -> Value {
         "sdk": worker.sdk,
         "identity": worker.identity,
         "node": worker.node,
+        "isSilent": worker.is_silent,
         "connectedAt": worker.connected.map(|time| time.to_string()),
         "orchestrators": slots(worker.orchestrators.as_ref()),
         "activities": slots(worker.activities.as_ref()),

@@ -221,7 +221,7 @@ settings! {
         ping_timeout: Duration = 5 * MINUTE, within(SECOND..=DAY);
         /// Maximum number of times that the node sends an activity to a worker without receiving a result; then the
         /// activity fails. Set it when activities can end their worker, for example because they use too much memory.
-        /// Planned restarts of workers and nodes count too.
+        /// Planned restarts of workers and nodes count too. Above 1, a worker that another item may have ended does not count.
         max_deliveries: u32 = 0, limit(), reload: true;
         /// Time without messages after which the node sends a health ping to a worker. Lower it when a proxy closes
         /// idle connections earlier.

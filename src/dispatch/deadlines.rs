@@ -2,7 +2,8 @@
 //!
 //! An activity can crash its worker, for example by using too much memory. Without a limit, it would crash one worker
 //! after another. So the leader counts *lost deliveries*: the worker disconnected or the lease expired before a result
-//! arrived. If the last allowed delivery is lost, the activity fails.
+//! arrived. If the last allowed delivery is lost, the activity fails. A loss that another item may have caused does not
+//! count ([`suspects`](super::queue::suspects)), unless the limit is 1.
 //!
 //! The count is stored in the partition, so it survives restarts and leader changes. Only lost deliveries cost an extra
 //! log entry. While that entry is being committed, no worker gets the activity, and a late result is still accepted.
@@ -10,10 +11,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use durahub_proto::peer::Isolation;
 use durahub_proto::wire;
 
 use crate::dispatch::dispatcher::Dispatcher;
 use crate::dispatch::queue::{HubQueue, LeaseEnd, LeaseId, WorkKey, WorkKind};
+use crate::dispatch::work_item::read_name;
 use crate::engine::command::{CompleteActivity, Feature, RecordLostDelivery, TaskId};
 use crate::engine::{ActionKey, Command, HubId, InstanceKey, View, decode_answer, read};
 use crate::partition::state_machine::EngineView;
@@ -50,13 +53,13 @@ pub(crate) async fn run_deadlines(dispatcher: Arc<Dispatcher>) {
         let (now, delivery_limit) = (dispatcher.clock.now(), max_deliveries(&dispatcher));
         for hub in dispatcher.queues.hub_ids() {
             let (expired, lost, spans) = dispatcher.queues.with_hub(hub, |hub| {
-                let expired = hub.process_deadlines(now);
-                let activities = expired.iter().filter(|key| key.kind() == WorkKind::Activity);
-                // No worker may get these activities before their lost deliveries are recorded.
-                let lost: Vec<_> = activities
-                    .filter(|_| delivery_limit > 0)
-                    .filter_map(|key| Some((key.clone(), hub.restore_expired_lease(key)?)))
-                    .collect();
+                let keys = hub.process_deadlines(now);
+                let expired: Vec<_> =
+                    keys.into_iter().map(|key| (hub.isolation(&key), key)).collect();
+                let lost = expired
+                    .iter()
+                    .filter_map(|(_, key)| LostDelivery::reserve(hub, key, delivery_limit));
+                let lost: Vec<_> = lost.collect();
                 (expired, lost, std::mem::take(&mut hub.expired_spans))
             });
             for key in dispatcher.queues.with_hub(hub, |hub| std::mem::take(&mut hub.slow_batches))
@@ -69,35 +72,39 @@ pub(crate) async fn run_deadlines(dispatcher: Arc<Dispatcher>) {
             }
             end_unread_streams(&dispatcher, hub);
             dispatcher.check_restored_leases(hub);
-            for (key, lease) in lost {
-                tokio::spawn(record_lost_delivery(
-                    dispatcher.clone(),
-                    hub,
-                    key,
-                    lease,
-                    delivery_limit,
-                ));
+            for delivery in lost {
+                tokio::spawn(record_lost_delivery(dispatcher.clone(), hub, delivery));
             }
             for span in spans {
                 dispatcher.spans.recorder.end_item(span, None, ItemOutcome::LeaseExpired);
             }
-            // Only the log messages about expired leases need the name of the task hub. The lookup may read all
-            // task hubs, so it runs only if a lease has expired.
-            let name =
-                expired.first().map(|_| dispatcher.metrics.hub_name(hub)).unwrap_or_default();
-            for key in expired {
-                let instance = key.instance();
-                tracing::info!(
-                    hub = %name,
-                    partition = %dispatcher.partitions.of(hub, instance).id(),
-                    %instance,
-                    "lease expired; the work item will be sent to a worker again"
-                );
+            for (isolation, key) in expired {
+                log_expiry(&dispatcher, hub, &key, isolation);
                 let meter = dispatcher.metrics.for_hub(hub);
                 meter.kinds[key.kind() as usize].expired.increment(1);
             }
             dispatcher.dispatch_ready(hub);
         }
+    }
+}
+
+fn log_expiry(dispatcher: &Dispatcher, hub: HubId, key: &WorkKey, isolation: Isolation) {
+    let (instance, name) = (key.instance(), || read_name(&dispatcher.partitions, hub, key));
+    let partition = dispatcher.partitions.of(hub, instance).id();
+    let hub = dispatcher.metrics.hub_name(hub);
+    match isolation {
+        Isolation::Culprit => tracing::warn!(
+            %hub, %partition, %instance, name = name(),
+            "a work item probably ends its worker; see docs/workers.md#an-item-ends-its-worker"
+        ),
+        Isolation::TooManyCopies => tracing::warn!(
+            %hub, %partition, %instance, name = name(),
+            "an activity hangs in all workers, so they get no further copy; see docs/workers.md#leases"
+        ),
+        Isolation::Suspect | Isolation::Unspecified => tracing::info!(
+            %hub, %partition, %instance,
+            "lease expired; the work item will be sent to a worker again"
+        ),
     }
 }
 
@@ -125,18 +132,37 @@ fn max_deliveries(dispatcher: &Dispatcher) -> u32 {
     }
 }
 
-/// Records a lost delivery of an activity. Fails the activity if this was its last allowed delivery.
-///
-/// `lease` comes from `HubQueue::restore_expired_lease` and keeps the activity away from workers during the commit.
-async fn record_lost_delivery(
-    dispatcher: Arc<Dispatcher>,
-    hub: HubId,
+/// A delivery of an activity that counts for `limits.max_deliveries`.
+struct LostDelivery {
     key: WorkKey,
+    /// Keeps the activity away from workers during the commit.
     lease: LeaseId,
     limit: u32,
-) {
-    let partition = dispatcher.partitions.of(hub, key.instance());
-    let command = partition.read_stale(|rows| lost_delivery(&EngineView(rows), hub, &key, limit));
+    /// Whether no worker may get a further copy.
+    is_last_copy: bool,
+}
+
+impl LostDelivery {
+    /// Returns `None` if the expired lease of the item does not count.
+    fn reserve(queue: &mut HubQueue, key: &WorkKey, limit: u32) -> Option<LostDelivery> {
+        if key.kind() != WorkKind::Activity || limit == 0 || limit > 1 && queue.is_excused(key) {
+            return None;
+        }
+        let is_last_copy = queue.isolation(key) == Isolation::TooManyCopies;
+        Some(LostDelivery {
+            key: key.clone(),
+            lease: queue.restore_expired_lease(key)?,
+            limit,
+            is_last_copy,
+        })
+    }
+}
+
+/// Records a lost delivery of an activity. Fails the activity if this was its last allowed delivery.
+async fn record_lost_delivery(dispatcher: Arc<Dispatcher>, hub: HubId, delivery: LostDelivery) {
+    let partition = dispatcher.partitions.of(hub, delivery.key.instance());
+    let command = partition.read_stale(|rows| lost_delivery(&EngineView(rows), hub, &delivery));
+    let LostDelivery { key, lease, limit, .. } = delivery;
     let mut end = LeaseEnd::Done;
     if let Some(command) = command {
         let is_last = matches!(command, Command::CompleteActivity(_));
@@ -174,19 +200,23 @@ async fn record_lost_delivery(
 }
 
 /// Returns the command for a lost delivery of an activity. `None` if the activity no longer needs a result.
-fn lost_delivery(view: &dyn View, hub: HubId, key: &WorkKey, limit: u32) -> Option<Command> {
-    let WorkKey::Activity { ref instance, generation, number } = *key else { return None };
+fn lost_delivery(view: &dyn View, hub: HubId, delivery: &LostDelivery) -> Option<Command> {
+    let WorkKey::Activity { ref instance, generation, number } = delivery.key else { return None };
     let at = InstanceKey::new(hub, &**instance);
     let record = read::task(view, &ActionKey { at, generation, number })?;
     let task = TaskId { hub, instance: instance.to_string(), generation, number };
     let lost_deliveries = record.lost_deliveries.saturating_add(1);
-    if lost_deliveries < limit {
+    if lost_deliveries < delivery.limit && !delivery.is_last_copy {
         return Some(Command::RecordLostDelivery(RecordLostDelivery { task, lost_deliveries }));
     }
+    let limit = match lost_deliveries < delivery.limit {
+        true => "the limit for the connected workers",
+        false => "the limit",
+    };
     let failure = wire::TaskFailureDetails {
         error_type: "DurahubTooManyDeliveries".to_owned(),
         error_message: format!(
-            "activity {} was sent to a worker {lost_deliveries} times without a result, the limit \
+            "activity {} was sent to a worker {lost_deliveries} times without a result, {limit} \
              (limits.max_deliveries); each time, the worker ended, lost its connection or needed too long; look for \
              the reason in the logs of the workers",
             record.name

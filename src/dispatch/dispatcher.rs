@@ -12,11 +12,12 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::clock::Clock;
+use crate::dispatch::hidden_tokens;
 use crate::dispatch::history_cache::HistoryCache;
 use crate::dispatch::leader_terms::LeaderTerms;
 use crate::dispatch::limits::{LimitedWork, Limiter};
-use crate::dispatch::queue::token::CompletionToken;
-use crate::dispatch::queue::{Assignment, HubQueue, LeaseEnd, WorkKey};
+use crate::dispatch::queue::token::{CompletionToken, LeasedWork};
+use crate::dispatch::queue::{Assignment, HubQueue, LeaseEnd, StreamId, WorkKey};
 use crate::dispatch::registry::{DispatchedItem, ItemSource, StreamTarget};
 use crate::dispatch::reporting::hub_metrics::{HubMetrics, seconds};
 use crate::dispatch::reporting::item_spans::ItemSpans;
@@ -155,6 +156,10 @@ impl Dispatcher {
                 self.queues.with_hub(at.hub, |hub| hub.give_up(&key, since));
                 return Some(at.hub);
             }
+            Effect::BatchGivenUp { at } => {
+                self.give_up_batch(&at, since);
+                return Some(at.hub);
+            }
             Effect::HoldEnded { at } => {
                 // The same command queues the new turn.
                 let key = WorkKey::Turn { instance: at.instance.into() };
@@ -199,6 +204,20 @@ impl Dispatcher {
         None
     }
 
+    /// Forgets the batch of an entity whose operations an operator has ended. The rows can be ahead of the effects, so a
+    /// worker may already have a newer batch.
+    fn give_up_batch(&self, at: &InstanceKey, now: i64) {
+        let key = WorkKey::Entity { instance: at.instance.as_str().into() };
+        let partition = self.partitions.of(at.hub, &at.instance);
+        if let Some((_, LeasedWork::Entity(batch))) =
+            self.queues.with_hub(at.hub, |it| it.leased_work(&key))
+            && partition.read_stale(|rows| read::batch_is_current(&EngineView(rows), &batch))
+        {
+            return;
+        }
+        self.queues.with_hub(at.hub, |hub| hub.give_up_batch(key, now));
+    }
+
     /// Removes the queued turn of an orchestration that was terminated without a worker. If no worker accepts this
     /// orchestration, the turn would otherwise stay in the backlog forever.
     fn remove_ended_turn(&self, at: &InstanceKey) {
@@ -239,11 +258,16 @@ impl Dispatcher {
                     return (true, ended);
                 }
                 let notices = tables.credit_notices(!paused);
-                if !notices.is_empty() {
+                let trials = tables.trial_reports(!paused);
+                let is_settled = notices.is_empty() && trials.is_empty();
+                if !is_settled {
                     let mut registry = self.queues.stream_registry.lock();
                     notices.iter().for_each(|notice| registry.apply_notice(*notice, tables));
+                    trials
+                        .into_iter()
+                        .for_each(|(id, report)| registry.report_trials(id, report, tables));
                 }
-                (notices.is_empty(), ended)
+                (is_settled, ended)
             });
             ended.into_iter().for_each(|(key, end)| self.limiter.end_permit_lease(hub, key, end));
             // Repeat if credit notices were sent, because the local gateway may have granted new credit in response.
@@ -272,7 +296,7 @@ impl Dispatcher {
             now,
             limit: self.policy.get().limits.send_limit(to.format.receive_bytes, self.item_bytes),
             has_orchestration_tags: to.format.has_orchestration_tags,
-            is_single: to.is_single,
+            operations: to.operations,
             since: to.since,
             histories: &self.histories,
             stream_history_above: to.format.streams_history.then_some(self.stream_history_above),
@@ -302,31 +326,21 @@ impl Dispatcher {
                 let streams_history = item.streams_history();
                 let token = CompletionToken { run, lease, work: Some(work), streams_history };
                 item.message.completion_token = token.to_text();
+                if to.hides_token && self.supports(Feature::GoTokens) {
+                    hidden_tokens::add_token(&mut item.message);
+                }
                 let bytes = item.encoded_len();
                 let span = self.spans.begin(hub, &to, &item.message, now);
-                // Items are sent under the lock of the queue. So the stream receives them in the order of their
-                // delivery numbers.
                 let begin_delivery = |hub: &mut HubQueue| {
                     token.work.is_some_and(|work| hub.begin_delivery(&to, work, span, bytes, now))
                 };
-                let target = self.queues.stream_registry.lock().target(*stream);
-                let is_sent = match target {
-                    Some(StreamTarget::Local(sender)) => {
-                        let origin = ItemSource::Local { key: key.clone(), lease };
-                        let item = DispatchedItem { origin, item, bytes };
-                        self.queues
-                            .with_hub(hub, |hub| begin_delivery(hub) && sender.send(item).is_ok())
-                    }
-                    Some(StreamTarget::Remote { sender, stream }) => {
-                        let work = leader_item::Item::Work(item.into_bytes());
-                        let item = LeaderItem { stream, item: Some(work) };
-                        let item = Bytes::from(item.encode_to_vec());
-                        self.queues
-                            .with_hub(hub, |hub| begin_delivery(hub) && sender.send(item).is_ok())
-                    }
-                    None => false,
-                };
-                if is_sent {
+                let origin = ItemSource::Local { key: key.clone(), lease };
+                if self.deliver(
+                    hub,
+                    *stream,
+                    DispatchedItem { origin, item, bytes },
+                    begin_delivery,
+                ) {
                     self.sent_items.fetch_add(1, Ordering::Relaxed);
                     let meter = self.metrics.for_hub(hub);
                     meter.recent.lock().record_wait(now, now.saturating_sub(to.since));
@@ -382,6 +396,29 @@ impl Dispatcher {
             }
         }
         Ok(())
+    }
+
+    /// Passes an item to a worker stream, if `begin` returns true. Both happen under the lock of the queue, so the stream
+    /// receives its items in the order of their delivery numbers.
+    pub(super) fn deliver(
+        &self,
+        hub: HubId,
+        stream: StreamId,
+        item: DispatchedItem,
+        begin: impl FnOnce(&mut HubQueue) -> bool,
+    ) -> bool {
+        let target = self.queues.stream_registry.lock().target(stream);
+        match target {
+            Some(StreamTarget::Local(sender)) => {
+                self.queues.with_hub(hub, |hub| begin(hub) && sender.send(item).is_ok())
+            }
+            Some(StreamTarget::Remote { sender, stream }) => {
+                let work = leader_item::Item::Work(item.item.into_bytes());
+                let item = Bytes::from(LeaderItem { stream, item: Some(work) }.encode_to_vec());
+                self.queues.with_hub(hub, |hub| begin(hub) && sender.send(item).is_ok())
+            }
+            None => false,
+        }
     }
 
     /// Ends the lease of an item that was not sent.

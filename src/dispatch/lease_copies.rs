@@ -5,14 +5,14 @@
 //! once only the items that the lost leader had sent after its last copy.
 //!
 //! A copy can contain a lease whose result was lost with the leader. So all its leases are in doubt, and end when they
-//! are overdue. The nodes also exchange the run times that decide this, and the progress of workers.
+//! are overdue. The nodes also exchange the run times that decide this, and the progress and the answers of workers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use durahub_cluster::{GroupId, PeerClient};
-use durahub_proto::peer::{Lease, RunTimes, TakeOver, WorkerProgress, gateway_item};
+use durahub_proto::peer::{Lease, RunTimes, TakeOver, WorkerAnswers, WorkerProgress, gateway_item};
 
 use crate::dispatch::dispatcher::Dispatcher;
 use crate::dispatch::lease_transfer::encode_lease;
@@ -45,9 +45,12 @@ pub(super) fn send_last_copies(dispatcher: &Dispatcher) {
 /// `copied` contains the partitions whose last copy had leases. Returns the number of leases.
 fn send_copies(dispatcher: &Dispatcher, copied: &mut BTreeSet<GroupId>) -> usize {
     let (now, mut leases, mut times) = (dispatcher.clock.now(), Vec::new(), Vec::new());
-    let mut progress = Vec::new();
+    let (mut progress, mut answers) = (Vec::new(), Vec::new());
     let has_news = |it: &HubQueue| {
-        it.is_busy() || it.rules.run_times.has_unshared() || it.has_unshared_progress()
+        it.is_busy()
+            || it.rules.run_times.has_unshared()
+            || it.has_unshared_progress()
+            || it.has_unshared_answers()
     };
     for hub in dispatcher.queues.hub_ids_where(has_news) {
         dispatcher.queues.with_hub(hub, |queue| {
@@ -59,6 +62,10 @@ fn send_copies(dispatcher: &Dispatcher, copied: &mut BTreeSet<GroupId>) -> usize
             progress.extend(queue.take_unshared_progress().filter_map(|(id, it)| {
                 let (run, stream) = registry.global_id(id)?;
                 Some(WorkerProgress { hub, run, stream, age_nanos: now.saturating_sub(it.sent) })
+            }));
+            answers.extend(queue.take_unshared_answers().into_iter().filter_map(|(id, news)| {
+                let (run, stream) = registry.global_id(id)?;
+                Some(WorkerAnswers { hub, run, stream, ..news })
             }));
         });
     }
@@ -73,8 +80,13 @@ fn send_copies(dispatcher: &Dispatcher, copied: &mut BTreeSet<GroupId>) -> usize
         copied.insert(group);
     }
     let links = dispatcher.queues.stream_registry.lock().links();
-    if !times.is_empty() || !progress.is_empty() {
-        let times = RunTimes { times: fitting(times), progress: fitting(progress) };
+    if !times.is_empty() || !progress.is_empty() || !answers.is_empty() {
+        let times = RunTimes {
+            times: fitting(times),
+            progress: fitting(progress),
+            answers: fitting(answers),
+            sender: dispatcher.queues.run(),
+        };
         let times = gateway_item::Item::RunTimes(times);
         links.iter().for_each(|link| link.send(0, times.clone()));
     }
@@ -109,15 +121,23 @@ fn instances_of(leases: &[Lease]) -> Vec<String> {
     tokens.filter_map(|token| Some(token.work?.key().instance().to_string())).collect()
 }
 
-pub(super) fn receive_run_times(dispatcher: &Dispatcher, RunTimes { times, progress }: RunTimes) {
+pub(super) fn receive_run_times(dispatcher: &Arc<Dispatcher>, message: RunTimes) {
+    let RunTimes { times, progress, answers, sender } = message;
     let (queues, now) = (&dispatcher.queues, dispatcher.clock.now());
     for time in times {
         queues.with_hub(time.hub, |hub| hub.rules.run_times.merge(&time));
     }
-    if progress.is_empty() {
+    if progress.is_empty() && answers.is_empty() {
         return;
     }
     let streams = queues.stream_registry.lock().by_global_id();
+    for news in answers {
+        if let Some(id) = streams.get(&(news.run, news.stream))
+            && queues.with_hub(news.hub, |hub| hub.merge_answers(*id, &news, sender, queues.run()))
+        {
+            dispatcher.dispatch_ready(news.hub);
+        }
+    }
     for WorkerProgress { hub, run, stream, age_nanos } in progress {
         if let Some(id) = streams.get(&(run, stream)) {
             let progress = Progress { sent: now.saturating_sub(age_nanos), returned: now };

@@ -175,7 +175,7 @@ impl LeaseTransfer {
         for hub in queues.hub_ids() {
             let is_affected = partitions.instance_filter(partition, hub);
             let listed = queues.with_hub(hub, |tables| {
-                tables.release_retained_credit(|_, instance| is_affected(instance));
+                tables.release_retained_credit(|_, key| is_affected(key.instance()));
                 tables.listed_leases(clock.now())
             });
             let own =

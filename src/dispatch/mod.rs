@@ -29,16 +29,19 @@
 //!
 //! Each module uses only those above it in this list:
 //!
+//! - [`sdk_habits`], [`probe`]: what the server knows about each SDK; a turn that only asks for an answer;
 //! - [`queue`]: the items, leases and worker streams of one task hub;
+//! - [`hidden_tokens`]: tokens for SDKs that return none;
 //! - [`outgoing_item`], [`history_cache`]: the encoding of a work item; the encoded histories of running orchestrations;
 //! - [`work_item`], [`leader_terms`]: the message for a worker; the term and the leader transfer of each partition;
 //! - [`registry`], [`work_queues`]: how to reach each worker stream; the queues of all task hubs;
 //! - [`reporting`], [`limits`]: metrics, spans and notices; the limits of task hubs for concurrent work and for rates;
 //! - [`dispatcher`]: sends ready items;
-//! - [`deadlines`], [`idle`]: ends expired leases; whether a server for tests may skip time;
+//! - [`deadlines`], [`timeouts`]: ends expired leases; fails slow activities, and sends probes;
+//! - [`idle`]: whether a server for tests may skip time;
 //! - [`completion`]: commits results, and sends the next turn meanwhile;
 //! - [`lease_transfer`], [`lease_copies`]: leases for the next leader;
-//! - [`worker_sdk`], [`streams`]: special treatment of SDKs; worker streams and the channels between gateways and leaders;
+//! - [`streams`]: worker streams and the channels between gateways and leaders;
 //! - [`requests`]: requests between nodes.
 //!
 //! Lock order: first the queues ([`WorkQueues::with_hub`]), then [`WorkQueues::stream_registry`]. Both locks are held
@@ -47,6 +50,7 @@
 pub(crate) mod completion;
 pub(crate) mod deadlines;
 pub(crate) mod dispatcher;
+mod hidden_tokens;
 pub(crate) mod history_cache;
 pub(crate) mod idle;
 pub(crate) mod leader_terms;
@@ -54,16 +58,18 @@ mod lease_copies;
 pub(crate) mod lease_transfer;
 pub(crate) mod limits;
 pub(crate) mod outgoing_item;
+mod probe;
 pub(crate) mod queue;
 pub(crate) mod registry;
 pub(crate) mod reporting;
 pub(crate) mod requests;
+mod sdk_habits;
 pub(crate) mod streams;
 #[cfg(test)]
 mod tests;
+pub(crate) mod timeouts;
 pub(crate) mod work_item;
 pub(crate) mod work_queues;
-mod worker_sdk;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -95,9 +101,9 @@ use crate::telemetry::spans::SpanRecorder;
 pub use completion::CompletionError;
 pub use queue::{LeaseTimes, WorkKind};
 pub use registry::WorkerInfo;
+pub(crate) use sdk_habits::SdkHabits;
 pub use streams::worker_stream::{NodeStopping, StreamRequest, WorkerStream};
 pub use work_queues::HubBacklog;
-pub(crate) use worker_sdk::TurnHabits;
 
 /// Settings of [`Dispatch`].
 #[derive(Clone, Debug)]

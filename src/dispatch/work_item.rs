@@ -7,8 +7,8 @@ use prost::Message as _;
 
 use crate::dispatch::history_cache::HistoryCache;
 use crate::dispatch::outgoing_item::OutgoingItem;
+use crate::dispatch::queue::WorkKey;
 use crate::dispatch::queue::token::{LeasedActivity, LeasedWork};
-use crate::dispatch::queue::{BATCH_OPERATIONS, WorkKey};
 use crate::engine::command::{CompleteActivity, FailBatch, FailTurn, TaskId};
 use crate::engine::state::entity_name;
 use crate::engine::{ActionKey, Command, HubId, InstanceKey, InstanceRecord, read};
@@ -65,8 +65,8 @@ pub(crate) struct ItemOptions<'a> {
     /// Time at which the item became ready, in nanoseconds since the Unix epoch.
     pub(crate) since: i64,
     pub(crate) histories: &'a HistoryCache,
-    /// Whether an entity batch may contain only one operation.
-    pub(crate) is_single: bool,
+    /// Maximum number of operations in an entity batch.
+    pub(crate) operations: usize,
     /// Whether an activity comes with the tags of its orchestration (R10.4).
     pub(crate) has_orchestration_tags: bool,
 }
@@ -214,7 +214,7 @@ fn read_batch(
 ) -> Option<ReadItem> {
     let limit = options.limit;
     let budget = read::BatchBudget {
-        operations: if options.is_single { 1 } else { BATCH_OPERATIONS },
+        operations: options.operations,
         operation_bytes: BATCH_BYTES,
         bytes: limit.saturating_sub(TURN_OVERHEAD),
     };

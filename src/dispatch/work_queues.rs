@@ -3,8 +3,10 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
+use durahub_proto::peer::HarmfulItems;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
 
 use crate::collections::HashMap;
 use crate::dispatch::queue::{HubQueue, LeaseTimes, WorkKind};
@@ -19,6 +21,7 @@ pub(crate) struct WorkQueues {
     run: u64,
     /// When the node started, in nanoseconds since the Unix epoch.
     pub(super) node_start: i64,
+    started: Instant,
     next_id: AtomicU64,
     hubs: Mutex<HashMap<HubId, HubQueue>>,
     /// The worker streams, and the connection to each worker. If a function needs this lock and the lock of the queues,
@@ -38,6 +41,7 @@ impl WorkQueues {
             lease_times,
             run,
             node_start,
+            started: Instant::now(),
             next_id: AtomicU64::new(1),
             hubs: Mutex::default(),
             stream_registry: Mutex::new(StreamRegistry::new(run)),
@@ -52,6 +56,11 @@ impl WorkQueues {
         self.run
     }
 
+    /// Nanoseconds since the start of the node.
+    pub(crate) fn uptime(&self) -> i64 {
+        self.started.elapsed().as_nanos() as i64
+    }
+
     /// Returns a new id for a lease or a worker stream.
     pub(crate) fn next_id(&self) -> u64 {
         self.next_id.fetch_add(1, Ordering::Relaxed)
@@ -62,6 +71,7 @@ impl WorkQueues {
         let (result, deadline_moved) = {
             let mut hubs = self.hubs.lock();
             let tables = hubs.entry(hub).or_insert_with(|| HubQueue::new(self.lease_times));
+            tables.uptime = self.uptime();
             let result = f(tables);
             if cfg!(any(debug_assertions, feature = "testing")) {
                 tables.check_after_change();
@@ -119,6 +129,8 @@ impl WorkQueues {
             limited: WorkKind::ALL.map(|kind| queue.count_limited(kind)),
             oldest: WorkKind::ALL.map(|kind| queue.oldest(kind)),
             streams: queue.streams.local(),
+            silent_streams: queue.streams.local_silent(),
+            harmful: queue.harmful_items(),
             overdue: queue.overdue_activities(now).iter().map(|it| it.count).sum(),
         };
         self.hubs.lock().iter().map(|(hub, queue)| (*hub, load(queue))).collect()
@@ -168,6 +180,8 @@ pub(crate) struct HubLoad {
     pub(crate) oldest: [Option<i64>; WorkKind::COUNT],
     /// How many worker streams are open at the gateway of this node.
     pub(crate) streams: usize,
+    pub(crate) silent_streams: usize,
+    pub(crate) harmful: Vec<HarmfulItems>,
     /// How many activities run far longer than others of their name.
     pub(crate) overdue: u64,
     /// How many orchestrations are held. Only the gauges read this number from the rows.
@@ -185,6 +199,8 @@ impl HubLoad {
     /// Adds the work items and worker streams of another task hub.
     pub(crate) fn add(&mut self, other: &HubLoad) {
         self.streams += other.streams;
+        self.silent_streams += other.silent_streams;
+        self.harmful.extend_from_slice(&other.harmful);
         self.overdue += other.overdue;
         self.held += other.held;
         for kind in 0..WorkKind::COUNT {

@@ -17,7 +17,7 @@ use tonic::{Code, Status};
 
 use super::unreadable::{Completion, IdFields};
 use crate::admission::throttle::{CompletionMessage, RequestReservation};
-use crate::api::{Api, TOO_LARGE, TurnHabits, UNREADABLE};
+use crate::api::{Api, SdkHabits, TOO_LARGE, UNREADABLE};
 use crate::auth::CallRule;
 use crate::engine::HubId;
 
@@ -27,7 +27,7 @@ const EMPTY_MESSAGE: &[u8] = &[0; 5];
 /// A gRPC method that completes a work item.
 #[derive(Clone, Copy)]
 pub(super) enum CompletionMethod {
-    Turn(TurnHabits),
+    Turn(SdkHabits),
     Activity,
     EntityBatch,
 }
@@ -37,7 +37,7 @@ impl CompletionMethod {
     pub(super) fn of(rule: &CallRule, headers: &HeaderMap) -> Option<CompletionMethod> {
         let method = match rule.path {
             "/TaskHubSidecarService/CompleteOrchestratorTask" => {
-                CompletionMethod::Turn(turn_habits(headers))
+                CompletionMethod::Turn(sdk_habits(headers))
             }
             "/TaskHubSidecarService/CompleteActivityTask" => CompletionMethod::Activity,
             "/TaskHubSidecarService/CompleteEntityTask" => CompletionMethod::EntityBatch,
@@ -76,8 +76,10 @@ impl CompletionMethod {
     }
 }
 
-pub(super) fn turn_habits(headers: &HeaderMap) -> TurnHabits {
-    TurnHabits::detect(headers.get(USER_AGENT).and_then(|agent| agent.to_str().ok()))
+pub(super) fn sdk_habits(headers: &HeaderMap) -> SdkHabits {
+    SdkHabits::of_caller(
+        headers.get(USER_AGENT).and_then(|agent| agent.to_str().ok()).unwrap_or_default(),
+    )
 }
 
 /// Decodes a completion. If that is impossible, returns a completion that fails the work item.

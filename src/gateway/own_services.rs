@@ -308,6 +308,16 @@ impl EntityService for OwnServices {
         self.respond_with_json(&reservation, async { Ok(call) }).await
     }
 
+    async fn delete_entity(
+        &self,
+        request: Request<own::DeleteEntityRequest>,
+    ) -> RpcResult<own::DeleteEntityResponse> {
+        let describe = |it: own::DeleteEntityRequest| {
+            Ok(Change::DeleteEntity { id: it.entity_id, waiting: it.waiting })
+        };
+        Ok(Response::new(self.apply(request, describe).await?.1.deleted_entity))
+    }
+
     async fn list_entity_locks(
         &self,
         request: Request<own::ListEntityLocksRequest>,

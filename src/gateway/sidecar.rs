@@ -8,7 +8,7 @@ use futures::stream::Empty;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
-use super::completions::turn_habits;
+use super::completions::sdk_habits;
 use super::encoded_streams::Messages;
 use super::{
     RpcResult, call_key, empty_response, hub_name, idempotency_key, open_call, resolve_hub,
@@ -40,10 +40,9 @@ async fn wait_for_instance(
     request: Request<wire::GetInstanceRequest>,
     condition: WaitCondition,
 ) -> RpcResult<wire::GetInstanceResponse> {
-    let agent = request.metadata().get("user-agent");
-    let is_dotnet = agent.is_some_and(|agent| agent.as_bytes().starts_with(b"grpc-dotnet"));
+    let habits = sdk_habits(request.metadata().as_ref());
     let (hub, request, reservation) = open_call(api, request).await?;
-    let instance = is_dotnet.then(|| request.instance_id.clone());
+    let instance = habits.needs_error_for_missing_instance.then(|| request.instance_id.clone());
     let response = api.wait(hub, request, condition, &reservation).await?;
     match instance.filter(|_| !response.get_ref().exists) {
         Some(instance) => Err(ErrorReason::InstanceNotFound
@@ -177,7 +176,7 @@ impl TaskHubSidecarService for SidecarService {
         &self,
         request: Request<wire::OrchestratorResponse>,
     ) -> RpcResult<wire::CompleteTaskResponse> {
-        let habits = turn_habits(request.metadata().as_ref());
+        let habits = sdk_habits(request.metadata().as_ref());
         let (hub, request, reservation) = open_call(&self.0, request).await?;
         self.0.complete_turn(hub, request, habits, reservation).await.map(empty_response)
     }

@@ -14,9 +14,9 @@
 //! and the [`EffectRouter`] passes them to the leader. On the other nodes, effects only notify waiting calls and end
 //! the worker streams of deleted task hubs.
 //!
-//! Two duties run once per node and not once per partition. [`retention`] purges the expired instances of all
+//! Three duties run once per node and not once per partition. [`retention`] purges the expired instances of all
 //! partitions that the node leads. [`hub_deletion`] deletes the rows of deleted task hubs, on the leader of the
-//! metadata group.
+//! metadata group. [`wrong_clock`] repairs plans after a clock was ahead.
 
 mod counting;
 pub(crate) mod hub_deletion;
@@ -26,6 +26,7 @@ pub(crate) mod retention;
 mod schedules;
 pub(crate) mod sweeper;
 mod termination;
+pub(crate) mod wrong_clock;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -41,12 +42,12 @@ use crate::dispatch::dispatcher::Dispatcher;
 use crate::dispatch::lease_transfer::LeaseTransfer;
 use crate::dispatch::limits::keeper;
 use crate::dispatch::reporting::hub_metrics::seconds;
-use crate::dispatch::{Dispatch, deadlines};
+use crate::dispatch::{Dispatch, deadlines, timeouts};
 use crate::engine::command::FireTimers;
 use crate::engine::read::{self, OpenItem, OpenWorkScan};
-use crate::engine::{Command, Effect};
+use crate::engine::{Command, Effect, InstanceSizes};
 use crate::partition::run_blocking;
-use crate::partition::state_machine::{EffectListener, EngineView, Partition};
+use crate::partition::state_machine::{EffectListener, EngineView, Partition, VersionGate as _};
 use crate::telemetry::metrics as names;
 
 /// Number of instances, entities or activities that a new leader reads at a time. The partition applies no commands
@@ -107,6 +108,7 @@ impl EffectRouter {
         }
         tasks.spawn(deadlines::run_deadlines(dispatch.dispatcher.clone()));
         tasks.spawn(deadlines::run_overdue_checks(dispatch.dispatcher.clone()));
+        tasks.spawn(timeouts::run_checks(dispatch.dispatcher.clone()));
         tasks.spawn(dispatch.dispatcher.clone().run_load_sampling());
         tasks
     }
@@ -398,7 +400,8 @@ impl PartitionLeader {
 async fn fire_timers(dispatcher: Arc<Dispatcher>, partition: Partition, earliest: Option<i64>) {
     dispatcher.wait_until_resumed().await;
     let command = Command::FireTimers(FireTimers { up_to: dispatcher.clock.now() });
-    if let Err(error) = partition.propose(command.into_bytes()).await {
+    if let Err(error) = partition.propose(partition.encode(command, &InstanceSizes::DEFAULT)).await
+    {
         // The timers are still stored. This node or the next leader fires them later. If the partition has lost its
         // quorum, `node/readiness.rs` reports that.
         tracing::debug!(

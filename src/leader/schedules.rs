@@ -8,8 +8,8 @@ use tokio::sync::Notify;
 
 use crate::dispatch::dispatcher::Dispatcher;
 use crate::engine::state::ScheduleRecord;
-use crate::engine::{Command, InstanceKey, calendar, read};
-use crate::partition::state_machine::{EngineView, Partition};
+use crate::engine::{Command, InstanceKey, InstanceSizes, calendar, read};
+use crate::partition::state_machine::{EngineView, Partition, VersionGate as _};
 
 /// Maximum number of schedules that advance at the same time.
 const BATCH: usize = 64;
@@ -51,7 +51,8 @@ async fn advance(
             return false;
         }
     };
-    let result = partition.propose_as_leader(Command::AdvanceSchedule(command).into_bytes()).await;
+    let command = partition.encode(Command::AdvanceSchedule(command), &InstanceSizes::DEFAULT);
+    let result = partition.propose_as_leader(command).await;
     if let Err(error) = &result {
         // If the partition has lost its quorum, `node/readiness.rs` reports that.
         tracing::debug!(hub = %hub(), partition = %partition.id(), schedule, %error, "cannot advance the schedule now; the leader will try again");

@@ -81,6 +81,14 @@ table! {
         "Work items that workers are processing for partitions that this node leads.";
     OVERDUE_ACTIVITIES = "durahub_overdue_activities", Gauge, ["hub"],
         "Activities without a result after three times the longest recent run of their name, and limits.overdue_after.";
+    HARMFUL_ITEMS = "durahub_harmful_items", Gauge, ["hub", "name", "reason"],
+        "Work items that end their worker, or that hang in all workers, in partitions that this node leads.";
+    SILENT_WORKERS = "durahub_silent_workers", Gauge, ["hub"],
+        "Workers at the gateway of this node that let work expire and answer nothing.";
+    ACTIVITY_TIMEOUTS = "durahub_activity_timeouts_total", Counter, ["hub"],
+        "Attempts of activities that have failed because of their timeout, in partitions that this node leads.";
+    CLOCK_BEHIND = "durahub_clock_behind_seconds", Gauge, [],
+        "Time by which the clock of this node is behind the latest time that its partitions have stored.";
     HELD_ORCHESTRATIONS = "durahub_held_orchestrations", Gauge, ["hub"],
         "Orchestrations that wait for a worker whose code fits their history, in partitions that this node leads.";
     SIGNALS_FAILED = "durahub_signals_failed_total", Counter, ["hub"],

@@ -157,6 +157,11 @@ impl History {
         })
     }
 
+    /// Whether the turn has no orchestration, and only asks for an answer (R3.77).
+    pub fn is_probe(&self) -> bool {
+        self.events().all(|it| matches!(it, EventType::OrchestratorStarted(_)))
+    }
+
     /// Whether the instance was suspended and not resumed since.
     pub fn is_suspended(&self) -> bool {
         self.events().fold(false, |suspended, event| match event {

@@ -99,7 +99,7 @@ impl Program {
         if let Some(output) = history.terminated() {
             return vec![terminated(-1, &output)];
         }
-        if history.is_suspended() {
+        if history.is_suspended() || history.is_probe() {
             return Vec::new();
         }
         let Some(code) = self.orchestrators.get(history.name()) else {

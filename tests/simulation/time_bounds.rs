@@ -7,7 +7,9 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
 use durahub_cluster::GroupId;
-use durahub_proto::wire;
+use durahub_proto::own::schedule_service_client::ScheduleServiceClient;
+use durahub_proto::own::task_hub_service_client::TaskHubServiceClient;
+use durahub_proto::{own, wire};
 use futures::future::join_all;
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Status, Streaming};
@@ -17,9 +19,10 @@ use crate::checks::{LIMIT, QUIET_TIME, replicas, wait_until_stable};
 use crate::machine::Machine;
 use crate::process::{End, Process};
 use crate::scenario::id_in_partition;
-use crate::world::{EPOCH, Millis, machines, now, partitions, violation, world};
+use crate::world::{EPOCH, Millis, between, machines, now, partitions, violation, world};
 use crate::{clients, faults};
 use harness::actions::complete;
+use harness::history::History;
 use harness::history_checker::calls::{Client, within};
 
 /// The time for some packets and syncs. It is also the precision of a delayed signal (R7.3).
@@ -50,7 +53,8 @@ pub(crate) async fn run(process: Arc<Process>) {
     callers.waits_end_with_their_instance().await;
     callers.only_a_wait_for_a_missing_instance_has_a_limit().await;
     callers.delayed_signals_come_at_their_times().await;
-    callers.scheduled_start_comes_at_its_time().await;
+    callers.scheduled_start_comes_at_its_time("scheduled").await;
+    callers.plans_keep_their_times_after_the_clocks_were_ahead(&process).await;
     if world().layout.nodes == 1 {
         callers.single_node_restarts_without_an_election_timeout().await;
     } else {
@@ -100,7 +104,14 @@ impl Callers {
     }
 
     async fn complete_next_turn(&mut self) {
-        let wire::WorkItem { request, completion_token } = self.next_item().await;
+        let item = self.next_item().await;
+        self.complete_turn(item).await;
+    }
+
+    async fn complete_turn(
+        &mut self,
+        wire::WorkItem { request, completion_token }: wire::WorkItem,
+    ) {
         let Some(Item::OrchestratorRequest(turn)) = request else { panic!("{request:?}") };
         let response = wire::OrchestratorResponse {
             instance_id: turn.instance_id,
@@ -166,15 +177,64 @@ impl Callers {
         }
     }
 
-    async fn scheduled_start_comes_at_its_time(&mut self) {
+    async fn scheduled_start_comes_at_its_time(&mut self, id: &str) {
         let due = now() + 1300;
         let request = wire::CreateInstanceRequest {
             scheduled_start_timestamp: Some(wall_time(due).into()),
-            ..start_request("scheduled")
+            ..start_request(id)
         };
         self.clients[0].start_instance(within(60, request)).await.unwrap();
-        self.next_item().await;
+        let item = self.next_item().await;
         expect_time("a scheduled instance starts", due, 0..=PROMPT);
+        let Some(Item::OrchestratorRequest(turn)) = &item.request else { panic!("{item:?}") };
+        assert!(
+            History::of(turn).now() <= wall_time(now() + PROMPT),
+            "the orchestrator's clock is ahead"
+        );
+        self.complete_turn(item).await;
+    }
+
+    /// All clocks jump ahead by hours or years. Each partition, a rate and a schedule store this time.
+    async fn plans_keep_their_times_after_the_clocks_were_ahead(&mut self, process: &Arc<Process>) {
+        let mut schedules = ScheduleServiceClient::new(clients::connect(process, 1));
+        let rate = own::Limit {
+            kind: own::WorkKind::Orchestrator.into(),
+            name: "A".into(),
+            per_second: Some(1000.0),
+            ..Default::default()
+        };
+        let mut hubs = TaskHubServiceClient::new(clients::connect(process, 1));
+        hubs.set_limit(within(60, rate.clone())).await.unwrap();
+        let first_run = (now() / 1000 + 12) * 1000;
+        let spec = own::ScheduleSpec {
+            every_seconds: vec![1],
+            first: Some(EPOCH + first_run as i64 * 1_000_000),
+            last: Some(EPOCH + (first_run + 1000) as i64 * 1_000_000),
+            orchestration: "B".into(),
+            ..Default::default()
+        };
+        let request =
+            own::PutScheduleRequest { name: "s".into(), spec: Some(spec), ..Default::default() };
+        schedules.put_schedule(within(60, request)).await.unwrap();
+
+        let error = 3_600_000_000_000 << between(1..16);
+        for step in [error, -error] {
+            machines().iter().for_each(|it| it.process().unwrap().wall_clock.shift(step));
+            sleep(Duration::from_secs(2)).await;
+            for partition in 1..=partitions() {
+                start(&self.clients[0], &id_in_partition(&step.to_string(), partition))
+                    .await
+                    .unwrap();
+                self.complete_next_turn().await;
+            }
+        }
+        hubs.set_limit(within(60, own::Limit { per_second: None, ..rate })).await.unwrap();
+        for planned in [first_run, first_run + 1000] {
+            self.complete_next_turn().await;
+            expect_time("a run of the schedule ends", planned, 0..=2 * PROMPT);
+        }
+        self.delayed_signals_come_at_their_times().await;
+        self.scheduled_start_comes_at_its_time("after-the-jump").await;
     }
 
     async fn single_node_restarts_without_an_election_timeout(&self) {

@@ -112,4 +112,10 @@ features! {
     KeyedChanges = 11;
     /// The field `CompleteTurn::next_custom_status`.
     NextCustomStatus = 11;
+    /// The leader's clock decides what is due, and not the time of the partition. Also the command `ReplanSchedule`.
+    LeaderClock = 11;
+    /// A limit can have a timeout, or the size of a batch.
+    TimeoutsAndBatches = 11;
+    /// The command `DeleteEntity`.
+    EntityDeletion = 11;
 }

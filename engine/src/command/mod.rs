@@ -31,6 +31,8 @@ pub use repairs::{
 #[doc(hidden)]
 pub use requests::Keyed;
 pub use requests::{CallEntity, RequestKey, SendEvent};
+#[doc(hidden)]
+pub use schedules::ReplanSchedule;
 pub use schedules::{AddRuns, AdvanceSchedule, DeleteSchedule, PauseSchedule, PutSchedule};
 
 /// Format version that this build stores with each command.
@@ -55,7 +57,7 @@ struct Envelope {
     version: u32,
     #[prost(
         oneof = "Command",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 27, 28, 40, 41, 42, 43, 70, 80, 81, 82, 83, 90, 91, 100, 101, 102, 103, 104, 110, 111, 112, 113, 120, 121, 122, 130"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 27, 28, 40, 41, 42, 43, 44, 70, 80, 81, 82, 83, 90, 91, 100, 101, 102, 103, 104, 105, 110, 111, 112, 113, 120, 121, 122, 130"
     )]
     command: Option<Command>,
     /// Instance limits for this command. Unset means [`InstanceSizes::DEFAULT`].
@@ -215,6 +217,14 @@ pub enum Command {
     #[doc(hidden)]
     #[prost(message, tag = "130")]
     IndexTerms(IndexTerms),
+    /// Deletes the state of an entity that is not locked, and can end its operations.
+    #[doc(hidden)]
+    #[prost(message, tag = "44")]
+    DeleteEntity(DeleteEntity),
+    /// Plans a schedule again after a clock was ahead.
+    #[doc(hidden)]
+    #[prost(message, tag = "105")]
+    ReplanSchedule(ReplanSchedule),
 }
 
 impl Command {
@@ -637,6 +647,18 @@ pub struct PurgeEntities {
     /// Ids of the entities.
     #[prost(string, repeated, tag = "2")]
     pub instances: Vec<String>,
+}
+
+/// Deletes the state of an entity that is not locked.
+#[doc(hidden)]
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct DeleteEntity {
+    /// The entity.
+    #[prost(message, required, tag = "1")]
+    pub at: InstanceKey,
+    /// Also ends a limited number of its operations. The caller repeats the command while the reply says that some remain.
+    #[prost(bool, tag = "2")]
+    pub ends_operations: bool,
 }
 
 /// Fails all operations of an entity batch. The state of the entity does not change.

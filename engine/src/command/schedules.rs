@@ -68,3 +68,12 @@ pub struct AddRuns {
     #[prost(enumeration = "Overlap", optional, tag = "3")]
     pub overlap: Option<i32>,
 }
+
+/// Lets a schedule continue at the time of the leader's clock, although it has passed this time.
+#[doc(hidden)]
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct ReplanSchedule {
+    /// Task hub and name of the schedule.
+    #[prost(message, required, tag = "1")]
+    pub at: InstanceKey,
+}

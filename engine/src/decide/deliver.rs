@@ -23,6 +23,7 @@ use crate::{Event, Stamp, evolve, read};
 pub(crate) fn deliver(
     view: &dyn View,
     stamp: Stamp,
+    clock: i64,
     command_set: u32,
     command: Deliver,
 ) -> Applied {
@@ -40,7 +41,7 @@ pub(crate) fn deliver(
         // The engine derives ids from the seed, so each message needs a different seed.
         let seed = stamp.seed.wrapping_add(index.wrapping_mul(0xd1b5_4a32_d192_ed03));
         let mut plan = Plan::new(&rows, Stamp { seed, ..stamp });
-        (plan.positions, plan.command_set) = (positions, command_set);
+        (plan.positions, plan.command_set, plan.clock) = (positions, command_set, clock);
         // An invalid message is dropped, so that it does not block later messages.
         if let Ok(message) = MessageRecord::decode(delivery.message) {
             apply_message(&mut plan, message);

@@ -216,7 +216,7 @@ fn execute_action(
 
 impl Plan<'_> {
     /// Sends the result of an operation to its caller. A signal has no caller (R5.19).
-    fn send_result_to_caller(
+    pub(super) fn send_result_to_caller(
         &mut self,
         entity: &InstanceKey,
         operation: Operation,

@@ -19,7 +19,7 @@ use crate::{Effect, Event, evolve, read};
 /// Handles a message that contains an operation.
 pub(crate) fn receive_operation(plan: &mut Plan<'_>, at: &InstanceKey, message: OperationMessage) {
     match message.due {
-        Some(due) if due > plan.stamp.now => delay(plan, at, message.operation, due),
+        Some(due) if due > plan.clock => delay(plan, at, message.operation, due),
         _ => {
             let mut entity = EntityUpdate::load(plan, at);
             let sender = message.operation.sender.clone();
@@ -146,6 +146,14 @@ impl EntityUpdate {
     fn add(&self, plan: &mut Plan<'_>, lane: QueueLane, waiting: QueuedRequest) {
         let (at, queue_position) = (self.at.clone(), (lane, plan.next_position()));
         plan.push(Event::WaitBegan { at, queue_position, waiting: Box::new(waiting) });
+    }
+
+    /// Deletes the state. The result of a running batch no longer counts, because it stems from this state.
+    pub(super) fn delete_state(&mut self, plan: &mut Plan<'_>) {
+        self.record.has_state = false;
+        self.record.version = plan.stamp.sequence;
+        self.record.modified = plan.stamp.now;
+        plan.push(Event::EntityStateWritten { at: self.at.clone(), state: None });
     }
 
     /// Removes an operation from the queue, because it was executed or has failed.

@@ -64,6 +64,7 @@ fn changed_hub(command: &Command) -> Option<HubId> {
         Command::PauseSchedule(PauseSchedule { at, .. })
         | Command::DeleteSchedule(DeleteSchedule { at })
         | Command::AddRuns(AddRuns { at, .. }) => Some(at.hub),
+        Command::DeleteEntity(command) => Some(command.at.hub),
         Command::Keyed(keyed) => Some(keyed.at.hub),
         Command::CreateJob(command) => Some(command.job.spec.filter.hub),
         Command::AdvanceJob(AdvanceJob { spec, .. }) => Some(spec.filter.hub),
@@ -80,6 +81,7 @@ fn changed_hub(command: &Command) -> Option<HubId> {
         | Command::Deliver(_)
         | Command::TruncateOutbox(_)
         | Command::AdvanceSchedule(_)
+        | Command::ReplanSchedule(_)
         | Command::UpdatePermits(_)
         | Command::Sweep(_)
         | Command::CountInstances(_)

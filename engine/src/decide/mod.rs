@@ -9,6 +9,7 @@ mod call_entity;
 mod children;
 mod continue_as_new;
 mod counts;
+mod delete_entity;
 mod deliver;
 mod descendants;
 mod entity_batch;
@@ -69,6 +70,7 @@ pub(super) fn decide(plan: &mut Plan<'_>, command: Command) -> CommandResult {
         Command::CompleteBatch(command) => entity_batch::complete_batch(plan, command),
         Command::FailBatch(command) => entity_batch::fail_batch(plan, command),
         Command::PurgeEntities(command) => purge::purge_entities(plan, command),
+        Command::DeleteEntity(command) => delete_entity::delete_entity(plan, &command),
         Command::Purge(command) => purge::purge(plan, command),
         Command::Sweep(_) => purge::sweep(plan),
         Command::ForceTerminate(command) => terminate::force_terminate(plan, command),
@@ -89,6 +91,7 @@ pub(super) fn decide(plan: &mut Plan<'_>, command: Command) -> CommandResult {
         Command::PauseSchedule(command) => schedules::pause_schedule(plan, command),
         Command::DeleteSchedule(command) => schedules::delete_schedule(plan, command),
         Command::AdvanceSchedule(command) => schedules::advance_schedule(plan, command),
+        Command::ReplanSchedule(command) => schedules::replan_schedule(plan, command),
         Command::AddRuns(command) => schedules::add_runs(plan, command),
         Command::Repair(command) => repair::repair(plan, command),
         Command::ControlStep(command) => step_control::control_step(plan, command),

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use durahub_proto::own;
 
 use super::Plan;
-use crate::command::{PermitRequest, SetLimit, UpdatePermits};
+use crate::command::{Feature, PermitRequest, SetLimit, UpdatePermits};
 use crate::ledger::{PermitLedger, RATE_TOLERANCE};
 use crate::reply::{CommandResult, Rejection, Reply};
 use crate::state::keys::{Raw, Value as _};
@@ -48,7 +48,8 @@ pub(crate) fn update_permits(plan: &mut Plan<'_>, command: &UpdatePermits) -> Co
     }
     // The events of the ledger come later, so they restore a counter that this command uses again.
     delete_unused_counters(plan, command.requests.len() + 1);
-    let mut ledger = PermitLedger::new(plan.view, partition, plan.stamp.now);
+    let mut ledger = PermitLedger::new(plan.view, partition, plan.clock);
+    ledger.forgets_wrong_times = plan.has(Feature::LeaderClock);
     let mut keys = BTreeSet::new();
     for permit in &command.releases {
         if keys.insert(PERMITS.key((partition, permit))) {
@@ -112,7 +113,7 @@ fn delete_unused_counters(plan: &mut Plan<'_>, requests: usize) {
 }
 
 fn is_unused(plan: &Plan<'_>, key: &[u8], counter: &LimitCounter) -> bool {
-    let now = plan.stamp.now;
+    let now = plan.clock;
     let has_waiters = counter.waiters.iter().any(|it| it.deadline.is_none_or(|time| time > now));
     let is_removed = || {
         let (hub, limit, _) = LIMIT_COUNTERS.parse(key).unwrap_or_default();

@@ -22,6 +22,9 @@ use crate::{Effect, Event, Stamp, read};
 pub(crate) struct Plan<'a> {
     pub(crate) view: &'a dyn View,
     pub(crate) stamp: Stamp,
+    /// The time that decides what is due. The time of the stamp cannot do this, because it stays in the future after a
+    /// clock was ahead. Both are equal before [`Feature::LeaderClock`].
+    pub(crate) clock: i64,
     pub(crate) limits: InstanceSizes,
     /// The command set that the command states.
     pub(crate) command_set: u32,
@@ -38,6 +41,7 @@ impl<'a> Plan<'a> {
         Plan {
             view,
             stamp,
+            clock: stamp.now,
             limits: InstanceSizes::DEFAULT,
             command_set: 0,
             events: Vec::with_capacity(8),
@@ -186,7 +190,7 @@ impl<'a> Plan<'a> {
         }
         suspension.recorded = true;
         let suspended = suspension.event.clone();
-        record.clock = self.stamp.now.max(record.clock.saturating_add(1));
+        record.clock = self.clock.max(record.clock.saturating_add(1));
         let started = orchestrator_started(record.clock);
         self.append(at, record, vec![started, suspended]);
     }

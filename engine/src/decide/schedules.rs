@@ -8,7 +8,9 @@ use durahub_proto::wire::{self, OrchestrationStatus};
 
 use super::Plan;
 use super::start::hash_seed;
-use crate::command::{AddRuns, AdvanceSchedule, DeleteSchedule, PauseSchedule, PutSchedule};
+use crate::command::{
+    AddRuns, AdvanceSchedule, DeleteSchedule, Feature, PauseSchedule, PutSchedule, ReplanSchedule,
+};
 use crate::reply::{CommandResult, Rejection, Reply};
 use crate::state::message::{MessageBody, RunEndedMessage, StartRunMessage, TerminateMessage};
 use crate::state::tables::SCHEDULES;
@@ -21,7 +23,7 @@ const SECOND: i64 = 1_000_000_000;
 const RUNS_KEPT: usize = 20;
 
 pub(crate) fn put_schedule(plan: &mut Plan<'_>, command: PutSchedule) -> CommandResult {
-    let (request, now) = (command.request, plan.stamp.now);
+    let (request, now) = (command.request, plan.clock);
     if read::hub_closed(plan.view, command.hub) {
         return Err(Rejection::HubDeleted);
     }
@@ -63,7 +65,7 @@ pub(crate) fn pause_schedule(plan: &mut Plan<'_>, command: PauseSchedule) -> Com
     if schedule.record.is_paused != command.is_paused {
         (schedule.record.is_paused, schedule.record.revision) =
             (command.is_paused, plan.stamp.sequence);
-        schedule.plan_again(plan.stamp.now);
+        schedule.plan_again(plan.clock);
     }
     schedule.write(plan);
     Ok(Reply::Done)
@@ -75,12 +77,24 @@ pub(crate) fn delete_schedule(plan: &mut Plan<'_>, command: DeleteSchedule) -> C
     Ok(Reply::Done)
 }
 
+pub(crate) fn replan_schedule(plan: &mut Plan<'_>, command: ReplanSchedule) -> CommandResult {
+    let mut schedule = Schedule::load(plan, command.at)?;
+    let record = &mut schedule.record;
+    (record.cursor, record.next) = (plan.clock, None);
+    record.due = (!record.is_paused).then_some(plan.clock);
+    // The leader must not use a next time that it has computed from the old cursor.
+    record.revision = plan.stamp.sequence;
+    record.waiting.retain(|run| run.is_manual || run.time <= plan.clock);
+    schedule.write(plan);
+    Ok(Reply::Done)
+}
+
 pub(crate) fn advance_schedule(plan: &mut Plan<'_>, command: AdvanceSchedule) -> CommandResult {
     if read::hub_closed(plan.view, command.at.hub) {
         plan.push(Event::ScheduleWritten { at: command.at, record: None });
         return Ok(Reply::Done);
     }
-    let (mut schedule, now) = (Schedule::load(plan, command.at)?, plan.stamp.now);
+    let (mut schedule, now) = (Schedule::load(plan, command.at)?, plan.clock);
     let record = &mut schedule.record;
     let is_current = (record.revision, record.next) == (command.revision, command.planned);
     let Some(due) = record.due.filter(|due| is_current && *due <= now) else {
@@ -98,7 +112,14 @@ pub(crate) fn advance_schedule(plan: &mut Plan<'_>, command: AdvanceSchedule) ->
     record.due = record.next.map(|next| next.saturating_add_unsigned(jitter).max(earliest));
     if let Some(time) = command.planned.filter(|_| !is_too_late) {
         let overlap = record.spec.overlap();
-        schedule.add_run(plan, PlannedRun { time, is_manual: false }, due, overlap);
+        let run = PlannedRun { time, is_manual: false };
+        // A time can come again after a clock was ahead, and its orchestration may have been purged.
+        let id = run.instance_id(&schedule.at.instance);
+        if plan.has(Feature::LeaderClock) && record.runs.iter().any(|it| it.instance_id == id) {
+            record.omitted.existing += 1;
+        } else {
+            schedule.add_run(plan, run, due, overlap);
+        }
     }
     schedule.write(plan);
     Ok(Reply::Done)
@@ -115,7 +136,7 @@ pub(crate) fn add_runs(plan: &mut Plan<'_>, command: AddRuns) -> CommandResult {
     }
     let (mut started, mut waiting, mut skipped) = (0, 0, 0);
     for run in command.runs {
-        match schedule.add_run(plan, run, plan.stamp.now, overlap) {
+        match schedule.add_run(plan, run, plan.clock, overlap) {
             RunOutcome::Started => started += 1,
             RunOutcome::Waiting => waiting += 1,
             RunOutcome::Skipped => skipped += 1,
@@ -135,7 +156,7 @@ pub(super) fn receive_run_end(plan: &mut Plan<'_>, at: InstanceKey, message: &Ru
     let index = record.runs.iter().position(|run| run.number == message.run.number);
     match (message.status, index) {
         (Some(status), Some(index)) => {
-            (record.runs[index].status, record.runs[index].ended) = (status, Some(plan.stamp.now));
+            (record.runs[index].status, record.runs[index].ended) = (status, Some(plan.clock));
         }
         (Some(_), None) => return,
         (None, _) => {
@@ -274,7 +295,7 @@ impl Schedule {
             number: record.last_run,
             instance_id,
             planned: planned.time,
-            started: plan.stamp.now,
+            started: plan.clock,
             ended: None,
             status: InstanceStatus::Running.into(),
         });

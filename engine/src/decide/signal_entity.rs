@@ -58,7 +58,7 @@ pub(crate) fn signal_entity(plan: &mut Plan<'_>, command: SignalEntity) -> Comma
         note,
     };
     let operation = signal_operation(signal, plan.stamp.now, None);
-    match scheduled_time.as_ref().map(nanos).filter(|due| *due > plan.stamp.now) {
+    match scheduled_time.as_ref().map(nanos).filter(|due| *due > plan.clock) {
         Some(due) => delay(plan, &at, operation, due),
         None => {
             entity.enqueue(plan, operation);

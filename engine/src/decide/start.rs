@@ -192,7 +192,7 @@ fn new_record_at(
     };
     // One SDK sends the Unix epoch as start time if the client has not requested a start time (R2.5).
     let requested = request.scheduled_start_timestamp.filter(|start| nanos(start) != 0);
-    let due = requested.as_ref().map(nanos).filter(|due| *due > now);
+    let due = requested.as_ref().map(nanos).filter(|due| *due > plan.clock);
 
     let mut record = InstanceRecord {
         format: FORMAT,

@@ -19,10 +19,10 @@ const BATCH: usize = 512;
 
 pub(crate) fn fire_timers(plan: &mut Plan<'_>, command: FireTimers) -> CommandResult {
     // A timer never fires before its time, even if the leader requests it (R4.46).
-    let due = DUE_TIMERS.with(()).through(command.up_to.min(plan.stamp.now));
+    let due = DUE_TIMERS.with(()).through(command.up_to.min(plan.clock));
     #[cfg(feature = "testing")]
     let due = match durahub_proto::mistakes::Mistake::FireTimerEarly.is_on() {
-        true => DUE_TIMERS.with(()).through(plan.stamp.now + 100_000_000),
+        true => DUE_TIMERS.with(()).through(plan.clock + 100_000_000),
         false => due,
     };
     let due = due.limit(BATCH).keys(plan.view);
@@ -57,7 +57,7 @@ pub(crate) fn fire_timers(plan: &mut Plan<'_>, command: FireTimers) -> CommandRe
         entity.finish(plan);
     }
     if more {
-        plan.emit(Effect::TimerSet { due: plan.stamp.now });
+        plan.emit(Effect::TimerSet { due: plan.clock });
     }
     Ok(Reply::Done)
 }
@@ -75,7 +75,7 @@ fn fire(plan: &mut Plan<'_>, item: &ActionKey, mut record: InstanceRecord) {
             record.start_timer = None;
             // The first turn must not begin before the scheduled start (R4.14), even if the clock of the next leader
             // is behind.
-            record.clock = record.clock.max(plan.stamp.now - 1);
+            record.clock = record.clock.max(plan.clock - 1);
             plan.emit(Effect::turn_ready(&item.at, &record));
             plan.write(&item.at, record);
         }

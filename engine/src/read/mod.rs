@@ -70,6 +70,8 @@ pub use query::{
     ListEntities, ListInstances, ListLocks, LocksAnswer, Query, StateAnswer, TreeNodesAnswer,
     answer,
 };
+#[doc(hidden)]
+pub use schedules::schedules_after;
 pub use schedules::{GetSchedules, due_schedules, next_schedule_due};
 pub use speculation::ExpectedEvent;
 pub(crate) use speculation::hash_event;

@@ -57,6 +57,12 @@ pub struct OpenSteps {
     /// Set if the newest result of an activity is a failure.
     #[prost(message, optional, tag = "8")]
     pub failures: Option<RepeatedFailure>,
+    /// Due time of the open timer that was created last. The orchestrator may no longer wait for the others.
+    #[prost(int64, optional, tag = "9")]
+    pub newest_timer: Option<i64>,
+    /// Name of the last external event, if the orchestrator has begun no step since it.
+    #[prost(string, optional, tag = "10")]
+    pub event_without_step: Option<String>,
 }
 
 /// An activity without a result.
@@ -127,6 +133,7 @@ pub(super) fn open_steps(view: &dyn View, at: &InstanceKey, record: &InstanceRec
     let timers = TIMERS.with((at, generation)).limit(ROWS_MAX).values(view).into_iter();
     steps.timers =
         timers.filter(|timer| timer.kind() == TimerKind::Timer).map(|timer| timer.due).collect();
+    steps.newest_timer = steps.timers.last().copied().filter(|_| steps.timers.len() < ROWS_MAX);
     steps.timers.sort_unstable();
     steps.timers.truncate(STEPS_MAX);
     let children = CHILDREN.with((at, generation)).limit(ROWS_MAX).values(view).into_iter();
@@ -160,12 +167,17 @@ fn last_events(view: &dyn View, at: &InstanceKey, record: &InstanceRecord) -> Ve
 }
 
 impl OpenSteps {
-    /// Updates `calls` and `failures` from the next history event. `names` maps the task ids seen so far to activity
-    /// names.
+    /// Reads the next history event. `names` maps the task ids seen so far to activity names.
     fn add_event(&mut self, names: &mut BTreeMap<i32, String>, event: Bytes) {
         let since = time_of(&event);
         let Ok(event) = wire::HistoryEvent::decode(event) else { return };
+        if event.event_type.as_ref().is_some_and(begins_step) {
+            self.event_without_step = None;
+        }
         match event.event_type {
+            Some(EventType::EventRaised(raised)) => {
+                self.event_without_step = Some(beginning(&raised.name));
+            }
             Some(EventType::TaskScheduled(task)) => {
                 names.insert(event.event_id, task.name);
             }
@@ -197,6 +209,19 @@ impl OpenSteps {
             _ => {}
         }
     }
+}
+
+fn begins_step(event: &EventType) -> bool {
+    matches!(
+        event,
+        EventType::TaskScheduled(_)
+            | EventType::TimerCreated(_)
+            | EventType::SubOrchestrationInstanceCreated(_)
+            | EventType::EventSent(_)
+            | EventType::EntityOperationCalled(_)
+            | EventType::EntityOperationSignaled(_)
+            | EventType::EntityLockRequested(_)
+    )
 }
 
 fn beginning(text: &str) -> String {

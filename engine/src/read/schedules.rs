@@ -25,6 +25,16 @@ pub fn due_schedules(
     due.filter_map(|(_, at)| Some((at.clone(), SCHEDULES.get(view, at)?))).collect()
 }
 
+/// Returns at most `count` schedules of all task hubs, in the order of their keys.
+#[doc(hidden)]
+pub fn schedules_after(
+    view: &dyn View,
+    after: Option<InstanceKey>,
+    count: usize,
+) -> Vec<(InstanceKey, ScheduleRecord)> {
+    SCHEDULES.with(()).after(after).limit(count).rows(view)
+}
+
 /// Requests one schedule, or a part of the list of schedules. Each schedule of the response has at most one next time.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct GetSchedules {

@@ -77,7 +77,8 @@ impl Repartition {
         };
         let messages = (0..).zip(messages).map(delivery).collect();
         let mut changes =
-            deliver(view, stamp, COMMAND_SET, Deliver { from: NO_SENDER, messages }).changes;
+            deliver(view, stamp, stamp.now, COMMAND_SET, Deliver { from: NO_SENDER, messages })
+                .changes;
         changes.remove(&DELIVERED.key(NO_SENDER));
         match rest {
             None => MOVED_MESSAGES.delete(&mut changes, key),

@@ -38,9 +38,15 @@ impl WorkLimits {
 
     /// Returns the lease of the most specific limit for an activity name in lower case.
     pub fn lease_of(&self, name: &str) -> Option<Duration> {
-        let all = self.limits.iter().map(|it| &it.settings).filter(|it| it.lease().is_some());
+        self.setting_of(name, own::Limit::lease)
+    }
+
+    /// Returns a setting of the most specific limit that has it, for a name in lower case.
+    #[doc(hidden)]
+    pub fn setting_of<T>(&self, name: &str, setting: fn(&own::Limit) -> Option<T>) -> Option<T> {
+        let all = self.limits.iter().map(|it| &it.settings).filter(|it| setting(it).is_some());
         let matching = all.filter(|it| matches_pattern(&it.name, name));
-        matching.max_by_key(|it| (!it.name.contains('*'), it.name.len()))?.lease()
+        setting(matching.max_by_key(|it| (!it.name.contains('*'), it.name.len()))?)
     }
 
     /// Returns the limit of a counter. `None` if the limit was removed.

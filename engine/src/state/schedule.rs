@@ -13,7 +13,7 @@ pub struct ScheduleRecord {
     /// Sequence number of the command that has created the schedule. A later schedule with the same name has another id.
     #[prost(uint64, tag = "1")]
     pub id: u64,
-    /// Sequence number of the last change by a user.
+    /// Sequence number of the last change by a user, or of the last correction after a wrong clock.
     #[prost(uint64, tag = "2")]
     pub revision: u64,
     /// The settings.

@@ -13,6 +13,7 @@
 //! - [`repartition`] moves rows into other partitions, and freezes task hubs.
 //! - [`requests`] repeats events and calls with keys, and starts orchestrations with events.
 //! - [`search`] compares searches with scans, and checks that deletions find the histories of both layouts.
+//! - [`wrong_clock`] applies commands whose stamps are ahead of the leader's clock.
 //! - [`golden`] checks that the encodings of commands, stored records, queries and replies never change.
 
 pub(crate) mod builders;
@@ -37,6 +38,7 @@ mod search;
 mod seeds;
 mod simulation;
 mod speculation;
+mod wrong_clock;
 
 use std::collections::BTreeMap;
 

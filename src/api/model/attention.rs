@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use durahub_proto::peer::OverdueActivities;
+use durahub_proto::peer::{HarmfulItems, OverdueActivities};
 
 use super::{
     Backlog, HubReport, HubView, Lock, MINUTE, RefusedName, SECOND, Time, UnclaimedName,
@@ -58,6 +58,9 @@ pub(crate) enum HubProblem {
     Refused(RefusedName),
     SlotsFull(Backlog),
     Overdue(OverdueActivities),
+    Harmful(HarmfulItems),
+    /// The name of a worker that answers nothing.
+    SilentWorker(String),
     /// Many instances have failed in the last five minutes.
     ManyFailures {
         failed: u64,
@@ -170,6 +173,9 @@ fn work_problems(report: &HubReport, now: Time) -> Vec<HubProblem> {
             .cloned()
             .map(HubProblem::Refused),
     );
+    problems.splice(0..0, report.harmful.iter().cloned().map(HubProblem::Harmful));
+    let silent = report.workers.iter().filter(|it| it.is_silent);
+    problems.extend(silent.map(|it| HubProblem::SilentWorker(it.name.clone())));
     problems.extend(report.overdue.iter().cloned().map(HubProblem::Overdue));
     let is_full = |it: &&Backlog| {
         it.slots_total > 0
@@ -208,6 +214,7 @@ mod tests {
             unclaimed,
             refused,
             overdue: Vec::new(),
+            harmful: Vec::new(),
             limited: Default::default(),
             known_names: Vec::new(),
             rejected,

@@ -45,6 +45,8 @@ pub(crate) struct EntityDetails {
     pub(crate) lock: Option<Lock>,
     /// Null if no signal has failed.
     pub(crate) failed_signals: Option<FailedSignals>,
+    /// Sentences for people: which worker executes the first operation, or why none does. Null if no operation can run.
+    pub(crate) waiting_reason: Option<String>,
 }
 
 /// The number of failed signals of an entity, and the last one. A signal has no caller that could receive its error.
@@ -201,8 +203,14 @@ impl HubView {
         self.api.hide_ended_owners(self.id, std::slice::from_mut(&mut entity)).await;
         let operations =
             details.waiting.into_iter().take(OPERATIONS_MAX).filter_map(|it| self.operation(it));
+        let operations: Vec<_> = operations.collect();
+        let waiting_reason = match operations.first().filter(|_| entity.backlog_queue_size > 0) {
+            Some(first) => self.api.explain_entity(self.id, &id, &first.name).boxed().await,
+            None => None,
+        };
         Ok(EntityDetails {
-            operations: operations.collect(),
+            operations,
+            waiting_reason,
             lock: self.locks(&id, "", 1).await?.items.pop().filter(|lock| lock.entity_id == id),
             entity: Entity::from(&entity),
             state: self.visible(entity.serialized_state),

@@ -344,6 +344,9 @@ impl HubView {
     async fn received_events(&self, id: &str) -> BTreeSet<String> {
         let Ok(run) = self.execution(id).await else { return BTreeSet::new() };
         let events = run.steps().iter().rev().filter(|step| step.kind == StepKind::EventReceived);
+        // An event that no step has followed may have a misspelt name.
+        let last = run.steps().iter().rev().take_while(|it| it.kind == StepKind::EventReceived);
+        let events = events.skip(if run.status.has_ended() { 0 } else { last.count() });
         events.take(EVENT_NAMES_MAX).map(|step| step.name.clone()).collect()
     }
 

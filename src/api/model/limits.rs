@@ -42,7 +42,7 @@ impl LimitTarget {
     }
 }
 
-/// The numbers of a limit. It needs `concurrent`, `perSecond` or `leaseMilliseconds`.
+/// The numbers of a limit. It needs `concurrent`, `perSecond`, `leaseMilliseconds`, `timeoutMilliseconds` or `batch`.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(crate) struct LimitSettings {
@@ -55,12 +55,23 @@ pub(crate) struct LimitSettings {
     pub(crate) grace_milliseconds: Option<u64>,
     /// An activity without a result is sent again after this time.
     pub(crate) lease_milliseconds: Option<u64>,
+    /// An attempt of an activity fails with `DurahubTimeout` after this time. The activity then has no lease.
+    pub(crate) timeout_milliseconds: Option<u64>,
+    /// How many operations of an entity a worker gets at once. Default: 100.
+    pub(crate) batch: Option<u32>,
 }
 
 impl LimitSettings {
     fn of(self, target: own::Limit) -> own::Limit {
-        let LimitSettings { concurrent, per_second, grace_milliseconds, lease_milliseconds } = self;
-        own::Limit { concurrent, per_second, grace_milliseconds, lease_milliseconds, ..target }
+        own::Limit {
+            concurrent: self.concurrent,
+            per_second: self.per_second,
+            grace_milliseconds: self.grace_milliseconds,
+            lease_milliseconds: self.lease_milliseconds,
+            timeout_milliseconds: self.timeout_milliseconds,
+            batch: self.batch,
+            ..target
+        }
     }
 }
 
@@ -89,27 +100,21 @@ pub(crate) struct Limit {
 impl From<own::LimitStatus> for Limit {
     fn from(own::LimitStatus { limit, running, waiting, warning }: own::LimitStatus) -> Limit {
         let limit = limit.unwrap_or_default();
-        let own::Limit {
-            concurrent,
-            per_second,
-            grace_milliseconds,
-            lease_milliseconds,
-            resumes_with,
-            ..
-        } = limit;
         Limit {
             kind: limit.kind_name(),
             is_paused: limit.is_paused(),
             name: limit.name,
             per_tag: Some(limit.per_tag).filter(|tag| !tag.is_empty()),
             settings: LimitSettings {
-                concurrent,
-                per_second,
-                grace_milliseconds,
-                lease_milliseconds,
+                concurrent: limit.concurrent,
+                per_second: limit.per_second,
+                grace_milliseconds: limit.grace_milliseconds,
+                lease_milliseconds: limit.lease_milliseconds,
+                timeout_milliseconds: limit.timeout_milliseconds,
+                batch: limit.batch,
             },
-            resumes_with,
-            running: concurrent.map(|_| running),
+            resumes_with: limit.resumes_with,
+            running: limit.concurrent.map(|_| running),
             waiting,
             warning: Some(warning).filter(|text| !text.is_empty()),
         }
@@ -151,7 +156,7 @@ impl HubView {
             (LimitChange::SetPaused(settings), _) => settings.of(target).with_pause(true),
             (LimitChange::Set(settings), _) => {
                 let limit = settings.of(target);
-                let remedy = "concurrent: a limit needs this number, perSecond or a lease; to remove a limit, lift it";
+                let remedy = "concurrent: a limit needs this number, perSecond, a lease, a timeout or batch; to remove a limit, lift it";
                 Some(limit)
                     .filter(own::Limit::is_set)
                     .ok_or_else(|| Status::invalid_argument(remedy))?

@@ -38,7 +38,7 @@ impl ItemKind {
         ["orchestrator", "activity", "entity"][self as usize]
     }
 
-    fn from_number(number: u32) -> ItemKind {
+    pub(crate) fn from_number(number: u32) -> ItemKind {
         ItemKind::ALL.get(number as usize).copied().unwrap_or(ItemKind::Activity)
     }
 }
@@ -56,6 +56,8 @@ pub(crate) struct Worker {
     /// The node to which the worker is connected.
     pub(crate) node: u64,
     pub(crate) connected_at: Time,
+    /// The worker lets work expire, and answers nothing. It gets no work that another worker accepts.
+    pub(crate) is_silent: bool,
     pub(crate) slots: BTreeMap<ItemKind, Slots>,
 }
 
@@ -135,6 +137,7 @@ pub(crate) struct HubReport {
     pub(crate) refused: Vec<RefusedName>,
     /// One entry for each name. The oldest activity comes first.
     pub(crate) overdue: Vec<peer::OverdueActivities>,
+    pub(crate) harmful: Vec<peer::HarmfulItems>,
     /// Number of waiting work items, by the id of each limit that applies to them.
     pub(crate) limited: BTreeMap<u64, u64>,
     /// Names of activities and entities that have run recently, that wait, or that a worker accepts.
@@ -199,6 +202,7 @@ impl HubView {
             unclaimed: unclaimed(list.unclaimed, &reports, &workers),
             refused: refused(&reports),
             overdue: overdue(&reports),
+            harmful: harmful(&reports),
             last_five_minutes: Point::sum(request.from, reports.iter().flat_map(|it| &it.samples)),
             missing_nodes: list.missing_nodes,
             rejected,
@@ -219,6 +223,7 @@ fn worker(worker: own::Worker) -> Worker {
         sdk: excerpt(&worker.sdk).to_owned(),
         identity: worker.identity,
         node: worker.node,
+        is_silent: worker.is_silent,
         connected_at: worker.connected.unwrap_or_default().into(),
         slots: ItemKind::ALL.into_iter().zip(slots).collect(),
     }
@@ -278,6 +283,15 @@ fn overdue(reports: &[peer::WorkerReport]) -> Vec<peer::OverdueActivities> {
         }
     }
     merged
+}
+
+fn harmful(reports: &[peer::WorkerReport]) -> Vec<peer::HarmfulItems> {
+    let mut merged = BTreeMap::<_, peer::HarmfulItems>::new();
+    for part in reports.iter().flat_map(|report| &report.harmful) {
+        let entry = merged.entry((part.isolation, part.kind, &part.name));
+        entry.and_modify(|it| it.count += part.count).or_insert_with(|| part.clone());
+    }
+    merged.into_values().collect()
 }
 
 fn refused(reports: &[peer::WorkerReport]) -> Vec<RefusedName> {

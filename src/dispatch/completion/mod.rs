@@ -105,6 +105,10 @@ impl Drop for LeaseGuard<'_> {
                 if let Some(imported) = hub.imported_lease(key, (*run, *lease)) {
                     hub.end_unclaimed_lease(key, imported, end, now);
                 }
+                // A run that has timed out has ended now.
+                if key.kind() == WorkKind::Activity {
+                    hub.release_retained_credit(|_, item| item == key);
+                }
                 if end == LeaseEnd::Done && key.kind() == WorkKind::Activity {
                     hub.remove_waiting(key.clone(), now);
                 }

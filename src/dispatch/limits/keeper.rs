@@ -16,7 +16,9 @@ use super::{ItemKey, Limiter, PartitionPermits, Permit, PermitState, PermitTable
 use crate::dispatch::queue::{HubQueue, ItemStatus, LimitQueueKey, WorkKind};
 use crate::engine::command::{Feature, PermitRequest, UpdatePermits};
 use crate::engine::state::{PermitKey, PermitRank, PermitRecord};
-use crate::engine::{Command, HubId, InstanceKey, PermitLedger, Reply, decode_answer, read};
+use crate::engine::{
+    Command, HubId, InstanceKey, InstanceSizes, PermitLedger, Reply, decode_answer, read,
+};
 use crate::partition::state_machine::{EngineView, LocalRows, Partition, VersionGate as _};
 
 /// Pause after an error, and after a command that has changed no permit.
@@ -162,7 +164,9 @@ impl PermitKeeper {
     /// Returns for each request how many items have got a permit.
     async fn propose(&self, command: UpdatePermits) -> Result<Vec<u32>, Error> {
         let command = UpdatePermits { partition: self.partition.id().0, ..command };
-        let reply = self.metadata.propose(Command::UpdatePermits(command).into_bytes()).await?;
+        let command =
+            self.metadata.encode(Command::UpdatePermits(command), &InstanceSizes::DEFAULT);
+        let reply = self.metadata.propose(command).await?;
         match decode_answer(reply) {
             Some(Ok(Reply::Permits { granted })) => Ok(granted),
             other => Err(Error::Unavailable(format!("the reply is {other:?}"))),
@@ -254,6 +258,7 @@ impl PermitKeeper {
         let metadata = self.metadata.clone();
         let rows = LocalRows(&metadata);
         let mut ledger = PermitLedger::new(&rows, self.partition.id().0, now);
+        ledger.forgets_wrong_times = metadata.supports(Feature::LeaderClock);
         self.releases.iter().for_each(|permit| ledger.release(permit));
         let permits = self.permits.clone();
         let waiting = &mut *permits.waiting.lock();
@@ -319,6 +324,7 @@ impl PermitKeeper {
             PermitState::Free => false,
             // A worker continues an activity even if its orchestration was terminated.
             PermitState::InUse => item.1.kind() != WorkKind::Turn || is_current(),
+            PermitState::TimedOut(until) => now < *until,
             PermitState::Lost(until) => now < *until && self.may_be_running(item, &permit.key),
             PermitState::Unused(queue) => {
                 let limits = self.limiter.limits_of(item.0);

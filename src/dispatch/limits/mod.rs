@@ -102,6 +102,8 @@ enum PermitState {
     InUse,
     /// A worker may be running the item until this time, in nanoseconds since the Unix epoch.
     Lost(i64),
+    /// Like `Lost`, for an activity that has failed because of its timeout.
+    TimedOut(i64),
     /// The lease has ended.
     Free,
 }
@@ -270,6 +272,7 @@ impl Limiter {
             let until = self.clock.now().saturating_add(permit.grace.unwrap_or(0));
             permit.state = match (&permit.state, end) {
                 (PermitState::InUse, LeaseEnd::Expired) => PermitState::Lost(until),
+                (PermitState::InUse, LeaseEnd::TimedOut) => PermitState::TimedOut(until),
                 (PermitState::InUse, _) => PermitState::Free,
                 _ => return,
             };
@@ -280,7 +283,7 @@ impl Limiter {
     pub(super) fn free_lost_permit(&self, hub: HubId, key: &WorkKey) {
         if self.is_used.load(Ordering::Acquire) {
             self.change_permit((hub, key.clone()), |permit| {
-                if matches!(permit.state, PermitState::Lost(_)) {
+                if matches!(permit.state, PermitState::Lost(_) | PermitState::TimedOut(_)) {
                     permit.state = PermitState::Free;
                 }
             });

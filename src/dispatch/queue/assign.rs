@@ -3,12 +3,11 @@
 use std::sync::Arc;
 
 use super::item::ItemState;
-use super::lease::Lease;
 use super::lease_rules::after;
 use super::retries::CREDIT_WAIT;
 use super::{
-    Assignment, HubQueue, LeaseEnd, LeaseId, LeasedWork, OpenItemSpan, Phase, QueuedItem, ReadyKey,
-    StreamId, WorkKey, WorkKind, lease_mut,
+    Assignment, BATCH_OPERATIONS, HubQueue, LeaseEnd, LeaseId, LeasedWork, OpenItemSpan, Phase,
+    QueuedItem, ReadyKey, StreamId, Suspicion, WorkKey, WorkKind, lease_mut,
 };
 use crate::engine::WorkClass;
 
@@ -40,9 +39,30 @@ impl HubQueue {
         let format = self.streams.get(stream).map(|it| it.format).unwrap_or_default();
         let turn = item.retry_history.as_mut().and_then(|past| past.turn.take());
         let (since, priority) = (item.age.0, item.ready_key.class.priority);
+        let operations = self.batch_size(&key, &item.ready_key.class.name);
         self.lease_to(stream, &key, item, id, now);
-        let is_single = kind == WorkKind::Entity && self.single_operations.contains(key.instance());
-        Some(Assignment { key, stream, lease: id, format, turn, since, priority, is_single })
+        let hides_token = self
+            .lease_of_stream(&key, stream)
+            .is_some_and(|it| self.rules.needs_hidden_token(kind, it));
+        Some(Assignment {
+            key,
+            stream,
+            lease: id,
+            format,
+            turn,
+            since,
+            priority,
+            operations,
+            hides_token,
+        })
+    }
+
+    fn batch_size(&self, key: &WorkKey, name: &str) -> usize {
+        if key.kind() != WorkKind::Entity || self.single_operations.contains(key.instance()) {
+            return 1;
+        }
+        let of_name = self.rules.limits.as_ref().and_then(|it| it.setting_of(name, |it| it.batch));
+        of_name.map_or(BATCH_OPERATIONS, |it| it as usize)
     }
 
     /// Takes the next item out of the ready items. Returns it with the best stream that accepts it.
@@ -53,15 +73,18 @@ impl HubQueue {
         }
         // Search the queue only once for streams that accept the same items. Besides the filter, the age of a stream
         // matters: during a retry delay, only streams that opened after the item was abandoned accept it.
-        let refusals = queue.refusals();
+        let (refusals, excluded) = (queue.refusals(), queue.excluded_streams());
         let mut checked = Vec::new();
         self.streams.with_credit(kind).find_map(|(stream, it)| {
             let last_refusal = refusals.range(..stream).next_back();
             let filter = (Arc::as_ptr(&it.filter), it.format, last_refusal, it.waits_for_lists);
+            let is_special = it.answers.is_silent || excluded.contains(&stream);
+            let trials = [Suspicion::Suspect, Suspicion::Culprit].map(|of| it.has_trial_for(of));
+            let filter = (filter, is_special.then_some(stream), trials);
             if checked.contains(&filter) {
                 return None;
             }
-            let key = queue.pop(|ready_key| it.accepts(kind, ready_key));
+            let key = queue.pop(|ready_key| self.streams.may_send(it, kind, ready_key));
             checked.extend(key.is_none().then_some(filter));
             key.map(|key| (stream, key))
         })
@@ -83,9 +106,14 @@ impl HubQueue {
             return None;
         }
         let (kind, ready_key) = (WorkKind::Turn, Arc::new(ReadyKey::new(class)));
-        let (stream, state) =
-            self.streams.with_credit(kind).find(|(_, it)| it.accepts(kind, &ready_key))?;
-        if self.queues[kind as usize].count_accepted(|older| state.accepts(kind, older)) > 0 {
+        let (stream, state) = self
+            .streams
+            .with_credit(kind)
+            .find(|(_, it)| self.streams.may_send(it, kind, &ready_key))?;
+        if self.queues[kind as usize]
+            .count_accepted(|older| self.streams.may_send(state, kind, older))
+            > 0
+        {
             return None;
         }
         let (format, priority) = (state.format, ready_key.class.priority);
@@ -99,7 +127,8 @@ impl HubQueue {
             turn: None,
             since: now,
             priority,
-            is_single: false,
+            operations: 1,
+            hides_token: false,
         })
     }
 
@@ -113,7 +142,11 @@ impl HubQueue {
     ) {
         let phase = Phase::open(self.streams.is_doubted(stream).then_some(now));
         self.streams.add_lease(stream, key);
-        self.add_lease(key, Lease::new(id, item, stream, phase, now));
+        let mut lease = self.new_lease(id, item, stream, phase, now);
+        if lease.item.losses().count > 0 {
+            self.begin_repetition(&mut lease);
+        }
+        self.add_lease(key, lease);
     }
 
     /// The deadline after which an entity batch that has begun at the time `begun` counts as slow.

@@ -8,7 +8,7 @@ use super::lease::{Afterwards, Lease, ResultState};
 use super::lease_rules::{UNKNOWN_OUTCOME_LEASE, after};
 use super::{
     ClaimResult, CompletionParts, HubQueue, LeaseEnd, LeaseId, LeasedWork, NO_STREAM, Phase,
-    StoreResult, WorkKey, index_of, lease_mut,
+    StoreResult, WorkKey, WorkKind, index_of, lease_mut,
 };
 
 /// Maximum size of all unfinished completions of a task hub, in bytes.
@@ -17,10 +17,12 @@ const PARTS_BYTES: usize = 256 << 20;
 impl HubQueue {
     /// Reserves the lease of an item, so that the completion of a worker can be committed.
     pub(crate) fn claim(&mut self, key: &WorkKey, id: LeaseId) -> ClaimResult {
+        self.record_late_answer(id);
         match self.items.get_mut(key) {
             Some(ItemState::Leased(lease)) if lease.id == id => {
-                // A completion without a token sets `has_tokenless_workers` before its claim.
-                self.rules.has_workers_with_tokens = true;
+                // A completion without a token sets `has_tokenless_workers` before its claim. A hidden token proves nothing.
+                self.rules.has_workers_with_tokens |=
+                    key.kind() != WorkKind::Activity || !lease.habits.may_lack_tokens;
                 if lease.is_committing() {
                     return ClaimResult::InProgress;
                 }
@@ -33,6 +35,12 @@ impl HubQueue {
                 lease.result = ResultState::Committing { is_failure: false };
                 if matches!(lease.phase, Phase::InDoubt { .. }) {
                     self.streams.trust(lease.stream, lease.begun);
+                }
+                if let Some(stream) = self.streams.get_mut(lease.stream) {
+                    stream.answers.record(Some(lease.sent), self.uptime);
+                }
+                if lease.repeats_on.is_some() {
+                    self.pass_trial(key);
                 }
                 ClaimResult::Current
             }
@@ -64,7 +72,7 @@ impl HubQueue {
         let Some(ItemState::Ready(item)) = self.items.get(key) else { return None };
         let id = item.retry_history.as_ref()?.expired_lease?;
         let item = self.take_ready(key)?;
-        self.add_lease(key, Lease::new(id, item, NO_STREAM, Phase::Reserved, 0));
+        self.add_lease(key, self.new_lease(id, item, NO_STREAM, Phase::Reserved, 0));
         Some(id)
     }
 

@@ -56,7 +56,8 @@ impl HubQueue {
             } else {
                 let exhausted = self.streams.exhausted(kind);
                 let waiting = exhausted.map(|(id, it)| {
-                    let ready = queue.count_accepted(|ready_key| it.accepts(kind, ready_key));
+                    let ready = queue
+                        .count_accepted(|ready_key| self.streams.may_send(it, kind, ready_key));
                     (id, ready + usize::from(wanted.contains(&(id, kind))))
                 });
                 waiting.filter(|(_, count)| *count > 0).collect()

@@ -9,6 +9,8 @@
 
 use std::time::Duration;
 
+use durahub_proto::peer::WorkerExit;
+
 use super::lease_rules::after;
 use super::phase::PhaseChange;
 use super::{HubQueue, NO_STREAM, StreamId, StreamOffer, WorkKey, WorkKind};
@@ -23,6 +25,8 @@ pub(crate) struct StreamEnd {
     pub(crate) is_connected: bool,
     /// Whether the worker has certainly received all items, and can send all results. They are then not in doubt.
     pub(crate) is_complete: bool,
+    /// Set if the worker has ended the stream, and not the gateway.
+    pub(crate) exit: Option<WorkerExit>,
 }
 
 /// A worker stream that has ended, and whose worker may still run items.
@@ -41,7 +45,7 @@ pub(super) struct EndedStream {
 }
 
 /// The end of a stream whose gateway is lost. Its leases are in doubt already.
-const LOST_GATEWAY: StreamEnd = StreamEnd { is_connected: false, is_complete: true };
+const LOST_GATEWAY: StreamEnd = StreamEnd { is_connected: false, is_complete: true, exit: None };
 
 impl HubQueue {
     /// Adds a worker stream. It takes over the leases of earlier streams of its worker.
@@ -49,6 +53,8 @@ impl HubQueue {
         offer.held.received = now;
         if self.end_earlier_streams(&offer, now) {
             self.streams.open(id, offer);
+            self.streams.get_mut(id).into_iter().for_each(|it| it.answers.last = self.uptime);
+            self.has_trial_news |= !self.suspects.keys.is_empty();
             self.doubt_older_streams(id, now);
             self.take_over_leases(now);
             self.restore_held_items(id, now);
@@ -126,6 +132,8 @@ impl HubQueue {
 
     /// Removes an open stream. The result has the items that its worker may keep.
     fn remove_stream(&mut self, id: StreamId, end: StreamEnd, now: i64) -> Option<EndedStream> {
+        end.exit.into_iter().for_each(|exit| self.record_exit(id, exit, now));
+        self.retained_credit.retain(|_, stream| *stream != id);
         let (stream, times) = (self.streams.get(id)?, self.rules.times);
         let (worker, stream_number) = (stream.worker.clone(), stream.held.stream_number);
         // The gateway reports late which items have arrived. If the worker lists its items, this list decides.
@@ -182,6 +190,8 @@ impl HubQueue {
         newer: StreamId,
         now: i64,
     ) {
+        // The worker has survived the end of its stream.
+        self.change_lease(key, |lease| lease.exit = None);
         let Some(lease) = self.lease_of_stream(key, id) else { return };
         let is_held = self.is_held((key, lease.id_in_token()), newer, ended.stream_number);
         if is_held == Some(false) {

@@ -97,7 +97,7 @@ impl HubQueue {
             let Some(item) = self.take_ready(&key) else { continue };
             self.streams.take_over_lease(id, &key);
             self.restored_leases.push((lease_id, work.clone()));
-            let mut lease = Lease::new(lease_id, item, id, phase, now);
+            let mut lease = self.new_lease(lease_id, item, id, phase, now);
             if key.kind() == WorkKind::Entity {
                 // The batch may just have been committed, and the entity be ready because of later operations.
                 lease.afterwards = Afterwards::NewWork;

@@ -1,14 +1,19 @@
 //! Describes the content of a queue for operators: the state of single work items, and work that no worker accepts.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+
+use durahub_proto::peer::{HarmfulItems, Isolation};
 
 use super::item::ItemState;
 use super::stream::StreamState;
+use super::suspects::Suspicion;
+use super::trials::Trial;
 use super::{HubQueue, LeaseId, Phase, StreamId, WorkKey, WorkKind};
 use crate::engine::WorkClass;
 
 /// State of a work item.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ItemStatus {
     /// The worker stream that has the item. `None` if the item waits for a worker.
     pub(crate) leased_to: Option<StreamId>,
@@ -25,6 +30,12 @@ pub(crate) struct ItemStatus {
     pub(crate) abandoned: u32,
     /// The name of the item in lower case, if the item waits for a limit.
     pub(crate) limited_name: Option<String>,
+    pub(crate) isolation: Isolation,
+    /// How often in a row the item was lost with its worker.
+    pub(crate) losses: u32,
+    /// The rest of the pause of a culprit, in nanoseconds.
+    pub(crate) pause: i64,
+    pub(crate) is_worker_silent: bool,
 }
 
 /// Waiting work items of one kind with the same name and version.
@@ -48,6 +59,12 @@ impl HubQueue {
         };
         let accepts = |stream: &&StreamState| stream.handles(key.kind(), &item.ready_key);
         Some(ItemStatus {
+            isolation: self.isolation(key),
+            losses: item.losses().count,
+            pause: self.remaining_pause(item.losses()),
+            is_worker_silent: lease
+                .and_then(|it| self.streams.get(it.stream))
+                .is_some_and(|it| it.answers.is_silent),
             leased_to: lease.map(|it| it.stream),
             since,
             sent_again_at: lease.filter(|it| it.phase != Phase::Running).and_then(|it| it.expires),
@@ -60,6 +77,50 @@ impl HubQueue {
                 .as_ref()
                 .map(|_| item.ready_key.class.name.clone()),
         })
+    }
+
+    pub(crate) fn isolation(&self, key: &WorkKey) -> Isolation {
+        let losses = self.item(key).map(|it| it.losses()).unwrap_or_default();
+        match self.items.get(key) {
+            Some(ItemState::Ready(item)) if self.has_too_many_copies(&item.ready_key) => {
+                Isolation::TooManyCopies
+            }
+            Some(ItemState::Leased(lease)) if lease.trial == Trial::Passed => {
+                Isolation::Unspecified
+            }
+            _ if losses.failed_trials > 0 => Isolation::Culprit,
+            _ if losses.suspicion != Suspicion::None => Isolation::Suspect,
+            _ => Isolation::Unspecified,
+        }
+    }
+
+    /// Returns the names of the activities and entities that have run recently, or that run or hang now.
+    pub(crate) fn recent_names(&self) -> BTreeSet<&String> {
+        let running = self.streams.all().flat_map(StreamState::work_with_side_effects);
+        let open = running.chain(self.hanging_activities().map(|(key, _)| key));
+        let names = open.filter_map(|key| Some(&self.item(key)?.ready_key.class.name));
+        names.chain(self.rules.run_times.names()).collect()
+    }
+
+    /// Returns the culprits, and the activities that hang in all workers, by name.
+    pub(crate) fn harmful_items(&self) -> Vec<HarmfulItems> {
+        let culprits =
+            self.suspects.keys.iter().filter(|key| self.isolation(key) == Isolation::Culprit);
+        let mut by_name = BTreeMap::new();
+        for (key, count) in culprits.map(|key| (key, 1)).chain(self.hanging_activities()) {
+            let Some(item) = self.item(key) else { continue };
+            let (kind, name, isolation) =
+                (key.kind() as u32, &item.ready_key.class.name, self.isolation(key));
+            let group = by_name.entry((isolation, kind, name)).or_insert_with(|| HarmfulItems {
+                kind,
+                name: name.clone(),
+                isolation: isolation.into(),
+                count: 0,
+                instance: key.instance().to_string(),
+            });
+            group.count += count as u64;
+        }
+        by_name.into_values().collect()
     }
 
     /// Time at which this leader sent an item under the lease `id`, in nanoseconds since the Unix epoch. `None` if the

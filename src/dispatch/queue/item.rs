@@ -4,8 +4,12 @@ use std::sync::Arc;
 
 use super::lease::{Lease, LeaseId};
 use super::stream::StreamId;
+use super::suspects::Losses;
 use crate::dispatch::queue::ready::{Age, ReadyKey};
 use crate::engine::command::TurnId;
+
+/// A worker gets at most this many unanswered copies of one activity, because each may block a thread.
+pub(crate) const COPIES_MAX: usize = 3;
 
 /// Kinds of work. Each kind has its own queue. A worker states for each kind how many items it accepts at the same time
 /// (R3.1, R3.21).
@@ -94,6 +98,13 @@ pub(crate) struct RetryHistory {
     pub(crate) turn: Option<TurnId>,
     /// Whether a limit has held the item back while `expired_lease` was set.
     pub(crate) is_held_back: bool,
+    /// One entry for each copy of an activity that an open stream has not answered. The list is sorted.
+    pub(crate) copies: Vec<StreamId>,
+    /// When the last of these copies was sent, in nanoseconds since the start of the node.
+    pub(crate) last_copy_sent: i64,
+    pub(crate) losses: Losses,
+    /// Whether the last lease has ended with a worker that another item may have ended.
+    pub(crate) is_excused: bool,
 }
 
 impl QueuedItem {
@@ -107,6 +118,21 @@ impl QueuedItem {
 
     pub(super) fn tried(&self) -> &[StreamId] {
         self.retry_history.as_ref().map_or(&[], |past| &past.tried)
+    }
+
+    pub(super) fn losses(&self) -> Losses {
+        self.retry_history.as_ref().map(|past| past.losses).unwrap_or_default()
+    }
+
+    /// Lets the earlier attempts decide which workers may get the item.
+    pub(super) fn update_ready_key(&mut self) {
+        let copies = self.retry_history.as_ref().map_or(&[][..], |past| &past.copies);
+        let full = copies.chunk_by(StreamId::eq).filter(|it| it.len() >= COPIES_MAX);
+        let excluded_streams: Vec<_> = full.map(|it| it[0]).collect();
+        let (suspicion, old) = (self.losses().suspicion, &*self.ready_key);
+        if (suspicion, &excluded_streams) != (old.suspicion, &old.excluded_streams) {
+            self.ready_key = Arc::new(ReadyKey { suspicion, excluded_streams, ..old.clone() });
+        }
     }
 
     /// End of the retry delay, if the item was abandoned and waits.

@@ -7,9 +7,12 @@ use super::completion_parts::CompletionParts;
 use super::item::{QueuedItem, WorkKey, WorkKind};
 use super::phase::{Phase, PhaseChange};
 use super::stream::StreamId;
+use super::suspects::Exit;
+use super::trials::Trial;
 use super::{HubQueue, ItemState};
 use crate::collections::HashMap;
 use crate::dispatch::queue::token::LeasedWork;
+use crate::dispatch::sdk_habits::SdkHabits;
 use crate::telemetry::spans::OpenItemSpan;
 
 /// Id of a lease. Unique within one run of the node process.
@@ -67,6 +70,8 @@ pub(crate) enum LeaseEnd {
     Retry,
     /// The lease has expired. The item is ready again at once.
     Expired,
+    /// The activity has failed because of its timeout, and is removed. Its run may go on.
+    TimedOut,
     /// The worker has abandoned the item. Streams that are already open can receive it again after an exponential
     /// backoff (R3.62). Streams that open later can receive it at once.
     Abandoned,
@@ -102,7 +107,7 @@ pub(crate) enum Afterwards {
     Obsolete,
 }
 
-/// All times are in nanoseconds since the Unix epoch.
+/// Times are in nanoseconds since the Unix epoch, unless a field says otherwise.
 pub(crate) struct Lease {
     pub(crate) id: LeaseId,
     pub(crate) stream: StreamId,
@@ -134,10 +139,36 @@ pub(crate) struct Lease {
     pub(crate) parts: Option<Box<CompletionParts>>,
     /// Tracing span of the work item.
     pub(crate) span: Option<Box<OpenItemSpan>>,
+    pub(crate) habits: SdkHabits,
+    /// `begun`, `queued_until`, and the known start of the run ([`super::run_checks`]), by [`HubQueue::uptime`].
+    pub(crate) sent: i64,
+    pub(crate) last_progress: i64,
+    pub(crate) started: Option<i64>,
+    /// The stream that has received the item, if the item was lost before.
+    pub(crate) repeats_on: Option<StreamId>,
+    pub(crate) trial: Trial,
+    pub(crate) exit: Option<Box<Exit>>,
 }
 
 impl Lease {
-    pub(super) fn new(
+    /// In lower case.
+    pub(super) fn name(&self) -> &str {
+        &self.item.ready_key.class.name
+    }
+
+    pub(super) fn is_committing(&self) -> bool {
+        matches!(self.result, ResultState::Committing { .. })
+    }
+
+    /// Lets the lease end at the time `until` at the latest.
+    pub(super) fn limit(&mut self, until: i64) {
+        self.latest_end = Some(self.latest_end.map_or(until, |latest| latest.min(until)));
+    }
+}
+
+impl HubQueue {
+    pub(super) fn new_lease(
+        &self,
         id: LeaseId,
         item: QueuedItem,
         stream: StreamId,
@@ -162,25 +193,16 @@ impl Lease {
             has_permit: false,
             parts: None,
             span: None,
+            habits: self.streams.get(stream).map(|it| it.habits).unwrap_or_default(),
+            sent: self.uptime,
+            last_progress: self.uptime,
+            started: None,
+            repeats_on: None,
+            trial: Trial::None,
+            exit: None,
         }
     }
 
-    /// In lower case.
-    pub(super) fn name(&self) -> &str {
-        &self.item.ready_key.class.name
-    }
-
-    pub(super) fn is_committing(&self) -> bool {
-        matches!(self.result, ResultState::Committing { .. })
-    }
-
-    /// Lets the lease end at the time `until` at the latest.
-    pub(super) fn limit(&mut self, until: i64) {
-        self.latest_end = Some(self.latest_end.map_or(until, |latest| latest.min(until)));
-    }
-}
-
-impl HubQueue {
     /// Stores a lease. The caller handles the credit of its stream.
     pub(super) fn add_lease(&mut self, key: &WorkKey, mut lease: Lease) {
         if lease.phase != Phase::Reserved {

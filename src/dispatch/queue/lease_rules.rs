@@ -1,4 +1,4 @@
-//! When a lease ends. [`LeaseRules::deadline`] is the only function that decides this.
+//! When a lease expires. [`LeaseRules::deadline`] is the only function that decides this.
 //!
 //! 1. A worker that is connected keeps its item, within the time limit of its kind or name.
 //! 2. A worker without a stream keeps its item for a grace period.
@@ -6,6 +6,8 @@
 
 use std::sync::Arc;
 use std::time::Duration;
+
+use durahub_proto::own::Limit;
 
 use super::lease::{Lease, ResultState};
 use super::run_times::RunTimes;
@@ -72,7 +74,7 @@ impl LeaseRules {
     fn end_of_time_limit(&self, kind: WorkKind, lease: &Lease) -> Option<i64> {
         let timeouts = lease.item.timeouts();
         Some(match kind {
-            WorkKind::Turn => after(lease.begun, self.turn_lease(timeouts)),
+            WorkKind::Turn => after(lease.begun, self.turn_lease(lease)),
             WorkKind::Entity => after(lease.begun, self.times.entity.saturating_mul(ENTITY_LEASES)),
             WorkKind::Activity => {
                 let time = self.activity_lease(kind, lease)?;
@@ -86,16 +88,52 @@ impl LeaseRules {
 
     /// A turn has no side effects, so it is sent again early: its result may be lost. That is safe only if the workers
     /// return tokens. Otherwise the second result could count for the next turn.
-    fn turn_lease(&self, timeouts: u32) -> Duration {
-        let is_safe = self.has_workers_with_tokens && !self.has_tokenless_workers;
+    fn turn_lease(&self, lease: &Lease) -> Duration {
+        let returns_tokens = lease.habits.returns_tokens || self.has_workers_with_tokens;
+        let (is_safe, timeouts) =
+            (returns_tokens && !self.has_tokenless_workers, lease.item.timeouts());
         let early = self.times.first_turn.filter(|_| is_safe);
         early.map_or(Duration::MAX, |it| doubled(it, timeouts)).min(self.times.turn)
     }
 
-    /// The lease that an operator has set for an activity. It can change while the activity runs.
+    /// The lease that an operator has set for an activity. It can change while the activity runs. A timeout overrides it,
+    /// because each copy would begin the timeout again.
     pub(super) fn activity_lease(&self, kind: WorkKind, lease: &Lease) -> Option<Duration> {
         let of_name = || self.limits.as_ref()?.lease_of(lease.name());
-        (kind == WorkKind::Activity).then(|| of_name().or(self.times.activity))?
+        let may_have_lease = kind == WorkKind::Activity && self.timeout(kind, lease).is_none();
+        may_have_lease.then(|| of_name().or(self.times.activity))?
+    }
+
+    /// The time after which an attempt of an activity fails ([`super::run_checks`]).
+    pub(super) fn timeout(&self, kind: WorkKind, lease: &Lease) -> Option<Duration> {
+        (kind == WorkKind::Activity).then(|| self.timeout_of(lease.name()))?
+    }
+
+    pub(super) fn timeout_of(&self, activity: &str) -> Option<Duration> {
+        self.limits.as_ref()?.setting_of(activity, Limit::timeout)
+    }
+
+    /// Whether the result of an activity can come after the end of its lease, from a worker that may return no token. It could
+    /// then count for the next attempt, or for nothing.
+    pub(super) fn needs_hidden_token(&self, kind: WorkKind, lease: &Lease) -> bool {
+        lease.habits.may_lack_tokens
+            && (self.has_tokenless_workers || !self.has_workers_with_tokens)
+            && self.timeout(kind, lease).or_else(|| self.activity_lease(kind, lease)).is_some()
+    }
+
+    pub(super) fn has_timeouts(&self) -> bool {
+        self.limits.iter().flat_map(|it| &it.limits).any(|it| it.settings.timeout().is_some())
+    }
+
+    /// How long an item may keep a thread of a healthy worker, in nanoseconds.
+    pub(super) fn allowed_time(&self, kind: WorkKind, lease: &Lease) -> i64 {
+        if kind == WorkKind::Turn {
+            return 0;
+        }
+        let stated = self.timeout(kind, lease).or_else(|| self.activity_lease(kind, lease));
+        let usual =
+            || self.overdue_age(kind, lease).unwrap_or_default().max(self.times.live_worker);
+        nanos(stated.unwrap_or_else(usual))
     }
 
     /// Whether any activity can have a lease.

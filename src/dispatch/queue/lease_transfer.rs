@@ -164,10 +164,10 @@ impl HubQueue {
         })
     }
 
-    /// Frees credit that this leader has held back for exported leases. `is_over(until, instance_id)` selects the
-    /// leases; `until` is the time at which their credit is due to be freed.
-    pub(crate) fn release_retained_credit(&mut self, is_over: impl Fn(i64, &str) -> bool) {
-        let is_over = |(until, key): &(i64, WorkKey), _: &mut _| is_over(*until, key.instance());
+    /// Frees credit that this leader has held back. `is_over(until, item)` selects it; `until` is the time at which the
+    /// credit is due to be freed.
+    pub(crate) fn release_retained_credit(&mut self, is_over: impl Fn(i64, &WorkKey) -> bool) {
+        let is_over = |(until, key): &(i64, WorkKey), _: &mut _| is_over(*until, key);
         for ((_, key), stream) in self.retained_credit.extract_if(.., is_over) {
             self.streams.release(stream, &key);
         }
@@ -208,7 +208,7 @@ impl HubQueue {
             let grace = after(now, times.grace_of(key.kind()));
             Phase::Lost { until: until.map_or(grace, |until| until.min(grace)), doubt }
         };
-        let begun = now.saturating_sub(transferred.age);
+        let [begun, sent] = [now, self.uptime].map(|it| it.saturating_sub(transferred.age));
         // `afterwards` is right even if new events have arrived for the item. When the worker's result is committed, the
         // engine reports the item as ready again.
         let mut lease = Lease {
@@ -216,7 +216,9 @@ impl HubQueue {
             original: Some(transferred.original),
             queued_until: begun.saturating_add(transferred.queued),
             latest_end: transferred.remaining_if_resumed.map(in_future),
-            ..Lease::new(id, item, stream, phase, begun)
+            sent,
+            last_progress: sent.saturating_add(transferred.queued),
+            ..self.new_lease(id, item, stream, phase, begun)
         };
         if is_held == Some(false) {
             lease.limit(now);

@@ -36,6 +36,8 @@
 //! - [`after_start`]: items that wait for these lists;
 //! - [`unread_streams`]: streams that a worker may have left open; [`worker_progress`]: items that wait in a worker;
 //! - [`retries`]: items that come back without a result;
+//! - [`suspects`], [`trials`]: items that may end their worker;
+//! - [`answers`]: workers that answer nothing; [`run_checks`]: timeouts; [`clock_change`]: a clock that goes back;
 //! - [`single_operations`]: entities with small batches;
 //! - [`lease_transfer`]: leases that move to the next leader;
 //! - [`overdue`], [`run_times`]: items that run far longer than others of their name;
@@ -43,7 +45,9 @@
 //! - [`inspect`]: descriptions of work items for operators; [`invariants`]: checks in debug builds.
 
 mod after_start;
+mod answers;
 mod assign;
+mod clock_change;
 pub(crate) mod completion;
 pub(crate) mod completion_parts;
 pub(crate) mod credit;
@@ -61,10 +65,13 @@ mod overdue;
 mod phase;
 pub(crate) mod ready;
 mod retries;
+mod run_checks;
 mod run_times;
 mod single_operations;
 mod stream;
+pub(crate) mod suspects;
 pub(crate) mod token;
+mod trials;
 mod unread_streams;
 mod worker_progress;
 
@@ -77,13 +84,14 @@ pub(crate) use self::credit::{CreditChange, CreditNotice};
 pub(crate) use self::ended_streams::StreamEnd;
 pub(crate) use self::held_items::HeldItems;
 pub(crate) use self::inspect::ItemStatus;
-pub(crate) use self::item::WorkKey;
 pub use self::item::WorkKind;
+pub(crate) use self::item::{COPIES_MAX, WorkKey};
 pub use self::lease::LeaseTimes;
 pub(crate) use self::lease::{ClaimResult, LeaseEnd, LeaseId};
 pub(crate) use self::lease_transfer::TransferredLease;
 pub(crate) use self::limited::LimitQueueKey;
 pub(crate) use self::stream::{ItemFormat, StreamId, StreamOffer};
+pub(crate) use self::suspects::{FEW_SUSPECTS, SOON};
 pub(crate) use self::unread_streams::StreamOrigin;
 pub(crate) use self::worker_progress::Progress;
 
@@ -96,6 +104,7 @@ use self::lease_transfer::RETAIN_CREDIT_TIME;
 use self::phase::Phase;
 use self::single_operations::SingleOperations;
 use self::stream::StreamTable;
+use self::suspects::{Suspects, Suspicion};
 use crate::collections::HashMap;
 use crate::dispatch::queue::token::LeasedWork;
 use crate::engine::WorkClass;
@@ -115,14 +124,18 @@ pub(crate) struct Assignment {
     /// Time at which the item became ready, in nanoseconds since the Unix epoch.
     pub(crate) since: i64,
     pub(crate) priority: u8,
-    /// Whether an entity batch may contain only one operation.
-    pub(crate) is_single: bool,
+    /// Maximum number of operations in an entity batch.
+    pub(crate) operations: usize,
+    /// Whether the item must carry its token in its instance id.
+    pub(crate) hides_token: bool,
 }
 
 /// Maximum number of operations in an entity batch (R3.42).
 pub(crate) const BATCH_OPERATIONS: usize = 100;
 /// Delay after which an item is ready again if it could not be sent ([`LeaseEnd::Deferred`]).
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// A run that has timed out keeps its credit until its result arrives, or for this time. The result may be lost.
+const TIMED_OUT_RUN: Duration = Duration::from_secs(600);
 /// Id that stands for a worker stream that has ended. Ids of real streams begin at 1.
 const NO_STREAM: StreamId = 0;
 
@@ -131,6 +144,8 @@ pub(crate) struct HubQueue {
     pub(crate) rules: LeaseRules,
     /// The queue of a frozen task hub assigns no items.
     pub(crate) is_frozen: bool,
+    /// Nanoseconds since the start of the node. Unlike `now`, this time never jumps. The caller keeps it up to date.
+    pub(crate) uptime: i64,
     queues: [ReadyQueue<WorkKey>; WorkKind::COUNT],
     /// Ready items that wait for a limit. No queue in this map is empty.
     limit_queues: BTreeMap<Arc<LimitQueueKey>, ReadyQueue<WorkKey>>,
@@ -147,7 +162,7 @@ pub(crate) struct HubQueue {
     /// the Unix epoch.
     deadlines: BTreeSet<(i64, WorkKey)>,
     /// Credit that is held back for leases that have moved to the next leader, so that gateways have time to learn of
-    /// the move. Maps (release time, item) to the worker stream that has the item.
+    /// the move, and for runs that have timed out. Maps (release time, item) to the worker stream that has the item.
     retained_credit: BTreeMap<(i64, WorkKey), StreamId>,
     /// Credit that items need in order to reach a worker that has not had them ([`retries`]).
     wanted_credit: BTreeSet<(StreamId, WorkKind)>,
@@ -168,6 +183,11 @@ pub(crate) struct HubQueue {
     list_wait: Option<ListWait>,
     /// Leases that a worker's list has restored. The dispatcher takes them out, and ends those whose work is done.
     pub(crate) restored_leases: Vec<(LeaseId, LeasedWork)>,
+    suspects: Suspects,
+    /// Whether the gateways may need new reports about trials.
+    has_trial_news: bool,
+    /// The streams of recent leases that have ended without an answer.
+    expired_leases: BTreeMap<LeaseId, StreamId>,
     next_age: u64,
     next_kind: usize,
     unchecked_changes: usize,
@@ -200,6 +220,10 @@ impl HubQueue {
             resume_at: None,
             list_wait: None,
             restored_leases: Vec::new(),
+            uptime: 0,
+            suspects: Suspects::default(),
+            has_trial_news: false,
+            expired_leases: BTreeMap::new(),
             next_age: 0,
             next_kind: 0,
             unchecked_changes: 0,
@@ -242,12 +266,22 @@ impl HubQueue {
     }
 
     fn enqueue(&mut self, key: WorkKey, mut item: QueuedItem) {
+        item.update_ready_key();
+        self.has_trial_news |= item.ready_key.suspicion != Suspicion::None;
         let queue = match &item.ready_key.limit_queue {
             None => &mut self.queues[key.kind() as usize],
             Some(queue) => self.limit_queues.entry(queue.clone()).or_default(),
         };
         item.ready_key = queue.push(item.ready_key, item.age, key.clone());
         self.items.insert(key, ItemState::Ready(item));
+    }
+
+    fn item(&self, key: &WorkKey) -> Option<&QueuedItem> {
+        Some(match self.items.get(key)? {
+            ItemState::Ready(item) => item,
+            ItemState::Delayed(delayed) => &delayed.item,
+            ItemState::Leased(lease) => &lease.item,
+        })
     }
 
     /// Removes and returns an item if it is ready.
@@ -271,6 +305,7 @@ impl HubQueue {
     /// worker stream.
     fn detach_lease(&mut self, key: &WorkKey, lease: &Lease) {
         self.leased[key.kind() as usize] -= 1;
+        self.end_repetition(lease);
         let expiry = lease.expires.map(|expires| (expires, key.clone()));
         for deadline in expiry.into_iter().chain(self.slow_time(key, lease.begun)) {
             self.deadlines.remove(&deadline);
@@ -288,7 +323,13 @@ impl HubQueue {
         }
         let Some(ItemState::Leased(lease)) = self.items.remove(key) else { return };
         self.detach_lease(key, &lease);
-        self.streams.release(lease.stream, key);
+        let is_open = || self.streams.get(lease.stream).is_some();
+        if end == LeaseEnd::TimedOut && lease.habits.enforces_capacity && is_open() {
+            let until = now.saturating_add(nanos(TIMED_OUT_RUN));
+            self.retained_credit.insert((until, key.clone()), lease.stream);
+        } else {
+            self.streams.release(lease.stream, key);
+        }
         if lease.has_permit {
             self.ended_permit_leases.push((key.clone(), end));
         }
@@ -297,6 +338,7 @@ impl HubQueue {
         }
         match end {
             _ if lease.afterwards == Afterwards::Obsolete => {}
+            LeaseEnd::TimedOut => {}
             LeaseEnd::Done if lease.afterwards == Afterwards::Nothing => {}
             LeaseEnd::Done => {
                 // The item has new work, so its waiting time begins again. Otherwise it would overtake items that have
@@ -306,7 +348,7 @@ impl HubQueue {
                 self.enqueue(key.clone(), item);
             }
             LeaseEnd::Retry => self.enqueue(key.clone(), lease.item),
-            LeaseEnd::Expired => self.retry_expired(key, *lease),
+            LeaseEnd::Expired => self.retry_expired(key, *lease, now),
             LeaseEnd::Abandoned | LeaseEnd::Failed => self.retry_later(key, *lease, end, now),
             LeaseEnd::Deferred => {
                 self.delay(key, lease.item, now.saturating_add(nanos(RETRY_DELAY)))
@@ -385,8 +427,11 @@ impl HubQueue {
             self.streams.revoke_credit(lease.stream, key.kind(), 0, 1);
             self.unread_streams.push(lease.stream);
         }
-        let id = lease.id;
+        let (id, is_awaited) = (lease.id, lease.result == ResultState::Awaited);
         self.expired_spans.extend(lease.span.take().map(|span| *span));
+        if is_awaited {
+            self.record_no_answer(key);
+        }
         self.end_lease(key, id, LeaseEnd::Expired, now);
         true
     }
@@ -447,6 +492,17 @@ impl HubQueue {
             self.expired_spans.extend(lease.span.take().map(|span| *span));
             self.end_lease(key, id, LeaseEnd::Expired, now);
         }
+    }
+
+    /// Removes an entity whose operations an operator has ended, so that its next operations wait for no worker and no pause.
+    pub(crate) fn give_up_batch(&mut self, key: WorkKey, now: i64) {
+        let Some(ItemState::Leased(lease)) = self.items.get_mut(&key) else {
+            return self.remove_item(key, now);
+        };
+        lease.afterwards = Afterwards::Obsolete;
+        let id = lease.id;
+        self.expired_spans.extend(lease.span.take().map(|span| *span));
+        self.end_lease(&key, id, LeaseEnd::Expired, now);
     }
 
     fn remove_item(&mut self, key: WorkKey, now: i64) {

@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use super::StreamId;
 use super::limited::LimitQueueKey;
+use super::suspects::Suspicion;
 use crate::collections::HashMap;
 use crate::engine::{PRIORITY_RATIO, WorkClass};
 
@@ -38,6 +39,9 @@ pub(crate) struct ReadyKey {
     pub(crate) refused_up_to: StreamId,
     /// Whether a worker may have received the item before this node started ([`super::after_start`]).
     pub(crate) may_be_running: bool,
+    pub(crate) suspicion: Suspicion,
+    /// These streams have the maximum number of unanswered copies.
+    pub(crate) excluded_streams: Vec<StreamId>,
     /// The queue in which the item waits for a limit. `None` if the item waits for a worker.
     pub(crate) limit_queue: Option<Arc<LimitQueueKey>>,
 }
@@ -54,6 +58,8 @@ impl ReadyKey {
             needed_bytes: 0,
             refused_up_to: 0,
             may_be_running: false,
+            suspicion: Suspicion::None,
+            excluded_streams: Vec::new(),
             limit_queue: None,
         }
     }
@@ -63,10 +69,11 @@ impl ReadyKey {
 struct GroupKey(Arc<ReadyKey>);
 
 impl GroupKey {
-    fn fields(&self) -> (&str, &str, u8, (bool, usize), StreamId, bool) {
-        let ReadyKey { class, needs_history_streaming, needed_bytes, refused_up_to, .. } = &*self.0;
-        let needs = (*needs_history_streaming, *needed_bytes);
-        (&class.name, &class.version, class.priority, needs, *refused_up_to, self.0.may_be_running)
+    fn fields(&self) -> impl Eq + Hash {
+        let (key, class) = (&*self.0, &self.0.class);
+        let needs = (key.needs_history_streaming, key.needed_bytes);
+        let past = (key.refused_up_to, key.may_be_running, key.suspicion, &key.excluded_streams);
+        (&class.name, &class.version, class.priority, needs, past)
     }
 }
 
@@ -200,6 +207,11 @@ impl<K> ReadyQueue<K> {
     /// The different values of [`ReadyKey::refused_up_to`], except 0.
     pub(crate) fn refusals(&self) -> BTreeSet<StreamId> {
         self.groups.keys().map(|key| key.0.refused_up_to).filter(|id| *id > 0).collect()
+    }
+
+    /// The streams that are excluded from any item.
+    pub(crate) fn excluded_streams(&self) -> Vec<StreamId> {
+        self.groups.keys().flat_map(|key| &key.0.excluded_streams).copied().collect()
     }
 
     /// Age of the oldest item.

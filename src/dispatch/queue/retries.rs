@@ -6,11 +6,11 @@
 
 use std::time::Duration;
 
-use super::lease::Lease;
+use super::lease::{Lease, ResultState};
 use super::lease_rules::{after, doubled};
 use super::{
-    HubQueue, LeaseEnd, LeaseId, LeasedWork, Phase, QueuedItem, StreamId, WorkKey, WorkKind,
-    lease_mut,
+    HubQueue, LeaseEnd, LeaseId, LeasedWork, Phase, QueuedItem, ReadyKey, StreamId, WorkKey,
+    WorkKind, lease_mut,
 };
 
 const PAUSE_FIRST: Duration = Duration::from_secs(1);
@@ -22,14 +22,24 @@ const BROKEN_HISTORIES_MAX: u8 = 5;
 
 impl HubQueue {
     /// Makes the item of an expired lease ready again.
-    pub(super) fn retry_expired(&mut self, key: &WorkKey, lease: Lease) {
-        let Lease { id, stream, mut item, phase, work, .. } = lease;
+    pub(super) fn retry_expired(&mut self, key: &WorkKey, lease: Lease, now: i64) {
+        let Lease { id, stream, mut item, phase, work, result, exit, sent, .. } = lease;
+        item.retry_history_mut().is_excused = false;
+        if let (Phase::Lost { .. }, ResultState::Awaited, Some(exit)) = (phase, result, exit) {
+            self.record_loss(key, &mut item, *exit, now);
+        }
         // The loss of a worker does not suggest that the item needs more time.
         if !matches!(phase, Phase::Lost { .. } | Phase::Reserved) {
             let had_all_workers = self.record_attempt(key.kind(), &mut item, stream);
             let past = item.retry_history_mut();
             let needs_more_time = had_all_workers || key.kind() != WorkKind::Turn;
             past.timeouts = past.timeouts.saturating_add(needs_more_time.into());
+            if key.kind() == WorkKind::Activity && result == ResultState::Awaited {
+                past.last_copy_sent = sent;
+                past.copies.push(stream);
+                past.copies.retain(|id| self.streams.get(*id).is_some());
+                past.copies.sort_unstable();
+            }
         }
         let past = item.retry_history_mut();
         past.expired_lease = Some(id);
@@ -80,12 +90,20 @@ impl HubQueue {
         first: StreamId,
     ) -> Option<StreamId> {
         let last_attempt = |stream: &StreamId| item.tried().iter().position(|id| id == stream);
+        let free = || {
+            let with_credit = self.streams.with_credit(kind);
+            with_credit
+                .filter(|(_, it)| self.streams.may_send(it, kind, &item.ready_key))
+                .map(|(id, _)| id)
+        };
+        // The successor of a lost worker comes first. A rolling update does not end it, and a bad item spares the others.
+        let losses = item.losses();
+        let successor = (losses.count > 0).then(|| free().find(|id| *id > losses.newest_stream));
+        let first = successor.flatten().unwrap_or(first);
         if last_attempt(&first).is_none() {
             return Some(first);
         }
-        let free =
-            self.streams.with_credit(kind).filter(|(_, it)| it.accepts(kind, &item.ready_key));
-        let best = free.map(|(id, _)| id).min_by_key(last_attempt).unwrap_or(first);
+        let best = free().min_by_key(last_attempt).unwrap_or(first);
         if last_attempt(&best).is_none() {
             return Some(best);
         }
@@ -96,6 +114,23 @@ impl HubQueue {
         }
         self.wanted_credit.extend(untried);
         None
+    }
+
+    /// Whether workers accept an activity, but each of them has the maximum number of unanswered copies.
+    pub(super) fn has_too_many_copies(&self, item: &ReadyKey) -> bool {
+        let mut streams =
+            self.streams.all().filter(|it| it.handles(WorkKind::Activity, item)).peekable();
+        !item.excluded_streams.is_empty()
+            && streams.peek().is_some()
+            && streams.all(|it| item.excluded_streams.contains(&it.id))
+    }
+
+    /// Returns the oldest activity and the size of each group that [has too many copies](HubQueue::has_too_many_copies).
+    pub(super) fn hanging_activities(&self) -> impl Iterator<Item = (&WorkKey, usize)> {
+        let activities = &self.queues[WorkKind::Activity as usize];
+        let groups = (!activities.excluded_streams().is_empty()).then(|| activities.groups());
+        let hanging = groups.into_iter().flatten().filter(|(it, ..)| self.has_too_many_copies(it));
+        hanging.map(|(_, count, (_, key))| (key, count))
     }
 
     /// Ends the retry delay of an item that a worker has abandoned. All streams may accept the item again.

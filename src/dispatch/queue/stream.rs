@@ -7,12 +7,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::answers::Answers;
 use super::held_items::HeldItems;
 use super::item::{WorkKey, WorkKind};
+use super::trials::StreamTrials;
 use super::unread_streams::StreamOrigin;
 use crate::collections::HashSet;
 use crate::dispatch::queue::filter::WorkItemFilter;
 use crate::dispatch::queue::ready::ReadyKey;
+use crate::dispatch::sdk_habits::{SdkHabits, WorkerSdk};
 
 /// Id of a worker stream. Unique within one run of the node process.
 pub(crate) type StreamId = u64;
@@ -38,6 +41,7 @@ pub(crate) struct StreamOffer {
     pub(crate) held: HeldItems,
     /// `None` if the worker always closes a stream that it no longer reads.
     pub(crate) origin: Option<StreamOrigin>,
+    pub(crate) sdk: WorkerSdk,
 }
 
 /// How a worker wants to receive its items.
@@ -54,6 +58,10 @@ pub(crate) struct ItemFormat {
 pub(crate) struct StreamState {
     pub(super) id: StreamId,
     pub(super) worker: String,
+    pub(super) sdk: WorkerSdk,
+    pub(super) habits: SdkHabits,
+    pub(super) answers: Answers,
+    pub(super) trials: StreamTrials,
     /// Work items that the worker accepts. Worker streams with equal filters share one copy of the filter.
     pub(crate) filter: Arc<WorkItemFilter>,
     pub(crate) format: ItemFormat,
@@ -86,6 +94,7 @@ impl StreamState {
     pub(crate) fn accepts(&self, kind: WorkKind, ready_key: &ReadyKey) -> bool {
         self.id > ready_key.refused_up_to
             && !(self.waits_for_lists && ready_key.may_be_running)
+            && !ready_key.excluded_streams.contains(&self.id)
             && self.handles(kind, ready_key)
     }
 
@@ -108,10 +117,6 @@ impl StreamState {
         self.credit.iter().zip(&self.leases).all(|(credit, leases)| credit.granted >= leases.len())
     }
 
-    pub(super) fn activities(&self) -> impl Iterator<Item = &WorkKey> {
-        self.leases[WorkKind::Activity as usize].iter()
-    }
-
     pub(super) fn work_with_side_effects(&self) -> impl Iterator<Item = &WorkKey> {
         let [_, activities, batches] = &self.leases;
         activities.iter().chain(batches)
@@ -122,7 +127,7 @@ impl StreamState {
         (self.leases.iter().map(HashSet::len).sum(), self.last_assignment, self.id)
     }
 
-    fn is_full(&self) -> bool {
+    pub(super) fn is_full(&self) -> bool {
         self.sent.saturating_sub(self.accepted) >= MAX_IN_FLIGHT_ITEMS
             || self.in_flight_bytes >= MAX_IN_FLIGHT_BYTES
     }
@@ -197,6 +202,10 @@ impl StreamTable {
         let stream = StreamState {
             id,
             worker: offer.worker,
+            sdk: offer.sdk,
+            habits: SdkHabits::of(offer.sdk),
+            answers: Answers::default(),
+            trials: StreamTrials::default(),
             filter,
             format: offer.format,
             waits_for_lists: self.waits_for_lists && offer.held.stream_number > 0,
@@ -242,6 +251,27 @@ impl StreamTable {
         self.all.get(&id)
     }
 
+    /// The caller must not change the credit or the leases, because the lists of streams depend on them.
+    pub(super) fn get_mut(&mut self, id: StreamId) -> Option<&mut StreamState> {
+        self.all.get_mut(&id)
+    }
+
+    /// Whether an item may go to a stream as soon as the stream has credit.
+    pub(super) fn may_send(&self, stream: &StreamState, kind: WorkKind, item: &ReadyKey) -> bool {
+        stream.has_trial_for(item.suspicion) && self.is_candidate(stream, kind, item)
+    }
+
+    /// Like [`StreamTable::may_send`], but a suspect may still need a trial.
+    pub(super) fn is_candidate(
+        &self,
+        stream: &StreamState,
+        kind: WorkKind,
+        item: &ReadyKey,
+    ) -> bool {
+        let is_better = |other: &StreamState| !other.answers.is_silent && other.accepts(kind, item);
+        stream.accepts(kind, item) && !(stream.answers.is_silent && self.all().any(is_better))
+    }
+
     pub(crate) fn all(&self) -> impl Iterator<Item = &StreamState> {
         self.all.values()
     }
@@ -284,15 +314,18 @@ impl StreamTable {
         self.all.last_key_value().map_or(0, |(id, _)| *id)
     }
 
-    /// For each worker stream that holds leases: the number of its leases, by kind of work.
-    pub(crate) fn lease_counts(&self) -> impl Iterator<Item = (StreamId, [u32; WorkKind::COUNT])> {
-        let counts = self.all.iter().map(|(id, stream)| {
-            (
-                *id,
-                stream.leases.each_ref().map(|leases| leases.len().try_into().unwrap_or(u32::MAX)),
-            )
-        });
-        counts.filter(|(_, counts)| *counts != [0; WorkKind::COUNT])
+    /// For each worker stream that holds leases or is silent: the number of its leases by kind of work, and whether it is silent.
+    pub(crate) fn loads(&self) -> impl Iterator<Item = (StreamId, [u32; WorkKind::COUNT], bool)> {
+        let count = |leases: &HashSet<WorkKey>| leases.len().try_into().unwrap_or(u32::MAX);
+        let loads = self
+            .all()
+            .map(move |it| (it.id, it.leases.each_ref().map(count), it.answers.is_silent));
+        loads.filter(|(_, counts, is_silent)| *is_silent || *counts != [0; WorkKind::COUNT])
+    }
+
+    /// How many streams at the gateway of this node are silent.
+    pub(crate) fn local_silent(&self) -> usize {
+        self.all().filter(|it| !it.is_remote && it.answers.is_silent).count()
     }
 
     /// How many worker streams are open at the gateway of this node.

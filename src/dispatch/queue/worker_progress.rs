@@ -27,7 +27,9 @@ impl HubQueue {
     /// Records a result that this leader has committed.
     pub(super) fn record_progress(&mut self, stream: StreamId, progress: Progress) {
         self.merge_progress(stream, progress);
-        if self.rules.has_activity_leases() && self.knows_stream(stream) {
+        if (self.rules.has_activity_leases() || self.rules.has_timeouts())
+            && self.knows_stream(stream)
+        {
             progress.add_to(self.unshared_progress.entry(stream).or_insert(progress));
         }
     }
@@ -47,7 +49,8 @@ impl HubQueue {
     /// Moves the start of the leases that may have waited until now. Their stored deadlines are then too early.
     pub(super) fn apply_progress(&mut self) {
         for (stream, Progress { sent, returned }) in std::mem::take(&mut self.progress) {
-            let open = self.streams.get(stream).into_iter().flat_map(|it| it.activities());
+            let open =
+                self.streams.get(stream).into_iter().flat_map(|it| it.work_with_side_effects());
             let ended = self.ended_streams.get(&stream).into_iter().flat_map(|it| &it.leases);
             for key in open.chain(ended) {
                 if let Some(ItemState::Leased(lease)) = self.items.get_mut(key)
@@ -55,6 +58,7 @@ impl HubQueue {
                     && lease.begun >= sent
                 {
                     lease.queued_until = lease.queued_until.max(returned);
+                    lease.last_progress = self.uptime;
                 }
             }
         }

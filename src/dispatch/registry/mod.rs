@@ -2,20 +2,22 @@
 //! node, the table also contains how many items each leader may send (its credit).
 
 pub(crate) mod credit_pool;
+pub(crate) mod trial_pool;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use durahub_proto::peer::{
-    CloseStream, ConnectedWorker, GatewayItem, LeaderItem, OpenStream, Recall, Room, UnreadStream,
-    gateway_item, leader_item,
+    CloseStream, ConnectedWorker, GatewayItem, LeaderItem, OpenStream, Recall, Room, TrialReport,
+    UnreadStream, WorkerSdk, gateway_item, leader_item,
 };
 use prost::Message as _;
 use tokio::sync::Notify;
 use tokio::sync::mpsc::UnboundedSender;
 
 use self::credit_pool::{CreditHolder, CreditOrder, CreditOrders, CreditPool, LeaderNode};
+use self::trial_pool::TrialPool;
 use crate::collections::HashMap;
 use crate::dispatch::outgoing_item::OutgoingItem;
 use crate::dispatch::queue::{
@@ -38,6 +40,15 @@ pub(crate) enum ItemSource {
     Local { key: WorkKey, lease: LeaseId },
     /// A leader on another node. `link` is the channel on which the item arrived.
     Remote { node: LeaderNode, link: Weak<LeaderLink> },
+}
+
+impl ItemSource {
+    pub(crate) fn node(&self) -> LeaderNode {
+        match self {
+            ItemSource::Local { .. } => SELF,
+            ItemSource::Remote { node, .. } => *node,
+        }
+    }
 }
 
 /// A channel from the gateway of this node to the leaders on another node. It is dropped when the channel closes.
@@ -70,6 +81,7 @@ impl WorkerInfo {
 /// What the leaders must know about a stream, besides the request of its worker. It depends on the SDK.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct StreamTraits {
+    pub(crate) sdk: WorkerSdk,
     /// See [`StreamOffer::worker`](crate::dispatch::queue::StreamOffer::worker).
     pub(crate) worker_id: String,
     /// See [`StreamOffer::origin`](crate::dispatch::queue::StreamOffer::origin).
@@ -141,6 +153,7 @@ struct LocalWorker {
     request: Bytes,
     /// Credit of all leaders: a pool for each kind of work, or a single pool if the worker limits all kinds together.
     credit_pools: Vec<CreditPool>,
+    trials: TrialPool,
 }
 
 /// All worker streams to which this node can send work items.
@@ -183,7 +196,9 @@ impl StreamRegistry {
             WorkerCapacity::Total(capacity, kinds) => vec![pool(capacity, &kinds)],
         };
         let NewWorker { info, traits, connected, cancelled } = worker;
-        let worker = LocalWorker { hub, info, traits, cancelled, connected, request, credit_pools };
+        let trials = TrialPool::default();
+        let worker =
+            LocalWorker { hub, info, traits, cancelled, connected, request, credit_pools, trials };
         for (leader, link) in &self.links {
             link.send(id, worker.announcement(self.run, *leader));
         }
@@ -234,8 +249,12 @@ impl StreamRegistry {
         }
         for (leader, link) in &self.links {
             let unsent = unsent.remove(leader).unwrap_or_default();
-            let close =
-                CloseStream { unsent, connected: end.is_connected, complete: end.is_complete };
+            let close = CloseStream {
+                unsent,
+                connected: end.is_connected,
+                complete: end.is_complete,
+                exit: end.exit,
+            };
             link.send(id, gateway_item::Item::Close(close));
         }
     }
@@ -264,6 +283,11 @@ impl StreamRegistry {
     /// Name of the worker of a stream, for operators.
     pub(crate) fn label(&self, id: StreamId) -> Option<String> {
         self.all.get(&id).map(|stream| stream.label.clone())
+    }
+
+    /// The names of all workers, by the cluster-wide ids of their streams.
+    pub(crate) fn labels(&self) -> Vec<(GlobalStreamId, String)> {
+        self.all.values().map(|stream| (stream.global_id, stream.label.clone())).collect()
     }
 
     /// Task hub of a worker that is connected to this node. `None` for all other worker streams.
@@ -405,6 +429,39 @@ impl StreamRegistry {
             None => {}
         }
     }
+
+    /// Passes a report about trials from this node's leaders to the worker's gateway.
+    pub(crate) fn report_trials(&mut self, id: StreamId, report: TrialReport, hub: &mut HubQueue) {
+        let Some(StreamTarget::Remote { sender, stream }) = self.target(id) else {
+            return self.update_trials(id, SELF, Some(report), hub);
+        };
+        let item = LeaderItem { stream, item: Some(leader_item::Item::Trials(report)) };
+        // The send fails only if the channel is closed, which ends the stream for this node.
+        let _ = sender.send(item.encode_to_vec().into());
+    }
+
+    /// Grants trials for a worker of this node, after a report of the leaders on `node`. `None` means that this node is lost.
+    pub(crate) fn update_trials(
+        &mut self,
+        id: StreamId,
+        node: LeaderNode,
+        report: Option<TrialReport>,
+        hub: &mut HubQueue,
+    ) {
+        let Some(worker) = self.all.get_mut(&id).and_then(|it| it.worker.as_mut()) else { return };
+        for (leader, grant) in worker.trials.update(node, report, hub.uptime) {
+            if leader == SELF {
+                hub.grant_trials(id, grant);
+            } else if let Some(link) = self.links.get(&leader) {
+                link.send(id, gateway_item::Item::Trials(grant));
+            }
+        }
+    }
+
+    /// How many trials a worker of this node has.
+    pub(crate) fn trials(&self, id: StreamId) -> u32 {
+        self.all.get(&id).and_then(|it| it.worker.as_ref()).map_or(0, |it| it.trials.granted())
+    }
 }
 
 impl LocalWorker {
@@ -429,7 +486,7 @@ impl LocalWorker {
 
     /// The message that announces the stream of this worker to the leaders on a node.
     fn announcement(&self, run: u64, leader: LeaderNode) -> gateway_item::Item {
-        let StreamTraits { worker_id, origin, empty_filters_accept_all } = self.traits.clone();
+        let StreamTraits { sdk, worker_id, origin, empty_filters_accept_all } = self.traits.clone();
         gateway_item::Item::Open(OpenStream {
             run,
             hub: self.hub,
@@ -439,6 +496,7 @@ impl LocalWorker {
             worker_id,
             origin: origin.map(|it| it.client).unwrap_or_default(),
             opened: self.connected,
+            sdk: sdk.into(),
             empty_filters_accept_all,
         })
     }

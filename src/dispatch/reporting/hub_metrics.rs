@@ -5,10 +5,12 @@
 //! Metric labels contain the names of task hubs. The node sets a function that finds these names
 //! ([`HubMetrics::set_name_lookup`]).
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use durahub_proto::peer::Sample;
+use durahub_proto::peer::{HarmfulItems, Isolation};
 use durahub_proto::wire::OrchestrationStatus;
 use metrics::{Counter, Gauge, Histogram, counter, gauge, histogram};
 use parking_lot::{Mutex, RwLock};
@@ -18,6 +20,7 @@ use crate::dispatch::queue::WorkKind;
 use crate::dispatch::reporting::time_series::TimeSeries;
 use crate::dispatch::work_queues::HubLoad;
 use crate::engine::HubId;
+use crate::engine::read::excerpt;
 use crate::telemetry::metrics as names;
 
 /// Maximum number of task hubs with time series of their own. All other task hubs share one series. Otherwise a client
@@ -25,6 +28,9 @@ use crate::telemetry::metrics as names;
 const NAMED_HUBS: usize = 200;
 /// Value of the label `hub` for all task hubs beyond `NAMED_HUBS`.
 const OTHER_HUBS: &str = "(other)";
+/// In each task hub, this many names of harmful items get their own series. All further names share one.
+const HARMFUL_NAMES: usize = 20;
+const OTHER_NAMES: &str = "(other)";
 /// Label values for the kinds of work, in the order of [`WorkKind`].
 const KINDS: [&str; WorkKind::COUNT] = ["turn", "activity", "entity"];
 
@@ -37,10 +43,14 @@ pub(crate) struct HubMeter {
     pub(crate) removed: Counter,
     pub(crate) failed_signals: Counter,
     pub(crate) dropped_actions: Counter,
+    pub(crate) timeouts: Counter,
     completed: FinishedMeter,
     failed: FinishedMeter,
     terminated: FinishedMeter,
     streams: Gauge,
+    silent_streams: Gauge,
+    /// By the values of the labels `name` and `reason`.
+    harmful: Mutex<BTreeMap<(String, &'static str), Gauge>>,
     overdue: Gauge,
     held: Gauge,
     /// Metric handles for each kind of work.
@@ -103,6 +113,9 @@ impl HubMeter {
             removed: counter!(names::INSTANCES_REMOVED, "hub" => hub.clone()),
             failed_signals: counter!(names::SIGNALS_FAILED, "hub" => hub.clone()),
             dropped_actions: counter!(names::ACTIONS_DROPPED, "hub" => hub.clone()),
+            timeouts: counter!(names::ACTIVITY_TIMEOUTS, "hub" => hub.clone()),
+            silent_streams: gauge!(names::SILENT_WORKERS, "hub" => hub.clone()),
+            harmful: Mutex::default(),
             overdue: gauge!(names::OVERDUE_ACTIVITIES, "hub" => hub.clone()),
             held: gauge!(names::HELD_ORCHESTRATIONS, "hub" => hub.clone()),
             completed: ended("completed"),
@@ -126,9 +139,32 @@ impl HubMeter {
         ended.seconds.record(seconds(nanos));
     }
 
+    fn set_harmful(&self, groups: &[HarmfulItems]) {
+        let (mut gauges, mut counts) = (self.harmful.lock(), BTreeMap::<_, u64>::new());
+        // The empty group creates a series, so that a query finds the metric before the first incident.
+        let empty = HarmfulItems { name: OTHER_NAMES.to_owned(), ..Default::default() };
+        for group in [&empty].into_iter().chain(groups) {
+            let reason =
+                if group.isolation() == Isolation::TooManyCopies { "hangs" } else { "ends_worker" };
+            let mut labels = (excerpt(&group.name).to_owned(), reason);
+            if gauges.len() > HARMFUL_NAMES && !gauges.contains_key(&labels) {
+                labels.0 = OTHER_NAMES.to_owned();
+            }
+            gauges.entry(labels.clone()).or_insert_with(|| {
+                gauge!(names::HARMFUL_ITEMS, "hub" => self.name.clone(), "name" => labels.0.clone(), "reason" => reason)
+            });
+            *counts.entry(labels).or_default() += group.count;
+        }
+        for (labels, gauge) in &*gauges {
+            gauge.set(counts.get(labels).map_or(0.0, |count| *count as f64));
+        }
+    }
+
     /// Sets the gauges. `now` is the current time in nanoseconds since the Unix epoch.
     fn set(&self, load: &HubLoad, now: i64) {
         self.streams.set(load.streams as f64);
+        self.silent_streams.set(load.silent_streams as f64);
+        self.set_harmful(&load.harmful);
         self.overdue.set(load.overdue as f64);
         self.held.set(load.held as f64);
         for (kind, meter) in self.kinds.iter().enumerate() {

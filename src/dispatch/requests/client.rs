@@ -21,10 +21,10 @@ use durahub_proto::wire;
 use prost::Message as _;
 
 use crate::dispatch::completion::CompletionError;
+use crate::dispatch::hidden_tokens::{restore_activity_token, restore_turn_token};
 use crate::dispatch::queue::WorkKind;
 use crate::dispatch::requests::request::LeaderRequest;
 use crate::dispatch::requests::service::{DONE, LeaderService, WAIT_TIMEOUT, run_to_end};
-use crate::dispatch::worker_sdk::{restore_activity_token, restore_turn_token};
 use crate::engine::{HubId, InstanceKey};
 use crate::partition::Partitions;
 use crate::partition::watch::{Awaited, WaitCondition};
@@ -174,6 +174,10 @@ impl LeaderClient {
     /// Sends a request to the leader of a partition, and repeats it until a leader has handled it. The future is large
     /// and deeply nested, so callers box it.
     async fn send(&self, hub: HubId, request: LeaderRequest) -> Result<Outcome, CompletionError> {
+        if let Some(probe) = request.answered_probe() {
+            self.service.dispatcher.record_answered_probe(hub, probe);
+            return Ok(DONE);
+        }
         let Some(instance) = request.instance() else { return Ok(DONE) };
         let partition = self.partitions.of(hub, &instance);
         if partition.is_only_member() && self.service.dispatcher.terms.is_queue_complete(partition)

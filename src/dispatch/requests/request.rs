@@ -7,6 +7,7 @@ use durahub_proto::peer::{Abandon, Ask, HandedOut, WaitFor};
 use durahub_proto::wire;
 use prost::Message;
 
+use crate::dispatch::probe::ProbeId;
 use crate::dispatch::queue::token::CompletionToken;
 use crate::engine::HubId;
 
@@ -75,6 +76,15 @@ impl LeaderRequest {
             return (!instance.is_empty()).then(|| instance.to_owned());
         }
         Some(CompletionToken::from_text(token)?.work?.key().instance().to_string())
+    }
+
+    pub(super) fn answered_probe(&self) -> Option<ProbeId> {
+        ProbeId::from_text(match self {
+            LeaderRequest::Turn(it) if it.completion_token.is_empty() => &it.instance_id,
+            LeaderRequest::Turn(it) => &it.completion_token,
+            LeaderRequest::Abandon(it) => &it.token,
+            _ => return None,
+        })
     }
 
     /// Says whether the request can be sent again if its outcome is unknown. Most requests can, because the engine

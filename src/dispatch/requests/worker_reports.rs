@@ -36,7 +36,7 @@ pub(crate) const NAMES_MAX: usize = 100;
 const NAMES_BYTES: usize = 1 << 20;
 /// Maximum number of entries in one node's list of work that no worker accepts.
 const UNCLAIMED_MAX: usize = 200;
-/// Maximum number of names in one node's list of overdue activities.
+/// Maximum number of names in one node's lists of overdue activities and of harmful items.
 const OVERDUE_MAX: usize = 20;
 /// Maximum number of names that a report lists because they have run recently.
 const RECENT_NAMES_MAX: usize = 200;
@@ -136,6 +136,10 @@ impl LeaderService {
                     stream,
                     abandoned: status.abandoned,
                     sent_again_at: status.sent_again_at,
+                    isolation: status.isolation.into(),
+                    losses: status.losses,
+                    pause_nanos: status.pause,
+                    is_worker_silent: status.is_worker_silent,
                     in_doubt: status.is_in_doubt,
                     limits: status
                         .limited_name
@@ -155,9 +159,9 @@ impl LeaderService {
         let queues = &self.dispatcher.queues;
         let (streams, loads, unclaimed, waiting) = queues.with_hub(hub, |tables| {
             let registry = queues.stream_registry.lock();
-            let loads = tables.streams.lease_counts().filter_map(|(stream, leased)| {
+            let loads = tables.streams.loads().filter_map(|(stream, leased, is_silent)| {
                 let (run, stream) = registry.global_id(stream)?;
-                Some(StreamLoad { run, stream, leased: leased.to_vec() })
+                Some(StreamLoad { run, stream, leased: leased.to_vec(), is_silent })
             });
             let streams = registry.connected_workers(hub, WORKERS_MAX);
             let waiting = WorkKind::ALL.map(|kind| QueueLoad {
@@ -192,13 +196,16 @@ impl LeaderService {
             since: group.since,
         });
         let (mut overdue, limited, recent_names) = queues.with_hub(hub, |it| {
-            let names = it.rules.run_times.names().take(RECENT_NAMES_MAX).cloned().collect();
+            let names = it.recent_names().into_iter().take(RECENT_NAMES_MAX).cloned().collect();
             (it.overdue_activities(self.dispatcher.clock.now()), it.count_by_limit(), names)
         });
         overdue.sort_by_key(|it| it.since);
         overdue.truncate(OVERDUE_MAX);
+        let mut harmful = queues.with_hub(hub, |it| it.harmful_items());
+        harmful.truncate(OVERDUE_MAX);
         WorkerReport {
             overdue,
+            harmful,
             limited: limited
                 .into_iter()
                 .map(|(limit, waiting)| LimitedItems { limit, waiting })

@@ -103,6 +103,7 @@ impl GatewaySession {
             item => item,
         };
         if let Item::Open(open) = item {
+            let sdk = open.sdk();
             let Ok(request) = wire::GetWorkItemsRequest::decode(open.request) else { return };
             let id = dispatcher.queues.next_id();
             let credit = std::array::from_fn(|kind| {
@@ -110,6 +111,7 @@ impl GatewaySession {
             });
             let origin = StreamOrigin { client: open.origin, opened: open.opened };
             let traits = StreamTraits {
+                sdk,
                 worker_id: open.worker_id,
                 origin: Some(origin).filter(|it| !it.client.is_empty()),
                 empty_filters_accept_all: open.empty_filters_accept_all,
@@ -131,7 +133,11 @@ impl GatewaySession {
             return dispatcher.dispatch_ready(open.hub);
         }
         if let Item::Close(close) = item {
-            let end = StreamEnd { is_connected: close.connected, is_complete: close.complete };
+            let end = StreamEnd {
+                is_connected: close.connected,
+                is_complete: close.complete,
+                exit: close.exit,
+            };
             return self.close(number, Some(end), close.unsent);
         }
         let Some((hub, id)) = self.streams.get(&number).copied() else { return };
@@ -145,6 +151,7 @@ impl GatewaySession {
                     let Some(kind) = WorkKind::from_number(kind) else { return false };
                     hub.streams.revoke_credit(id, kind, idle as usize, owed as usize);
                 }
+                Item::Trials(grant) => hub.grant_trials(id, grant),
                 Item::Taken(Taken { items, bytes }) => {
                     let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
                     return hub.streams.items_received(id, items.into(), bytes);

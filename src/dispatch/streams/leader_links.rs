@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use durahub_cluster::MessageChannel;
-use durahub_proto::peer::{CloseStream, LeaderItem, Room, gateway_item, leader_item};
+use durahub_proto::peer::{CloseStream, LeaderItem, Room, TrialReport, gateway_item, leader_item};
 use durahub_proto::wire;
 use prost::Message as _;
 use tokio::task::JoinSet;
@@ -84,6 +84,9 @@ impl WorkerStreams {
         let (credit, change): (Room, fn(usize) -> CreditChange) = match item {
             leader_item::Item::Work(work) => return self.forward_item(link, stream, work),
             leader_item::Item::Unread(_) => return self.cancel_stream(stream),
+            leader_item::Item::Trials(report) => {
+                return self.update_trials(stream, link.node, Some(report));
+            }
             leader_item::Item::Want(credit) => (credit, CreditChange::Requested),
             leader_item::Item::Back(credit) => (credit, CreditChange::Returned),
             leader_item::Item::Took(credit) => (credit, CreditChange::Claimed),
@@ -94,6 +97,14 @@ impl WorkerStreams {
         self.update_credit(stream, hub, &[kind], |pool, kind| {
             pool.apply((link.node, kind), change)
         });
+    }
+
+    fn update_trials(&self, stream: StreamId, node: LeaderNode, report: Option<TrialReport>) {
+        let Some(hub) = self.queues.stream_registry.lock().hub_of(stream) else { return };
+        self.queues.with_hub(hub, |queue| {
+            self.queues.stream_registry.lock().update_trials(stream, node, report, queue);
+        });
+        self.dispatcher.dispatch_ready(hub);
     }
 
     fn cancel_stream(&self, stream: StreamId) {
@@ -121,7 +132,7 @@ impl WorkerStreams {
         };
         if !is_sent {
             // The worker disconnected while the item was in transit. The leader can send it to another worker at once.
-            let close = CloseStream { unsent: vec![token], connected, complete: false };
+            let close = CloseStream { unsent: vec![token], connected, ..Default::default() };
             link.send(stream, gateway_item::Item::Close(close));
         }
     }
@@ -151,10 +162,12 @@ impl WorkerStreams {
         }
     }
 
-    /// Frees the credit of the leaders on a node whose channel has closed.
+    /// Frees the credit and the trials of the leaders on a node whose channel has closed.
     fn remove_leader(&self, node: LeaderNode) {
         self.queues.stream_registry.lock().disconnect_leader(node);
         self.update_all_credit(|pool, kind| pool.remove_leader((node, kind)));
+        let workers = self.queues.stream_registry.lock().workers();
+        workers.into_iter().for_each(|(stream, _)| self.update_trials(stream, node, None));
     }
 
     /// Revokes the credit that leaders have for workers of this node. Then no leader sends more items to these workers.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use durahub_proto::peer::WorkerExit;
 use futures::future::BoxFuture;
 use tokio::runtime::Handle;
 use tokio::time::timeout;
@@ -10,7 +11,7 @@ use tokio::time::timeout;
 use super::WorkerStreams;
 use crate::dispatch::queue::{LeaseEnd, LeaseId, StreamEnd, StreamId, WorkKey};
 use crate::dispatch::registry::credit_pool::LeaderNode;
-use crate::dispatch::worker_sdk::StreamHabits;
+use crate::dispatch::sdk_habits::SdkHabits;
 use crate::engine::HubId;
 
 /// Maximum number of ended streams whose connections a gateway watches.
@@ -24,7 +25,7 @@ pub(super) struct LocalStreamHandle {
     pub(super) id: StreamId,
     /// Whether the worker keeps its running items when it opens a new stream.
     pub(super) can_resume: bool,
-    pub(super) habits: StreamHabits,
+    pub(super) habits: SdkHabits,
 }
 
 /// Items that have not reached the worker.
@@ -41,12 +42,13 @@ impl LocalStreamHandle {
         &self,
         unsent: UnsentItems,
         is_complete: bool,
+        exit: Option<WorkerExit>,
         lost: Option<BoxFuture<'static, String>>,
     ) {
         let permit = self.gateway.watched_streams.clone().try_acquire_owned().ok();
         let watched = lost.zip(permit).zip(Handle::try_current().ok());
         let worker = self.gateway.queues.stream_registry.lock().label(self.id);
-        self.report(StreamEnd { is_connected: watched.is_some(), is_complete }, unsent);
+        self.report(StreamEnd { is_connected: watched.is_some(), is_complete, exit }, unsent);
         let Some(((lost, permit), runtime)) = watched else { return };
         let stream = self.clone();
         runtime.spawn(async move {

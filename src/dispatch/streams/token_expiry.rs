@@ -1,16 +1,13 @@
 //! A worker stream whose token has expired. It gets no new items, and ends as soon as its worker loses no work by that.
 //!
 //! The stream continues if a completion of its worker brings a newer token. A JavaScript worker would drop its results
-//! with the stream, and a quiet one sends no completion. So it gets a *probe*: a turn without user data, which it answers.
+//! with the stream, and a quiet one sends no completion. So it gets a [probe](crate::dispatch::probe), which it answers.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use durahub_proto::wire;
-use durahub_proto::wire::history_event::EventType;
 use futures::Stream;
-use prost::Message as _;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
@@ -23,8 +20,7 @@ const READ_TIME: Duration = Duration::from_secs(2);
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The shortest and the longest pause between two probes. The pause doubles.
 const PROBE_PAUSES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
-/// The instance id and the completion token of a probe. It is no valid token, so the answer has no effect.
-const PROBE: &str = "durahub-token-probe";
+pub(super) const PROBE_ID: &str = "durahub-token-probe";
 
 pub(super) enum ExpiryStep {
     Probe,
@@ -90,19 +86,4 @@ impl TokenWatch {
             self.stream.gateway.live_worker
         }
     }
-}
-
-pub(super) fn probe() -> wire::WorkItem {
-    let event = wire::HistoryEvent {
-        event_id: -1,
-        timestamp: Some(Default::default()),
-        event_type: Some(EventType::OrchestratorStarted(Default::default())),
-    };
-    let turn = wire::OrchestratorRequest {
-        instance_id: PROBE.into(),
-        new_events: vec![event.encode_to_vec().into()],
-        ..wire::OrchestratorRequest::for_worker()
-    };
-    let request = Some(wire::work_item::Request::OrchestratorRequest(turn));
-    wire::WorkItem { request, completion_token: PROBE.into() }
 }

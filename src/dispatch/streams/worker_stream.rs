@@ -12,7 +12,7 @@ use std::sync::atomic::AtomicBool;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use durahub_proto::peer::{Taken, gateway_item};
+use durahub_proto::peer::{Taken, WorkerExit, gateway_item};
 use durahub_proto::wire;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
@@ -23,14 +23,16 @@ use tokio::time::{Instant, Sleep};
 
 use super::WorkerStreams;
 use super::stream_end::{LocalStreamHandle, UnsentItems};
-use super::token_expiry::{ExpiryStep, expiry_steps, probe};
+use super::token_expiry::{ExpiryStep, PROBE_ID, expiry_steps};
 use crate::dispatch::outgoing_item::OutgoingItem;
 use crate::dispatch::queue::filter::WorkItemFilter;
-use crate::dispatch::queue::{HeldItems, ItemFormat, StreamOffer, WorkKind};
+use crate::dispatch::queue::{HeldItems, ItemFormat, SOON, StreamOffer, StreamOrigin, WorkKind};
+use crate::dispatch::registry::credit_pool::LeaderNode;
 use crate::dispatch::registry::{
     DispatchedItem, ItemSource, NewWorker, StreamTraits, WorkerCapacity, WorkerInfo,
 };
-use crate::dispatch::worker_sdk::{StreamHabits, WorkerSdk, stream_traits};
+use crate::dispatch::sdk_habits::{self, SdkHabits, WorkerSdk};
+use crate::dispatch::{hidden_tokens, probe};
 use crate::engine::HubId;
 use crate::engine::command::Feature;
 
@@ -61,7 +63,6 @@ pub struct NodeStopping;
 /// The stream of work items for one worker.
 pub struct WorkerStream {
     handle: LocalStreamHandle,
-    sdk: WorkerSdk,
     items: mpsc::UnboundedReceiver<DispatchedItem>,
     ping: Pin<Box<Sleep>>,
     closing: Pin<Box<dyn Future<Output = ()> + Send>>,
@@ -71,6 +72,9 @@ pub struct WorkerStream {
     /// Whether this node has ended the stream, and not the worker.
     is_ended_here: bool,
     lost: Option<BoxFuture<'static, String>>,
+    /// The node that has sent the last item, and when an item last came from another node than the one before it.
+    last_sender: Option<LeaderNode>,
+    sender_changed: Option<Instant>,
 }
 
 impl WorkerStream {
@@ -100,10 +104,10 @@ impl WorkerStreams {
         closing: impl Future<Output = ()> + Send + 'static,
     ) -> WorkerStream {
         let StreamRequest { hub, request, user_agent, worker, forwarded_for } = options;
-        let sdk = WorkerSdk::detect(&user_agent, &request);
-        let habits = StreamHabits::detect(&user_agent, &request);
+        let sdk = sdk_habits::detect(&user_agent, &request);
+        let habits = SdkHabits::of(sdk);
         let now = self.dispatcher.clock.now();
-        let traits = stream_traits(&user_agent, &worker, forwarded_for, now);
+        let traits = stream_traits(sdk, &worker, forwarded_for, now);
         let cancelled = Arc::<Notify>::default();
         let worker = NewWorker {
             info: worker,
@@ -115,15 +119,15 @@ impl WorkerStreams {
             Ok(stated @ 1..) => stated,
             _ => DEFAULT_CAPACITY,
         };
-        let accepts = |kind: WorkKind| kind != WorkKind::Entity || sdk.accepts_entities(&request);
-        let capacity = match sdk {
-            // A Java worker handles one item at a time. A prefetched item could be stuck behind a slow activity while
-            // other workers are idle.
-            WorkerSdk::Java => {
+        let has_entities = !habits.drops_entities || request.max_concurrent_entity_work_items > 0;
+        let accepts = |kind: WorkKind| kind != WorkKind::Entity || has_entities;
+        let capacity = match habits.runs_one_item {
+            // A second item could be stuck behind a slow activity while other workers are idle.
+            true => {
                 let kinds = WorkKind::ALL.into_iter().filter(|kind| accepts(*kind));
                 WorkerCapacity::Total(1, kinds.collect())
             }
-            _ => WorkerCapacity::PerKind(WorkKind::ALL.map(|kind| match kind {
+            false => WorkerCapacity::PerKind(WorkKind::ALL.map(|kind| match kind {
                 _ if !accepts(kind) => 0,
                 WorkKind::Turn => capacity(request.max_concurrent_orchestration_work_items),
                 WorkKind::Activity => capacity(request.max_concurrent_activity_work_items),
@@ -146,7 +150,6 @@ impl WorkerStreams {
         self.dispatcher.dispatch_ready(hub);
         WorkerStream {
             handle,
-            sdk,
             items,
             // The first ping is sent at once, because a worker closes a stream that has been silent for too long, and
             // the time counts from the start of the stream (R1.28).
@@ -161,7 +164,30 @@ impl WorkerStreams {
             is_drained: false,
             is_ended_here: false,
             lost: None,
+            last_sender: None,
+            sender_changed: None,
         }
+    }
+}
+
+/// Describes a stream for the leaders.
+fn stream_traits(
+    sdk: WorkerSdk,
+    worker: &WorkerInfo,
+    forwarded_for: String,
+    opened: i64,
+) -> StreamTraits {
+    let habits = SdkHabits::of(sdk);
+    let can_resume = !habits.leaves_streams_open && !habits.drops_results;
+    let id = (!worker.name.is_empty()).then(|| format!("{}\n{}", worker.identity, worker.name));
+    // Behind a proxy, each stream may have its own connection.
+    let clients = [id.clone().unwrap_or_default(), forwarded_for, worker.address.clone()];
+    let client = clients.into_iter().find(|it| habits.leaves_streams_open && !it.is_empty());
+    StreamTraits {
+        sdk,
+        worker_id: id.filter(|_| can_resume).unwrap_or_default(),
+        origin: client.map(|client| StreamOrigin { client, opened }),
+        empty_filters_accept_all: habits.empty_filters_accept_all,
     }
 }
 
@@ -190,6 +216,7 @@ pub(crate) fn stream_offer(
         filter,
         worker: traits.worker_id,
         origin: traits.origin,
+        sdk: traits.sdk,
         ..Default::default()
     }
 }
@@ -208,11 +235,14 @@ impl WorkerStream {
         &mut self,
         cx: &mut Context<'_>,
     ) -> Poll<Result<OutgoingItem, NodeStopping>> {
-        let next_ping = Instant::now() + self.handle.gateway.health_ping;
+        let now = Instant::now();
+        let next_ping = now + self.handle.gateway.health_ping;
         // This check comes first, because a stream with a backlog may always have an item.
         if !self.is_drained {
             match self.expiry.poll_next_unpin(cx) {
-                Poll::Ready(Some(ExpiryStep::Probe)) => return Poll::Ready(Ok(probe().into())),
+                Poll::Ready(Some(ExpiryStep::Probe)) => {
+                    return Poll::Ready(Ok(probe::work_item(PROBE_ID).into()));
+                }
                 Poll::Ready(Some(ExpiryStep::End) | None) => self.is_drained = true,
                 Poll::Pending => {}
             }
@@ -241,11 +271,15 @@ impl WorkerStream {
                 }
             }
             self.ping.as_mut().reset(next_ping);
+            let sender = dispatched.origin.node();
+            if self.last_sender.replace(sender).is_some_and(|last| last != sender) {
+                self.sender_changed = Some(now);
+            }
             // The worker can send its completion to any node.
-            if self.sdk == WorkerSdk::Go
+            if self.handle.habits.needs_hidden_tokens
                 && self.handle.gateway.dispatcher.supports(Feature::GoTokens)
             {
-                self.sdk.add_token(&mut dispatched.item.message);
+                hidden_tokens::add_token(&mut dispatched.item.message);
             }
             return Poll::Ready(Ok(dispatched.item));
         }
@@ -280,6 +314,15 @@ impl Drop for WorkerStream {
             }
         }
         let may_finish_items = self.is_ended_here || !self.handle.habits.cancels_items;
-        self.handle.end(unsent, self.is_drained, self.lost.take().filter(|_| may_finish_items));
+        let exit = (!self.is_ended_here).then(|| WorkerExit {
+            trials: self.handle.gateway.queues.stream_registry.lock().trials(self.handle.id),
+            has_several_senders: self.sender_changed.is_some_and(|it| it.elapsed() < SOON),
+        });
+        self.handle.end(
+            unsent,
+            self.is_drained,
+            exit,
+            self.lost.take().filter(|_| may_finish_items),
+        );
     }
 }

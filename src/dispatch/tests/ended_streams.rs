@@ -3,7 +3,7 @@
 use super::super::queue::{StreamEnd, TransferredLease};
 use super::*;
 
-const CONNECTED: StreamEnd = StreamEnd { is_connected: true, is_complete: false };
+const CONNECTED: StreamEnd = StreamEnd { is_connected: true, is_complete: false, exit: None };
 
 fn open(hub: &mut HubQueue, id: u64, worker: &str) {
     let credit = [10; WorkKind::COUNT];
@@ -40,7 +40,7 @@ fn a_newer_stream_of_the_worker_takes_an_item_over_in_either_order() {
     for (opens_first, is_complete) in [(false, false), (true, false), (false, true)] {
         let mut hub = busy_hub();
         open(&mut hub, 2, if opens_first { "w" } else { "other" });
-        hub.end_stream(1, StreamEnd { is_connected: false, is_complete }, 0);
+        hub.end_stream(1, StreamEnd { is_connected: false, is_complete, exit: None }, 0);
         if !opens_first {
             assert_eq!(hub.next_deadline(), Some(5 * SECOND));
             open(&mut hub, 3, "w");
@@ -189,7 +189,7 @@ fn only_the_last_items_of_a_stopping_worker_are_in_doubt() {
     for (stop, is_complete, end) in [(4, false, 64), (5, false, 605), (4, true, 604)] {
         let mut hub = busy_hub();
         record_run(&mut hub, 1);
-        hub.end_stream(1, StreamEnd { is_connected: true, is_complete }, stop * SECOND);
+        hub.end_stream(1, StreamEnd { is_connected: true, is_complete, exit: None }, stop * SECOND);
         assert!(!is_overdue(&mut hub, end - 1) && is_overdue(&mut hub, end), "{end}");
     }
 }

@@ -3,6 +3,7 @@
 //!
 //! - [`workers`]: workers without completion tokens, completions in parts, large histories, abandoned items;
 //! - [`lease_transfer`]: leases that move to the next leader;
+//! - [`random`]: items that end or block their workers, and frozen workers;
 //! - [`test_node`]: a dispatcher on a node with one partition in memory, and callers that disconnect or repeat a call;
 //! - [`background`]: the background tasks of such a node;
 //! - [`streams`]: a worker at the gateway of one node, the leader on another node;
@@ -16,6 +17,7 @@ mod held_items;
 mod inspect;
 mod lease_transfer;
 mod queued_activities;
+mod random;
 mod remote_leader;
 mod retries;
 mod streams;
@@ -309,7 +311,7 @@ fn an_entity_batch_is_slow_after_one_lease_and_sent_again_after_five() {
     assert_eq!((hub.process_deadlines(60 * SECOND), hub.slow_batches.len()), (vec![], 1));
     assert_eq!(hub.process_deadlines(299 * SECOND), []);
     assert_eq!(hub.process_deadlines(300 * SECOND), [entity("@a@1")]);
-    assert!(hub.assign(300 * SECOND, 9).is_some_and(|again| again.is_single));
+    assert!(hub.assign(300 * SECOND, 9).is_some_and(|again| again.operations == 1));
     assert_eq!(hub.claim(&entity("@a@1"), 7), ClaimResult::Stale);
     assert_eq!(hub.claim(&entity("@a@1"), 9), ClaimResult::Current);
     hub.end_lease(&entity("@a@1"), 9, LeaseEnd::Done, 300 * SECOND);
@@ -351,4 +353,25 @@ fn a_stream_requests_no_credit_while_its_worker_does_not_read() {
     assert_eq!(hub.streams.exhausted(WorkKind::Turn).count(), 0);
     assert!(hub.streams.items_received(1, 1, 4 << 20));
     assert_eq!(hub.streams.exhausted(WorkKind::Turn).count(), 1);
+}
+
+#[test]
+fn leases_and_pauses_keep_their_length_when_the_clock_goes_back() {
+    let (mut hub, ahead) = (hub(), 7200 * SECOND);
+    stream(&mut hub, 1, 10);
+    for (lease, instance) in (1..).zip(["runs", "abandoned", "deferred"]) {
+        hub.mark_ready(turn(instance), class(), ahead);
+        assign(&mut hub, ahead, lease).unwrap();
+    }
+    hub.end_lease(&turn("abandoned"), 2, LeaseEnd::Abandoned, ahead);
+    hub.end_lease(&turn("deferred"), 3, LeaseEnd::Deferred, ahead);
+    hub.mark_ready(turn("after the change"), class(), 0);
+    assign(&mut hub, 1, 4).unwrap();
+
+    hub.follow_clock_back(ahead, 2);
+    hub.check_invariants();
+    assert_eq!(hub.process_deadlines(SECOND), []);
+    assert!(assign(&mut hub, SECOND, 5).is_some() && assign(&mut hub, SECOND, 6).is_some());
+    assert_eq!(hub.process_deadlines(300 * SECOND), [turn("runs")]);
+    assert_eq!(hub.process_deadlines(300 * SECOND + 1), [turn("after the change")]);
 }

@@ -40,7 +40,7 @@ fn a_lease_begins_after_the_last_earlier_activity_and_at_most_ten_leases_pass() 
 fn a_stopping_worker_works_off_its_queue() {
     let mut hub = hub_with_activities(3);
     complete(&mut hub, 1, 3);
-    hub.end_stream(1, StreamEnd { is_connected: true, is_complete: false }, 3 * SECOND);
+    hub.end_stream(1, StreamEnd { is_connected: true, is_complete: false, exit: None }, 3 * SECOND);
     assert_eq!(hub.process_deadlines(6 * SECOND), []);
     complete(&mut hub, 2, 6);
     assert_eq!(hub.process_deadlines(9 * SECOND), []);
@@ -71,9 +71,15 @@ fn progress_reaches_other_leaders_and_the_next_leader() {
 #[test]
 fn further_copies_come_with_a_doubling_pause() {
     let (mut hub, mut now) = (hub_with_activities(0), 0);
+    // Each worker gets only three copies.
+    (2..=4).for_each(|id| stream(&mut hub, id, 100));
     for pause in [0, 4, 8, 16, 32, 64, 128, 256, 300, 300] {
         send(&mut hub, 1, now);
         let mut next = hub_with_activities(0);
+        for id in 2..=4 {
+            hub.streams.items_received(id, 1, 10);
+            stream(&mut next, id, 100);
+        }
         let lease = hub.export_leases(&[activity(1)], 42, now).remove(0);
         next.import_lease(100, (activity(1), class(), 0), lease, now);
         assert_eq!(next.next_deadline(), hub.next_deadline(), "after a leader transfer");

@@ -68,3 +68,16 @@ fn a_refused_turn_asks_for_the_credit_of_other_workers_and_does_not_wait_for_a_f
         assert_eq!(assign(&mut hub, now, 2), Some((turn("a"), if is_full { 2 } else { 1 })));
     }
 }
+
+#[test]
+fn the_first_turn_of_a_task_hub_comes_again_early_only_if_its_sdk_returns_tokens() {
+    use durahub_proto::peer::WorkerSdk::{Go, Java, Javascript, Other, Python};
+    for (sdk, seconds) in [(Python, 15), (Javascript, 15), (Go, 300), (Java, 300), (Other, 300)] {
+        let mut hub =
+            HubQueue::new(LeaseTimes { first_turn: Some(Duration::from_secs(15)), ..times() });
+        hub.streams.open(1, StreamOffer { sdk, credit: [1; 3], ..Default::default() });
+        hub.mark_ready(turn("a"), class(), 0);
+        assign(&mut hub, 0, 1).unwrap();
+        assert_eq!(hub.next_deadline(), Some(seconds * SECOND), "{sdk:?}");
+    }
+}

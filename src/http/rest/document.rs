@@ -133,6 +133,10 @@ fn describe(name: &str, is_in_path: bool) -> (Value, &'static str) {
             json!({ "type": "boolean" }),
             "The limit is paused, and gets its numbers at the next resume.",
         ),
+        "waiting" => (
+            json!({ "type": "boolean" }),
+            "Whether the operations end too, so that their callers get a failure. Both values refuse a locked entity.",
+        ),
         "call" => (text, "The field `callId` of the call."),
         "Prefer" => (
             json!({ "type": "string", "examples": ["wait=30"] }),

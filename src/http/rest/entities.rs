@@ -44,10 +44,17 @@ async fn get_entity(request: ApiRequest) -> Answer<EntityDetails> {
     Ok(Json(request.hub().await?.entity(&request.id()).await?))
 }
 
-/// Deletes the state of an entity. Its lock and its waiting operations remain.
-#[utoipa::path(delete, path = "/hubs/{hub}/entities/{id}", tag = "Entities", responses((status = 204)))]
+/// Deletes the state of an entity.
+///
+/// Without the parameter `waiting`, this also works under a lock. The lock and the waiting operations then remain.
+#[utoipa::path(delete, path = "/hubs/{hub}/entities/{id}", tag = "Entities",
+    params(("waiting", Query)), responses((status = 204)))]
 async fn purge_entity(request: ApiRequest) -> Result<StatusCode, Problem> {
-    request.apply_without_answer(Change::PurgeEntity { id: request.id() }).await
+    let change = match request.query.optional("waiting") {
+        Some(_) => Change::DeleteEntity { id: request.id(), waiting: request.switch("waiting")? },
+        None => Change::PurgeEntity { id: request.id() },
+    };
+    request.apply_without_answer(change).await
 }
 
 /// Sends an operation to an entity.

@@ -169,6 +169,8 @@ async fn run_turn(
     }
     let actions = if turn.instance_id.starts_with(TRANSFER) {
         transfer_orchestration::next(&turn)
+    } else if turn.instance_id.starts_with("durahub-probe-") {
+        Ok(Vec::new())
     } else {
         recorded_history.record_child(&turn.instance_id);
         recorded_history.record_history(&turn.instance_id, &turn.past_events);

@@ -1,13 +1,14 @@
-//! `durahub entity` shows which orchestration has locked an entity, and which ones wait for the lock.
+//! `durahub entity` shows locks and waiting operations, and deletes entities.
 
 use durahub_proto::wire;
 use durahub_proto::wire::orchestrator_action::OrchestratorActionType as Action;
 use durahub_proto::wire::send_entity_message_action::EntityMessageType as Message;
 use prost::Message as _;
 
-use crate::commands::{CommandOutput, run};
+use crate::commands::{CommandOutput, at_terminal, line, run};
 use harness::actions::{action, complete, terminated};
 use harness::client::expect_ok;
+use harness::rest::Request;
 use harness::{Client, TestServer, Worker, WorkerOptions, wait};
 
 fn lock(set: &[&str]) -> wire::OrchestratorAction {
@@ -133,4 +134,85 @@ async fn lock_owners_and_waiting_orchestrations_are_shown() {
     until(&server, &line, |ran| ran.json()["locks"][0]["waiting"] == 0).await;
     worker.complete_turn(&turns[1], vec![complete(2, "done")]).await;
     until(&server, &line, |ran| ran.json()["locks"] == serde_json::json!([])).await;
+}
+
+fn with_state(state: &str) -> wire::EntityBatchResult {
+    wire::EntityBatchResult {
+        results: vec![wire::OperationResult::default()],
+        entity_state: Some(state.into()),
+        ..Default::default()
+    }
+}
+
+#[tokio::test]
+async fn call_that_nobody_answers_is_shown_and_a_deletion_ends_it() {
+    let server = TestServer::start().await;
+    let call = Request::new("POST /entities/@chat@ann/calls/ask", serde_json::json!({}));
+    let answer = Request::get(&call.wait(0).send(server.addresses.http).await.location);
+    let get = ["entity", "get", "@Chat@ann"];
+    until(&server, &get, |it| it.out.contains("Operation ask has waited for a worker")).await;
+    let mut worker =
+        Worker::connect(&server.client().as_worker("w"), WorkerOptions::default()).await;
+    let hanging = worker.next_entity().await;
+    let running = "w has been executing operation ask for";
+    until(&server, &get, |it| it.out.contains(running)).await;
+    assert!(server.http_get("/hubs/default/entities/@chat@ann").await.unwrap().1.contains(running));
+
+    line(&server, "entity delete @chat@ann").await.code(0).says("--waiting ends them");
+    at_terminal(&server, "entity delete @chat@ann --waiting", "n").await.code(2);
+    assert_eq!(answer.send(server.addresses.http).await.status, 202);
+    let deleted = line(&server, "entity delete @Chat@ann --waiting").await.code(0).out;
+    assert_eq!(deleted, "@Chat@ann: it had no state; 1 operation was ended\n");
+    assert_eq!(
+        answer.send(server.addresses.http).await.body["failure"]["errorType"],
+        "DurahubEntityDeleted"
+    );
+    run(&server, &get).await.code(3);
+    line(&server, "entity delete @chat@ann").await.code(3);
+    line(&server, "entity delete @chat@ann --idempotent").await.code(0);
+
+    signal(&server.client(), "@chat@ann").await;
+    let next = worker.next_entity().await;
+    worker.complete_entity(&hanging, with_state("late")).await;
+    worker.complete_entity(&next, with_state("new")).await;
+    assert_eq!(line(&server, "entity get @chat@ann --output json").await.json()["state"], "new");
+}
+
+#[tokio::test]
+async fn deletion_refuses_a_locked_entity_and_lets_a_waiting_lock_through() {
+    let server = TestServer::start().await;
+    let (client, mut worker) = server.client_and_worker().await;
+    signal(&client, "@account@a").await;
+    let batch = worker.next_entity().await;
+    worker.complete_entity(&batch, with_state("7")).await;
+    signal(&client, "@account@a").await;
+    client.start("transfer-1", "O", "").await;
+    let turn = worker.next_turn().await;
+    worker.complete_turn(&turn, vec![lock(&["@account@a"])]).await;
+    until(&server, &["entity", "locks"], |it| it.out.contains("transfer-1")).await;
+
+    let delete = Request::new("DELETE /entities/@account@a?waiting=true", serde_json::Value::Null);
+    assert_eq!(delete.send(server.addresses.http).await.status, 204);
+    worker.next_turn_of("transfer-1").await;
+    line(&server, "entity get @account@a").await.code(3);
+    let refusal = "is locked by orchestration transfer-1";
+    line(&server, "entity delete @account@a").await.code(4).says(refusal);
+    delete.send(server.addresses.http).await.is_problem(409, refusal);
+}
+
+#[tokio::test]
+async fn limit_sets_the_size_of_the_batches_of_one_name() {
+    let server = TestServer::start().await;
+    line(&server, "hub limit default --entity Chat --batch 1").await.code(0);
+    for entity in ["@chat@a", "@chat@a", "@counter@a", "@counter@a"] {
+        signal(&server.client(), entity).await;
+    }
+    let (_, mut worker) = server.client_and_worker().await;
+    for _ in 0..2 {
+        let batch = worker.next_entity().await.request;
+        assert_eq!(
+            batch.operation_requests.len(),
+            if batch.instance_id == "@chat@a" { 1 } else { 2 }
+        );
+    }
 }

@@ -3,6 +3,7 @@
 mod advice;
 mod answers;
 mod backups;
+mod bad_items;
 mod benchmark;
 mod compact;
 mod encrypted_backups;

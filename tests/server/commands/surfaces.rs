@@ -47,6 +47,7 @@ instance reset --dry-run     | preview_repair                     | /reset?id=a&
 instance step                | control_step                       | /step?id=a&step=0
 instance purge               | purge_orchestration                | /purge?id=a
 instance purge               | purge_entity                       | /purge-entity?id=@e@1
+entity delete                | purge_entity                       | /delete-entity?id=@e@1
 job list                     | list_jobs                          | /jobs
 job get                      | get_job                            | /jobs/1
 job create --dry-run         | create_job                         | /create-job?do=purge

@@ -7,7 +7,7 @@ use harness::actions::{create_timer, fail, failure, schedule_task, start_child};
 use harness::{TestServer, Worker, WorkerOptions, wait};
 
 /// Repeats `durahub instance get` until the first reason why the instance waits contains a text.
-async fn until_waiting(server: &TestServer, id: &str, text: &str) {
+pub(super) async fn until_waiting(server: &TestServer, id: &str, text: &str) {
     let line = ["instance", "get", id, "--output", "json"];
     let reason = async || {
         let shown = run(server, &line).await.code(0).json()["waitingFor"][0]["text"].clone();
@@ -117,4 +117,26 @@ async fn the_log_says_once_that_a_worker_does_not_know_a_name() {
     let warnings: Vec<_> = log.lines().filter(|it| it.contains("does not know the name")).collect();
     assert!(matches!(warnings[..], [line] if line.contains(r#""instance":"b""#)), "{log}");
     assert!(!log.contains(r#""entities":0"#), "a worker without a limit serves entities: {log}");
+}
+
+#[tokio::test]
+async fn an_instance_names_its_newest_timer_and_an_event_that_no_step_has_followed() {
+    let server = TestServer::start().await;
+    let (client, mut worker) = server.client_and_worker().await;
+    let timer =
+        |id, hours: u64| vec![create_timer(id, std::time::Duration::from_secs(hours * 3600))];
+    client.start("a", "Order", "").await;
+    let turn = worker.next_turn().await;
+    worker.complete_turn(&turn, timer(1, 1)).await;
+    for (event, actions) in [("paid", timer(2, 49)), ("aproval", Vec::new())] {
+        assert!(!run(&server, &["instance", "get", "a"]).await.code(0).out.contains("no step"));
+        client.raise("a", event, "1").await;
+        let turn = worker.next_turn().await;
+        worker.complete_turn(&turn, actions).await;
+    }
+    until_waiting(&server, "a", "in 2 days; the code may no longer wait for older ones.").await;
+    until_waiting(&server, "a", "The last event was aproval, and no step has followed it.").await;
+    let (_, page) = server.http_get("/hubs/default/orchestrations/a").await.unwrap();
+    assert!(page.contains("no step has followed it") && page.contains("Raise paid"), "{page}");
+    assert!(!page.contains("Raise aproval"), "{page}");
 }

@@ -219,6 +219,7 @@ test("no value of a form harms the server", async () => {
     "call?id=@a@b&operation=set": "operation",
     "raise?id=a&event=go": "id event payload",
     "purge-entity": "id",
+    "delete-entity": "id",
     "pause-schedule": "id",
     "schedule-create?schedule=a&name=Flow&cron=@yearly": "schedule cron every zone first last jitter catch-up tags",
     "schedule-backfill?schedule=a": "from to",

@@ -108,7 +108,7 @@ test("each form requires its role", async () => {
   const query = "job=1&do=purge&node=9&partition=1&schedule=a&cron=@yearly";
   const form = { name: "forms", confirm: "forms", event: "go", entity: "@a@b", operation: "go", failed: "1d" };
   const forms = [
-    ...each(CONTRIBUTE, `start raise suspend resume terminate rewind reset step restart purge signal call purge-entity pause-schedule
+    ...each(CONTRIBUTE, `start raise suspend resume terminate rewind reset step restart purge signal call purge-entity delete-entity pause-schedule
       resume-schedule delete-schedule create-job pause-job resume-job stop-job schedule-create schedule-update
       schedule-pause schedule-resume schedule-trigger schedule-delete schedule-backfill`),
     ...each(OPERATE, "drain undrain lead"),

@@ -91,10 +91,7 @@ pub(crate) fn purge_entities(plan: &mut Plan<'_>, command: PurgeEntities) -> Com
             continue;
         }
         count += 1;
-        entity.record.has_state = false;
-        entity.record.version = plan.stamp.sequence;
-        entity.record.modified = plan.stamp.now;
-        plan.push(Event::EntityStateWritten { at: entity.at.clone(), state: None });
+        entity.delete_state(plan);
         entity.finish(plan);
     }
     Ok(Reply::Purged { count })

@@ -5,7 +5,9 @@ use durahub_proto::wire;
 use super::commands::{HUB, command, failure};
 use super::{Entry, TIME, record};
 use crate::Command;
-use crate::command::{BatchId, CompleteBatch, FailBatch, PurgeEntities, SignalEntity};
+use crate::command::{
+    BatchId, CompleteBatch, DeleteEntity, FailBatch, PurgeEntities, SignalEntity,
+};
 use crate::state::message::{OperationMessage, OperationResultMessage, ReleaseMessage};
 use crate::state::{
     CriticalSection, EntityRecord, FailedSignals, GenerationRef, Lock, LockOwner, LockRequest,
@@ -119,6 +121,7 @@ pub(crate) fn commands() -> Vec<Entry> {
             ..Default::default()
         }, &["0801ca0239 0a1a0807120440614031188080808080202003288080808080403002 1200 1a020804 22070a057374617465 2a0a0a044f6f707312026e6f 3064", "0801ca023b 0a1a0807120440614031188080808080202003288080808080403002 1200 1a020804 22070a057374617465 2a0a0a044f6f707312026e6f 3064 3801"]),
         command(Command::FailBatch, FailBatch { batch: batch(), reason: "why".into(), records_failed_signals: true, ..Default::default() }, &["0801d20221 0a1a0807120440614031188080808080202003288080808080403002 1203776879", "0801d20223 0a1a0807120440614031188080808080202003288080808080403002 1203776879 1801"]),
+        command(Command::DeleteEntity, DeleteEntity { at: crate::InstanceKey::new(HUB, entity()), ends_operations: true }, &["0801e2020c 0a080807120440614031 1001"]),
         command(Command::PurgeEntities, PurgeEntities { hub: HUB, instances: vec![entity()], ..Default::default() }, &["0801da0208 0807 120440614031"]),
     ]
 }

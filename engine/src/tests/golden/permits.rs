@@ -20,7 +20,7 @@ fn settings() -> own::Limit {
         per_second: Some(0.5),
         grace_milliseconds: Some(3),
         lease_milliseconds: Some(9),
-        resumes_with: None,
+        ..Default::default()
     }
 }
 

@@ -66,6 +66,7 @@ fn open_steps() -> OpenSteps {
         suspended_since: Some(5),
         suspension_reason: "s".into(),
         failures: Some(repeated_failure()),
+        ..Default::default()
     }
 }
 
@@ -147,6 +148,14 @@ pub(crate) fn table() -> Vec<Entry> {
             &[
                 "0a0708011201411802 120103 1a0163 22100a01721204406140311a036164642002 2804 3005 3a0173 420b0a014110021a014522016d",
             ],
+        ),
+        record(
+            OpenSteps {
+                newest_timer: Some(9),
+                event_without_step: Some("e".into()),
+                ..Default::default()
+            },
+            &["4809 520165"],
         ),
         record(open_activity(), &["0801 120141 1802"]),
         record(open_call(), &["0a0172 120440614031 1a03616464 2002"]),

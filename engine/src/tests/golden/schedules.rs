@@ -5,7 +5,9 @@ use durahub_proto::{own, wire};
 use super::commands::command;
 use super::{Entry, record};
 use crate::Command;
-use crate::command::{AddRuns, AdvanceSchedule, DeleteSchedule, PauseSchedule, PutSchedule};
+use crate::command::{
+    AddRuns, AdvanceSchedule, DeleteSchedule, PauseSchedule, PutSchedule, ReplanSchedule,
+};
 use crate::read::GetSchedules;
 use crate::state::message::{MessageBody, RunEndedMessage, StartRunMessage};
 use crate::state::{MessageRecord, PlannedRun, RunRef, ScheduleRecord};
@@ -59,6 +61,11 @@ pub(crate) fn commands() -> Vec<Entry> {
             Command::DeleteSchedule,
             DeleteSchedule { at: key("s") },
             &["0801b20607 0a050801120173"],
+        ),
+        command(
+            Command::ReplanSchedule,
+            ReplanSchedule { at: key("s") },
+            &["0801ca0607 0a050801120173"],
         ),
         command(
             Command::AdvanceSchedule,

@@ -40,6 +40,10 @@ fn call(entity: &str, key: RequestKey) -> Command {
     Command::CallEntity(CallEntity { hub: HUB, instance, operation, input: None, key })
 }
 
+fn delete(entity: &str) -> Command {
+    Command::DeleteEntity(command::DeleteEntity { at: key(entity), ends_operations: true })
+}
+
 fn raised_names(events: &[Bytes]) -> Vec<String> {
     let name = |event| match event_type(event) {
         EventType::EventRaised(raised) => Some(raised.name),
@@ -219,4 +223,29 @@ fn a_frozen_task_hub_answers_repetitions_and_a_deleted_one_keeps_no_key() {
         assert_eq!(partition.propose(request).result, Err(Rejection::HubDeleted));
     }
     assert_eq!(partition.rows.len(), 1, "only the number of the task hub stays");
+}
+
+#[test]
+fn a_deletion_ends_a_long_queue_and_delayed_signals_in_steps_and_leaves_no_row() {
+    let mut partition = partition();
+    for number in 0..1001 {
+        partition.propose(call(ENTITY, request_key(&number.to_string(), "")));
+    }
+    let request = wire::SignalEntityRequest {
+        instance_id: ENTITY.into(),
+        scheduled_time: Some(crate::time::timestamp(100 * SECOND)),
+        ..Default::default()
+    };
+    partition.propose(Command::SignalEntity(command::SignalEntity { hub: HUB, request }));
+    let running = partition.next_batch(ENTITY).unwrap().id;
+    for (ended, has_more) in [(1000, true), (2, false)] {
+        let reply = Reply::EntityDeleted { had_state: false, ended, has_more };
+        assert_eq!(partition.propose(delete(ENTITY)).result, Ok(reply));
+        assert!(!read::batch_is_current(&partition.rows, &running));
+    }
+    assert!(read::request_key(&partition.rows, &key(ENTITY), "1000").unwrap().is_answered());
+    assert_eq!(partition.check_keys(), 1001);
+    (0..3).for_each(|_| partition.wait(3600));
+    assert!(partition.rows.is_empty(), "{:?}", partition.rows.keys());
+    partition.check_replay();
 }

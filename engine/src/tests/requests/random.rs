@@ -20,13 +20,13 @@ fn of<'a>(partitions: &'a mut [TestPartition], instance: &str) -> &'a mut TestPa
 fn case(seed: u64) -> Counts {
     let (mut random, mut counts) = (Random(seed), Counts::default());
     let mut partitions = vec![partition(), partition()];
-    // The first answer of each request, and the requests that workers have executed.
+    // The first answer of each request, and the requests that workers have executed or deletions have ended.
     let (mut answers, mut executed) = (BTreeMap::new(), Vec::new());
     let mut open_turns = BTreeMap::new();
     for _ in 0..200 {
         let number = random.index(REQUESTS);
         let (instance, entity) = (INSTANCES[number % 3], ENTITIES[number % 3]);
-        match random.below(20) {
+        match random.below(21) {
             0..6 => {
                 let name = format!("event {number}");
                 let event = SendEvent {
@@ -61,6 +61,17 @@ fn case(seed: u64) -> Counts {
                     outcome.effects.contains(&Effect::InstanceStarted { hub: HUB }).into(),
                 );
             }
+            19 => {
+                let partition = of(&mut partitions, entity);
+                let answered = partition.propose(delete(entity)).effects.into_iter().filter_map(
+                    |it| match it {
+                        Effect::CallAnswered { id, .. } => Some(id),
+                        _ => None,
+                    },
+                );
+                executed.extend(answered.inspect(|_| counts.add("ended call", 1)));
+                assert!(partition.next_batch(entity).is_none());
+            }
             _ => {
                 let metadata = metadata();
                 let groups: Vec<_> = std::iter::once(&metadata).chain(&partitions).collect();
@@ -92,5 +103,5 @@ fn case(seed: u64) -> Counts {
 
 #[test]
 fn each_request_counts_once_through_new_runs_and_repartitions() {
-    run_cases("DURAHUB_REQUEST_SEED", 200, &[("next run", 200)], case);
+    run_cases("DURAHUB_REQUEST_SEED", 200, &[("next run", 200), ("ended call", 200)], case);
 }

@@ -189,7 +189,9 @@ fn durahub(page: &Page, hub: &str, change: &Change) -> Option<String> {
                     .option("concurrent", or_off(it.concurrent.map(|it| it.to_string())))
                     .option("per-second", or_off(it.per_second.map(|it| it.to_string())))
                     .option("grace", it.grace_milliseconds.map(time))
-                    .option("lease", or_off(it.lease_milliseconds.map(time))),
+                    .option("lease", or_off(it.lease_milliseconds.map(time)))
+                    .option("timeout", or_off(it.timeout_milliseconds.map(time)))
+                    .option("batch", or_off(it.batch.map(|it| it.to_string()))),
                 LimitChange::Pause => line.flag("pause", true),
                 LimitChange::Resume => line.flag("resume", true),
                 LimitChange::Lift => line.flag("lift", true),
@@ -213,6 +215,9 @@ fn durahub(page: &Page, hub: &str, change: &Change) -> Option<String> {
             in_hub(&format!("job {}", job_verb(*state)), &[&number.to_string()])
         }
         Change::PurgeEntity { id } => in_hub("instance purge", &[id]),
+        Change::DeleteEntity { id, waiting } => {
+            in_hub("entity delete", &[id]).flag("waiting", *waiting)
+        }
         // The SDKs' schedules are entities, and the names of their operations differ between the SDKs.
         Change::Schedule { .. } => return None,
         // No form makes this change.
@@ -315,6 +320,9 @@ fn rest_request(api: &Link, hub: &str, change: &Change) -> (&'static str, Link, 
             ("POST", item("orchestrations", id).join("events").join(name), json!(request))
         }
         Change::PurgeEntity { id } => ("DELETE", item("entities", id), Value::Null),
+        Change::DeleteEntity { id, waiting } => {
+            ("DELETE", item("entities", id).with("waiting", waiting), Value::Null)
+        }
         Change::Schedule { id, change: ScheduleChange::Pause } => {
             post(item("schedules", id).join("pause"))
         }

@@ -78,6 +78,9 @@ pub(super) async fn form(
                 )),
             )
         }
+        Change::DeleteEntity { id, .. } => {
+            new("Delete", id, delete_entity(&hub().await?, id, values).await?)
+        }
         Change::Schedule { id, change } => match change {
             ScheduleChange::Pause => {
                 new("Pause", id, effect("The schedule starts nothing until you resume it."))
@@ -216,6 +219,25 @@ fn signal(id: &str, values: &Parameters, times: &TimeReader) -> Markup {
         (json(values, "Input"))
         (time_field(values, "at", "Start time", times, "10m; 2030-01-31 08:00"))
     }
+}
+
+async fn delete_entity(hub: &HubView, id: &str, values: &mut Parameters) -> Result<Markup, Status> {
+    let entity = hub.entity(id).await?.entity;
+    let options = [
+        ("keep", "Keep them: they run with an empty state"),
+        ("end", "End them: their callers get a failure"),
+    ];
+    Ok(html! {
+        p {
+            @if let Some(size) = entity.state_bytes {
+                "Deletes the entity's state (" (bytes(size as u64)) "). "
+            } @else {
+                "The entity has no state. "
+            }
+            (count(entity.waiting_operations, "operation is", "operations are")) " waiting or running."
+        }
+        (choice(values, "waiting", "Waiting, running and delayed operations", &options))
+    })
 }
 
 fn call(values: &Parameters) -> Markup {

@@ -36,6 +36,8 @@ pub(super) fn change_of(verb: &str, values: &Parameters) -> Result<Change, Statu
                 .map_err(|_| invalid("per-second", "write a number such as 10 or 0.5"))?,
             grace_milliseconds: milliseconds("grace")?,
             lease_milliseconds: milliseconds("lease")?,
+            timeout_milliseconds: milliseconds("timeout")?,
+            batch: values.has("batch").then(|| values.number("batch")).transpose()?,
         }),
         "pause" => LimitChange::Pause,
         "resume" => LimitChange::Resume,
@@ -89,6 +91,8 @@ pub(super) async fn form(
                 ("per-second", settings.per_second.map(|it| it.to_string())),
                 ("grace", time(settings.grace_milliseconds)),
                 ("lease", time(settings.lease_milliseconds)),
+                ("timeout", time(settings.timeout_milliseconds)),
+                ("batch", settings.batch.map(|it| it.to_string())),
             ] {
                 values.0.insert(0, (field.to_owned(), value.unwrap_or_default()));
             }
@@ -107,6 +111,10 @@ pub(super) async fn form(
                 div.columns {
                     (optional(values, "grace", "Lost work counts for", "30s"))
                     (optional(values, "lease", "Send an activity again after", "the server's setting"))
+                }
+                div.columns {
+                    (optional(values, "timeout", "An activity times out after", "never"))
+                    (optional(values, "batch", "Operations in an entity batch", "100"))
                 }
             };
             (if is_new { "Add" } else { "Change" }, body)

@@ -200,6 +200,7 @@ fn change_of(name: &str, values: &Parameters, times: &TimeReader) -> Result<Chan
             Change::Step { id, step: values.number::<usize>("step")?.to_string(), request }
         }
         "purge-entity" => Change::PurgeEntity { id },
+        "delete-entity" => Change::DeleteEntity { id, waiting: values.get("waiting") == "end" },
         "pause-schedule" => Change::Schedule { id, change: ScheduleChange::Pause },
         "resume-schedule" => Change::Schedule { id, change: ScheduleChange::Resume },
         "delete-schedule" => Change::Schedule { id, change: ScheduleChange::Delete },
@@ -308,7 +309,9 @@ fn next_page(page: &Page, hub: &str, change: &Change, outcome: Option<&Outcome>)
         (Change::Call { id, .. }, Some(outcome)) => {
             links.instance(id).with("call", &outcome.call_id)
         }
-        (Change::PurgeEntity { .. }, Some(_)) => links.section(Section::Entities),
+        (Change::PurgeEntity { .. } | Change::DeleteEntity { .. }, Some(_)) => {
+            links.section(Section::Entities)
+        }
         (Change::Signal { id, .. }, _) if id.is_empty() => links.section(Section::Entities),
         (
             Change::Instance { id, .. }
@@ -316,6 +319,7 @@ fn next_page(page: &Page, hub: &str, change: &Change, outcome: Option<&Outcome>)
             | Change::Event { id, .. }
             | Change::Call { id, .. }
             | Change::Signal { id, .. }
+            | Change::DeleteEntity { id, .. }
             | Change::PurgeEntity { id },
             _,
         ) => links.instance(id),
@@ -354,6 +358,7 @@ pub(super) fn confirmation(form: &str) -> &'static str {
         "restart" => "The instance was restarted.",
         "purge" => "The instance was purged.",
         "purge-entity" => "The state was deleted.",
+        "delete-entity" => "The entity was deleted.",
         "signal" | "pause-schedule" | "resume-schedule" | "delete-schedule" => {
             "The signal was sent to the entity."
         }

@@ -129,7 +129,7 @@ pub(crate) async fn show(page: Arc<Page>, hub: HubView) -> PageResult {
         }
         (details, _) => details?,
     };
-    let EntityDetails { entity, state, operations, lock, failed_signals } = details;
+    let EntityDetails { entity, state, operations, lock, failed_signals, waiting_reason } = details;
     let (links, id) = (&page.links, &entity.entity_id);
     let owner = lock.as_ref().and_then(|lock| lock.owner.as_ref());
     page.live(id, html! {
@@ -141,6 +141,9 @@ pub(crate) async fn show(page: Arc<Page>, hub: HubView) -> PageResult {
                 @if page.may("CallEntity") { (form_button(&links.page("call").with("id", id), "Call…")) }
                 @if page.may("PurgeInstances") && entity.state_bytes.is_some() {
                     (form_button(&links.page("purge-entity").with("id", id), "Purge state…"))
+                }
+                @if page.may("DeleteEntity") && owner.is_none() && !operations.is_empty() {
+                    (form_button(&links.page("delete-entity").with("id", id), "Delete…"))
                 }
             }
         }
@@ -157,6 +160,7 @@ pub(crate) async fn show(page: Arc<Page>, hub: HubView) -> PageResult {
                     @if owner.is_none() { "This entity is not locked. " }
                     (count(entity.waiting_operations, "operation is", "operations are")) " waiting."
                 }
+                @if let Some(reason) = &waiting_reason { p { (reason) } }
                 @if let Some(failed) = &failed_signals {
                     p {
                         (count(failed.count, "signal has", "signals have")) " failed. The last one was "
@@ -194,7 +198,7 @@ fn answer(links: &Links, call: &EntityCall) -> Markup {
     let whole = |field| links.payload(&call.entity_id, field).with("call", &call.call_id);
     html! {
         @if call.status == CallStatus::Waiting {
-            p.muted { "The operation has not ended yet. It waits for a worker, for a lock, or for earlier operations." }
+            p.muted { "The operation has not ended yet." }
         } @else if let Some(error) = &call.failure {
             (failure(error, &whole("error")))
         } @else if call.output_bytes.is_none() {

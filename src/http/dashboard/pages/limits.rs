@@ -69,13 +69,13 @@ fn row(page: &Page, limit: &Limit, may_change: bool) -> Markup {
 /// The numbers of a limit. For a paused limit, they are those after a resume.
 pub(crate) fn describe(limit: &Limit) -> String {
     let concurrent = if limit.is_paused { limit.resumes_with } else { limit.settings.concurrent };
+    let time = |milliseconds| duration::format(Duration::from_millis(milliseconds));
     let parts = [
         concurrent.map(|count| format!("{} at a time", number(count))),
         limit.settings.per_second.map(|rate| format!("{rate} per second")),
-        limit
-            .settings
-            .lease_milliseconds
-            .map(|it| format!("lease {}", duration::format(Duration::from_millis(it)))),
+        limit.settings.lease_milliseconds.map(|it| format!("lease {}", time(it))),
+        limit.settings.timeout_milliseconds.map(|it| format!("timeout {}", time(it))),
+        limit.settings.batch.map(|size| format!("batches of {size}")),
     ];
     let mut parts: Vec<_> = parts.into_iter().flatten().collect();
     parts.extend(parts.is_empty().then(|| "no limit".to_owned()));

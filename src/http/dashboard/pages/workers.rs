@@ -143,7 +143,7 @@ fn workers(workers: &[Worker]) -> Markup {
         html! {
             @for it in workers.iter().take(PAGE_ROWS) {
                 tr {
-                    td.strong.wrap { (name(&it.name)) }
+                    td.strong.wrap { (name(&it.name)) @if it.is_silent { " " (badge("warning", "silent")) } }
                     td.id { (it.address) }
                     td title=(it.sdk) { (name(it.sdk.split(' ').next().unwrap_or_default())) }
                     td { (name(&it.identity)) }

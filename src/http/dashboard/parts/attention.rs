@@ -1,5 +1,6 @@
 //! The lines below the navigation bar. Each line names a current problem and links to its cause.
 
+use durahub_proto::peer::{HarmfulItems, Isolation};
 use maud::{Markup, html};
 
 use super::text::{bytes, count, name, number, rough_duration};
@@ -131,6 +132,22 @@ pub(crate) fn refusal(refused: &RefusedName) -> String {
     )
 }
 
+fn harm(items: &HarmfulItems) -> String {
+    let harm = match items.isolation() {
+        Isolation::TooManyCopies => "hangs in all workers",
+        _ => "probably ends its worker",
+    };
+    let item = match ItemKind::from_number(items.kind) {
+        ItemKind::Entity => "first operation".to_owned(),
+        kind => format!("{} {}", kind.name(), name(&items.name)),
+    };
+    let mut text = format!("The {item} of {} {harm}.", name(&items.instance));
+    if items.count > 1 {
+        text += &format!(" This name has {} such work items.", number(items.count));
+    }
+    text
+}
+
 fn describe(page: &Page, problem: &HubProblem) -> Line {
     let links = &page.links;
     let mut link = Some(("Workers".to_owned(), links.section(Section::Workers)));
@@ -198,6 +215,13 @@ fn describe(page: &Page, problem: &HubProblem) -> Line {
                 rough_duration(Time(it.since).age()),
                 rough_duration(it.longest)
             )
+        }
+        HubProblem::Harmful(it) => {
+            link = Some(("Details".to_owned(), links.instance(&it.instance)));
+            harm(it)
+        }
+        HubProblem::SilentWorker(worker) => {
+            format!("Worker {} lets work expire, and answers nothing.", name(worker))
         }
         HubProblem::ManyFailures { failed, ended } => {
             link = Some(("Failed instances".to_owned(), links.list("status:failed ended:-5m")));

@@ -1,0 +1,155 @@
+//! What the server knows about each SDK, because its workers and clients do not say it.
+//!
+//! The gRPC library sends its name in the header `user-agent`. [`detect`] is the only function that reads this text, and
+//! [`SdkHabits::of`] is the only place that tells the SDKs apart.
+
+pub(crate) use durahub_proto::peer::WorkerSdk;
+use durahub_proto::wire;
+
+/// Finds the SDK of a worker.
+pub(crate) fn detect(user_agent: &str, request: &wire::GetWorkItemsRequest) -> WorkerSdk {
+    let states_limits = request.max_concurrent_orchestration_work_items > 0
+        || request.max_concurrent_activity_work_items > 0;
+    let uses = |library| user_agent.contains(library);
+    match () {
+        () if uses("grpc-java") && states_limits => WorkerSdk::JavaWithLimits,
+        () if uses("grpc-java") => WorkerSdk::Java,
+        () if uses("grpc-go/") && states_limits => WorkerSdk::GoWithLimits,
+        () if uses("grpc-go/") => WorkerSdk::Go,
+        () if uses("grpc-node") => WorkerSdk::Javascript,
+        () if uses("grpc-dotnet") && request.stream_number > 0 => WorkerSdk::Provider,
+        () if uses("grpc-dotnet") => WorkerSdk::Dotnet,
+        () if uses("grpc-python") && states_limits => WorkerSdk::Python,
+        () => WorkerSdk::Other,
+    }
+}
+
+/// The default is an SDK that follows the protocol, and about which nothing else is known.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct SdkHabits {
+    /// It is known to return completion tokens (R3.43).
+    pub(crate) returns_tokens: bool,
+    /// It returns no tokens, so the gateway hides them in other fields ([`super::hidden_tokens`]).
+    pub(crate) needs_hidden_tokens: bool,
+    /// Its older versions return no tokens, but the instance id of an activity can carry one.
+    pub(crate) may_lack_tokens: bool,
+
+    /// It handles one item at a time, of whatever kind (R1.43), but does not state this limit.
+    pub(crate) runs_one_item: bool,
+    /// It accepts far more items than it has threads.
+    pub(crate) has_few_threads: bool,
+    /// A run keeps its place in the worker until it ends, even if the server has given it up.
+    pub(crate) enforces_capacity: bool,
+    /// Its answer to a turn does not show that earlier activities have begun.
+    pub(crate) starts_out_of_order: bool,
+    /// It is known to answer a [probe](super::probe).
+    pub(crate) answers_probes: bool,
+
+    /// It drops entity batches, unless it states a limit for them (R3.2).
+    pub(crate) drops_entities: bool,
+    /// An empty list in its work item filters means all names.
+    pub(crate) empty_filters_accept_all: bool,
+
+    /// It cancels its running items with its stream, while its program may keep the connection for a client.
+    pub(crate) cancels_items: bool,
+    /// It drops the results of its running items when it connects again.
+    pub(crate) drops_results: bool,
+    /// It finishes its item before it connects again, and can leave the old stream open (R1.43).
+    pub(crate) leaves_streams_open: bool,
+
+    /// It stops its replay at continue-as-new. After a change of the code, it can then repeat requests of the history.
+    pub(crate) stops_at_continue_as_new: bool,
+    /// Its client cannot handle the response to a wait that has no state (R2.36).
+    pub(crate) needs_error_for_missing_instance: bool,
+}
+
+impl SdkHabits {
+    pub(crate) fn of(sdk: WorkerSdk) -> SdkHabits {
+        let known = SdkHabits { returns_tokens: true, answers_probes: true, ..Default::default() };
+        let dotnet = SdkHabits {
+            starts_out_of_order: true,
+            needs_error_for_missing_instance: true,
+            ..known
+        };
+        let java = SdkHabits {
+            starts_out_of_order: true,
+            enforces_capacity: true,
+            leaves_streams_open: true,
+            stops_at_continue_as_new: true,
+            ..known
+        };
+        let go = SdkHabits {
+            returns_tokens: false,
+            starts_out_of_order: true,
+            empty_filters_accept_all: true,
+            ..known
+        };
+        match sdk {
+            WorkerSdk::Unspecified | WorkerSdk::Other => SdkHabits::default(),
+            WorkerSdk::Python => {
+                SdkHabits { has_few_threads: true, enforces_capacity: true, ..known }
+            }
+            WorkerSdk::Javascript => SdkHabits { drops_results: true, ..known },
+            WorkerSdk::Dotnet => SdkHabits { cancels_items: true, ..dotnet },
+            WorkerSdk::Provider => SdkHabits { enforces_capacity: true, ..dotnet },
+            WorkerSdk::Java => SdkHabits {
+                returns_tokens: false,
+                may_lack_tokens: true,
+                runs_one_item: true,
+                drops_entities: true,
+                ..java
+            },
+            WorkerSdk::JavaWithLimits => java,
+            WorkerSdk::Go => SdkHabits {
+                needs_hidden_tokens: true,
+                drops_entities: true,
+                cancels_items: true,
+                ..go
+            },
+            WorkerSdk::GoWithLimits => go,
+        }
+    }
+
+    /// The habits of the caller of a completion, or of a client.
+    pub(crate) fn of_caller(user_agent: &str) -> SdkHabits {
+        SdkHabits::of(detect(user_agent, &Default::default()))
+    }
+
+    /// Makes the leader look for repeated requests. It does not if a turn continues as new with the ids 0 to n (R4.26), so
+    /// this method leaves a gap before the last id. No history contains that id.
+    pub(crate) fn mark_possible_repetitions(self, response: &mut wire::OrchestratorResponse) {
+        use wire::orchestrator_action::OrchestratorActionType::CompleteOrchestration;
+        if self.stops_at_continue_as_new
+            && let Some(last) = response.actions.last_mut()
+            && let Some(CompleteOrchestration(end)) = &last.orchestrator_action_type
+            && end.orchestration_status() == wire::OrchestrationStatus::ContinuedAsNew
+        {
+            last.id = last.id.saturating_add(1);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sdks_are_recognized_by_their_grpc_library_and_their_request() {
+        let plain = wire::GetWorkItemsRequest::default();
+        let newer = wire::GetWorkItemsRequest {
+            max_concurrent_activity_work_items: 5,
+            stream_number: 1,
+            ..Default::default()
+        };
+        for (user_agent, sdks) in [
+            ("grpc-java-netty/1.59.0", [WorkerSdk::Java, WorkerSdk::JavaWithLimits]),
+            ("shop/2 grpc-go/1.60.1", [WorkerSdk::Go, WorkerSdk::GoWithLimits]),
+            ("grpc-node-js/1.14.0", [WorkerSdk::Javascript; 2]),
+            ("grpc-dotnet/2.67.0", [WorkerSdk::Dotnet, WorkerSdk::Provider]),
+            ("grpc-python/1.76.0 grpc-c/51.0.0", [WorkerSdk::Other, WorkerSdk::Python]),
+            ("", [WorkerSdk::Other; 2]),
+        ] {
+            assert_eq!([&plain, &newer].map(|it| detect(user_agent, it)), sdks, "{user_agent}");
+        }
+    }
+}

@@ -1,0 +1,252 @@
+//! The queues of several nodes, and simulated workers. This module plays the dispatcher and the gateways.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use durahub_proto::own;
+use durahub_proto::peer::{AnsweredProbe, WorkerExit, WorkerSdk};
+
+use super::super::workers::work;
+use super::super::*;
+use crate::dispatch::queue::{LeaseId, StreamEnd, StreamId};
+use crate::dispatch::registry::trial_pool::TrialPool;
+use crate::engine::state::{WorkLimit, WorkLimits};
+
+pub(super) const STEP: i64 = SECOND / 4;
+pub(super) const FOR_EVER: i64 = i64::MAX / 2;
+
+/// A work item, and what has happened to it.
+#[derive(Debug)]
+pub(super) struct Job {
+    pub(super) key: WorkKey,
+    node: usize,
+    pub(super) time: i64,
+    /// Whether it ends its worker after its time.
+    pub(super) kills: bool,
+    pub(super) deliveries: Vec<(i64, StreamId)>,
+    pub(super) starts: Vec<i64>,
+    /// The lost deliveries that count for `limits.max_deliveries`.
+    pub(super) counted: u32,
+    pub(super) done: Option<i64>,
+    pub(super) timed_out: Option<i64>,
+}
+
+#[derive(Clone, Copy)]
+enum Item {
+    Job(usize, LeaseId),
+    Probe(AnsweredProbe),
+}
+
+#[derive(Default)]
+pub(super) struct Worker {
+    pub(super) is_frozen: bool,
+    waiting: VecDeque<Item>,
+    /// Each item has the time of its end.
+    running: Vec<(i64, Item)>,
+    trials: TrialPool,
+}
+
+pub(super) struct World {
+    pub(super) random: fastrand::Rng,
+    pub(super) now: i64,
+    pub(super) nodes: Vec<HubQueue>,
+    pub(super) workers: BTreeMap<StreamId, Worker>,
+    pub(super) jobs: Vec<Job>,
+    /// A worker with a limited number of threads behaves like Python, and any other like JavaScript.
+    pub(super) threads: Option<usize>,
+    pub(super) restart_time: i64,
+    restarts: Vec<i64>,
+    last_id: u64,
+}
+
+impl World {
+    /// Creates one or three nodes without workers.
+    pub(super) fn new(seed: u64) -> World {
+        let mut random = fastrand::Rng::with_seed(seed);
+        let times = LeaseTimes {
+            first_turn: Some(Duration::from_secs(15)),
+            grace: Duration::from_secs(3),
+            ..times()
+        };
+        World {
+            nodes: (0..1 + 2 * (seed % 2)).map(|_| HubQueue::new(times)).collect(),
+            threads: random.bool().then_some(6),
+            restart_time: random.i64(1..8) * SECOND,
+            random,
+            now: 0,
+            workers: BTreeMap::new(),
+            jobs: Vec::new(),
+            restarts: Vec::new(),
+            last_id: 0,
+        }
+    }
+
+    /// Gives a limit to the name `limited`.
+    pub(super) fn set_limit(&mut self, limit: own::Limit) {
+        let limits =
+            vec![WorkLimit { id: 1, settings: own::Limit { name: "limited".into(), ..limit } }];
+        let limits = Arc::new(WorkLimits { revision: 1, limits });
+        self.nodes.iter_mut().for_each(|it| it.rules.limits = Some(limits.clone()));
+    }
+
+    pub(super) fn add_job(&mut self, kind: WorkKind, name: &str, time: i64) -> usize {
+        let instance = self.jobs.len().to_string().into();
+        let key = match kind {
+            WorkKind::Turn => WorkKey::Turn { instance },
+            WorkKind::Activity => WorkKey::Activity { instance, generation: 1, number: 1 },
+            WorkKind::Entity => WorkKey::Entity { instance },
+        };
+        let node = self.random.usize(..self.nodes.len());
+        self.nodes[node].mark_ready(key.clone(), WorkClass::new(name, ""), self.now);
+        let (kills, deliveries, starts, counted, done, timed_out) = Default::default();
+        self.jobs.push(Job {
+            key,
+            node,
+            time,
+            kills,
+            deliveries,
+            starts,
+            counted,
+            done,
+            timed_out,
+        });
+        self.jobs.len() - 1
+    }
+
+    pub(super) fn start_worker(&mut self) -> StreamId {
+        self.last_id += 1;
+        let sdk = if self.threads.is_some() { WorkerSdk::Python } else { WorkerSdk::Javascript };
+        let offer = StreamOffer { sdk, credit: [300; WorkKind::COUNT], ..Default::default() };
+        self.nodes.iter_mut().for_each(|it| it.open_stream(self.last_id, offer.clone(), self.now));
+        self.workers.insert(self.last_id, Worker::default());
+        self.last_id
+    }
+
+    pub(super) fn kill_worker(&mut self, id: StreamId) {
+        let trials = self.workers.remove(&id).unwrap().trials.granted();
+        let exit = Some(WorkerExit { trials, has_several_senders: self.nodes.len() > 1 });
+        let end = StreamEnd { exit, ..Default::default() };
+        self.nodes.iter_mut().for_each(|it| it.end_stream(id, end, self.now));
+    }
+
+    pub(super) fn run_for(&mut self, time: i64) {
+        (0..time / STEP).for_each(|_| self.step());
+    }
+
+    #[track_caller]
+    pub(super) fn run_until(&mut self, what: &str, limit: i64, is_true: impl Fn(&World) -> bool) {
+        let end = self.now + limit;
+        while !is_true(self) {
+            assert!(self.now < end, "not within {} s: {what}", limit / SECOND);
+            self.step();
+        }
+        self.nodes.iter().for_each(HubQueue::check_invariants);
+    }
+
+    fn step(&mut self) {
+        self.now += STEP;
+        self.nodes.iter_mut().for_each(|it| it.uptime = self.now);
+        for _ in 0..self.restarts.extract_if(.., |it| *it <= self.now).count() {
+            self.start_worker();
+        }
+        for node in 0..self.nodes.len() {
+            self.share_answers(node);
+            self.check(node);
+        }
+        while (0..self.nodes.len()).any(|node| self.dispatch(node)) {}
+        for id in Vec::from_iter(self.workers.keys().copied()) {
+            self.work(id);
+        }
+    }
+
+    fn job(&mut self, key: &WorkKey) -> &mut Job {
+        &mut self.jobs[key.instance().parse::<usize>().unwrap()]
+    }
+
+    fn share_answers(&mut self, sender: usize) {
+        for (stream, news) in self.nodes[sender].take_unshared_answers() {
+            for other in (0..self.nodes.len()).filter(|it| *it != sender) {
+                self.nodes[other].merge_answers(stream, &news, sender as u64, other as u64);
+            }
+        }
+    }
+
+    fn check(&mut self, node: usize) {
+        for key in self.nodes[node].process_deadlines(self.now) {
+            self.job(&key).counted += u32::from(!self.nodes[node].is_excused(&key));
+        }
+        if !self.nodes[node].needs_run_checks() {
+            return;
+        }
+        let checks = self.nodes[node].check_runs();
+        for (key, lease, _) in checks.timed_out {
+            self.job(&key).timed_out = Some(self.now);
+            self.nodes[node].end_lease(&key, lease, LeaseEnd::TimedOut, self.now);
+        }
+        for stream in checks.probes {
+            let probe = Item::Probe(AnsweredProbe { sender: node as u64, sent: self.now });
+            self.workers.get_mut(&stream).unwrap().waiting.push_back(probe);
+        }
+    }
+
+    /// Returns whether anything has happened.
+    fn dispatch(&mut self, node: usize) -> bool {
+        self.last_id += 1;
+        let (queue, now) = (&mut self.nodes[node], self.now);
+        if let Some(to) = queue.assign(now, self.last_id) {
+            assert!(queue.begin_delivery(&to, work(&to.key, 1), None, 0, now));
+            queue.streams.items_received(to.stream, 1, 0);
+            queue.check_after_change();
+            self.job(&to.key).deliveries.push((now, to.stream));
+            let item = Item::Job(to.key.instance().parse().unwrap(), to.lease);
+            self.workers.get_mut(&to.stream).unwrap().waiting.push_back(item);
+            return true;
+        }
+        let reports = queue.trial_reports(true);
+        for (stream, report) in &reports {
+            let pool = &mut self.workers.get_mut(stream).unwrap().trials;
+            for (leader, grant) in pool.update(node as u64, Some(*report), now) {
+                self.nodes[leader as usize].grant_trials(*stream, grant);
+            }
+        }
+        !reports.is_empty()
+    }
+
+    fn work(&mut self, id: StreamId) {
+        while let Some(worker) = self.workers.get_mut(&id).filter(|it| !it.is_frozen) {
+            let has_thread = self.threads.is_none_or(|it| worker.running.len() < it);
+            if let Some(item) = worker.waiting.pop_front_if(|_| has_thread) {
+                let mut end = self.now;
+                if let Item::Job(job, _) = item {
+                    self.jobs[job].starts.push(self.now);
+                    end += self.jobs[job].time;
+                }
+                worker.running.push((end, item));
+                continue;
+            }
+            let Some(ended) = worker.running.iter().position(|it| it.0 <= self.now) else { return };
+            let (_, item) = worker.running.remove(ended);
+            self.finish(id, item);
+        }
+    }
+
+    fn finish(&mut self, worker: StreamId, item: Item) {
+        match item {
+            Item::Probe(probe) => {
+                let node = self.random.usize(..self.nodes.len());
+                self.nodes[node].record_answered_probe(worker, probe, node as u64);
+            }
+            Item::Job(job, _) if self.jobs[job].kills => {
+                self.kill_worker(worker);
+                self.restarts.push(self.now + self.restart_time);
+            }
+            Item::Job(job, lease) => {
+                let Job { key, node, done, .. } = &mut self.jobs[job];
+                if self.nodes[*node].claim(key, lease) == ClaimResult::Current {
+                    self.nodes[*node].end_lease(key, lease, LeaseEnd::Done, self.now);
+                    *done = Some(self.now);
+                }
+            }
+        }
+    }
+}
