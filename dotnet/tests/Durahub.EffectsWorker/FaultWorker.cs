@@ -1,4 +1,5 @@
 using DurableTask.Core;
+using DurableTask.Core.Exceptions;
 using Durahub.DurableTask;
 
 namespace Durahub.EffectsWorker;
@@ -14,6 +15,7 @@ internal static class FaultWorker
         using var worker = new TaskHubWorker(new DurahubOrchestrationService(options));
         worker.AddTaskOrchestrations(
             new NameValueObjectCreator<TaskOrchestration>("load", "", typeof(Load)),
+            new NameValueObjectCreator<TaskOrchestration>("retried", "", typeof(Retried)),
             new NameValueObjectCreator<TaskOrchestration>("report", "", typeof(Report)));
         worker.AddTaskActivities(typeof(Step), typeof(Export));
         await worker.StartAsync();
@@ -59,6 +61,21 @@ internal static class FaultWorker
             }
 
             return number;
+        }
+    }
+
+    internal sealed class Retried : TaskOrchestration<string, string>
+    {
+        public override async Task<string> RunTask(OrchestrationContext context, string input)
+        {
+            try
+            {
+                return await context.ScheduleWithRetry<string>(typeof(Export), new RetryOptions(TimeSpan.FromMilliseconds(10), 2), "");
+            }
+            catch (TaskFailedException error)
+            {
+                return error.Message;
+            }
         }
     }
 

@@ -25,7 +25,7 @@ const LOADS: [&str; 5] = ["load-0", "load-1", "load-2", "load-3", "load-4"];
 const TOKEN_SECONDS: u64 = 8;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Worker {
+pub(super) enum Worker {
     Python,
     JavaScript,
     Java,
@@ -104,7 +104,7 @@ fn times() -> Times {
 }
 
 impl Worker {
-    fn command(self) -> Command {
+    pub(super) fn command(self) -> Command {
         let script = |sdk: Sdk, file: &str| {
             sdk.install();
             sdk.command(format!("../../workers/{file}"))

@@ -2,6 +2,7 @@
 //!
 //! `DURAHUB_SKIP_SDK=1` skips these tests. Some of them need nginx or HAProxy.
 
+mod bad_items;
 mod faults;
 mod nginx;
 pub(crate) mod processes;

@@ -58,6 +58,10 @@ impl Workers {
         self.processes[number].wait().unwrap();
     }
 
+    pub(crate) fn has_ended(&mut self, number: usize) -> bool {
+        self.processes[number].try_wait().unwrap().is_some()
+    }
+
     /// The sorted names of the activities that have begun.
     pub(crate) fn runs(&self) -> Vec<String> {
         let output: String = (0..self.processes.len()).map(|number| self.output(number)).collect();

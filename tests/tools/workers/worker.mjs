@@ -8,7 +8,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 
 const require = createRequire(join(process.cwd(), "package.json"));
 const { Metadata } = require("@grpc/grpc-js");
-const { TaskHubGrpcWorker } = require("@microsoft/durabletask-js");
+const { RetryPolicy, TaskHubGrpcWorker } = require("@microsoft/durabletask-js");
 const [hostAddress, tokenFile] = process.argv.slice(2);
 
 async function metadataGenerator() {
@@ -17,10 +17,11 @@ async function metadataGenerator() {
   return metadata;
 }
 
-async function charge(_, { name, seconds, blocks }) {
+async function charge(_, { name, seconds, blocks, kills }) {
   writeSync(1, `run ${name}\n`);
   if (blocks) Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, seconds * 1000);
   else await sleep(seconds * 1000);
+  if (kills) process.exit(137);
 }
 
 async function* order(ctx, plan) {
@@ -52,11 +53,21 @@ async function* report(ctx) {
   yield ctx.callActivity(exportData);
 }
 
+async function* retried(ctx) {
+  const retry = new RetryPolicy({ maxNumberOfAttempts: 2, firstRetryIntervalInMilliseconds: 10 });
+  try {
+    yield ctx.callActivity(exportData, null, { retry });
+  } catch (error) {
+    return error.details.message;
+  }
+}
+
 const worker = new TaskHubGrpcWorker({ hostAddress, metadataGenerator });
 worker.addOrchestrator(order);
 worker.addActivity(charge);
 worker.addOrchestrator(load);
 worker.addOrchestrator(report);
+worker.addOrchestrator(retried);
 worker.addActivity(step);
 worker.addActivity(exportData);
 await worker.start();

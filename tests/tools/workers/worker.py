@@ -3,10 +3,12 @@
 import os
 import sys
 import time
+from datetime import timedelta
 from pathlib import Path
 
 from azure.core.credentials import AccessToken
 from durabletask.azuremanaged.worker import DurableTaskSchedulerWorker
+from durabletask.task import RetryPolicy, TaskFailedError
 from durabletask.worker import ConcurrencyOptions
 
 
@@ -18,6 +20,8 @@ class Credential:
 def charge(_, step):
     os.write(1, f"run {step['name']}\n".encode())
     time.sleep(step["seconds"])
+    if step.get("kills"):
+        os._exit(137)
 
 
 def order(ctx, plan):
@@ -52,17 +56,27 @@ def report(ctx, _):
     yield ctx.call_activity(export)
 
 
+def retried(ctx, _):
+    policy = RetryPolicy(first_retry_interval=timedelta(milliseconds=10), max_number_of_attempts=2)
+    try:
+        yield ctx.call_activity(export, retry_policy=policy)
+    except TaskFailedError as error:
+        return error.details.message
+
+
+limits = ConcurrencyOptions(maximum_concurrent_activity_work_items=100, maximum_thread_pool_workers=110)
 worker = DurableTaskSchedulerWorker(
     host_address=sys.argv[1],
     taskhub="default",
     token_credential=Credential() if sys.argv[2:] else None,
     secure_channel=False,
-    concurrency_options=ConcurrencyOptions(maximum_concurrent_activity_work_items=100, maximum_thread_pool_workers=110),
+    concurrency_options=None if "DEFAULT_LIMITS" in os.environ else limits,
 )
 worker.add_orchestrator(order)
 worker.add_activity(charge)
 worker.add_orchestrator(load)
 worker.add_orchestrator(report)
+worker.add_orchestrator(retried)
 worker.add_activity(step)
 worker.add_activity(export)
 worker.start()

@@ -65,5 +65,17 @@ internal static class Worker
                 number++;
             }
         })
+        .AddOrchestratorFunc("retried", async context =>
+        {
+            try
+            {
+                var retry = TaskOptions.FromRetryPolicy(new RetryPolicy(2, TimeSpan.FromMilliseconds(10)));
+                return await context.CallActivityAsync<string>("export", options: retry);
+            }
+            catch (TaskFailedException error)
+            {
+                return error.FailureDetails.ErrorMessage;
+            }
+        })
         .AddOrchestratorFunc("report", context => context.CallActivityAsync("export"));
 }

@@ -59,6 +59,10 @@ func workerTasks() *task.TaskRegistry {
 	check(registry.AddOrchestratorN("report", func(ctx *task.OrchestrationContext) (any, error) {
 		return nil, ctx.CallActivity("export").Await(nil)
 	}))
+	check(registry.AddOrchestratorN("retried", func(ctx *task.OrchestrationContext) (any, error) {
+		policy := &task.RetryPolicy{MaxAttempts: 2, InitialRetryInterval: 10 * time.Millisecond}
+		return fmt.Sprint(ctx.CallActivity("export", task.WithActivityRetryPolicy(policy)).Await(nil)), nil
+	}))
 	return registry
 }
 

@@ -5,6 +5,7 @@ import java.io.IOException;
 import java.io.UncheckedIOException;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.time.Duration;
 import java.util.concurrent.locks.LockSupport;
 
 /** The worker of tests/tools/workers/faults.rs: `Programs --worker ENDPOINT [TOKEN_FILE]`. */
@@ -37,6 +38,13 @@ final class Worker {
             }
         });
         addOrchestrator(builder, "report", context -> context.callActivity("export").await());
+        addOrchestrator(builder, "retried", context -> {
+            try {
+                context.callActivity("export", null, new TaskOptions(new RetryPolicy(2, Duration.ofMillis(10)))).await();
+            } catch (TaskFailedException error) {
+                context.complete(error.getErrorDetails().getErrorMessage());
+            }
+        });
         var worker = builder.build();
         worker.start();
         System.out.println("started");
