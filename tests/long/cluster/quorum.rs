@@ -29,11 +29,12 @@ struct HealthReports {
 impl HealthReports {
     async fn by(cluster: &Cluster, id: u64) -> HealthReports {
         let http = cluster.node(id).addresses.http;
-        let page = cluster.node(id).http_get("/readyz").await.unwrap();
+        // The start of a process can be slow. A report that was read before it would be out of date.
         let mut command = tokio::process::Command::new(harness::binary());
         let output = command.args(["health", "--endpoint", &format!("http://{http}")]).output();
         let output = output.await.unwrap();
         let text = [output.stdout, output.stderr].concat();
+        let page = cluster.node(id).http_get("/readyz").await.unwrap();
         let mut health = HealthClient::new(cluster.client(id).channel());
         let checked = health.check(HealthCheckRequest::default()).await.unwrap().into_inner();
         HealthReports {
