@@ -210,7 +210,7 @@ const SERVED: &[CallRule] = &[
     action("/durahub.v1.InstanceService/ControlStep", Requirement::Contribute),
     action("/durahub.v1.InstanceService/SendEvent", Requirement::Contribute),
     action("/durahub.v1.EntityService/CallEntity", Requirement::Contribute),
-    action("/durahub.v1.EntityService/DeleteEntity", Requirement::Contribute),
+    action("/durahub.v1.EntityRepairService/DeleteEntity", Requirement::Contribute),
     call("/durahub.v1.EntityService/ListEntityLocks", Requirement::Read),
     call("/durahub.v1.EntityService/GetEntityDetails", Requirement::Read),
     call("/durahub.v1.JobService/ListJobs", Requirement::Read),

@@ -1,6 +1,7 @@
 //! `durahub entity`: shows the state of entities and the owners of their locks, and signals, calls and deletes entities.
 
 use clap::Subcommand;
+use durahub_proto::own::entity_repair_service_client::EntityRepairServiceClient;
 use durahub_proto::own::entity_service_client::EntityServiceClient;
 use durahub_proto::{ErrorReason, own, wire};
 use prost_types::Timestamp;
@@ -235,7 +236,7 @@ async fn signal(
 }
 
 async fn delete(server: &ServerArgs, hub: &str, id: String, waiting: bool) -> anyhow::Result<()> {
-    let mut rpc = EntityServiceClient::new(server.connect(Some(hub)).await?);
+    let mut rpc = EntityRepairServiceClient::new(server.connect(Some(hub)).await?);
     let request = own::DeleteEntityRequest { entity_id: id.clone(), waiting };
     let own::DeleteEntityResponse { had_state, ended_operations, has_operations } =
         match rpc.delete_entity(request).await {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use durahub_proto::own;
+use durahub_proto::own::entity_repair_service_server::EntityRepairService;
 use durahub_proto::own::entity_service_server::EntityService;
 use durahub_proto::own::instance_service_server::InstanceService;
 use durahub_proto::own::schedule_service_server::ScheduleService;
@@ -308,6 +309,17 @@ impl EntityService for OwnServices {
         self.respond_with_json(&reservation, async { Ok(call) }).await
     }
 
+    async fn list_entity_locks(
+        &self,
+        request: Request<own::ListEntityLocksRequest>,
+    ) -> RpcResult<own::ListEntityLocksResponse> {
+        let (hub, request, reservation) = open_call(&self.0, request).await?;
+        self.0.list_entity_locks(hub, request, &reservation).await
+    }
+}
+
+#[tonic::async_trait]
+impl EntityRepairService for OwnServices {
     async fn delete_entity(
         &self,
         request: Request<own::DeleteEntityRequest>,
@@ -316,14 +328,6 @@ impl EntityService for OwnServices {
             Ok(Change::DeleteEntity { id: it.entity_id, waiting: it.waiting })
         };
         Ok(Response::new(self.apply(request, describe).await?.1.deleted_entity))
-    }
-
-    async fn list_entity_locks(
-        &self,
-        request: Request<own::ListEntityLocksRequest>,
-    ) -> RpcResult<own::ListEntityLocksResponse> {
-        let (hub, request, reservation) = open_call(&self.0, request).await?;
-        self.0.list_entity_locks(hub, request, &reservation).await
     }
 }
 

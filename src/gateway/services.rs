@@ -7,6 +7,7 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use durahub_proto::own::entity_repair_service_server::EntityRepairServiceServer;
 use durahub_proto::own::entity_service_server::EntityServiceServer;
 use durahub_proto::own::instance_service_server::InstanceServiceServer;
 use durahub_proto::own::job_service_server::JobServiceServer;
@@ -107,6 +108,7 @@ pub(crate) fn routes(api: Api) -> Routes {
     let schedules = ScheduleServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
     let jobs = JobServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
     let time = TimeServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
+    let repairs = EntityRepairServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
     let entities = EntityServiceServer::new(own).max_decoding_message_size(usize::MAX);
     let scaler =
         ExternalScalerServer::new(ScalerService(api.clone())).max_decoding_message_size(usize::MAX);
@@ -114,6 +116,7 @@ pub(crate) fn routes(api: Api) -> Routes {
         .add_service(task_hubs)
         .add_service(instances)
         .add_service(entities)
+        .add_service(repairs)
         .add_service(jobs)
         .add_service(schedules)
         .add_service(time)

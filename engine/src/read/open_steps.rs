@@ -58,9 +58,11 @@ pub struct OpenSteps {
     #[prost(message, optional, tag = "8")]
     pub failures: Option<RepeatedFailure>,
     /// Due time of the open timer that was created last. The orchestrator may no longer wait for the others.
+    #[doc(hidden)]
     #[prost(int64, optional, tag = "9")]
     pub newest_timer: Option<i64>,
     /// Name of the last external event, if the orchestrator has begun no step since it.
+    #[doc(hidden)]
     #[prost(string, optional, tag = "10")]
     pub event_without_step: Option<String>,
 }

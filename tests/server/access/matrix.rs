@@ -76,7 +76,7 @@ const MAY: &[(&str, &[&str])] = &[
             "/durahub.v1.InstanceService/ControlStep",
             "/durahub.v1.InstanceService/SendEvent",
             "/durahub.v1.EntityService/CallEntity",
-            "/durahub.v1.EntityService/DeleteEntity",
+            "/durahub.v1.EntityRepairService/DeleteEntity",
             "/durahub.v1.JobService/CreateJob",
             "/durahub.v1.JobService/ChangeJob",
             "/durahub.v1.ScheduleService/PutSchedule",
