@@ -207,7 +207,8 @@ impl Api {
         if reasons.is_empty() {
             reasons.push(event_reason(record.pending));
         }
-        if let Some(event) = steps.event_without_step.filter(|_| may_need_event) {
+        let event = steps.event_without_step;
+        if may_need_event && !event.is_empty() {
             reasons[0].text +=
                 &format!(" The last event was {event}, and no step has followed it.");
         }
@@ -515,7 +516,8 @@ fn timer_reason(steps: &OpenSteps, is_only: bool) -> Option<WaitingReason> {
     let event = if is_only { ", or for an event" } else { "" };
     let mut text = format!("Waiting for a timer {}{event}.", at_time(&until));
     // The SDKs do not report that the code has cancelled a timer.
-    if let Some(newest) = steps.newest_timer.map(timestamp).filter(|it| *it != until) {
+    let newest = timestamp(steps.newest_timer);
+    if steps.newest_timer != 0 && newest != until {
         text += &format!(
             " The newest timer is due {}; the code may no longer wait for older ones.",
             at_time(&newest)

@@ -57,14 +57,14 @@ pub struct OpenSteps {
     /// Set if the newest result of an activity is a failure.
     #[prost(message, optional, tag = "8")]
     pub failures: Option<RepeatedFailure>,
-    /// Due time of the open timer that was created last. The orchestrator may no longer wait for the others.
+    /// Due time of the open timer that was created last, or 0. The orchestrator may no longer wait for the others.
     #[doc(hidden)]
-    #[prost(int64, optional, tag = "9")]
-    pub newest_timer: Option<i64>,
-    /// Name of the last external event, if the orchestrator has begun no step since it.
+    #[prost(int64, tag = "9")]
+    pub newest_timer: i64,
+    /// Name of the last external event, if the orchestrator has begun no step since it. Otherwise empty.
     #[doc(hidden)]
-    #[prost(string, optional, tag = "10")]
-    pub event_without_step: Option<String>,
+    #[prost(string, tag = "10")]
+    pub event_without_step: String,
 }
 
 /// An activity without a result.
@@ -135,7 +135,8 @@ pub(super) fn open_steps(view: &dyn View, at: &InstanceKey, record: &InstanceRec
     let timers = TIMERS.with((at, generation)).limit(ROWS_MAX).values(view).into_iter();
     steps.timers =
         timers.filter(|timer| timer.kind() == TimerKind::Timer).map(|timer| timer.due).collect();
-    steps.newest_timer = steps.timers.last().copied().filter(|_| steps.timers.len() < ROWS_MAX);
+    steps.newest_timer =
+        steps.timers.last().copied().filter(|_| steps.timers.len() < ROWS_MAX).unwrap_or(0);
     steps.timers.sort_unstable();
     steps.timers.truncate(STEPS_MAX);
     let children = CHILDREN.with((at, generation)).limit(ROWS_MAX).values(view).into_iter();
@@ -174,11 +175,11 @@ impl OpenSteps {
         let since = time_of(&event);
         let Ok(event) = wire::HistoryEvent::decode(event) else { return };
         if event.event_type.as_ref().is_some_and(begins_step) {
-            self.event_without_step = None;
+            self.event_without_step.clear();
         }
         match event.event_type {
             Some(EventType::EventRaised(raised)) => {
-                self.event_without_step = Some(beginning(&raised.name));
+                self.event_without_step = beginning(&raised.name);
             }
             Some(EventType::TaskScheduled(task)) => {
                 names.insert(event.event_id, task.name);

@@ -150,11 +150,7 @@ pub(crate) fn table() -> Vec<Entry> {
             ],
         ),
         record(
-            OpenSteps {
-                newest_timer: Some(9),
-                event_without_step: Some("e".into()),
-                ..Default::default()
-            },
+            OpenSteps { newest_timer: 9, event_without_step: "e".into(), ..Default::default() },
             &["4809 520165"],
         ),
         record(open_activity(), &["0801 120141 1802"]),
