@@ -15,7 +15,7 @@ use crate::engine::state::{WorkLimit, WorkLimits};
 pub(super) const STEP: i64 = SECOND / 4;
 pub(super) const FOR_EVER: i64 = i64::MAX / 2;
 
-/// A work item, and what has happened to it.
+/// A work item with its deliveries, runs and outcome.
 #[derive(Debug)]
 pub(super) struct Job {
     pub(super) key: WorkKey,
