@@ -9,6 +9,7 @@ import json
 import logging
 import os
 import resource
+import select
 import socket
 import statistics
 import subprocess
@@ -16,8 +17,9 @@ import sys
 import tempfile
 import time
 from collections.abc import Generator
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal
 
 from durabletask.azuremanaged.worker import DurableTaskSchedulerWorker
 from durabletask.entities import EntityContext, EntityInstanceId
@@ -86,11 +88,39 @@ def idle_cpu_percent(pid: int) -> float:
 def send(number: int, wait_seconds: int) -> socket.socket:
     """Half of the requests are calls, and half are starts. No worker answers them."""
     path, body = ("/orchestrations", '{"name": "add"}') if number % 2 else (f"/entities/@counter@{number}/calls/add", "")
-    headers = ["Host: localhost", f"Prefer: wait={wait_seconds}", f"Idempotency-Key: w{number}", f"Content-Length: {len(body)}"]
+    headers = [f"Prefer: wait={wait_seconds}", f"Idempotency-Key: w{number}", f"Content-Length: {len(body)}"]
+    return begin_request(number, f"POST {HUB}{path}", headers, body)
+
+
+def begin_request(number: int, route: str, headers: list[str], body: str = "") -> socket.socket:
     # One address may have only 2,000 connections.
     connection = socket.create_connection(("127.0.0.1", HTTP_PORT), source_address=(f"127.0.0.{2 + number % 5}", 0))
-    connection.sendall("\r\n".join([f"POST {HUB}{path} HTTP/1.1", *headers, "", body]).encode())
+    connection.sendall("\r\n".join([f"{route} HTTP/1.1", "Host: localhost", *headers, "", body]).encode())
     return connection
+
+
+def measure_reads(server: "subprocess.Popen[bytes]", awaited: Literal["an end", "a change"]) -> float:
+    """Lets one read wait for each of many instances. Returns the memory of these waits in MiB."""
+    connection = http.client.HTTPConnection("127.0.0.1", HTTP_PORT)
+    tags = []
+    for number in range(WAITING_REQUESTS):
+        for method, body in [("PUT", '{"name": "add"}'), ("GET", None)]:
+            connection.request(method, f"{HUB}/orchestrations/{number}", body)
+            answer = connection.getresponse()
+            answer.read()
+        tags.append(answer.getheader("ETag"))
+    cpu_before, memory_before = idle_cpu_percent(server.pid), memory_mib(server.pid)
+    with ExitStack() as sockets:
+        answers = select.poll()
+        for number, tag in enumerate(tags):
+            headers = ["Prefer: wait=600"] + ([f"If-None-Match: {tag}"] if awaited == "a change" else [])
+            answers.register(sockets.enter_context(begin_request(number, f"GET {HUB}/orchestrations/{number}", headers)), select.POLLIN)
+            time.sleep(0.002)
+        cpu, memory = idle_cpu_percent(server.pid), memory_mib(server.pid) - memory_before
+        if answers.poll(0):
+            raise SystemExit("some reads have not waited")
+    print(f"reads that wait for {awaited}: {memory:.0f} MiB more, CPU {cpu:.1f} % instead of {cpu_before:.1f} %")
+    return memory
 
 
 def measure_waits(server: "subprocess.Popen[bytes]") -> None:
@@ -113,10 +143,8 @@ def measure_waits(server: "subprocess.Popen[bytes]") -> None:
     print(f"a stop has answered {answered} of them within {time.monotonic() - begin:.1f} s")
 
 
-def main() -> None:
-    logging.disable(logging.WARNING)
-    _, open_files = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (open_files, open_files))
+@contextmanager
+def new_server() -> Generator["subprocess.Popen[bytes]", None, None]:
     with tempfile.TemporaryDirectory() as folder:
         addresses = ["--grpc-addr=127.0.0.1:18080", f"--http-addr=127.0.0.1:{HTTP_PORT}", "--peer-addr=127.0.0.1:18083"]
         command = [sys.argv[1], "serve", f"--data-dir={folder}/data", "--log-level=warn"]
@@ -125,10 +153,22 @@ def main() -> None:
                 health = [sys.argv[1], "health", f"--endpoint=http://127.0.0.1:{HTTP_PORT}"]
                 while server.poll() is None and subprocess.run(health, capture_output=True, check=False).returncode != 0:
                     time.sleep(0.1)
-                compare_calls()
-                measure_waits(server)
+                yield server
             finally:
                 server.kill()
+
+
+def main() -> None:
+    logging.disable(logging.WARNING)
+    _, open_files = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (open_files, open_files))
+    with new_server() as server:
+        compare_calls()
+        measure_waits(server)
+    with new_server() as server:
+        for_end = measure_reads(server, "an end")
+    with new_server() as server:
+        print(f"ratio {measure_reads(server, 'a change') / for_end:.2f}")
 
 
 main()

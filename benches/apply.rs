@@ -26,6 +26,7 @@ fn sequential_step(bencher: Bencher<'_, '_>, steps_before: i32) {
     let mut partition = Partition::default();
     partition.apply(Command::Start(Start {
         is_repeatable: false,
+        value_hash: Default::default(),
         hub: 1,
         request: wire::CreateInstanceRequest {
             instance_id: "a".into(),

@@ -56,6 +56,10 @@ pub fn apply_with_clock(view: &dyn View, stamp: Stamp, clock: i64, command: &Byt
         let items = deleted.filter_map(|(key, _)| TASKS.parse(key));
         applied.effects.extend(items.map(|item| Effect::ActivityGone { item }));
     }
+    applied.effects.extend(applied.events.iter().filter_map(|event| match event {
+        Event::EntityStateWritten { at, .. } => Some(Effect::EntityChanged { at: at.clone() }),
+        _ => None,
+    }));
     applied
 }
 

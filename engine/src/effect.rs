@@ -125,6 +125,20 @@ pub enum Effect {
         /// The entity.
         at: InstanceKey,
     },
+    /// The state of an entity was written or deleted.
+    #[doc(hidden)]
+    EntityChanged {
+        /// The entity.
+        at: InstanceKey,
+    },
+    /// An idempotency key was deleted early, or not stored, for lack of room. Only metrics use this effect.
+    #[doc(hidden)]
+    KeyEvicted {
+        /// Number of the task hub.
+        hub: u32,
+        /// Kind of the key.
+        kind: super::state::KeyKind,
+    },
 }
 
 impl Effect {

@@ -352,6 +352,16 @@ pub enum Event {
         /// Progress of the scan after these orchestrations.
         index: TermIndex,
     },
+    /// A caller has received the answer of a call without a key.
+    #[doc(hidden)]
+    AnswerDelivered {
+        /// The entity.
+        at: InstanceKey,
+        /// Id of the call.
+        id: String,
+        /// Time of the answer's expiry, in nanoseconds since the Unix epoch.
+        expires: i64,
+    },
 }
 
 /// Event id of a history event that does not belong to an action of a worker (R4.3).
@@ -447,19 +457,38 @@ pub(crate) enum EventCategory {
 
 impl EventCategory {
     pub(crate) fn of(event: &[u8]) -> EventCategory {
-        let mut rest = event;
-        while let Ok((field, form)) = decode_key(&mut rest) {
-            match field {
-                7 | 8 | 10 | 11 | 13 => return EventCategory::Answer,
-                17 => return EventCategory::Raised,
-                3.. => return EventCategory::Other,
-                _ => {}
-            }
-            if skip_field(form, field, &mut rest, DecodeContext::default()).is_err() {
-                break;
-            }
+        match type_field(event) {
+            Some(7 | 8 | 10 | 11 | 13) => EventCategory::Answer,
+            Some(17) => EventCategory::Raised,
+            _ => EventCategory::Other,
         }
-        EventCategory::Other
+    }
+}
+
+pub(crate) fn is_fired_timer(event: &[u8]) -> bool {
+    type_field(event) == Some(13)
+}
+
+/// Whether an event is the failure of an activity or a child.
+pub(crate) fn is_failed_step(event: &[u8]) -> bool {
+    matches!(type_field(event), Some(8 | 11))
+}
+
+/// Whether an event is the result or the failure of an entity call.
+pub(crate) fn is_call_result(event: &Bytes) -> bool {
+    matches!(
+        event_type(event),
+        Some(EventType::EntityOperationCompleted(_) | EventType::EntityOperationFailed(_))
+    )
+}
+
+/// Returns the tag of the field `eventType`.
+fn type_field(mut event: &[u8]) -> Option<u32> {
+    loop {
+        match decode_key(&mut event).ok()? {
+            (field @ 3.., _) => return Some(field),
+            (field, form) => skip_field(form, field, &mut event, DecodeContext::default()).ok()?,
+        }
     }
 }
 

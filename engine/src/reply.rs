@@ -72,6 +72,18 @@ pub enum Reply {
         /// Whether the command has stopped at its limit for operations.
         has_more: bool,
     },
+    /// An earlier request has already made this start, or this call with another spelling of its key.
+    #[doc(hidden)]
+    Repeated {
+        /// Id of the instance, or of the call.
+        id: String,
+    },
+    /// An event has started a new run. The replaced run had events that no worker has received.
+    #[doc(hidden)]
+    EventsDropped {
+        /// Number of these events.
+        count: u32,
+    },
 }
 
 /// Reason why a command was rejected. All replicas reject the same commands for the same reasons. A rejected command
@@ -353,6 +365,8 @@ results! {
     90 => Ok Reply::Permits { granted: counts };
     100 => Ok Reply::Runs { started: count, waiting: waiting, skipped: skipped };
     120 => Ok Reply::EventSent { has_started: done };
+    126 => Ok Reply::Repeated { id: instance };
+    127 => Ok Reply::EventsDropped { count: count };
     3 => Err Rejection::UnknownCommand {};
     4 => Err Rejection::NotFound { instance: instance };
     5 => Err Rejection::AlreadyExists { instance: instance };

@@ -78,7 +78,9 @@ impl ErrorReason {
         self.with_code(self.code(), text.into())
     }
 
-    fn with_code(self, code: Code, text: String) -> Status {
+    /// Creates an error that keeps the code of an older version.
+    #[doc(hidden)]
+    pub fn with_code(self, code: Code, text: String) -> Status {
         let repeated = if text.len() <= REPEATED_TEXT_BYTES { text.as_str() } else { "" };
         let info = ErrorDetails::with_error_info(self.name(), DOMAIN, HashMap::new());
         let details = Status::with_error_details(code, repeated, info).details().to_vec();

@@ -42,6 +42,8 @@ pub(crate) fn admission_class(command: &Command) -> AdmissionClass {
         Command::Purge(_)
         | Command::PurgeEntities(_)
         | Command::DeleteEntity(_)
+        | Command::ExpireRuns(_)
+        | Command::MarkDelivered(_)
         | Command::Sweep(_)
         | Command::ClearHub(_) => AdmissionClass::Deletion,
         Command::CreateHub(_)

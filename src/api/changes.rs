@@ -8,16 +8,18 @@ use durahub_proto::wire::purge_instances_request::Request as PurgeSelection;
 use durahub_proto::{Text, wire};
 use futures::FutureExt as _;
 use serde::{Deserialize, Serialize};
-use tonic::{Code, Status};
+use tonic::Status;
 use utoipa::ToSchema;
 
 use super::Api;
 use super::keyed_requests::IdempotencyKey;
+pub(crate) use super::starts::{EventRequest, StartRequest};
+use super::starts::{send_event, start};
 use crate::api::effect::no_effect;
 use crate::api::filter;
 use crate::api::model::{
-    Action, AddedRuns, ClusterChange, ClusterView, HubView, InstanceStatus, JobRequest, JobState,
-    LimitChange, LimitTarget, RepairOptions, ResetRequest, SCHEDULE_PREFIX, ScheduleChange,
+    Action, AddedRuns, ClusterChange, ClusterView, HubView, JobRequest, JobState, LimitChange,
+    LimitTarget, RepairOptions, ResetRequest, SCHEDULE_PREFIX, ScheduleChange,
     ServerScheduleChange, StepRequest, Time,
 };
 use crate::input::{duration, payload};
@@ -29,6 +31,7 @@ pub(crate) enum Change {
     Start {
         id: String,
         request: StartRequest,
+        key: Option<IdempotencyKey>,
     },
     Instance {
         id: String,
@@ -142,39 +145,6 @@ pub(crate) struct Outcome {
     pub(crate) no_effect: Option<String>,
     /// Sentences about effects that the user may not expect.
     pub(crate) warnings: Vec<String>,
-}
-
-/// A request to start an orchestration.
-#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-#[serde(expecting = r#"an object such as {"name": "Order"}"#)]
-pub(crate) struct StartRequest {
-    /// Name of the orchestrator.
-    #[schema(example = "OrderFlow", min_length = 1)]
-    pub(crate) name: String,
-    /// The input as text. The SDKs expect JSON in this text. A value that is no string stands for its own JSON.
-    #[serde(default, deserialize_with = "payload::text_or_json")]
-    pub(crate) input: Option<String>,
-    pub(crate) version: Option<String>,
-    /// The orchestration does not run before this time.
-    pub(crate) scheduled_start_at: Option<Time>,
-    #[serde(default)]
-    pub(crate) tags: BTreeMap<String, String>,
-    /// Replaces an existing instance with the same id if it has one of these statuses. Default: none.
-    #[serde(default)]
-    pub(crate) replace: Vec<InstanceStatus>,
-}
-
-/// An external event.
-#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub(crate) struct EventRequest {
-    /// The data as text. The SDKs expect JSON in this text. A value that is no string stands for its own JSON.
-    #[serde(default, deserialize_with = "payload::text_or_json")]
-    pub(crate) input: Option<String>,
-    /// Starts the orchestration first, if it does not exist or has completed. After a failure or a termination, a new run
-    /// needs this status in `replace`.
-    pub(crate) start: Option<StartRequest>,
 }
 
 /// A call of an entity.
@@ -298,7 +268,9 @@ impl Change {
         // Every role that may change instances may also read their payloads.
         let view = || api.view(hub, true);
         match self {
-            Change::Start { id, request } => return start(&view().await?, id, request).await,
+            Change::Start { id, request, key } => {
+                return start(&view().await?, id, request, key).boxed().await;
+            }
             Change::Instance { id, action, options } => {
                 return act(&view().await?, id, action, options).await;
             }
@@ -373,71 +345,6 @@ impl Change {
         }
         Ok(Outcome::default())
     }
-}
-
-impl StartRequest {
-    fn into_wire(self, instance_id: String) -> wire::CreateInstanceRequest {
-        wire::CreateInstanceRequest {
-            instance_id,
-            name: self.name,
-            version: self.version.filter(|version| !version.is_empty()).map(Text::from),
-            input: self.input.map(Text::from),
-            scheduled_start_timestamp: self.scheduled_start_at.map(Into::into),
-            tags: self.tags,
-            orchestration_id_reuse_policy: Some(wire::OrchestrationIdReusePolicy {
-                replaceable_status: self
-                    .replace
-                    .iter()
-                    .map(|status| status.wire().into())
-                    .collect(),
-                ..Default::default()
-            }),
-            ..Default::default()
-        }
-    }
-}
-
-async fn start(hub: &HubView, id: String, request: StartRequest) -> Result<Outcome, Status> {
-    match hub.api.start(hub.id, request.clone().into_wire(id.clone()), None).await {
-        Ok(started) => Ok(Outcome { instance_id: started.instance_id, ..Default::default() }),
-        Err(status) if status.code() == Code::AlreadyExists => {
-            let old = hub.instance(&id).await?;
-            let StartRequest { name, input, version, scheduled_start_at, tags, .. } = request;
-            let version = version.filter(|version| !version.is_empty());
-            let is_repeated = (old.name, old.version, old.input, old.tags, old.scheduled_start_at)
-                == (name, version, input, tags, scheduled_start_at);
-            if is_repeated {
-                Ok(Outcome { instance_id: id, is_repeated, ..Default::default() })
-            } else {
-                Err(status)
-            }
-        }
-        Err(status) => Err(status),
-    }
-}
-
-async fn send_event(
-    hub: &HubView,
-    id: String,
-    name: String,
-    EventRequest { input, start }: EventRequest,
-    key: Option<IdempotencyKey>,
-) -> Result<Outcome, Status> {
-    if start.iter().flat_map(|it| &it.replace).any(|status| !status.has_ended()) {
-        return Err(Status::invalid_argument(
-            "start.replace: an instance that has not ended gets the event; write only failed or terminated",
-        ));
-    }
-    if id.is_empty() {
-        return Err(Status::invalid_argument(
-            "instanceId: is empty; set it to the id of the instance",
-        ));
-    }
-    let start = start.map(|start| start.into_wire(id.clone()));
-    let event =
-        wire::RaiseEventRequest { instance_id: id.clone(), name, input: input.map(Text::from) };
-    let has_started = hub.api.send_event(hub.id, event, key, start).await?;
-    Ok(Outcome { instance_id: id, has_started, ..Default::default() })
 }
 
 async fn act(

@@ -6,7 +6,7 @@ use durahub_proto::{Text, own, wire};
 use prost::Message as _;
 use tonic::{Response, Status};
 
-use super::keyed_requests::with_key;
+use super::keyed_requests::{id_from_key, with_key};
 use super::pages::{Slice, SliceQuery, page_size, wrong_token};
 use super::{Api, open_partition, status};
 use crate::admission::throttle::RequestReservation;
@@ -15,6 +15,9 @@ use crate::engine::read::{EntityListFilter, EntitySlice, GetEntity, ListEntities
 use crate::engine::state::entity_id;
 use crate::engine::time::nanos;
 use crate::engine::{Command, HubId, InstanceKey, ListCursor, Rejection, Reply};
+
+/// If the ids of a signal and of its entity are longer together, a hash replaces that of the signal.
+const SIGNAL_IDS_BYTES: usize = 2000;
 
 impl Api {
     pub(crate) async fn signal_entity(
@@ -35,6 +38,12 @@ impl Api {
         if !request.note.is_empty() {
             self.check_upgraded(Feature::Extensions, "notes of entity operations")?;
             limits.check_note(&request.note).map_err(Status::invalid_argument)?;
+        }
+        // One key of a row contains both ids, and needs two bytes for a NUL.
+        let ids = [&request.instance_id, &request.request_id]
+            .map(|id| id.len() + id.matches('\0').count());
+        if !request.request_id.is_empty() && ids[0] + ids[1] > SIGNAL_IDS_BYTES {
+            request.request_id = id_from_key(request.request_id.as_bytes());
         }
         let entity = request.instance_id.clone();
         let command = Command::SignalEntity(SignalEntity { hub, request });
@@ -165,7 +174,7 @@ impl Api {
 
     /// Converts an entity id to its stored form. Fails if the id is too long or is not an entity id.
     pub(super) fn check_entity(&self, id: &str) -> Result<String, Status> {
-        self.check_id("instanceId", id)?;
+        Api::check_length("instanceId", id, self.entity_id_length())?;
         entity_id(id).ok_or_else(|| {
             Status::invalid_argument(
                 "instanceId: is not the id of an entity; use the form @name@key",

@@ -27,7 +27,7 @@ impl Api {
         let instance = request.instance_id.clone();
         let is_repeatable =
             request.execution_id.is_some() && self.0.metadata.supports(Feature::Extensions);
-        let command = Command::Start(Start { hub, request, is_repeatable });
+        let command = Command::Start(Start { hub, request, is_repeatable, ..Default::default() });
         match self.propose(hub, &instance, with_key(hub, &instance, command, key)).await? {
             Reply::Started { instance } => {
                 Ok(wire::CreateInstanceResponse { instance_id: instance })

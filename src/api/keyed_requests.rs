@@ -3,20 +3,26 @@
 
 use std::time::Duration;
 
-use durahub_proto::{ErrorReason, Text, wire};
+use bytes::Bytes;
+use durahub_proto::{Text, wire};
 use prost::Message as _;
 use ring::digest::{SHA256, digest};
 use tonic::Status;
 
 use super::{Api, status};
 use crate::engine::command::{CallEntity, Feature, Keyed, RequestKey, SendEvent};
-use crate::engine::{Command, HubId, InstanceKey, Rejection, Reply};
+use crate::engine::state::KeyKind;
+use crate::engine::{Command, CommandResult, HubId, InstanceKey, Rejection, Reply};
+use crate::input::json_value;
 use crate::partition::state_machine::VersionGate as _;
 
 pub(crate) use durahub_proto::KEY_HEADER;
 
 /// Lifetime of the key that the server creates for a call without one. The caller needs it only to fetch the answer.
 const GENERATED_KEY_LIFETIME: Duration = Duration::from_secs(600);
+
+/// Without the setting `retention.idempotency_keys`, no key of an event or a call is evicted before this age.
+const PROMISED_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 
 /// Number of the bytes of a hash that the server stores.
 const HASH_BYTES: usize = 16;
@@ -28,6 +34,9 @@ const KEYED_ID_BYTES: usize = 900;
 #[derive(Clone, Debug)]
 pub(crate) struct IdempotencyKey {
     id: String,
+    /// The id for the same key with or without quotes. The standard's draft has them, and most clients omit them.
+    other_id: String,
+    kind: KeyKind,
     /// Replaces the setting `retention.idempotency_keys`.
     pub(crate) lifetime: Option<Duration>,
 }
@@ -40,13 +49,35 @@ impl IdempotencyKey {
                 "Idempotency-Key: is empty; set it to a text that only this request has, such as a UUID",
             ));
         }
-        Ok(IdempotencyKey { id: id_from_key(key.trim_ascii()), lifetime: None })
+        let key = key.trim_ascii();
+        let other_id = match key {
+            [b'"', inside @ .., b'"'] => id_from_key(inside),
+            _ => id_from_key(&[b"\"", key, b"\""].concat()),
+        };
+        Ok(IdempotencyKey { id: id_from_key(key), other_id, kind: KeyKind::Fixed, lifetime: None })
+    }
+
+    /// A client can use one key for a start and for an event of the same instance, so their ids differ.
+    pub(super) fn for_start(self) -> IdempotencyKey {
+        let (id, other_id) = (format!("s{}", self.id), format!("s{}", self.other_id));
+        IdempotencyKey { id, other_id, kind: KeyKind::Start, ..self }
     }
 }
 
 /// Returns 32 hexadecimal digits that depend only on a key.
 pub(crate) fn id_from_key(key: &[u8]) -> String {
-    digest(&SHA256, key).as_ref()[..HASH_BYTES].iter().map(|byte| format!("{byte:02x}")).collect()
+    hash(key).iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+pub(super) fn hash(content: &[u8]) -> Bytes {
+    Bytes::copy_from_slice(&digest(&SHA256, content).as_ref()[..HASH_BYTES])
+}
+
+/// Gives equal JSON values the same text. Any other payload stays as it is.
+pub(super) fn normalize(payload: &mut Option<Text>) {
+    if let Some(normal) = payload.as_ref().and_then(|text| json_value::normalize(text.as_str())) {
+        *payload = Some(normal.into());
+    }
 }
 
 /// Lets a change of one instance count once, if it has a key.
@@ -78,7 +109,7 @@ impl Api {
         }
         let mut content = request.encode_to_vec();
         content.extend_from_slice(kind.as_bytes());
-        let key = self.stored_key(key, &content);
+        let key = self.stored_key(key, hash(&content), Bytes::new);
         // The last tenth is for events and calls, which are refused without room.
         let share = |limit: u64| limit - limit / 10;
         Some(RequestKey { max_keys: share(key.max_keys), max_bytes: share(key.max_bytes), ..key })
@@ -91,55 +122,36 @@ impl Api {
         request: wire::RaiseEventRequest,
         key: IdempotencyKey,
     ) -> Result<(), Status> {
-        match self.propose_event(hub, request, Some(key), None).await? {
+        match self
+            .propose_event(SendEvent { hub, request, ..Default::default() }, Some(key))
+            .await?
+        {
             Ok(_) | Err(Rejection::Ended { .. }) => Ok(()),
             Err(rejection) => Err(status::from_rejection(rejection)),
         }
     }
 
-    /// Raises an event, and returns whether it has started its orchestration.
-    pub(super) async fn send_event(
+    /// The caller must have checked the start of the event.
+    pub(super) async fn propose_event(
         &self,
-        hub: HubId,
-        request: wire::RaiseEventRequest,
+        mut event: SendEvent,
         key: Option<IdempotencyKey>,
-        start: Option<wire::CreateInstanceRequest>,
-    ) -> Result<bool, Status> {
-        let has_start = start.is_some();
-        match self.propose_event(hub, request, key, start).await? {
-            Ok(reply) => Ok(reply == Reply::EventSent { has_started: true }),
-            Err(ended @ Rejection::Ended { .. }) if has_start => {
-                Err(ErrorReason::InstanceEnded.error(format!(
-                    "{ended}; to begin a new run anyway, add this status to start.replace, or to --replace on the command line"
-                )))
-            }
-            Err(rejection) => Err(status::from_rejection(rejection)),
-        }
-    }
-
-    async fn propose_event(
-        &self,
-        hub: HubId,
-        request: wire::RaiseEventRequest,
-        key: Option<IdempotencyKey>,
-        start: Option<wire::CreateInstanceRequest>,
-    ) -> Result<Result<Reply, Rejection>, Status> {
-        self.check_event(&request)?;
-        if let Some(start) = &start {
-            self.check_orchestration_id(&start.instance_id)?;
-            // The event has a name and an input too.
-            let of_start = |it: Status| Status::invalid_argument(format!("start.{}", it.message()));
-            self.check_start(start).map_err(of_start)?;
-        }
+    ) -> Result<CommandResult, Status> {
+        self.check_event(&event.request)?;
         self.check_upgraded(Feature::RequestKeys, "events with a key or a start")
             .map_err(status::refusal_of_key)?;
-        let instance = request.instance_id.clone();
-        let mut event = SendEvent { hub, request, key: None, start: start.map(Box::new) };
-        // The number of a task hub is no part of the request.
         event.key = key.map(|key| {
-            self.stored_key(key, &SendEvent { hub: 0, ..event.clone() }.encode_to_vec())
+            // Without `only_if_missing`, a handler can begin to set this option between two repetitions.
+            let (request, start) = (event.request.clone(), event.start.clone());
+            let mut content = SendEvent { request, start, ..Default::default() };
+            self.stored_key(key, hash(&content.encode_to_vec()), || {
+                normalize(&mut content.request.input);
+                content.start.iter_mut().for_each(|start| normalize(&mut start.input));
+                hash(&content.encode_to_vec())
+            })
         });
-        self.submit(hub, &instance, Command::SendEvent(event)).await
+        let (hub, instance) = (event.hub, event.request.instance_id.clone());
+        self.submit_with_key(hub, &instance, Command::SendEvent(event)).await
     }
 
     /// Queues an operation whose answer the entity stores. Returns the id of the call.
@@ -160,32 +172,87 @@ impl Api {
         self.limits().check_name("operation", &operation).map_err(Status::invalid_argument)?;
         self.check_payload("input", input.as_ref())?;
         self.check_upgraded(Feature::RequestKeys, "calls of entities")?;
-        let generated =
-            || IdempotencyKey { id: self.new_id(), lifetime: Some(GENERATED_KEY_LIFETIME) };
-        let mut call =
+        let key = key.unwrap_or_else(|| IdempotencyKey {
+            id: self.new_id(),
+            other_id: String::new(),
+            kind: KeyKind::Generated,
+            lifetime: Some(GENERATED_KEY_LIFETIME),
+        });
+        let call =
             CallEntity { instance: instance.clone(), operation, input, ..Default::default() };
-        let key = self.stored_key(key.unwrap_or_else(generated), &call.encode_to_vec());
+        let key = self.stored_key(key, hash(&call.encode_to_vec()), || {
+            let mut content = call.clone();
+            normalize(&mut content.input);
+            hash(&content.encode_to_vec())
+        });
         let id = key.id.clone();
-        (call.hub, call.key) = (hub, key);
-        self.propose(hub, &instance, Command::CallEntity(call)).await.map(|_| id)
+        match self
+            .submit_with_key(hub, &instance, Command::CallEntity(CallEntity { hub, key, ..call }))
+            .await?
+        {
+            Ok(Reply::Repeated { id }) => Ok(id),
+            Ok(_) => Ok(id),
+            Err(rejection) => Err(status::from_rejection(rejection)),
+        }
     }
 
-    /// `content` is the encoded request. Its encoding must not change, because stored keys contain its hash.
-    fn stored_key(&self, key: IdempotencyKey, content: &[u8]) -> RequestKey {
+    /// A partition without room for the key may not know yet which answers this node has delivered.
+    async fn submit_with_key(
+        &self,
+        hub: HubId,
+        instance: &str,
+        command: Command,
+    ) -> Result<CommandResult, Status> {
+        let may_free_room = self.0.delivered_answers.has_unreported();
+        let again = may_free_room.then(|| Box::new(command.clone()));
+        match (self.submit(hub, instance, command).await?, again) {
+            (Err(Rejection::TooManyKeys | Rejection::KeysTooLarge), Some(again)) => {
+                Box::pin(self.report_delivered_answers()).await;
+                self.submit(hub, instance, *again).await
+            }
+            (result, _) => Ok(result),
+        }
+    }
+
+    /// `fingerprint` is the hash of the encoded request, and `value_hash` that with normalized payloads. These encodings must
+    /// not change, because stored keys contain the hashes.
+    pub(super) fn stored_key(
+        &self,
+        key: IdempotencyKey,
+        fingerprint: Bytes,
+        value_hash: impl FnOnce() -> Bytes,
+    ) -> RequestKey {
         let limits = self.0.settings.policy.get().keys;
+        let chosen_lifetime =
+            key.lifetime.or_else(|| Some(limits.lifetime).filter(|it| !it.is_zero()));
         // A partition knows only its own keys, so each gets an equal share of the limits.
         let share = |limit: u64| limit.div_ceil(self.0.partitions.all().len() as u64);
-        RequestKey {
+        let mut stored = RequestKey {
             id: key.id,
-            fingerprint: digest(&SHA256, content).as_ref()[..HASH_BYTES].to_vec().into(),
-            lifetime: key
-                .lifetime
-                .unwrap_or(limits.lifetime)
+            fingerprint,
+            lifetime: chosen_lifetime
+                .unwrap_or(PROMISED_LIFETIME)
                 .as_nanos()
                 .try_into()
                 .unwrap_or(i64::MAX),
             max_keys: share(limits.count),
             max_bytes: share(limits.bytes),
+            ..Default::default()
+        };
+        if !self.0.metadata.supports(Feature::KeyKinds) {
+            return stored;
         }
+        // A key with its own lifetime comes from the server or the provider, which repeat the same bytes.
+        if key.lifetime.is_none() {
+            (stored.value_hash, stored.other_id) = (value_hash(), key.other_id);
+        }
+        stored.kind = key.kind.into();
+        if chosen_lifetime.is_none() {
+            stored.lifetime += KeyKind::EXTRA_TIME;
+            if key.kind == KeyKind::Fixed {
+                stored.kind = KeyKind::Extended.into();
+            }
+        }
+        stored
     }
 }

@@ -8,8 +8,10 @@
 //! committed before the call.
 //!
 //! - [`instances`]: starts, reads, terminates, suspends and resumes orchestrations, and raises events;
-//! - [`waits`]: waits for an orchestration, or for the answer of an entity;
+//! - [`waits`]: waits for an orchestration, for a change, or for the answer of an entity;
 //! - [`keyed_requests`]: events, calls of entities and changes that count once;
+//! - [`starts`]: the starts of the REST API, also those by an event, and their repetitions;
+//! - [`delivered_answers`]: tells the partitions which answers they may evict;
 //! - [`changes`]: the changes that the dashboard, the REST API and Durahub's own gRPC services share;
 //! - [`list`]: lists orchestrations and the ids of ended ones;
 //! - [`pages`]: builds the pages of lists whose entries are spread over all partitions;
@@ -41,6 +43,7 @@
 pub(crate) mod admission;
 pub(crate) mod call_spans;
 pub(crate) mod changes;
+mod delivered_answers;
 pub(crate) mod effect;
 mod entities;
 mod entity_locks;
@@ -62,6 +65,7 @@ mod repair_advice;
 pub(crate) mod restart;
 mod retention;
 mod schedules;
+mod starts;
 mod status;
 mod time;
 mod waiting_reasons;
@@ -81,6 +85,7 @@ use crate::admission::throttle::{RequestReservation, ResponseReservation};
 use crate::clock::Clock;
 use crate::dispatch::Dispatch;
 use crate::engine::command::Feature;
+use crate::engine::state::entity_id_length;
 use crate::engine::{Command, CommandResult, HubId, Rejection, Reply, decode_answer, read};
 use crate::partition::Partitions;
 use crate::partition::reader::{self, PartitionReader};
@@ -142,6 +147,7 @@ struct Shared {
     page_slots: tokio::sync::Semaphore,
     /// Limits the number of purges by filter that run at the same time.
     purge_slots: tokio::sync::Semaphore,
+    delivered_answers: delivered_answers::DeliveredAnswers,
     reads: model::SharedReads,
     port: watch::Receiver<PortState>,
 }
@@ -165,6 +171,7 @@ impl Api {
             entropy: Box::new(entropy),
             page_slots: tokio::sync::Semaphore::new(pages::PAGES_AT_ONCE),
             purge_slots: tokio::sync::Semaphore::new(purge::FILTERS_AT_ONCE),
+            delivered_answers: Default::default(),
             reads: Default::default(),
             port,
         }))
@@ -256,7 +263,20 @@ impl Api {
 
     /// Returns an error if an id is too long (R2.3). `field` is the name of the request field, for the error text.
     fn check_id(&self, field: &str, id: &str) -> Result<(), Status> {
-        let (length, limit) = (id.chars().count(), self.0.settings.policy.get().instance_id_length);
+        Api::check_length(field, id, self.0.settings.policy.get().instance_id_length)
+    }
+
+    /// Maximum length of the id of an entity, in characters.
+    pub(crate) fn entity_id_length(&self) -> usize {
+        let of_instances = self.0.settings.policy.get().instance_id_length;
+        match self.0.metadata.supports(Feature::LongEntityIds) {
+            true => entity_id_length(of_instances as u32) as usize,
+            false => of_instances,
+        }
+    }
+
+    fn check_length(field: &str, id: &str, limit: usize) -> Result<(), Status> {
+        let length = id.chars().count();
         if length > limit {
             return Err(Status::invalid_argument(format!(
                 "{field}: its length is {length} characters, the limit is {limit} (limits.max_instance_id_length); \

@@ -20,7 +20,7 @@ impl Api {
             let request = self.build_copy_request(hub, &instance_id).await?;
             (
                 request.instance_id.clone(),
-                Command::Start(Start { hub, request, is_repeatable: false }),
+                Command::Start(Start { hub, request, ..Default::default() }),
             )
         } else {
             let instance = instance_id.clone();

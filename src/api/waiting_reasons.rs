@@ -213,6 +213,7 @@ impl Api {
                 &format!(" The last event was {event}, and no step has followed it.");
         }
         reasons.truncate(REASONS_MAX);
+        reasons[0].text += &backlog_text(record.backlog_events());
         Ok(Some((record.name, reasons)))
     }
 
@@ -538,6 +539,17 @@ fn event_reason(pending: u32) -> WaitingReason {
     }
     let text = "Waiting for an external event. The protocol does not say which.".to_owned();
     WaitingReason { kind: WaitingFor::Event.into(), text, ..Default::default() }
+}
+
+fn backlog_text(events: u32) -> String {
+    let subject = match events {
+        0 => return String::new(),
+        1 => "1 event waits".to_owned(),
+        _ => format!("{events} events wait"),
+    };
+    format!(
+        " {subject} in the backlog until no step is open, so that the history keeps room for results."
+    )
 }
 
 fn failure_text(failures: &RepeatedFailure) -> String {

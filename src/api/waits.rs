@@ -1,4 +1,4 @@
-//! Calls that wait: for an orchestration to start or to end (contract section 2.3), or for the answer of an entity.
+//! Calls that wait: for an orchestration to start or to end (contract section 2.3), for a change, or for the answer of an entity.
 //!
 //! A waiting call reads its rows, sleeps until a [`Watch`] reports a change, and reads them again. It does not poll.
 
@@ -11,9 +11,12 @@ use tonic::{Response, Status};
 use super::instances::{no_instance, state_response};
 use super::{Api, status, stopping_status};
 use crate::admission::throttle::{RequestReservation, ResponseReservation};
-use crate::engine::read::{GetCompletedRun, GetHead, GetRequestKey, GetState, StateAnswer};
+use crate::engine::read::{
+    GetCompletedRun, GetEntity, GetHead, GetRequestKey, GetState, StateAnswer,
+};
 use crate::engine::state::{KeyRecord, is_entity};
 use crate::engine::{HubId, InstanceKey};
+use crate::partition::change_tag::ChangeTag;
 use crate::partition::reader::{self, PartitionReader};
 use crate::partition::state_machine::Partition;
 use crate::partition::watch::{Awaited, InstanceWatch, WaitCondition};
@@ -212,6 +215,24 @@ impl Api {
         Ok(is_met.then_some((state, reserved)))
     }
 
+    /// Returns when an orchestration or an entity has another tag.
+    pub(super) async fn wait_for_change(
+        &self,
+        at: &InstanceKey,
+        tag: ChangeTag,
+        payloads: bool,
+    ) -> Result<(), Status> {
+        let mut watch = Watch::new(self, at, Awaited::Change { tag, payloads });
+        loop {
+            let reading = async { Ok(Some(read_tag(watch.reader().await?, at, payloads).await?)) };
+            let read = Box::pin(reading).await;
+            if watch.check(read)?.is_some_and(|current| current != tag) {
+                return Ok(());
+            }
+            watch.changed(true).await?;
+        }
+    }
+
     /// Returns the record of a call when it has its answer. `None` if the entity does not know the call.
     pub(super) async fn wait_for_answer(
         &self,
@@ -230,4 +251,20 @@ impl Api {
             watch.changed(true).await?;
         }
     }
+}
+
+pub(super) async fn read_tag(
+    reader: PartitionReader<'_>,
+    at: &InstanceKey,
+    payloads: bool,
+) -> Result<ChangeTag, Error> {
+    let at = at.clone();
+    Ok(if at.is_entity() {
+        ChangeTag::of_entity(reader.read_inline(GetEntity { at, state: payloads }).await?.entity)
+    } else {
+        ChangeTag::of_record(
+            reader.read_inline(GetHead { at, steps: false }).await?.record,
+            payloads,
+        )
+    })
 }

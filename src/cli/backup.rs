@@ -124,6 +124,9 @@ pub(super) async fn run(args: BackupArgs) -> anyhow::Result<()> {
                     "only the checksums were compared; add --secret-key-file to check that your key decrypts the backup",
                 );
             }
+            if !backup.manifest.is_encrypted() && key_file.is_some() {
+                output::note("the backup is not encrypted, so --secret-key-file was not needed");
+            }
             (backup, "is intact")
         }
         None => {

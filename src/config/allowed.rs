@@ -118,6 +118,17 @@ pub(super) fn or<T: 'static>(word: &'static str, value: Allowed<T>) -> Allowed<O
     Allowed::new(placeholder, &text, parse, print)
 }
 
+/// Like [`or`], for a field whose type cannot change. The text `word` stands for the default of this type.
+pub(super) fn or_zero<T: Copy + Default + PartialEq + 'static>(
+    word: &'static str,
+    value: Allowed<T>,
+) -> Allowed<T> {
+    let Allowed { placeholder, text, parse, print } = or(word, value);
+    let parse = move |value: &Value| parse(value).map(Option::unwrap_or_default);
+    let print = move |value: &T| print(&Some(*value).filter(|it| *it != T::default()));
+    Allowed::new(placeholder, &text, parse, print)
+}
+
 /// Allows the path of a file. An empty text means that there is no file.
 pub(super) fn file(kind: &str) -> Allowed<Option<PathBuf>> {
     // A setting appears in logs, so it must not be the secret itself.

@@ -154,7 +154,8 @@ settings! {
         /// Maximum size of a work item, and of a response with one instance or entity. Raise it for larger payloads or
         /// histories, but first raise the gRPC option max_receive_message_length of all workers and clients.
         worker_message_bytes: ByteSize = mib(4), within(mib(4)..=gib(1));
-        /// Maximum length of an instance id, in characters. Keep 100 for compatibility with the managed service.
+        /// Maximum length of an instance id, in characters. Keep 100 for compatibility with the managed service. From 100 on,
+        /// the id of an entity may have at least 256 characters.
         max_instance_id_length: usize = 100, within(1..=1000), reload: true;
         /// Maximum size of a payload: an input, an output, a reason or the data of an event. Keep 1MiB for
         /// compatibility with the managed service.
@@ -278,9 +279,9 @@ settings! {
         /// Time for which terminated instances are kept, if their task hub has no retention of its own. Set it to save
         /// disk space. Use the same value on all nodes. off: forever.
         terminated: Option<Duration> = None, or("off", within(SECOND..=TEN_YEARS)), reload: true;
-        /// Time for which the idempotency key of an event or of an entity's call is kept, together with the answer. Raise
-        /// it for senders that repeat a request later.
-        idempotency_keys: Duration = DAY, within(SECOND..=TEN_YEARS), reload: true;
+        /// Time for which an idempotency key is kept, together with its answer. Set it for senders that repeat a request
+        /// after more than four days. auto: four days, but a key older than 24 hours is deleted if a new one has no room.
+        idempotency_keys: Duration = Duration::ZERO, or_zero("auto", within(SECOND..=TEN_YEARS)), reload: true;
     }
 
     /// Scheduled backups, and the restore at the first start.

@@ -26,7 +26,7 @@ use crate::dispatch::work_item::{ItemOptions, ReadItem, TooLargeItem, read_work_
 use crate::dispatch::work_queues::WorkQueues;
 use crate::engine::command::Feature;
 use crate::engine::read::{ExpectedEvent, TurnEvents};
-use crate::engine::state::is_terminal;
+use crate::engine::state::{KeyKind, is_terminal};
 use crate::engine::{
     ActionKey, Command, Effect, HubId, InstanceKey, InstanceSizes, WorkClass, read,
 };
@@ -178,8 +178,14 @@ impl Dispatcher {
             }
             Effect::InstanceGone { at } => {
                 self.limiter.check_instance_permit(&at);
-                self.watchers.notify_deleted(at);
+                self.watchers.notify_all(at);
             }
+            Effect::KeyEvicted { hub, kind } => {
+                if let Some(index) = KeyKind::EVICTABLE.iter().position(|it| *it == kind) {
+                    self.metrics.for_hub(hub).evicted_keys[index].increment(1);
+                }
+            }
+            Effect::EntityChanged { at } => self.watchers.notify_all(at),
             Effect::CallAnswered { at, id } => self.watchers.notify_answered(at, id),
             Effect::LimitsChanged => self.limiter.limits_changed.notify_one(),
             Effect::CounterChanged { hub, key } => self.limiter.counter_changed(hub, key),

@@ -270,10 +270,12 @@ impl InstanceService for OwnServices {
                 key,
             })
         };
-        let (_, Outcome { instance_id, has_started, .. }, reservation) =
+        let (_, Outcome { instance_id, has_started, warnings, .. }, reservation) =
             self.apply(request, describe).await?;
-        self.respond_with_json(&reservation, async { Ok(SentEvent { instance_id, has_started }) })
-            .await
+        self.respond_with_json(&reservation, async {
+            Ok(SentEvent { instance_id, has_started, warnings })
+        })
+        .await
     }
 }
 
@@ -306,7 +308,7 @@ impl EntityService for OwnServices {
         let (hub, outcome, reservation) = self.apply(request, describe).await?;
         reservation.release_message();
         let call = hub.accepted_call(&entity, &outcome.call_id, time).await?;
-        self.respond_with_json(&reservation, async { Ok(call) }).await
+        self.respond_with_json(&reservation, async { Ok(hub.deliver(call)) }).await
     }
 
     async fn list_entity_locks(

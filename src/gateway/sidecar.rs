@@ -66,6 +66,8 @@ impl TaskHubSidecarService for SidecarService {
         let mut response = Response::new(());
         if let Some(extensions) = self.0.extensions() {
             extensions.announce(&mut response);
+            let length = self.0.entity_id_length().into();
+            response.metadata_mut().insert(durahub_proto::ENTITY_ID_LENGTH_HEADER, length);
         }
         if self.0.knows_keys() {
             response.metadata_mut().insert(durahub_proto::KNOWS_KEYS_HEADER, 1.into());

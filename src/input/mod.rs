@@ -11,6 +11,7 @@ pub(crate) mod cron;
 pub(crate) mod duration;
 pub(crate) mod endpoint;
 pub(crate) mod file;
+pub(crate) mod json_value;
 pub(crate) mod payload;
 pub(crate) mod prefer;
 pub(crate) mod shell;

@@ -2,31 +2,50 @@
 
 use std::time::Duration;
 
-/// Returns the time that the values of the header ask for. `respond-async` alone means no time.
+/// Returns the time that the values of the header ask for. `respond-async` alone means no time. Other preferences are ignored.
 ///
-/// Other preferences are ignored, as the standard demands.
+/// # Errors
+/// A wait is misspelt. The standard demands that the server ignores it, so the text is only a warning.
 pub(crate) fn wait<'a>(
     headers: impl Iterator<Item = &'a str>,
 ) -> Result<Option<Duration>, &'static str> {
-    let mut wait = None;
-    for preference in headers.flat_map(|header| header.split(',')) {
-        let preference = preference.split(';').next().unwrap_or_default();
-        let (name, value) = preference.split_once('=').unwrap_or((preference, ""));
-        if super::choice::is(name, "wait") {
-            return seconds(value.trim().trim_matches('"')).map(Some);
-        }
-        if super::choice::is(name, "respond-async") {
-            wait = Some(Duration::ZERO);
+    let (mut is_async, mut is_misspelt) = (false, false);
+    for preference in headers.flat_map(|header| split_outside_quotes(header, ',')) {
+        for (index, part) in split_outside_quotes(preference, ';').enumerate() {
+            let (name, value) = part.split_once('=').unwrap_or((part, ""));
+            // The parts after the first one are its parameters.
+            let is = |wanted| index == 0 && super::choice::is(name, wanted);
+            if is("wait")
+                && let Some(time) = seconds(value.trim().trim_matches('"'))
+            {
+                return Ok(Some(time));
+            }
+            is_async |= is("respond-async");
+            is_misspelt |= name.trim().to_ascii_lowercase().starts_with("wait");
         }
     }
-    Ok(wait)
+    if is_misspelt && !is_async {
+        return Err(
+            "the wait was ignored; write whole seconds, such as wait=30, and separate preferences with commas",
+        );
+    }
+    Ok(is_async.then_some(Duration::ZERO))
 }
 
-fn seconds(text: &str) -> Result<Duration, &'static str> {
+fn split_outside_quotes(text: &str, separator: char) -> impl Iterator<Item = &str> {
+    let (mut is_quoted, mut is_escaped) = (false, false);
+    text.split(move |character| {
+        is_quoted ^= character == '"' && !is_escaped;
+        is_escaped = character == '\\' && !is_escaped;
+        character == separator && !is_quoted
+    })
+}
+
+fn seconds(text: &str) -> Option<Duration> {
     if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
-        return Ok(Duration::from_secs(text.parse().unwrap_or(u64::MAX)));
+        return Some(Duration::from_secs(text.parse().unwrap_or(u64::MAX)));
     }
-    super::duration::parse(text).or(Err("wait needs a whole number of seconds, such as wait=30"))
+    super::duration::parse(text).ok()
 }
 
 #[cfg(test)]
@@ -46,11 +65,13 @@ mod tests {
             (&["wait=99999999999999999999999"], Some(u64::MAX)),
             (&["respond-async"], Some(0)),
             (&["return=minimal"], None),
+            (&[r#"note="a \", wait=zz""#], None),
             (&[], None),
         ] {
             assert_eq!(read(headers), Ok(seconds), "{headers:?}");
         }
-        for header in ["wait", "wait=", "wait=-1", "wait=soon"] {
+        for header in ["wait", "wait=", "wait=-1", "wait=soon", "wait:1", "return=minimal; wait=1"]
+        {
             assert!(read(&[header]).is_err(), "{header}");
         }
     }

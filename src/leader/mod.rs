@@ -223,6 +223,7 @@ impl PartitionLeader {
                     effect,
                     Effect::InstanceChanged { .. }
                         | Effect::InstanceGone { .. }
+                        | Effect::EntityChanged { .. }
                         | Effect::CallAnswered { .. }
                         | Effect::HubGone { .. }
                 )

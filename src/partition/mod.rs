@@ -3,8 +3,10 @@
 //! - [`Partitions`]: finds the partition of an instance;
 //! - [`state_machine`]: runs the engine as the state machine of a partition;
 //! - [`reader`]: reads a partition from any node;
+//! - [`change_tag`]: says whether an instance has changed;
 //! - [`watch`]: notifies calls that wait for an instance.
 
+pub(crate) mod change_tag;
 pub(crate) mod reader;
 pub mod state_machine;
 pub(crate) mod watch;

@@ -1,4 +1,4 @@
-//! Notifies calls that wait for an instance to start or to end (contract section 2.3), or for the answer of an entity.
+//! Notifies calls that wait for an instance to start or to end (contract section 2.3), to change, or for the answer of an entity.
 //!
 //! A notification means that the instance may have reached the expected status, so the call must read the instance
 //! again. A change of an instance costs nothing if no call waits for it.
@@ -9,6 +9,7 @@ use durahub_proto::wire::OrchestrationStatus;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
+use super::change_tag::ChangeTag;
 use crate::collections::HashMap;
 use crate::engine::state::is_terminal;
 use crate::engine::{HubId, InstanceKey};
@@ -38,6 +39,11 @@ pub(crate) enum Awaited {
     Status(WaitCondition),
     /// The answer of the entity's call with this id.
     Answer(String),
+    /// Another tag than this one. `payloads` says whether the tag covers them.
+    Change {
+        tag: ChangeTag,
+        payloads: bool,
+    },
 }
 
 /// An instance, and the id of a call if the waiters want its answer. So an answer wakes only its own waiters.
@@ -55,6 +61,7 @@ impl InstanceWatchers {
         let (key, condition) = match awaited {
             Awaited::Status(condition) => ((at.clone(), None), Some(*condition)),
             Awaited::Answer(id) => ((at.clone(), Some(id.clone())), None),
+            Awaited::Change { .. } => ((at.clone(), None), None),
         };
         let (sender, receiver) = oneshot::channel();
         self.0.lock().entry(key.clone()).or_default().push((condition, sender));
@@ -76,19 +83,19 @@ impl InstanceWatchers {
         self.0.lock().get(&(at.clone(), None)).map_or(0, Vec::len)
     }
 
-    /// Notifies the calls that wait for the new status of an instance.
+    /// Notifies the calls that wait for the new status of an instance, or for any change.
     pub(crate) fn notify_changed(&self, at: InstanceKey, status: OrchestrationStatus) {
         let (mut waiting, key) = (self.0.lock(), (at, None));
         let Some(list) = waiting.get_mut(&key) else { return };
         // Dropping a sender notifies its receiver.
-        list.retain(|(condition, _)| !condition.is_some_and(|it| it.is_met_by(status)));
+        list.retain(|(condition, _)| condition.is_some_and(|it| !it.is_met_by(status)));
         if list.is_empty() {
             waiting.remove(&key);
         }
     }
 
-    /// Notifies all calls that wait for an instance, because the instance was deleted (R2.37).
-    pub(crate) fn notify_deleted(&self, at: InstanceKey) {
+    /// Notifies all calls that wait for an instance, because it was deleted (R2.37), or is an entity with a new state.
+    pub(crate) fn notify_all(&self, at: InstanceKey) {
         self.0.lock().remove(&(at, None));
     }
 
@@ -156,7 +163,7 @@ mod tests {
         let at = InstanceKey::new(1, "o1");
         let mut started = waiters.register(&at, &Awaited::Status(WaitCondition::Started));
         let mut completed = waiters.register(&at, &Awaited::Status(WaitCondition::Completed));
-        waiters.notify_deleted(at);
+        waiters.notify_all(at);
         tokio::join!(started.notified(), completed.notified());
         assert!(waiters.0.lock().is_empty());
     }

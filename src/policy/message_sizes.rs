@@ -189,11 +189,11 @@ impl MessageSizes {
         }
     }
 
-    /// Brings the result of an entity batch into the form that may be stored. An operation whose result is too large
-    /// fails. The new state must fit into a work item of `item_bytes` bytes, with room for operations.
+    /// Brings the result of an entity batch into the form that may be stored. The new state must fit into a work item
+    /// of `item_bytes` bytes, with room for operations.
     ///
     /// # Errors
-    /// The batch must not be committed, because of its state or an action, or because the gateway could not read it.
+    /// The batch must not be committed, because of its state, a result or an action, or because the gateway could not read it.
     pub(crate) fn limit_batch(
         &self,
         result: &mut wire::EntityBatchResult,
@@ -214,17 +214,10 @@ impl MessageSizes {
         )?;
         let carried = item_bytes.saturating_sub(FOR_OPERATIONS);
         check_bytes("entityState", state, carried, "limits.worker_message_bytes")?;
-        for outcome in result.results.iter_mut().filter_map(|it| it.result_type.as_mut()) {
-            match outcome {
-                ResultType::Failure(failed) => self.shorten(&mut failed.failure_details),
-                ResultType::Success(success) => {
-                    if let Err(problem) = self.check_message("result", success.encoded_len()) {
-                        let failure_details = Some(too_large(problem));
-                        let failed =
-                            wire::OperationResultFailure { failure_details, ..Default::default() };
-                        *outcome = ResultType::Failure(failed);
-                    }
-                }
+        for outcome in &mut result.results {
+            self.check_result(outcome)?;
+            if let Some(ResultType::Failure(failed)) = &mut outcome.result_type {
+                self.shorten(&mut failed.failure_details);
             }
         }
         for (index, action) in result.actions.iter().enumerate() {
@@ -237,6 +230,16 @@ impl MessageSizes {
         }
         self.shorten(&mut result.failure_details);
         Ok(())
+    }
+
+    /// Checks the size of the result of an entity operation.
+    pub(crate) fn check_result(&self, result: &wire::OperationResult) -> Result<(), String> {
+        match &result.result_type {
+            Some(ResultType::Success(success)) => {
+                self.check_message("result", success.encoded_len())
+            }
+            _ => Ok(()),
+        }
     }
 
     fn shorten(&self, failure: &mut Option<wire::TaskFailureDetails>) {

@@ -33,7 +33,7 @@ pub struct InstancePolicy {
 /// Lifetime and limits of the idempotency keys of one task hub.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct KeyPolicy {
-    /// Time from the answer of a request to the expiry of its key.
+    /// Time from the answer of a request to the expiry of its key. Zero stands for the setting `auto`.
     pub lifetime: Duration,
     /// Maximum number of keys. 0 means no limit.
     pub count: u64,

@@ -22,6 +22,12 @@ pub struct Answer {
     pub status: u16,
     /// The header `Location`, or the empty text.
     pub location: String,
+    /// The header `ETag`, or the empty text.
+    pub tag: String,
+    /// The headers `Durahub-Warning`, as one text.
+    pub warning: String,
+    /// The header `Retry-After`, or the empty text.
+    pub retry_after: String,
     /// Null without a body.
     pub body: Value,
 }
@@ -54,6 +60,11 @@ impl Request {
         self.header("Idempotency-Key", key)
     }
 
+    /// Waits for a change since an earlier answer.
+    pub fn after(&self, earlier: &Answer, seconds: u32) -> Request {
+        self.clone().header("If-None-Match", &earlier.tag).wait(seconds)
+    }
+
     pub fn wait(self, seconds: u32) -> Request {
         self.header("Prefer", &format!("wait={seconds}"))
     }
@@ -81,13 +92,25 @@ impl Sent {
         within_time(CALL_LIMIT, "a request is answered", self.0.read_to_string(&mut text)).await?;
         let (head, body) = text.split_once("\r\n\r\n").ok_or(io::ErrorKind::UnexpectedEof)?;
         let status = head[9..12].parse().map_err(io::Error::other)?;
-        let location = head.lines().filter_map(|line| line.strip_prefix("location: ")).collect();
-        let body = if status == 204 { Value::Null } else { serde_json::from_str(body)? };
-        Ok(Answer { status, location, body })
+        let [location, tag, warning, retry_after] =
+            ["location: ", "etag: ", "durahub-warning: ", "retry-after: "]
+                .map(|name| head.lines().filter_map(|line| line.strip_prefix(name)).collect());
+        let body =
+            if matches!(status, 204 | 304) { Value::Null } else { serde_json::from_str(body)? };
+        Ok(Answer { status, location, tag, warning, retry_after, body })
     }
 }
 
 impl Answer {
+    /// Checks the status and the text of a warning.
+    #[track_caller]
+    pub fn warns(&self, status: u16, part: &str) {
+        assert!(
+            self.status == status && self.warning.contains(part),
+            "expected {status} {part:?}: {self:?}"
+        );
+    }
+
     /// Checks the status and the text of an error.
     #[track_caller]
     pub fn is_problem(&self, status: u16, part: &str) {

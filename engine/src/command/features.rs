@@ -118,4 +118,15 @@ features! {
     TimeoutsAndBatches = 11;
     /// The command `DeleteEntity`.
     EntityDeletion = 11;
+    /// External events that would fill the history wait in a backlog.
+    Backlogs = 11;
+    /// The field `SendEvent::only_if_missing`, and the command `ExpireRuns`. A next run keeps a suspension, and counts the
+    /// events that it drops.
+    SeparateRuns = 11;
+    /// Starts have keys, keys have kinds, and requests have a hash of their values. Also the command `MarkDelivered`.
+    KeyKinds = 11;
+    /// The id of an entity can be longer than that of an orchestration.
+    LongEntityIds = 11;
+    /// A leader answers a wait for any change of an instance.
+    ChangeWaits = 11;
 }

@@ -28,9 +28,9 @@ pub use permits::{PermitRequest, SetLimit, UpdatePermits};
 pub use repairs::{
     ControlStep, HoldTurn, Repair, RepairOptions, Revision, StepControl, StepResult,
 };
-#[doc(hidden)]
-pub use requests::Keyed;
 pub use requests::{CallEntity, RequestKey, SendEvent};
+#[doc(hidden)]
+pub use requests::{DeliveredAnswer, ExpireRuns, Keyed, MarkDelivered};
 #[doc(hidden)]
 pub use schedules::ReplanSchedule;
 pub use schedules::{AddRuns, AdvanceSchedule, DeleteSchedule, PauseSchedule, PutSchedule};
@@ -57,7 +57,7 @@ struct Envelope {
     version: u32,
     #[prost(
         oneof = "Command",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 27, 28, 40, 41, 42, 43, 44, 70, 80, 81, 82, 83, 90, 91, 100, 101, 102, 103, 104, 105, 110, 111, 112, 113, 120, 121, 122, 130"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 27, 28, 40, 41, 42, 43, 44, 70, 80, 81, 82, 83, 90, 91, 100, 101, 102, 103, 104, 105, 110, 111, 112, 113, 120, 121, 122, 123, 124, 130"
     )]
     command: Option<Command>,
     /// Instance limits for this command. Unset means [`InstanceSizes::DEFAULT`].
@@ -225,6 +225,14 @@ pub enum Command {
     #[doc(hidden)]
     #[prost(message, tag = "105")]
     ReplanSchedule(ReplanSchedule),
+    /// Allows the eviction of answers that their callers have received.
+    #[doc(hidden)]
+    #[prost(message, tag = "123")]
+    MarkDelivered(MarkDelivered),
+    /// Deletes a limited number of runs that a next run has replaced.
+    #[doc(hidden)]
+    #[prost(message, tag = "124")]
+    ExpireRuns(ExpireRuns),
 }
 
 impl Command {
@@ -275,6 +283,10 @@ pub struct Start {
     /// The execution id of the request identifies this start, so a repetition changes nothing (R10.6).
     #[prost(bool, tag = "3")]
     pub is_repeatable: bool,
+    /// If set, a later start with the same hash counts as a repetition instead of being rejected.
+    #[doc(hidden)]
+    #[prost(bytes = "bytes", tag = "4")]
+    pub value_hash: Bytes,
 }
 
 /// Commits an orchestrator turn, unless the history or the inbox has changed since the worker received the turn.

@@ -1,4 +1,5 @@
-//! Commands of clients that count once: events with a key or a start, calls of entities, and changes with a key.
+//! Commands of clients that count once: events with a key or a start, calls of entities, and changes with a key. Two more
+//! commands free the answers and the runs that these leave behind.
 
 use bytes::Bytes;
 use durahub_proto::wire;
@@ -24,6 +25,18 @@ pub struct RequestKey {
     /// The same for the size of these keys and their answers, in bytes.
     #[prost(uint64, tag = "5")]
     pub max_bytes: u64,
+    /// Like `fingerprint`, but equal for equal JSON values. One of the two hashes must match. Can be empty.
+    #[doc(hidden)]
+    #[prost(bytes = "bytes", tag = "6")]
+    pub value_hash: Bytes,
+    /// The id for another spelling of the same key. Can be empty.
+    #[doc(hidden)]
+    #[prost(string, tag = "7")]
+    pub other_id: String,
+    /// The number of a `KeyKind`.
+    #[doc(hidden)]
+    #[prost(int32, tag = "8")]
+    pub kind: i32,
 }
 
 /// Raises an external event. Unlike [`RaiseEvent`](super::RaiseEvent), it refuses an orchestration that has ended.
@@ -41,6 +54,14 @@ pub struct SendEvent {
     /// Starts the orchestration if it does not exist, has completed, or has ended with a status of the reuse policy.
     #[prost(message, optional, boxed, tag = "4")]
     pub start: Option<Box<wire::CreateInstanceRequest>>,
+    /// `start` applies only if the orchestration does not exist.
+    #[doc(hidden)]
+    #[prost(bool, tag = "5")]
+    pub only_if_missing: bool,
+    /// The field `Start::value_hash` for `start`.
+    #[doc(hidden)]
+    #[prost(bytes = "bytes", tag = "6")]
+    pub start_hash: Bytes,
 }
 
 /// Sends an operation to an entity. The record of the key gets the answer.
@@ -76,4 +97,43 @@ pub struct Keyed {
     /// A start, a termination, a suspension, a resumption, a purge or a signal.
     #[prost(oneof = "Command", tags = "2, 8, 9, 10, 20, 40, 43")]
     pub change: Option<Command>,
+}
+
+/// Allows the eviction of answers that their callers have received. Their calls had no key of a client.
+#[doc(hidden)]
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct MarkDelivered {
+    /// The answers. Some may have expired.
+    #[prost(message, repeated, tag = "1")]
+    pub answers: Vec<DeliveredAnswer>,
+}
+
+/// Identifies a stored answer.
+#[doc(hidden)]
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct DeliveredAnswer {
+    /// The entity.
+    #[prost(message, required, tag = "1")]
+    pub at: InstanceKey,
+    /// Id of the call.
+    #[prost(string, tag = "2")]
+    pub id: String,
+    /// Time of the answer's expiry, in nanoseconds since the Unix epoch.
+    #[prost(int64, tag = "3")]
+    pub expires: i64,
+}
+
+/// Deletes a limited number of runs that a next run has replaced.
+#[doc(hidden)]
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct ExpireRuns {
+    /// Number of the task hub.
+    #[prost(uint32, tag = "1")]
+    pub hub: u32,
+    /// Status of the runs.
+    #[prost(enumeration = "wire::OrchestrationStatus", tag = "2")]
+    pub status: i32,
+    /// In nanoseconds since the Unix epoch.
+    #[prost(int64, tag = "3")]
+    pub ended_before: i64,
 }

@@ -16,8 +16,8 @@ use crate::{Effect, Event};
 pub(super) fn call_entity(plan: &mut Plan<'_>, command: CallEntity) -> CommandResult {
     let CallEntity { hub, instance, operation, input, key } = command;
     let at = InstanceKey::new(hub, instance);
-    if plan.earlier_request(&at, &key)?.is_some() {
-        return Ok(Reply::Done);
+    if let Some((id, _)) = plan.earlier_request(&at, &key)? {
+        return Ok(if id == key.id { Reply::Done } else { Reply::Repeated { id } });
     }
     let mut entity = EntityUpdate::load(plan, &at);
     entity.check_room(plan)?;

@@ -8,13 +8,13 @@ use super::Plan;
 use super::start::{add_execution_started, new_execution_id};
 use super::turn::TurnCommit;
 use crate::event::event_type;
-use crate::read;
 use crate::state::{FORMAT, InstanceKey, InstanceRecord, Position, Suspension};
 use crate::work_class::inherit_tags;
+use crate::{Event, read};
 
 impl TurnCommit {
     /// Starts a new generation with an empty history (contract section 4.8). Its inbox contains `executionStarted`,
-    /// the carried-over events, and the events that arrived during the turn. Results that belong to the old
+    /// the carried-over events, the events that arrived during the turn, and the backlog. Results that belong to the old
     /// generation are dropped.
     pub(super) fn continue_as_new(
         self,
@@ -28,7 +28,9 @@ impl TurnCommit {
         let TurnCommit { at, record: mut old, processed, to_self, terminates_self, now, .. } = self;
         plan.release_locks(&at, &mut old);
         let remaining = read::inbox(plan.view, &at, processed);
-        plan.clear_inbox(&at);
+        for (position, _) in &remaining {
+            plan.push(Event::EventTaken { at: at.clone(), position: *position });
+        }
         plan.discard(&at, &old);
 
         let first_generation = read::first_generation(plan.view, &at, &old);
@@ -51,6 +53,7 @@ impl TurnCommit {
             earlier: old.earlier,
             last_job: old.last_job,
             start_id: old.start_id,
+            start_hash: old.start_hash,
             first_generation,
             custom_status: old.custom_status,
             next_custom_status: self.next_custom_status,
@@ -66,13 +69,16 @@ impl TurnCommit {
         }
         add_execution_started(plan, &at, &mut record, now, action.result);
         for event in carried {
-            plan.add_to_inbox(&at, &mut record, event);
+            plan.add_before_backlog(&at, &mut record, event);
         }
         record.terminating |= terminates_self;
         for event in to_self {
-            plan.add_to_inbox(&at, &mut record, event);
+            plan.add_before_backlog(&at, &mut record, event);
         }
         carry_over(plan, &at, &mut record, remaining);
+        if let Some(backlog) = &old.backlog {
+            plan.inherit_backlog(&at, &mut record, backlog);
+        }
         plan.write(&at, record);
     }
 }
@@ -111,7 +117,7 @@ fn carry_over(
             Some(EventType::ExecutionTerminated(_)) => record.terminating = true,
             Some(_) => {}
         }
-        plan.add_to_inbox(at, record, event);
+        plan.add_before_backlog(at, record, event);
     }
     if suspension_position.is_some() {
         reserve_suspension(plan, record, false);

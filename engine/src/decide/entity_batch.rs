@@ -168,11 +168,12 @@ fn execute_action(
     id_length: u32,
 ) {
     let hub = entity.at.hub;
-    let fits = |id: &str| id_length == 0 || id.chars().count() <= id_length as usize;
+    let fits = |id: &str, length: u32| length == 0 || id.chars().count() <= length as usize;
     match action {
         Action::SendSignal(action) => {
             // A signal to an invalid entity id is dropped. It must not fail the batch (R5.26).
-            let target = entity_id(&action.instance_id).filter(|target| fits(target));
+            let length = plan.entity_id_length(id_length);
+            let target = entity_id(&action.instance_id).filter(|target| fits(target, length));
             let Some(target) = target else { return };
             let due = action.scheduled_time.as_ref().map(nanos);
             let signal = wire::EntityOperationSignaledEvent {
@@ -191,7 +192,7 @@ fn execute_action(
                 true => new_execution_id(plan.stamp.seed ^ (index + 1).rotate_left(32)),
                 false => action.instance_id,
             };
-            if !fits(&instance) || is_entity(&instance) {
+            if !fits(&instance, id_length) || is_entity(&instance) {
                 return;
             }
             let request = wire::CreateInstanceRequest {

@@ -21,6 +21,7 @@ use super::actions::SortedActions;
 use super::signal_entity::signal_operation;
 use super::sizes::IdLimit;
 use super::turn::TurnCommit;
+use crate::command::Feature;
 use crate::event::{NO_ID, event_type, history};
 use crate::read;
 use crate::state::message::{
@@ -224,6 +225,7 @@ impl TurnCommit {
                 EventType::EntityOperationSignaled(signal)
             }
             Message::EntityOperationCalled(call) => {
+                self.record.open_calls += u32::from(plan.has(Feature::Backlogs));
                 let operation = self.call_operation(&call, sender);
                 self.send_operation(
                     plan,

@@ -11,8 +11,7 @@ use crate::command::{
     SetFrozen, SignalEntity, Start, Suspend, Terminate,
 };
 use crate::reply::{CommandResult, Rejection, Reply};
-use crate::state::tables::REQUEST_KEYS;
-use crate::{Command, Event, HubId, View, read};
+use crate::{Command, Event, HubId, InstanceKey, View, read};
 
 pub(super) fn set_frozen(plan: &mut Plan<'_>, command: SetFrozen) -> CommandResult {
     if read::hub_closed(plan.view, command.hub) {
@@ -32,12 +31,12 @@ pub(crate) fn is_refused(view: &dyn View, command: &Command) -> bool {
 fn has_known_key(view: &dyn View, command: &Command) -> bool {
     match command {
         Command::SendEvent(SendEvent { hub, request, key: Some(key), .. }) => {
-            REQUEST_KEYS.contains(view, (hub, &request.instance_id, &key.id))
+            key.find(view, &InstanceKey::new(*hub, &request.instance_id)).is_some()
         }
         Command::CallEntity(CallEntity { hub, instance, key, .. }) => {
-            REQUEST_KEYS.contains(view, (hub, instance, &key.id))
+            key.find(view, &InstanceKey::new(*hub, instance)).is_some()
         }
-        Command::Keyed(keyed) => REQUEST_KEYS.contains(view, (&keyed.at, &keyed.key.id)),
+        Command::Keyed(keyed) => keyed.key.find(view, &keyed.at).is_some(),
         _ => false,
     }
 }
@@ -65,6 +64,7 @@ fn changed_hub(command: &Command) -> Option<HubId> {
         | Command::DeleteSchedule(DeleteSchedule { at })
         | Command::AddRuns(AddRuns { at, .. }) => Some(at.hub),
         Command::DeleteEntity(command) => Some(command.at.hub),
+        Command::ExpireRuns(command) => Some(command.hub),
         Command::Keyed(keyed) => Some(keyed.at.hub),
         Command::CreateJob(command) => Some(command.job.spec.filter.hub),
         Command::AdvanceJob(AdvanceJob { spec, .. }) => Some(spec.filter.hub),
@@ -83,6 +83,7 @@ fn changed_hub(command: &Command) -> Option<HubId> {
         | Command::AdvanceSchedule(_)
         | Command::ReplanSchedule(_)
         | Command::UpdatePermits(_)
+        | Command::MarkDelivered(_)
         | Command::Sweep(_)
         | Command::CountInstances(_)
         | Command::IndexChildren(_)

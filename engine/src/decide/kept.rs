@@ -10,7 +10,7 @@ use durahub_proto::wire::history_event::EventType;
 
 use super::Plan;
 use crate::Event;
-use crate::event::{EventCategory, event_type};
+use crate::event::{EventCategory, event_type, is_call_result};
 use crate::sizes::InstanceSizes;
 use crate::state::tables::KEPT_EVENTS;
 use crate::state::{InstanceKey, InstanceRecord};
@@ -23,12 +23,7 @@ impl Plan<'_> {
         record: &mut InstanceRecord,
         event: Bytes,
     ) {
-        let is_useful = EventCategory::of(&event) != EventCategory::Other
-            || matches!(
-                event_type(&event),
-                Some(EventType::EntityOperationCompleted(_) | EventType::EntityOperationFailed(_))
-            );
-        if !is_useful {
+        if EventCategory::of(&event) == EventCategory::Other && !is_call_result(&event) {
             return;
         }
         let bytes = record.kept_bytes + event.len() as u64;

@@ -5,6 +5,7 @@
 
 mod actions;
 mod activity;
+mod backlog;
 mod call_entity;
 mod children;
 mod continue_as_new;
@@ -12,6 +13,7 @@ mod counts;
 mod delete_entity;
 mod deliver;
 mod descendants;
+mod earlier_runs;
 mod entity_batch;
 mod entity_calls;
 mod entity_queue;
@@ -19,6 +21,7 @@ pub(super) mod freeze;
 mod hubs;
 mod jobs;
 mod kept;
+mod key_room;
 mod legacy;
 mod new_history;
 mod outgoing;
@@ -100,6 +103,8 @@ pub(super) fn decide(plan: &mut Plan<'_>, command: Command) -> CommandResult {
         Command::IndexTerms(_) => terms::index_terms(plan),
         Command::SendEvent(command) => send_event::send_event(plan, command),
         Command::CallEntity(command) => call_entity::call_entity(plan, command),
+        Command::MarkDelivered(command) => key_room::mark_delivered(plan, command),
+        Command::ExpireRuns(command) => earlier_runs::expire_runs(plan, &command),
         Command::Keyed(command) => request_keys::apply_once(plan, *command),
     }
 }

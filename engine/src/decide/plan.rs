@@ -52,6 +52,7 @@ impl<'a> Plan<'a> {
     }
 
     pub(crate) fn finish(mut self) -> (Vec<Event>, Vec<Effect>) {
+        self.advance_backlogs();
         if self.events.iter().any(|event| matches!(event, Event::MessageSent { .. })) {
             self.effects.push(Effect::MessageSent);
         }
@@ -123,8 +124,21 @@ impl<'a> Plan<'a> {
         self.add_to_inbox(at, record, history(NO_ID, self.stamp.now, event));
     }
 
-    /// Puts an encoded event at the end of an inbox.
+    /// Puts an encoded event at the end of an inbox, or of its backlog.
     pub(crate) fn add_to_inbox(
+        &mut self,
+        at: &InstanceKey,
+        record: &mut InstanceRecord,
+        event: Bytes,
+    ) {
+        match self.must_wait(record, &event) {
+            true => self.add_to_backlog(at, record, event),
+            false => self.add_before_backlog(at, record, event),
+        }
+    }
+
+    /// Like [`Plan::add_to_inbox`], for an event that must not wait.
+    pub(super) fn add_before_backlog(
         &mut self,
         at: &InstanceKey,
         record: &mut InstanceRecord,
@@ -145,6 +159,9 @@ impl<'a> Plan<'a> {
     ) {
         if EventCategory::of(&event) == EventCategory::Raised {
             record.raised_events = record.raised_events.saturating_add(1);
+            if self.has(Feature::Backlogs) || record.backlog.is_some() {
+                record.event_bytes += event.len() as u64;
+            }
         }
         self.push(Event::EventReceived { at: at.clone(), position, event });
         self.emit(Effect::turn_ready(at, record));

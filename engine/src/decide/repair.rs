@@ -15,7 +15,7 @@ use super::new_history::{ExecutionIds, append_all, replace_execution_ids};
 use super::outgoing::start_child;
 use super::start::{new_execution_id, start_by_message};
 use super::step_control::next_attempt;
-use crate::command::{Repair, RepairOptions, Revision, StepResult};
+use crate::command::{Feature, Repair, RepairOptions, Revision, StepResult};
 use crate::event::{EventCategory, EventExtension, NO_ID, history};
 use crate::repair::{ChildNeed, History, RESET_TAG, Rewrite, StepKind, StepRef, timer_shift};
 use crate::reply::{CommandResult, Rejection, Reply};
@@ -118,6 +118,10 @@ pub(super) fn apply(
             _ => past.encoded[index].clone(),
         });
     }
+    if plan.has(Feature::Backlogs) {
+        let external = events.iter().filter(|it| EventCategory::of(it) == EventCategory::Raised);
+        record.event_bytes = external.map(|it| it.len() as u64).sum();
+    }
     append_all(plan, at, &mut record, events);
     continue_steps(plan, at, &mut record, &past, &rewrite, &request);
 
@@ -192,7 +196,7 @@ fn next_generation(
     plan.emit(old.hold.is_some().then(|| Effect::HoldEnded { at: at.clone() }));
     // The sweeper skips the histories in `earlier`.
     plan.discard_all(at, &old);
-    old.remember_execution(plan.stamp.now);
+    plan.remember_repaired(&mut old);
     InstanceRecord {
         status: OrchestrationStatus::Running.into(),
         updated: plan.stamp.now,
@@ -208,6 +212,9 @@ fn next_generation(
         hidden: Vec::new(),
         rewinding: false,
         raised_events: 0,
+        event_bytes: 0,
+        backlog: None,
+        open_calls: 0,
         pending: 0,
         hold: None,
         interventions: Vec::new(),
@@ -244,7 +251,7 @@ fn continue_steps(
                     due: created.fire_at.as_ref().map_or(plan.stamp.now, nanos),
                     timer_id: past.events[step.first].event_id,
                     fire_at: created.fire_at,
-                    operation: None,
+                    ..Default::default()
                 };
                 plan.store_timer(record.next_key(at), timer);
                 record.pending += 1;

@@ -4,11 +4,11 @@
 
 use super::Plan;
 use crate::command::{Keyed, RequestKey};
-use crate::reply::{self, CommandResult, Rejection};
-use crate::sizes::InstanceSizes;
-use crate::state::tables::{EXPIRING_KEYS, KEY_USAGE, REQUEST_KEYS, TIMERS};
-use crate::state::{ActionKey, FORMAT, InstanceKey, KeyRecord, TimerKind, TimerRecord};
-use crate::{Event, read};
+use crate::reply::{self, CommandResult, Rejection, Reply};
+use crate::state::tables::{EVICTABLE_KEYS, EXPIRING_KEYS, REQUEST_KEYS, TIMERS};
+use crate::state::{ActionKey, FORMAT, InstanceKey, KeyKind, KeyRecord, TimerKind, TimerRecord};
+use crate::view::continue_if;
+use crate::{Effect, Event, View, read};
 
 /// The timer is due at a multiple of this many nanoseconds, so that one command deletes many keys.
 const DELETION_INTERVAL: i64 = 1_000_000_000;
@@ -20,35 +20,44 @@ pub(super) const TIMER_NUMBER: u64 = 1;
 impl RequestKey {
     /// Returns the record of a request that has no answer yet.
     pub(super) fn record(&self) -> KeyRecord {
-        let (fingerprint, lifetime) = (self.fingerprint.clone(), self.lifetime);
-        KeyRecord { format: FORMAT, fingerprint, lifetime, ..Default::default() }
+        KeyRecord {
+            format: FORMAT,
+            fingerprint: self.fingerprint.clone(),
+            value_hash: self.value_hash.clone(),
+            lifetime: self.lifetime,
+            kind: self.kind,
+            ..Default::default()
+        }
+    }
+
+    /// Returns the id and the record of an earlier request with this key.
+    pub(super) fn find(&self, view: &dyn View, at: &InstanceKey) -> Option<(String, KeyRecord)> {
+        let other_id = Some(&self.other_id).filter(|id| !id.is_empty());
+        let mut ids = std::iter::once(&self.id).chain(other_id);
+        ids.find_map(|id| REQUEST_KEYS.get(view, (at, id)).map(|record| (id.clone(), record)))
+    }
+
+    fn has_content_of(&self, earlier: &KeyRecord) -> bool {
+        self.fingerprint == earlier.fingerprint
+            || (!self.value_hash.is_empty() && self.value_hash == earlier.value_hash)
     }
 }
 
 impl Plan<'_> {
-    /// Returns the record of the earlier request with this key. `None` means that the key is new, and has room.
+    /// Returns the id and the record of the earlier request with this key. `None` means that the key is new, and has room.
     pub(super) fn earlier_request(
-        &self,
+        &mut self,
         at: &InstanceKey,
         key: &RequestKey,
-    ) -> Result<Option<KeyRecord>, Rejection> {
+    ) -> Result<Option<(String, KeyRecord)>, Rejection> {
         if read::hub_closed(self.view, at.hub) {
             return Err(Rejection::HubDeleted);
         }
-        if let Some(record) = REQUEST_KEYS.get(self.view, (at, &key.id)) {
-            return match record.fingerprint == key.fingerprint {
-                true => Ok(Some(record)),
-                false => Err(Rejection::KeyReused { instance: at.instance.clone() }),
-            };
+        match key.find(self.view, at) {
+            Some((id, earlier)) if key.has_content_of(&earlier) => Ok(Some((id, earlier))),
+            Some(_) => Err(Rejection::KeyReused { instance: at.instance.clone() }),
+            None => self.make_room(at.hub, key).map(|()| None),
         }
-        let usage = KEY_USAGE.get(self.view, at.hub).unwrap_or_default();
-        if InstanceSizes::exceeds(key.max_keys, usage.keys + 1) {
-            return Err(Rejection::TooManyKeys);
-        }
-        if InstanceSizes::exceeds(key.max_bytes, usage.bytes + 1) {
-            return Err(Rejection::KeysTooLarge);
-        }
-        Ok(None)
     }
 
     /// Stores the answer of a request. The lifetime of its key begins now.
@@ -74,15 +83,20 @@ impl Plan<'_> {
 pub(super) fn apply_once(plan: &mut Plan<'_>, command: Keyed) -> CommandResult {
     let Keyed { at, key, change } = command;
     let change = change.ok_or(Rejection::UnknownCommand)?;
+    let is_start = key.kind == KeyKind::Start as i32;
     match plan.earlier_request(&at, &key) {
-        Ok(Some(earlier)) => reply::decode(earlier.reply).ok_or(Rejection::UnknownCommand)?,
+        Ok(Some(_)) if is_start => Ok(Reply::Repeated { id: at.instance }),
+        Ok(Some((_, earlier))) => reply::decode(earlier.reply).ok_or(Rejection::UnknownCommand)?,
         Ok(None) => {
             let result = Ok(super::decide(plan, change)?);
             let record = KeyRecord { reply: reply::encode(&result), ..key.record() };
             plan.store_answer(&at, key.id, record);
             result
         }
-        Err(Rejection::TooManyKeys | Rejection::KeysTooLarge) => super::decide(plan, change),
+        Err(Rejection::TooManyKeys | Rejection::KeysTooLarge) => {
+            plan.emit(is_start.then_some(Effect::KeyEvicted { hub: at.hub, kind: KeyKind::Start }));
+            super::decide(plan, change)
+        }
         Err(rejection) => Err(rejection),
     }
 }
@@ -97,8 +111,18 @@ pub(crate) fn expiry_timer(hub: u32, expires: i64) -> (ActionKey, TimerRecord) {
 
 /// Deletes expired keys of a task hub, and sets the timer for the next ones.
 pub(super) fn delete_expired(plan: &mut Plan<'_>, hub: u32) {
-    let oldest = EXPIRING_KEYS.with(hub).limit(DELETED_KEYS + 1).keys(plan.view);
-    for (deleted, (_, expires, instance, id)) in oldest.into_iter().enumerate() {
+    let fixed = EXPIRING_KEYS.with(hub).limit(DELETED_KEYS + 1).keys(plan.view);
+    let mut oldest: Vec<_> =
+        fixed.into_iter().map(|(_, expires, instance, id)| (expires, instance, id)).collect();
+    for kind in KeyKind::EVICTABLE {
+        let keys = EVICTABLE_KEYS.with((hub, kind as u8)).limit(DELETED_KEYS + 1);
+        keys.visit(plan.view, |(_, expires, instance, id), _| {
+            oldest.push((expires, instance, id));
+            continue_if(expires <= plan.stamp.now)
+        });
+    }
+    oldest.sort_by_key(|(expires, ..)| *expires);
+    for (deleted, (expires, instance, id)) in oldest.into_iter().enumerate() {
         if deleted == DELETED_KEYS || expires > plan.stamp.now {
             let (item, timer) = expiry_timer(hub, expires);
             return plan.store_timer(item, timer);

@@ -8,71 +8,89 @@ use durahub_proto::wire::history_event::EventType;
 use durahub_proto::wire::{self, OrchestrationStatus};
 
 use super::Plan;
+use super::continue_as_new::reserve_suspension;
 use super::raise_event::check_room;
 use super::start::next_run;
-use crate::command::SendEvent;
+use crate::command::{Feature, SendEvent};
 use crate::event::{EventCategory, NO_ID, history, start_of, with_start};
 use crate::reply::{CommandResult, Rejection, Reply};
-use crate::state::tables::TASKS;
-use crate::state::{InstanceKey, InstanceRecord, KeyRecord, Position};
+use crate::state::keys::Raw;
+use crate::state::tables::{KEPT_EVENTS, TASKS};
+use crate::state::{Backlog, InstanceKey, InstanceRecord, KeyRecord, Position, Suspension};
 use crate::{Effect, Event, read};
 
 pub(super) fn send_event(plan: &mut Plan<'_>, command: SendEvent) -> CommandResult {
-    let SendEvent { hub, request, key, start } = command;
+    let SendEvent { hub, request, key, start, only_if_missing, start_hash } = command;
     let at = InstanceKey::new(hub, request.instance_id);
     if let Some(key) = &key
-        && let Some(earlier) = plan.earlier_request(&at, key)?
+        && let Some((_, earlier)) = plan.earlier_request(&at, key)?
     {
-        return Ok(Reply::EventSent { has_started: earlier.has_started });
+        return Ok(reply(earlier.has_started, earlier.dropped_events));
     }
     let raised = wire::EventRaisedEvent { name: request.name, input: request.input };
-    let event = history(NO_ID, plan.stamp.now, EventType::EventRaised(raised));
-    let has_started = match start {
-        Some(start) => raise_or_start(plan, &at, event, *start)?,
-        None => {
-            raise(plan, &at, plan.existing(&at)?, event)?;
-            false
+    let mut event = history(NO_ID, plan.stamp.now, EventType::EventRaised(raised));
+    if let Some(start) = start.as_deref().filter(|_| !only_if_missing) {
+        event = with_start(&event, start.clone());
+    }
+    let (mut has_started, mut dropped_events) = (false, 0);
+    match (start, read::head(plan.view, &at)) {
+        (None, None) => return Err(Rejection::NotFound { instance: at.instance }),
+        (None, Some(record)) => raise(plan, &at, record, event)?,
+        _ if read::hub_closed(plan.view, hub) => return Err(Rejection::HubDeleted),
+        // No run would see the event, because a termination starts no next run.
+        (_, Some(record)) if record.terminating => {
+            return Err(Rejection::Terminating { instance: at.instance });
         }
-    };
+        (Some(start), Some(record)) if only_if_missing || !is_replaced(&record, &start) => {
+            raise(plan, &at, record, event)?
+        }
+        (Some(start), ended) => {
+            has_started = true;
+            dropped_events = ended.as_ref().map_or(0, |it| undelivered_events(plan, &at, it));
+            let mut record = begin_run(plan, &at, ended, *start);
+            plan.add_to_inbox(&at, &mut record, event);
+            plan.write(&at, InstanceRecord { start_hash, ..record });
+        }
+    }
     if let Some(key) = key {
-        let record = KeyRecord { has_started, ..key.record() };
+        let record = KeyRecord { has_started, dropped_events, ..key.record() };
         plan.store_answer(&at, key.id, record);
     }
-    Ok(Reply::EventSent { has_started })
+    Ok(reply(has_started, dropped_events))
 }
 
-/// Returns whether the event has started the orchestration.
-fn raise_or_start(
+fn reply(has_started: bool, dropped_events: u32) -> Reply {
+    match dropped_events {
+        0 => Reply::EventSent { has_started },
+        count => Reply::EventsDropped { count },
+    }
+}
+
+/// The caller must write the returned record.
+fn begin_run(
     plan: &mut Plan<'_>,
     at: &InstanceKey,
-    event: Bytes,
+    ended: Option<InstanceRecord>,
     start: wire::CreateInstanceRequest,
-) -> Result<bool, Rejection> {
-    if read::hub_closed(plan.view, at.hub) {
-        return Err(Rejection::HubDeleted);
+) -> InstanceRecord {
+    // The activities that the last turn has scheduled are still executed (R4.26).
+    let tasks = ended.as_ref().map(|it| TASKS.with((at, it.generation)).rows(plan.view));
+    let position = plan.next_position();
+    let record = next_run(plan, at, ended, start, position);
+    for (item, task) in tasks.into_iter().flatten() {
+        plan.push(Event::TaskOpened { item, task: Box::new(task) });
     }
-    match read::head(plan.view, at) {
-        // No run would see the event, because a termination starts no next run.
-        Some(record) if record.terminating => {
-            Err(Rejection::Terminating { instance: at.instance.clone() })
-        }
-        Some(record) if !is_replaced(&record, &start) => {
-            raise(plan, at, record, with_start(&event, start))?;
-            Ok(false)
-        }
-        ended => {
-            // The activities that the last turn has scheduled are still executed (R4.26).
-            let tasks = ended.as_ref().map(|it| TASKS.with((at, it.generation)).rows(plan.view));
-            let position = plan.next_position();
-            let mut record = next_run(plan, at, ended, start.clone(), position);
-            for (item, task) in tasks.into_iter().flatten() {
-                plan.push(Event::TaskOpened { item, task: Box::new(task) });
-            }
-            plan.add_to_inbox(at, &mut record, with_start(&event, start));
-            plan.write(at, record);
-            Ok(true)
-        }
+    record
+}
+
+/// Counts the external events that an ended orchestration has accepted, and that no worker has received.
+fn undelivered_events(plan: &Plan<'_>, at: &InstanceKey, ended: &InstanceRecord) -> u32 {
+    if !plan.has(Feature::SeparateRuns) {
+        return 0;
     }
+    let kept = (0..ended.kept_events).filter_map(|number| KEPT_EVENTS.get(plan.view, (at, number)));
+    let external = kept.filter(|Raw(event)| EventCategory::of(event) == EventCategory::Raised);
+    ended.dropped_events.saturating_add(external.count() as u32)
 }
 
 fn is_replaced(record: &InstanceRecord, start: &wire::CreateInstanceRequest) -> bool {
@@ -109,28 +127,61 @@ pub(super) struct NextRun {
     received: Position,
     first_event: Position,
     events: u32,
+    /// Size of those events that are not in the backlog.
+    event_bytes: u64,
+    backlog: Backlog,
+    /// A suspension that has begun during the last turn.
+    suspension: Option<Suspension>,
 }
 
 impl NextRun {
     /// Looks for a starting event that no worker has received.
-    pub(super) fn find(plan: &Plan<'_>, at: &InstanceKey, received: Position) -> Option<NextRun> {
+    pub(super) fn find(
+        plan: &Plan<'_>,
+        at: &InstanceKey,
+        record: &InstanceRecord,
+        received: Position,
+    ) -> Option<NextRun> {
         let mut unseen = read::inbox_one_by_one(plan.view, at, Some(received));
-        unseen.find_map(|(first_event, event)| {
-            Some(NextRun { request: start_of(&event)?, received, first_event, events: 0 })
+        let (first_event, request) =
+            unseen.find_map(|(position, event)| Some((position, start_of(&event)?)))?;
+        Some(NextRun {
+            request,
+            received,
+            first_event,
+            events: 0,
+            event_bytes: 0,
+            backlog: Backlog { is_inherited: true, ..Default::default() },
+            suspension: record.suspension.clone().filter(|_| plan.has(Feature::SeparateRuns)),
         })
     }
 
     /// Returns whether an event stays in the inbox for this run.
     pub(super) fn takes(&mut self, position: Position, event: &Bytes) -> bool {
-        let is_taken =
-            position >= self.first_event && EventCategory::of(event) == EventCategory::Raised;
-        self.events += u32::from(is_taken);
-        is_taken
+        if position < self.first_event || EventCategory::of(event) != EventCategory::Raised {
+            return false;
+        }
+        self.events += 1;
+        match position.is_in_backlog() {
+            true => self.backlog.add(event),
+            false => self.event_bytes += event.len() as u64,
+        }
+        true
     }
 
     pub(super) fn start(self, plan: &mut Plan<'_>, at: &InstanceKey, completed: InstanceRecord) {
         plan.emit(Effect::InstanceChanged { at: at.clone(), status: completed.status() });
-        let record = next_run(plan, at, Some(completed), self.request, self.received);
-        plan.write(at, InstanceRecord { raised_events: self.events, ..record });
+        let mut record = InstanceRecord {
+            raised_events: self.events,
+            event_bytes: if plan.has(Feature::Backlogs) { self.event_bytes } else { 0 },
+            backlog: (self.backlog.events > 0).then(|| Box::new(self.backlog)),
+            suspension: self.suspension,
+            ..next_run(plan, at, Some(completed), self.request, self.received)
+        };
+        if record.suspension.is_some() {
+            record.status = OrchestrationStatus::Suspended.into();
+            reserve_suspension(plan, &mut record, false);
+        }
+        plan.write(at, record);
     }
 }

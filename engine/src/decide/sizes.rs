@@ -7,16 +7,21 @@ use bytes::Bytes;
 use durahub_proto::wire::orchestrator_action::OrchestratorActionType as Action;
 use prost::Message as _;
 
+use super::Plan;
 use super::actions::SortedActions;
-use crate::event::EventCategory;
+use crate::command::Feature;
+use crate::event::{EventCategory, is_call_result};
 use crate::sizes::InstanceSizes;
-use crate::state::InstanceRecord;
+use crate::state::{InstanceRecord, entity_id_length};
 
 /// Updates the counters for an inbox event that a turn processes.
 pub(crate) fn count_processed_event(record: &mut InstanceRecord, event: &Bytes) {
     match EventCategory::of(event) {
         EventCategory::Answer => record.pending = record.pending.saturating_sub(1),
         EventCategory::Raised => record.raised_events = record.raised_events.saturating_sub(1),
+        EventCategory::Other if record.open_calls > 0 && is_call_result(event) => {
+            record.open_calls -= 1
+        }
         EventCategory::Other => {}
     }
 }
@@ -98,6 +103,13 @@ pub(crate) struct IdLimit {
     /// In characters. 0 means no limit.
     pub(super) length: u32,
     pub(super) names_setting: bool,
+}
+
+impl Plan<'_> {
+    /// Returns the limit for the ids of entities, from the limit that a command has for those of orchestrations.
+    pub(super) fn entity_id_length(&self, id_length: u32) -> u32 {
+        if self.has(Feature::LongEntityIds) { entity_id_length(id_length) } else { id_length }
+    }
 }
 
 impl IdLimit {

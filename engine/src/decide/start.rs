@@ -30,8 +30,12 @@ pub(crate) fn start(plan: &mut Plan<'_>, command: Start) -> CommandResult {
     if start_id.is_some() && existing.as_ref().is_some_and(|it| it.start_id == start_id) {
         return Ok(Reply::Started { instance: at.instance });
     }
+    let start_hash = command.value_hash;
+    let is_repeated =
+        !start_hash.is_empty() && existing.as_ref().is_some_and(|it| it.start_hash == start_hash);
     match decide_reuse(request.orchestration_id_reuse_policy.as_ref(), existing.as_ref())? {
         ReuseDecision::Keep => return Ok(Reply::Started { instance: at.instance }),
+        ReuseDecision::Reject if is_repeated => return Ok(Reply::Repeated { id: at.instance }),
         ReuseDecision::Reject => return Err(Rejection::AlreadyExists { instance: at.instance }),
         ReuseDecision::Create => {}
     }
@@ -39,7 +43,7 @@ pub(crate) fn start(plan: &mut Plan<'_>, command: Start) -> CommandResult {
         discard_replaced(plan, &at, old);
     }
     let record = new_record(plan, &at, request, None);
-    plan.write(&at, InstanceRecord { start_id, ..record });
+    plan.write(&at, InstanceRecord { start_id, start_hash, ..record });
     Ok(Reply::Started { instance: at.instance })
 }
 
@@ -96,7 +100,7 @@ pub(crate) fn start_by_message(plan: &mut Plan<'_>, at: &InstanceKey, message: S
     match existing {
         // The old history says why the parent needed a repair.
         Some(mut old) if is_repeated(&old) => {
-            old.remember_execution(plan.stamp.now);
+            plan.remember_repaired(&mut old);
             discard_replaced(plan, at, &old);
             let record = new_record(plan, at, request, parent);
             plan.write(at, InstanceRecord { earlier: old.earlier, ..record });
@@ -115,7 +119,7 @@ pub(super) fn next_run(
 ) -> InstanceRecord {
     let earlier = ended.map(|mut old| {
         // Nobody may have read the result of the old run yet.
-        old.remember_execution(plan.stamp.now);
+        plan.remember_run(&mut old);
         plan.clear_kept_events(at, &old);
         plan.discard_all(at, &old);
         old.earlier

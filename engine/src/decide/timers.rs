@@ -7,8 +7,9 @@ use durahub_proto::wire::{self};
 
 use super::entity_queue::EntityUpdate;
 use super::signal_entity::delete_request_ids;
-use super::{Plan, request_keys};
+use super::{Plan, backlog, request_keys};
 use crate::command::FireTimers;
+use crate::event::{NO_ID, history};
 use crate::reply::{CommandResult, Reply};
 use crate::state::tables::{DUE_TIMERS, TIMERS};
 use crate::state::{ActionKey, InstanceKey, InstanceRecord, Operation, TimerKind, is_entity};
@@ -81,7 +82,12 @@ fn fire(plan: &mut Plan<'_>, item: &ActionKey, mut record: InstanceRecord) {
         }
         TimerKind::Timer => {
             let fired = wire::TimerFiredEvent { fire_at: timer.fire_at, timer_id: timer.timer_id };
-            plan.add_event(&item.at, &mut record, EventType::TimerFired(fired));
+            let event = history(NO_ID, plan.stamp.now, EventType::TimerFired(fired));
+            match timer.is_retry_pause && !backlog::fits_completely(&record) {
+                true => plan.add_before_backlog(&item.at, &mut record, event),
+                false => plan.add_to_inbox(&item.at, &mut record, event),
+            }
         }
+        TimerKind::Backlog => plan.end_backlog_pause(&item.at, record),
     }
 }

@@ -15,9 +15,9 @@ use super::actions::{self, GenerationEnd, SortedActions};
 use super::send_event::NextRun;
 use super::sizes::IdLimit;
 use super::terminate::cascade_in;
-use super::{Plan, entity_calls, sizes};
+use super::{Plan, backlog, entity_calls, sizes};
 use crate::command::{CompleteTurn, FailTurn, Feature, HoldTurn, TurnId};
-use crate::event::{NO_ID, failure, history, orchestrator_started, without_start};
+use crate::event::{NO_ID, failure, history, is_failed_step, orchestrator_started, without_start};
 use crate::reply::{CommandResult, Rejection, Reply};
 use crate::state::tables::{TASKS, TIMERS};
 use crate::state::{
@@ -39,15 +39,21 @@ pub(crate) fn complete_turn(plan: &mut Plan<'_>, command: CompleteTurn) -> Comma
     turn.inherits_tags = command.inherits_tags;
     turn.next_custom_status = command.next_custom_status;
     let inherited = turn.record.next_custom_status.take();
-    turn.record.custom_status = command.custom_status.or(inherited).filter(|text| !text.is_empty());
+    let custom_status = command.custom_status.or(inherited).filter(|text| !text.is_empty());
+    if !command.actions.is_empty() || custom_status != turn.record.custom_status {
+        // The first event is `orchestratorStarted`.
+        backlog::note_reaction(&mut turn.record, &turn.appended[1..]);
+    }
+    turn.record.custom_status = custom_status;
     // If the worker returns no tracing span, the instance record keeps the previous one (R6.6).
     if let Some(span) =
         command.span.filter(|span| span.span_id.as_ref().is_some_and(|id| !id.is_empty()))
     {
         turn.record.span = Some(span);
     }
+    let entity_ids = IdLimit { length: plan.entity_id_length(command.id_length), ..turn.id_limit };
     let sorted = actions::sort(command.actions)
-        .and_then(|sorted| entity_calls::check(&turn.record, sorted, turn.id_limit))
+        .and_then(|sorted| entity_calls::check(&turn.record, sorted, entity_ids))
         .and_then(|sorted| sizes::check(&plan.limits, &mut turn.record, &turn.appended, sorted));
     turn.execute(plan, sorted);
     Ok(Reply::Done)
@@ -97,6 +103,8 @@ pub(super) struct TurnCommit {
     pub(super) terminates_self: bool,
     pub(super) id_limit: IdLimit,
     merges_history: bool,
+    /// See [`TimerRecord::is_retry_pause`].
+    pauses_for_retry: bool,
     pub(super) inherits_tags: bool,
     pub(super) next_custom_status: Option<Text>,
     pub(super) now: i64,
@@ -178,6 +186,12 @@ impl TurnCommit {
         match self.apply_termination(plan, answer) {
             Ok(sorted) => {
                 let ends = sorted.outcome.is_some();
+                self.pauses_for_retry = plan.has(Feature::Backlogs)
+                    && sorted
+                        .actions
+                        .iter()
+                        .all(|(_, action)| matches!(action, Action::CreateTimer(_)))
+                    && self.appended.iter().any(|event| is_failed_step(event));
                 for (id, action) in sorted.actions {
                     self.apply_action(plan, id, action, ends);
                 }
@@ -258,6 +272,7 @@ impl TurnCommit {
             timer_id: id,
             fire_at,
             operation: None,
+            is_retry_pause: self.pauses_for_retry,
         };
         let item = self.record.next_key(&self.at);
         self.timers.push((item, timer));
@@ -343,6 +358,7 @@ impl TurnCommit {
         self.record.suspension = None;
         self.record.terminating = false;
         self.record.raised_events = 0;
+        self.record.backlog = None;
         if let Some(cascade) = self.record.termination_cascade.take() {
             let before = read::children(plan.view, &self.at, self.record.generation);
             plan.terminate_children(
@@ -372,7 +388,7 @@ impl TurnCommit {
         if !may_follow || self.record.raised_events == 0 {
             return None;
         }
-        NextRun::find(plan, &self.at, self.received?)
+        NextRun::find(plan, &self.at, &self.record, self.received?)
     }
 
     /// Empties the inbox of an orchestration that ends, and keeps the events that a repair can use (R4.52).

@@ -1,10 +1,12 @@
 //! Writes instance records together with their index rows.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 
 use crate::state::tables::{
     CHILD_INDEX, CHILDREN_BY_PARENT, HELD_COUNTS, INSTANCES, INSTANCES_BY_CREATION,
-    INSTANCES_BY_END, TERM_INDEX,
+    INSTANCES_BY_END, RUNS_BY_END, TERM_INDEX,
 };
 use crate::state::terms::term_rows;
 use crate::state::{InstanceKey, InstanceRecord};
@@ -28,6 +30,7 @@ pub(super) fn write_record(
     super::counts::replace(view, at, old.as_ref(), Some(record), changes);
     replace_parent_and_hold(view, at, old.as_ref(), Some(record), changes);
     replace_terms(view, at, old.as_ref(), Some(record), changes);
+    replace_runs(at, old.as_ref(), Some(record), changes);
     changes.extend(index_rows(at, record).map(|key| (key, Some(Bytes::new()))));
     let record = InstanceRecord {
         indexed_status: Some(record.status),
@@ -58,6 +61,23 @@ pub(super) fn replace_terms(
         }
     }
     changes.extend(obsolete.into_iter().map(|key| (key, None)));
+}
+
+/// Like [`replace_terms`], for the index of earlier runs.
+pub(super) fn replace_runs(
+    at: &InstanceKey,
+    old: Option<&InstanceRecord>,
+    new: Option<&InstanceRecord>,
+    changes: &mut Changes,
+) {
+    let [before, after] = [old, new].map(|it| it.map(|it| run_rows(at, it)).unwrap_or_default());
+    changes.extend(before.difference(&after).map(|key| (key.clone(), None)));
+    changes.extend(after.difference(&before).map(|key| (key.clone(), Some(Bytes::new()))));
+}
+
+pub(crate) fn run_rows(at: &InstanceKey, record: &InstanceRecord) -> BTreeSet<Vec<u8>> {
+    let runs = record.earlier.iter().filter(|it| it.is_run);
+    runs.map(|run| RUNS_BY_END.key((at.hub, run.status as u32, run.ended, &at.instance))).collect()
 }
 
 /// Updates the index by parent and the number of held orchestrations, for an orchestration whose record `new` replaces

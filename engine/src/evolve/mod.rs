@@ -112,6 +112,9 @@ pub(crate) fn evolve(view: &dyn View, event: &Event, changes: &mut Changes) {
         Event::KeyExpired { at, id, expires } => {
             request_keys::delete(view, at, id, *expires, changes)
         }
+        Event::AnswerDelivered { at, id, expires } => {
+            request_keys::mark_delivered(view, at, id, *expires, changes)
+        }
         Event::InstancesCounted { instances, cursor } => {
             for (hub, status, name) in instances {
                 counts::add(view, *hub, name, &[(*status, 1)], changes);

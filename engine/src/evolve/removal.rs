@@ -24,6 +24,7 @@ pub(super) fn remove_instance(
     counts::replace(view, at, old.as_ref(), None, changes);
     listing::replace_parent_and_hold(view, at, old.as_ref(), None, changes);
     listing::replace_terms(view, at, old.as_ref(), None, changes);
+    listing::replace_runs(at, old.as_ref(), None, changes);
     INSTANCES.delete(changes, at);
     let histories = histories_by_generation(old.as_ref(), generation);
     if later {

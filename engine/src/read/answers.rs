@@ -5,7 +5,7 @@ use durahub_proto::wire::{self, OrchestrationStatus};
 
 use super::StateAnswer;
 use crate::event::{event_type, time_of};
-use crate::state::tables::REQUEST_KEYS;
+use crate::state::tables::{REQUEST_KEYS, RUNS_BY_END};
 use crate::state::{EarlierExecution, InstanceKey, InstanceRecord, KeyRecord};
 use crate::time::timestamp;
 use crate::view::View;
@@ -40,6 +40,12 @@ impl GetRequestKey {
         let record = request_key(view, &self.at, &self.id);
         RequestKeyAnswer { record: record.filter(|_| !super::hub_closed(view, self.at.hub)) }
     }
+}
+
+/// Returns the end of the oldest run with this status that a next run has replaced, in nanoseconds since the Unix epoch.
+#[doc(hidden)]
+pub fn oldest_run(view: &dyn View, hub: u32, status: OrchestrationStatus) -> Option<i64> {
+    RUNS_BY_END.with((hub, status as u32)).first_key(view).map(|(_, _, cursor)| cursor.time)
 }
 
 impl InstanceRecord {

@@ -114,6 +114,13 @@ pub fn batch_is_current(view: &dyn View, id: &BatchId) -> bool {
     entity(view, &id.at()).is_some_and(|record| operations_of(view, &record, id).is_some())
 }
 
+/// Says for each operation of a batch whether a caller gets its result. `None` if the batch is not current.
+#[doc(hidden)]
+pub fn calls_in(view: &dyn View, id: &BatchId) -> Option<Vec<bool>> {
+    let operations = operations_of(view, &entity(view, &id.at())?, id)?;
+    Some(operations.iter().map(|(_, operation)| operation.is_call).collect())
+}
+
 /// Returns the operations of a batch. Returns `None` if the state or the first operations in the queue have changed
 /// since the batch was created.
 pub(crate) fn operations_of(

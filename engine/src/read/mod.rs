@@ -28,6 +28,8 @@ mod tree;
 mod turn;
 
 pub use actions::{children, next_due, next_due_of_instances, task};
+#[doc(hidden)]
+pub use answers::oldest_run;
 pub use answers::{GetCompletedRun, GetRequestKey, RequestKeyAnswer, request_key};
 pub use counts::{COUNTED_NAMES_MAX, CountsAnswer, GetCounts, counts_are_complete, held_counts};
 #[doc(hidden)]
@@ -36,6 +38,8 @@ pub use descendants::{ChildrenAnswer, EarlierGenerations, GetChildren, children_
 pub(crate) use descendants::{earlier_generations, first_generation, has_earlier_generations};
 pub use details::{DetailsAnswer, GetDetails};
 pub use entities::{EntityListFilter, EntitySlice, ListedEntity, metadata};
+#[doc(hidden)]
+pub use entity::calls_in;
 #[cfg(test)]
 pub(crate) use entity::queue;
 pub use entity::{
@@ -80,8 +84,8 @@ pub(crate) use tombstones::{
     action_ranges, deletable_rows, entity_ranges, instance_ranges, tombstone_rows, tombstones,
 };
 pub use tree::{TreeNode, TreeNodeRef, tree_node};
+pub(crate) use turn::{EVENT_OVERHEAD, current_turn, is_rewound};
 pub use turn::{
     Turn, TurnBudget, TurnEvents, TurnTooLarge, hide_events, termination, turn, turn_is_current,
     turn_without_history,
 };
-pub(crate) use turn::{current_turn, is_rewound};

@@ -99,7 +99,7 @@ impl OpenWorkScan {
 /// Returns the turn of an orchestration with inbox events, if a worker may receive it.
 fn open_turn(view: &dyn View, at: &InstanceKey) -> Option<OpenItem> {
     let effect = Effect::turn_ready(at, &head(view, at)?)?;
-    Some(OpenItem { since: first_event(view, at).map_or(0, |event| time_of(&event)), effect })
+    Some(OpenItem { since: time_of(&first_event(view, at)?), effect })
 }
 
 /// Returns the batch of an entity with waiting requests, if a worker may receive it.

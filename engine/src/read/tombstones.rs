@@ -7,8 +7,8 @@ use bytes::Bytes;
 use crate::state::keys::{KeyRange, Table, Value};
 use crate::state::tables::{
     CHILDREN, CONTENDED_ENTITIES, DUE_TIMERS, ENTITIES, ENTITIES_BY_CHANGE, ENTITY_QUEUES,
-    ENTITY_STATES, EXPIRING_KEYS, HISTORY_BY_INSTANCE, KEY_USAGE, REQUEST_IDS, REQUEST_KEYS, TASKS,
-    TIMERS, TOMBSTONES,
+    ENTITY_STATES, EVICTABLE_KEYS, EXPIRING_KEYS, HISTORY_BY_INSTANCE, KEY_USAGE, REQUEST_IDS,
+    REQUEST_KEYS, TASKS, TIMERS, TOMBSTONES,
 };
 use crate::state::{HistoryRows, InstanceKey, TimerRecord, Tombstone};
 use crate::view::{View, continue_if};
@@ -120,7 +120,7 @@ pub(crate) fn tombstone_rows(
 
 /// Returns the key ranges of all entity rows, idempotency keys and timers of a task hub. The caller must delete the orchestrations
 /// first. Then the remaining timers belong to entities or to the task hub itself.
-pub(crate) fn entity_ranges(hub: u32) -> [KeyRange; 10] {
+pub(crate) fn entity_ranges(hub: u32) -> [KeyRange; 11] {
     [
         ENTITIES.with(hub).range,
         ENTITY_STATES.with(hub).range,
@@ -130,6 +130,7 @@ pub(crate) fn entity_ranges(hub: u32) -> [KeyRange; 10] {
         ENTITY_QUEUES.with(hub).range,
         REQUEST_KEYS.with(hub).range,
         EXPIRING_KEYS.with(hub).range,
+        EVICTABLE_KEYS.with(hub).range,
         KEY_USAGE.with(hub).range,
         TIMERS.with(hub).range,
     ]

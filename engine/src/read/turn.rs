@@ -7,7 +7,7 @@ use durahub_proto::wire::history_event::EventType;
 use durahub_proto::wire::orchestrator_action::OrchestratorActionType;
 use durahub_proto::{Text, wire};
 
-use super::inbox::{InboxEvents, inbox_through};
+use super::inbox::{InboxEvents, before_backlog, inbox_through};
 use super::instance::{active, head};
 use super::speculation::{ExpectedEvent, hash_event};
 use crate::command::{Command, CompleteTurn, ForceTerminate, TurnId};
@@ -15,7 +15,6 @@ use crate::event::{
     EventCategory, NO_ID, event_type, orchestrator_started, time_of, without_start,
 };
 use crate::state::keys::Raw;
-use crate::state::tables::INBOX;
 use crate::state::{ChunkEvents, HistoryRows, InstanceKey, InstanceRecord, Position};
 use crate::view::{View, continue_if};
 
@@ -74,7 +73,7 @@ pub enum TurnEvents<'a> {
 }
 
 /// Maximum protobuf overhead for each event in a work item, in bytes.
-const EVENT_OVERHEAD: u64 = 6;
+pub(crate) const EVENT_OVERHEAD: u64 = 6;
 
 /// Maximum size in bytes of the inbox events in a turn that `termination` creates. A normal turn has a similar limit.
 const TERMINATION_BYTES: u64 = 4 << 20;
@@ -155,7 +154,7 @@ pub fn turn_without_history(
     };
     let mut expected =
         if let TurnEvents::Expected(expected) = events { Some(expected) } else { None };
-    INBOX.with(at).visit(view, |(_, position), Raw(event)| {
+    before_backlog(at, None).visit(view, |(_, position), Raw(event)| {
         expected = None;
         take(position, event)
     });
@@ -263,7 +262,7 @@ pub(crate) fn current_turn(view: &dyn View, id: &TurnId) -> Option<(InstanceReco
         return None;
     }
     if let Some(expected) = id.expected_event {
-        let ((_, position), Raw(event)) = INBOX.with(id.at()).first(view)?;
+        let ((_, position), Raw(event)) = before_backlog(&id.at(), None).first(view)?;
         return (hash_event(&event) == expected).then(|| (record, vec![(position, event)]));
     }
     let events = inbox_through(view, &id.at(), id.through());

@@ -29,6 +29,7 @@ static RULES: &[(&[u8], Rule)] = &[
     (TOMBSTONES.prefix(), |it, row| it.move_with(&TOMBSTONES.parse(&row.key)?.0, row)),
     (INSTANCES_BY_CREATION.prefix(), |it, row| it.move_listed(&INSTANCES_BY_CREATION, row)),
     (INSTANCES_BY_END.prefix(), |it, row| it.move_listed(&INSTANCES_BY_END, row)),
+    (RUNS_BY_END.prefix(), |it, row| it.move_listed(&RUNS_BY_END, row)),
     (INSTANCES_BY_TERM.prefix(), Repartition::move_term),
     (ENTITIES.prefix(), |it, row| it.move_with(&ENTITIES.parse(&row.key)?, row)),
     (ENTITY_STATES.prefix(), |it, row| it.move_with(&ENTITY_STATES.parse(&row.key)?, row)),
@@ -39,6 +40,7 @@ static RULES: &[(&[u8], Rule)] = &[
     (REQUEST_IDS.prefix(), Repartition::move_request_id),
     (REQUEST_KEYS.prefix(), Repartition::move_request_key),
     (EXPIRING_KEYS.prefix(), Repartition::move_expiring_key),
+    (EVICTABLE_KEYS.prefix(), Repartition::move_evictable_key),
     (SCHEDULES.prefix(), |it, row| it.move_with(&SCHEDULES.parse(&row.key)?, row)),
     (DUE_SCHEDULES.prefix(), |it, row| it.move_with(&DUE_SCHEDULES.parse(&row.key)?.1, row)),
 
@@ -149,6 +151,11 @@ impl Repartition {
 
     fn move_expiring_key(&mut self, row: Row) -> Option<()> {
         let (hub, _expires, instance, _id) = EXPIRING_KEYS.parse(&row.key)?;
+        self.move_with(&InstanceKey::new(hub, instance), row)
+    }
+
+    fn move_evictable_key(&mut self, row: Row) -> Option<()> {
+        let ((hub, _kind), _expires, instance, _id) = EVICTABLE_KEYS.parse(&row.key)?;
         self.move_with(&InstanceKey::new(hub, instance), row)
     }
 

@@ -7,8 +7,8 @@ use durahub_proto::wire::{self, OrchestrationStatus};
 
 use super::message::{ChildRef, Parent, ParentRef};
 use super::{
-    ActionKey, CriticalSection, EarlierExecution, Hold, InstanceKey, Intervention, NextAttempt,
-    Position, RunRef,
+    ActionKey, Backlog, CriticalSection, EarlierExecution, Hold, InstanceKey, Intervention,
+    NextAttempt, Position, RunRef,
 };
 
 /// Record of an orchestration. Every turn writes it again.
@@ -105,14 +105,14 @@ pub struct InstanceRecord {
     /// The critical section that this generation has requested and not yet left (R5.31).
     #[prost(message, optional, tag = "60")]
     pub critical_section: Option<CriticalSection>,
-    /// Number of external events in the inbox.
+    /// Number of external events in the inbox, with its backlog.
     #[prost(uint32, tag = "50")]
     pub raised_events: u32,
     /// Number of activities, timers and children of this generation that have no result, or whose result still waits in
     /// the inbox.
     #[prost(uint32, tag = "51")]
     pub pending: u32,
-    /// The status under which the list indexes contain this orchestration. Unset in a new record. Only `evolve` writes
+    /// The status under which the list indexes contain this orchestration. Unset in a new record. Only `evolve` sets
     /// this field.
     #[prost(enumeration = "OrchestrationStatus", optional, tag = "40")]
     pub indexed_status: Option<i32>,
@@ -165,6 +165,22 @@ pub struct InstanceRecord {
     /// Number of the external events that an ended orchestration had no room to keep.
     #[prost(uint32, tag = "93")]
     pub dropped_events: u32,
+    /// Size of this generation's external events in bytes, without those in the backlog.
+    #[doc(hidden)]
+    #[prost(uint64, tag = "95")]
+    pub event_bytes: u64,
+    /// Set if external events of this generation have had to wait.
+    #[doc(hidden)]
+    #[prost(message, optional, boxed, tag = "96")]
+    pub backlog: Option<Box<Backlog>>,
+    /// Number of the entity calls for which a backlog waits.
+    #[doc(hidden)]
+    #[prost(uint32, tag = "97")]
+    pub open_calls: u32,
+    /// The field `Start::value_hash` of the request that has created the orchestration.
+    #[doc(hidden)]
+    #[prost(bytes = "bytes", tag = "98")]
+    pub start_hash: bytes::Bytes,
 }
 
 /// A termination that also applies to the children. They receive it when their parent has ended.

@@ -6,6 +6,7 @@
 //! The history stores the payloads of an orchestration. A payload has a second copy only while it waits in the inbox,
 //! in the task row of an activity, or in a message to another instance.
 
+mod backlog;
 mod child;
 mod counts;
 mod entity;
@@ -26,9 +27,13 @@ pub(crate) mod terms;
 mod timer;
 pub(crate) mod tombstone;
 
+#[doc(hidden)]
+pub use backlog::Backlog;
 pub use child::{ChildIndex, ChildRecord};
 pub use counts::{CountCursor, CountsRecord};
 pub(crate) use counts::{SHORTENED, counted_name};
+#[doc(hidden)]
+pub use entity::entity_id_length;
 pub use entity::{
     CriticalSection, EntityRecord, FailedSignals, GenerationRef, Lock, LockOwner, LockRequest,
     Operation, QueueLane, QueuePosition, QueueRecord, QueuedRequest, entity_id, entity_name,
@@ -50,6 +55,8 @@ pub use permit::{
 pub use repair::{
     EARLIER_EXECUTIONS_MAX, EarlierExecution, Hold, INTERVENTIONS_MAX, Intervention, NextAttempt,
 };
+#[doc(hidden)]
+pub use request_key::KeyKind;
 pub use request_key::{CLIENT_CALLER, KeyRecord, KeyUsage};
 pub use schedule::{PlannedRun, RunRef, ScheduleRecord, WAITING_RUNS_MAX};
 pub use task::TaskRecord;

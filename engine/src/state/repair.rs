@@ -33,10 +33,18 @@ pub struct EarlierExecution {
     /// Size of the history in bytes.
     #[prost(uint64, tag = "6")]
     pub history_bytes: u64,
+    /// Whether a next run has replaced it. Retention then deletes it like an instance.
+    #[doc(hidden)]
+    #[prost(bool, tag = "7")]
+    pub is_run: bool,
+    /// Whether a repair has replaced it. Older versions have set neither this field nor `is_run`.
+    #[doc(hidden)]
+    #[prost(bool, tag = "8")]
+    pub is_repaired: bool,
 }
 
 impl EarlierExecution {
-    fn of(record: &InstanceRecord, now: i64) -> EarlierExecution {
+    pub(crate) fn of(record: &InstanceRecord, now: i64) -> EarlierExecution {
         EarlierExecution {
             generation: record.generation,
             execution_id: record.execution_id.clone(),
@@ -44,6 +52,7 @@ impl EarlierExecution {
             ended: record.completed.unwrap_or(now),
             history_events: record.history_events,
             history_bytes: record.history_bytes,
+            ..Default::default()
         }
     }
 }
@@ -97,13 +106,24 @@ pub struct NextAttempt {
 }
 
 impl InstanceRecord {
-    /// Lists the current generation among the earlier executions.
-    pub(crate) fn remember_execution(&mut self, now: i64) {
+    /// Adds an earlier execution. A full list loses its oldest run, or else its second execution, because the first one
+    /// contains the original error.
+    pub(crate) fn remember_execution(&mut self, execution: EarlierExecution) {
         if self.earlier.len() >= EARLIER_EXECUTIONS_MAX {
-            // The first execution contains the original error.
-            self.earlier.remove(1);
+            let index = self.earlier.iter().position(|it| it.is_run).unwrap_or(1);
+            self.forget_execution(index);
         }
-        self.earlier.push(EarlierExecution::of(self, now));
+        self.earlier.push(execution);
+    }
+
+    /// Removes an earlier execution from the list. The caller must delete its history.
+    pub(crate) fn forget_execution(&mut self, index: usize) -> EarlierExecution {
+        let execution = self.earlier.remove(index);
+        if execution.is_run {
+            // Lets `evolve` write the index rows again.
+            self.indexed_status = None;
+        }
+        execution
     }
 
     pub(crate) fn remember_intervention(&mut self, intervention: Intervention) {

@@ -1,7 +1,7 @@
 //! Stored records of idempotency keys.
 //!
-//! A key belongs to the id of an instance, and outlives the instance. Only its expiry and the deletion of its task hub
-//! delete it.
+//! A key belongs to the id of an instance, and outlives the instance. Only its expiry, an eviction and the deletion of its
+//! task hub delete it.
 
 use bytes::Bytes;
 use durahub_proto::{Text, wire};
@@ -37,6 +37,41 @@ pub struct KeyRecord {
     #[doc(hidden)]
     #[prost(bytes = "bytes", tag = "8")]
     pub reply: Bytes,
+    /// The field `RequestKey::value_hash`.
+    #[doc(hidden)]
+    #[prost(bytes = "bytes", tag = "9")]
+    pub value_hash: Bytes,
+    /// The number of a `KeyKind`.
+    #[doc(hidden)]
+    #[prost(int32, tag = "10")]
+    pub kind: i32,
+    /// Number of the undelivered events that the event's new run has dropped.
+    #[doc(hidden)]
+    #[prost(uint32, tag = "11")]
+    pub dropped_events: u32,
+}
+
+/// Says whether a key can be evicted: deleted before its expiry, because a new key has no room.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
+#[repr(i32)]
+pub enum KeyKind {
+    /// Stays until its expiry.
+    Fixed = 0,
+    /// The server has created it for a call without a key. Can be evicted after the delivery of the answer.
+    Generated = 1,
+    /// The key of a start. Can be evicted at any time, because its instance recognizes a repetition too.
+    Start = 2,
+    /// Has [`KeyKind::EXTRA_TIME`] beyond its promised lifetime, and can be evicted in this time.
+    Extended = 3,
+}
+
+impl KeyKind {
+    /// In the order of their eviction.
+    pub const EVICTABLE: [KeyKind; 3] = [KeyKind::Generated, KeyKind::Start, KeyKind::Extended];
+
+    /// In nanoseconds. The results of stored commands depend on this number.
+    pub const EXTRA_TIME: i64 = 3 * 24 * 3600 * 1_000_000_000;
 }
 
 impl KeyRecord {
@@ -47,7 +82,9 @@ impl KeyRecord {
 
     /// Size of the key in [`KeyUsage`]. The ids count twice, because the index by expiry repeats them.
     pub(crate) fn size(&self, instance: &str, id: &str) -> u64 {
-        (prost::Message::encoded_len(self) + 2 * (instance.len() + id.len())) as u64
+        // Without these fields, a limit has room for as many keys as in versions that lack them.
+        let counted = KeyRecord { value_hash: Bytes::new(), kind: 0, ..self.clone() };
+        (prost::Message::encoded_len(&counted) + 2 * (instance.len() + id.len())) as u64
     }
 }
 

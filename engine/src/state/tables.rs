@@ -126,6 +126,12 @@ pub(crate) static INSTANCES_BY_TERM: Table<(u32, String, u8, ListCursor), ()> = 
 /// Like [`HISTORY_BY_INSTANCE`], for all later generations. Several instances can have the same generation. Read both tables
 /// with [`HistoryRows`](super::HistoryRows).
 pub(crate) static HISTORY_BY_GENERATION: Table<(u64, InstanceKey, u32), Raw> = Table::new(&[0x31]);
+/// Index of the runs that a next run has replaced, by task hub, status, time of the end and id.
+pub(crate) static RUNS_BY_END: ListIndex = Table::new(&[0x32]);
+/// Like [`EXPIRING_KEYS`], for the keys that can be evicted. Their [kind](super::KeyKind) follows the task hub. A key is in only
+/// one of the two indexes.
+pub(crate) static EVICTABLE_KEYS: Table<((u32, u8), i64, String, String), u64> =
+    Table::new(&[0x33]);
 
 /// Index for lists of orchestrations: task hub, number of the status, and position in the list. A list of several
 /// statuses merges the rows of these statuses. Entities are in other indexes.

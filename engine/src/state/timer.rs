@@ -24,6 +24,10 @@ pub struct TimerRecord {
     /// The delayed operation. Only [`TimerKind::Signal`] uses it.
     #[prost(message, optional, tag = "20")]
     pub operation: Option<Operation>,
+    /// Whether the orchestrator has answered a failed step only with timers, as a retry policy does.
+    #[doc(hidden)]
+    #[prost(bool, tag = "6")]
+    pub is_retry_pause: bool,
 }
 
 /// What the timer does when it fires.
@@ -38,4 +42,7 @@ pub enum TimerKind {
     Signal = 10,
     /// Deletes the expired request ids of signals (R5.14), or the expired idempotency keys, of a task hub.
     Forget = 11,
+    /// Ends a pause of the events that wait for an open step.
+    #[doc(hidden)]
+    Backlog = 12,
 }

@@ -16,7 +16,7 @@ pub(crate) fn key(instance: &str) -> InstanceKey {
 }
 
 pub(crate) fn start(request: CreateInstanceRequest) -> Command {
-    Command::Start(command::Start { hub: HUB, request, is_repeatable: false })
+    Command::Start(command::Start { hub: HUB, request, ..Default::default() })
 }
 
 pub(crate) fn start_request(instance: &str) -> CreateInstanceRequest {

@@ -3,10 +3,14 @@
 use std::collections::BTreeSet;
 
 use super::partition::Rows;
-use crate::evolve::listing::index_rows;
+use crate::event::EventCategory;
+use crate::evolve::listing::{index_rows, run_rows};
+use crate::state::Backlog;
+use crate::state::keys::Raw;
 use crate::state::tables::{
     CONTENDED_ENTITIES, ENTITIES, ENTITIES_BY_CHANGE, HISTORY_BY_GENERATION, HISTORY_BY_INSTANCE,
-    INSTANCES, INSTANCES_BY_CREATION, INSTANCES_BY_END, INSTANCES_BY_TERM, TERM_INDEX, TOMBSTONES,
+    INBOX, INSTANCES, INSTANCES_BY_CREATION, INSTANCES_BY_END, INSTANCES_BY_TERM, RUNS_BY_END,
+    TERM_INDEX, TOMBSTONES,
 };
 use crate::state::terms::term_rows;
 use crate::time::seconds;
@@ -24,6 +28,30 @@ pub(crate) fn check_index(rows: &Rows) {
     check_entity_index(rows);
     check_search_index(rows);
     check_histories(rows);
+    check_backlogs(rows);
+    let instances = INSTANCES.with(()).rows(rows);
+    let runs: BTreeSet<_> =
+        instances.iter().flat_map(|(at, record)| run_rows(at, record)).collect();
+    assert!(rows.range(RUNS_BY_END.with(()).range).map(|(key, _)| key).eq(&runs), "index of runs");
+}
+
+/// The counters of each backlog match its rows, and its first row is an external event.
+fn check_backlogs(rows: &Rows) {
+    for (at, record) in INSTANCES.with(()).rows(rows) {
+        let (mut backlog, mut raised) = (Backlog::default(), 0);
+        for ((_, position), Raw(event)) in INBOX.with(&at).rows(rows) {
+            let is_external = EventCategory::of(&event) == EventCategory::Raised;
+            raised += u32::from(is_external);
+            if position.is_in_backlog() && is_external {
+                backlog.add(&event);
+            }
+            assert!(!position.is_in_backlog() || backlog.events > 0, "{at:?}");
+        }
+        assert_eq!(record.backlog_events(), backlog.events, "{at:?}");
+        if let Some(stored) = record.backlog {
+            assert_eq!((stored.bytes, record.raised_events), (backlog.bytes, raised), "{at:?}");
+        }
+    }
 }
 
 /// No row is outdated. A row may be missing only for an instance that the first scan has not reached.

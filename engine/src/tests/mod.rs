@@ -7,6 +7,7 @@
 //! - [`history_rows`] checks that readers do not notice the merge of history rows.
 //! - [`payloads`] checks that the engine does not change texts, tags and failures on their way to a worker.
 //! - [`instance_sizes`] checks that an instance that reaches a limit fails or accepts no further events.
+//! - [`backlogs`] sends an orchestration more events than fit into its history.
 //! - [`counts`] compares the stored counts with the instances. [`jobs`] repeats and reorders the steps of jobs.
 //! - [`permits`] checks the limits of task hubs.
 //! - [`repairs`] rewinds and resets random programs.
@@ -16,6 +17,7 @@
 //! - [`wrong_clock`] applies commands whose stamps are ahead of the leader's clock.
 //! - [`golden`] checks that the encodings of commands, stored records, queries and replies never change.
 
+mod backlogs;
 pub(crate) mod builders;
 pub(crate) mod counting_partition;
 mod counts;

@@ -8,6 +8,7 @@ use durahub_proto::wire;
 use super::SECOND;
 use super::builders::{complete_turn, decode_event, key, raise_event, start, task_id};
 use crate::command::{self, TurnId};
+use crate::repair::StepRef;
 use crate::state::{ActionKey, InstanceKey, Position};
 use crate::{
     Changes, Command, CommandResult, Effect, Event, InstanceSizes, Stamp, apply, decode_answer,
@@ -175,6 +176,18 @@ impl TestPartition {
         let complete =
             command::CompleteActivity { task, result, failure: None, run_micros: None, time: None };
         self.propose(Command::CompleteActivity(complete))
+    }
+
+    pub(crate) fn reset_to_first_step(&mut self, instance: &str) {
+        let reset = command::Repair {
+            hub: super::HUB,
+            instance: instance.into(),
+            step: Some(StepRef { number: Some(0), ..Default::default() }),
+            revision: command::Revision::of(&read::head(&self.rows, &key(instance)).unwrap()),
+            options: Some(Default::default()),
+            ..Default::default()
+        };
+        assert!(self.propose(Command::Repair(reset)).is_ok());
     }
 
     pub(crate) fn fire_timers(&mut self) -> Outcome {

@@ -262,7 +262,7 @@ fn only_the_selected_task_hubs_that_exist_are_restored() {
         cluster.of("a").propose(Command::Start(command::Start {
             hub,
             request: start_request("a"),
-            is_repeatable: false,
+            ..Default::default()
         }));
     }
     for (only_hubs, expected) in

@@ -12,9 +12,9 @@ use super::{Failure, HubView, Instance, excerpt};
 use crate::admission::throttle::RequestReservation;
 use crate::api::{PortState, WaitCondition, read_partition};
 use crate::engine::InstanceKey;
-use crate::engine::command::Feature;
+use crate::engine::command::{DeliveredAnswer, Feature};
 use crate::engine::read::{GetRequestKey, GetState};
-use crate::engine::state::KeyRecord;
+use crate::engine::state::{KeyKind, KeyRecord};
 
 /// A call of an entity's operation.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
@@ -31,6 +31,9 @@ pub(crate) struct EntityCall {
     /// Size of the output in bytes, also if it is hidden.
     #[serde(skip)]
     pub(crate) output_bytes: Option<usize>,
+    /// Set if the partition may evict the answer after its delivery.
+    #[serde(skip)]
+    evictable: Option<DeliveredAnswer>,
 }
 
 /// Status of a call. `waiting`: the operation is queued, or a worker is executing it.
@@ -49,6 +52,9 @@ pub(crate) struct SentEvent {
     pub(crate) instance_id: String,
     /// Whether this event has started the orchestration.
     pub(crate) has_started: bool,
+    /// Sentences about effects that the sender may not expect, such as dropped events. Missing if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) warnings: Vec<String>,
 }
 
 fn no_call(query: &GetRequestKey) -> Status {
@@ -113,6 +119,14 @@ impl HubView {
         }
     }
 
+    /// Notes that the caller gets this answer now.
+    pub(crate) fn deliver(&self, mut call: EntityCall) -> EntityCall {
+        if let Some(answer) = call.evictable.take() {
+            self.api.add_delivered_answer(answer);
+        }
+        call
+    }
+
     fn query_call(&self, entity: &str, id: &str) -> Result<GetRequestKey, Status> {
         let at = InstanceKey::new(self.id, self.api.check_entity(entity)?);
         Ok(GetRequestKey { at, id: id.to_owned() })
@@ -124,7 +138,11 @@ impl HubView {
     }
 
     /// Ends a wait after `time`, or when the node begins to stop, so that the caller can continue at another node.
-    async fn within<T>(&self, time: Duration, wait: impl Future<Output = T>) -> Option<T> {
+    pub(super) async fn within<T>(
+        &self,
+        time: Duration,
+        wait: impl Future<Output = T>,
+    ) -> Option<T> {
         tokio::select! {
             biased;
             () = self.api.wait_until_closing() => None,
@@ -134,7 +152,14 @@ impl HubView {
     }
 
     fn call_of(&self, query: GetRequestKey, record: KeyRecord) -> EntityCall {
+        let is_generated = record.kind == KeyKind::Generated as i32;
+        let expires = record.expires.filter(|_| is_generated && self.shows_payloads);
         EntityCall {
+            evictable: expires.map(|expires| DeliveredAnswer {
+                at: query.at.clone(),
+                id: query.id.clone(),
+                expires,
+            }),
             entity_id: query.at.instance,
             call_id: query.id,
             status: match record.failure {

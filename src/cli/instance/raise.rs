@@ -11,8 +11,8 @@ use crate::api::changes::{EventRequest, StartRequest};
 use crate::api::model::{Action, SentEvent};
 use crate::cli::connect::{Connection, Output};
 use crate::cli::failure::{Failure, Reason, error_reason};
-use crate::cli::json;
 use crate::cli::values::{parse_json, parse_tag};
+use crate::cli::{json, output};
 
 #[derive(Args, Debug)]
 pub(in crate::cli) struct RaiseArgs {
@@ -47,6 +47,9 @@ pub(in crate::cli) struct RaiseArgs {
         hide_possible_values = true
     )]
     replace: Vec<StatusName>,
+    /// For --start: start only an instance that does not exist. An instance that has ended refuses the event.
+    #[arg(long, requires = "start", conflicts_with = "replace")]
+    only_if_missing: bool,
 }
 
 pub(super) async fn run(
@@ -68,6 +71,7 @@ pub(super) async fn run(
         input: args.start_input,
         version: args.version_name,
         scheduled_start_at: None,
+        only_if_missing: args.only_if_missing,
         tags: args.tags.into_iter().collect(),
         replace: args
             .replace
@@ -91,6 +95,7 @@ pub(super) async fn run(
         }
         answer => json::parse(answer)?,
     };
+    sent.warnings.iter().for_each(|warning| output::note(warning));
     match target.output {
         Output::Json => json::print(&sent),
         Output::Table if sent.has_started => {

@@ -106,6 +106,8 @@ fn step_row(step: &Step) -> [String; 6] {
         output::escape_controls(&step.name),
         match step.state {
             StepState::Unneeded if has_result => "result unused".to_owned(),
+            // The server cannot see whether the orchestrator has read the event.
+            StepState::Completed if step.kind == StepKind::EventReceived => "delivered".to_owned(),
             state => json::name(state),
         },
         json::time(step.scheduled_at),

@@ -12,6 +12,7 @@
 
 mod bad_results;
 mod broken_history;
+mod large_results;
 mod nondeterminism;
 mod speculation;
 
@@ -275,13 +276,17 @@ impl CompletionHandler {
         }
         let partition = self.of(hub, target.key.instance());
         check_notes(partition, result.actions.iter().any(wire::OperationAction::has_note))?;
+        let policy = self.policy.get();
+        if result.results.iter().any(|it| policy.limits.check_result(it).is_err()) {
+            Box::pin(large_results::replace(partition, &policy.limits, &batch, &mut result))
+                .await?;
+        }
         let guard = self.claim_lease(&target).await?;
         // Older nodes drop the tags of orchestrations that an entity starts. Remove the tags until all nodes are
         // upgraded, so that the replicas do not diverge.
         if !partition.supports(Feature::EntityStartTags) {
             remove_tags(&mut result.actions);
         }
-        let policy = self.policy.get();
         let mut limits = policy.limits;
         // An older leader would fail every batch of an entity with a larger state.
         if !partition.supports(Feature::LargeEntityStates) {

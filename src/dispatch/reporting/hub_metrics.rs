@@ -42,6 +42,8 @@ pub(crate) struct HubMeter {
     /// Instances that were purged at the end of their retention time.
     pub(crate) removed: Counter,
     pub(crate) failed_signals: Counter,
+    /// In the order of `KeyKind::EVICTABLE`.
+    pub(crate) evicted_keys: [Counter; 3],
     pub(crate) dropped_actions: Counter,
     pub(crate) timeouts: Counter,
     completed: FinishedMeter,
@@ -112,6 +114,8 @@ impl HubMeter {
             started: counter!(names::INSTANCES_STARTED, "hub" => hub.clone()),
             removed: counter!(names::INSTANCES_REMOVED, "hub" => hub.clone()),
             failed_signals: counter!(names::SIGNALS_FAILED, "hub" => hub.clone()),
+            evicted_keys: ["answer", "start", "old"]
+                .map(|kind| counter!(names::KEYS_EVICTED, "hub" => hub.clone(), "kind" => kind)),
             dropped_actions: counter!(names::ACTIONS_DROPPED, "hub" => hub.clone()),
             timeouts: counter!(names::ACTIVITY_TIMEOUTS, "hub" => hub.clone()),
             silent_streams: gauge!(names::SILENT_WORKERS, "hub" => hub.clone()),

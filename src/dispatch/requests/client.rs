@@ -25,6 +25,7 @@ use crate::dispatch::hidden_tokens::{restore_activity_token, restore_turn_token}
 use crate::dispatch::queue::WorkKind;
 use crate::dispatch::requests::request::LeaderRequest;
 use crate::dispatch::requests::service::{DONE, LeaderService, WAIT_TIMEOUT, run_to_end};
+use crate::engine::command::Feature;
 use crate::engine::{HubId, InstanceKey};
 use crate::partition::Partitions;
 use crate::partition::watch::{Awaited, WaitCondition};
@@ -160,12 +161,19 @@ impl LeaderClient {
     /// the instance, so a missing instance ends the wait too. The wait can end early: the caller must read the instance
     /// again.
     pub(crate) async fn wait_at_leader(&self, at: &InstanceKey, awaited: &Awaited, known: bool) {
-        let (completed, call) = match awaited {
-            Awaited::Status(wanted) => (*wanted == WaitCondition::Completed, None),
-            Awaited::Answer(id) => (false, Some(id.clone())),
-        };
-        let request =
-            LeaderRequest::Wait(WaitFor { instance: at.instance.clone(), completed, known, call });
+        let mut wait = WaitFor { instance: at.instance.clone(), known, ..Default::default() };
+        match awaited {
+            Awaited::Status(wanted) => wait.completed = *wanted == WaitCondition::Completed,
+            Awaited::Answer(id) => wait.call = Some(id.clone()),
+            // An older leader would wait for the start instead, so the caller must poll.
+            Awaited::Change { .. } if !self.service.dispatcher.supports(Feature::ChangeWaits) => {
+                return tokio::time::sleep(WAIT_RETRY_DELAY).await;
+            }
+            Awaited::Change { tag, payloads } => {
+                (wait.tag, wait.payloads) = (Some(tag.0), *payloads)
+            }
+        }
+        let request = LeaderRequest::Wait(wait);
         if Box::pin(self.send(at.hub, request)).await.is_err() {
             tokio::time::sleep(WAIT_RETRY_DELAY).await;
         }

@@ -28,6 +28,7 @@ use crate::dispatch::queue::{WorkKey, WorkKind};
 use crate::dispatch::requests::request::{LeaderRequest, encoded};
 use crate::dispatch::streams::GatewaySessions;
 use crate::engine::{HubId, InstanceKey, View, read};
+use crate::partition::change_tag::ChangeTag;
 use crate::partition::state_machine::EngineView;
 use crate::partition::watch::{Awaited, InstanceWatchers, WaitCondition};
 
@@ -95,10 +96,14 @@ impl LeaderService {
                 let count = self.leased_work_count(hub, kind, &instance).await?;
                 return Ok(Outcome::Held(Held { count }));
             }
-            LeaderRequest::Wait(WaitFor { instance, completed, known, call }) => {
+            LeaderRequest::Wait(WaitFor { instance, completed, known, call, tag, payloads }) => {
                 let wanted =
                     if completed { WaitCondition::Completed } else { WaitCondition::Started };
-                let awaited = call.map_or(Awaited::Status(wanted), Awaited::Answer);
+                let awaited = match (call, tag) {
+                    (Some(id), _) => Awaited::Answer(id),
+                    (None, Some(tag)) => Awaited::Change { tag: ChangeTag(tag), payloads },
+                    (None, None) => Awaited::Status(wanted),
+                };
                 Box::pin(self.wait_for_instance(InstanceKey::new(hub, instance), awaited, known))
                     .await?;
             }
@@ -120,6 +125,13 @@ impl LeaderService {
         let is_over = |view: &dyn View| match &awaited {
             Awaited::Status(wanted) => {
                 read::head(view, &at).map_or(known, |it| wanted.is_met_by(it.status()))
+            }
+            Awaited::Change { tag, payloads } if at.is_entity() => {
+                let query = read::GetEntity { at: at.clone(), state: *payloads };
+                ChangeTag::of_entity(read::Query::run(&query, view).entity) != *tag
+            }
+            Awaited::Change { tag, payloads } => {
+                ChangeTag::of_record(read::head(view, &at), *payloads) != *tag
             }
             Awaited::Answer(id) => {
                 let query = read::GetRequestKey { at: at.clone(), id: id.clone() };

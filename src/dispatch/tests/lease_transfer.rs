@@ -393,7 +393,7 @@ async fn a_lease_that_arrives_during_a_rejected_commit_ends() {
     };
     let mut replace = Box::pin(
         partition
-            .propose(Command::Start(Start { hub: 1, request, is_repeatable: false }).into_bytes()),
+            .propose(Command::Start(Start { hub: 1, request, ..Default::default() }).into_bytes()),
     );
     let mut complete = Box::pin(dispatch.leader_client.complete_turn(1, response(&item), ()));
     assert!(

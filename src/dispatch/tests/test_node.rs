@@ -91,7 +91,7 @@ pub(crate) async fn start(dispatch: &Dispatch) {
         name: "N".into(),
         ..Default::default()
     };
-    let start = Command::Start(command::Start { hub: 1, request, is_repeatable: false });
+    let start = Command::Start(command::Start { hub: 1, request, ..Default::default() });
     dispatch.partitions.of(1, "a").propose(start.into_bytes()).await.expect("commits");
 }
 

@@ -19,7 +19,7 @@ use crate::wait::{until, within};
 
 /// Asks the leader to wait for the instance "a".
 fn wait(leader: &Dispatch, completed: bool, known: bool) -> JoinHandle<Option<Outcome>> {
-    let wait = WaitFor { instance: "a".into(), completed, known, call: None };
+    let wait = WaitFor { instance: "a".into(), completed, known, ..Default::default() };
     let request = Ask { hub: 1, about: Some(About::WaitFor(wait)) };
     let (handler, request) = (leader.application_handler(), Bytes::from(request.encode_to_vec()));
     tokio::spawn(async move {

@@ -35,7 +35,7 @@ pub(crate) struct Link {
 
 impl Link {
     /// Sets a parameter of the query. The empty value removes the parameter.
-    pub(super) fn with(mut self, name: &str, value: impl ToString) -> Link {
+    pub(in crate::http) fn with(mut self, name: &str, value: impl ToString) -> Link {
         self.query.set(name, value);
         self
     }

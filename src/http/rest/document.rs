@@ -15,7 +15,8 @@ pub(crate) static DOCUMENT: LazyLock<Value> = LazyLock::new(|| {
     document["info"] = json!({
         "title": "Durahub REST API",
         "version": "1",
-        "description": "Payloads are strings, as in the gRPC protocol. Version 1 only gains operations and fields. \
+        "description": "Payloads are strings, as in the gRPC protocol, except in fields such as inputValue. \
+                        Version 1 only gains operations and fields. \
                         Unknown fields and parameters are errors. The header Durahub-Warning says if a change has \
                         probably not done what was meant.",
     });
@@ -25,6 +26,7 @@ pub(crate) static DOCUMENT: LazyLock<Value> = LazyLock::new(|| {
     let components = &mut document["components"];
     components["securitySchemes"] = json!({ "token": { "type": "http", "scheme": "bearer" } });
     components["schemas"]["Problem"] = json!(ProblemBody::schema());
+    super::values::describe(&mut components["schemas"]);
     components["responses"]["Problem"] = json!({
         "description": "An error. The page /api explains each type.",
         "content": { "application/problem+json": { "schema": { "$ref": "#/components/schemas/Problem" } } },
@@ -45,6 +47,11 @@ fn complete(path: &str, operation: &mut Value) {
         let location =
             json!({ "description": "Where to wait again.", "schema": { "type": "string" } });
         unfinished["headers"] = json!({ "Location": location });
+    }
+    if let Some(unchanged) = operation["responses"].get_mut("304") {
+        unchanged["description"] = "The tag is still the same.".into();
+        let tag = json!({ "description": "The value for `If-None-Match`.", "schema": { "type": "string" } });
+        operation["responses"]["200"]["headers"] = json!({ "ETag": tag });
     }
     for (_, response) in operation["responses"].as_object_mut().into_iter().flatten() {
         if response["description"].as_str().is_none_or(str::is_empty) {
@@ -141,6 +148,11 @@ fn describe(name: &str, is_in_path: bool) -> (Value, &'static str) {
         "Prefer" => (
             json!({ "type": "string", "examples": ["wait=30"] }),
             "`wait=SECONDS` waits this long for the result, at most for 600 seconds.",
+        ),
+        "If-None-Match" => (text, "The header `ETag` of the last answer, also of a 404."),
+        "values" => (
+            json!({ "type": "boolean" }),
+            "Adds each payload as a JSON value, such as `outputValue` beside `output`.",
         ),
         "Idempotency-Key" => (text, "A repeated request with the same key has no further effect."),
         // `tests/tools/dashboard` fails on a parameter without a description.

@@ -38,10 +38,15 @@ async fn list_entities(request: ApiRequest) -> Answer<Items<Entity>> {
 }
 
 /// Returns an entity with its state, its queue and its lock.
+///
+/// With `If-None-Match` and `Prefer: wait`, the request waits for a change of the state.
 #[utoipa::path(get, path = "/hubs/{hub}/entities/{id}", tag = "Entities",
-    responses((status = 200, body = EntityDetails)))]
-async fn get_entity(request: ApiRequest) -> Answer<EntityDetails> {
-    Ok(Json(request.hub().await?.entity(&request.id()).await?))
+    params(("If-None-Match", Header), ("Prefer", Header), ("values", Query)),
+    responses((status = 200, body = EntityDetails), (status = 304)))]
+async fn get_entity(mut request: ApiRequest) -> Result<Response, Problem> {
+    let hub = Box::pin(request.hub()).await?;
+    let (known, time) = (request.known_tags(), request.take_wait_time());
+    request.read_if_changed::<EntityDetails>(&hub, known, time).await
 }
 
 /// Deletes the state of an entity.
@@ -78,30 +83,30 @@ async fn signal_entity(request: ApiRequest) -> Result<StatusCode, Problem> {
 /// The request waits for 30 seconds, or as long as the header `Prefer` says. With the header `Idempotency-Key`, a repetition
 /// gets the same answer, and runs nothing.
 #[utoipa::path(post, path = "/hubs/{hub}/entities/{id}/calls/{operation}", tag = "Entities",
-    params(("Idempotency-Key", Header), ("Prefer", Header)), request_body = CallRequest,
+    params(("Idempotency-Key", Header), ("Prefer", Header), ("values", Query)), request_body = CallRequest,
     responses((status = 200, body = EntityCall), (status = 202, body = EntityCall)))]
 async fn call_entity(mut request: ApiRequest) -> Result<Response, Problem> {
     let (id, operation) = (request.id(), request.path.get("operation").to_owned());
     let key = request.key()?;
-    let time = request.take_wait_time()?.unwrap_or(CALL_WAIT);
+    let time = request.take_wait_time().unwrap_or(CALL_WAIT);
     let change = Change::Call { id: id.clone(), operation, request: request.take_json()?, key };
     let call_id = Box::pin(request.apply(change)).await?.call_id;
     let hub = Box::pin(request.caller.view(request.path.get("hub"))).await?;
     let call =
         request.caller.while_allowed(&hub.name, Box::pin(hub.accepted_call(&id, &call_id, time)));
-    Ok(request.answer_call(call.await??))
+    Ok(request.answer_call(&hub, call.await??))
 }
 
 /// Returns the answer of a call.
 ///
 /// With `Prefer: wait`, the request waits for it.
-#[utoipa::path(get, path = "/hubs/{hub}/entities/{id}/answers/{call}", tag = "Entities", params(("Prefer", Header)),
+#[utoipa::path(get, path = "/hubs/{hub}/entities/{id}/answers/{call}", tag = "Entities", params(("Prefer", Header), ("values", Query)),
     responses((status = 200, body = EntityCall), (status = 202, body = EntityCall)))]
 async fn get_entity_answer(mut request: ApiRequest) -> Result<Response, Problem> {
     let (hub, id) = (Box::pin(request.hub()).await?, request.id());
-    let time = request.take_wait_time()?.unwrap_or_default();
+    let time = request.take_wait_time().unwrap_or_default();
     let call = Box::pin(hub.call(&id, request.path.get("call"), time));
-    Ok(request.answer_call(request.caller.while_allowed(&hub.name, call).await??))
+    Ok(request.answer_call(&hub, request.caller.while_allowed(&hub.name, call).await??))
 }
 
 /// Lists the locks of entities, with their owners and the waiting orchestrations.

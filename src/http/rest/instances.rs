@@ -8,13 +8,14 @@ use tonic::Status;
 use utoipa::ToSchema;
 use utoipa_axum::routes;
 
+use super::conditional::with_tag;
 use super::request::{ApiRequest, invalid};
 use super::waits::{Started, Waited};
 use super::{Answer, Problem, Routes};
 use crate::api::changes::{ActionOptions, Change, EventRequest, StartRequest};
 use crate::api::model::{
     Action, Count, HistoryEvent, Instance, InstancePage, Items, RepairOptions, SentEvent, Step,
-    StepDetails, StepKind, WaitingReason,
+    StepDetails, StepKind, WaitingReason, Watched as _,
 };
 use crate::http::{download, export};
 use crate::input::payload;
@@ -107,7 +108,7 @@ async fn export_orchestrations(request: ApiRequest) -> Result<Response, Problem>
 /// The id is random, or a hash of the header `Idempotency-Key`. With this header, the request is safe to repeat. With
 /// `Prefer: wait`, the answer has the output or the failure.
 #[utoipa::path(post, path = "/hubs/{hub}/orchestrations", tag = "Orchestrations",
-    params(("Idempotency-Key", Header), ("Prefer", Header)), request_body = StartRequest,
+    params(("Idempotency-Key", Header), ("Prefer", Header), ("values", Query)), request_body = StartRequest,
     responses((status = 201, body = Started), (status = 200, body = Started, description = "A repeated request."),
         (status = 202, body = Started)))]
 async fn start_orchestration(request: ApiRequest) -> Result<Response, Problem> {
@@ -116,10 +117,10 @@ async fn start_orchestration(request: ApiRequest) -> Result<Response, Problem> {
 
 /// Starts an orchestration with a chosen id.
 ///
-/// Without `replace`, the request is safe to repeat. A different request with the same id fails with 409. With
-/// `Prefer: wait`, the answer has the output or the failure.
+/// Without `replace`, the request is safe to repeat while the instance exists, and with `Idempotency-Key` also afterwards. A
+/// different request with the same id fails with 409. With `Prefer: wait`, the answer has the output or the failure.
 #[utoipa::path(put, path = "/hubs/{hub}/orchestrations/{id}", tag = "Orchestrations",
-    params(("Prefer", Header)), request_body = StartRequest,
+    params(("Idempotency-Key", Header), ("Prefer", Header), ("values", Query)), request_body = StartRequest,
     responses((status = 201, body = Started), (status = 200, body = Started, description = "A repeated request."),
         (status = 202, body = Started)))]
 async fn start_orchestration_with_id(request: ApiRequest) -> Result<Response, Problem> {
@@ -127,8 +128,10 @@ async fn start_orchestration_with_id(request: ApiRequest) -> Result<Response, Pr
 }
 
 async fn start(id: String, mut request: ApiRequest) -> Result<Response, Problem> {
-    let (time, body) = (request.take_wait_time()?, request.take_json()?);
-    let outcome = Box::pin(request.apply(Change::Start { id, request: body })).await?;
+    // An empty key gets only a warning.
+    let key = request.key().ok().flatten();
+    let (time, body) = (request.take_wait_time(), request.take_json()?);
+    let outcome = Box::pin(request.apply(Change::Start { id, request: body, key })).await?;
     let status = if outcome.is_repeated { StatusCode::OK } else { StatusCode::CREATED };
     let id = outcome.instance_id;
     let Some(time) = time else { return Ok((status, Json(Started::new(id))).into_response()) };
@@ -137,8 +140,14 @@ async fn start(id: String, mut request: ApiRequest) -> Result<Response, Problem>
         request.wait_for_end(&hub, &id, time).await
     };
     Ok(match wait.await {
-        Ok(Waited::Ended(instance)) => (status, Json(Started::from(*instance))).into_response(),
+        Ok(Waited::Ended(instance)) => {
+            (status, request.body_of(Started::from(*instance))).into_response()
+        }
         Ok(Waited::Unfinished(response)) => response,
+        Err(Problem(error)) if outcome.is_repeated && error.code() == tonic::Code::NotFound => {
+            request.warn("an earlier request has started this instance; it has since been deleted, so its result is unknown");
+            Json(Started::new(id)).into_response()
+        }
         // After an error, the caller would think that nothing has started.
         Err(_) => request.unfinished(Started::new(id)),
     })
@@ -146,18 +155,20 @@ async fn start(id: String, mut request: ApiRequest) -> Result<Response, Problem>
 
 /// Returns an orchestration with its payloads.
 ///
-/// With `Prefer: wait`, the request waits for its end.
-#[utoipa::path(get, path = "/hubs/{hub}/orchestrations/{id}", tag = "Orchestrations", params(("Prefer", Header)),
-    responses((status = 200, body = Instance), (status = 202, body = Started)))]
+/// With `Prefer: wait`, the request waits for its end. If it also has `If-None-Match`, it waits for a change of the status, the
+/// execution or the custom status.
+#[utoipa::path(get, path = "/hubs/{hub}/orchestrations/{id}", tag = "Orchestrations",
+    params(("If-None-Match", Header), ("Prefer", Header), ("values", Query)),
+    responses((status = 200, body = Instance), (status = 202, body = Started), (status = 304)))]
 async fn get_orchestration(mut request: ApiRequest) -> Result<Response, Problem> {
     let (hub, id) = (Box::pin(request.hub()).await?, request.id());
-    let Some(time) = request.take_wait_time()? else {
-        return Ok(Json(Box::pin(hub.instance(&id)).await?).into_response());
-    };
-    Ok(match request.wait_for_end(&hub, &id, time).await? {
-        Waited::Ended(instance) => Json(instance).into_response(),
-        Waited::Unfinished(response) => response,
-    })
+    match (request.known_tags(), request.take_wait_time()) {
+        (None, Some(time)) => Ok(match request.wait_for_end(&hub, &id, time).await? {
+            Waited::Ended(instance) => with_tag(instance.tag(), request.body_of(instance)),
+            Waited::Unfinished(response) => response,
+        }),
+        (known, time) => request.read_if_changed::<Instance>(&hub, known, time).await,
+    }
 }
 
 /// Explains why an orchestration waits.
@@ -194,16 +205,11 @@ async fn steps(request: &ApiRequest, is_wanted: fn(&&Step) -> bool) -> Answer<It
 
 /// Returns a step with its input, its output and its error.
 #[utoipa::path(get, path = "/hubs/{hub}/orchestrations/{id}/steps/{step}", tag = "Orchestrations",
-    params(("execution", Query)), responses((status = 200, body = StepDetails)))]
-async fn get_step(request: ApiRequest) -> Answer<StepDetails> {
+    params(("execution", Query), ("values", Query)), responses((status = 200, body = StepDetails)))]
+async fn get_step(request: ApiRequest) -> Result<Response, Problem> {
     let hub = request.hub().await?;
-    Ok(Json(
-        hub.step(
-            &hub.execution_with_leases(&request.id(), request.query.get("execution")).await?,
-            request.path.number("step")?,
-        )
-        .await?,
-    ))
+    let run = hub.execution_with_leases(&request.id(), request.query.get("execution")).await?;
+    Ok(request.body_of(hub.step(&run, request.path.number("step")?).await?))
 }
 
 /// Lists the raw events of an execution. Requires the role reader.
@@ -251,7 +257,11 @@ async fn raise_event(request: ApiRequest) -> Result<Response, Problem> {
     }
     let outcome =
         request.apply(Change::Event { id: request.id(), name, request: event, key }).await?;
-    let sent = SentEvent { instance_id: outcome.instance_id, has_started: outcome.has_started };
+    let sent = SentEvent {
+        instance_id: outcome.instance_id,
+        has_started: outcome.has_started,
+        warnings: outcome.warnings,
+    };
     Ok(if has_start { Json(sent).into_response() } else { StatusCode::NO_CONTENT.into_response() })
 }
 

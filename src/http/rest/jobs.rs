@@ -32,6 +32,9 @@ async fn list_jobs(request: ApiRequest) -> Answer<Items<Job>> {
     responses((status = 201, body = CreatedJob), (status = 200, body = DryRun, description = "A dry run.")))]
 async fn create_job(request: ApiRequest) -> Result<Response, Problem> {
     let job: JobRequest = request.json()?;
+    if job.q.trim().is_empty() {
+        request.warn("q is empty, so the job applies to the whole task hub; it begins after ten seconds, and POST jobs/NUMBER/stop ends it");
+    }
     if job.dry_run {
         let hub = request.hub().await?;
         hub.check_job(&job)?;

@@ -5,6 +5,7 @@
 //! all operations share.
 
 mod cluster;
+mod conditional;
 mod document;
 mod entities;
 mod hubs;
@@ -15,6 +16,8 @@ mod problem;
 mod repairs;
 mod request;
 mod schedules;
+mod unused_headers;
+mod values;
 mod waits;
 
 use std::sync::Arc;

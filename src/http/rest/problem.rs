@@ -50,7 +50,11 @@ const fn row(
 
 impl ProblemType {
     pub(crate) fn of(status: &Status) -> &'static ProblemType {
-        PROBLEM_TYPES.iter().find(|row| row.code == status.code()).unwrap_or(&PROBLEM_TYPES[0])
+        ProblemType::with_code(status.code())
+    }
+
+    fn with_code(code: Code) -> &'static ProblemType {
+        PROBLEM_TYPES.iter().find(|row| row.code == code).unwrap_or(&PROBLEM_TYPES[0])
     }
 
     /// The id of this type's explanation on the page `/api`.
@@ -88,7 +92,12 @@ impl From<Status> for Problem {
 
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
-        let (kind, detail) = (ProblemType::of(&self.0), self.0.message());
+        let (reason, detail) = (ErrorReason::of(&self.0), self.0.message());
+        let kind = match reason {
+            // Programs take 409 as final, and would drop their request.
+            ErrorReason::HubFrozen => ProblemType::with_code(Code::Unavailable),
+            _ => ProblemType::of(&self.0),
+        };
         // Every message about an invalid field begins with the name of the field.
         let field = detail.split_once(": ").map(|(field, _)| field);
         let field =
@@ -98,8 +107,8 @@ impl IntoResponse for Problem {
             title: kind.title,
             status: kind.status.as_u16(),
             detail: detail.to_owned(),
-            code: kind.name,
-            reason: ErrorReason::of(&self.0).name(),
+            code: ProblemType::of(&self.0).name,
+            reason: reason.name(),
             field: field.map(str::to_owned),
         };
         let mut response =
@@ -117,6 +126,7 @@ impl IntoResponse for Problem {
             Code::ResourceExhausted | Code::Unavailable => {
                 Some((header::RETRY_AFTER, pushback.unwrap_or(1_u64).div_ceil(1000).into()))
             }
+            _ if reason == ErrorReason::UpgradePending => Some((header::RETRY_AFTER, 10.into())),
             _ => None,
         });
         response

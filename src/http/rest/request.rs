@@ -2,14 +2,17 @@
 
 use std::sync::Arc;
 
+use axum::Json;
 use axum::extract::{FromRequest, MatchedPath, Request};
 use axum::http::{HeaderMap, Method, StatusCode};
+use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use parking_lot::Mutex;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tonic::Status;
 
-use super::{DOCUMENT, Problem};
+use super::{DOCUMENT, Problem, unused_headers, values};
 use crate::api::changes::{Change, Outcome};
 use crate::api::keyed_requests::{IdempotencyKey, KEY_HEADER, id_from_key};
 use crate::api::model::{HubView, excerpt};
@@ -33,6 +36,10 @@ pub(super) struct ApiRequest {
     pub(super) query: Parameters,
     pub(super) headers: HeaderMap,
     body: Bytes,
+    /// The part of the OpenAPI document for this request.
+    operation: &'static serde_json::Value,
+    /// The parameter `values`.
+    pub(super) wants_values: bool,
     warnings: Warnings,
 }
 
@@ -101,8 +108,20 @@ impl FromRequest<Arc<HttpState>> for ApiRequest {
         if operation["requestBody"].is_null() && !matches!(body.trim_ascii(), b"" | b"{}") {
             return Err(invalid("body", "must be empty for this operation"));
         }
-        let warnings = head.extensions.remove().unwrap_or_default();
-        Ok(ApiRequest { caller, path, query, headers: head.headers, body, warnings })
+        let (headers, warnings) =
+            (head.headers, head.extensions.remove::<Warnings>().unwrap_or_default());
+        warnings.0.lock().extend(unused_headers::warnings(&head.method, operation, &headers));
+        let request = ApiRequest {
+            caller,
+            path,
+            query,
+            headers,
+            body,
+            operation,
+            wants_values: false,
+            warnings,
+        };
+        Ok(ApiRequest { wants_values: request.switch("values")?, ..request })
     }
 }
 
@@ -146,7 +165,11 @@ impl ApiRequest {
         key.map(|key| id_from_key(key.as_bytes())).unwrap_or_default()
     }
 
-    /// The header `Idempotency-Key` of an event or a call.
+    pub(super) fn header_values(&self, name: &'static str) -> impl Iterator<Item = &str> {
+        self.headers.get_all(name).iter().filter_map(|it| it.to_str().ok())
+    }
+
+    /// The header `Idempotency-Key`. An empty one is an error.
     pub(super) fn key(&self) -> Result<Option<IdempotencyKey>, Problem> {
         Ok(self
             .headers
@@ -165,6 +188,8 @@ impl ApiRequest {
     /// Parses the body. An empty body counts as `{}`.
     pub(super) fn json<T: DeserializeOwned>(&self) -> Result<T, Problem> {
         let body = file::decode(&self.body).map_err(|problem| invalid("body", problem))?;
+        let replaced = values::replace_twins(self.operation, &body)?;
+        let body = replaced.as_ref().map_or(&*body, |it| it.get());
         let body = if body.is_empty() { b"{}" } else { body.as_bytes().trim_ascii() };
         // serde would also accept an array with the values of the fields.
         if !body.starts_with(b"{") {
@@ -177,6 +202,15 @@ impl ApiRequest {
             invalid(excerpt(field.as_deref().unwrap_or("body")), excerpt(&problem))
         })?;
         json.end().map(|()| value).map_err(|error| invalid("body", &error.to_string()))
+    }
+
+    /// Returns the body of an answer that has payloads.
+    pub(super) fn body_of(&self, answer: impl Serialize) -> Response {
+        if self.wants_values { values::with_twins(answer) } else { Json(answer).into_response() }
+    }
+
+    pub(super) fn warn(&self, warning: &str) {
+        self.warnings.0.lock().push(warning.to_owned());
     }
 
     pub(super) async fn apply(&self, change: Change) -> Result<Outcome, Problem> {

@@ -4,14 +4,13 @@
 
 use std::time::Duration;
 
-use axum::Json;
-use axum::http::{HeaderValue, StatusCode, header};
+use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::Problem;
-use super::request::{ApiRequest, invalid};
+use super::request::ApiRequest;
 use crate::api::model::{CallStatus, EntityCall, Failure, HubView, Instance, InstanceStatus};
 use crate::http::dashboard::{Link, Links};
 use crate::input::prefer;
@@ -61,11 +60,11 @@ pub(super) enum Waited {
 impl ApiRequest {
     /// Returns the time that the header `Prefer` asks for, and frees all headers. They would keep a read buffer of the
     /// connection for the whole wait.
-    pub(super) fn take_wait_time(&mut self) -> Result<Option<Duration>, Problem> {
-        let headers = std::mem::take(&mut self.headers);
-        let headers = headers.get_all("prefer").iter().filter_map(|it| it.to_str().ok());
-        let time = prefer::wait(headers).map_err(|problem| invalid("Prefer", problem))?;
-        Ok(time.map(|time| time.min(WAIT_MAX)))
+    pub(super) fn take_wait_time(&mut self) -> Option<Duration> {
+        // `unused_headers` warns of a misspelt wait.
+        let time = prefer::wait(self.header_values("prefer")).unwrap_or_default();
+        self.headers = HeaderMap::new();
+        time.map(|time| time.min(WAIT_MAX))
     }
 
     /// Waits for the end of an orchestration.
@@ -98,23 +97,28 @@ impl ApiRequest {
 
     /// Returns the answer 202 for an orchestration.
     pub(super) fn unfinished(&self, state: Started) -> Response {
-        accepted(&self.link("orchestrations", &state.instance_id), state)
+        self.accepted(self.link("orchestrations", &state.instance_id), state)
     }
 
-    pub(super) fn answer_call(&self, call: EntityCall) -> Response {
+    pub(super) fn answer_call(&self, hub: &HubView, call: EntityCall) -> Response {
         if call.status != CallStatus::Waiting {
-            return Json(call).into_response();
+            return self.body_of(hub.deliver(call));
         }
-        accepted(&self.link("entities", &call.entity_id).join("answers").join(&call.call_id), call)
+        self.accepted(
+            self.link("entities", &call.entity_id).join("answers").join(&call.call_id),
+            call,
+        )
     }
 
     fn link(&self, collection: &str, id: &str) -> Link {
         let api = Links::new(self.caller.port.settings.base_path()).root("/api/v1/hubs");
         api.join(self.path.get("hub")).join(collection).join_id(id)
     }
-}
 
-fn accepted(location: &Link, body: impl Serialize) -> Response {
-    let location = HeaderValue::from_str(&location.to_string()).expect("a link is percent-encoded");
-    (StatusCode::ACCEPTED, [(header::LOCATION, location)], Json(body)).into_response()
+    fn accepted(&self, location: Link, body: impl Serialize) -> Response {
+        let location = if self.wants_values { location.with("values", "true") } else { location };
+        let location =
+            HeaderValue::from_str(&location.to_string()).expect("a link is percent-encoded");
+        (StatusCode::ACCEPTED, [(header::LOCATION, location)], self.body_of(body)).into_response()
+    }
 }

@@ -11,6 +11,7 @@
 //! Each instance is purged according to its own status and time. It stays as long as one of its descendants is running,
 //! and as long as a rewind of its parent may need it.
 
+mod earlier_runs;
 mod pace;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -211,12 +212,14 @@ impl RetentionTask {
                 break;
             }
         }
+        let oldest_run = earlier_runs::expire(partition, hub, status, cut_off, pace).await?;
         let list = ListFilter { from: Some(cut_off), before: None, ..list };
         let now = self.clock.now();
         let first =
             read_local(partition, move |view| read::list(view, &list, None, 1).cursors.pop()).await;
         // The time is 0 if the instance has expired in the meantime.
-        let due = first.map(|cursor| cursor.time.saturating_add(time).saturating_sub(now).max(0));
+        let next_end = first.map(|cursor| cursor.time).into_iter().chain(oldest_run).min();
+        let due = next_end.map(|end| end.saturating_add(time).saturating_sub(now).max(0));
         Ok(due.map(|nanos| Duration::from_nanos(nanos.unsigned_abs())))
     }
 

@@ -243,7 +243,7 @@ fn call() -> Request {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_without_a_replica_gets_the_answer_from_the_leader() {
+async fn a_node_without_a_replica_gets_answers_and_changes_from_the_leader() {
     let options = ClusterOptions { members: 4, partitions: 1, ..Default::default() };
     let mut cluster = Cluster::prepare(options).await;
     cluster.start_members_balanced().await;
@@ -252,9 +252,18 @@ async fn a_node_without_a_replica_gets_the_answer_from_the_leader() {
     let http = cluster.node(outsider).addresses.http;
     // The leader ends each wait of another node after 30 s, so only its notification answers this request in time.
     let waiting = call().wait(20).begin(http).await.unwrap();
+    cluster.client(outsider).start("order", "Order", "").await;
+    let mut changes = Vec::new();
+    for read in ["/entities/@list@0", "/orchestrations/order"].map(Request::get) {
+        changes.push(read.after(&read.send(http).await, 20).begin(http).await.unwrap());
+    }
     assert_eq!(call().wait(1).send(http).await.status, 202);
+    cluster.client(outsider).suspend("order").await;
     let _entities = tokio::task::JoinSet::from_iter([serve_entities(cluster.client(outsider))]);
     assert_eq!(waiting.answer().await.unwrap().body["output"], "0");
+    for change in changes {
+        assert_eq!(change.answer().await.unwrap().status, 200);
+    }
 }
 
 /// R10.9
@@ -283,5 +292,76 @@ async fn keys_and_waits_work_beside_the_previous_version() {
         client.raise(&id, "end", "").await;
         assert_eq!(waiting.answer().await.unwrap().body["output"], "[]");
     }
+    assert_eq!(cluster.log_errors(), [""; 0]);
+}
+
+/// Returns whether the cluster uses each feature of the newest command set. `id` names new instances.
+async fn used_features(cluster: &Cluster, id: &str) -> [bool; 5] {
+    let client = cluster.client(1);
+    let send = async |route: String, body| {
+        Request::new(&route, body).key("k").send(cluster.node(1).addresses.http).await
+    };
+    let start =
+        async || send(format!("PUT /orchestrations/{id}"), json!({ "name": "Order" })).await;
+    let event = async |input| {
+        send(format!("POST /orchestrations/{id}/events/e"), json!({ "input": input })).await
+    };
+    start().await;
+    event("[1]").await;
+    let compares_values = event("[ 1 ]").await.status == 204;
+    for _ in 0..3 {
+        client.raise(id, "large", &"7".repeat(900_000)).await;
+    }
+    let reasons = send(format!("GET /orchestrations/{id}/waiting"), json!({})).await;
+    let has_backlog = reasons.body.to_string().contains("backlog");
+
+    // A wait for a change needs no new command.
+    let read = Request::get(&format!("/orchestrations/{id}"));
+    let http = cluster.node(2).addresses.http;
+    let change = read.after(&read.send(http).await, 600).begin(http).await.unwrap();
+    client.terminate(id, "").await;
+    assert_eq!(change.answer().await.unwrap().body["status"], "terminated");
+
+    send(format!("DELETE /orchestrations/{id}"), json!({})).await;
+    let stores_starts = start().await.status == 200;
+    let if_missing = json!({ "start": { "name": "Order", "onlyIfMissing": true } });
+    let has_option =
+        send(format!("POST /orchestrations/{id}-2/events/e"), if_missing).await.status == 200;
+    let signal = format!("POST /entities/@e@{}/signals/add", id.repeat(200));
+    let has_long_ids = send(signal, json!({})).await.status == 204;
+    [compares_values, has_backlog, stores_starts, has_option, has_long_ids]
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "run it with: tests/run-with-tools previous_version"]
+async fn backlogs_and_keys_of_starts_wait_for_the_last_node_of_the_previous_version() {
+    let mut cluster = Cluster::prepare(ClusterOptions::default()).await;
+    cluster.options_mut(3).program = Some(previous_binary());
+    cluster.start_members_balanced().await;
+    let body = json!({ "input": "[ 1 ]", "start": { "name": "Order", "input": "{ }" } });
+    let old_event = Request::new("POST /orchestrations/old/events/e", body).key("\"quoted\"");
+    let has_started = async |cluster: &Cluster, node| {
+        old_event.send(cluster.node(node).addresses.http).await.body["hasStarted"] == true
+    };
+    for node in [3, 1] {
+        until_time(CLUSTER_LIMIT, "the node knows keys", async || {
+            has_started(&cluster, node).await
+        })
+        .await;
+    }
+    // These instances have leaders of both versions.
+    for id in ["a", "b", "c", "d"] {
+        assert_eq!(used_features(&cluster, id).await, [false; 5]);
+    }
+
+    cluster.terminate(3).await;
+    cluster.options_mut(3).program = None;
+    cluster.restart(3).await;
+    cluster.wait_until_balanced(3).await;
+    let search = Request::get("/orchestrations?q=custom:x");
+    let is_upgraded = async || search.send(cluster.node(1).addresses.http).await.status == 200;
+    until_time(CLUSTER_LIMIT, "the node uses the newest command set", is_upgraded).await;
+    assert_eq!(used_features(&cluster, "e").await, [true; 5]);
+    assert!(has_started(&cluster, 1).await, "the key of the previous version still matches");
     assert_eq!(cluster.log_errors(), [""; 0]);
 }

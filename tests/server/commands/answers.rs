@@ -51,7 +51,6 @@ async fn a_wait_that_ends_early_says_where_to_wait_again() {
     let server = TestServer::start().await;
     let (http, _worker) = (server.addresses.http, greeter(&server));
     let start = Request::new("PUT /orchestrations/a%2F%C3%A9", json!({ "name": "Await" }));
-    start.clone().header("Prefer", "wait=soon").send(http).await.is_problem(400, "Prefer: ");
     Request::get("/orchestrations/a%2F%C3%A9")
         .wait(30)
         .send(http)
@@ -199,4 +198,63 @@ async fn the_command_prints_the_result_or_the_error_and_continues_after_a_restar
     let error = String::from_utf8(failed.stderr).unwrap();
     assert!(failed.status.code() == Some(7) && error.contains("Overdrawn: pay first"), "{error}");
     wait_for_queue(&server, 0).await;
+}
+
+#[tokio::test]
+async fn a_call_with_a_large_result_changes_nothing_but_such_a_signal_counts() {
+    let server = TestServer::start().await;
+    let (http, large) = (server.addresses.http, "x".repeat(1_200_000));
+    let signal = Request::new("POST /entities/@account@a/signals/put", json!({}));
+    signal.send(http).await;
+    let take = call("take").wait(0).send(http).await;
+    let (client, mut worker) = server.client_and_worker().await;
+    let start = wire::StartNewOrchestrationAction {
+        instance_id: "effect".into(),
+        name: "N".into(),
+        ..Default::default()
+    };
+    let start = Some(wire::operation_action::OperationActionType::StartNewOrchestration(start));
+    for (operations, state) in [(&["put", "take"][..], "0"), (&["put"], "1"), (&["take"], "0")] {
+        let batch = worker.next_entity().await;
+        assert_eq!(names(&batch), operations);
+        let mut result = ok(&vec![large.as_str(); operations.len()], state);
+        if operations.contains(&"take") {
+            result
+                .actions
+                .push(wire::OperationAction { id: 1, operation_action_type: start.clone() });
+        }
+        worker.complete_entity(&batch, result).await;
+    }
+    let answer = Request::get(&take.location).send(http).await;
+    assert_eq!(answer.body["failure"]["errorType"], "DurahubTooLarge");
+    let entity = Request::get("/entities/@account@a").send(http).await.body;
+    assert_eq!((&entity["state"], &entity["failedSignals"]), (&json!("1"), &Value::Null));
+    worker.expect_nothing(Duration::from_millis(200)).await;
+    assert_eq!(client.get("effect").await, None);
+}
+
+#[tokio::test]
+async fn a_request_that_is_probably_not_meant_gets_a_warning() {
+    let server = TestServer::start().await;
+    let start = || Request::new("POST /orchestrations", json!({ "name": "Order" }));
+    let of_a = |action| Request::new(&format!("POST /orchestrations/a/{action}"), json!({}));
+    server.client().start("a", "Order", "").await;
+    for (request, status, warning) in [
+        (start().header("Prefer", "wait:1"), 201, "Prefer: the wait was ignored"),
+        (start().header("Prefer", "wait=soon"), 201, "such as wait=30"),
+        (start().header("Prefer", "return=representation; wait=1"), 201, "commas"),
+        (start().key(""), 201, "Idempotency-Key is empty"),
+        (call("add").wait(0).header("X-Idempotency-Key", "k"), 202, "x-idempotency-key"),
+        (of_a("events/e").wait(5), 204, "does not wait"),
+        (of_a("terminate").key("k"), 204, "ignores Idempotency-Key"),
+        (of_a("restart").key("k"), 200, "ignores Idempotency-Key"),
+        (
+            Request::new("POST /jobs", json!({ "action": "suspend", "q": " " })),
+            201,
+            "whole task hub",
+        ),
+    ] {
+        request.send(server.addresses.http).await.warns(status, warning);
+    }
+    assert_eq!(start().key("k").wait(0).send(server.addresses.http).await.warning, "");
 }

@@ -2,7 +2,7 @@
 
 use durahub_proto::wire;
 use durahub_proto::wire::OrchestrationStatus::Running;
-use harness::actions::complete;
+use harness::actions::{complete, continue_as_new};
 use harness::rest::Request;
 use harness::wait::{until, within};
 use harness::{Client, Program, TestServer, WorkerOptions};
@@ -205,4 +205,84 @@ async fn a_cancelled_instance_returns_only_with_the_option() {
         line(&server, &format!("{renew} --replace terminated --output json")).await.code(0).json();
     assert_eq!(sent, json!({ "instanceId": "plan", "hasStarted": true }));
     assert_eq!(client.wait_status("plan", Running).await.tags["a"], "b");
+}
+
+#[tokio::test]
+async fn a_late_event_starts_no_ended_instance_with_only_if_missing() {
+    let server = TestServer::start().await;
+    let (http, _worker) = (server.addresses.http, greeter(&server));
+    let send = async |start| {
+        Request::new("POST /orchestrations/a/events/Go", json!({ "input": 7, "start": start }))
+            .send(http)
+            .await
+    };
+    let start = json!({ "name": "Await", "onlyIfMissing": true });
+    assert_eq!(send(start.clone()).await.body["hasStarted"], true);
+    assert_eq!(server.client().output("a").await, "7");
+    assert_eq!(send(start).await.body["reason"], "INSTANCE_ENDED");
+    line(&server, "instance raise a Go --start Await --only-if-missing").await.code(9);
+    let contradiction = json!({ "name": "Await", "onlyIfMissing": true, "replace": ["failed"] });
+    send(contradiction).await.is_problem(400, "start.onlyIfMissing: ");
+
+    assert!(line(&server, "instance steps a").await.out.contains("delivered"));
+    assert!(!line(&server, "instance steps a --output json").await.out.contains("delivered"));
+}
+
+#[tokio::test]
+async fn a_new_run_says_how_many_undelivered_events_it_drops() {
+    let server = TestServer::start().await;
+    for item in 0..3 {
+        add("a", item).send(server.addresses.http).await;
+    }
+    server.client().terminate("a", "").await;
+    let body = json!({ "start": { "name": "Cart", "replace": ["terminated"] } });
+    let request = Request::new("POST /orchestrations/a/events/add", body).key("k");
+    request.send(server.addresses.http).await.warns(200, "dropped 3 events");
+    let repetition = "instance raise a add --start Cart --replace terminated --idempotency-key k";
+    line(&server, repetition).await.code(0).says("dropped 3 events");
+}
+
+#[tokio::test]
+async fn retention_deletes_an_earlier_run_while_the_next_one_runs() {
+    let server = TestServer::start().await;
+    let _worker = greeter(&server);
+    line(&server, "instance raise a Go --start Await --input 7").await.code(0);
+    let first = server.client().wait("a").await.execution_id.unwrap();
+    line(&server, "instance raise a Other --start Await").await.code(0);
+    let history = Request::get(&format!("/orchestrations/a/history?execution={}", first.as_str()));
+    assert_eq!(history.send(server.addresses.http).await.status, 200);
+    line(&server, "hub set default --keep-completed 1s").await.code(0);
+    until("the first run expires", async || {
+        history.send(server.addresses.http).await.status == 404
+    })
+    .await;
+    server.client().wait_status("a", Running).await;
+}
+
+#[tokio::test]
+async fn a_frozen_task_hub_asks_for_a_repetition() {
+    let server = TestServer::start().await;
+    line(&server, "hub freeze default").await.code(0);
+    let refusal = add("a", 1).send(server.addresses.http).await;
+    assert_eq!((refusal.status, refusal.retry_after.as_str()), (503, "1"));
+    assert_eq!(refusal.body["reason"], "TASK_HUB_FROZEN");
+}
+
+/// R4.52a
+#[tokio::test]
+async fn a_backlog_is_explained_and_survives_a_crash() {
+    let mut server = TestServer::start().await;
+    server.client().start("a", "Inbox", "").await;
+    for _ in 0..6 {
+        server.client().raise("a", "hook", &"7".repeat(900_000)).await;
+    }
+    assert!(line(&server, "instance get a").await.out.contains("4 events wait in the backlog"));
+    server.kill9();
+    server.restart().await;
+    let (_, mut worker) = server.client_and_worker().await;
+    for count in [2, 1, 1, 1, 1, 0] {
+        let turn = worker.next_turn().await;
+        assert_eq!(turn.history.raised("hook").len(), count);
+        worker.complete_turn(&turn, vec![continue_as_new(1, "", Vec::new())]).await;
+    }
 }

@@ -15,11 +15,14 @@ mod hubs;
 mod inputs;
 mod instances;
 mod jobs;
+mod keys;
 mod limits;
 mod moving;
+mod progress;
 mod repairs;
 mod side_effects;
 mod surfaces;
+mod values;
 mod workers;
 
 use std::fs::File;

@@ -543,3 +543,17 @@ test("without http.dashboard, the port offers only probes and metrics", async ()
   const routes = [...each(404, "/ /hubs /login /api/v1/hubs /api/openapi.json"), ...each(200, "/livez /metrics")];
   for (const [route, status] of routes) assert.equal((await send(url + route)).status, status, route);
 });
+
+test("the tag of a viewer depends on no payload, and a viewer gets no values", async () => {
+  const read = (user, route, tag = "") => server.request("GET", `/hubs/shop${route}?values=true`, undefined, {
+    authorization: `Bearer ${server.tokens[user]}`, "if-none-match": tag,
+  });
+  for (const route of ["/orchestrations/a", "/entities/@thing@unlocked"]) {
+    const [reader, viewer] = [await read("reader", route), await read("viewer", route)];
+    assert.match(JSON.stringify(reader.body), /"(customStatus|state)Value"/);
+    assert.doesNotMatch(JSON.stringify(viewer.body), /Value"/);
+    assert.equal((await read("viewer", route, viewer.headers.get("etag"))).status, 304);
+    // A viewer who has guessed the payload can compute this tag.
+    assert.equal((await read("viewer", route, reader.headers.get("etag"))).status, 200);
+  }
+});

@@ -4,6 +4,7 @@
 
 mod bad_items;
 mod faults;
+mod large_inputs;
 mod nginx;
 pub(crate) mod processes;
 mod proxies;

@@ -53,6 +53,16 @@ async function* report(ctx) {
   yield ctx.callActivity(exportData);
 }
 
+function handle(_, number) {
+  return number;
+}
+
+async function* inbox(ctx, earlier) {
+  const event = yield ctx.waitForExternalEvent("hook");
+  const handled = [...earlier, yield ctx.callActivity(handle, event.number)];
+  return event.isLast ? handled : ctx.continueAsNew(handled, true);
+}
+
 async function* retried(ctx) {
   const retry = new RetryPolicy({ maxNumberOfAttempts: 2, firstRetryIntervalInMilliseconds: 10 });
   try {
@@ -70,6 +80,8 @@ worker.addOrchestrator(report);
 worker.addOrchestrator(retried);
 worker.addActivity(step);
 worker.addActivity(exportData);
+worker.addOrchestrator(inbox);
+worker.addActivity(handle);
 await worker.start();
 writeSync(1, "started\n");
 await text(process.stdin);

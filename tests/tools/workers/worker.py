@@ -8,6 +8,7 @@ from pathlib import Path
 
 from azure.core.credentials import AccessToken
 from durabletask.azuremanaged.worker import DurableTaskSchedulerWorker
+from durabletask.entities import EntityInstanceId
 from durabletask.task import RetryPolicy, TaskFailedError
 from durabletask.worker import ConcurrencyOptions
 
@@ -64,6 +65,28 @@ def retried(ctx, _):
         return error.details.message
 
 
+def handle(_, number):
+    return number
+
+
+def inbox(ctx, handled):
+    event = yield ctx.wait_for_external_event("hook")
+    handled = [*handled, (yield ctx.call_activity(handle, input=event["number"]))]
+    if event["isLast"]:
+        return handled
+    return ctx.continue_as_new(handled, save_events=True)
+
+
+def agent(_, question):
+    return question
+
+
+def ask(ctx, key):
+    entity = EntityInstanceId("agent", key)
+    with (yield ctx.lock_entities([entity])):
+        return (yield ctx.call_entity(entity, "run", 7))
+
+
 limits = ConcurrencyOptions(maximum_concurrent_activity_work_items=100, maximum_thread_pool_workers=110)
 worker = DurableTaskSchedulerWorker(
     host_address=sys.argv[1],
@@ -79,6 +102,10 @@ worker.add_orchestrator(report)
 worker.add_orchestrator(retried)
 worker.add_activity(step)
 worker.add_activity(export)
+worker.add_orchestrator(inbox)
+worker.add_activity(handle)
+worker.add_orchestrator(ask)
+worker.add_entity(agent)
 worker.start()
 os.write(1, b"started\n")
 sys.stdin.read()

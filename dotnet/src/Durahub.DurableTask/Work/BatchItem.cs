@@ -110,7 +110,7 @@ internal sealed class BatchItem : InstanceItem
             }
             else if (ToAction(target, message.Event) is { } action)
             {
-                CheckLength(target);
+                CheckLength(target, isEntity: action.SendSignal is not null);
                 action.Id = result.Actions.Count;
                 result.Actions.Add(action);
             }
@@ -160,9 +160,10 @@ internal sealed class BatchItem : InstanceItem
     };
 
     /// <summary>The server drops an action for an id that is too long, and has nobody to tell (R5.26).</summary>
-    private void CheckLength(string id)
+    private void CheckLength(string id, bool isEntity)
     {
-        (int length, long limit) = (id.EnumerateRunes().Count(), Lease.Worker.Server.Limits.IdLength);
+        int length = id.EnumerateRunes().Count();
+        long limit = isEntity ? Lease.Worker.Server.Limits.EntityIdLength : Lease.Worker.Server.Limits.IdLength;
         if (length > limit)
         {
             Lease.Worker.Logger.IdTooLong(InstanceId, length, limit);

@@ -134,7 +134,8 @@ fn begin_rewound_generation(
     for (timer_id, fire_at) in timers {
         let due = fire_at.as_ref().map_or(plan.stamp.now, nanos);
         let kind = TimerKind::Timer.into();
-        let timer = TimerRecord { format: FORMAT, kind, due, timer_id, fire_at, operation: None };
+        let timer =
+            TimerRecord { format: FORMAT, kind, due, timer_id, fire_at, ..Default::default() };
         plan.store_timer(record.next_key(at), timer);
     }
     let rewound = wire::ExecutionRewoundEvent {

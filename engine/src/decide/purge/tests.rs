@@ -164,7 +164,7 @@ fn a_task_hub_is_deleted_in_small_commands() {
         let request =
             wire::CreateInstanceRequest { instance_id: "new".into(), ..Default::default() };
         let (answer, _) =
-            partition.apply(Command::Start(Start { hub: 1, request, is_repeatable: false }));
+            partition.apply(Command::Start(Start { hub: 1, request, ..Default::default() }));
         assert!(answer.is_err(), "a deleted task hub has no new instances");
     }
     assert!(steps > 300 / 64, "{steps}");

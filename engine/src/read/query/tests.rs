@@ -108,7 +108,7 @@ fn a_response_contains_at_least_one_state_and_has_a_limited_size() {
             input: Some(long.as_str().into()),
             ..Default::default()
         };
-        let start = crate::command::Start { hub: 1, request, is_repeatable: false };
+        let start = crate::command::Start { hub: 1, request, ..Default::default() };
         partition.apply(crate::Command::Start(start)).0.expect("started");
     }
     let list = ListFilter { hub: 1, order: ListOrder::Created.into(), ..Default::default() };

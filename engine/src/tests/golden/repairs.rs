@@ -74,6 +74,7 @@ pub(super) fn records() -> Vec<Entry> {
         ended: TIME,
         history_events: 9,
         history_bytes: 99,
+        ..Default::default()
     };
     let (hold, intervention) = (
         Hold { since: TIME, failure: failure() },

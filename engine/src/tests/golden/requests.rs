@@ -1,18 +1,31 @@
-//! Table of the encodings for idempotency keys, starting events, and calls of entities.
+//! Table of the encodings for idempotency keys, starting events, backlogs, and calls of entities.
 
 use durahub_proto::wire;
 
 use super::commands::{HUB, command, failure};
 use super::records::answer;
 use super::{Entry, TIME, record};
-use crate::command::{CallEntity, CompleteTurn, Keyed, RequestKey, SendEvent};
+use crate::command::{
+    CallEntity, CompleteTurn, DeliveredAnswer, ExpireRuns, Keyed, MarkDelivered, RequestKey,
+    SendEvent, Start,
+};
 use crate::event::StartExtension;
 use crate::read::{GetCompletedRun, GetRequestKey, RequestKeyAnswer};
-use crate::state::{InstanceRecord, KeyRecord, KeyUsage, Operation};
+use crate::state::{
+    Backlog, EarlierExecution, InstanceRecord, KeyRecord, KeyUsage, Operation, TimerKind,
+    TimerRecord,
+};
 use crate::{Command, InstanceKey, Rejection, Reply};
 
 fn key() -> RequestKey {
-    RequestKey { id: "k".into(), fingerprint: "f".into(), lifetime: 3, max_keys: 4, max_bytes: 5 }
+    RequestKey {
+        id: "k".into(),
+        fingerprint: "f".into(),
+        lifetime: 3,
+        max_keys: 4,
+        max_bytes: 5,
+        ..Default::default()
+    }
 }
 
 fn start() -> wire::CreateInstanceRequest {
@@ -29,7 +42,13 @@ pub(super) fn commands() -> Vec<Entry> {
         name: "e".into(),
         input: Some("i".into()),
     };
-    let event = SendEvent { hub: HUB, request, key: Some(key()), start: Some(Box::new(start())) };
+    let event = SendEvent {
+        hub: HUB,
+        request,
+        key: Some(key()),
+        start: Some(Box::new(start())),
+        ..Default::default()
+    };
     let call = CallEntity {
         hub: HUB,
         instance: "@a@b".into(),
@@ -38,6 +57,16 @@ pub(super) fn commands() -> Vec<Entry> {
         key: key(),
     };
     vec![
+        command(
+            Command::MarkDelivered,
+            MarkDelivered { answers: vec![Default::default()] },
+            &["0801da0704 0a020a00"],
+        ),
+        command(
+            Command::ExpireRuns,
+            ExpireRuns { hub: HUB, status: 1, ended_before: TIME },
+            &["0801e2070e 0807 1001 18959a97ece39fe7cb17"],
+        ),
         command(
             |it| Command::Keyed(Box::new(it)),
             keyed(Command::Start(Default::default())),
@@ -109,6 +138,64 @@ pub(super) fn records() -> Vec<Entry> {
             InstanceRecord { next_custom_status: Some("s".into()), ..Default::default() },
             &["f205030a0173"],
         ),
+        record(
+            RequestKey {
+                value_hash: "v".into(),
+                other_id: "o".into(),
+                kind: 3,
+                ..Default::default()
+            },
+            &["320176 3a016f 4003"],
+        ),
+        record(
+            KeyRecord { value_hash: "v".into(), kind: 3, dropped_events: 2, ..Default::default() },
+            &["4a0176 5003 5802"],
+        ),
+        record(
+            DeliveredAnswer { at: InstanceKey::new(HUB, "@a@b"), id: "k".into(), expires: TIME },
+            &["0a080807120440614062 12016b 18959a97ece39fe7cb17"],
+        ),
+        record(Start { value_hash: "v".into(), ..Default::default() }, &["1200 220176"]),
+        record(
+            SendEvent { only_if_missing: true, start_hash: "v".into(), ..Default::default() },
+            &["1200 2801 320176"],
+        ),
+        record(
+            EarlierExecution { is_run: true, is_repaired: true, ..Default::default() },
+            &["3801 4001"],
+        ),
+        record(
+            InstanceRecord {
+                event_bytes: 1,
+                backlog: Some(Default::default()),
+                open_calls: 2,
+                start_hash: "v".into(),
+                ..Default::default()
+            },
+            &["f80501 820600 880602 92060176"],
+        ),
+        record(
+            Backlog {
+                events: 1,
+                bytes: 2,
+                first_timer: 3,
+                is_inherited: true,
+                has_waited: true,
+                is_overdue: true,
+                first_step: 7,
+            },
+            &["0801 1002 1803 2001 2801 3001 3807"],
+        ),
+        record(
+            TimerRecord {
+                kind: TimerKind::Backlog.into(),
+                is_retry_pause: true,
+                ..Default::default()
+            },
+            &["100c 3001"],
+        ),
+        answer(Ok(Reply::Repeated { id: instance() }), &["087e 12026f31"]),
+        answer(Ok(Reply::EventsDropped { count: 2 }), &["087f c00202"]),
         record(KeyUsage { keys: 1, bytes: 2 }, &["0801 1002"]),
         record(Operation { key_id: Some("k".into()), ..Default::default() }, &["2a016b"]),
         record(StartExtension { start: Some(start()) }, &["92b5180312014e"]),

@@ -1,7 +1,9 @@
 //! Tests of idempotency keys and of the calls of clients. [`starts`] has the events that start their orchestration.
 
 mod changes;
+mod evictions;
 mod random;
+mod runs;
 mod starts;
 
 use durahub_proto::wire::operation_result::ResultType;
@@ -10,7 +12,7 @@ use super::*;
 use crate::command::{
     CallEntity, ClearHub, CompleteBatch, FailBatch, RequestKey, SendEvent, SetFrozen,
 };
-use crate::state::tables::{EXPIRING_KEYS, KEY_USAGE, REQUEST_KEYS};
+use crate::state::tables::{EVICTABLE_KEYS, EXPIRING_KEYS, KEY_USAGE, REQUEST_KEYS};
 use crate::{Rejection, Reply};
 
 const ENTITY: &str = "@a@b";
@@ -28,7 +30,7 @@ fn request_key(id: &str, content: &str) -> RequestKey {
 fn event(instance: &str, name: &str, key: Option<RequestKey>) -> SendEvent {
     let request =
         wire::RaiseEventRequest { instance_id: instance.into(), name: name.into(), input: None };
-    SendEvent { hub: HUB, request, key, start: None }
+    SendEvent { hub: HUB, request, key, ..Default::default() }
 }
 
 fn keyed_event(instance: &str, id: &str) -> Command {
@@ -44,7 +46,7 @@ fn delete(entity: &str) -> Command {
     Command::DeleteEntity(command::DeleteEntity { at: key(entity), ends_operations: true })
 }
 
-fn raised_names(events: &[Bytes]) -> Vec<String> {
+pub(super) fn raised_names(events: &[Bytes]) -> Vec<String> {
     let name = |event| match event_type(event) {
         EventType::EventRaised(raised) => Some(raised.name),
         _ => None,
@@ -54,7 +56,11 @@ fn raised_names(events: &[Bytes]) -> Vec<String> {
 
 impl TestPartition {
     /// Runs the next turn, and returns the names of its external events.
-    fn run_turn(&mut self, instance: &str, end: Option<OrchestrationStatus>) -> Vec<String> {
+    pub(super) fn run_turn(
+        &mut self,
+        instance: &str,
+        end: Option<OrchestrationStatus>,
+    ) -> Vec<String> {
         let turn = self.next_turn(instance).unwrap();
         let actions = end.map(|status| action(1, complete(status)));
         assert!(self.complete_turn(&turn.id, actions.into_iter().collect()).is_ok());
@@ -68,7 +74,7 @@ impl TestPartition {
     }
 
     /// Answers each waiting operation with `output`, and returns the names of these operations.
-    fn run_batch(&mut self, entity: &str, output: &str) -> Vec<String> {
+    pub(super) fn run_batch(&mut self, entity: &str, output: &str) -> Vec<String> {
         let Some(batch) = self.next_batch(entity) else { return Vec::new() };
         let success =
             wire::OperationResultSuccess { result: Some(output.into()), ..Default::default() };
@@ -83,7 +89,7 @@ impl TestPartition {
         batch.operations.iter().map(name).collect()
     }
 
-    fn wait(&mut self, seconds: i64) {
+    pub(super) fn wait(&mut self, seconds: i64) {
         self.now += seconds * SECOND;
         while read::next_due(&self.rows).is_some_and(|due| due <= self.now) {
             self.fire_timers();
@@ -100,7 +106,11 @@ impl TestPartition {
             .iter()
             .filter_map(|((at, id), it)| Some((HUB, it.expires?, at.instance.clone(), id.clone())));
         let expiring = Vec::from_iter(std::collections::BTreeSet::from_iter(expiring));
-        assert_eq!(EXPIRING_KEYS.with(()).keys(&self.rows), expiring);
+        let mut indexed = EXPIRING_KEYS.with(()).keys(&self.rows);
+        let evictable = EVICTABLE_KEYS.with(()).keys(&self.rows).into_iter();
+        indexed.extend(evictable.map(|((hub, _), time, instance, id)| (hub, time, instance, id)));
+        indexed.sort();
+        assert_eq!(indexed, expiring);
         if let Some((_, first, ..)) = expiring.first() {
             assert!(read::next_due(&self.rows).unwrap() <= first + SECOND);
         }

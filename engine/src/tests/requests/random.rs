@@ -6,6 +6,7 @@ use OrchestrationStatus::{Completed, ContinuedAsNew};
 
 use super::starts::starting;
 use super::*;
+use crate::state::KeyKind;
 use crate::tests::repartition::{metadata, placement, repartition};
 use crate::tests::seeds::{Counts, Random, run_cases};
 
@@ -26,13 +27,14 @@ fn case(seed: u64) -> Counts {
     for _ in 0..200 {
         let number = random.index(REQUESTS);
         let (instance, entity) = (INSTANCES[number % 3], ENTITIES[number % 3]);
-        match random.below(21) {
+        match random.below(22) {
             0..6 => {
                 let name = format!("event {number}");
-                let event = SendEvent {
-                    key: Some(request_key(&name, "")),
-                    ..starting(instance, &name, &[])
-                };
+                let kind = *random.pick(&[KeyKind::Fixed, KeyKind::Extended]) as i32;
+                let key = RequestKey { kind, ..request_key(&name, "") };
+                let mut event = SendEvent { key: Some(key), ..starting(instance, &name, &[]) };
+                // Three such events begin a backlog.
+                event.request.input = seed.is_multiple_of(10).then(|| "x".repeat(700_000).into());
                 let reply = of(&mut partitions, instance)
                     .propose(Command::SendEvent(event))
                     .result
@@ -72,6 +74,11 @@ fn case(seed: u64) -> Counts {
                 executed.extend(answered.inspect(|_| counts.add("ended call", 1)));
                 assert!(partition.next_batch(entity).is_none());
             }
+            20 => {
+                let partition = of(&mut partitions, instance);
+                counts.add("expired run", partition.expire_runs(Completed, i64::MAX).into());
+                index_checks::check_index(&partition.rows);
+            }
             _ => {
                 let metadata = metadata();
                 let groups: Vec<_> = std::iter::once(&metadata).chain(&partitions).collect();
@@ -103,5 +110,10 @@ fn case(seed: u64) -> Counts {
 
 #[test]
 fn each_request_counts_once_through_new_runs_and_repartitions() {
-    run_cases("DURAHUB_REQUEST_SEED", 200, &[("next run", 200), ("ended call", 200)], case);
+    run_cases(
+        "DURAHUB_REQUEST_SEED",
+        200,
+        &[("next run", 200), ("ended call", 200), ("expired run", 200)],
+        case,
+    );
 }

@@ -45,13 +45,13 @@ impl TestPartition {
     }
 }
 
-fn send(
+pub(super) fn send(
     partition: &mut TestPartition,
     name: &str,
     replace: &[OrchestrationStatus],
 ) -> Result<bool, Rejection> {
     let outcome = partition.propose(Command::SendEvent(starting("o", name, replace)));
-    outcome.result.map(|reply| reply == Reply::EventSent { has_started: true })
+    outcome.result.map(|reply| reply != Reply::EventSent { has_started: false })
 }
 
 #[test]

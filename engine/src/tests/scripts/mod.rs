@@ -254,7 +254,9 @@ impl ScriptPartition {
             outcome.effects.into_iter().partition(is_for_counting);
         self.counted.extend(counted);
         let events = outcome.events.iter().filter_map(show_event);
-        let effects = effects.iter().map(|effect| format!("⇒ {}", show_effect(effect)));
+        // The line with the new state says the same.
+        let effects = effects.iter().filter(|it| !matches!(it, Effect::EntityChanged { .. }));
+        let effects = effects.map(|effect| format!("⇒ {}", show_effect(effect)));
         let out = lines(events.chain(effects));
         match outcome.result {
             Ok(reply) if out.is_empty() => format!("{reply:?}\n"),

@@ -288,6 +288,8 @@ pub(crate) fn show_effect(effect: &Effect) -> String {
         Effect::ActivityGone { item } => {
             format!("activity gone: {} #{}", item.at.instance, item.number)
         }
+        Effect::EntityChanged { at } => format!("entity changed: {}", at.instance),
+        Effect::KeyEvicted { kind, .. } => format!("key evicted: {kind:?}"),
         Effect::BatchGivenUp { at } => format!("batch given up: {}", at.instance),
         Effect::ActivityGivenUp { item } => format!("activity given up: {}", item.at.instance),
         Effect::CallAnswered { at, id } => format!("answered: {} {id}", at.instance),

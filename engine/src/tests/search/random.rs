@@ -63,6 +63,7 @@ fn random_command(random: &mut Random, partition: &TestPartition, id: &str) -> C
             request: wire::RaiseEventRequest { instance_id: id.into(), ..Default::default() },
             key: None,
             start: Some(Box::new(request)),
+            ..Default::default()
         }),
         _ => Command::Repair(Repair {
             hub: HUB,

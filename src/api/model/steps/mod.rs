@@ -62,22 +62,27 @@ pub(crate) struct ExecutionInfo {
     /// Time of the end, or of the reset that has replaced the execution.
     pub(crate) ended_at: Option<Time>,
     pub(crate) is_current: bool,
+    /// Whether a next run has replaced it.
+    #[serde(skip)]
+    pub(crate) is_run: bool,
 }
 
 fn executions_of(record: &InstanceRecord) -> Vec<ExecutionInfo> {
-    let earlier =
-        record.earlier.iter().map(|it| (&it.execution_id, it.status(), Some(it.ended), false));
-    let all = earlier.chain([(&record.execution_id, record.status(), record.completed, true)]);
-    let describe =
-        |(id, status, ended, is_current): (&String, wire::OrchestrationStatus, Option<i64>, _)| {
-            ExecutionInfo {
-                execution_id: id.clone(),
-                status: status.into(),
-                ended_at: ended.map(Time),
-                is_current,
-            }
-        };
-    all.map(describe).collect()
+    let earlier = record.earlier.iter().map(|it| ExecutionInfo {
+        execution_id: it.execution_id.clone(),
+        status: it.status().into(),
+        ended_at: Some(Time(it.ended)),
+        is_current: false,
+        is_run: it.is_run,
+    });
+    let current = ExecutionInfo {
+        execution_id: record.execution_id.clone(),
+        status: record.status().into(),
+        ended_at: record.completed.map(Time),
+        is_current: true,
+        is_run: false,
+    };
+    earlier.chain([current]).collect()
 }
 
 /// A generation of an orchestration.

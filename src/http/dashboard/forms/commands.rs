@@ -91,7 +91,7 @@ fn durahub(page: &Page, hub: &str, change: &Change) -> Option<String> {
         CommandLine::new(command, arguments).option("task-hub", [hub])
     };
     let line = match change {
-        Change::Start { id, request } => in_hub("instance start", &[&request.name])
+        Change::Start { id, request, .. } => in_hub("instance start", &[&request.name])
             .option("id", Some(id).filter(|id| !id.is_empty()))
             .option("input", &request.input)
             .option("version-name", &request.version)
@@ -265,10 +265,10 @@ fn rest_request(api: &Link, hub: &str, change: &Change) -> (&'static str, Link, 
     let item = |collection: &str, id: &str| hub.clone().join(collection).join_id(id);
     let post = |link| ("POST", link, Value::Null);
     match change {
-        Change::Start { id, request } if id.is_empty() => {
+        Change::Start { id, request, .. } if id.is_empty() => {
             ("POST", hub.join("orchestrations"), json!(request))
         }
-        Change::Start { id, request } => ("PUT", item("orchestrations", id), json!(request)),
+        Change::Start { id, request, .. } => ("PUT", item("orchestrations", id), json!(request)),
         Change::Instance {
             id,
             action,

@@ -173,7 +173,11 @@ fn change_of(name: &str, values: &Parameters, times: &TimeReader) -> Result<Chan
         return limit::change_of(verb, values);
     }
     Ok(match name {
-        "start" => Change::Start { id: text("instance"), request: start_request(values, times)? },
+        "start" => Change::Start {
+            id: text("instance"),
+            request: start_request(values, times)?,
+            key: None,
+        },
         "signal" => {
             let request =
                 SignalRequest { input: payload, scheduled_at: start_time(values, times)? };
@@ -288,6 +292,7 @@ fn start_request(values: &Parameters, times: &TimeReader) -> Result<StartRequest
         scheduled_start_at: start_time(values, times)?,
         tags: parse_tags(values)?,
         replace: InstanceStatus::ALL.into_iter().filter(is_replaced).collect(),
+        only_if_missing: false,
     })
 }
 

@@ -360,6 +360,7 @@ fn state_name(step: &Step) -> &'static str {
         (StepState::Open, _) if step.started_at.is_some() => "running",
         (StepState::Open, _) => "open",
         (StepState::Queued, _) => "in the inbox",
+        (StepState::Completed, StepKind::EventReceived) => "delivered",
         (StepState::Completed, _) => "completed",
         (StepState::Failed, _) => "failed",
         (StepState::Unneeded, StepKind::Activity | StepKind::Child | StepKind::EntityCall) => {

@@ -47,12 +47,16 @@ pub(super) fn interventions(step: &Step) -> Markup {
 /// Links to the other stored executions.
 pub(super) fn executions(page: &Page, run: &Execution) -> Markup {
     let link = page.links.instance(run.instance_id());
+    let has_runs = run.executions.iter().any(|it| it.is_run);
     html! {
         @if page.query.has("execution") {
-            p.muted { "A repair has replaced this execution. " a href=(link) { "Current execution ›" } }
+            p.muted {
+                @if has_runs { "This is an earlier execution. " } @else { "A repair has replaced this execution. " }
+                a href=(link) { "Current execution ›" }
+            }
         } @else if run.executions.len() > 1 {
             p.muted {
-                "Before the repair: "
+                @if has_runs { "Earlier executions: " } @else { "Before the repair: " }
                 @for it in run.executions.iter().filter(|it| !it.is_current) {
                     a href=(link.clone().with("execution", &it.execution_id)) {
                         (status_badge(it.status)) @if let Some(at) = it.ended_at { ", " (relative_time(at)) }

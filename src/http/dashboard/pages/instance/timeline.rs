@@ -169,7 +169,9 @@ fn note(page: &Page, step: &Step, end: Time) -> Markup {
             (state_name(step))
         } @else if let Some((waited, _)) = wait.filter(|(waited, ran)| *waited > NOTABLE_WAIT.max(*ran)) {
             "waited " (duration(waited))
-        } @else if matches!(step.kind, StepKind::EventReceived | StepKind::EventSent | StepKind::Signal) {
+        } @else if step.kind == StepKind::EventReceived {
+            "event, " (state_name(step))
+        } @else if matches!(step.kind, StepKind::EventSent | StepKind::Signal) {
             (kind_name(step.kind))
         }
     }

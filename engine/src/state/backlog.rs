@@ -1,0 +1,64 @@
+//! The backlog of an orchestration: the external events that wait until its history has room.
+//!
+//! These events are the last rows of the inbox, and one bit of their positions marks them. No turn contains them. An end, a
+//! repair and a purge treat them like the other rows.
+
+use super::{InstanceRecord, Position};
+
+const BACKLOG_BIT: u64 = 1 << 63;
+
+impl Position {
+    /// A turn can contain the events up to this position.
+    pub(crate) const BEFORE_BACKLOG: Position =
+        Position { sequence: BACKLOG_BIT - 1, sub: u32::MAX };
+
+    pub(crate) fn in_backlog(self) -> Position {
+        Position { sequence: self.sequence | BACKLOG_BIT, ..self }
+    }
+
+    pub(crate) fn is_in_backlog(self) -> bool {
+        self > Position::BEFORE_BACKLOG
+    }
+}
+
+/// A generation has this record from its first waiting event on.
+#[doc(hidden)]
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct Backlog {
+    /// Number of the waiting external events. Without them, the backlog has no rows.
+    #[prost(uint32, tag = "1")]
+    pub events: u32,
+    /// Their size in bytes.
+    #[prost(uint64, tag = "2")]
+    pub bytes: u64,
+    /// `Position::sequence` of the first timer that has fired behind these events, or 0.
+    #[prost(uint64, tag = "3")]
+    pub first_timer: u64,
+    /// Whether the previous generation or run had a backlog, and has left events to this one.
+    #[prost(bool, tag = "4")]
+    pub is_inherited: bool,
+    /// Whether events of this generation have waited for a step until the end of the first pause.
+    #[prost(bool, tag = "5")]
+    pub has_waited: bool,
+    /// Whether a later pause has just ended.
+    #[prost(bool, tag = "6")]
+    pub is_overdue: bool,
+    /// Events do not wait for steps with a lower number. The orchestrator has reacted to an event while these were open.
+    #[prost(uint64, tag = "7")]
+    pub first_step: u64,
+}
+
+impl Backlog {
+    pub(crate) fn add(&mut self, event: &[u8]) {
+        self.events += 1;
+        self.bytes += event.len() as u64;
+    }
+}
+
+impl InstanceRecord {
+    /// Number of the external events in the backlog.
+    #[doc(hidden)]
+    pub fn backlog_events(&self) -> u32 {
+        self.backlog.as_ref().map_or(0, |backlog| backlog.events)
+    }
+}
