@@ -130,6 +130,8 @@ pub(crate) struct Outcome {
     pub(crate) instance_id: String,
     /// Whether an earlier, equal request has already started this orchestration.
     pub(crate) is_repeated: bool,
+    /// Whether the orchestration of this earlier request was deleted or replaced.
+    pub(crate) is_gone: bool,
     /// Whether an event has started its orchestration.
     pub(crate) has_started: bool,
     /// Id of the call of an entity.

@@ -15,9 +15,10 @@ use utoipa::ToSchema;
 use super::changes::Outcome;
 use super::keyed_requests::{IdempotencyKey, hash, normalize, with_key};
 use super::model::{HubView, Instance, InstanceStatus, Time};
-use super::status;
+use super::{read_partition, status};
 use crate::engine::command::{Feature, SendEvent, Start};
-use crate::engine::{Command, Rejection, Reply};
+use crate::engine::read::GetHead;
+use crate::engine::{Command, InstanceKey, Rejection, Reply};
 use crate::input::payload;
 use crate::partition::state_machine::VersionGate as _;
 
@@ -126,22 +127,45 @@ pub(super) async fn start(
     };
     let is_repeated = match api.submit(hub.id, &id, command).await? {
         Ok(reply) => matches!(reply, Reply::Repeated { .. }),
-        // An instance of an SDK or of an older version has no hash.
         Err(exists @ Rejection::AlreadyExists { .. }) => {
-            let current = StartRequest::of(hub.instance(&id).await?);
-            if value_hash(&current.into_wire(id.clone())) != content {
+            if !was_started_by(hub, &id, &content).await? {
                 return Err(ErrorReason::InstanceExists.error(format!(
                     "{exists}; it has another name, version, input, tags or start time"
                 )));
             }
             true
         }
+        Err(Rejection::InvalidReusePolicy) => {
+            return Err(Status::invalid_argument(
+                "replace: lists a status that has not ended; add terminated",
+            ));
+        }
         Err(reused @ Rejection::KeyReused { .. }) => {
             return Err(ErrorReason::KeyReused.with_code(Code::AlreadyExists, reused.to_string()));
         }
         Err(rejection) => return Err(status::from_rejection(rejection)),
     };
-    Ok(Outcome { instance_id: id, is_repeated, warnings, ..Default::default() })
+    let is_gone = is_repeated && !was_started_by(hub, &id, &content).await?;
+    warnings.extend(is_gone.then(|| "an earlier request has started this instance; it has since been deleted or replaced, so its result is unknown".to_owned()));
+    Ok(Outcome { instance_id: id, is_repeated, is_gone, warnings, ..Default::default() })
+}
+
+/// Whether an instance exists, and comes from a start with this [`value_hash`].
+async fn was_started_by(hub: &HubView, id: &str, content: &Bytes) -> Result<bool, Status> {
+    let query = GetHead { at: InstanceKey::new(hub.id, id), steps: false };
+    match read_partition(hub.api.0.partitions.of(hub.id, id), query).await?.record {
+        None => return Ok(false),
+        Some(record) if record.start_hash == content => return Ok(true),
+        Some(_) => {}
+    }
+    // An instance of an SDK or of an older version has no hash.
+    match hub.instance(id).await {
+        Ok(instance) => {
+            Ok(value_hash(&StartRequest::of(instance).into_wire(id.to_owned())) == content)
+        }
+        Err(error) if error.code() == Code::NotFound => Ok(false),
+        Err(error) => Err(error),
+    }
 }
 
 pub(super) async fn send_event(

@@ -26,8 +26,10 @@ use crate::{Event, evolve, read};
 
 /// Half of the work item that each SDK accepts.
 const EVENT_BYTES: u64 = 2 << 20;
-/// A history of this size still leaves room for small steps.
-const HISTORY_BYTES: u64 = (4 << 20) - PORTION_BYTES;
+/// A history of this size leaves room for a large result, or for some retries.
+const HISTORY_BYTES: u64 = 3 << 20;
+/// The same for events with several names. One of them is more likely awaited, so this size leaves room only for small steps.
+const MIXED_HISTORY_BYTES: u64 = (4 << 20) - PORTION_BYTES;
 /// The smallest portion. A new generation gets no more, because its worker returns all unread events at continue-as-new.
 const PORTION_BYTES: u64 = 256 << 10;
 /// A portion has at least this fraction of the generation's events. So a long history needs few turns.
@@ -124,7 +126,12 @@ impl Plan<'_> {
             if has_new_timer && backlog.first_timer == 0 {
                 backlog.first_timer = self.next_position().in_backlog().sequence;
             }
-            self.advance(&rows, &at, &mut record, &mut backlog);
+            if has_new_timer && fits_completely(&record) {
+                // Otherwise the result of a step could overtake its timeout.
+                self.deliver_portion(&rows, &at, &mut record, &mut backlog, u64::MAX);
+            } else {
+                self.advance(&rows, &at, &mut record, &mut backlog);
+            }
             record.backlog = Some(backlog);
             self.push(Event::InstanceWritten { at, record: Box::new(record) });
         }
@@ -141,19 +148,15 @@ impl Plan<'_> {
         if !is_due && !is_idle(rows, at, record) {
             return;
         }
-        let item =
-            ActionKey { at: at.clone(), generation: record.generation, number: TIMER_NUMBER };
-        let timer = TIMERS.get(rows, &item);
+        let item = pause_timer(at, record);
         let has_room = record.event_bytes <= EVENT_BYTES || fits_completely(record);
         if is_due
             || (backlog.has_waited && has_room)
             || !has_open_step(rows, at, record, backlog.first_step)
         {
-            self.deliver_portion(rows, at, record, backlog);
-            if let Some(timer) = timer.filter(|_| backlog.events == 0) {
-                self.push(Event::TimerCleared { item, due: timer.due });
-            }
-        } else if timer.is_none() {
+            let portion = PORTION_BYTES.max(record.event_bytes / PORTION_DIVISOR);
+            self.deliver_portion(rows, at, record, backlog, portion);
+        } else if !TIMERS.contains(rows, &item) {
             let pause = if backlog.has_waited { LATER_PAUSE } else { FIRST_PAUSE };
             let timer = TimerRecord {
                 format: FORMAT,
@@ -166,15 +169,15 @@ impl Plan<'_> {
         }
     }
 
-    /// Moves at least one event out of the backlog, and the timers that directly follow the moved events.
+    /// Moves `portion` bytes out of the backlog, but at least one event. The timers that directly follow move too.
     fn deliver_portion(
         &mut self,
         rows: &dyn View,
         at: &InstanceKey,
         record: &mut InstanceRecord,
         backlog: &mut Backlog,
+        portion: u64,
     ) {
-        let portion = PORTION_BYTES.max(record.event_bytes / PORTION_DIVISOR);
         let mut moved = 0;
         let waiting = INBOX.with(at).after(Some((at, Position::BEFORE_BACKLOG)));
         waiting.visit(rows, |(_, position), Raw(event)| {
@@ -193,7 +196,17 @@ impl Plan<'_> {
             self.add_before_backlog(at, record, event);
             ControlFlow::Continue(())
         });
+        let item = pause_timer(at, record);
+        if backlog.events == 0
+            && let Some(timer) = TIMERS.get(rows, &item)
+        {
+            self.push(Event::TimerCleared { item, due: timer.due });
+        }
     }
+}
+
+fn pause_timer(at: &InstanceKey, record: &InstanceRecord) -> ActionKey {
+    ActionKey { at: at.clone(), generation: record.generation, number: TIMER_NUMBER }
 }
 
 /// Returns the orchestrations with a backlog that a command has changed, and whether a timer has joined each backlog.
@@ -215,13 +228,34 @@ fn changed_backlogs(events: &[Event]) -> BTreeMap<InstanceKey, bool> {
     changed
 }
 
+/// Whether a timer counts as the result of a step: it is the pause before a retry, or the timeout of a step that is still
+/// open. Even such a timer follows the events if they fit.
+pub(super) fn is_overtaken_by(
+    rows: &dyn View,
+    at: &InstanceKey,
+    record: &InstanceRecord,
+    timer: &TimerRecord,
+) -> bool {
+    let is_timeout = || {
+        timer
+            .limited_steps
+            .checked_sub(1)
+            .is_some_and(|first| has_open_step(rows, at, record, first))
+    };
+    !fits_completely(record) && (timer.is_retry_pause || is_timeout())
+}
+
 /// Whether the whole backlog can arrive during a step. An inherited one never does: it would fill the history in each
 /// generation, and leave no room for a large result.
-pub(super) fn fits_completely(record: &InstanceRecord) -> bool {
+fn fits_completely(record: &InstanceRecord) -> bool {
     let used = record.history_bytes.max(record.event_bytes);
     record.backlog.as_ref().is_none_or(|backlog| {
         let framing = u64::from(record.history_events + backlog.events) * read::EVENT_OVERHEAD;
-        let limit = if backlog.is_inherited { EVENT_BYTES } else { HISTORY_BYTES };
+        let limit = match **backlog {
+            Backlog { is_inherited: true, .. } => EVENT_BYTES,
+            Backlog { has_other_name: true, .. } => MIXED_HISTORY_BYTES,
+            _ => HISTORY_BYTES,
+        };
         used + backlog.bytes + framing <= limit
     })
 }

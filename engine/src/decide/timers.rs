@@ -83,7 +83,7 @@ fn fire(plan: &mut Plan<'_>, item: &ActionKey, mut record: InstanceRecord) {
         TimerKind::Timer => {
             let fired = wire::TimerFiredEvent { fire_at: timer.fire_at, timer_id: timer.timer_id };
             let event = history(NO_ID, plan.stamp.now, EventType::TimerFired(fired));
-            match timer.is_retry_pause && !backlog::fits_completely(&record) {
+            match backlog::is_overtaken_by(plan.view, &item.at, &record, &timer) {
                 true => plan.add_before_backlog(&item.at, &mut record, event),
                 false => plan.add_to_inbox(&item.at, &mut record, event),
             }

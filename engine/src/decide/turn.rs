@@ -105,6 +105,8 @@ pub(super) struct TurnCommit {
     merges_history: bool,
     /// See [`TimerRecord::is_retry_pause`].
     pauses_for_retry: bool,
+    /// See [`TimerRecord::limited_steps`].
+    limited_steps: u64,
     pub(super) inherits_tags: bool,
     pub(super) next_custom_status: Option<Text>,
     pub(super) now: i64,
@@ -186,18 +188,24 @@ impl TurnCommit {
         match self.apply_termination(plan, answer) {
             Ok(sorted) => {
                 let ends = sorted.outcome.is_some();
-                self.pauses_for_retry = plan.has(Feature::Backlogs)
-                    && sorted
-                        .actions
-                        .iter()
-                        .all(|(_, action)| matches!(action, Action::CreateTimer(_)))
-                    && self.appended.iter().any(|event| is_failed_step(event));
+                if plan.has(Feature::Backlogs) {
+                    self.classify_timers(&sorted);
+                }
                 for (id, action) in sorted.actions {
                     self.apply_action(plan, id, action, ends);
                 }
                 self.commit(plan, sorted.outcome);
             }
             Err(problem) => self.fail(plan, problem),
+        }
+    }
+
+    /// The protocol does not say what a timer is for, so the rest of its turn must show it.
+    fn classify_timers(&mut self, sorted: &SortedActions) {
+        if sorted.actions.iter().all(|(_, action)| matches!(action, Action::CreateTimer(_))) {
+            self.pauses_for_retry = self.appended.iter().any(|event| is_failed_step(event));
+        } else {
+            self.limited_steps = self.record.next_number + 1;
         }
     }
 
@@ -273,6 +281,7 @@ impl TurnCommit {
             fire_at,
             operation: None,
             is_retry_pause: self.pauses_for_retry,
+            limited_steps: self.limited_steps,
         };
         let item = self.record.next_key(&self.at);
         self.timers.push((item, timer));

@@ -3,7 +3,12 @@
 //! These events are the last rows of the inbox, and one bit of their positions marks them. No turn contains them. An end, a
 //! repair and a purge treat them like the other rows.
 
+use bytes::Bytes;
+use durahub_proto::wire::history_event::EventType;
+
 use super::{InstanceRecord, Position};
+use crate::event::event_type;
+use crate::read::hash_event;
 
 const BACKLOG_BIT: u64 = 1 << 63;
 
@@ -46,10 +51,23 @@ pub struct Backlog {
     /// Events do not wait for steps with a lower number. The orchestrator has reacted to an event while these were open.
     #[prost(uint64, tag = "7")]
     pub first_step: u64,
+    /// Hash of the name of this generation's first waiting event.
+    #[prost(fixed64, tag = "8")]
+    pub first_name: u64,
+    /// Whether an event with another name has followed it, such as `cancel` behind many `progress`.
+    #[prost(bool, tag = "9")]
+    pub has_other_name: bool,
 }
 
 impl Backlog {
-    pub(crate) fn add(&mut self, event: &[u8]) {
+    pub(crate) fn add(&mut self, event: &Bytes) {
+        if let Some(EventType::EventRaised(raised)) = event_type(event) {
+            let name = hash_event(raised.name.as_bytes());
+            if self.first_name == 0 {
+                self.first_name = name;
+            }
+            self.has_other_name |= name != self.first_name;
+        }
         self.events += 1;
         self.bytes += event.len() as u64;
     }

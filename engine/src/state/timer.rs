@@ -28,6 +28,10 @@ pub struct TimerRecord {
     #[doc(hidden)]
     #[prost(bool, tag = "6")]
     pub is_retry_pause: bool,
+    /// Set if the timer's turn has also begun a step, whose timeout it may be: the first number of this turn, plus 1.
+    #[doc(hidden)]
+    #[prost(uint64, tag = "7")]
+    pub limited_steps: u64,
 }
 
 /// What the timer does when it fires.

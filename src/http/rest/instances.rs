@@ -134,7 +134,9 @@ async fn start(id: String, mut request: ApiRequest) -> Result<Response, Problem>
     let outcome = Box::pin(request.apply(Change::Start { id, request: body, key })).await?;
     let status = if outcome.is_repeated { StatusCode::OK } else { StatusCode::CREATED };
     let id = outcome.instance_id;
-    let Some(time) = time else { return Ok((status, Json(Started::new(id))).into_response()) };
+    let Some(time) = time.filter(|_| !outcome.is_gone) else {
+        return Ok((status, Json(Started::new(id))).into_response());
+    };
     let wait = async {
         let hub = Box::pin(request.caller.view(request.path.get("hub"))).await?;
         request.wait_for_end(&hub, &id, time).await
@@ -144,10 +146,6 @@ async fn start(id: String, mut request: ApiRequest) -> Result<Response, Problem>
             (status, request.body_of(Started::from(*instance))).into_response()
         }
         Ok(Waited::Unfinished(response)) => response,
-        Err(Problem(error)) if outcome.is_repeated && error.code() == tonic::Code::NotFound => {
-            request.warn("an earlier request has started this instance; it has since been deleted, so its result is unknown");
-            Json(Started::new(id)).into_response()
-        }
         // After an error, the caller would think that nothing has started.
         Err(_) => request.unfinished(Started::new(id)),
     })

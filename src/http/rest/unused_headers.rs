@@ -24,11 +24,16 @@ pub(super) fn warnings(method: &Method, operation: &Value, headers: &HeaderMap) 
 
 fn key_warning(headers: &HeaderMap, reads_key: bool) -> Option<String> {
     let similar = || headers.keys().find(|name| name.as_str().contains("idempoten"));
-    let problem = match headers.get(KEY_HEADER) {
-        Some(_) if !reads_key => "this operation ignores Idempotency-Key".to_owned(),
-        Some(key) if key.is_empty() => "Idempotency-Key is empty".to_owned(),
-        Some(_) => return None,
-        None => format!("the header {:.60} is not named Idempotency-Key", similar()?.as_str()),
-    };
+    let problem =
+        match headers.get(KEY_HEADER) {
+            Some(_) if !reads_key => "this operation ignores Idempotency-Key".to_owned(),
+            Some(key) if key.is_empty() => "Idempotency-Key is empty".to_owned(),
+            Some(key) if key == "\"\"" => return Some(
+                "Idempotency-Key has only quotes, so all requests with this mistake share one key"
+                    .to_owned(),
+            ),
+            Some(_) => return None,
+            None => format!("the header {:.60} is not named Idempotency-Key", similar()?.as_str()),
+        };
     Some(format!("{problem}, so no key protects this request against a repetition"))
 }

@@ -243,6 +243,7 @@ async fn a_request_that_is_probably_not_meant_gets_a_warning() {
         (start().header("Prefer", "wait:1"), 201, "Prefer: the wait was ignored"),
         (start().header("Prefer", "wait=soon"), 201, "such as wait=30"),
         (start().header("Prefer", "return=representation; wait=1"), 201, "commas"),
+        (call("add").wait(0).key("\"\""), 202, "only quotes"),
         (start().key(""), 201, "Idempotency-Key is empty"),
         (call("add").wait(0).header("X-Idempotency-Key", "k"), 202, "x-idempotency-key"),
         (of_a("events/e").wait(5), 204, "does not wait"),

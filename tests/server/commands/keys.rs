@@ -51,6 +51,8 @@ async fn a_repeated_start_starts_nothing_after_continue_as_new_and_after_a_purge
         let replacing = Request::new("POST /orchestrations", body.clone()).key("k");
         replacing.send(http).await.warns(201, "does not protect a start with replace");
     }
+    client.terminate(id, "the output of another request").await;
+    assert_eq!(keyed("[1]").wait(30).send(http).await.body, json!({ "instanceId": id }));
 }
 
 #[tokio::test]

@@ -35,14 +35,21 @@ fn call(id: i32) -> wire::OrchestratorAction {
 
 /// An orchestration that has begun `step`. Of its events of 100 kB, 20 fit into half of a work item.
 fn with_backlog(events: usize, step: wire::OrchestratorAction) -> TestPartition {
+    with_events((0..events).map(|number| number.to_string()), vec![step])
+}
+
+fn with_events(
+    names: impl IntoIterator<Item = String>,
+    steps: Vec<wire::OrchestratorAction>,
+) -> TestPartition {
     let mut partition = TestPartition { command_set: command::COMMAND_SET, ..Default::default() };
     partition.start(start_request("o"));
-    for number in 0..events {
-        partition.propose(raise_event("o", &number.to_string(), Some("x".repeat(100_000).into())));
+    for name in names {
+        partition.propose(raise_event("o", &name, Some("x".repeat(100_000).into())));
     }
     let turn = partition.next_turn("o").unwrap();
     assert_eq!(raised_names(&turn.new_events).len(), 20);
-    partition.complete_turn(&turn.id, vec![step]);
+    partition.complete_turn(&turn.id, steps);
     partition
 }
 
@@ -67,6 +74,25 @@ fn a_timer_follows_the_events_that_were_in_time() {
     partition.wait(1);
     partition.raise_event("o", "late");
     assert_eq!(arrivals(&mut partition), ["20", "21", "22", "23", "24", "timer", "late"]);
+}
+
+#[test]
+fn the_timeout_of_an_open_step_arrives_in_time_and_after_the_events_if_they_fit() {
+    for (events, earlier) in [(30, 10), (50, 0)] {
+        let mut partition = with_events(
+            vec!["e".to_owned(); events],
+            vec![schedule_activity(1), timer(2, 2 * SECOND)],
+        );
+        partition.wait(1);
+        assert_eq!(arrivals(&mut partition), [vec!["e"; earlier], vec!["timer"]].concat());
+    }
+}
+
+#[test]
+fn events_of_one_name_leave_room_for_retries() {
+    let mut partition = with_events(vec!["e".to_owned(); 38], vec![schedule_activity(1)]);
+    partition.wait(10);
+    assert_eq!(arrivals(&mut partition).len(), 2);
 }
 
 #[test]

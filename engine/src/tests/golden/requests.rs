@@ -183,16 +183,19 @@ pub(super) fn records() -> Vec<Entry> {
                 has_waited: true,
                 is_overdue: true,
                 first_step: 7,
+                first_name: 8,
+                has_other_name: true,
             },
-            &["0801 1002 1803 2001 2801 3001 3807"],
+            &["0801 1002 1803 2001 2801 3001 3807 410800000000000000 4801"],
         ),
         record(
             TimerRecord {
                 kind: TimerKind::Backlog.into(),
                 is_retry_pause: true,
+                limited_steps: 7,
                 ..Default::default()
             },
-            &["100c 3001"],
+            &["100c 3001 3807"],
         ),
         answer(Ok(Reply::Repeated { id: instance() }), &["087e 12026f31"]),
         answer(Ok(Reply::EventsDropped { count: 2 }), &["087f c00202"]),
