@@ -5,10 +5,11 @@ use durahub_proto::wire::history_event::EventType;
 use durahub_proto::wire::{self, OrchestrationStatus};
 
 use super::Plan;
+use super::generation_end::Ending;
 use super::start::{add_execution_started, new_execution_id};
 use super::turn::TurnCommit;
 use crate::event::event_type;
-use crate::state::{FORMAT, InstanceKey, InstanceRecord, Position, Suspension};
+use crate::state::{InstanceKey, InstanceRecord, Position, Suspension};
 use crate::work_class::inherit_tags;
 use crate::{Event, read};
 
@@ -26,43 +27,21 @@ impl TurnCommit {
             inherit_tags(&mut action.tags, &self.record.tags);
         }
         let TurnCommit { at, record: mut old, processed, to_self, terminates_self, now, .. } = self;
-        plan.release_locks(&at, &mut old);
         let remaining = read::inbox(plan.view, &at, processed);
         for (position, _) in &remaining {
             plan.push(Event::EventTaken { at: at.clone(), position: *position });
         }
-        plan.discard(&at, &old);
-
-        let first_generation = read::first_generation(plan.view, &at, &old);
-        let version = action.new_version.or(old.version);
-        let tags = if action.tags.is_empty() { old.tags } else { action.tags };
+        let backlog = old.backlog.take();
+        let inherited = plan.end_generation(&at, old, &Ending::ContinueAsNew);
         let mut record = InstanceRecord {
-            format: FORMAT,
-            name: old.name,
-            version,
+            version: action.new_version.or(inherited.version),
+            tags: if action.tags.is_empty() { inherited.tags } else { action.tags },
             status: OrchestrationStatus::Running.into(),
-            created: old.created,
             updated: now,
             execution_id: new_execution_id(plan.stamp.seed),
             generation: plan.new_generation(),
-            scheduled_start: old.scheduled_start,
-            tags,
-            parent: old.parent,
-            link: old.link,
-            run: old.run,
-            earlier: old.earlier,
-            last_job: old.last_job,
-            start_id: old.start_id,
-            start_hash: old.start_hash,
-            first_generation,
-            custom_status: old.custom_status,
             next_custom_status: self.next_custom_status,
-            span: old.span,
-            parent_trace: old.parent_trace,
-            suspension: old.suspension,
-            clock: old.clock,
-            has_run: true,
-            ..Default::default()
+            ..inherited
         };
         if record.suspension.is_some() {
             record.status = OrchestrationStatus::Suspended.into();
@@ -76,7 +55,7 @@ impl TurnCommit {
             plan.add_before_backlog(&at, &mut record, event);
         }
         carry_over(plan, &at, &mut record, remaining);
-        if let Some(backlog) = &old.backlog {
+        if let Some(backlog) = &backlog {
             plan.inherit_backlog(&at, &mut record, backlog);
         }
         plan.write(&at, record);

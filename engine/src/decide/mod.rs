@@ -18,6 +18,7 @@ mod entity_batch;
 mod entity_calls;
 mod entity_queue;
 pub(super) mod freeze;
+mod generation_end;
 mod hubs;
 mod jobs;
 mod kept;

@@ -11,6 +11,7 @@ use prost::Message as _;
 
 use super::Plan;
 use super::continue_as_new::reserve_suspension;
+use super::generation_end::Ending;
 use super::new_history::{ExecutionIds, append_all, replace_execution_ids};
 use super::outgoing::start_child;
 use super::start::{new_execution_id, start_by_message};
@@ -25,7 +26,7 @@ use crate::state::{
     TimerKind, TimerRecord,
 };
 use crate::time::{nanos, timestamp};
-use crate::{Effect, Event, read};
+use crate::{Event, read};
 
 /// The parts of a repair that its command, its job or its parent chooses.
 #[derive(Default)]
@@ -92,8 +93,14 @@ pub(super) fn apply(
     let has_open_call =
         past.steps.iter().any(|it| it.kind == StepKind::EntityCall && it.last.is_none());
     let calls_since = old.calls_since.unwrap_or(old.generation);
-    let mut record = next_generation(plan, at, old);
-    record.calls_since = (rewrite.keeps_calls && has_open_call).then_some(calls_since);
+    let mut record = InstanceRecord {
+        status: OrchestrationStatus::Running.into(),
+        updated: plan.stamp.now,
+        execution_id: new_execution_id(plan.stamp.seed),
+        generation: plan.new_generation(),
+        calls_since: (rewrite.keeps_calls && has_open_call).then_some(calls_since),
+        ..plan.end_generation(at, old, &Ending::Repair)
+    };
     if let Some(StepResult { step, result }) = request.completes.clone()
         && let Some(attempt) = past.steps.get(step as usize).and_then(|it| next_attempt(&past, it))
     {
@@ -182,49 +189,6 @@ fn renumber(past: &mut History, rewrite: &Rewrite) {
             let extension = EventExtension::decode(&encoded[..]).unwrap_or_default();
             *encoded = Bytes::from([event.encode_to_vec(), extension.encode_to_vec()].concat());
         }
-    }
-}
-
-/// Ends the current generation, and returns the record of a new one with an empty history.
-fn next_generation(
-    plan: &mut Plan<'_>,
-    at: &InstanceKey,
-    mut old: InstanceRecord,
-) -> InstanceRecord {
-    plan.clear_events(at, &old);
-    plan.release_locks(at, &mut old);
-    plan.emit(old.hold.is_some().then(|| Effect::HoldEnded { at: at.clone() }));
-    // The sweeper skips the histories in `earlier`.
-    plan.discard_all(at, &old);
-    plan.remember_repaired(&mut old);
-    InstanceRecord {
-        status: OrchestrationStatus::Running.into(),
-        updated: plan.stamp.now,
-        completed: None,
-        execution_id: new_execution_id(plan.stamp.seed),
-        generation: plan.new_generation(),
-        first_generation: read::first_generation(plan.view, at, &old),
-        history_events: 0,
-        history_bytes: 0,
-        last_chunk: 0,
-        // The new generation gets its own tracing span (R6.8).
-        span: None,
-        hidden: Vec::new(),
-        rewinding: false,
-        raised_events: 0,
-        event_bytes: 0,
-        backlog: None,
-        open_calls: 0,
-        pending: 0,
-        hold: None,
-        interventions: Vec::new(),
-        kept_events: 0,
-        kept_bytes: 0,
-        dropped_events: 0,
-        keeps_results: false,
-        has_deferred_children: false,
-        next_attempts: Vec::new(),
-        ..old
     }
 }
 

@@ -7,7 +7,8 @@ use durahub_proto::wire::history_event::EventType;
 use durahub_proto::wire::{self, OrchestrationStatus};
 
 use super::Plan;
-use crate::command::{Feature, Restart, Start};
+use super::generation_end::Ending;
+use crate::command::{Restart, Start};
 use crate::event::{START_ID, failure, history};
 use crate::reply::{CommandResult, Rejection, Reply};
 use crate::state::message::{Parent, StartMessage, StartRunMessage};
@@ -39,8 +40,8 @@ pub(crate) fn start(plan: &mut Plan<'_>, command: Start) -> CommandResult {
         ReuseDecision::Reject => return Err(Rejection::AlreadyExists { instance: at.instance }),
         ReuseDecision::Create => {}
     }
-    if let Some(old) = &existing {
-        discard_replaced(plan, &at, old);
+    if let Some(old) = existing {
+        plan.end_generation(&at, old, &Ending::Replacement);
     }
     let record = new_record(plan, &at, request, None);
     plan.write(&at, InstanceRecord { start_id, start_hash, ..record });
@@ -98,12 +99,10 @@ pub(crate) fn start_by_message(plan: &mut Plan<'_>, at: &InstanceKey, message: S
             && old.link.is_some_and(|link| repaired_generations.contains(&link.generation))
     };
     match existing {
-        // The old history says why the parent needed a repair.
-        Some(mut old) if is_repeated(&old) => {
-            plan.remember_repaired(&mut old);
-            discard_replaced(plan, at, &old);
+        Some(old) if is_repeated(&old) => {
+            let earlier = plan.end_generation(at, old, &Ending::RepeatedChild).earlier;
             let record = new_record(plan, at, request, parent);
-            plan.write(at, InstanceRecord { earlier: old.earlier, ..record });
+            plan.write(at, InstanceRecord { earlier, ..record });
         }
         existing => create(plan, at, existing.as_ref(), request, parent),
     }
@@ -117,13 +116,7 @@ pub(super) fn next_run(
     request: wire::CreateInstanceRequest,
     position: Position,
 ) -> InstanceRecord {
-    let earlier = ended.map(|mut old| {
-        // Nobody may have read the result of the old run yet.
-        plan.remember_run(&mut old);
-        plan.clear_kept_events(at, &old);
-        plan.discard_all(at, &old);
-        old.earlier
-    });
+    let earlier = ended.map(|old| plan.end_generation(at, old, &Ending::NextRun).earlier);
     let record = new_record_at(plan, at, request, None, position);
     InstanceRecord { earlier: earlier.unwrap_or_default(), ..record }
 }
@@ -146,28 +139,10 @@ pub(crate) fn create(
     parent: Option<Parent>,
 ) {
     if let Some(old) = existing {
-        discard_replaced(plan, at, old);
+        plan.end_generation(at, old.clone(), &Ending::Replacement);
     }
     let record = new_record(plan, at, request, parent);
     plan.write(at, record);
-}
-
-fn discard_replaced(plan: &mut Plan<'_>, at: &InstanceKey, old: &InstanceRecord) {
-    plan.clear_events(at, old);
-    plan.release_locks(at, &mut old.clone());
-    plan.emit(old.hold.is_some().then(|| Effect::HoldEnded { at: at.clone() }));
-    match old.earlier.is_empty() {
-        true => plan.discard(at, old),
-        false => plan.discard_all(at, old),
-    }
-    let run = old.run.as_deref().filter(|_| !old.is_terminal());
-    plan.report_run_end(at.hub, run, Some(OrchestrationStatus::Terminated));
-    // The new orchestration has no parent, so the parent would wait for ever (R4.44).
-    if let Some(parent) = old.parent().filter(|_| !old.is_terminal() && plan.has(Feature::Families))
-    {
-        let text = format!("sub-orchestration {} was replaced by a new start", at.instance);
-        plan.answer(at.hub, &parent, None, Some(failure("SubOrchestrationTerminated", text)));
-    }
 }
 
 /// Fills the inbox of a new orchestration, and returns its record. The caller must write the record.

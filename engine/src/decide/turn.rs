@@ -12,6 +12,7 @@ use durahub_proto::wire::orchestrator_action::OrchestratorActionType as Action;
 use durahub_proto::wire::{self, OrchestrationStatus};
 
 use super::actions::{self, GenerationEnd, SortedActions};
+use super::generation_end::Ending;
 use super::send_event::NextRun;
 use super::sizes::IdLimit;
 use super::terminate::cascade_in;
@@ -19,7 +20,6 @@ use super::{Plan, backlog, entity_calls, sizes};
 use crate::command::{CompleteTurn, FailTurn, Feature, HoldTurn, TurnId};
 use crate::event::{NO_ID, failure, history, is_failed_step, orchestrator_started, without_start};
 use crate::reply::{CommandResult, Rejection, Reply};
-use crate::state::tables::{TASKS, TIMERS};
 use crate::state::{
     ActionKey, ChildRecord, FORMAT, Hold, InstanceKey, InstanceRecord, NextAttempt, Position,
     TaskRecord, TimerKind, TimerRecord,
@@ -361,34 +361,15 @@ impl TurnCommit {
         }
         let mut next_run = self.next_run(plan, status);
         self.close_inbox(plan, status, next_run.as_mut());
-        plan.close_items(&self.at, self.record.generation);
-        self.record.status = status.into();
-        self.record.completed = Some(self.now);
-        self.record.suspension = None;
-        self.record.terminating = false;
-        self.record.raised_events = 0;
-        self.record.backlog = None;
-        if let Some(cascade) = self.record.termination_cascade.take() {
-            let before = read::children(plan.view, &self.at, self.record.generation);
-            plan.terminate_children(
-                &self.at,
-                &self.record,
-                before.iter().chain(&self.children),
-                &cascade,
-            );
+        let ending = Ending::Result { end: &end, time: self.now, new_children: &self.children };
+        let record = plan.end_generation(&self.at, self.record, &ending);
+        if let Some(next_run) = next_run {
+            return next_run.start(plan, &self.at, record);
         }
-        for (item, child) in self.children.into_iter().filter(|_| next_run.is_none()) {
+        for (item, child) in self.children {
             plan.push(Event::ChildWritten { item, child });
         }
-        plan.release_locks(&self.at, &mut self.record);
-        plan.send_result_to_parent(&self.at, &self.record, end);
-        plan.report_run_end(self.at.hub, self.record.run.as_deref(), Some(status));
-        let nanos = self.now.saturating_sub(self.record.created);
-        plan.emit(Effect::InstanceEnded { hub: self.at.hub, status, nanos });
-        match next_run {
-            Some(next_run) => next_run.start(plan, &self.at, self.record),
-            None => plan.write(&self.at, self.record),
-        }
+        plan.write(&self.at, record);
     }
 
     /// Only a completion has a next run, and not after a request to terminate.
@@ -426,17 +407,5 @@ impl TurnCommit {
             plan.keep_event(&at, &mut self.record, event);
         }
         self.record.next_attempts.clear();
-    }
-}
-
-impl Plan<'_> {
-    /// Deletes the unfinished activities and timers of a generation, except those that this command has created.
-    fn close_items(&mut self, at: &InstanceKey, generation: u64) {
-        for item in TASKS.with((at, generation)).keys(self.view) {
-            self.push(Event::TaskClosed { item });
-        }
-        for (item, timer) in TIMERS.with((at, generation)).rows(self.view) {
-            self.push(Event::TimerCleared { item, due: timer.due });
-        }
     }
 }

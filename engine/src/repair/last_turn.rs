@@ -1,7 +1,14 @@
 //! Checks the answer with which a worker ends a generation (R4.26, R4.27).
 //!
 //! If the orchestrator throws during a replay, the SDK stops there. It answers with the failure, and with each request that it
-//! has not yet found in the history. Those requests have run long ago.
+//! has not yet found in the history. Those requests have run long ago. For example, a history has `reserve` with the id 1, and
+//! `charge` with the id 2:
+//!
+//! | Answer of the worker | Meaning | What remains |
+//! | --- | --- | --- |
+//! | 3 `mail`, 4 failure | The replay has passed the whole history. | all |
+//! | 2 `charge`, 3 `mail`, 4 failure | New code has thrown during the replay. | the failure, as a replay error |
+//! | 2 `charge`, 3 `mail`, 4 completion | New code has ended earlier. | `mail` and the completion |
 //!
 //! The leader calls this module before it proposes the turn. So unlike the repairs, its rules may change.
 
@@ -18,6 +25,7 @@ use super::failures::{is_step_error, nondeterminism_in, quotes_a_step};
 use super::{History, Step, StepKind};
 use crate::command::TurnId;
 use crate::read;
+use crate::state::{InstanceKey, InstanceRecord};
 use crate::view::View;
 
 /// What [`filter_last_turn`] has found.
@@ -70,28 +78,41 @@ pub fn filter_last_turn(
     }
     let at = turn.at();
     let record = read::active(view, &at, turn.generation)?;
-    // The ids grow, so the last events usually show that all actions are new.
-    let last_events = read::last_events(view, &at, &record);
-    let ids = last_events.iter().filter_map(|it| EventId::decode(&it[..]).ok()).map(|it| it.id);
-    let is_whole = last_events.len() == record.history_events as usize;
-    let highest_id = ids.max().unwrap_or(i32::MIN);
-    if (highest_id > 0 || is_whole) && actions.iter().all(|action| action.id > highest_id) {
+    if has_only_new_ids(view, &at, &record, actions) {
         return None;
     }
 
     let history = History::read(view, &at, &record);
-    let replay_error =
-        error.filter(|it| !quotes_a_step(it, &history) && stops_early(&history, end_id, actions));
-    let removed = if replay_error.is_some() {
-        actions.extract_if(.., |it| end_of(it).is_none()).collect()
-    } else {
-        let known = known_requests(&history);
-        let is_repeated = |it: &mut OrchestratorAction| {
-            request_of(it).is_some_and(|(kind, name)| known.contains(&(it.id, kind, name)))
-        };
-        actions.extract_if(.., is_repeated).collect()
+    if let Some(error) = error
+        && !quotes_a_step(&error, &history)
+        && stops_early(&history, end_id, actions)
+    {
+        let removed = actions.extract_if(.., |it| end_of(it).is_none()).collect();
+        return Some(FilteredTurn { replay_error: Some(error), removed });
+    }
+    let known = known_requests(&history);
+    let is_repeated = |it: &mut OrchestratorAction| {
+        request_of(it).is_some_and(|(kind, name)| known.contains(&(it.id, kind, name)))
     };
-    Some(FilteredTurn { replay_error, removed })
+    Some(FilteredTurn {
+        replay_error: None,
+        removed: actions.extract_if(.., is_repeated).collect(),
+    })
+}
+
+/// The ids grow, so the last events usually show that all actions are new. The whole history then need not be read.
+fn has_only_new_ids(
+    view: &dyn View,
+    at: &InstanceKey,
+    record: &InstanceRecord,
+    actions: &[OrchestratorAction],
+) -> bool {
+    let last_events = read::last_events(view, at, record);
+    let ids = last_events.iter().filter_map(|it| EventId::decode(&it[..]).ok()).map(|it| it.id);
+    let highest_id = ids.max().unwrap_or(i32::MIN);
+    let has_request = highest_id > 0;
+    let is_whole_history = last_events.len() == record.history_events as usize;
+    (has_request || is_whole_history) && actions.iter().all(|action| action.id > highest_id)
 }
 
 /// Whether a turn continues as new, and has the ids 0 to n. The provider of commit 5aba2fea numbers each such turn from 0,

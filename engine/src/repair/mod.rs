@@ -13,6 +13,7 @@ mod next_attempts;
 mod pairing;
 mod preview;
 mod reset;
+mod retry_timers;
 mod rewind;
 mod steps;
 

@@ -1,6 +1,17 @@
 //! A rewind repeats each failed step that was not retried, and that no new step has followed (R4.75).
 //!
-//! The orchestrator has not reacted to such a failure, so the rest of the history replays without it.
+//! The orchestrator has not reacted to such a failure, so the rest of the history replays without it. An example:
+//!
+//! | Turn | Arrives | The orchestrator then | The rewind |
+//! | --- | --- | --- | --- |
+//! | 1 | the start | begins `coupon` | |
+//! | 2 | `coupon` fails | begins `charge` and `mail` | keeps this failure, because new steps follow it |
+//! | 3 | `charge` fails | begins a timer | keeps this failure, because it was retried |
+//! | 4 | the timer fires | begins `charge` again | |
+//! | 5 | `charge` fails | fails | removes this attempt and the end |
+//!
+//! `mail` has no result, so it is removed too. The next turn then requests `charge` and `mail` again. If turn 5 had begun a
+//! refund, the rewind would be refused.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,10 +19,10 @@ use durahub_proto::wire::history_event::EventType;
 use durahub_proto::wire::{OrchestrationStatus, TaskFailureDetails};
 
 use super::failures::{is_nondeterminism, is_step_error, quotes, quotes_a_step};
+use super::retry_timers::{PendingRetries, closing_timers};
 use super::{ChildNeed, History, Refusal, Rewrite, Step, StepEffect, StepKind, knows_open_calls};
 use crate::command::RepairOptions;
 use crate::state::{InstanceRecord, SkipReason};
-use crate::time::nanos;
 
 pub(super) fn rewind(
     history: &History,
@@ -24,44 +35,29 @@ pub(super) fn rewind(
     else {
         return Err((SkipReason::WrongStatus, Vec::new()));
     };
+    check_allowed(history, end, options)?;
+
+    let keeps_calls = knows_open_calls(record, options);
+    let mut rewrite = Rewrite { end, keeps_calls, ..Default::default() };
     let error = completed.failure_details.clone().unwrap_or_default();
-    let is_in_last_turn = |event: usize| history.turns[event] == history.turns[end];
-    let steps = || history.steps.iter().enumerate();
-    if let Some((termination, _)) = steps().find(|(_, step)| step.kind == StepKind::Termination)
-        && options.is_some()
-    {
-        return Err((SkipReason::Terminated, vec![termination]));
-    }
-    // Python releases its locks in the turn in which the orchestrator fails.
-    let is_held = |step: &Step| step.unlock.map_or_else(|| step.last.is_some(), is_in_last_turn);
-    if let Some((lock, _)) = steps().find(|(_, step)| step.kind == StepKind::Lock && is_held(step))
-    {
-        return Err((SkipReason::LocksLost, vec![lock]));
+    if is_nondeterminism(&error) {
+        forget_last_turn(history, &mut rewrite);
+    } else {
+        let failures = Failures::of(history, options);
+        if is_step_error(&error) {
+            failures.check_cause(&error)?;
+            failures.repeat(&mut rewrite);
+        } else if quotes_a_step(&error, history) || options.is_some_and(|it| it.repeats_failed) {
+            failures.repeat(&mut rewrite);
+        } else {
+            // The server cannot tell a reworded failure from an unrelated bug.
+            rewrite
+                .effects
+                .extend(failures.unhandled().map(|(_, step)| (*step, StepEffect::StaysFailed)));
+        }
     }
 
-    let mut rewrite =
-        Rewrite { end, keeps_calls: knows_open_calls(record, options), ..Default::default() };
-    if is_nondeterminism(&error) {
-        // Older versions have stored the actions of the code that did not fit.
-        for (number, step) in
-            steps().filter(|(_, it)| it.kind.is_request() && is_in_last_turn(it.first))
-        {
-            rewrite.keeps_calls &= step.kind != StepKind::EntityCall;
-            rewrite.removed.insert(step.first);
-            rewrite.effects.push((number, StepEffect::Forgotten));
-            rewrite.children.extend(step.child.as_ref().map(|_| (number, ChildNeed::Ended)));
-        }
-    } else if is_step_error(&error) {
-        repeat_failures(history, Some(&error), options, &mut rewrite)?;
-    } else if quotes_a_step(&error, history) || options.is_some_and(|it| it.repeats_failed) {
-        repeat_failures(history, None, options, &mut rewrite)?;
-    } else {
-        // The server cannot tell a reworded failure from an unrelated bug.
-        let mut other = Rewrite::default();
-        repeat_failures(history, None, options, &mut other)?;
-        let failed = other.effects.into_iter().map(|(number, _)| (number, StepEffect::StaysFailed));
-        rewrite.effects.extend(failed);
-    }
+    let steps = || history.steps.iter().enumerate();
     let repeats_child = rewrite.children.iter().any(|(_, need)| *need == ChildNeed::NewResult);
     for (number, step) in steps().filter(|(_, step)| step.last.is_none()) {
         // An unlock has withdrawn a lock request without a grant.
@@ -76,6 +72,39 @@ pub(super) fn rewind(
     Ok(rewrite)
 }
 
+/// Refuses a termination, and locks that the end has released. `end` is the event of the end.
+fn check_allowed(
+    history: &History,
+    end: usize,
+    options: Option<&RepairOptions>,
+) -> Result<(), Refusal> {
+    let termination = history.steps.iter().position(|step| step.kind == StepKind::Termination);
+    if let Some(termination) = termination.filter(|_| options.is_some()) {
+        return Err((SkipReason::Terminated, vec![termination]));
+    }
+    let is_held = |step: &Step| match step.unlock {
+        // Python releases its locks in the turn in which the orchestrator fails.
+        Some(unlock) => history.turns[unlock] == history.turns[end],
+        None => step.last.is_some(),
+    };
+    match history.steps.iter().position(|step| step.kind == StepKind::Lock && is_held(step)) {
+        Some(lock) => Err((SkipReason::LocksLost, vec![lock])),
+        None => Ok(()),
+    }
+}
+
+/// After a non-determinism error, older versions have stored the actions of the code that did not fit.
+fn forget_last_turn(history: &History, rewrite: &mut Rewrite) {
+    for (number, step) in history.steps.iter().enumerate() {
+        if step.kind.is_request() && history.turns[step.first] == history.turns[rewrite.end] {
+            rewrite.keeps_calls &= step.kind != StepKind::EntityCall;
+            rewrite.removed.insert(step.first);
+            rewrite.effects.push((number, StepEffect::Forgotten));
+            rewrite.children.extend(step.child.as_ref().map(|_| (number, ChildNeed::Ended)));
+        }
+    }
+}
+
 /// Returns the kept events that arrive after the rewind: all external events, and the results of the steps that stay.
 fn kept_events(history: &History, rewrite: &Rewrite) -> Vec<usize> {
     let events = history.steps.iter().filter_map(|step| match step.kind {
@@ -86,131 +115,96 @@ fn kept_events(history: &History, rewrite: &Rewrite) -> Vec<usize> {
     events.into_iter().collect()
 }
 
-/// Removes the failures that no new step has followed. `error` is set if one of the failures has ended the orchestration.
-fn repeat_failures(
-    history: &History,
-    error: Option<&TaskFailureDetails>,
-    options: Option<&RepairOptions>,
-    rewrite: &mut Rewrite,
-) -> Result<(), Refusal> {
-    let steps = || history.steps.iter().enumerate();
-    // The steps whose last attempt has failed, by the event of the failure.
-    let mut failed: BTreeMap<usize, usize> = steps()
-        .filter(|(_, step)| !step.is_retried && history.failure(step).is_some())
-        .filter_map(|(number, step)| Some((step.last?, number)))
-        .collect();
-    let closing =
-        if options.is_some() { closing_timers(history, &failed) } else { BTreeMap::new() };
-    let mut retry_timers = pending_retries(history, &closing, &mut failed, rewrite);
-    retry_timers.extend(closing.keys());
-    let is_new = |number: usize, step: &Step| {
-        step.kind.is_request()
-            && step.retries.is_none()
-            && !step.is_retry_timer
-            && !retry_timers.contains(&number)
-    };
-    let new_steps: BTreeMap<usize, usize> = steps()
-        .filter(|(number, step)| is_new(*number, step))
-        .flat_map(|(number, step)| [Some(step.first), step.unlock].map(|it| Some((it?, number))))
-        .flatten()
-        .collect();
+/// Numbers of steps, each under the index of one of its events.
+pub(super) type StepsByEvent = BTreeMap<usize, usize>;
 
-    if let Some(error) = error {
-        let is_named = |number: &usize| {
-            let failure = history.failure(&history.steps[*number]).flatten();
-            failure.is_some_and(|it| quotes(error, it))
-        };
-        let seen = || failed.range(..history.stored);
-        let cause = seen().rfind(|(_, number)| is_named(number)).or_else(|| seen().next_back());
-        let later = cause.into_iter().flat_map(|(failure, _)| new_steps.range(failure..));
-        let later: BTreeSet<usize> = later.map(|(_, number)| *number).collect();
-        if let Some((_, cause)) = cause.filter(|_| !later.is_empty()) {
-            return Err((SkipReason::NewSteps, [*cause].into_iter().chain(later).collect()));
-        }
-    }
-    let last_new = new_steps.last_key_value().map_or(0, |(event, _)| *event);
-    for (failure, number) in failed.range(last_new..) {
-        let step = &history.steps[*number];
-        rewrite.removed.insert(*failure);
-        rewrite.effects.push((*number, StepEffect::Repeats));
-        match step.child {
-            Some(_) => rewrite.children.push((*number, ChildNeed::NewResult)),
-            None => drop(rewrite.removed.insert(step.first)),
-        }
-    }
-    let repeated_turns: BTreeSet<_> =
-        failed.range(last_new..).map(|(it, _)| history.turns[*it]).collect();
-    for (number, _) in closing.iter().filter(|(_, turn)| repeated_turns.contains(turn)) {
-        let timer = &history.steps[*number];
-        rewrite.removed.extend(timer.last.into_iter().chain([timer.first]));
-        rewrite.unused_ids.push(history.events[timer.first].event_id);
-    }
-    rewrite.unused_ids.sort_unstable();
-    Ok(())
+/// The failed steps of a history, and what the orchestrator has done after them.
+struct Failures<'a> {
+    history: &'a History,
+    /// The steps whose last attempt has failed, by the event of the failure.
+    failed: StepsByEvent,
+    /// The requests that belong to no retry, by their first event. A lock is also here under its unlock.
+    new_steps: StepsByEvent,
+    /// The result of [`closing_timers`].
+    closing_timers: BTreeMap<usize, u32>,
+    /// See [`PendingRetries::last_timers`].
+    last_timers: BTreeSet<usize>,
 }
 
-/// Returns the timers with which .NET ends a retry policy, each with the turn in which the last attempt has failed.
-///
-/// Such a timer is due at the time of this turn. It also begins in this turn, unless a reset has forgotten it.
-fn closing_timers(history: &History, failed: &BTreeMap<usize, usize>) -> BTreeMap<usize, u32> {
-    // The unit of time in .NET, in nanoseconds.
-    const TICK: i64 = 100;
-    let mut failures: BTreeMap<(i64, u32), usize> = BTreeMap::new();
-    for turn in failed.range(..history.stored).map(|(failure, _)| history.turns[*failure]) {
-        let started = &history.events[history.turns.partition_point(|it| *it < turn)];
-        *failures.entry((started.timestamp.as_ref().map_or(0, nanos), turn)).or_default() += 1;
-    }
-    let mut timers = BTreeMap::new();
-    for (number, step) in history.steps.iter().enumerate().filter(|(_, it)| !it.is_retry_timer) {
-        let Some(due) = history.due(step) else { continue };
-        let mut turns = failures.range_mut((due, 0)..(due.saturating_add(TICK), 0));
-        if let Some(((_, turn), left)) =
-            turns.rfind(|((_, turn), left)| **left > 0 && *turn <= history.turns[step.first])
-        {
-            *left -= 1;
-            timers.insert(number, *turn);
-        }
-    }
-    timers
-}
-
-/// Handles failed steps whose retry had not begun. Returns their timers.
-///
-/// The history does not say for which failure of its turn a timer waits. The last requests of a history are simply
-/// removed, because the orchestrator makes them again if it needs them. An earlier timer must keep its id, so it stays
-/// together with its failure, which leaves `failed`.
-fn pending_retries(
-    history: &History,
-    closing: &BTreeMap<usize, u32>,
-    failed: &mut BTreeMap<usize, usize>,
-    rewrite: &mut Rewrite,
-) -> BTreeSet<usize> {
-    let mut by_turn: BTreeMap<u32, (Vec<usize>, Vec<usize>)> = BTreeMap::new();
-    for failure in failed.keys() {
-        by_turn.entry(history.turns[*failure]).or_default().0.push(*failure);
-    }
-    let (mut timers, mut is_at_end) = (BTreeSet::new(), true);
-    for (number, step) in history
-        .steps
-        .iter()
-        .enumerate()
-        .rev()
-        .filter(|(number, it)| it.kind.is_request() && !closing.contains_key(number))
-    {
-        let is_open_timer = step.kind == StepKind::Timer && history.is_unanswered(step);
-        match by_turn.get_mut(&history.turns[step.first]).filter(|_| is_open_timer) {
-            Some(_) if is_at_end => {
-                rewrite.removed.insert(step.first);
-                timers.insert(number);
+impl<'a> Failures<'a> {
+    fn of(history: &'a History, options: Option<&RepairOptions>) -> Failures<'a> {
+        let mut failed = StepsByEvent::new();
+        for (number, step) in history.steps.iter().enumerate() {
+            if !step.is_retried && history.failure(step).is_some() {
+                failed.extend(step.last.map(|failure| (failure, number)));
             }
-            Some((_, of_turn)) => of_turn.push(number),
-            None => is_at_end = false,
         }
+        let closing_timers = options.map(|_| closing_timers(history, &failed)).unwrap_or_default();
+        let pending = PendingRetries::of(history, &closing_timers, &failed);
+        failed.retain(|failure, _| !pending.kept_failures.contains(failure));
+
+        let mut new_steps = StepsByEvent::new();
+        for (number, step) in history.steps.iter().enumerate() {
+            let belongs_to_retry = step.retries.is_some()
+                || step.is_retry_timer
+                || closing_timers.contains_key(&number)
+                || pending.last_timers.contains(&number)
+                || pending.kept_timers.contains(&number);
+            if step.kind.is_request() && !belongs_to_retry {
+                new_steps.insert(step.first, number);
+                new_steps.extend(step.unlock.map(|unlock| (unlock, number)));
+            }
+        }
+        Failures { history, failed, new_steps, closing_timers, last_timers: pending.last_timers }
     }
-    for (failures, of_turn) in by_turn.into_values().filter(|(it, timers)| it.len() == timers.len())
-    {
-        failed.retain(|failure, _| failures.binary_search(failure).is_err());
-        timers.extend(of_turn);
+
+    /// The failures that no new step has followed.
+    fn unhandled(&self) -> impl Iterator<Item = (&usize, &usize)> {
+        let last_new_step = self.new_steps.last_key_value().map_or(0, |(event, _)| *event);
+        self.failed.range(last_new_step..)
     }
-    timers
+
+    /// Refuses the rewind if new steps have followed the failure that has ended the orchestration with `error`.
+    fn check_cause(&self, error: &TaskFailureDetails) -> Result<(), Refusal> {
+        let history = self.history;
+        let is_quoted = |step: usize| {
+            history.failure(&history.steps[step]).flatten().is_some_and(|it| quotes(error, it))
+        };
+        let seen = || self.failed.range(..history.stored);
+        let quoted = seen().rfind(|(_, step)| is_quoted(**step));
+        let Some((failure, cause)) = quoted.or_else(|| seen().next_back()) else { return Ok(()) };
+        let later: BTreeSet<usize> =
+            self.new_steps.range(failure..).map(|(_, step)| *step).collect();
+        if later.is_empty() {
+            return Ok(());
+        }
+        Err((SkipReason::NewSteps, std::iter::once(*cause).chain(later).collect()))
+    }
+
+    /// Removes the unhandled failures, and the timers that the orchestrator has created because of them.
+    fn repeat(&self, rewrite: &mut Rewrite) {
+        let history = self.history;
+        let mut repeated_turns = BTreeSet::new();
+        for (&failure, &number) in self.unhandled() {
+            let step = &history.steps[number];
+            repeated_turns.insert(history.turns[failure]);
+            rewrite.removed.insert(failure);
+            rewrite.effects.push((number, StepEffect::Repeats));
+            if step.child.is_some() {
+                rewrite.children.push((number, ChildNeed::NewResult));
+            } else {
+                rewrite.removed.insert(step.first);
+            }
+        }
+        rewrite.removed.extend(self.last_timers.iter().map(|timer| history.steps[*timer].first));
+        for (number, turn) in &self.closing_timers {
+            if repeated_turns.contains(turn) {
+                let timer = &history.steps[*number];
+                rewrite.removed.insert(timer.first);
+                rewrite.removed.extend(timer.last);
+                rewrite.unused_ids.push(history.events[timer.first].event_id);
+            }
+        }
+        rewrite.unused_ids.sort_unstable();
+    }
 }

@@ -104,6 +104,12 @@ impl History {
         }
     }
 
+    /// Returns the time of a turn's first event, in nanoseconds since the Unix epoch.
+    pub(crate) fn time_of_turn(&self, turn: u32) -> i64 {
+        let first = self.turns.partition_point(|it| *it < turn);
+        self.events[first].timestamp.as_ref().map_or(0, nanos)
+    }
+
     /// Returns the orchestration that has sent an external event. Empty if it is unknown, or if a client has sent it.
     pub(crate) fn sender(&self, step: &Step) -> String {
         SenderExtension::decode(&self.encoded[step.first][..]).unwrap_or_default().sender

@@ -1,0 +1,264 @@
+//! The duties at the end of a generation, and what its successor takes over.
+//!
+//! The order of the messages decides their positions in the outbox, so it must not change.
+
+use durahub_proto::wire::{self, OrchestrationStatus};
+
+use super::Plan;
+use crate::command::Feature;
+use crate::event::failure;
+use crate::state::tables::{TASKS, TIMERS};
+use crate::state::{ActionKey, ChildRecord, FORMAT, InstanceKey, InstanceRecord};
+use crate::{Effect, Event, read};
+
+/// Why a generation ends, or why a generation that has ended gets a successor.
+pub(super) enum Ending<'a> {
+    /// The orchestration completes, fails or is terminated. Its history stays.
+    Result {
+        end: &'a wire::ExecutionCompletedEvent,
+        time: i64,
+        /// The children that the last turn has started. They have no rows yet.
+        new_children: &'a [(ActionKey, ChildRecord)],
+    },
+    ContinueAsNew,
+    /// A rewind or a reset.
+    Repair,
+    /// A new start has the same id.
+    Replacement,
+    /// A repaired parent starts its child from the beginning.
+    RepeatedChild,
+    /// A starting event begins the next run.
+    NextRun,
+}
+
+impl Plan<'_> {
+    /// Ends a generation. Returns the fields of its record that remain, which the caller must complete and write.
+    ///
+    /// After a result, continue-as-new and a next run, the caller handles the inbox, because some of its events stay.
+    pub(super) fn end_generation(
+        &mut self,
+        at: &InstanceKey,
+        mut record: InstanceRecord,
+        ending: &Ending<'_>,
+    ) -> InstanceRecord {
+        self.end_open_work(at, &mut record, ending);
+        self.release_locks(at, &mut record);
+        self.emit(record.hold.is_some().then(|| Effect::HoldEnded { at: at.clone() }));
+        self.discard_history(at, &mut record, ending);
+        self.report_end(at, &record, ending);
+        if matches!(ending, Ending::ContinueAsNew | Ending::Repair) {
+            record.first_generation = read::first_generation(self.view, at, &record);
+        }
+        match *ending {
+            Ending::Result { end, time, .. } => ended(record, end.orchestration_status(), time),
+            _ => inherited(record, ending),
+        }
+    }
+
+    fn end_open_work(
+        &mut self,
+        at: &InstanceKey,
+        record: &mut InstanceRecord,
+        ending: &Ending<'_>,
+    ) {
+        match *ending {
+            Ending::Result { new_children, .. } => {
+                // These rows lack the activities of the last turn, which are still executed (R4.26).
+                for item in TASKS.with((at, record.generation)).keys(self.view) {
+                    self.push(Event::TaskClosed { item });
+                }
+                for (item, timer) in TIMERS.with((at, record.generation)).rows(self.view) {
+                    self.push(Event::TimerCleared { item, due: timer.due });
+                }
+                if let Some(cascade) = record.termination_cascade.take() {
+                    let children = read::children(self.view, at, record.generation);
+                    self.terminate_children(
+                        at,
+                        record,
+                        children.iter().chain(new_children),
+                        &cascade,
+                    );
+                }
+            }
+            Ending::ContinueAsNew => {}
+            Ending::Repair | Ending::Replacement | Ending::RepeatedChild => {
+                self.clear_events(at, record)
+            }
+            Ending::NextRun => self.clear_kept_events(at, record),
+        }
+    }
+
+    /// Also deletes the activities, timers and child records. The sweeper skips a history that the next record lists.
+    fn discard_history(
+        &mut self,
+        at: &InstanceKey,
+        record: &mut InstanceRecord,
+        ending: &Ending<'_>,
+    ) {
+        match ending {
+            Ending::Result { .. } => {}
+            Ending::Replacement if !record.earlier.is_empty() => self.discard_all(at, record),
+            Ending::Replacement | Ending::ContinueAsNew => self.discard(at, record),
+            // The old history says why a repair was needed.
+            Ending::Repair | Ending::RepeatedChild => {
+                self.remember_repaired(record);
+                self.discard_all(at, record);
+            }
+            // Nobody may have read the result of the old run yet.
+            Ending::NextRun => {
+                self.remember_run(record);
+                self.discard_all(at, record);
+            }
+        }
+    }
+
+    /// Tells the parent and the schedule that wait for the orchestration.
+    fn report_end(&mut self, at: &InstanceKey, record: &InstanceRecord, ending: &Ending<'_>) {
+        let run = record.run.as_deref();
+        match *ending {
+            Ending::Result { end, time, .. } => {
+                let status = end.orchestration_status();
+                self.send_result_to_parent(at, record, end.clone());
+                self.report_run_end(at.hub, run, Some(status));
+                self.emit(Effect::InstanceEnded {
+                    hub: at.hub,
+                    status,
+                    nanos: time.saturating_sub(record.created),
+                });
+            }
+            // The new orchestration has no parent, so the parent would wait for ever (R4.44).
+            Ending::Replacement if !record.is_terminal() => {
+                self.report_run_end(at.hub, run, Some(OrchestrationStatus::Terminated));
+                if let Some(parent) = record.parent().filter(|_| self.has(Feature::Families)) {
+                    let text =
+                        format!("sub-orchestration {} was replaced by a new start", at.instance);
+                    self.answer(
+                        at.hub,
+                        &parent,
+                        None,
+                        Some(failure("SubOrchestrationTerminated", text)),
+                    );
+                }
+            }
+            // These have reported their end before.
+            Ending::Replacement | Ending::RepeatedChild | Ending::NextRun => {}
+            Ending::ContinueAsNew | Ending::Repair => {}
+        }
+    }
+}
+
+/// An ended orchestration keeps its record, without the fields about what it waits for.
+fn ended(record: InstanceRecord, status: OrchestrationStatus, time: i64) -> InstanceRecord {
+    InstanceRecord {
+        status: status.into(),
+        completed: Some(time),
+        suspension: None,
+        terminating: false,
+        raised_events: 0,
+        backlog: None,
+        ..record
+    }
+}
+
+/// Returns the fields that a successor takes over. The pattern names all fields, so a new one needs a decision here. Check
+/// [`ended`] for it too.
+fn inherited(old: InstanceRecord, ending: &Ending<'_>) -> InstanceRecord {
+    let InstanceRecord {
+        // Each successor but a replacement keeps this field.
+        earlier,
+        // Continue-as-new and a repair keep these.
+        name,
+        version,
+        created,
+        scheduled_start,
+        tags,
+        parent,
+        link,
+        run,
+        parent_trace,
+        start_id,
+        start_hash,
+        first_generation,
+        last_job,
+        custom_status,
+        suspension,
+        clock,
+        has_run,
+        // Only continue-as-new keeps this one. A repair begins a new span (R6.8).
+        span,
+        // Only a repair keeps these.
+        format,
+        start_timer,
+        next_number,
+        next_custom_status,
+        terminating,
+        termination_cascade,
+        indexed_status,
+        is_counted_as_held,
+        // These belong to one generation.
+        status: _,
+        updated: _,
+        completed: _,
+        execution_id: _,
+        generation: _,
+        history_events: _,
+        history_bytes: _,
+        last_chunk: _,
+        hidden: _,
+        rewinding: _,
+        critical_section: _,
+        raised_events: _,
+        event_bytes: _,
+        backlog: _,
+        pending: _,
+        open_calls: _,
+        calls_since: _,
+        hold: _,
+        interventions: _,
+        next_attempts: _,
+        kept_events: _,
+        kept_bytes: _,
+        dropped_events: _,
+        keeps_results: _,
+        has_deferred_children: _,
+    } = old;
+    let own = match ending {
+        Ending::Result { .. } | Ending::Replacement => return InstanceRecord::default(),
+        Ending::RepeatedChild | Ending::NextRun => {
+            return InstanceRecord { earlier, ..Default::default() };
+        }
+        Ending::ContinueAsNew => InstanceRecord { format: FORMAT, span, ..Default::default() },
+        Ending::Repair => InstanceRecord {
+            format,
+            start_timer,
+            next_number,
+            next_custom_status,
+            terminating,
+            termination_cascade,
+            indexed_status,
+            is_counted_as_held,
+            ..Default::default()
+        },
+    };
+    InstanceRecord {
+        earlier,
+        name,
+        version,
+        created,
+        scheduled_start,
+        tags,
+        parent,
+        link,
+        run,
+        parent_trace,
+        start_id,
+        start_hash,
+        first_generation,
+        last_job,
+        custom_status,
+        suspension,
+        clock,
+        has_run,
+        ..own
+    }
+}
