@@ -136,8 +136,7 @@ pub(crate) struct Outcome {
     pub(crate) has_started: bool,
     /// Id of the call of an entity.
     pub(crate) call_id: String,
-    /// Number of the changed step.
-    pub(crate) step: u32,
+    pub(crate) step: durahub_proto::own::ControlStepResponse,
     /// Number of the new job.
     pub(crate) job: u32,
     /// The runs of a schedule's trigger or backfill.
@@ -278,7 +277,11 @@ impl Change {
             }
             Change::Step { id, step, request } => {
                 let done = view().await?.control_step(&id, &step, request).boxed().await?;
-                return Ok(Outcome { step: done.step, warnings: done.notes, ..Default::default() });
+                return Ok(Outcome {
+                    warnings: done.notes.clone(),
+                    step: done,
+                    ..Default::default()
+                });
             }
             Change::Event { id, name, request, key } => {
                 return send_event(&view().await?, id, name, request, key).boxed().await;

@@ -119,7 +119,9 @@ impl Api {
         let limits = self.stored_limits(hub).await?;
         let defers_children =
             limits.iter().any(|it| it.settings.kind() == own::WorkKind::Orchestrator);
-        Ok(Some(RepairOptions { defers_children, ..options }))
+        let renews_timers =
+            options.shifts_timers && self.0.metadata.supports(Feature::RenewedTimers);
+        Ok(Some(RepairOptions { defers_children, renews_timers, ..options }))
     }
 
     /// Asks an orchestration and its affected descendants what a repair would do.

@@ -4,7 +4,7 @@
 
 use crate::engine::Rejection;
 use crate::engine::repair::{
-    Compensation, Preview, PreviewRefusal, StepEffect, StepGroup, StepRef,
+    Compensation, Preview, PreviewRefusal, StepEffect, StepGroup, StepKind, StepRef,
 };
 use crate::engine::state::SkipReason;
 use crate::input::shell::instance_command;
@@ -52,7 +52,7 @@ pub(super) fn refusal(
         }
         SkipReason::NoSuchEvent => {
             format!(
-                "an event to drop is not among the external events from this step on; see: {list_steps}"
+                "an event to drop is not among the external events from this step on; for an earlier event, reset to its step; see: {list_steps}"
             )
         }
         SkipReason::InCriticalSection => {
@@ -89,11 +89,30 @@ pub(super) fn refusal(
 
 /// Returns the warnings that follow from the steps of a safe repair. `shifts_timers` is the repair's option.
 pub(super) fn warnings(preview: &Preview, shifts_timers: bool) -> Vec<String> {
+    if preview.refusal.is_some() {
+        return Vec::new();
+    }
     let steps = preview.steps();
     let has = |effect| steps.iter().any(|it| it.effect() == effect);
-    let mut warnings = Vec::from_iter(
-        preview.compensation.as_ref().filter(|_| preview.refusal.is_none()).map(compensation),
-    );
+    let mut warnings = lasting_effects(preview, &steps);
+    if let failed @ [first, ..] = &preview.hazards.kept_failures[..] {
+        warnings.push(format!(
+            "the orchestrator gets the failure or the termination of {}, and may undo its work; to repeat that step, reset to step {}",
+            names(failed), first.number
+        ));
+    }
+    if let late @ [first, ..] = &preview.hazards.timed_out[..] {
+        warnings.push(format!(
+            "a timer beside {} has already fired, so the orchestrator may ignore the new result; for a new timeout, reset {} to step {} with --shift-timers",
+            names(late), first.instance, first.number
+        ));
+    }
+    if let (true, timers @ [first, ..]) = (shifts_timers, &preview.hazards.forgotten_timers[..]) {
+        warnings.push(format!(
+            "--shift-timers does not move {}; if the code has computed its deadline earlier, it fires at once, so reset to step {} instead",
+            names(timers), first.number
+        ));
+    }
     if has(StepEffect::StaysFailed) {
         warnings.push(
             "a failed step does not run again, because the orchestrator has ended with an error of its own; --repeat-failed \
@@ -103,12 +122,8 @@ pub(super) fn warnings(preview: &Preview, shifts_timers: bool) -> Vec<String> {
     }
     if has(StepEffect::FiresAtOnce) {
         let advice = match shifts_timers {
-            true => {
-                "--shift-timers moves only the timers that were open at the end of the instance, and that a reset keeps"
-            }
-            false => {
-                "--shift-timers moves the open timers by the time since the end of the instance"
-            }
+            true => "--shift-timers does not move a timer that had no time left",
+            false => "--shift-timers gives it new time",
         };
         warnings.push(format!(
             "a timer fires at once, so a deadline can win against a step that runs again; {advice}"
@@ -117,13 +132,55 @@ pub(super) fn warnings(preview: &Preview, shifts_timers: bool) -> Vec<String> {
     warnings
 }
 
+/// Warns of the completed steps that the repair forgets, and of the steps and events that these may have undone.
+fn lasting_effects(preview: &Preview, steps: &[StepGroup]) -> Vec<String> {
+    let with = |effect| steps.iter().filter(move |it| it.effect() == effect).cloned();
+    let forgotten: Vec<_> = with(StepEffect::RunsAgain)
+        .filter(|it| !matches!(it.kind(), StepKind::Timer | StepKind::Lock))
+        .collect();
+    let mut warnings = Vec::new();
+    match &preview.compensation {
+        Some(found) => warnings.push(compensation(found)),
+        None if forgotten.is_empty() => {}
+        None => warnings.push(format!(
+            "{} in effect, because no repair undoes a step",
+            with_verb(&forgotten, "stay")
+        )),
+    }
+    let arriving: Vec<_> = with(StepEffect::ArrivesAgain).collect();
+    if !arriving.is_empty() {
+        warnings.push(format!(
+            "{} again; if an event no longer holds, such as a refunded payment, add --drop-event with its name",
+            with_verb(&arriving, "arrive")
+        ));
+    }
+    let kept = &preview.hazards.kept_events;
+    if !kept.is_empty() {
+        warnings.push(format!(
+            "{} in the history; if an event no longer holds, such as a refunded payment, reset to its step with --drop-event",
+            with_verb(kept, "stay")
+        ));
+    }
+    if !preview.hazards.earlier_repairs.is_empty() {
+        warnings.push(
+            "an earlier repair may have forgotten steps that stay in effect, such as a refund; read the earlier executions".to_owned(),
+        );
+    }
+    warnings
+}
+
 fn compensation(Compensation { before, after }: &Compensation) -> String {
-    let stays = if matches!(after[..], [StepGroup { count: 1, .. }]) { "stays" } else { "stay" };
     format!(
-        "{} {stays} in effect, and {} will not run again; if a step was undone, reset to the first such step",
-        names(after),
+        "{} in effect, and {} will not run again; if a step was undone, reset to the first such step",
+        with_verb(after, "stay"),
         names(before)
     )
+}
+
+/// Returns a text such as `refund (step 3) stays`.
+fn with_verb(groups: &[StepGroup], verb: &str) -> String {
+    let ending = if matches!(groups, [StepGroup { count: 1, .. }]) { "s" } else { "" };
+    format!("{} {verb}{ending}", names(groups))
 }
 
 fn names(groups: &[StepGroup]) -> String {

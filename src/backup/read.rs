@@ -26,6 +26,8 @@ pub(crate) struct StoredBackup {
     checksums: Checksums,
     /// Beginning of the SHA-256 of the file with the checksums.
     pub(super) id: u128,
+    /// Set if [`StoredBackup::find`] has chosen among the backups of several clusters.
+    pub(crate) warning: Option<String>,
 }
 
 /// Returns the folders of all backups in a location, the oldest first. Includes incomplete backups.
@@ -33,6 +35,16 @@ pub(crate) async fn list(location: &Location) -> anyhow::Result<Vec<Location>> {
     let mut folders = location.children().await?;
     folders.retain(|folder| BackupName::parse(folder.name()).is_some());
     Ok(folders)
+}
+
+fn warn_of_other_clusters(chosen: &Location, backups: &[Location]) -> Option<String> {
+    let cluster_of = |folder: &Location| BackupName::parse(folder.name()).map(|it| it.origin);
+    let other = backups.iter().rfind(|it| cluster_of(it) != cluster_of(chosen))?;
+    Some(format!(
+        "this location has backups of several clusters; {} was chosen because it is the newest; if you mean another cluster, name \
+         its backup, such as {other}",
+        chosen.name()
+    ))
 }
 
 impl StoredBackup {
@@ -43,7 +55,10 @@ impl StoredBackup {
         let backups = list(location).await?;
         for folder in std::iter::once(location).chain(backups.iter().rev()) {
             if let Some(backup) = StoredBackup::open(folder).await? {
-                return Ok(backup);
+                return Ok(StoredBackup {
+                    warning: warn_of_other_clusters(folder, &backups),
+                    ..backup
+                });
             }
         }
         Err(match backups.is_empty() && BackupName::parse(location.name()).is_some() {
@@ -70,7 +85,7 @@ impl StoredBackup {
             manifest.filter(|manifest| manifest.format <= FORMAT).with_context(|| {
                 format!("the backup {folder} has an unknown format; use a newer version of durahub")
             })?;
-        Ok(Some(StoredBackup { folder: folder.clone(), manifest, checksums, id }))
+        Ok(Some(StoredBackup { folder: folder.clone(), manifest, checksums, id, warning: None }))
     }
 
     /// Reads all files, and compares them with their checksums. With a key file, it also decrypts them.

@@ -118,6 +118,7 @@ pub(super) async fn run(args: BackupArgs) -> anyhow::Result<()> {
         }
         Some(BackupCommand::Verify { from, secret_key_file: key_file }) => {
             let backup = StoredBackup::find(&parse(&from)?).await?;
+            backup.warning.as_deref().inspect(|warning| output::note(warning));
             backup.verify(key_file.as_deref()).await?;
             if backup.manifest.is_encrypted() && key_file.is_none() {
                 output::note(
@@ -208,6 +209,7 @@ pub(super) async fn restore(args: &RestoreArgs, mut config: Config) -> anyhow::R
             args.only_task_hub.iter().map(|it| it.trim().to_owned()).collect();
     }
     let backup = find_backup(&config, &parse(&args.from)?).await?;
+    backup.warning.as_deref().inspect(|warning| output::note(warning));
     let identity = restore_node(&config, &backup, output::progress).await?;
     let mut text = format!(
         "{} is restored into {}, as node {} of the new cluster {}\n",

@@ -235,8 +235,11 @@ impl Jobs<'_> {
         found.notes.iter().for_each(|note| output::note(note));
         let DryRun { affected, is_exact, .. } = found;
         let targets = output::instances_count(affected, is_exact);
-        let preview =
-            format!("{}\nThe job would {} {targets}.\n", dry_run_text(&found), args.action);
+        let verb = match request.action {
+            Action::Raise => "raise an event for",
+            action => action.name(),
+        };
+        let preview = format!("{}\nThe job would {verb} {targets}.\n", dry_run_text(&found));
         match (args.dry_run, self.server.output) {
             (true, Output::Json) => return json::print(&found),
             (true, Output::Table) => return output::print(&preview),

@@ -232,7 +232,11 @@ pub(super) async fn run(server: &ServerArgs, args: LimitArgs) -> anyhow::Result<
             Some(limit.kind_name().to_owned()),
             Some(output::escape_controls(&limit.name)),
             Some(output::escape_controls(&limit.per_tag)).filter(|tag| !tag.is_empty()),
-            limit.concurrent.map(|count| count.to_string()),
+            match limit.resumes_with.filter(|count| *count > 0) {
+                _ if !limit.is_paused() => limit.concurrent.map(|count| count.to_string()),
+                Some(count) => Some(format!("paused({count})")),
+                None => Some("paused".to_owned()),
+            },
             limit.per_second.map(|rate| rate.to_string()),
             has_grace.then(|| duration::format(limit.grace())),
             limit.concurrent.map(|_| running.to_string()),

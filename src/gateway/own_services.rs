@@ -6,6 +6,7 @@ use std::time::Duration;
 use durahub_proto::own;
 use durahub_proto::own::entity_repair_service_server::EntityRepairService;
 use durahub_proto::own::entity_service_server::EntityService;
+use durahub_proto::own::instance_control_service_server::InstanceControlService;
 use durahub_proto::own::instance_service_server::InstanceService;
 use durahub_proto::own::schedule_service_server::ScheduleService;
 use durahub_proto::own::task_hub_service_server::TaskHubService;
@@ -246,15 +247,10 @@ impl InstanceService for OwnServices {
             step,
             action,
         ));
-        let describe = |request| {
-            let own::ControlStepRequest { instance_id, step, action, result, error, no_retry } =
-                request;
-            let action = StepAction::from_name(&action)?;
-            let request = StepRequest { action, result, error, no_retry, execution_id: None };
-            Ok(Change::Step { id: instance_id, step, request })
+        let describe = |it: own::ControlStepRequest| {
+            Ok(Change::Step { request: step_request(&it)?, id: it.instance_id, step: it.step })
         };
-        let (_, outcome, _) = self.apply(request, describe).await?;
-        Ok(Response::new(own::ControlStepResponse { step: outcome.step, notes: outcome.warnings }))
+        Ok(Response::new(self.apply(request, describe).await?.1.step))
     }
 
     async fn send_event(
@@ -276,6 +272,28 @@ impl InstanceService for OwnServices {
             Ok(SentEvent { instance_id, has_started, warnings })
         })
         .await
+    }
+}
+
+fn step_request(message: &own::ControlStepRequest) -> Result<StepRequest, Status> {
+    Ok(StepRequest {
+        result: message.result.clone(),
+        error: message.error.clone(),
+        no_retry: message.no_retry,
+        ..StepRequest::of(StepAction::from_name(&message.action)?)
+    })
+}
+
+#[tonic::async_trait]
+impl InstanceControlService for OwnServices {
+    async fn preview_step(
+        &self,
+        request: Request<own::ControlStepRequest>,
+    ) -> RpcResult<own::JsonResponse> {
+        let (hub, message, reservation) = self.view(request).await?;
+        let request = step_request(&message)?;
+        let preview = hub.preview_step(&message.instance_id, &message.step, &request).boxed();
+        self.respond_with_json(&reservation, preview).await
     }
 }
 

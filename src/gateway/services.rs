@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use durahub_proto::own::entity_repair_service_server::EntityRepairServiceServer;
 use durahub_proto::own::entity_service_server::EntityServiceServer;
+use durahub_proto::own::instance_control_service_server::InstanceControlServiceServer;
 use durahub_proto::own::instance_service_server::InstanceServiceServer;
 use durahub_proto::own::job_service_server::JobServiceServer;
 use durahub_proto::own::schedule_service_server::ScheduleServiceServer;
@@ -108,6 +109,8 @@ pub(crate) fn routes(api: Api) -> Routes {
     let schedules = ScheduleServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
     let jobs = JobServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
     let time = TimeServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
+    let control =
+        InstanceControlServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
     let repairs = EntityRepairServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
     let entities = EntityServiceServer::new(own).max_decoding_message_size(usize::MAX);
     let scaler =
@@ -116,6 +119,7 @@ pub(crate) fn routes(api: Api) -> Routes {
         .add_service(task_hubs)
         .add_service(instances)
         .add_service(entities)
+        .add_service(control)
         .add_service(repairs)
         .add_service(jobs)
         .add_service(schedules)

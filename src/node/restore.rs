@@ -18,8 +18,12 @@ pub(crate) async fn find_backup(config: &Config, from: &Location) -> anyhow::Res
     ensure!(
         config.initial_cluster.len() <= 1 || backup.folder.name() == from.name(),
         "all nodes of a cluster must restore the same backup, so name one backup instead of the location {from}; the \
-         newest is {}",
-        backup.folder
+         newest is {}{}",
+        backup.folder,
+        backup
+            .warning
+            .as_ref()
+            .map_or("", |_| ", but the location has backups of several clusters")
     );
     Ok(backup)
 }
@@ -49,6 +53,9 @@ pub(super) async fn restore_at_first_start(config: &Config) -> anyhow::Result<()
     tracing::info!(from, "the data folder is empty, so the node restores a backup");
     let restored = async {
         let backup = find_backup(config, &Location::parse(from)?).await?;
+        if let Some(warning) = &backup.warning {
+            tracing::warn!("{warning}");
+        }
         // After the restore, the node would refuse its folder, and would ignore a later `restore_repartition`.
         let (old, new) = (backup.manifest.partitions, config.partitions);
         ensure!(

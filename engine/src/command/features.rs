@@ -129,4 +129,6 @@ features! {
     LongEntityIds = 11;
     /// A leader answers a wait for any change of an instance.
     ChangeWaits = 11;
+    /// The field `RepairOptions::renews_timers`.
+    RenewedTimers = 11;
 }

@@ -53,6 +53,10 @@ pub struct RepairOptions {
     /// The engine sets this time if it defers children. No preview has shown a child that ends later, so that end stays.
     #[prost(int64, optional, tag = "6")]
     pub deferred_at: Option<i64>,
+    /// A reset gives timers the time again that they had at its step.
+    #[doc(hidden)]
+    #[prost(bool, tag = "7")]
+    pub renews_timers: bool,
 }
 
 impl RepairOptions {

@@ -216,6 +216,7 @@ fn inherited(old: InstanceRecord, ending: &Ending<'_>) -> InstanceRecord {
         hold: _,
         interventions: _,
         next_attempts: _,
+        renewed_timers: _,
         kept_events: _,
         kept_bytes: _,
         dropped_events: _,

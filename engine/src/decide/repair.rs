@@ -89,6 +89,7 @@ pub(super) fn apply(
     let rewrite =
         Rewrite::of(&past, &old, request.step, request.options).map_err(|(reason, _)| reason)?;
     move_timers(&mut past, timer_shift(&old, request.options, plan.stamp.now));
+    let renewed_timers = renew_timers(&mut past, &rewrite, plan.stamp.now);
     renumber(&mut past, &rewrite);
     let has_open_call =
         past.steps.iter().any(|it| it.kind == StepKind::EntityCall && it.last.is_none());
@@ -99,6 +100,7 @@ pub(super) fn apply(
         execution_id: new_execution_id(plan.stamp.seed),
         generation: plan.new_generation(),
         calls_since: (rewrite.keeps_calls && has_open_call).then_some(calls_since),
+        renewed_timers,
         ..plan.end_generation(at, old, &Ending::Repair)
     };
     if let Some(StepResult { step, result }) = request.completes.clone()
@@ -159,17 +161,39 @@ pub(super) fn apply(
     Ok(())
 }
 
-/// Adds `shift` nanoseconds to the due times of the open timers. The history shows the new times, so they also hold after a
-/// further repair.
+/// Adds `shift` nanoseconds to the due times of the open timers.
 fn move_timers(past: &mut History, shift: i64) {
-    for step in past.steps.iter().filter(|step| shift > 0 && step.last.is_none()) {
-        let event = &mut past.events[step.first];
-        if let Some(EventType::TimerCreated(wire::TimerCreatedEvent { fire_at: Some(due) })) =
-            &mut event.event_type
-        {
-            *due = timestamp(nanos(due).saturating_add(shift));
-            past.encoded[step.first] = event.encode_to_vec().into();
+    for number in 0..past.steps.len() {
+        if shift > 0 && past.steps[number].last.is_none() {
+            change_due(past, number, |due| due.saturating_add(shift));
         }
+    }
+}
+
+/// Opens the renewed timers that the history keeps. Returns the others, for [`InstanceRecord::renewed_timers`].
+fn renew_timers(past: &mut History, rewrite: &Rewrite, now: i64) -> BTreeMap<i32, i64> {
+    let mut forgotten = BTreeMap::new();
+    for (&number, &time) in &rewrite.renewed_timers {
+        let created = past.steps[number].first;
+        if rewrite.keeps(created) {
+            past.steps[number].last = None;
+            change_due(past, number, |_| now.saturating_add(time));
+        } else {
+            forgotten.insert(past.events[created].event_id, time);
+        }
+    }
+    forgotten
+}
+
+/// Changes a step if it is a timer. The history shows the new time, so it also holds after a further repair.
+fn change_due(past: &mut History, step: usize, change: impl FnOnce(i64) -> i64) {
+    let index = past.steps[step].first;
+    let event = &mut past.events[index];
+    if let Some(EventType::TimerCreated(wire::TimerCreatedEvent { fire_at: Some(due) })) =
+        &mut event.event_type
+    {
+        *due = timestamp(change(nanos(due)));
+        past.encoded[index] = event.encode_to_vec().into();
     }
 }
 

@@ -24,7 +24,7 @@ use crate::state::{
     ActionKey, ChildRecord, FORMAT, Hold, InstanceKey, InstanceRecord, NextAttempt, Position,
     TaskRecord, TimerKind, TimerRecord,
 };
-use crate::time::nanos;
+use crate::time::{nanos, timestamp};
 use crate::{Effect, Event, WorkClass, read};
 
 /// A completed history up to this size in bytes becomes one row. One row needs fewer writes than one row per turn, and
@@ -194,6 +194,7 @@ impl TurnCommit {
                 for (id, action) in sorted.actions {
                     self.apply_action(plan, id, action, ends);
                 }
+                self.record.renewed_timers.clear();
                 self.commit(plan, sorted.outcome);
             }
             Err(problem) => self.fail(plan, problem),
@@ -267,7 +268,13 @@ impl TurnCommit {
     }
 
     fn create_timer(&mut self, id: i32, action: wire::CreateTimerAction, ends: bool) {
-        let fire_at = action.fire_at;
+        let mut fire_at = action.fire_at;
+        if let Some(earliest) =
+            self.record.renewed_timers.get(&id).map(|it| self.record.clock.saturating_add(*it))
+            && fire_at.is_some_and(|due| nanos(&due) < earliest)
+        {
+            fire_at = Some(timestamp(earliest));
+        }
         let created = EventType::TimerCreated(wire::TimerCreatedEvent { fire_at });
         self.appended.push(history(id, self.now, created));
         if ends {

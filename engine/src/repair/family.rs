@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 
 use super::preview::merge;
-use super::{ChildCheck, ChildNeed, Compensation, GetRepair, RepairAnswer, StepEffect, StepGroup};
+use super::{
+    ChildCheck, ChildNeed, Compensation, GetRepair, Hazards, RepairAnswer, StepEffect, StepGroup,
+};
 use crate::read::{EarlierGenerations, TreeNodeRef};
 use crate::state::message::ParentRef;
 use crate::state::{InstanceKey, SkipReason};
@@ -32,6 +34,9 @@ pub struct Preview {
     senders: Vec<String>,
     /// The compensation in the repaired orchestration, or in the cause of the refusal.
     pub compensation: Option<Compensation>,
+    /// Those of all examined orchestrations.
+    #[doc(hidden)]
+    pub hazards: Hazards,
     /// Set if the repair is not safe.
     pub refusal: Option<PreviewRefusal>,
 }
@@ -87,6 +92,8 @@ impl Preview {
 
     /// Adds the answer for a child.
     pub fn add(&mut self, check: ChildCheck, answer: RepairAnswer) {
+        let kept_failures = Vec::from_iter(answer.keeps_failure.then(|| check.step.clone()));
+        self.hazards.include(Hazards { kept_failures, ..Default::default() });
         self.steps.extend(answer.starts_again.then_some(check.step));
         self.add_answer(&check.query.at.instance, answer);
     }
@@ -102,6 +109,7 @@ impl Preview {
             return;
         }
         self.compensation = self.compensation.take().or(answer.compensation);
+        self.hazards.include(answer.hazards.unwrap_or_default());
         self.steps.extend(answer.steps);
         self.senders.extend(answer.senders);
         self.searches.extend(answer.further_children);
@@ -111,6 +119,7 @@ impl Preview {
     /// Adds the steps of the same repair of another orchestration.
     pub fn include(&mut self, other: &Preview) {
         self.compensation = self.compensation.take().or_else(|| other.compensation.clone());
+        self.hazards.include(other.hazards.clone());
         self.steps = merge([std::mem::take(&mut self.steps), merge(other.steps())].concat());
     }
 

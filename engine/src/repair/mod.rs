@@ -8,22 +8,26 @@
 
 mod failures;
 mod family;
+mod hazards;
 mod last_turn;
 mod next_attempts;
 mod pairing;
 mod preview;
+mod renewal;
 mod reset;
 mod retry_timers;
 mod rewind;
 mod steps;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::command::RepairOptions;
 use crate::state::{InstanceRecord, SkipReason};
 
 pub use failures::{is_nondeterminism, nondeterminism_in};
 pub use family::{Preview, PreviewRefusal};
+#[doc(hidden)]
+pub use hazards::Hazards;
 pub use last_turn::{FilteredTurn, check_last_turn, filter_last_turn};
 pub use next_attempts::{GetNextAttempts, NextAttemptsAnswer};
 pub use pairing::{Pairing, StepChange, StepKind};
@@ -90,6 +94,8 @@ pub(crate) struct Rewrite {
     pub(crate) keeps_calls: bool,
     /// The ids of removed timers that the orchestrator does not create again, in ascending order. Later ids move down.
     pub(crate) unused_ids: Vec<i32>,
+    /// The timers that get new time, each with this time in nanoseconds.
+    pub(crate) renewed_timers: BTreeMap<usize, i64>,
 }
 
 /// Why a repair is not safe, and the steps that are the cause.

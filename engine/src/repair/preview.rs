@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use durahub_proto::wire::OrchestrationStatus;
 
-use super::{ChildNeed, History, Rewrite, Step, StepEffect, StepKind, timer_shift};
+use super::hazards::{Hazards, compensation};
+use super::renewal::is_created_with_old_clock;
+use super::{ChildNeed, History, Rewrite, StepEffect, StepKind, timer_shift};
 use crate::command::{RepairOptions, Revision};
 use crate::event::time_of;
 use crate::read::{self, EarlierGenerations, excerpt};
@@ -91,15 +93,23 @@ pub struct RepairAnswer {
     /// Set if later steps may have undone steps that the repair takes as done.
     #[prost(message, optional, tag = "11")]
     pub compensation: Option<Compensation>,
+    /// The steps that can spoil the result of the repair.
+    #[doc(hidden)]
+    #[prost(message, optional, tag = "12")]
+    pub hazards: Option<Hazards>,
+    /// Whether this child has failed or was terminated, and gives this end to its repaired parent.
+    #[doc(hidden)]
+    #[prost(bool, tag = "13")]
+    pub keeps_failure: bool,
 }
 
-/// The steps around a failure after which the orchestrator has begun new steps.
+/// The steps that a repair takes as done, and the later ones that may have undone them.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Compensation {
     /// The completed steps that would not run again, such as a charge.
     #[prost(message, repeated, tag = "1")]
     pub before: Vec<StepGroup>,
-    /// The steps after the failure, such as a refund. No repair undoes them.
+    /// The later steps, such as a refund. No repair undoes them.
     #[prost(message, repeated, tag = "2")]
     pub after: Vec<StepGroup>,
 }
@@ -159,6 +169,9 @@ impl GetRepair {
             (ChildNeed::NewResult, Terminated | Canceled) => true,
             (ChildNeed::Ended, _) if record.is_terminal() => true,
             (ChildNeed::Ended, _) => return refusal(SkipReason::RunningChild),
+            (ChildNeed::AnyResult, Failed | Terminated | Canceled) => {
+                return RepairAnswer { keeps_failure: true, ..answer };
+            }
             _ => return answer,
         };
         answer.execution_id.clone_from(&record.execution_id);
@@ -204,6 +217,7 @@ impl GetRepair {
                 }));
                 answer.step = rewrite.step.map(|step| step as u32);
                 answer.compensation = rewrite.step.and_then(|step| compensation(&history, step));
+                answer.hazards = Some(Hazards::of(&history, &rewrite));
                 answer.children = self.child_checks(view, &history, &rewrite);
                 let arriving =
                     rewrite.effects.iter().filter(|(_, it)| *it == StepEffect::ArrivesAgain);
@@ -248,20 +262,24 @@ impl GetRepair {
         rewrite: &Rewrite,
     ) -> impl Iterator<Item = usize> {
         let shift = timer_shift(record, self.options.as_ref(), self.now);
-        let is_overdue = move |step: &Step| {
+        let is_overdue = move |number: &usize| {
+            let step = &history.steps[*number];
             let Some(due) = history.due(step) else { return false };
+            if rewrite.renewed_timers.contains_key(number) {
+                return false;
+            }
             if !rewrite.keeps(step.first) {
-                // In the turn of a reset's step, the orchestrator creates its timers again with their old times.
-                return rewrite.step.is_some()
-                    && history.turns[step.first] == history.turns[rewrite.end]
-                    && due <= self.now;
+                return due <= self.now
+                    && rewrite
+                        .step
+                        .is_some_and(|target| is_created_with_old_clock(history, target, *number));
             }
             match step.last {
                 Some(fired) => rewrite.inbox.binary_search(&fired).is_ok(),
                 None => due.saturating_add(shift) <= self.now,
             }
         };
-        (0..history.steps.len()).filter(move |number| is_overdue(&history.steps[*number]))
+        (0..history.steps.len()).filter(is_overdue)
     }
 
     fn child_checks(
@@ -302,7 +320,7 @@ fn refusal(reason: SkipReason) -> RepairAnswer {
     RepairAnswer { refusal: Some(reason.into()), ..Default::default() }
 }
 
-fn group(history: &History, (number, effect): (usize, StepEffect)) -> StepGroup {
+pub(super) fn group(history: &History, (number, effect): (usize, StepEffect)) -> StepGroup {
     StepGroup {
         effect: effect.into(),
         kind: history.steps[number].kind.into(),
@@ -312,24 +330,6 @@ fn group(history: &History, (number, effect): (usize, StepEffect)) -> StepGroup 
         number: number as u32,
         further_instances: 0,
     }
-}
-
-/// Returns `None` unless the step `target` or a later one has failed, and further work has followed this failure.
-fn compensation(history: &History, target: usize) -> Option<Compensation> {
-    let failed =
-        history.steps[target..].iter().filter(|it| !it.is_retried && history.failure(it).is_some());
-    let failure = failed.filter_map(|step| step.last).min()?;
-    let work = |is_wanted: &dyn Fn(usize, &Step) -> bool| {
-        let steps = history.steps.iter().enumerate().filter(|(number, step)| {
-            step.kind.has_side_effects()
-                && history.failure(step).is_none()
-                && is_wanted(*number, step)
-        });
-        merge(steps.map(|(number, _)| group(history, (number, StepEffect::RunsAgain))))
-    };
-    let before = work(&|number, _| number < target);
-    let after = work(&|_, step| step.first > failure && step.retries.is_none());
-    (!before.is_empty() && !after.is_empty()).then_some(Compensation { before, after })
 }
 
 /// Joins the groups with the same effect, kind and name. The order is that of their first steps.

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use durahub_proto::Text;
 use durahub_proto::wire::history_event::EventType;
 
+use super::renewal::renewed_timers;
 use super::{
     ChildNeed, History, Refusal, Rewrite, Step, StepEffect, StepKind, StepRef, knows_open_calls,
 };
@@ -27,6 +28,9 @@ pub(super) fn reset(
     let keeps_calls =
         knows_open_calls(record, options) && !history.steps[target..].iter().any(is_open_call);
     let mut rewrite = Rewrite { end, step: Some(target), keeps_calls, ..Default::default() };
+    if options.is_some_and(|it| it.renews_timers) {
+        rewrite.renewed_timers = renewed_timers(history, target);
+    }
     let dropped =
         options.map_or_else(|| Ok(BTreeSet::new()), |it| dropped_events(history, target, it))?;
     // The orchestrator sends its events to itself again, so they must not also arrive from the old history.
@@ -114,6 +118,7 @@ fn keep(number: usize, step: &Step, rewrite: &mut Rewrite) -> Result<(), Refusal
             return Err((SkipReason::InCriticalSection, vec![number]));
         }
         _ if step.kind == StepKind::Lock || !step.kind.is_request() => {}
+        _ if rewrite.renewed_timers.contains_key(&number) => {}
         Some(last) => rewrite.inbox.extend((last >= rewrite.end).then_some(last)),
         None => rewrite.continue_open(number, step, ChildNeed::AnyResult),
     }

@@ -181,6 +181,10 @@ pub struct InstanceRecord {
     #[doc(hidden)]
     #[prost(bytes = "bytes", tag = "98")]
     pub start_hash: bytes::Bytes,
+    /// The timers that the first turn after a reset creates again: their least durations in nanoseconds, by their ids.
+    #[doc(hidden)]
+    #[prost(btree_map = "int32, int64", tag = "99")]
+    pub renewed_timers: BTreeMap<i32, i64>,
 }
 
 /// A termination that also applies to the children. They receive it when their parent has ended.

@@ -129,7 +129,7 @@ pub(crate) struct ResetRequest {
     pub(crate) reason: Option<String>,
     /// The field `revision` of the preview.
     pub(crate) revision: Option<String>,
-    /// Moves the open timers by the time since the end of the instance.
+    /// Moves the open timers by the time since the end of the instance. An expired timer that began before or with the step gets new time.
     #[serde(default)]
     pub(crate) shift_timers: bool,
     /// Names or step numbers of the external events that do not arrive again.
@@ -152,10 +152,15 @@ pub(super) fn step_ref(field: &str, text: &str) -> Result<StepRef, Status> {
 pub(super) fn affected_steps(root: &str, groups: Vec<StepGroup>) -> Vec<AffectedSteps> {
     use repair::StepEffect as Stored;
     let describe = |group: StepGroup| {
+        let only_waits = matches!(group.kind(), repair::StepKind::Timer | repair::StepKind::Lock);
         let (effect, words) = match group.effect() {
+            Stored::RunsAgain if only_waits => {
+                (StepEffect::RunsAgain, "begins again if the orchestrator reaches it")
+            }
+            Stored::Forgotten if only_waits => (StepEffect::Forgotten, "is forgotten"),
             Stored::RunsAgain => (
                 StepEffect::RunsAgain,
-                "has completed, and runs again if the orchestrator reaches it",
+                "has completed, and runs again if the orchestrator reaches it. Its first run stays in effect",
             ),
             Stored::StartsAgain => {
                 (StepEffect::StartsAgain, "was purged or terminated, and starts from its beginning")

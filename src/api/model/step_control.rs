@@ -8,7 +8,10 @@ use tonic::Status;
 use utoipa::ToSchema;
 
 use super::repairs::step_ref;
-use super::{Execution, HubView, InstanceStatus, Step, StepKind, StepState, excerpt};
+use super::{
+    Execution, HubView, InstanceStatus, RepairOptions, RepairPreview, Step, StepKind, StepState,
+    excerpt,
+};
 use crate::api::read_partition;
 use crate::api::repair::RepairRequest;
 use crate::engine::InstanceKey;
@@ -71,6 +74,31 @@ pub(crate) struct StepRequest {
     pub(crate) no_retry: bool,
     /// The request fails if the instance has another execution, in which the number may mean another step.
     pub(crate) execution_id: Option<String>,
+    /// Changes nothing, and returns a preview.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) dry_run: bool,
+}
+
+impl StepRequest {
+    /// A request without a result or an error.
+    pub(crate) fn of(action: StepAction) -> StepRequest {
+        StepRequest {
+            action,
+            result: None,
+            error: None,
+            no_retry: false,
+            execution_id: None,
+            dry_run: false,
+        }
+    }
+}
+
+/// The step that a request means.
+struct CheckedStep {
+    run: Execution,
+    number: u32,
+    /// Set if the action applies to the next attempt: the sentence that says so.
+    retry_note: Option<String>,
 }
 
 pub(crate) type NextAttempts = BTreeMap<usize, Option<u32>>;
@@ -121,20 +149,23 @@ impl HubView {
                 "has several open steps with this name, such as {} and {}; pass a number",
                 a.number, b.number
             ),
+            [] if run.status == InstanceStatus::Failed => format!(
+                "has no open {kind} as its step {}; list its steps; if further steps have followed its failure, such as a refund, preview a reset",
+                excerpt(text)
+            ),
             _ => format!("has no open {kind} as its step {}; list its steps", excerpt(text)),
         };
         Err(Status::failed_precondition(format!("{} {problem}", run.instance_id())))
     }
 
-    /// Changes a step. `step` is a number, or a name that only one open step has.
-    pub(crate) async fn control_step(
+    async fn check_step(
         &self,
         id: &str,
         step: &str,
-        request: StepRequest,
-    ) -> Result<own::ControlStepResponse, Status> {
-        let StepRequest { action, result, error, no_retry, execution_id } = request;
-        let invalid = match (&result, &error) {
+        request: &StepRequest,
+    ) -> Result<CheckedStep, Status> {
+        let StepRequest { action, ref result, ref error, ref execution_id, .. } = *request;
+        let invalid = match (result, error) {
             (Some(_), _) if action != StepAction::Complete => {
                 "result: only the action complete has a result"
             }
@@ -149,27 +180,16 @@ impl HubView {
         if !invalid.is_empty() {
             return Err(Status::invalid_argument(invalid));
         }
-        let (result, run) = (result.map(Text::from), self.execution(id).await?);
-        self.api.check_payload("result", result.as_ref())?;
-        if execution_id.is_some_and(|it| it != run.execution_id) {
+        let run = self.execution(id).await?;
+        self.api.check_payload("result", result.as_deref().map(Text::from).as_ref())?;
+        if execution_id.as_ref().is_some_and(|it| *it != run.execution_id) {
             return Err(
                 ErrorReason::ChangedMeanwhile.error(format!("{id} has begun another execution"))
             );
         }
         let retried = self.next_attempts(&run).await?;
         let number = Self::find_step(&run, &retried, step, action)?.number;
-        let mut response = own::ControlStepResponse { step: number as u32, notes: Vec::new() };
-        if run.status == InstanceStatus::Failed {
-            let request = RepairRequest {
-                options: command::RepairOptions { repeats_failed: true, ..Default::default() },
-                token: Some(format!("{}-{}", run.event_count, run.execution_id)),
-                completes: Some(StepResult { step: response.step, result }),
-                ..Default::default()
-            };
-            response.notes.push("the instance had failed, so it was rewound; its other failed and unfinished steps run again".to_owned());
-            response.notes.extend(self.api.repair(self.id, id.to_owned(), request).await?);
-            return Ok(response);
-        }
+        let mut retry_note = None;
         // A history cannot tell the timer of a retry from a long wait after a caught error, so only the operator may fire it.
         if let Some(timer) = retried.get(&number).copied().flatten() {
             let advice = format!(
@@ -180,9 +200,66 @@ impl HubView {
                     "step {number} of {id} has failed, and has no open attempt; {advice}"
                 )));
             }
-            response.notes.push(format!(
+            retry_note = Some(format!(
                 "the step has failed, so the action applies to its next attempt; {advice}"
             ));
+        }
+        Ok(CheckedStep { run, number: number as u32, retry_note })
+    }
+
+    /// Shows what [`HubView::control_step`] would do beside the change of the step itself.
+    pub(crate) async fn preview_step(
+        &self,
+        id: &str,
+        step: &str,
+        request: &StepRequest,
+    ) -> Result<RepairPreview, Status> {
+        let CheckedStep { run, number, retry_note } = self.check_step(id, step, request).await?;
+        let mut preview = RepairPreview::default();
+        if run.status == InstanceStatus::Failed {
+            let options = RepairOptions { repeat_failed: true, ..Default::default() };
+            preview = self.preview(id, None, &options).await?;
+            preview
+                .steps
+                .retain(|it| (it.instance_id.as_str(), it.step, it.count) != (id, number, 1));
+            preview.warnings.insert(
+                0,
+                "the instance has failed, so the action rewinds it, and its later steps run"
+                    .to_owned(),
+            );
+        } else if let Some(note) = retry_note {
+            preview.warnings.push(note);
+        } else if request.action != StepAction::Fire {
+            preview.warnings.push("a worker that is executing the activity is not stopped, so that run can still take effect".to_owned());
+        }
+        Ok(RepairPreview { step: Some(number), ..preview })
+    }
+
+    /// Changes a step. `step` is a number, or a name that only one open step has.
+    pub(crate) async fn control_step(
+        &self,
+        id: &str,
+        step: &str,
+        request: StepRequest,
+    ) -> Result<own::ControlStepResponse, Status> {
+        let CheckedStep { run, number, retry_note } = self.check_step(id, step, &request).await?;
+        let StepRequest { action, result, error, no_retry, .. } = request;
+        let result = result.map(Text::from);
+        let mut response = own::ControlStepResponse {
+            step: number,
+            is_next_attempt: retry_note.is_some(),
+            notes: Vec::from_iter(retry_note),
+        };
+        if run.status == InstanceStatus::Failed {
+            let request = RepairRequest {
+                options: command::RepairOptions { repeats_failed: true, ..Default::default() },
+                token: Some(format!("{}-{}", run.event_count, run.execution_id)),
+                completes: Some(StepResult { step: number, result }),
+                ..Default::default()
+            };
+            response.notes.push("the instance had failed, so it was rewound; its other failed and unfinished steps run again".to_owned());
+            response.notes.extend(self.api.repair(self.id, id.to_owned(), request).await?);
+            return Ok(response);
         }
         let failure = (action == StepAction::Fail).then(|| wire::TaskFailureDetails {
             error_type: "DurahubFailedByOperator".to_owned(),
@@ -195,7 +272,7 @@ impl HubView {
             hub: self.id,
             instance: id.to_owned(),
             generation: run.generation,
-            step: number as u32,
+            step: number,
             control: action.stored().into(),
             result,
             failure,

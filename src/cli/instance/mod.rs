@@ -297,12 +297,13 @@ fn statuses(names: &[StatusName]) -> Vec<i32> {
 
 impl ChangesData for InstanceCommand {
     fn changes_data(&self) -> bool {
-        use InstanceCommand::{Executions, Get, History, List, Reset, Rewind, Steps, Wait};
+        use InstanceCommand::{Executions, Get, History, List, Reset, Rewind, Step, Steps, Wait};
         match self {
             Get { .. } | List(_) | Wait { .. } | History(_) | Steps { .. } | Executions { .. } => {
                 false
             }
             Rewind(repair::RewindArgs { dry_run, .. })
+            | Step(repair::StepArgs { dry_run, .. })
             | Reset(repair::ResetArgs { dry_run, .. }) => !dry_run,
             _ => true,
         }

@@ -85,7 +85,10 @@ pub(super) async fn run(
             } else {
                 "; --timeout ended the purge early, run the command again to purge the other instances"
             };
-            output::print(&format!("{count} instances purged{hint}\n"))
+            output::print(&format!(
+                "{} purged{hint}\n",
+                output::instances_count(count as u64, true)
+            ))
         }
         Output::Json => {
             output::print_json(&json!({ "deletedInstanceCount": count, "isComplete": complete }))

@@ -1,6 +1,7 @@
 //! Commands that show the steps of an instance, and that repair it. They print the JSON of the REST API.
 
 use clap::{Args, ValueEnum};
+use durahub_proto::own::instance_control_service_client::InstanceControlServiceClient;
 use durahub_proto::own::instance_service_client::InstanceServiceClient;
 use durahub_proto::{ErrorReason, own, wire};
 use serde::Deserialize;
@@ -12,6 +13,8 @@ use crate::cli::failure::{Failure, Reason};
 use crate::cli::json::{self, cell, parse};
 use crate::cli::values::parse_json;
 use crate::cli::{confirm, output};
+
+const NO_STEP: &str = "No step runs again.\n";
 
 #[derive(Args, Debug)]
 pub(in crate::cli) struct RewindArgs {
@@ -45,7 +48,7 @@ pub(in crate::cli) struct ResetArgs {
     /// means one event. Can be repeated.
     #[arg(long, value_name = "EVENT")]
     drop_event: Vec<String>,
-    /// Move the open timers by the time since the end of the instance.
+    /// Move the open timers by the time since the end of the instance. An expired timer that began before or with the step gets new time.
     #[arg(long)]
     shift_timers: bool,
     /// Only show what would happen.
@@ -71,9 +74,15 @@ pub(in crate::cli) struct StepArgs {
     /// For fail: the error message.
     #[arg(long, value_name = "TEXT")]
     error: Option<String>,
-    /// For fail: the retry policy of the activity does not try again.
+    /// For fail: the retry policy of the activity does not try again. The Go SDK ignores this.
     #[arg(long)]
     no_retry: bool,
+    /// Only show what would happen.
+    #[arg(long)]
+    pub(super) dry_run: bool,
+    /// At a terminal, do not ask.
+    #[arg(long, conflicts_with = "dry_run")]
+    yes: bool,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -123,12 +132,17 @@ fn step_lines(preview: &RepairPreview) -> String {
 #[derive(Clone)]
 pub(in crate::cli) struct Repairs {
     client: InstanceServiceClient<Connection>,
+    control: InstanceControlServiceClient<Connection>,
     output: Output,
 }
 
 impl Repairs {
     pub(in crate::cli) fn new(connection: Connection, output: Output) -> Repairs {
-        Repairs { client: InstanceServiceClient::new(connection), output }
+        Repairs {
+            control: InstanceControlServiceClient::new(connection.clone()),
+            client: InstanceServiceClient::new(connection),
+            output,
+        }
     }
 
     pub(in crate::cli) async fn read_steps(
@@ -201,12 +215,12 @@ impl Repairs {
     }
 
     /// Prints a preview. Fails if the server would refuse the repair.
-    fn print_preview(&self, preview: &RepairPreview) -> anyhow::Result<()> {
+    fn print_preview(&self, preview: &RepairPreview, without_steps: &str) -> anyhow::Result<()> {
         let refusal = cell(&preview.refusal);
         match self.output {
             Output::Json => json::print(preview)?,
             Output::Table if !refusal.is_empty() => {}
-            Output::Table if preview.steps.is_empty() => output::print("No step runs again.\n")?,
+            Output::Table if preview.steps.is_empty() => output::print(without_steps)?,
             Output::Table => output::print(&step_lines(preview))?,
         }
         if self.output == Output::Table {
@@ -226,7 +240,7 @@ impl Repairs {
         let options = own::RepairOptions { repeat_failed, shift_timers, drop_events: Vec::new() };
         let preview = self.read_preview(&id, None, &options).await;
         if dry_run {
-            return self.print_preview(&preview?);
+            return self.print_preview(&preview?, NO_STEP);
         }
         // A plain rewind also works with a server that has no preview.
         let preview =
@@ -256,7 +270,7 @@ impl Repairs {
             drop_events: args.drop_event,
         };
         let preview = self.read_preview(&args.id, Some(args.to), &options).await?;
-        self.print_preview(&preview)?;
+        self.print_preview(&preview, NO_STEP)?;
         if args.dry_run {
             return Ok(());
         }
@@ -282,15 +296,39 @@ impl Repairs {
         }
     }
 
+    /// Shows the preview on standard error, and asks. Then the request names the shown step by its number.
+    async fn confirm_step(&mut self, request: &mut own::ControlStepRequest) -> anyhow::Result<()> {
+        let preview: RepairPreview = match self.control.preview_step(request.clone()).await {
+            // An older server has no preview.
+            Err(status) if status.code() == tonic::Code::Unimplemented => Default::default(),
+            answer => parse(answer)?,
+        };
+        if let Some(refusal) = preview.refusal {
+            return Err(Failure::new(Reason::Refused, refusal)
+                .because(ErrorReason::RepairRefused)
+                .into());
+        }
+        preview.steps.iter().for_each(|it| output::progress(&it.text));
+        preview.warnings.iter().for_each(|warning| output::note(warning));
+        if let Some(number) = preview.step {
+            request.step = number.to_string();
+        }
+        let question = format!(
+            "Apply {} to step {} of {}?",
+            request.action, request.step, request.instance_id
+        );
+        confirm::ask(&output::escape_controls(&question), "action")
+    }
+
     pub(super) async fn control_step(mut self, args: StepArgs) -> anyhow::Result<()> {
-        let StepArgs { id, step, action, result, error, no_retry } = args;
+        let StepArgs { id, step, action, result, error, no_retry, dry_run, yes } = args;
         let (action, done) = match action {
             StepAction::Resend => ("resend", "was sent again"),
             StepAction::Complete => ("complete", "was completed"),
             StepAction::Fail => ("fail", "has failed"),
             StepAction::Fire => ("fire", "has fired"),
         };
-        let request = own::ControlStepRequest {
+        let mut request = own::ControlStepRequest {
             instance_id: id.clone(),
             step,
             action: action.to_owned(),
@@ -298,10 +336,21 @@ impl Repairs {
             error,
             no_retry,
         };
-        let own::ControlStepResponse { step, notes } =
+        if dry_run {
+            let preview = parse(self.control.preview_step(request).await)?;
+            return self.print_preview(&preview, "No other step runs again.\n");
+        }
+        if !yes && confirm::has_terminal() {
+            self.confirm_step(&mut request).await?;
+        }
+        let own::ControlStepResponse { step, notes, is_next_attempt } =
             self.client.control_step(request).await.map_err(Failure::from)?.into_inner();
         notes.iter().for_each(|note| output::note(note));
         match self.output {
+            Output::Table if is_next_attempt => output::print(&format!(
+                "{}: the next attempt of step {step} will {action}\n",
+                output::escape_controls(&id)
+            )),
             Output::Table => {
                 output::print(&format!("{}: step {step} {done}\n", output::escape_controls(&id)))
             }

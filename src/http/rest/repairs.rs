@@ -2,6 +2,7 @@
 
 use axum::Json;
 use axum::http::StatusCode;
+use axum::response::{IntoResponse as _, Response};
 use utoipa_axum::routes;
 
 use super::request::ApiRequest;
@@ -56,14 +57,18 @@ async fn reset_orchestration(request: ApiRequest) -> Result<StatusCode, Problem>
 /// For an activity that waits for its retry, `complete` and `fail` apply to the next attempt. `complete` for the failed step of a failed
 /// orchestration also rewinds the orchestration.
 #[utoipa::path(post, path = "/hubs/{hub}/orchestrations/{id}/steps/{step}/control", tag = "Orchestrations",
-    request_body = StepRequest, responses((status = 204)))]
-async fn control_step(request: ApiRequest) -> Result<StatusCode, Problem> {
-    let change = Change::Step {
-        id: request.id(),
-        step: request.path.number::<usize>("step")?.to_string(),
-        request: request.json()?,
-    };
-    request.apply_without_answer(change).await
+    request_body = StepRequest, responses((status = 204), (status = 200, body = RepairPreview, description = "A dry run.")))]
+async fn control_step(request: ApiRequest) -> Result<Response, Problem> {
+    let (id, step) = (request.id(), request.path.number::<usize>("step")?.to_string());
+    let body: StepRequest = request.json()?;
+    if body.dry_run {
+        let hub = request.hub().await?;
+        return Ok(Json(Box::pin(hub.preview_step(&id, &step, &body)).await?).into_response());
+    }
+    Ok(request
+        .apply_without_answer(Change::Step { id, step, request: body })
+        .await?
+        .into_response())
 }
 
 /// Lists the executions that rewinds and resets have replaced, and then the current one.

@@ -26,7 +26,7 @@ pub(super) const DEFAULT_LIMIT: usize = 50;
 pub(super) const LIMIT_MAX: usize = 1000;
 
 /// Proxies limit the size of all headers, so a response has few and short warnings.
-const WARNINGS_MAX: usize = 3;
+const WARNINGS_MAX: usize = 6;
 const WARNING_LENGTH: usize = 250;
 
 /// An authenticated request.

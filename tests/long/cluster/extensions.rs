@@ -1,10 +1,15 @@
-//! The extensions of the protocol that need the newest command set, during an upgrade.
+//! The extensions of the protocol, and the option of a reset, that need the newest command set, during an upgrade.
 
+use std::time::Duration;
+
+use durahub_proto::wire::history_event::EventType;
 use durahub_proto::{CALL_KEY_HEADER, wire};
-use harness::actions::continue_as_new;
+use harness::actions::{continue_as_new, create_timer, send_event};
 use harness::nodes::{CLUSTER_LIMIT, Cluster, ClusterOptions};
+use harness::rest::Request;
 use harness::server::previous_binary;
 use harness::wait::until_time;
+use serde_json::json;
 
 /// Sends a start with a call key twice, through node 1. Returns whether the server has recognized the repetition.
 async fn start_twice(cluster: &Cluster, id: &str) -> bool {
@@ -38,10 +43,34 @@ async fn continue_with_status(cluster: &Cluster, id: &str) -> Vec<bool> {
     has_status
 }
 
+/// Resets an instance to a step whose timer has fired. Returns for each node whether its replica has moved this timer.
+async fn reset_with_new_time(cluster: &Cluster, id: &str) -> Vec<bool> {
+    let (client, mut worker) = cluster.node(1).client_and_worker().await;
+    client.raise(id, "go", "").await;
+    let timer = create_timer(1, Duration::from_millis(1));
+    for actions in [vec![timer, send_event(2, "nobody", "ship", "")], Vec::new()] {
+        let turn = worker.next_turn_of(id).await;
+        worker.complete_turn(&turn, actions).await;
+    }
+    let timer_at = async |node| {
+        let mut history = cluster.client(node).history(id).await.into_iter();
+        history.find(|it| matches!(it.event_type, Some(EventType::TimerCreated(_)))).unwrap()
+    };
+    let before = timer_at(1).await;
+    client.suspend(id).await;
+    let reset = Request::new(
+        &format!("POST /orchestrations/{id}/reset"),
+        json!({ "to": "ship", "shiftTimers": true }),
+    );
+    assert_eq!(reset.send(cluster.node(1).addresses.http).await.status, 204);
+    futures::future::join_all((1..=3).map(async |node| timer_at(node).await != before)).await
+}
+
 /// R10.10, R10.11
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "run it with: tests/run-with-tools previous_version"]
-async fn call_keys_and_the_next_custom_status_wait_for_the_last_node_of_the_previous_version() {
+async fn call_keys_next_statuses_and_renewed_timers_wait_for_the_last_node_of_the_previous_version()
+{
     let mut cluster = Cluster::prepare(ClusterOptions::default()).await;
     cluster.options_mut(3).program = Some(previous_binary());
     cluster.start_members_balanced().await;
@@ -49,6 +78,7 @@ async fn call_keys_and_the_next_custom_status_wait_for_the_last_node_of_the_prev
     for id in ["a", "b", "c", "d"] {
         assert!(!start_twice(&cluster, id).await);
         assert_eq!(continue_with_status(&cluster, id).await, [false; 3]);
+        assert_eq!(reset_with_new_time(&cluster, id).await, [false; 3]);
     }
 
     cluster.terminate(3).await;
@@ -56,11 +86,12 @@ async fn call_keys_and_the_next_custom_status_wait_for_the_last_node_of_the_prev
     cluster.restart(3).await;
     cluster.wait_until_balanced(3).await;
     for node in 1..=3 {
-        let search = harness::rest::Request::get("/orchestrations?q=custom:kept");
+        let search = Request::get("/orchestrations?q=custom:kept");
         let is_upgraded =
             async || search.send(cluster.node(node).addresses.http).await.status == 200;
         until_time(CLUSTER_LIMIT, "the node uses the newest command set", is_upgraded).await;
     }
     assert!(start_twice(&cluster, "e").await);
     assert_eq!(continue_with_status(&cluster, "e").await, [true; 3]);
+    assert_eq!(reset_with_new_time(&cluster, "e").await, [true; 3]);
 }

@@ -32,6 +32,7 @@ const MAY: &[(&str, &[&str])] = &[
             "/durahub.v1.InstanceService/ListSteps",
             "/durahub.v1.InstanceService/ListExecutions",
             "/durahub.v1.InstanceService/PreviewRepair",
+            "/durahub.v1.InstanceControlService/PreviewStep",
             "/durahub.v1.EntityService/ListEntityLocks",
             "/durahub.v1.TaskHubService/ListLimits",
             "/durahub.v1.TaskHubService/PreviewSettings",

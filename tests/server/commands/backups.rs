@@ -149,3 +149,27 @@ async fn new_backup_is_the_newest_after_a_clock_was_ahead() {
     fs::rename(first, &ahead).unwrap();
     assert!(back_up(&server, location.path()).await > ahead);
 }
+
+#[tokio::test]
+async fn a_choice_among_the_backups_of_several_clusters_gets_a_warning() {
+    let (main, tenant) = (TestServer::start().await, TestServer::start().await);
+    let folder = tempfile::tempdir().unwrap();
+    let (location, data) = (folder.path().join("backups"), folder.path().join("data"));
+    let verify =
+        async |from: &Path| run(&main, &["backup", "verify", "--from", text(from)]).await.code(0);
+    back_up(&main, &location).await;
+    let of_main = back_up(&main, &location).await;
+    assert_eq!(verify(&location).await.err, "");
+    let of_tenant = back_up(&tenant, &location).await;
+    let choice =
+        format!("several clusters; {} was chosen", of_tenant.file_name().unwrap().display());
+    verify(&location).await.says(&choice).says(text(&of_main));
+    run(&main, &["restore", "--from", text(&location), "--data-dir", text(&data)])
+        .await
+        .code(0)
+        .says(&choice);
+    assert_eq!(verify(&of_main).await.err, "");
+
+    let with_key = ["backup", "verify", "--from", text(&of_main), "--secret-key-file", "key.txt"];
+    run(&main, &with_key).await.code(0).says("is not encrypted");
+}

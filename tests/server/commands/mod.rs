@@ -20,6 +20,7 @@ mod limits;
 mod moving;
 mod progress;
 mod repairs;
+mod sagas;
 mod side_effects;
 mod surfaces;
 mod values;

@@ -18,8 +18,9 @@ const WAIT: &str = "50m";
 
 /// Methods that refuse all of these calls: only a failed instance can be rewound, and this server keeps its data. The
 /// others need JSON, or the name of an existing step, job or setting.
-const ALWAYS_REFUSED: [&str; 11] = [
+const ALWAYS_REFUSED: [&str; 12] = [
     "TaskHubSidecarService.RewindInstance",
+    "durahub.v1.InstanceControlService.PreviewStep",
     "durahub.v1.InstanceService.ControlStep",
     "durahub.v1.InstanceService.ResetInstance",
     "durahub.v1.InstanceService.SendEvent",

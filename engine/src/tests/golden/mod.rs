@@ -100,6 +100,7 @@ fn tables() -> Vec<Entry> {
         schedules::records(),
         repairs::records(),
         repair_options::records(),
+        repair_options::renewals_and_hazards(),
         requests::records(),
         search::records(),
     ];

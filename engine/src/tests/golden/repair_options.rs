@@ -6,11 +6,40 @@ use crate::command::{Repair, RepairOptions, StepResult};
 use crate::event::SenderExtension;
 use crate::read::{GetParent, ListFilter, ParentAnswer, TreeNode};
 use crate::repair::{
-    Compensation, GetNextAttempts, GetRepair, NextAttemptsAnswer, RepairAnswer, StepGroup,
+    Compensation, GetNextAttempts, GetRepair, Hazards, NextAttemptsAnswer, RepairAnswer, StepGroup,
 };
 use crate::state::message::{ParentRef, RewindMessage, StartMessage};
 use crate::state::{ChildRecord, JobSpec, MessageRecord, NextAttempt};
 use crate::{InstanceKey, InstanceRecord};
+
+pub(super) fn renewals_and_hazards() -> Vec<Entry> {
+    let steps = || vec![Default::default()];
+    vec![
+        record(RepairOptions { renews_timers: true, ..Default::default() }, &["3801"]),
+        record(
+            InstanceRecord { renewed_timers: [(1, 2)].into(), ..Default::default() },
+            &["9a060408011002"],
+        ),
+        record(
+            Hazards {
+                kept_events: steps(),
+                kept_failures: steps(),
+                timed_out: steps(),
+                forgotten_timers: steps(),
+                earlier_repairs: steps(),
+            },
+            &["0a00 1200 1a00 2200 2a00"],
+        ),
+        record(
+            RepairAnswer {
+                hazards: Some(Default::default()),
+                keeps_failure: true,
+                ..Default::default()
+            },
+            &["6200 6801"],
+        ),
+    ]
+}
 
 pub(super) fn records() -> Vec<Entry> {
     let (at, text) = (|| InstanceKey::new(HUB, "o1"), || Some("t".into()));
@@ -23,6 +52,7 @@ pub(super) fn records() -> Vec<Entry> {
         forgotten_senders: vec!["c".into()],
         defers_children: true,
         deferred_at: Some(5),
+        ..Default::default()
     };
     let completes = StepResult { step: 3, result: text() };
     let repair = Repair {

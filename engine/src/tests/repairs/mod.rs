@@ -160,6 +160,7 @@ impl Simulation<World> {
         let options = (self.command_set > 0).then(|| RepairOptions {
             repeats_failed: step.is_none() && self.random.one_in(2),
             shifts_timers: self.random.one_in(2),
+            renews_timers: self.command_set == crate::command::COMMAND_SET && self.random.one_in(2),
             defers_children: self.random.one_in(2),
             ..Default::default()
         });

@@ -282,14 +282,18 @@ pub(super) fn effect(action: Action, targets: &str) -> String {
             format!("Suspends {targets}. Running activities finish, and their results wait.")
         }
         Action::Resume => format!("Resumes {targets}."),
-        Action::Terminate => format!("Terminates {targets}. Running activities are not cancelled."),
-        Action::Rewind => format!("Rewinds {targets}. Failed and unfinished steps run again."),
-        Action::Reset => format!(
-            "Continues {targets} from just before the step. The old history stays readable."
+        Action::Terminate => format!(
+            "Terminates {targets}. Running activities are not cancelled. No except, catch or finally block runs its steps, so nothing is undone."
         ),
+        Action::Rewind => format!("Rewinds {targets}. Failed and unfinished steps run again."),
+        Action::Reset => reset_effect(targets, "the step"),
         Action::Restart => format!("Restarts {targets} with the same input. All steps run again."),
         Action::Purge => format!("Deletes {targets} with all history. You cannot undo this."),
     }
+}
+
+pub(super) fn reset_effect(targets: &str, step: &str) -> String {
+    format!("Continues {targets} from just before {step}. The old history stays readable.")
 }
 
 /// The fields of an action. `children` describes the descendants, and is `None` if there are none.

@@ -200,6 +200,7 @@ fn change_of(name: &str, values: &Parameters, times: &TimeReader) -> Result<Chan
                 error: optional("error").filter(|_| action == StepAction::Fail),
                 no_retry: action == StepAction::Fail && values.get("retry") == "never",
                 execution_id: optional("execution"),
+                dry_run: false,
             };
             Change::Step { id, step: values.number::<usize>("step")?.to_string(), request }
         }

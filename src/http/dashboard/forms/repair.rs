@@ -4,10 +4,10 @@ use maud::{Markup, html};
 use tonic::Status;
 
 use super::Form;
-use super::fields::{choice, effect, json, label_of, optional, options, required};
+use super::fields::{choice, effect, json, label_of, optional, options, required, reset_effect};
 use crate::api::model::{
-    Action, AffectedSteps, HubView, InstanceStatus, RepairOptions, StepAction, StepEffect,
-    StepKind, StepState,
+    Action, AffectedSteps, HubView, InstanceStatus, RepairOptions, RepairPreview, StepAction,
+    StepEffect, StepKind, StepRequest, StepState,
 };
 use crate::http::dashboard::page::Page;
 use crate::http::dashboard::parts::text::{name, sentence, shorten};
@@ -42,9 +42,15 @@ pub(super) async fn form(
         preview => Some(preview?),
     };
     let refusal = preview.as_ref().and_then(|it| it.refusal.as_deref());
+    let mut summary = effect(action, "this instance");
+    if let Some(number) = preview.as_ref().and_then(|it| it.step)
+        && let Some(step) = hub.execution(id).await?.steps().get(number as usize)
+    {
+        summary = reset_effect("this instance", &format!("{} (step {number})", name(&step.name)));
+    }
     let body = html! {
         @if let Some(refusal) = refusal { p.problem { (sentence(refusal)) } } @else {
-            p { (effect(action, "this instance")) }
+            p { (summary) }
             @if let Some(preview) = &preview {
                 (affected(&preview.steps))
                 (warnings(&preview.warnings))
@@ -108,7 +114,7 @@ pub(super) fn option_fields(
         @if !offers.is_empty() {
             p.actions { @for (field, value, label) in &offers { (form_button(&form(field, value), &format!("{label}…"))) } }
         }
-        @if chosen.shift_timers { p { "The open timers move by the time since the end of the instance." } }
+        @if chosen.shift_timers { p { "The open timers move by the time since the end of the instance. A reset also gives expired ones new time." } }
     }
 }
 
@@ -165,8 +171,11 @@ pub(super) async fn step_form(
         values.set("do", StepAction::Fire.name());
     }
     let has_failed = run.status == InstanceStatus::Failed;
+    let mut preview = RepairPreview::default();
     if has_failed {
         values.set("do", StepAction::Complete.name());
+        let request = StepRequest::of(StepAction::Complete);
+        preview = Box::pin(hub.preview_step(id, &number.to_string(), &request)).await?;
     }
     let actions = [
         (
@@ -182,8 +191,12 @@ pub(super) async fn step_form(
         @if is_timer {
             p { "The timer fires now instead of at its due time." }
             input type="hidden" name="do" value=(StepAction::Fire.name());
+        } @else if let Some(refusal) = &preview.refusal {
+            p.problem { (sentence(refusal)) }
         } @else if has_failed {
             p { "Rewinds the instance. This step gets the result below, and other failed and unfinished steps run again." }
+            (affected(&preview.steps))
+            (warnings(&preview.warnings))
             input type="hidden" name="do" value=(StepAction::Complete.name());
             (json(values, "Result"))
         } @else {
@@ -200,5 +213,10 @@ pub(super) async fn step_form(
     };
     let verb = if is_timer { "Fire" } else { "Change" };
     let title = format!("{verb} {}, step {number} of {}", name(&step.name), name(id));
-    Ok(Form { title, body, submit: Some(verb.to_owned()), is_destructive: false })
+    Ok(Form {
+        title,
+        body,
+        submit: preview.refusal.is_none().then(|| verb.to_owned()),
+        is_destructive: false,
+    })
 }

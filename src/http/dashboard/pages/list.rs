@@ -282,7 +282,7 @@ fn row(links: &Links, instance: &Instance, can_select: bool) -> Markup {
                     span.bad { (error_name(&failure.error_type)) }
                     @if let Some(message) = &failure.error_message { ": " (message) }
                 } @else if let Some(status) = &instance.custom_status {
-                    span.muted { (status) }
+                    span.muted { @if instance.status.has_ended() { "Last status: " } (status) }
                 }
             }
         }

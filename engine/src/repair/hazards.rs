@@ -1,0 +1,98 @@
+//! Finds the steps that a repair leaves as they are, and that can spoil its result. Only previews use them.
+
+use super::preview::{group, merge};
+use super::{Compensation, History, Rewrite, Step, StepEffect, StepGroup, StepKind};
+
+/// The field `effect` of these steps has no meaning.
+#[doc(hidden)]
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct Hazards {
+    /// The external events before the step of a reset, such as a payment that a later step has refunded.
+    #[prost(message, repeated, tag = "1")]
+    pub kept_events: Vec<StepGroup>,
+    /// The steps whose failure the orchestrator gets after a reset, such as a terminated child.
+    #[prost(message, repeated, tag = "2")]
+    pub kept_failures: Vec<StepGroup>,
+    /// The steps that are sent again, although a timer of their turn has fired. It was probably their timeout.
+    #[prost(message, repeated, tag = "3")]
+    pub timed_out: Vec<StepGroup>,
+    /// The fired timers that a reset forgets without renewing them. Only the code knows their next due time.
+    #[prost(message, repeated, tag = "4")]
+    pub forgotten_timers: Vec<StepGroup>,
+    /// The repairs before a reset. They may have removed a refund from the history.
+    #[prost(message, repeated, tag = "5")]
+    pub earlier_repairs: Vec<StepGroup>,
+}
+
+impl Hazards {
+    pub(super) fn of(history: &History, rewrite: &Rewrite) -> Hazards {
+        let before_reset = |number| rewrite.step.is_some_and(|target| number < target);
+        let arrives = |event: usize| rewrite.inbox.binary_search(&event).is_ok();
+        let fired_timers = history.steps.iter().filter(|it| {
+            it.kind == StepKind::Timer && it.last.is_some_and(|fired| rewrite.keeps(fired))
+        });
+        let turns_with_timeout: Vec<_> = fired_timers.map(|it| history.turns[it.first]).collect();
+        Hazards {
+            kept_events: steps(history, |number, step| {
+                before_reset(number) && step.kind == StepKind::EventReceived
+            }),
+            kept_failures: steps(history, |number, step| {
+                before_reset(number)
+                    && !step.is_retried
+                    && history.failure(step).is_some()
+                    && step.last.is_some_and(arrives)
+            }),
+            timed_out: steps(history, |_, step| {
+                step.kind.has_side_effects()
+                    && step.last.is_none()
+                    && rewrite.removed.contains(&step.first)
+                    && turns_with_timeout.binary_search(&history.turns[step.first]).is_ok()
+            }),
+            forgotten_timers: steps(history, |number, step| {
+                rewrite.step.is_some_and(|target| number >= target)
+                    && step.kind == StepKind::Timer
+                    && step.last.is_some()
+                    && !rewrite.renewed_timers.contains_key(&number)
+            }),
+            earlier_repairs: steps(history, |_, step| {
+                rewrite.step.is_some() && step.kind == StepKind::Rewind
+            }),
+        }
+    }
+
+    pub(super) fn include(&mut self, other: Hazards) {
+        for (own, other) in [
+            (&mut self.kept_events, other.kept_events),
+            (&mut self.kept_failures, other.kept_failures),
+            (&mut self.timed_out, other.timed_out),
+            (&mut self.forgotten_timers, other.forgotten_timers),
+            (&mut self.earlier_repairs, other.earlier_repairs),
+        ] {
+            if !other.is_empty() {
+                *own = merge(std::mem::take(own).into_iter().chain(other));
+            }
+        }
+    }
+}
+
+/// Returns `None` unless work from the step `target` on may have undone work before it.
+///
+/// If work has followed a failure, only this work counts. But a refund can also follow an event or a timer.
+pub(super) fn compensation(history: &History, target: usize) -> Option<Compensation> {
+    let is_work = |step: &Step| step.kind.has_side_effects() && history.failure(step).is_none();
+    let failed =
+        history.steps[target..].iter().filter(|it| !it.is_retried && history.failure(it).is_some());
+    let failure = failed.filter_map(|step| step.last).min().unwrap_or(usize::MAX);
+    let before = steps(history, |number, step| is_work(step) && number < target);
+    let mut after =
+        steps(history, |_, step| is_work(step) && step.first > failure && step.retries.is_none());
+    if after.is_empty() {
+        after = steps(history, |number, step| is_work(step) && number >= target);
+    }
+    (!before.is_empty() && !after.is_empty()).then_some(Compensation { before, after })
+}
+
+fn steps(history: &History, is_wanted: impl Fn(usize, &Step) -> bool) -> Vec<StepGroup> {
+    let wanted = history.steps.iter().enumerate().filter(|(number, step)| is_wanted(*number, step));
+    merge(wanted.map(|(number, _)| group(history, (number, StepEffect::RunsAgain))))
+}

@@ -1,0 +1,44 @@
+//! Gives the timers around the step of a reset new time.
+//!
+//! An orchestrator races `ship` against a timer of five minutes, and the timer wins. After a reset to `ship`, the code computes
+//! the same due time, because its clock continues at the old turn. That clock must not move: generated ids derive from it, and
+//! serve as payment keys. So only the timer moves.
+
+use std::collections::BTreeMap;
+
+use super::{History, StepKind};
+
+/// Returns the timers that would end the repeated step `target` early, each with the time that it had left at this step.
+pub(super) fn renewed_timers(history: &History, target: usize) -> BTreeMap<usize, i64> {
+    let end = history.steps[target].first;
+    let turn_time = history.time_of_turn(history.turns[end]);
+    let replayed_time = history.time_of_turn(turn_before_repairs(history, target));
+    let mut timers = BTreeMap::new();
+    for (number, step) in history.steps.iter().enumerate() {
+        let Some(due) = history.due(step) else { continue };
+        let has_fired_since = number < target && step.last.is_some_and(|fired| fired >= end);
+        // An earlier reset without the option has left a due time from before its turn.
+        let left = due.saturating_sub(if due > turn_time { turn_time } else { replayed_time });
+        if left > 0 && (has_fired_since || is_created_with_old_clock(history, target, number)) {
+            timers.insert(number, left);
+        }
+    }
+    timers
+}
+
+/// Whether the replay after a reset reaches a forgotten step without any new event. An event would bring a new time.
+pub(super) fn is_created_with_old_clock(history: &History, target: usize, step: usize) -> bool {
+    let turn_of = |step: usize| history.turns[history.steps[step].first];
+    step >= target && history.steps[target].kind.is_request() && turn_of(step) == turn_of(target)
+}
+
+/// The first turn after a repair repeats the requests of the turn before it, with the clock of that turn.
+fn turn_before_repairs(history: &History, target: usize) -> u32 {
+    let mut turn = history.turns[history.steps[target].first];
+    for repair in history.steps[..target].iter().rev() {
+        if repair.kind == StepKind::Rewind && history.turns[repair.first] == turn {
+            turn = turn.saturating_sub(1);
+        }
+    }
+    turn
+}
