@@ -42,6 +42,7 @@ pub(crate) fn admission_class(command: &Command) -> AdmissionClass {
         Command::Purge(_)
         | Command::PurgeEntities(_)
         | Command::DeleteEntity(_)
+        | Command::ExpireEntities(_)
         | Command::ExpireRuns(_)
         | Command::MarkDelivered(_)
         | Command::Sweep(_)

@@ -20,6 +20,7 @@ use crate::partition::run_blocking;
 use crate::partition::state_machine::EngineView;
 use crate::policy::InstancePolicy;
 use crate::policy::hub_settings::{self, FROZEN, HUB_SETTINGS, HubSetting};
+use crate::policy::idle_entities::{self, IdleRules, RULES_MAX};
 
 /// Maximum length of a task hub's name, in characters.
 const HUB_NAME_LENGTH: usize = 64;
@@ -130,7 +131,7 @@ impl Api {
     }
 
     /// Reads a task hub. The result includes all changes that were committed before the call.
-    async fn read_hub(&self, name: &str) -> Result<Option<HubRecord>, Status> {
+    pub(super) async fn read_hub(&self, name: &str) -> Result<Option<HubRecord>, Status> {
         let hub = self.0.metadata.read(|rows| read::hub(&EngineView(rows), name)).await;
         hub.map_err(status::from_cluster_error)
     }
@@ -203,8 +204,16 @@ impl Api {
         values: &BTreeMap<String, String>,
     ) -> Result<own::TaskHub, Status> {
         let not_found = || ErrorReason::HubNotFound.error(format!("Task hub not found: {name}"));
-        let id = self.read_hub(name).await?.ok_or_else(not_found)?.id;
+        let HubRecord { id, settings, .. } = self.read_hub(name).await?.ok_or_else(not_found)?;
         let change = hub_settings::change_of(name, values).map_err(Status::invalid_argument)?;
+        if change.values.keys().any(|name| name.starts_with(idle_entities::PREFIX)) {
+            self.check_upgraded(Feature::EntityExpiry, "retention times of entities")?;
+            if IdleRules::after(&settings, &change.values).count() > RULES_MAX {
+                return Err(ErrorReason::LimitReached.error(format!(
+                    "a task hub has at most {RULES_MAX} times for entities; remove one with the value default, or combine names with *"
+                )));
+            }
+        }
         let is_frozen = change.values.get(FROZEN).map(|value| !value.is_empty());
         if is_frozen.is_some() {
             self.check_upgraded(Feature::Freezing, "frozen task hubs")?;
@@ -279,12 +288,19 @@ pub(super) fn hub_response(name: &str, hub: &HubRecord, policy: &InstancePolicy)
         let milliseconds = time.map_or(0, |time| time.as_millis().try_into().unwrap_or(u64::MAX));
         Some(own::Retention { milliseconds, configured: stored.is_none() })
     };
+    let of_entities =
+        hub.settings.iter().filter(|(name, _)| name.starts_with(idle_entities::PREFIX));
+    let of_entities = of_entities.map(|(name, value)| own::HubSetting {
+        name: name.clone(),
+        value: value.clone(),
+        is_default: false,
+    });
     own::TaskHub {
         name: name.to_owned(),
         created: hub.created,
         completed: time(effective.completed, stored.completed),
         failed: time(effective.failed, stored.failed),
         terminated: time(effective.terminated, stored.terminated),
-        settings: HUB_SETTINGS.iter().map(setting).collect(),
+        settings: HUB_SETTINGS.iter().map(setting).chain(of_entities).collect(),
     }
 }

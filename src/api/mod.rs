@@ -97,8 +97,8 @@ pub(crate) use crate::dispatch::SdkHabits;
 pub(crate) use crate::dispatch::outgoing_item::OutgoingItem;
 pub use crate::dispatch::{HubBacklog, NodeStopping, WorkKind, WorkerInfo, WorkerStream};
 pub use crate::partition::watch::WaitCondition;
-pub(crate) use crate::policy::hub_settings;
 pub(crate) use crate::policy::message_sizes::{FRAMING_BYTES, TOO_LARGE, UNREADABLE};
+pub(crate) use crate::policy::{hub_settings, idle_entities};
 
 /// Maximum size of a page, and default size limit of other messages to a client or worker, in bytes. The SDKs accept
 /// 4 MiB (R1.23).

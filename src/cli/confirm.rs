@@ -30,6 +30,26 @@ pub(super) fn ask(question: &str, change: &str) -> anyhow::Result<()> {
     }
 }
 
+/// Like [`ask_to_delete`], for a count that can include the states of entities.
+pub(super) fn ask_to_expire(
+    count: anyhow::Result<Count>,
+    task_hub: &str,
+    what: &str,
+) -> anyhow::Result<()> {
+    let amount = match count.map(|it| (it.count, it.next.is_none())) {
+        Ok((0, true)) => return Ok(()),
+        Ok((count, true)) => count.to_string(),
+        Ok((count, false)) => format!("at least {count}"),
+        Err(_) => "an unknown number".to_owned(),
+    };
+    ask(
+        &format!(
+            "The new retention deletes {amount} of the {what} of task hub {task_hub}. Continue?"
+        ),
+        "new retention",
+    )
+}
+
 /// Asks before the deletion of instances, unless the server has counted none. A failed count must not prevent a purge.
 pub(super) fn ask_to_delete(
     count: anyhow::Result<Count>,

@@ -14,7 +14,7 @@ use super::{confirm, freeze, limit, output};
 use crate::input::choice::most_similar;
 use crate::input::duration;
 use crate::policy::hub_settings::{FROZEN, HUB_SETTINGS, retention_values};
-use crate::policy::retention;
+use crate::policy::{idle_entities, retention};
 
 /// Arguments of `durahub hub`.
 #[derive(Args, Debug)]
@@ -46,10 +46,10 @@ enum HubCommand {
     /// If a task hub has no retention of its own, the setting of the server applies. The list marks such times with
     /// "(default)".
     List,
-    /// Show how long a task hub keeps ended instances, or change these times.
+    /// Show how long a task hub keeps ended instances and idle entities, or change these times.
     ///
     /// The time begins when an instance ends. An instance is not deleted while one of its child orchestrations runs.
-    /// Entities are never deleted.
+    /// An entity is deleted only if its name has a time: --entity chat --idle 30d.
     Retention {
         /// Name of the task hub.
         name: String,
@@ -62,7 +62,14 @@ enum HubCommand {
         /// Time to keep terminated instances. The values are the same as for --completed.
         #[arg(long, value_name = "TIME", value_parser = parse_retention)]
         terminated: Option<own::KeepFor>,
-        /// At a terminal, do not ask before a shorter time deletes instances.
+        /// Name of the entities for --idle. * stands for any text, and the most specific name counts.
+        #[arg(long, value_name = "NAME", requires = "idle", value_parser = idle_entities::setting_for)]
+        entity: Option<String>,
+        /// Time from the last operation of such an entity to its deletion. Reads do not count. off: never. default: remove
+        /// this name.
+        #[arg(long, value_name = "TIME", requires = "entity", value_parser = check_retention)]
+        idle: Option<String>,
+        /// At a terminal, do not ask before a shorter time deletes instances or entities.
         #[arg(long)]
         yes: bool,
     },
@@ -209,27 +216,39 @@ pub(super) async fn run(args: HubArgs) -> anyhow::Result<()> {
                 Output::Table => {
                     output::print(&output::list(["SETTING", "VALUE"], &hub.settings, |it| {
                         [
-                            it.name.clone(),
+                            output::escape_controls(&it.name),
                             it.value.clone() + if it.is_default { " (default)" } else { "" },
                         ]
                     }))
                 }
             }
         }
-        HubCommand::Retention { name, completed, failed, terminated, yes } => {
-            let request = own::SetRetentionRequest { completed, failed, terminated };
+        HubCommand::Retention { name, completed, failed, terminated, entity, idle, yes } => {
             let mut hub = find(&args.server, &name).await?;
-            if request != own::SetRetentionRequest::default() {
+            let mut values =
+                retention_values([completed, failed, terminated].map(|it| Some(it?.milliseconds)));
+            values.extend(entity.clone().zip(idle));
+            if !values.is_empty() {
                 if !yes {
-                    let times = [completed, failed, terminated].map(|it| Some(it?.milliseconds));
-                    confirm_settings(&args.server, &name, retention_values(times)).await?;
+                    confirm_settings(&args.server, &name, values.clone()).await?;
                 }
                 let mut rpc = TaskHubServiceClient::new(args.server.connect(Some(&name)).await?);
-                let answer = rpc.set_retention(request).await.map_err(Failure::from)?;
-                hub = answer.into_inner().task_hub.unwrap_or_default();
+                hub = if entity.is_some() {
+                    rpc.set_settings(own::SetSettingsRequest { values })
+                        .await
+                        .map_err(Failure::from)?
+                        .into_inner()
+                } else {
+                    let request = own::SetRetentionRequest { completed, failed, terminated };
+                    let answer = rpc.set_retention(request).await.map_err(Failure::from)?;
+                    answer.into_inner().task_hub.unwrap_or_default()
+                };
             }
             match args.server.output {
-                Output::Table => print_hubs(Output::Table, &[hub]),
+                Output::Table => {
+                    print_hubs(Output::Table, std::slice::from_ref(&hub))?;
+                    print_entity_times(&hub)
+                }
                 Output::Json => output::print_json(&hub_json(&hub)),
             }
         }
@@ -267,10 +286,13 @@ async fn confirm_settings(
         return Ok(());
     }
     let mut rpc = TaskHubServiceClient::new(server.connect(Some(name)).await?);
+    let entity_rules = values.keys().filter(|it| it.starts_with(idle_entities::PREFIX)).count();
+    let what = if entity_rules == values.len() { "entities" } else { "entities and instances" };
     match rpc.preview_settings(own::SetSettingsRequest { values }).await {
         Err(status) if status.code() == tonic::Code::InvalidArgument => {
             Err(Failure::from(status).into())
         }
+        count if entity_rules > 0 => confirm::ask_to_expire(super::json::parse(count), name, what),
         count => confirm::ask_to_delete(super::json::parse(count), name, "new retention"),
     }
 }
@@ -292,6 +314,26 @@ fn print_done(output: Output, name: &str, result: &str) -> anyhow::Result<()> {
 fn parse_retention(text: &str) -> Result<own::KeepFor, &'static str> {
     duration::warning(text).inspect(|warning| output::note(warning));
     retention::parse_retention(text).map(|milliseconds| own::KeepFor { milliseconds })
+}
+
+fn check_retention(text: &str) -> Result<String, &'static str> {
+    parse_retention(text).map(|_| text.to_owned())
+}
+
+/// Prints nothing if no entities of the task hub have a time.
+fn print_entity_times(hub: &own::TaskHub) -> anyhow::Result<()> {
+    let row = |it: &own::HubSetting| {
+        let name = it.name.strip_prefix(idle_entities::PREFIX)?;
+        Some([
+            output::escape_controls(name),
+            if it.value == "off" { "forever" } else { &it.value }.to_owned(),
+        ])
+    };
+    let rows: Vec<_> = hub.settings.iter().filter_map(row).collect();
+    if rows.is_empty() {
+        return Ok(());
+    }
+    output::print(&format!("\n{}", output::list(["ENTITY", "KEEP IDLE"], &rows, Clone::clone)))
 }
 
 async fn find(server: &ServerArgs, name: &str) -> anyhow::Result<own::TaskHub> {

@@ -84,6 +84,7 @@ impl Scheduler {
             metrics: dispatch.metrics.clone(),
             clock: clock.clone(),
             listener: purge_listener,
+            entity_scans: Default::default(),
         };
         tasks.spawn(retention.run(changes.clone()));
         tasks.spawn(halt_while_critical(dispatch.dispatcher.clone(), pressure.level()));

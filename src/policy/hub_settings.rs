@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
+use std::time::Duration;
 
-use super::InstancePolicy;
 use super::retention::{parse_retention, retention_text};
+use super::{InstancePolicy, idle_entities};
 use crate::engine::command::{RetentionTime, SetHubSettings};
 use crate::engine::state::HubRecord;
 
@@ -89,11 +90,24 @@ pub(crate) fn change_of(
     let mut command = SetHubSettings::default();
     command.retention.name = hub.to_owned();
     for (name, value) in values {
+        if let Some(entities) = name.strip_prefix(idle_entities::PREFIX) {
+            let with_name = |problem| format!("{name:.64}: {problem}");
+            let time = retention_time(value).map_err(with_name)?.milliseconds;
+            let text = time.map(|it| retention_text((it > 0).then(|| Duration::from_millis(it))));
+            command.values.insert(
+                idle_entities::setting_for(entities).map_err(with_name)?,
+                text.unwrap_or_default(),
+            );
+            continue;
+        }
         let is_meant =
             |it: &&HubSetting| it.name == name || it.name.strip_prefix("keep-") == Some(name);
         let Some(setting) = HUB_SETTINGS.iter().find(is_meant) else {
             let names: Vec<_> = HUB_SETTINGS.iter().map(|it| it.name).collect();
-            return Err(format!("{name:.64}: there is no such setting; use {}", names.join(", ")));
+            return Err(format!(
+                "{name:.64}: there is no such setting; use {} or keep-entity:NAME",
+                names.join(", ")
+            ));
         };
         let time =
             || retention_time(value).map(Some).map_err(|problem| format!("{name}: {problem}"));

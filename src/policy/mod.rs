@@ -2,6 +2,7 @@
 
 mod failures;
 pub(crate) mod hub_settings;
+pub(crate) mod idle_entities;
 pub(crate) mod message_sizes;
 pub(crate) mod retention;
 

@@ -131,4 +131,6 @@ features! {
     ChangeWaits = 11;
     /// The field `RepairOptions::renews_timers`.
     RenewedTimers = 11;
+    /// The command `ExpireEntities`, and the settings for it.
+    EntityExpiry = 11;
 }

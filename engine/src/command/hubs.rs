@@ -85,3 +85,18 @@ pub struct SetFrozen {
     #[prost(bool, tag = "2")]
     pub is_frozen: bool,
 }
+
+/// Deletes the states of entities that are still idle. The reply has their number.
+#[doc(hidden)]
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct ExpireEntities {
+    /// Number of the task hub.
+    #[prost(uint32, tag = "1")]
+    pub hub: u32,
+    /// Ids of the entities.
+    #[prost(string, repeated, tag = "2")]
+    pub instances: Vec<String>,
+    /// An entity with an operation from this time on stays. In nanoseconds since the Unix epoch.
+    #[prost(int64, tag = "3")]
+    pub idle_since: i64,
+}

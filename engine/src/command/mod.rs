@@ -19,6 +19,8 @@ use super::sizes::InstanceSizes;
 use super::state::{InstanceKey, Position};
 
 pub use features::{COMMAND_SET, Feature};
+#[doc(hidden)]
+pub use hubs::ExpireEntities;
 pub use hubs::{
     ClearHub, CreateHub, DeleteHub, ForgetHub, RetentionTime, SetFrozen, SetHubSettings,
     SetRetention,
@@ -57,7 +59,7 @@ struct Envelope {
     version: u32,
     #[prost(
         oneof = "Command",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 27, 28, 40, 41, 42, 43, 44, 70, 80, 81, 82, 83, 90, 91, 100, 101, 102, 103, 104, 105, 110, 111, 112, 113, 120, 121, 122, 123, 124, 130"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 27, 28, 40, 41, 42, 43, 44, 45, 70, 80, 81, 82, 83, 90, 91, 100, 101, 102, 103, 104, 105, 110, 111, 112, 113, 120, 121, 122, 123, 124, 130"
     )]
     command: Option<Command>,
     /// Instance limits for this command. Unset means [`InstanceSizes::DEFAULT`].
@@ -233,6 +235,10 @@ pub enum Command {
     #[doc(hidden)]
     #[prost(message, tag = "124")]
     ExpireRuns(ExpireRuns),
+    /// Deletes the states of idle entities.
+    #[doc(hidden)]
+    #[prost(message, tag = "45")]
+    ExpireEntities(ExpireEntities),
 }
 
 impl Command {

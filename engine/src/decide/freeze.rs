@@ -64,6 +64,7 @@ fn changed_hub(command: &Command) -> Option<HubId> {
         | Command::DeleteSchedule(DeleteSchedule { at })
         | Command::AddRuns(AddRuns { at, .. }) => Some(at.hub),
         Command::DeleteEntity(command) => Some(command.at.hub),
+        Command::ExpireEntities(command) => Some(command.hub),
         Command::ExpireRuns(command) => Some(command.hub),
         Command::Keyed(keyed) => Some(keyed.at.hub),
         Command::CreateJob(command) => Some(command.job.spec.filter.hub),

@@ -75,6 +75,7 @@ pub(super) fn decide(plan: &mut Plan<'_>, command: Command) -> CommandResult {
         Command::FailBatch(command) => entity_batch::fail_batch(plan, command),
         Command::PurgeEntities(command) => purge::purge_entities(plan, command),
         Command::DeleteEntity(command) => delete_entity::delete_entity(plan, &command),
+        Command::ExpireEntities(command) => purge::expire_entities(plan, command),
         Command::Purge(command) => purge::purge(plan, command),
         Command::Sweep(_) => purge::sweep(plan),
         Command::ForceTerminate(command) => terminate::force_terminate(plan, command),

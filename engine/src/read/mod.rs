@@ -10,6 +10,7 @@ mod entity;
 mod entity_locks;
 mod history;
 mod hubs;
+mod idle_entities;
 mod inbox;
 mod instance;
 mod jobs;
@@ -51,6 +52,8 @@ pub(crate) use history::last_events;
 pub use history::{HistoryPart, events, events_in};
 pub(crate) use hubs::hub_closed;
 pub use hubs::{deleted_hubs, frozen_hubs, has_instances, hub, hub_frozen, hubs};
+#[doc(hidden)]
+pub use idle_entities::{Idleness, entities_changed_before, idleness};
 pub(crate) use inbox::{
     first_event, first_position, inbox, inbox_one_by_one, inbox_positions, unprocessed_events,
 };

@@ -1,5 +1,8 @@
 //! Entities, their queues and their locks.
 
+use std::collections::BTreeMap;
+use std::time::Duration;
+
 use durahub_proto::wire::history_event::EventType;
 use durahub_proto::{ErrorReason, Text, own, wire};
 use futures::FutureExt as _;
@@ -8,15 +11,21 @@ use serde::{Deserialize, Serialize};
 use tonic::Status;
 use utoipa::ToSchema;
 
-use super::{HubView, Items, Time, excerpt};
+use super::{Count, HubView, Items, Time, excerpt};
 use crate::admission::throttle::RequestReservation;
 use crate::api::pages::wrong_token;
+use crate::api::read_partition;
+use crate::engine::read::{EntityListFilter, ListEntities};
 use crate::engine::state::{CLIENT_CALLER, entity_id};
+use crate::policy::idle_entities::IdleRules;
 
 pub(crate) use crate::engine::state::entity_name;
 
 /// Maximum number of queued operations in an answer.
 const OPERATIONS_MAX: usize = 50;
+
+/// A count reads at most this many slices of each partition.
+const COUNTED_SLICES: usize = 20;
 
 /// An entity.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
@@ -148,6 +157,45 @@ impl HubView {
             answer => answer?.into_inner(),
         };
         Ok(Items { items: answer.entities, next: answer.continuation_token.map(String::from) })
+    }
+
+    /// Counts the entities that new settings would delete at once. It includes those that a delayed signal keeps.
+    pub(super) async fn count_idle_entities(
+        &self,
+        changes: &BTreeMap<String, String>,
+    ) -> Result<Count, Status> {
+        let settings = self.api.read_hub(&self.name).await?.unwrap_or_default().settings;
+        let (old, new) = (IdleRules::of(&settings), IdleRules::after(&settings, changes));
+        let mut total = Count::default();
+        let Some(shortest) = new.times().pop_first().filter(|_| old != new) else {
+            return Ok(total);
+        };
+        let now = self.api.now();
+        let before = |time: Duration| now.saturating_sub(time.as_nanos() as i64);
+        let expires = |rules: &IdleRules, entity: &wire::EntityMetadata| {
+            let modified = Time::from(entity.last_modified_time.unwrap_or_default()).0;
+            let is_unused = entity.backlog_queue_size == 0 && entity.locked_by.is_none();
+            is_unused
+                && rules.time_of(&entity.instance_id).is_some_and(|time| modified < before(time))
+        };
+        for partition in self.api.0.partitions.all() {
+            let list =
+                EntityListFilter { hub: self.id, to: Some(before(shortest)), ..Default::default() };
+            let mut query = ListEntities { list, after: None, limit: u32::MAX };
+            for _ in 0..COUNTED_SLICES {
+                let slice = read_partition(partition, query.clone()).await?;
+                let entities = slice.entities.iter().map(|it| &it.entity);
+                total.count +=
+                    entities.filter(|it| expires(&new, it) && !expires(&old, it)).count() as u64;
+                query.after = slice.reached;
+                if query.after.is_none() {
+                    break;
+                }
+            }
+            // This count has no further pages. The field only says that it is incomplete.
+            total.next = total.next.or_else(|| query.after.map(|_| String::new()));
+        }
+        Ok(total)
     }
 
     /// Returns the locks of the entities whose ids begin with `prefix`, in the order of these ids.

@@ -100,16 +100,17 @@ impl HubView {
         Ok(try_join_all(reads).await?.into_iter().map(|it| it.count).sum())
     }
 
-    /// Counts the ended instances that retention would purge at once because these settings shorten it.
+    /// Counts the ended instances and the entities that retention would purge at once because these settings shorten it.
     pub(crate) async fn count_expiring(
         &self,
         values: &BTreeMap<String, String>,
     ) -> Result<Count, Status> {
         use InstanceStatus::{Completed, Failed, Terminated};
-        let new = change_of(&self.name, values).map_err(Status::invalid_argument)?.retention;
+        let change = change_of(&self.name, values).map_err(Status::invalid_argument)?;
+        let new = change.retention;
         let (current, defaults) =
             (self.settings()?.retention, self.api.0.settings.policy.get().retention);
-        let mut total = Count::default();
+        let mut total = Box::pin(self.count_idle_entities(&change.values)).await?;
         for (status, new, default) in [
             (Completed, new.completed, defaults.completed),
             (Failed, new.failed, defaults.failed),

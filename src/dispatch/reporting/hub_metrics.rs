@@ -41,6 +41,7 @@ pub(crate) struct HubMeter {
     pub(crate) started: Counter,
     /// Instances that were purged at the end of their retention time.
     pub(crate) removed: Counter,
+    pub(crate) expired_entities: Counter,
     pub(crate) failed_signals: Counter,
     /// In the order of `KeyKind::EVICTABLE`.
     pub(crate) evicted_keys: [Counter; 3],
@@ -113,6 +114,7 @@ impl HubMeter {
             name: hub.clone(),
             started: counter!(names::INSTANCES_STARTED, "hub" => hub.clone()),
             removed: counter!(names::INSTANCES_REMOVED, "hub" => hub.clone()),
+            expired_entities: counter!(names::ENTITIES_EXPIRED, "hub" => hub.clone()),
             failed_signals: counter!(names::SIGNALS_FAILED, "hub" => hub.clone()),
             evicted_keys: ["answer", "start", "old"]
                 .map(|kind| counter!(names::KEYS_EVICTED, "hub" => hub.clone(), "kind" => kind)),

@@ -226,6 +226,7 @@ async fn retention_waits_until_an_instance_is_due() {
         metrics: dispatch.metrics.clone(),
         clock: clock.clone(),
         listener: Arc::new(|_| ()),
+        entity_scans: Default::default(),
     };
     let mut changed = policy.get();
     assert_eq!(retention.run_pass().await, None, "without a retention time no instance is purged");

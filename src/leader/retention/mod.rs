@@ -9,9 +9,10 @@
 //! was restarted in the meantime remains. [`pace`] leaves time for other work.
 //!
 //! Each instance is purged according to its own status and time. It stays as long as one of its descendants is running,
-//! and as long as a rewind of its parent may need it.
+//! and as long as a rewind of its parent may need it. [`earlier_runs`] and [`entities`] are further parts of a pass.
 
 mod earlier_runs;
+mod entities;
 mod pace;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -49,7 +50,7 @@ const PASS_MIN: Duration = Duration::from_secs(1);
 pub(crate) struct PurgeSummary {
     /// Name of the task hub.
     pub(crate) hub: String,
-    /// Number of purged instances by status. A status without purged instances is missing.
+    /// Number of purged instances by status, or as `entity`. A status without purged instances is missing.
     pub(crate) by_status: BTreeMap<&'static str, usize>,
     by_partition: BTreeMap<GroupId, usize>,
     listener: PurgeListener,
@@ -59,10 +60,10 @@ pub(crate) struct PurgeSummary {
 pub(crate) type PurgeListener = Arc<dyn Fn(&PurgeSummary) + Send + Sync>;
 
 impl PurgeSummary {
-    fn count(&mut self, partition: GroupId, status: OrchestrationStatus, count: usize) {
+    fn count(&mut self, partition: GroupId, status: &'static str, count: usize) {
         if count > 0 {
             *self.by_partition.entry(partition).or_default() += count;
-            *self.by_status.entry(status_label(status)).or_default() += count;
+            *self.by_status.entry(status).or_default() += count;
         }
     }
 }
@@ -100,6 +101,7 @@ pub(crate) struct RetentionTask {
     pub(crate) metrics: Arc<HubMetrics>,
     pub(crate) clock: Clock,
     pub(crate) listener: PurgeListener,
+    pub(crate) entity_scans: entities::EntityScans,
 }
 
 impl RetentionTask {
@@ -127,6 +129,7 @@ impl RetentionTask {
         // the next pass must not be longer than the shortest default time.
         let defaults = self.policy.get().retention;
         let mut next = defaults.expiring_statuses().map(|(_, time)| time).min();
+        self.entity_scans.forget_deleted(&hubs);
         let mut pace = Pace::begin();
         for (name, hub) in hubs.iter().filter(|(_, hub)| !hub.is_frozen()) {
             let mut summary = PurgeSummary {
@@ -135,6 +138,8 @@ impl RetentionTask {
                 by_partition: BTreeMap::new(),
                 listener: Arc::clone(&self.listener),
             };
+            let of_entities = Box::pin(self.expire_entities(hub, &mut pace, &mut summary)).await;
+            next = next.into_iter().chain(of_entities).min();
             for (status, time) in defaults.for_hub(hub).expiring_statuses() {
                 next = next.into_iter().chain([time]).min();
                 for partition in self.partitions.all().iter().filter(|partition| leads(partition)) {
@@ -205,7 +210,7 @@ impl RetentionTask {
             }
             let purge = |it: &[_]| self.propose_purge(partition, hub, status, cut_off, it.to_vec());
             let counts = futures::future::join_all(targets.chunks(STEP).map(purge)).await;
-            summary.count(partition.id(), status, counts.iter().flatten().sum());
+            summary.count(partition.id(), status_label(status), counts.iter().flatten().sum());
             counts.into_iter().try_for_each(|count| count.map(drop))?;
             after = reached;
             if after.is_none() {

@@ -296,7 +296,7 @@ async fn keys_and_waits_work_beside_the_previous_version() {
 }
 
 /// Returns whether the cluster uses each feature of the newest command set. `id` names new instances.
-async fn used_features(cluster: &Cluster, id: &str) -> [bool; 5] {
+async fn used_features(cluster: &Cluster, id: &str) -> [bool; 6] {
     let client = cluster.client(1);
     let send = async |route: String, body| {
         Request::new(&route, body).key("k").send(cluster.node(1).addresses.http).await
@@ -329,7 +329,8 @@ async fn used_features(cluster: &Cluster, id: &str) -> [bool; 5] {
         send(format!("POST /orchestrations/{id}-2/events/e"), if_missing).await.status == 200;
     let signal = format!("POST /entities/@e@{}/signals/add", id.repeat(200));
     let has_long_ids = send(signal, json!({})).await.status == 204;
-    [compares_values, has_backlog, stores_starts, has_option, has_long_ids]
+    let rule = send("PATCH /settings".to_owned(), json!({ "keep-entity:chat": "1d" })).await;
+    [compares_values, has_backlog, stores_starts, has_option, has_long_ids, rule.status == 204]
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -351,7 +352,7 @@ async fn backlogs_and_keys_of_starts_wait_for_the_last_node_of_the_previous_vers
     }
     // These instances have leaders of both versions.
     for id in ["a", "b", "c", "d"] {
-        assert_eq!(used_features(&cluster, id).await, [false; 5]);
+        assert_eq!(used_features(&cluster, id).await, [false; 6]);
     }
 
     cluster.terminate(3).await;
@@ -361,7 +362,7 @@ async fn backlogs_and_keys_of_starts_wait_for_the_last_node_of_the_previous_vers
     let search = Request::get("/orchestrations?q=custom:x");
     let is_upgraded = async || search.send(cluster.node(1).addresses.http).await.status == 200;
     until_time(CLUSTER_LIMIT, "the node uses the newest command set", is_upgraded).await;
-    assert_eq!(used_features(&cluster, "e").await, [true; 5]);
+    assert_eq!(used_features(&cluster, "e").await, [true; 6]);
     assert!(has_started(&cluster, 1).await, "the key of the previous version still matches");
     assert_eq!(cluster.log_errors(), [""; 0]);
 }

@@ -12,6 +12,7 @@ mod entities;
 mod events;
 mod health;
 mod hubs;
+mod idle_entities;
 mod inputs;
 mod instances;
 mod jobs;

@@ -1,5 +1,5 @@
 //! `Purge` deletes ended orchestrations. `Sweep` deletes the rows that tombstones mark (contract section 2.11,
-//! invariant S11). `PurgeEntities` deletes the states of entities (R2.90).
+//! invariant S11). `PurgeEntities` (R2.90) and `ExpireEntities` delete the states of entities.
 //!
 //! A purge deletes the instance record and its index rows immediately. From then on the instance does not exist, and a
 //! new instance can use its id. If the old instance has few other rows, the purge deletes them too. Otherwise it stores
@@ -10,7 +10,8 @@ use std::collections::BTreeSet;
 
 use super::Plan;
 use super::entity_queue::EntityUpdate;
-use crate::command::{Purge, PurgeEntities};
+use crate::command::{ExpireEntities, Purge, PurgeEntities};
+use crate::read::Idleness;
 use crate::reply::{CommandResult, Reply};
 use crate::state::{InstanceKey, InstanceRecord};
 use crate::{Effect, Event, read};
@@ -95,6 +96,15 @@ pub(crate) fn purge_entities(plan: &mut Plan<'_>, command: PurgeEntities) -> Com
         entity.finish(plan);
     }
     Ok(Reply::Purged { count })
+}
+
+/// Like [`purge_entities`], but skips an entity that has got work since the leader has chosen it.
+pub(crate) fn expire_entities(plan: &mut Plan<'_>, command: ExpireEntities) -> CommandResult {
+    let ExpireEntities { hub, mut instances, idle_since } = command;
+    instances.retain(|id| {
+        read::idleness(plan.view, &InstanceKey::new(hub, id), idle_since) == Idleness::Idle
+    });
+    purge_entities(plan, PurgeEntities { hub, instances })
 }
 
 /// Deletes as many tombstoned rows as one command may delete.

@@ -6,8 +6,8 @@ use super::commands::{HUB, command, failure};
 use super::records::answer;
 use super::{Entry, TIME, record};
 use crate::command::{
-    CallEntity, CompleteTurn, DeliveredAnswer, ExpireRuns, Keyed, MarkDelivered, RequestKey,
-    SendEvent, Start,
+    CallEntity, CompleteTurn, DeliveredAnswer, ExpireEntities, ExpireRuns, Keyed, MarkDelivered,
+    RequestKey, SendEvent, Start,
 };
 use crate::event::StartExtension;
 use crate::read::{GetCompletedRun, GetRequestKey, RequestKeyAnswer};
@@ -57,6 +57,11 @@ pub(super) fn commands() -> Vec<Entry> {
         key: key(),
     };
     vec![
+        command(
+            Command::ExpireEntities,
+            ExpireEntities { hub: HUB, instances: vec!["@a@b".into()], idle_since: 3 },
+            &["0801ea020a 0807 120440614062 1803"],
+        ),
         command(
             Command::MarkDelivered,
             MarkDelivered { answers: vec![Default::default()] },

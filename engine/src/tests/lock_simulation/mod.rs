@@ -35,7 +35,8 @@ use super::index_checks::check_entity_index;
 use super::partition::next_turn;
 use super::seeds::run_cases;
 use super::simulation::Simulation;
-use crate::command::{BatchId, FireTimers, SignalEntity};
+use crate::command::{BatchId, ExpireEntities, FireTimers, SignalEntity};
+use crate::state::tables::TIMERS;
 use crate::state::{GenerationRef, QueueLane, QueuedRequest};
 use crate::{Command, Rejection, read, time};
 
@@ -66,6 +67,7 @@ fn locks_exclude_each_other_and_end_with_their_owner() {
         "failed batch",
         "repeated signal",
         "delayed signal",
+        "expired account",
         "operation of the lock owner",
     ];
     run_cases("DURAHUB_LOCKS_SEED", 300, &required.map(|kind| (kind, 50)), |seed| {
@@ -87,7 +89,7 @@ struct Locks {
     ran: BTreeMap<(String, String), u64>,
     /// Delayed operations that were not executed yet. Entities may execute them in any order.
     delayed: BTreeSet<String>,
-    /// Sum of all amounts that clients have sent.
+    /// Sum of all amounts that clients have sent, without the balances of expired accounts.
     paid_in: i64,
     requests: Vec<wire::SignalEntityRequest>,
     is_hub_deleted: bool,
@@ -110,6 +112,9 @@ impl LockSimulation {
         for _ in 0..STEPS {
             if self.random.one_in(STEPS) {
                 self.repartition();
+            }
+            if self.random.one_in(20) {
+                self.expire_account();
             }
             match self.random.below(16) {
                 0..4 => {
@@ -193,6 +198,32 @@ impl LockSimulation {
         };
         self.state.requests.push(request.clone());
         self.signal(request);
+    }
+
+    /// Retention chooses an account without looking at it. The engine must delete it only if it is old, and nothing needs it.
+    fn expire_account(&mut self) {
+        let account = self.random_account();
+        let (at, rows) = (key(&account), self.rows_of(&account));
+        let (Some(record), Some(state)) = (read::entity(rows, &at), read::entity_state(rows, &at))
+        else {
+            return;
+        };
+        let is_unused = record.lock.is_none()
+            && read::queue(rows, &at).is_empty()
+            && TIMERS.with(&at).is_empty(rows);
+        let is_old = !self.random.one_in(4);
+        let expire = ExpireEntities {
+            hub: HUB,
+            instances: vec![account.clone()],
+            idle_since: record.modified + i64::from(is_old),
+        };
+        self.send(&account, Command::ExpireEntities(expire)).expect("the command is accepted");
+        let has_expired = read::entity_state(self.rows_of(&account), &at).is_none();
+        assert_eq!(has_expired, is_old && is_unused, "{record:?}");
+        if has_expired {
+            self.counts.add("expired account", 1);
+            self.state.paid_in -= state.as_str().parse::<i64>().expect("a state is a balance");
+        }
     }
 
     fn signal(&mut self, request: wire::SignalEntityRequest) {

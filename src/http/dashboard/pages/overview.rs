@@ -6,6 +6,7 @@ use std::sync::Arc;
 use maud::{Markup, html};
 
 use super::workers::how_to_connect;
+use crate::api::idle_entities;
 use crate::api::model::{
     Failures, HubCounts, HubReport, HubView, InstanceStatus, ItemKind, Percentiles, Point, SECOND,
     Series, SeriesRange, TaskHub, Time,
@@ -325,6 +326,11 @@ fn settings(page: &Page, hub: &TaskHub) -> Markup {
     html! {
         p.footnote {
             span { "This task hub keeps " @if keeps_all { "all instances forever" } @else { (times.join(", ")) } "." }
+            @for (setting, time) in hub.settings.iter().filter(|(_, it)| it.value != "off") {
+                @if let Some(entities) = setting.strip_prefix(idle_entities::PREFIX) {
+                    span { "Idle entities " code { (name(entities)) } " expire after " (time.value) "." }
+                }
+            }
             @if page.may("SetSettings") { a href=(page.links.page("settings")) data-dialog { "Change settings…" } }
             @if page.may("DeleteTaskHub") && page.caller.backend.api.allows_hub_calls() {
                 a href=(page.links.page("delete-hub")) data-dialog { "Delete task hub…" }

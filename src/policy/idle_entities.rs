@@ -1,0 +1,112 @@
+//! The times after which the idle entities of a task hub expire.
+//!
+//! Each rule is a setting of its own, such as `keep-entity:chat`. So two operators can change different rules at once.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::retention::parse_retention;
+use crate::engine::read::TextPattern;
+use crate::engine::state::entity_name;
+
+/// The name of a rule's setting is this text and a name of entities, in which `*` stands for any text.
+pub(crate) const PREFIX: &str = "keep-entity:";
+
+/// Each call reads the settings of its task hub, so they must stay small.
+pub(crate) const RULES_MAX: usize = 20;
+const NAME_BYTES: usize = 200;
+
+/// The SDKs store their schedules in these entities, and a paused schedule is idle. So `*` does not match this name.
+const SCHEDULE: &str = "schedule";
+
+/// Returns the name of the setting for a name of entities as people type it, such as `Chat` or `@chat@`.
+pub(crate) fn setting_for(name: &str) -> Result<String, String> {
+    let name = name.trim().trim_matches('@').to_lowercase();
+    if name.is_empty()
+        || name.len() > NAME_BYTES
+        || name.contains(|c: char| c == '@' || c == ',' || c.is_control())
+    {
+        return Err(format!(
+            "write one name of entities without a key, such as chat or dafx-*, with at most {NAME_BYTES} bytes"
+        ));
+    }
+    Ok(format!("{PREFIX}{name}"))
+}
+
+/// The rules of one task hub, the most specific one first.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub(crate) struct IdleRules(Vec<Rule>);
+
+#[derive(Clone, PartialEq, Eq)]
+struct Rule {
+    names: TextPattern,
+    /// `None` keeps the entities forever.
+    time: Option<Duration>,
+}
+
+impl IdleRules {
+    /// An empty value stands for a removed setting.
+    pub(crate) fn of(settings: &BTreeMap<String, String>) -> IdleRules {
+        let mut rules: Vec<_> = settings
+            .iter()
+            .filter_map(|(name, value)| {
+                Some((name.strip_prefix(PREFIX)?, parse_retention(value).ok()??))
+            })
+            .collect();
+        // Of two equally specific rules, the one that keeps a state for longer goes first. 0 means for ever.
+        rules.sort_by_key(|&(name, time)| {
+            (name.contains('*'), Reverse(name.len()), time != 0, Reverse(time))
+        });
+        let rules = rules.into_iter().map(|(name, milliseconds)| Rule {
+            names: TextPattern {
+                parts: name.split('*').map(str::to_owned).collect(),
+                ignores_case: false,
+            },
+            time: (milliseconds > 0).then(|| Duration::from_millis(milliseconds)),
+        });
+        IdleRules(rules.collect())
+    }
+
+    /// The rules after a change of some settings.
+    pub(crate) fn after(
+        settings: &BTreeMap<String, String>,
+        changes: &BTreeMap<String, String>,
+    ) -> IdleRules {
+        IdleRules::of(&settings.clone().into_iter().chain(changes.clone()).collect())
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.0.len()
+    }
+
+    pub(crate) fn times(&self) -> BTreeSet<Duration> {
+        self.0.iter().filter_map(|rule| rule.time).collect()
+    }
+
+    /// Returns `None` if the entity with this id never expires.
+    pub(crate) fn time_of(&self, id: &str) -> Option<Duration> {
+        let name = entity_name(id)?;
+        let applies = |rule: &&Rule| {
+            rule.names.matches(name) && (name != SCHEDULE || rule.names.parts.len() == 1)
+        };
+        self.0.iter().find(applies)?.time
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_longer_time_counts_if_two_names_are_equally_specific() {
+        let minute = Some(Duration::from_secs(60));
+        for (first, second, time) in
+            [("1s", "off", None), ("off", "1s", None), ("1s", "1m", minute), ("1m", "1s", minute)]
+        {
+            let rules = [("*tlog", first), ("chat*", second)];
+            let settings = rules.map(|(name, time)| (format!("{PREFIX}{name}"), time.to_owned()));
+            assert_eq!(IdleRules::of(&settings.into()).time_of("@chatlog@a"), time);
+        }
+    }
+}
