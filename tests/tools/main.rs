@@ -8,6 +8,7 @@ mod dashboard;
 mod deploy;
 mod deploys;
 mod effects;
+mod examples;
 mod scheduling;
 mod sdk;
 mod sdks;

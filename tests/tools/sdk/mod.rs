@@ -10,7 +10,6 @@
 //!
 //! To run a single program: `tests/run-with-tools python::one_node::chain`.
 
-mod http_page;
 mod live_workers;
 mod readme;
 mod secured;

@@ -1,0 +1,1 @@
+"""The example apps of docs/http.md."""

@@ -1,0 +1,49 @@
+"""The web handlers of the shop. They keep no state, and each request is safe to repeat."""
+
+from flask.typing import ResponseReturnValue
+
+from ..common import hub
+from ..common.web import checked_id, create_app, serve, text_field, watch
+from .services import pack, pick, refund, ship
+from .workflow import Order, handle_payment
+
+app = create_app(__name__)
+
+
+@app.put("/orders/<order>")
+def place_order(order: str) -> ResponseReturnValue:
+    return {"status": hub.call(f"@order@{checked_id(order)}", "place", text_field("item"))}
+
+
+@app.delete("/orders/<order>")
+def cancel_order(order: str) -> ResponseReturnValue:
+    """A paid order keeps its status."""
+    return {"status": hub.call(f"@order@{checked_id(order)}", "cancel")}
+
+
+@app.post("/webhook")
+def receive_report() -> ResponseReturnValue:
+    # A real shop first checks the signature of the report.
+    payment = checked_id(text_field("payment"))
+    order = checked_id(text_field("order"))
+    start = {"name": "handle_payment", "inputValue": {"id": payment, "order": order}}
+    hub.send("PUT", f"/orchestrations/payment-{payment}", start, key=payment)
+    return {"received": payment}
+
+
+@app.get("/orders/<order>")
+def watch_order(order: str) -> ResponseReturnValue:
+    return watch(f"/entities/@order@{checked_id(order)}", "stateValue")
+
+
+@app.get("/payments/<payment>/progress")
+def watch_progress(payment: str) -> ResponseReturnValue:
+    return watch(f"/orchestrations/payment-{checked_id(payment)}", "customStatusValue")
+
+
+worker = hub.create_worker()
+worker.add_entity(Order)
+worker.add_orchestrator(handle_payment)
+for activity in (pick, pack, ship, refund):
+    worker.add_activity(activity)
+serve(app, worker, default_port=8000)

@@ -1,0 +1,87 @@
+"""The durable part of the shop: one entity for each order, and one orchestration for each payment."""
+
+from collections.abc import Generator
+from dataclasses import dataclass, field
+from datetime import timedelta
+from typing import Any
+
+from durabletask.entities import DurableEntity, EntityInstanceId
+from durabletask.task import OrchestrationContext, RetryPolicy, Task
+
+from .services import Payment, pack, pick, refund, ship
+
+RETRIES = RetryPolicy(
+    first_retry_interval=timedelta(seconds=1),
+    backoff_coefficient=2,
+    max_retry_interval=timedelta(hours=1),
+    max_number_of_attempts=100,
+)
+
+
+@dataclass
+class OrderState:
+    status: str = "new"  # new, open, paid, shipped or cancelled
+    item: str | None = None
+    # The decision for each payment: "ship" or "refund", and afterwards "shipped" or "refunded".
+    payments: dict[str, str] = field(default_factory=dict)
+
+
+class Order(DurableEntity):
+    """Each operation is safe to repeat."""
+
+    def place(self, item: str) -> str:
+        order = self.get_state(OrderState, OrderState())
+        if order.status == "new":
+            order.status = "open"
+            order.item = item
+            self.set_state(order)
+        return order.status
+
+    def status(self) -> str:
+        return self.get_state(OrderState, OrderState()).status
+
+    def cancel(self) -> str:
+        order = self.get_state(OrderState, OrderState())
+        if order.status in ("new", "open"):
+            order.status = "cancelled"
+            self.set_state(order)
+        return order.status
+
+    def decide(self, payment_id: str) -> str:
+        order = self.get_state(OrderState, OrderState())
+        if payment_id not in order.payments:
+            if order.status == "open":
+                order.status = "paid"
+                order.payments[payment_id] = "ship"
+            else:
+                order.payments[payment_id] = "refund"
+            self.set_state(order)
+        return order.payments[payment_id]
+
+    def finish(self, payment_id: str) -> str:
+        order = self.get_state(OrderState, OrderState())
+        if order.payments[payment_id] == "ship":
+            order.status = "shipped"
+            order.payments[payment_id] = "shipped"
+        elif order.payments[payment_id] == "refund":
+            order.payments[payment_id] = "refunded"
+        self.set_state(order)
+        return order.payments[payment_id]
+
+
+def handle_payment(ctx: OrchestrationContext, payment: Payment) -> Generator[Task[Any], Any, Any]:
+    order = EntityInstanceId("order", payment.order)
+    # A payment can arrive before its order. These pauses add up to one day.
+    for attempt in range(9):
+        if (yield ctx.call_entity(order, "status")) != "new":
+            break
+        yield ctx.create_timer(timedelta(seconds=4**attempt))
+
+    decision = yield ctx.call_entity(order, "decide", payment.id)
+    if decision == "ship":
+        for percent, step in [(25, pick), (50, pack), (75, ship)]:
+            ctx.set_custom_status(percent)
+            yield ctx.call_activity(step, input=payment, retry_policy=RETRIES)
+    elif decision == "refund":
+        yield ctx.call_activity(refund, input=payment, retry_policy=RETRIES)
+    return (yield ctx.call_entity(order, "finish", payment.id))

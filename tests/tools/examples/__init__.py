@@ -1,0 +1,1 @@
+"""The random test of the shop. `run.py` is its entry point."""
