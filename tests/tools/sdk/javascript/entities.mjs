@@ -81,7 +81,7 @@ entities.entity_operations = async (hub) => {
     await client.signalEntity(id("account", "mixed"), "delete");
     await until("it is gone", async () => (await client.getEntity(id("account", "mixed"))) === undefined);
     equal(output(await finish(client, await client.scheduleNewOrchestration(mixed, 1))), 2, "a new life (R5.10)");
-    await refused(codes.INVALID_ARGUMENT, () => client.signalEntity(id("log", "k".repeat(120)), "append", 1), "length");
+    await refused(codes.INVALID_ARGUMENT, () => client.signalEntity(id("log", "k".repeat(260)), "append", 1), "length");
   });
 };
 

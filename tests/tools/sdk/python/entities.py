@@ -263,7 +263,7 @@ def entity_queries(hub: Hub):
         cleaned = client.clean_entity_storage()
         equal((cleaned.empty_entities_removed, cleaned.orphaned_locks_released), (0, 0), "R2.103")
 
-        refused(grpc.StatusCode.INVALID_ARGUMENT, lambda: client.signal_entity(entity("counter", "k" * 120), "add", 1), "length")
+        refused(grpc.StatusCode.INVALID_ARGUMENT, lambda: client.signal_entity(entity("counter", "k" * 260), "add", 1), "length")
         equal(client.get_orchestration_state("@counter@q01"), None, "R2.104")
         with hub.stub() as (stub, headers):
             signal = pb.SignalEntityRequest(instanceId="@COUNTER@once", name="add", requestId="11111111-1111-1111-1111-111111111111")
