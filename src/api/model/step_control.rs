@@ -62,6 +62,7 @@ impl StepAction {
 /// A request to change an open activity or timer.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schema(example = json!({ "action": "fire", "dryRun": true }))]
 pub(crate) struct StepRequest {
     pub(crate) action: StepAction,
     /// For `complete`: the result as text. The SDKs expect JSON in this text. A value that is no string stands for its own JSON.

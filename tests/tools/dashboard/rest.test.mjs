@@ -472,6 +472,8 @@ test("the tests above have called every operation successfully", () => assert.de
 test("schemathesis finds no server error, and no answer that the document lacks", async () => {
   const [hub, cwd] = [await server.hub("fuzz"), temporaryFolder()];
   await buildScene(hub, 5);
+  await hub.start("with-timer", "Reminder", 3600);
+  await hub.untilStatus("with-timer", "running");
   await hub.api("POST", "/jobs", { action: "resume", q: "name:Invoice" });
   await hub.api("PUT", "/server-schedules/yearly", { cron: ["@yearly"], orchestration: "Echo" });
   await server.request("POST", "/hubs/fuzz/entities/@account@fuzz/calls/add", { input: 1 }, { "idempotency-key": "fuzz" });
