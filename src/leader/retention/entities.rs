@@ -97,7 +97,7 @@ impl RetentionTask {
 }
 
 impl Expiry<'_> {
-    /// Returns `None` if the next pass must begin anew.
+    /// Returns `None` if the next pass must read the index from its beginning.
     async fn run(&mut self, earlier: Scan) -> Result<Option<Scan>, Error> {
         let hub = self.hub;
         let since = self.task.clock.now().saturating_sub(self.time.as_nanos() as i64);

@@ -1,4 +1,4 @@
-//! What an operator is told before a repair of an order that was refunded, or has timed out.
+//! A preview warns the operator before the repair of an order that was refunded, or has timed out.
 
 use std::time::{Duration, SystemTime};
 
