@@ -63,7 +63,7 @@ pub fn apply_with_clock(view: &dyn View, stamp: Stamp, clock: i64, command: &Byt
     applied
 }
 
-fn finish(plan: Plan<'_>, answer: &CommandResult) -> Applied {
+fn finish(mut plan: Plan<'_>, answer: &CommandResult) -> Applied {
     let view = plan.view;
     let (events, effects) = if answer.is_ok() { plan.finish() } else { Default::default() };
     let mut changes = Changes::new();

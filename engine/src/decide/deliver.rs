@@ -46,8 +46,8 @@ pub(crate) fn deliver(
         if let Ok(message) = MessageRecord::decode(delivery.message) {
             apply_message(&mut plan, message);
         }
-        positions = plan.positions;
         let (events, effects) = plan.finish();
+        positions = plan.positions;
         let mut changes = Changes::new();
         events.iter().for_each(|event| evolve::evolve(&rows, event, &mut changes));
         done.changes.extend(changes);

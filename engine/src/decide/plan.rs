@@ -51,12 +51,12 @@ impl<'a> Plan<'a> {
         }
     }
 
-    pub(crate) fn finish(mut self) -> (Vec<Event>, Vec<Effect>) {
+    pub(crate) fn finish(&mut self) -> (Vec<Event>, Vec<Effect>) {
         self.advance_backlogs();
         if self.events.iter().any(|event| matches!(event, Event::MessageSent { .. })) {
             self.effects.push(Effect::MessageSent);
         }
-        (self.events, self.effects)
+        (std::mem::take(&mut self.events), std::mem::take(&mut self.effects))
     }
 
     /// Whether the command has this behaviour. Only for [`Feature::StatedCommandSet`] and later features.

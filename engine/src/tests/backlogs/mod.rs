@@ -8,14 +8,14 @@ use durahub_proto::wire::send_entity_message_action::EntityMessageType;
 use super::requests::raised_names;
 use super::*;
 
-fn timer(id: i32, due: i64) -> wire::OrchestratorAction {
+pub(super) fn timer(id: i32, due: i64) -> wire::OrchestratorAction {
     action(
         id,
         Action::CreateTimer(wire::CreateTimerAction { fire_at: Some(crate::time::timestamp(due)) }),
     )
 }
 
-fn child(id: i32) -> wire::OrchestratorAction {
+pub(super) fn child(id: i32) -> wire::OrchestratorAction {
     let child = wire::CreateSubOrchestrationAction {
         instance_id: "child".into(),
         name: "C".into(),
@@ -24,7 +24,7 @@ fn child(id: i32) -> wire::OrchestratorAction {
     action(id, Action::CreateSubOrchestration(child))
 }
 
-fn call(id: i32) -> wire::OrchestratorAction {
+pub(super) fn call(id: i32) -> wire::OrchestratorAction {
     let call = wire::EntityOperationCalledEvent {
         target_instance_id: Some("@e@1".into()),
         ..Default::default()
@@ -173,4 +173,27 @@ fn commands_of_an_older_version_begin_no_backlog() {
     }
     assert_eq!(read::head(&partition.rows, &key("o")).unwrap().event_bytes, 0);
     assert_eq!(partition.run_turn("o", Some(Failed)).len(), 3);
+}
+
+/// A portion arrives at the end of a message. The next messages must not get its positions.
+#[test]
+fn the_messages_of_one_delivery_overwrite_no_event_that_has_left_the_backlog() {
+    let mut partition = with_events((0..20).map(|it| it.to_string()), Vec::new());
+    partition.start(start_request("sender"));
+    let event = |id: i32| {
+        let instance =
+            Some(wire::OrchestrationInstance { instance_id: "o".into(), execution_id: None });
+        let data = (id == 0).then(|| "x".repeat(200_000).into());
+        action(
+            id,
+            Action::SendEvent(wire::SendEventAction { instance, name: id.to_string(), data }),
+        )
+    };
+    let termination = |id| {
+        let of_o =
+            wire::TerminateOrchestrationAction { instance_id: "o".into(), ..Default::default() };
+        action(id, Action::TerminateOrchestration(of_o))
+    };
+    partition.answer("sender", vec![event(0), termination(1), termination(2), termination(3)]);
+    assert_eq!(raised_names(&partition.next_turn("o").unwrap().new_events), ["0"]);
 }

@@ -102,7 +102,7 @@ impl TestPartition {
     }
 
     /// Commits a turn, and delivers all messages. An instance without a turn first gets an event.
-    pub(super) fn answer(
+    pub(crate) fn answer(
         &mut self,
         instance: &str,
         actions: Vec<wire::OrchestratorAction>,
@@ -116,7 +116,7 @@ impl TestPartition {
         outcome
     }
 
-    pub(super) fn deliver_messages(&mut self) {
+    pub(crate) fn deliver_messages(&mut self) {
         while let messages = outbox(&self.rows, |_, _| true).collect::<Vec<_>>()
             && !messages.is_empty()
         {
