@@ -189,6 +189,12 @@ groups:
         annotations:
           summary: "{{ $value }} orchestrations of the task hub {{ $labels.hub }} wait for the rollback of a deploy."
           runbook: "docs/alerts.md#durahuborchestrationsheld"
+      - alert: DurahubHandlerFailed
+        expr: sum by (namespace, job, hub) (increase(durahub_handlers_failed_total[1h])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "A handler of the task hub {{ $labels.hub }} has failed, so the steps of an instance may not be undone."
+          runbook: "docs/alerts.md#durahubhandlerfailed"
       - alert: DurahubInstancesFail
         expr: |
           sum by (namespace, job, hub) (rate(durahub_instances_finished_total{status="failed"}[15m]))

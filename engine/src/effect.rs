@@ -139,6 +139,22 @@ pub enum Effect {
         /// Kind of the key.
         kind: super::state::KeyKind,
     },
+    /// A cancel waits for activities. The leader should withdraw those that it has never sent.
+    #[doc(hidden)]
+    CancelBegan {
+        /// The orchestration.
+        at: InstanceKey,
+        /// Its current generation.
+        generation: u64,
+        /// Numbers of its open activities.
+        activities: Vec<u64>,
+    },
+    /// A handler has failed. Only metrics and the log use this effect.
+    #[doc(hidden)]
+    HandlerFailed {
+        /// The handler.
+        at: InstanceKey,
+    },
 }
 
 impl Effect {

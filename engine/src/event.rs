@@ -11,10 +11,10 @@ use prost::Message as _;
 use prost::encoding::{DecodeContext, decode_key, skip_field};
 
 use super::state::{
-    ActionKey, ChildIndex, ChildRecord, CountCursor, CounterKey, DeletedHubRecord, EntityRecord,
-    HubRecord, InstanceKey, InstanceRecord, JobProgress, JobRecord, KeyRecord, LimitCounter,
-    LockOwner, MessageRecord, PermitRecord, Position, QueuePosition, QueuedRequest, ScheduleRecord,
-    TaskRecord, TermIndex, TimerRecord, Tombstone, WorkLimits,
+    ActionKey, ChildIndex, ChildRecord, CountCursor, CounterKey, DeletedHubRecord, EndRules,
+    EntityRecord, HubRecord, InstanceKey, InstanceRecord, JobProgress, JobRecord, KeyRecord,
+    LimitCounter, LockOwner, MessageRecord, PermitRecord, Position, QueuePosition, QueuedRequest,
+    ScheduleRecord, TaskRecord, TermIndex, TimerRecord, Tombstone, WorkLimits,
 };
 use super::time::{nanos, timestamp};
 
@@ -361,6 +361,14 @@ pub enum Event {
         id: String,
         /// Time of the answer's expiry, in nanoseconds since the Unix epoch.
         expires: i64,
+    },
+    /// The handlers or deadlines of a task hub have changed.
+    #[doc(hidden)]
+    EndRulesWritten {
+        /// Number of the task hub.
+        hub: u32,
+        /// All rules after the change.
+        rules: EndRules,
     },
 }
 

@@ -9,6 +9,7 @@
 //! - [`state`] contains the stored records and the tables with their keys.
 //! - [`read`] contains the queries of the engine and of the rest of the program.
 //! - [`repair`] computes the histories of rewinds and resets.
+//! - `report` builds the input of a handler.
 //! - [`repartition`] converts the rows of a backup for another number of partitions.
 //!
 //! # Orchestration
@@ -80,6 +81,8 @@ pub mod read;
 pub mod repair;
 pub mod repartition;
 mod reply;
+#[doc(hidden)]
+pub mod report;
 mod sizes;
 pub mod state;
 pub mod time;

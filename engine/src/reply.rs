@@ -276,6 +276,24 @@ pub enum Rejection {
         /// Id of the orchestration.
         owner: String,
     },
+    /// A starting event has found an orchestration that a cancel has ended.
+    #[doc(hidden)]
+    #[error(
+        "nothing has changed: instance {instance} was cancelled, so no event starts it again; start it by itself, or use another id"
+    )]
+    Cancelled {
+        /// Id of the instance.
+        instance: String,
+    },
+    /// The change would start a step during a cancel, or would lose the handler.
+    #[doc(hidden)]
+    #[error(
+        "nothing has changed: instance {instance} is being cancelled; wait for its end, or terminate it to end the grace"
+    )]
+    Cancelling {
+        /// Id of the instance.
+        instance: String,
+    },
 }
 
 /// Result of a command. The replica that applied the command sends it to the caller.
@@ -395,6 +413,8 @@ results! {
     123 => Err Rejection::KeyReused { instance: instance };
     124 => Err Rejection::TooManyKeys {};
     125 => Err Rejection::KeysTooLarge {};
+    140 => Err Rejection::Cancelling { instance: instance };
+    141 => Err Rejection::Cancelled { instance: instance };
 }
 
 #[cfg(test)]

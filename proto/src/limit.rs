@@ -20,6 +20,7 @@ impl Limit {
             || self.lease_milliseconds.is_some()
             || self.timeout_milliseconds.is_some()
             || self.batch.is_some()
+            || self.deadline_milliseconds.is_some()
     }
 
     /// Whether the limit can delay the start of work.
@@ -51,6 +52,12 @@ impl Limit {
     #[doc(hidden)]
     pub fn timeout(&self) -> Option<Duration> {
         self.timeout_milliseconds.map(Duration::from_millis)
+    }
+
+    /// Time after which an orchestration is cancelled.
+    #[doc(hidden)]
+    pub fn deadline(&self) -> Option<Duration> {
+        self.deadline_milliseconds.map(Duration::from_millis)
     }
 
     /// Time for which lost work counts as running.

@@ -37,7 +37,7 @@ pub(crate) fn admission_class(command: &Command) -> AdmissionClass {
             | JobAction::Reset => AdmissionClass::NewWork,
             JobAction::RaiseEvent | JobAction::Resume => AdmissionClass::Growth,
             JobAction::Purge => AdmissionClass::Deletion,
-            JobAction::Terminate | JobAction::Suspend => AdmissionClass::Always,
+            JobAction::Terminate | JobAction::Cancel | JobAction::Suspend => AdmissionClass::Always,
         },
         Command::Purge(_)
         | Command::PurgeEntities(_)
@@ -52,6 +52,9 @@ pub(crate) fn admission_class(command: &Command) -> AdmissionClass {
         | Command::CreateJob(_)
         | Command::SetJobState(_)
         | Command::Terminate(_)
+        | Command::Cancel(_)
+        | Command::WithdrawActivities(_)
+        | Command::CopyEndRules(_)
         | Command::ForceTerminate(_)
         | Command::Suspend(_)
         | Command::DeleteHub(_)

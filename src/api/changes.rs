@@ -18,11 +18,12 @@ use super::starts::{send_event, start};
 use crate::api::effect::no_effect;
 use crate::api::filter;
 use crate::api::model::{
-    Action, AddedRuns, ClusterChange, ClusterView, HubView, JobRequest, JobState, LimitChange,
-    LimitTarget, RepairOptions, ResetRequest, SCHEDULE_PREFIX, ScheduleChange,
+    Action, AddedRuns, ClusterChange, ClusterView, HubView, Instance, JobRequest, JobState,
+    LimitChange, LimitTarget, RepairOptions, ResetRequest, SCHEDULE_PREFIX, ScheduleChange,
     ServerScheduleChange, StepRequest, Time,
 };
 use crate::input::{duration, payload};
+use crate::policy::handlers::Handlers;
 
 /// A change.
 #[derive(Clone, Debug)]
@@ -97,6 +98,7 @@ pub(crate) enum Change {
         call: &'static str,
         values: BTreeMap<String, String>,
     },
+    Handlers(Handlers),
     Cluster(ClusterChange),
 }
 
@@ -121,6 +123,7 @@ pub(crate) struct ActionOptions {
     /// The revision of the preview of a reset.
     pub(crate) revision: Option<String>,
     pub(crate) repair: RepairOptions,
+    pub(crate) grace_milliseconds: Option<u64>,
 }
 
 /// The result of a change. Each change sets some of the fields.
@@ -175,6 +178,7 @@ pub(crate) fn call_of(action: Action) -> &'static str {
         Action::Suspend => "SuspendInstance",
         Action::Resume => "ResumeInstance",
         Action::Terminate => "TerminateInstance",
+        Action::Cancel => "CancelInstance",
         Action::Rewind => "RewindInstance",
         Action::Reset => "ResetInstance",
         Action::Restart => "RestartInstance",
@@ -221,6 +225,7 @@ impl Change {
             Change::CreateJob(job) => ("CreateJob", job.subject()),
             Change::Limit { target, .. } => ("SetLimit", target.name().to_owned()),
             Change::JobState { number, state } => ("ChangeJob", format!("job {number}, {state:?}")),
+            Change::Handlers(it) => ("SetSettings", it.orchestration.clone()),
             Change::CreateHub => ("CreateTaskHub", String::new()),
             Change::DeleteHub => ("DeleteTaskHub", String::new()),
             Change::Settings { call, .. } => (call, String::new()),
@@ -342,6 +347,7 @@ impl Change {
             Change::CreateHub => api.create_task_hub(hub, &Default::default()).await?,
             Change::DeleteHub => api.delete_task_hub(hub).await?,
             Change::Settings { values, .. } => drop(api.set_settings(hub, &values).await?),
+            Change::Handlers(it) => drop(api.set_settings(hub, &it.into_settings()).await?),
             Change::Cluster(change) => {
                 let refused =
                     || Status::permission_denied("this connection cannot change the cluster");
@@ -358,10 +364,19 @@ async fn act(
     action: Action,
     options: ActionOptions,
 ) -> Result<Outcome, Status> {
-    let ActionOptions { event, payload, recursive, new_id, step, revision, repair } = options;
+    let ActionOptions {
+        event,
+        payload,
+        recursive,
+        new_id,
+        step,
+        revision,
+        repair,
+        grace_milliseconds,
+    } = options;
     let RepairOptions { repeat_failed, shift_timers, drop_events } = repair;
-    let status =
-        hub.find_instance(&instance_id).await?.ok_or_else(|| hub.no_instance(&instance_id))?.status;
+    let Instance { status, ending, .. } =
+        hub.find_instance(&instance_id).await?.ok_or_else(|| hub.no_instance(&instance_id))?;
     let reaches_children = action == Action::Terminate
         && recursive
         && status.has_ended()
@@ -384,7 +399,12 @@ async fn act(
         Action::Suspend => {
             api.suspend(hub.id, wire::SuspendRequest { instance_id, reason }, None).await?
         }
+        Action::Cancel => {
+            warnings = hub.cancel(&instance_id, payload, grace_milliseconds).boxed().await?
+        }
         Action::Resume => {
+            let ending = ending.filter(|_| no_effect.is_none());
+            warnings.extend(ending.and_then(|it| it.resume_warning()).map(str::to_owned));
             api.resume(hub.id, wire::ResumeRequest { instance_id, reason }, None).await?
         }
         Action::Terminate => {

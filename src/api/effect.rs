@@ -27,7 +27,9 @@ pub(crate) fn no_effect(action: Action, status: InstanceStatus) -> Option<NoEffe
             (format!("has already ended with status {name}"), action == Action::Terminate)
         }
         Action::Suspend => ("is already suspended".to_owned(), true),
-        Action::Resume | Action::Raise | Action::Terminate => ("is not suspended".to_owned(), true),
+        Action::Resume | Action::Raise | Action::Terminate | Action::Cancel => {
+            ("is not suspended".to_owned(), true)
+        }
     };
     let error_reason = match action {
         Action::Purge => ErrorReason::InstanceNotEnded,

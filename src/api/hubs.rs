@@ -19,6 +19,7 @@ use crate::engine::{Command, HubId, Reply, read};
 use crate::partition::run_blocking;
 use crate::partition::state_machine::EngineView;
 use crate::policy::InstancePolicy;
+use crate::policy::handlers::is_handler;
 use crate::policy::hub_settings::{self, FROZEN, HUB_SETTINGS, HubSetting};
 use crate::policy::idle_entities::{self, IdleRules, RULES_MAX};
 
@@ -214,6 +215,10 @@ impl Api {
                 )));
             }
         }
+        let has_handlers = change.values.keys().any(|name| is_handler(name));
+        if has_handlers {
+            self.check_handlers(settings, &change.values)?;
+        }
         let is_frozen = change.values.get(FROZEN).map(|value| !value.is_empty());
         if is_frozen.is_some() {
             self.check_upgraded(Feature::Freezing, "frozen task hubs")?;
@@ -232,6 +237,9 @@ impl Api {
         propose(&self.0.metadata, command).await?;
         if is_frozen == Some(true) {
             self.freeze_partitions(id, true).await?;
+        }
+        if has_handlers {
+            self.copy_end_rules(id).await?;
         }
         tracing::info!(hub = name, changes = ?values, "settings of the task hub changed");
         let hub = self.read_hub(name).await?.ok_or_else(not_found)?;
@@ -288,9 +296,11 @@ pub(super) fn hub_response(name: &str, hub: &HubRecord, policy: &InstancePolicy)
         let milliseconds = time.map_or(0, |time| time.as_millis().try_into().unwrap_or(u64::MAX));
         Some(own::Retention { milliseconds, configured: stored.is_none() })
     };
-    let of_entities =
-        hub.settings.iter().filter(|(name, _)| name.starts_with(idle_entities::PREFIX));
-    let of_entities = of_entities.map(|(name, value)| own::HubSetting {
+    let of_names = hub
+        .settings
+        .iter()
+        .filter(|(name, _)| name.starts_with(idle_entities::PREFIX) || is_handler(name));
+    let of_names = of_names.map(|(name, value)| own::HubSetting {
         name: name.clone(),
         value: value.clone(),
         is_default: false,
@@ -301,6 +311,6 @@ pub(super) fn hub_response(name: &str, hub: &HubRecord, policy: &InstancePolicy)
         completed: time(effective.completed, stored.completed),
         failed: time(effective.failed, stored.failed),
         terminated: time(effective.terminated, stored.terminated),
-        settings: HUB_SETTINGS.iter().map(setting).chain(of_entities).collect(),
+        settings: HUB_SETTINGS.iter().map(setting).chain(of_names).collect(),
     }
 }

@@ -169,7 +169,7 @@ pub(super) fn state_response(
     reserved: ResponseReservation,
     limit: u64,
 ) -> Result<Response<wire::GetInstanceResponse>, Status> {
-    let StateAnswer { state, too_large } = state;
+    let StateAnswer { state, too_large, .. } = state;
     let answer = wire::GetInstanceResponse { exists: state.is_some(), orchestration_state: state };
     let bytes = too_large.unwrap_or_else(|| answer.encoded_len() as u64);
     if bytes > limit {

@@ -25,6 +25,8 @@ const RATES: RangeInclusive<f64> = 0.000_01..=1_000_000.0;
 const GRACE_MAX: u64 = 86_400_000;
 /// Allowed leases and timeouts: one second to one week, in milliseconds.
 const LEASES: RangeInclusive<u64> = 1000..=7 * GRACE_MAX;
+/// Allowed deadlines: one second to ten years, in milliseconds.
+const DEADLINES: RangeInclusive<u64> = 1000..=3653 * GRACE_MAX;
 /// Number of counters that one read adds up. The metadata group applies no commands during a read.
 const COUNTERS_AT_ONCE: usize = 1000;
 
@@ -60,11 +62,15 @@ impl Api {
         if limit.timeout().is_some() || limit.batch.is_some() {
             self.check_upgraded(Feature::TimeoutsAndBatches, "timeouts and sizes of batches")?;
         }
+        if limit.deadline().is_some() {
+            self.check_upgraded(Feature::Cancels, "deadlines")?;
+        }
         if limit.is_paused() && limit.resumes_with.is_some() {
             self.check_upgraded(Feature::PausedLimits, "pauses that keep the number of a limit")?;
         }
         let hub = self.view(hub_name, false).await?.id;
         limit.resumes_with = limit.resumes_with.filter(|count| *count > 0 && limit.is_paused());
+        let old_deadline = self.stored_limit(hub, &limit).await?.and_then(|old| old.deadline());
         let command = SetLimit { hub_name: hub_name.to_owned(), limit: limit.clone() };
         propose(&self.0.metadata, Command::SetLimit(command)).await?;
         tracing::info!(
@@ -74,11 +80,16 @@ impl Api {
             lease_ms = limit.lease_milliseconds,
             timeout_ms = limit.timeout_milliseconds,
             batch = limit.batch,
+            deadline_ms = limit.deadline_milliseconds,
             "a limit of the task hub changed"
         );
         self.stored_limits(hub).await?;
         // This node obeys the limit before it answers. The other nodes follow when they apply the command.
         self.0.dispatch.dispatcher.limiter.read_limits(&self.0.metadata);
+        // Other changes, such as a pause, must also work while a partition has no leader.
+        if limit.deadline() != old_deadline {
+            self.copy_end_rules(hub).await?;
+        }
         self.describe_limits(hub_name, Some(&limit)).await
     }
 
@@ -145,7 +156,12 @@ impl Api {
             let is_changed = changed.is_some_and(|it| it.has_same_target(&limit.settings));
             let warning = unknown_name(&limit.settings.name, known, is_changed)
                 .filter(|_| running + waiting == 0);
-            let warning = warning.unwrap_or_default();
+            let of_deadline = limit
+                .settings
+                .deadline()
+                .filter(|_| is_changed)
+                .and_then(|_| view.missing_handler(&limit.settings.name));
+            let warning = Vec::from_iter(warning.into_iter().chain(of_deadline)).join("; also, ");
             limits.push(own::LimitStatus {
                 limit: Some(limit.settings),
                 running,
@@ -186,6 +202,12 @@ impl Api {
         } else if limit.batch.is_some_and(|size| !(1..=BATCH_OPERATIONS).contains(&(size as usize)))
         {
             "batch: is out of range; use 1 to 100"
+        } else if limit.deadline().is_some() && limit.kind() != own::WorkKind::Orchestrator {
+            "deadline: only orchestrations have one; give an activity a timeout"
+        } else if limit.deadline().is_some() && !limit.per_tag.is_empty() {
+            "deadline: is the same for all values of a tag; set it without perTag"
+        } else if limit.deadline_milliseconds.is_some_and(|time| !DEADLINES.contains(&time)) {
+            "deadline: is out of range; use one second to ten years"
         } else {
             return Ok(());
         };

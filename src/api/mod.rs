@@ -8,6 +8,7 @@
 //! committed before the call.
 //!
 //! - [`instances`]: starts, reads, terminates, suspends and resumes orchestrations, and raises events;
+//! - [`cancel`]: cancels orchestrations, and gives the rules for handlers and deadlines to the partitions;
 //! - [`waits`]: waits for an orchestration, for a change, or for the answer of an entity;
 //! - [`keyed_requests`]: events, calls of entities and changes that count once;
 //! - [`starts`]: the starts of the REST API, also those by an event, and their repetitions;
@@ -42,6 +43,7 @@
 
 pub(crate) mod admission;
 pub(crate) mod call_spans;
+mod cancel;
 pub(crate) mod changes;
 mod delivered_answers;
 pub(crate) mod effect;
@@ -98,7 +100,7 @@ pub(crate) use crate::dispatch::outgoing_item::OutgoingItem;
 pub use crate::dispatch::{HubBacklog, NodeStopping, WorkKind, WorkerInfo, WorkerStream};
 pub use crate::partition::watch::WaitCondition;
 pub(crate) use crate::policy::message_sizes::{FRAMING_BYTES, TOO_LARGE, UNREADABLE};
-pub(crate) use crate::policy::{hub_settings, idle_entities};
+pub(crate) use crate::policy::{handlers, hub_settings, idle_entities};
 
 /// Maximum size of a page, and default size limit of other messages to a client or worker, in bytes. The SDKs accept
 /// 4 MiB (R1.23).

@@ -178,6 +178,22 @@ impl Api {
     ) -> Vec<String> {
         let shifts_timers = checked.options.as_ref().is_some_and(|it| it.shifts_timers);
         let mut warnings = repair_advice::warnings(&checked.preview, shifts_timers);
+        if checked.preview.refusal.is_none()
+            && let Some(view) = self.known_view(&self.0.dispatch.metrics.hub_name(hub))
+        {
+            let of_handlers =
+                Box::pin(view.handler_warnings(&checked.preview.hazards.handlers)).await;
+            warnings.splice(..0, of_handlers);
+            let rules = view.end_rules();
+            if rules.on_cancel.len() + rules.on_failure.len() > 0
+                && !checked.preview.steps().is_empty()
+            {
+                warnings.push(
+                    "a later handler will not get the attempts that this repair forgets or repeats"
+                        .to_owned(),
+                );
+            }
+        }
         // A parent without a leader must not prevent the repair of its child.
         if let Some(parent) = checked.parent.as_ref().filter(|_| checked.preview.refusal.is_none())
             && let Ok(answer) = self.ask_parent(hub, instance, parent).await
@@ -215,7 +231,9 @@ impl Api {
                     checked => checked?,
                 };
             let refusal = checked.preview.refusal.as_ref().map(|it| match it.reason {
-                reason @ (SkipReason::RunningChild | SkipReason::ChildReplaced) => reason,
+                reason @ (SkipReason::RunningChild
+                | SkipReason::ChildReplaced
+                | SkipReason::RunningHandler) => reason,
                 reason if it.instance == instance => reason,
                 _ => SkipReason::UnsafeDescendant,
             });

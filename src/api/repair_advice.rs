@@ -66,6 +66,11 @@ pub(super) fn refusal(
             )
         }
         SkipReason::Terminating => "its termination was requested; wait for its end".to_owned(),
+        SkipReason::Cancelling => "it is being cancelled; wait for its end".to_owned(),
+        SkipReason::RunningHandler => format!(
+            "{subject} has a handler that is still running; wait for the handler, or terminate it; see: {}",
+            instance_command("get", instance, &format!("--task-hub {hub}"))
+        ),
         SkipReason::Terminated => format!(
             "{subject} was terminated, although its status is Failed; only a reset continues it"
         ),
@@ -112,6 +117,9 @@ pub(super) fn warnings(preview: &Preview, shifts_timers: bool) -> Vec<String> {
             "--shift-timers does not move {}; if the code has computed its deadline earlier, it fires at once, so reset to step {} instead",
             names(timers), first.number
         ));
+    }
+    if preview.hazards.has_deadline {
+        warnings.push("the time until the deadline begins anew".to_owned());
     }
     if has(StepEffect::StaysFailed) {
         warnings.push(

@@ -30,8 +30,10 @@ pub(crate) fn from_rejection(rejection: Rejection) -> Status {
         Rejection::NotFailed { .. } | Rejection::LocksLost { .. } => ErrorReason::RepairRefused,
         Rejection::EntityLocked { .. } => ErrorReason::WrongState,
         Rejection::HubFrozen => ErrorReason::HubFrozen,
-        Rejection::Ended { .. } => ErrorReason::InstanceEnded,
-        Rejection::Terminating { .. } => ErrorReason::InstanceTerminating,
+        Rejection::Ended { .. } | Rejection::Cancelled { .. } => ErrorReason::InstanceEnded,
+        Rejection::Terminating { .. } | Rejection::Cancelling { .. } => {
+            ErrorReason::InstanceTerminating
+        }
         Rejection::KeyReused { .. } => ErrorReason::KeyReused,
         Rejection::NotEnded { .. } => ErrorReason::InstanceNotEnded,
         Rejection::InstanceChanged { .. } | Rejection::ScheduleChanged { .. } => {

@@ -10,11 +10,15 @@ use durahub_proto::peer::{ActivityItem, Isolation, ItemPhase, ItemState, ItemSta
 use tokio::sync::OnceCell;
 use tonic::{Response, Status};
 
+use super::model::Ending;
 use super::{Api, read_partition};
 use crate::admission::throttle::RequestReservation;
 use crate::clock;
 use crate::dispatch::queue::COPIES_MAX;
-use crate::engine::read::{GetHead, ListLocks, LockParty, OpenCall, OpenSteps, RepeatedFailure};
+use crate::engine::read::{
+    GetHead, GetState, ListLocks, LockParty, OpenCall, OpenSteps, RepeatedFailure,
+};
+use crate::engine::state::CancelRecord;
 use crate::engine::time::{nanos, timestamp};
 use crate::engine::{HubId, InstanceKey, is_entity};
 
@@ -57,6 +61,10 @@ impl Api {
                 self.explain_retention(hub, instance).await.ok().flatten().unwrap_or_default();
             response.has_running_descendant =
                 request.checks_descendants && self.terminates_descendants(hub, instance).await?;
+        }
+        let query = GetState { at: InstanceKey::new(hub, instance), ..Default::default() };
+        if let Some(end) = read_partition(self.0.partitions.of(hub, instance), query).await?.end {
+            response.ending_json = serde_json::json!(Ending::of(*end, true)).to_string();
         }
         Ok(reserved.respond(response))
     }
@@ -118,6 +126,9 @@ impl Api {
                 .failures
                 .iter_mut()
                 .for_each(|failures| failures.error_message = "(hidden)".to_owned());
+        }
+        if let Some(cancel) = &record.cancel {
+            return Ok(Some((record.name, vec![cancel_reason(cancel, &steps)])));
         }
         if let (Some(_), Some(start)) = (record.start_timer, record.scheduled_start) {
             let reason = WaitingReason {
@@ -494,6 +505,29 @@ fn isolation_text(state: &ItemState, is_entity: bool) -> Option<String> {
             "It hangs: each worker that handles it has {COPIES_MAX} unanswered copies. Only a new worker gets another one."
         ),
     })
+}
+
+fn cancel_reason(cancel: &CancelRecord, steps: &OpenSteps) -> WaitingReason {
+    let mut open: Vec<_> =
+        steps.activities.iter().map(|it| format!("activity {}", it.name)).collect();
+    open.extend(steps.children.iter().map(|id| format!("child {id}")));
+    open.extend((cancel.open_calls > 0).then(|| "the answer of an entity".to_owned()));
+    open.extend((cancel.open_handlers > 0).then(|| "the handler of a child".to_owned()));
+    open.dedup();
+    let more = if open.len() > REASONS_MAX { " and more" } else { "" };
+    open.truncate(REASONS_MAX);
+    let until = timestamp(cancel.request.until);
+    WaitingReason {
+        kind: WaitingFor::Cancel.into(),
+        text: format!(
+            "The cancel waits for {}{more}. Its grace ends {}.",
+            open.join(", "),
+            at_time(&until)
+        ),
+        since: Some(timestamp(cancel.since)),
+        until: Some(until),
+        ..Default::default()
+    }
 }
 
 fn suspension_reason(since: i64, reason: &str, events: u32) -> WaitingReason {

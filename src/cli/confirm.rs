@@ -30,36 +30,22 @@ pub(super) fn ask(question: &str, change: &str) -> anyhow::Result<()> {
     }
 }
 
-/// Like [`ask_to_delete`], for a count that can include the states of entities.
-pub(super) fn ask_to_expire(
-    count: anyhow::Result<Count>,
-    task_hub: &str,
-    what: &str,
-) -> anyhow::Result<()> {
-    let amount = match count.map(|it| (it.count, it.next.is_none())) {
-        Ok((0, true)) => return Ok(()),
-        Ok((count, true)) => count.to_string(),
-        Ok((count, false)) => format!("at least {count}"),
-        Err(_) => "an unknown number".to_owned(),
-    };
-    ask(
-        &format!(
-            "The new retention deletes {amount} of the {what} of task hub {task_hub}. Continue?"
-        ),
-        "new retention",
-    )
-}
-
-/// Asks before the deletion of instances, unless the server has counted none. A failed count must not prevent a purge.
+/// Asks before a deletion, unless the server has counted nothing. A failed count must not prevent a purge. `what` is a
+/// plural, such as `instances`.
 pub(super) fn ask_to_delete(
     count: anyhow::Result<Count>,
+    what: &str,
     task_hub: &str,
     change: &str,
 ) -> anyhow::Result<()> {
     let amount = match count.map(|it| (it.count, it.next.is_none())) {
         Ok((0, true)) => return Ok(()),
-        Ok((count, is_exact)) => super::output::instances_count(count, is_exact),
-        Err(_) => "an unknown number of instances".to_owned(),
+        Ok((count, is_exact)) if what == "instances" => {
+            super::output::instances_count(count, is_exact)
+        }
+        Ok((count, true)) => format!("{count} of the {what}"),
+        Ok((count, false)) => format!("at least {count} of the {what}"),
+        Err(_) => format!("an unknown number of {what}"),
     };
     ask(&format!("The {change} deletes {amount} of task hub {task_hub}. Continue?"), change)
 }

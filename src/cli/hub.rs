@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::connect::{Output, ServerArgs};
 use super::failure::{EXIT_CODES, Failure, Reason};
-use super::{confirm, freeze, limit, output};
+use super::{confirm, freeze, handler, limit, output};
 use crate::input::choice::most_similar;
 use crate::input::duration;
 use crate::policy::hub_settings::{FROZEN, HUB_SETTINGS, retention_values};
@@ -91,6 +91,11 @@ enum HubCommand {
     /// may start per second, in the whole cluster. Other work continues. If several limits apply, the work waits for all
     /// of them. A new limit counts only work that starts afterwards. Flags that you omit keep their values.
     Limit(limit::LimitArgs),
+    /// Show the handlers of a task hub, or change them.
+    ///
+    /// A handler is an orchestration that starts once when an instance is cancelled, fails or is terminated. Its input
+    /// lists the steps of that instance, so that it can undo them. A change also applies to running instances.
+    Handler(handler::HandlerArgs),
     /// Make a task hub refuse changes and hand out no work, for example before its last backup.
     ///
     /// Reads continue, and running activities finish. The command waits for them. If you interrupt it, the task hub stays
@@ -178,6 +183,7 @@ pub(super) async fn run(args: HubArgs) -> anyhow::Result<()> {
             print_done(args.server.output, &name, result)
         }
         HubCommand::Limit(limit) => limit::run(&args.server, limit).await,
+        HubCommand::Handler(handler) => handler::run(&args.server, handler).await,
         HubCommand::Freeze { name } => {
             find(&args.server, &name).await?;
             freeze::set(&args.server, &name, true).await?;
@@ -287,13 +293,16 @@ async fn confirm_settings(
     }
     let mut rpc = TaskHubServiceClient::new(server.connect(Some(name)).await?);
     let entity_rules = values.keys().filter(|it| it.starts_with(idle_entities::PREFIX)).count();
-    let what = if entity_rules == values.len() { "entities" } else { "entities and instances" };
+    let what = match entity_rules {
+        0 => "instances",
+        rules if rules == values.len() => "entities",
+        _ => "entities and instances",
+    };
     match rpc.preview_settings(own::SetSettingsRequest { values }).await {
         Err(status) if status.code() == tonic::Code::InvalidArgument => {
             Err(Failure::from(status).into())
         }
-        count if entity_rules > 0 => confirm::ask_to_expire(super::json::parse(count), name, what),
-        count => confirm::ask_to_delete(super::json::parse(count), name, "new retention"),
+        count => confirm::ask_to_delete(super::json::parse(count), what, name, "new retention"),
     }
 }
 
@@ -336,7 +345,7 @@ fn print_entity_times(hub: &own::TaskHub) -> anyhow::Result<()> {
     output::print(&format!("\n{}", output::list(["ENTITY", "KEEP IDLE"], &rows, Clone::clone)))
 }
 
-async fn find(server: &ServerArgs, name: &str) -> anyhow::Result<own::TaskHub> {
+pub(super) async fn find(server: &ServerArgs, name: &str) -> anyhow::Result<own::TaskHub> {
     let hub = list_hubs(server).await?.into_iter().find(|hub| hub.name == name);
     Ok(hub.ok_or_else(|| {
         Failure::new(Reason::NotFound, format!("there is no task hub {name}"))

@@ -15,12 +15,13 @@ use super::connect::{ChangesData, Connection, Output, ServerArgs};
 use super::failure::{Failure, Reason};
 use super::instance::{Input, Reconnect};
 use super::json::{self, cell, parse};
-use super::values::{filter_text, parse_time};
+use super::values::{filter_text, parse_duration, parse_time};
 use super::{confirm, output};
 use crate::api::model::{
     Action, CreatedJob, DryRun, InstanceStatus, Items, Job, JobPhase, JobRequest, Skipped,
 };
 use crate::input::choice::one_of;
+use crate::input::duration::milliseconds;
 use crate::input::words::{clean, words};
 use crate::telemetry::logs;
 
@@ -120,6 +121,9 @@ pub(super) struct CreateArgs {
     /// For reset: do not deliver the external events with this name again. Can be repeated.
     #[arg(long, value_name = "NAME")]
     drop_event: Vec<String>,
+    /// For cancel: the longest wait for the running steps of each instance. Default: 5m.
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    grace: Option<Duration>,
     /// Reason that the history records.
     #[arg(long, conflicts_with_all = ["input", "input_file"])]
     reason: Option<String>,
@@ -142,6 +146,7 @@ impl CreateArgs {
             (self.action.as_str(), self.input.clone().payload()?.map(String::from));
         for (option, is_set, actions) in [
             ("--recursive", self.recursive, &["terminate", "purge"][..]),
+            ("--grace", self.grace.is_some(), &["cancel"]),
             ("--new-id", self.new_id, &["restart"]),
             ("--event", self.event.is_some(), &["raise"]),
             ("--input", input.is_some(), &["raise", "terminate"]),
@@ -152,7 +157,7 @@ impl CreateArgs {
             (
                 "--reason",
                 self.reason.is_some(),
-                &["suspend", "resume", "terminate", "rewind", "reset"],
+                &["suspend", "resume", "cancel", "terminate", "rewind", "reset"],
             ),
         ] {
             if is_set && !actions.contains(&action) {
@@ -189,6 +194,7 @@ impl CreateArgs {
             repeat_failed: self.repeat_failed,
             shift_timers: self.shift_timers,
             drop_events: self.drop_event.clone(),
+            grace_milliseconds: self.grace.map(milliseconds),
         })
     }
 }
@@ -412,8 +418,9 @@ fn dry_run_text(found: &DryRun) -> String {
     for (count, reason) in [
         (
             found.skipped_children,
-            "children, which their parents run again; to include them, add root:no",
+            "children, which their parents run again or cancel; to include them, add root:no",
         ),
+        (found.skipped_handlers, "handlers and their descendants"),
         (found.refused, "whose repair is not safe"),
     ] {
         rows.extend((count > 0).then(|| ("Skips", format!("{count} {reason}"))));

@@ -13,7 +13,8 @@ use super::connect::{Output, ServerArgs};
 use super::failure::{Failure, Reason};
 use super::output;
 use super::values::parse_duration;
-use crate::input::{choice, duration};
+use crate::input::choice;
+use crate::input::duration::{self, milliseconds};
 
 const EXAMPLES: &str = "Examples:
   durahub hub limit default --activity charge-card --concurrent 5 --per-second 10
@@ -21,6 +22,7 @@ const EXAMPLES: &str = "Examples:
   durahub hub limit default --activity charge-card --pause
   durahub hub limit default --activity send-mail --lease 2m
   durahub hub limit default --activity charge-card --timeout 2m
+  durahub hub limit default --orchestration order --deadline 3d
   durahub hub limit default --entity chat --batch 1
   durahub hub limit default --activity charge-card --lift";
 
@@ -28,7 +30,7 @@ const EXAMPLES: &str = "Examples:
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
 #[command(group(ArgGroup::new("target").args(["activity", "orchestration", "entity"]).requires("change")))]
-#[command(group(ArgGroup::new("change").args(["concurrent", "per_second", "grace", "lease", "timeout", "batch", "lift", "pause", "resume"]).multiple(true).requires("target")))]
+#[command(group(ArgGroup::new("change").args(["concurrent", "per_second", "grace", "lease", "timeout", "deadline", "batch", "lift", "pause", "resume"]).multiple(true).requires("target")))]
 pub(super) struct LimitArgs {
     /// Name of the task hub.
     hub: String,
@@ -64,12 +66,16 @@ pub(super) struct LimitArgs {
     /// error handler then decides. The run itself is not stopped. A timeout replaces a lease. off: no timeout.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration_or_off)]
     timeout: Option<OrOff<Duration>>,
+    /// Cancel an orchestration this long after its planned start. A new or shorter deadline applies only to new instances.
+    /// off: no deadline.
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration_or_off)]
+    deadline: Option<OrOff<Duration>>,
     /// How many operations of an entity a worker gets at once. Their answers return together, so use 1 for slow
     /// operations. off: 100.
     #[arg(long, value_name = "COUNT")]
     batch: Option<OrOff<u32>>,
     /// Remove the limit.
-    #[arg(long, conflicts_with_all = ["concurrent", "per_second", "grace", "lease", "timeout", "batch"])]
+    #[arg(long, conflicts_with_all = ["concurrent", "per_second", "grace", "lease", "timeout", "deadline", "batch"])]
     lift: bool,
     /// Start no further work with this name. Running work continues. With --concurrent, that number applies after the
     /// resume. Without --pause, --concurrent ends a pause.
@@ -100,10 +106,6 @@ fn parse_duration_or_off(text: &str) -> Result<OrOff<Duration>, String> {
     time.map(OrOff).map_err(|_| "write a duration such as 2m, or off".to_owned())
 }
 
-fn milliseconds(duration: Duration) -> u64 {
-    duration.as_millis().try_into().unwrap_or(u64::MAX)
-}
-
 impl LimitArgs {
     /// Returns the changed limit. `None` if the arguments only ask for the list.
     fn change(
@@ -128,12 +130,17 @@ impl LimitArgs {
             self.lease.map_or(limit.lease_milliseconds, |it| it.0.map(milliseconds));
         limit.timeout_milliseconds =
             self.timeout.map_or(limit.timeout_milliseconds, |it| it.0.map(milliseconds));
+        limit.deadline_milliseconds =
+            self.deadline.map_or(limit.deadline_milliseconds, |it| it.0.map(milliseconds));
         limit.batch = self.batch.map_or(limit.batch, |size| size.0);
         if limit.lease().is_some()
             && limit.timeout().is_some()
             && self.lease.or(self.timeout).is_some()
         {
             output::note("the lease has no effect while this name has a timeout");
+        }
+        if self.grace.is_some() && limit.deadline().is_some() {
+            output::note("--grace does not apply to a deadline, whose grace is five minutes");
         }
         if self.pause || self.resume {
             limit = limit.with_pause(self.pause);
@@ -162,6 +169,7 @@ fn ignored_flag(sent: &own::Limit, stored: &own::Limit) -> Option<&'static str> 
     let flags = [
         ("--lease", sent.lease().is_some() && stored.lease().is_none()),
         ("--timeout", sent.timeout().is_some() && stored.timeout().is_none()),
+        ("--deadline", sent.deadline().is_some() && stored.deadline().is_none()),
         ("--batch", sent.batch.is_some() && stored.batch.is_none()),
     ];
     flags.into_iter().find_map(|(flag, is_ignored)| is_ignored.then_some(flag))
@@ -204,6 +212,7 @@ pub(super) async fn run(server: &ServerArgs, args: LimitArgs) -> anyhow::Result<
                 "grace": humantime::format_duration(limit.grace()).to_string(),
                 "lease": limit.lease().map(|it| humantime::format_duration(it).to_string()),
                 "timeout": limit.timeout().map(|it| humantime::format_duration(it).to_string()),
+                "deadline": limit.deadline().map(|it| humantime::format_duration(it).to_string()),
                 "batch": limit.batch,
                 "running": limit.concurrent.map(|_| running),
                 "waiting": waiting,
@@ -223,6 +232,7 @@ pub(super) async fn run(server: &ServerArgs, args: LimitArgs) -> anyhow::Result<
         "RUNNING",
         "LEASE",
         "TIMEOUT",
+        "DEADLINE",
         "BATCH",
         "WAITING",
     ];
@@ -242,6 +252,7 @@ pub(super) async fn run(server: &ServerArgs, args: LimitArgs) -> anyhow::Result<
             limit.concurrent.map(|_| running.to_string()),
             limit.lease().map(duration::format),
             limit.timeout().map(duration::format),
+            limit.deadline().map(duration::format),
             limit.batch.map(|size| size.to_string()),
             Some(waiting.to_string()),
         ]

@@ -26,6 +26,7 @@ mod connect;
 mod entity;
 mod failure;
 mod freeze;
+mod handler;
 mod health;
 mod hub;
 mod instance;

@@ -14,6 +14,7 @@ use prost_types::Timestamp;
 use serde::Serialize;
 use serde_json::{Value, json};
 
+use crate::api::model::Ending;
 use crate::clock;
 use crate::input::controls::escape_in_json;
 
@@ -158,13 +159,14 @@ pub(crate) fn instances(instances: &[Instance]) -> String {
 }
 
 /// Formats all data of one instance for people. `waiting` contains what the instance waits for.
-pub(crate) fn instance(instance: &Instance, waiting: &[WaitingReason]) -> String {
+pub(crate) fn instance(instance: &Instance, waiting: &[WaitingReason], ending: &Ending) -> String {
     let mut rows = vec![
         ("Instance", escape_controls(&instance.instance_id)),
         ("Name", escape_controls(&instance.name)),
         ("Status", status_name(instance.status()).to_owned()),
     ];
     rows.extend(waiting.iter().map(|reason| ("Waiting", escape_controls(&reason.text))));
+    rows.extend(ending_rows(ending));
     let mut text = |name, value: Option<&String>| {
         rows.extend(value.map(|value| (name, escape_controls(value))));
     };
@@ -197,6 +199,18 @@ pub(crate) fn instance(instance: &Instance, waiting: &[WaitingReason]) -> String
     pairs(&rows)
 }
 
+fn ending_rows(ending: &Ending) -> impl Iterator<Item = (&'static str, String)> {
+    let reason = ending.explanation().map(|it| format!(": {it}")).unwrap_or_default();
+    let handler = ending.handler_instance_id.as_ref().zip(ending.handler_status);
+    let rows = [
+        ("Cancelled", ending.cancelled_at.map(|at| time(Some(&at.into())) + &reason)),
+        ("Deadline", ending.deadline_at.map(|at| time(Some(&at.into())))),
+        ("Handler", handler.map(|(id, status)| format!("{id} ({})", status.name()))),
+        ("Handler of", ending.handler_of.clone()),
+    ];
+    rows.into_iter().filter_map(|(name, text)| Some((name, escape_controls(&text?))))
+}
+
 /// Formats a failure as one line: the error type and the message.
 pub(crate) fn failure_text(failure: &Failure) -> String {
     format!("{}: {}", failure.error_type, failure.error_message)
@@ -216,6 +230,7 @@ pub(crate) fn waiting_json(reason: &WaitingReason) -> Value {
         WaitingFor::Event => "event",
         WaitingFor::Limit => "limit",
         WaitingFor::Rollback => "rollback",
+        WaitingFor::Cancel => "cancel",
         WaitingFor::Unfreeze => "unfreeze",
     };
     let mut json = json!({ "kind": kind, "text": reason.text });

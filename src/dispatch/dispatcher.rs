@@ -165,6 +165,14 @@ impl Dispatcher {
                 let key = WorkKey::Turn { instance: at.instance.into() };
                 self.queues.with_hub(at.hub, |hub| hub.remove_waiting(key, since));
             }
+            Effect::HandlerFailed { at } => {
+                self.metrics.for_hub(at.hub).failed_handlers.increment(1);
+                tracing::warn!(
+                    hub = %self.metrics.hub_name(at.hub),
+                    instance = at.instance,
+                    "a handler has failed; see docs/alerts.md#durahubhandlerfailed"
+                );
+            }
             Effect::SignalFailed { hub } => self.metrics.for_hub(hub).failed_signals.increment(1),
             Effect::InstanceChanged { at, status } => {
                 if status == wire::OrchestrationStatus::Terminated {
@@ -200,6 +208,7 @@ impl Dispatcher {
                 self.metrics.for_hub(hub).record_end(status, nanos, since);
             }
             Effect::SweepDue
+            | Effect::CancelBegan { .. }
             | Effect::PermitsChanged
             | Effect::TimerSet { .. }
             | Effect::MessageSent
@@ -208,6 +217,16 @@ impl Dispatcher {
             | Effect::RetentionSet => {}
         }
         None
+    }
+
+    /// Queues work that a leader has found in the rows. Returns the number of its task hub.
+    pub(crate) fn queue_open_work(&self, open: read::OpenItem) -> Option<HubId> {
+        let (hub, key, class) = work_key(open.effect)?;
+        if self.terms.is_transferring(self.partitions.of(hub, key.instance())) {
+            return None;
+        }
+        self.queues.with_hub(hub, |queue| queue.mark_found(&key, class, open.since));
+        Some(hub)
     }
 
     /// Forgets the batch of an entity whose operations an operator has ended. The rows can be ahead of the effects, so a

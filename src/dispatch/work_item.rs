@@ -33,11 +33,15 @@ const GATHERING_PER_BYTE: i64 = 64;
 /// The shortest and the longest wait, in nanoseconds.
 const GATHERING_TIMES: (i64, i64) = (4_000_000, 250_000_000);
 
+/// The activity of a cancelled orchestration stays in the queue, which knows whether it was sent. The dispatcher reads it
+/// again after this many nanoseconds.
+const CANCELLED_PAUSE: i64 = 60_000_000_000;
+
 /// What the leader does with a work item.
 pub(crate) enum ReadItem {
     /// It sends this item, which lacks only its completion token.
     Ready(LeasedWork, OutgoingItem),
-    /// It lets a turn wait for further results until this time, in nanoseconds since the Unix epoch.
+    /// It lets the item wait until this time, in nanoseconds since the Unix epoch.
     Postponed(i64),
     TooLarge(TooLargeItem),
 }
@@ -167,6 +171,9 @@ fn read_activity(
 ) -> Option<ReadItem> {
     let limit = options.limit;
     let task = read::task(view, &item)?;
+    if task.is_cancelled {
+        return Some(ReadItem::Postponed(options.now + CANCELLED_PAUSE));
+    }
     let ActionKey { at, generation, number } = item;
     // An activity can outlive its orchestration, and another orchestration can have its id by now.
     let orchestration = options.has_orchestration_tags.then(|| read::head(view, &at)).flatten();

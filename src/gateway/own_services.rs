@@ -20,11 +20,12 @@ use super::sidecar::audit_subject;
 use super::{RpcResult, empty_response, hub_name, idempotency_key, open_call};
 use crate::admission::throttle::RequestReservation;
 use crate::api::Api;
-use crate::api::changes::{Actor, CallRequest, Change, Outcome, step_subject};
+use crate::api::changes::{ActionOptions, Actor, CallRequest, Change, Outcome, step_subject};
 use crate::api::hub_settings::retention_values;
 use crate::api::keyed_requests::IdempotencyKey;
 use crate::api::model::{
-    EntityDetails, HubView, Items, ResetRequest, SentEvent, StepAction, StepRequest, excerpt,
+    Action, EntityDetails, HubView, Items, ResetRequest, SentEvent, StepAction, StepRequest,
+    excerpt,
 };
 use crate::auth::{AuditSubject, Identity};
 
@@ -294,6 +295,19 @@ impl InstanceControlService for OwnServices {
         let request = step_request(&message)?;
         let preview = hub.preview_step(&message.instance_id, &message.step, &request).boxed();
         self.respond_with_json(&reservation, preview).await
+    }
+
+    async fn cancel_instance(
+        &self,
+        request: Request<own::CancelInstanceRequest>,
+    ) -> RpcResult<own::CancelInstanceResponse> {
+        let describe = |own::CancelInstanceRequest { instance_id, reason, grace_milliseconds }| {
+            let options =
+                ActionOptions { payload: reason, grace_milliseconds, ..Default::default() };
+            Ok(Change::Instance { id: instance_id, action: Action::Cancel, options })
+        };
+        let Outcome { warnings, no_effect, .. } = self.apply(request, describe).await?.1;
+        Ok(Response::new(own::CancelInstanceResponse { warnings, was_over: no_effect.is_some() }))
     }
 }
 

@@ -85,6 +85,11 @@ fn with_plain_units(text: &str) -> Option<String> {
     Some(parts(text).map(plain).collect())
 }
 
+/// A longer time than fits becomes the largest number, which every check of a range refuses.
+pub(crate) fn milliseconds(duration: Duration) -> u64 {
+    duration.as_millis().try_into().unwrap_or(u64::MAX)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

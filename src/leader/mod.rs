@@ -8,17 +8,20 @@
 //! - runs the [`sweeper`], which deletes the rows of purged instances;
 //! - starts the stored counts of orchestrations ([`counting`]) and the search index ([`indexing`]);
 //! - acquires and releases the permits of limits ([`keeper`]);
+//! - tells [`cancels`] which activities were never sent;
 //! - ends terminated orchestrations that no worker ends ([`termination`]).
 //!
 //! A new leader finds all open work in the rows of the partition. Afterwards, the engine reports new work with effects,
 //! and the [`EffectRouter`] passes them to the leader. On the other nodes, effects only notify waiting calls and end
 //! the worker streams of deleted task hubs.
 //!
-//! Three duties run once per node and not once per partition. [`retention`] purges the expired instances of all
+//! Four duties run once per node and not once per partition. [`retention`] purges the expired instances of all
 //! partitions that the node leads. [`hub_deletion`] deletes the rows of deleted task hubs, on the leader of the
-//! metadata group. [`wrong_clock`] repairs plans after a clock was ahead.
+//! metadata group. [`wrong_clock`] repairs plans after a clock was ahead. [`end_rules`] copies handlers and deadlines.
 
+mod cancels;
 mod counting;
+pub(crate) mod end_rules;
 pub(crate) mod hub_deletion;
 pub(crate) mod indexing;
 pub(crate) mod outbox;
@@ -43,7 +46,7 @@ use crate::dispatch::lease_transfer::LeaseTransfer;
 use crate::dispatch::limits::keeper;
 use crate::dispatch::reporting::hub_metrics::seconds;
 use crate::dispatch::{Dispatch, deadlines, timeouts};
-use crate::engine::command::FireTimers;
+use crate::engine::command::{FireTimers, WithdrawActivities};
 use crate::engine::read::{self, OpenItem, OpenWorkScan};
 use crate::engine::{Command, Effect, InstanceSizes};
 use crate::partition::run_blocking;
@@ -149,6 +152,8 @@ pub(crate) struct PartitionLeader {
     schedules: Option<LeaderTask>,
     /// The task that ends terminated orchestrations, and the channel to it.
     terminations: Option<(mpsc::UnboundedSender<termination::Terminated>, JoinSet<()>)>,
+    /// The tasks of [`cancels`].
+    withdrawals: JoinSet<()>,
     /// The in-flight command that fires timers. `Fuse::terminated()` if there is none.
     pub(crate) timer_command: Fuse<BoxFuture<'static, ()>>,
 }
@@ -168,6 +173,7 @@ impl PartitionLeader {
             permit_keeper: None,
             schedules: None,
             terminations: None,
+            withdrawals: JoinSet::new(),
             timer_command: Fuse::terminated(),
         }
     }
@@ -229,8 +235,7 @@ impl PartitionLeader {
                 )
             });
         }
-        let now = self.dispatcher.clock.now();
-        self.apply_effects(batch.into_iter().map(|effect| (effect, now)));
+        self.apply_effects(batch);
     }
 
     /// Begins or ends the leadership of this node. In each new term, the node scans the partition for unfinished work,
@@ -282,7 +287,7 @@ impl PartitionLeader {
             } else {
                 open
             };
-            self.apply_effects(open.into_iter().map(|open| (open.effect, open.since)));
+            self.queue_open_work(open);
             self.terminations = Some((sender, task));
             self.dispatcher.terms.set_queue_complete(&self.partition, new_term);
             self.refresh_next_timer();
@@ -318,7 +323,7 @@ impl PartitionLeader {
         // Work that became ready during the scan is not lost: the engine's notifications about it are queued, and are
         // handled after this function returns.
         if still_leads && self.dispatcher.terms.cancel_transfer(&self.partition, term) {
-            self.apply_effects(open.into_iter().map(|open| (open.effect, open.since)));
+            self.queue_open_work(open);
         }
     }
 
@@ -351,6 +356,7 @@ impl PartitionLeader {
         self.permit_keeper = None;
         self.dispatcher.limiter.end_term(&self.partition);
         self.terminations = None;
+        self.withdrawals.abort_all();
         let Dispatcher { partitions, queues, clock, .. } = &*self.dispatcher;
         for hub in queues.hub_ids() {
             let is_affected = partitions.instance_filter(&self.partition, hub);
@@ -361,11 +367,16 @@ impl PartitionLeader {
         }
     }
 
-    /// Handles notifications from the engine. Each comes with the time at which its work became ready, in nanoseconds
-    /// since the Unix epoch.
-    fn apply_effects(&mut self, effects: impl Iterator<Item = (Effect, i64)>) {
-        let mut hubs = BTreeSet::new();
-        for (effect, since) in effects {
+    fn queue_open_work(&self, open: Vec<OpenItem>) {
+        let hubs: BTreeSet<_> =
+            open.into_iter().filter_map(|it| self.dispatcher.queue_open_work(it)).collect();
+        hubs.into_iter().for_each(|hub| self.dispatcher.dispatch_ready(hub));
+    }
+
+    /// Handles notifications from the engine.
+    fn apply_effects(&mut self, effects: Vec<Effect>) {
+        let (now, mut hubs) = (self.dispatcher.clock.now(), BTreeSet::new());
+        for effect in effects {
             match effect {
                 Effect::TimerSet { due } => self.schedule_timer(due),
                 Effect::SweepDue => self.sweeper.iter().for_each(|task| task.wake.notify_one()),
@@ -375,11 +386,20 @@ impl PartitionLeader {
                 Effect::MessageSent => {
                     self.outbox_delivery.iter().for_each(|task| task.wake.notify_one());
                 }
+                Effect::CancelBegan { at, generation, activities } => {
+                    while self.withdrawals.try_join_next().is_some() {}
+                    let open = WithdrawActivities { at, generation, activities };
+                    self.withdrawals.spawn(cancels::withdraw_unsent(
+                        self.dispatcher.clone(),
+                        self.partition.clone(),
+                        open,
+                    ));
+                }
                 effect => {
                     if let Some((terminated, _)) = &self.terminations {
                         termination::watch(terminated, &effect);
                     }
-                    hubs.extend(self.dispatcher.handle_effect(effect, since));
+                    hubs.extend(self.dispatcher.handle_effect(effect, now));
                 }
             }
         }

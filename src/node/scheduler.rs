@@ -16,7 +16,7 @@ use crate::dispatch::Dispatch;
 use crate::dispatch::dispatcher::Dispatcher;
 use crate::engine;
 use crate::leader::retention::{PurgeSummary, RetentionTask};
-use crate::leader::{EffectRouter, hub_deletion, wrong_clock};
+use crate::leader::{EffectRouter, end_rules, hub_deletion, wrong_clock};
 use crate::partition::Partitions;
 use crate::partition::state_machine::{EngineView, Node, Partition};
 use crate::policy::PolicyHandle;
@@ -72,6 +72,7 @@ impl Scheduler {
         dispatch.connect(&mut tasks);
         node.set_application(dispatch.application_handler());
         tasks.spawn(hub_deletion::run(metadata.clone(), partitions.clone(), changes.clone()));
+        tasks.spawn(end_rules::run(metadata.clone(), partitions.clone()));
         tasks.spawn(wrong_clock::watch(dispatch.dispatcher.clone(), metadata.clone()));
         tasks.spawn(wrong_clock::repair_schedules(
             dispatch.dispatcher.clone(),

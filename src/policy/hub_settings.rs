@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use super::retention::{parse_retention, retention_text};
-use super::{InstancePolicy, idle_entities};
+use super::{InstancePolicy, handlers, idle_entities};
 use crate::engine::command::{RetentionTime, SetHubSettings};
 use crate::engine::state::HubRecord;
 
@@ -90,6 +90,10 @@ pub(crate) fn change_of(
     let mut command = SetHubSettings::default();
     command.retention.name = hub.to_owned();
     for (name, value) in values {
+        if handlers::is_handler(name) {
+            command.values.extend([handlers::stored(name, value)?]);
+            continue;
+        }
         if let Some(entities) = name.strip_prefix(idle_entities::PREFIX) {
             let with_name = |problem| format!("{name:.64}: {problem}");
             let time = retention_time(value).map_err(with_name)?.milliseconds;
@@ -105,7 +109,7 @@ pub(crate) fn change_of(
         let Some(setting) = HUB_SETTINGS.iter().find(is_meant) else {
             let names: Vec<_> = HUB_SETTINGS.iter().map(|it| it.name).collect();
             return Err(format!(
-                "{name:.64}: there is no such setting; use {} or keep-entity:NAME",
+                "{name:.64}: there is no such setting; use {}, on-cancel:NAME, on-failure:NAME or keep-entity:NAME",
                 names.join(", ")
             ));
         };

@@ -1,6 +1,7 @@
 //! Limits and retention times of instances. They can change while the node runs.
 
 mod failures;
+pub(crate) mod handlers;
 pub(crate) mod hub_settings;
 pub(crate) mod idle_entities;
 pub(crate) mod message_sizes;

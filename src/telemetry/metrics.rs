@@ -93,6 +93,8 @@ table! {
         "Orchestrations that wait for a worker whose code fits their history, in partitions that this node leads.";
     SIGNALS_FAILED = "durahub_signals_failed_total", Counter, ["hub"],
         "Signals whose entity operation has failed in partitions that this node leads. No caller receives their error.";
+    HANDLERS_FAILED = "durahub_handlers_failed_total", Counter, ["hub"],
+        "Handlers of cancels and failures that have failed, in partitions that this node leads.";
     ENTITIES_EXPIRED = "durahub_entities_expired_total", Counter, ["hub"],
         "Idle entities that retention has deleted in partitions that this node leads.";
     KEYS_EVICTED = "durahub_idempotency_keys_evicted_total", Counter, ["hub", "kind"],

@@ -133,4 +133,6 @@ features! {
     RenewedTimers = 11;
     /// The command `ExpireEntities`, and the settings for it.
     EntityExpiry = 11;
+    /// The commands, settings and limits for cancels, deadlines and handlers.
+    Cancels = 11;
 }

@@ -3,6 +3,7 @@
 //! Commands are stored in the replicated log, so every later version must be able to read them. Fields and variants are
 //! only added. If the meaning of a command changes, the `version` that is stored with each command must change too.
 
+mod cancels;
 mod features;
 mod hubs;
 mod jobs;
@@ -18,6 +19,8 @@ use prost::Message as _;
 use super::sizes::InstanceSizes;
 use super::state::{InstanceKey, Position};
 
+#[doc(hidden)]
+pub use cancels::{Cancel, CopyEndRules, WithdrawActivities};
 pub use features::{COMMAND_SET, Feature};
 #[doc(hidden)]
 pub use hubs::ExpireEntities;
@@ -59,7 +62,7 @@ struct Envelope {
     version: u32,
     #[prost(
         oneof = "Command",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 27, 28, 40, 41, 42, 43, 44, 45, 70, 80, 81, 82, 83, 90, 91, 100, 101, 102, 103, 104, 105, 110, 111, 112, 113, 120, 121, 122, 123, 124, 130"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 27, 28, 40, 41, 42, 43, 44, 45, 70, 80, 81, 82, 83, 90, 91, 100, 101, 102, 103, 104, 105, 110, 111, 112, 113, 120, 121, 122, 123, 124, 130, 140, 141, 142"
     )]
     command: Option<Command>,
     /// Instance limits for this command. Unset means [`InstanceSizes::DEFAULT`].
@@ -239,6 +242,18 @@ pub enum Command {
     #[doc(hidden)]
     #[prost(message, tag = "45")]
     ExpireEntities(ExpireEntities),
+    /// Cancels an orchestration.
+    #[doc(hidden)]
+    #[prost(message, tag = "140")]
+    Cancel(Cancel),
+    /// Ends the wait of a cancel for activities that were never sent.
+    #[doc(hidden)]
+    #[prost(message, tag = "141")]
+    WithdrawActivities(WithdrawActivities),
+    /// Stores the handlers and deadlines of a task hub in a partition.
+    #[doc(hidden)]
+    #[prost(message, tag = "142")]
+    CopyEndRules(CopyEndRules),
 }
 
 impl Command {

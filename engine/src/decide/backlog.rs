@@ -21,8 +21,8 @@ use crate::state::tables::{CHILDREN, INBOX, TASKS, TIMERS};
 use crate::state::{
     ActionKey, Backlog, FORMAT, InstanceKey, InstanceRecord, Position, TimerKind, TimerRecord,
 };
-use crate::view::{Changes, Overlay, View, continue_if};
-use crate::{Event, evolve, read};
+use crate::view::{Overlay, View, continue_if};
+use crate::{Event, read};
 
 /// Half of the work item that each SDK accepts.
 const EVENT_BYTES: u64 = 2 << 20;
@@ -115,8 +115,7 @@ impl Plan<'_> {
         }
         // `Suspend` reserves the position after its own for the resume, without taking it.
         self.positions += 1;
-        let mut changes = Changes::new();
-        self.events.iter().for_each(|event| evolve::evolve(self.view, event, &mut changes));
+        let changes = self.changes();
         let rows = Overlay::new(self.view, &changes);
         for (at, has_new_timer) in changed {
             let Some(mut record) = read::head(&rows, &at) else { continue };

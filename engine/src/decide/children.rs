@@ -6,10 +6,14 @@ use durahub_proto::wire::{self, OrchestrationStatus, TaskFailureDetails};
 
 use super::Plan;
 use crate::event::failure;
+use crate::report::Report;
 use crate::state::message::{ChildResultMessage, MessageBody, Parent, ParentRef, TerminateMessage};
 use crate::state::tables::CHILDREN;
 use crate::state::{ActionKey, ChildRecord, InstanceKey, InstanceRecord, TerminationCascade};
 use crate::{Event, read};
+
+/// A generation stores reports of its children up to this size in bytes, because some commands read all its children.
+const REPORT_BYTES: u64 = 16 << 20;
 
 /// Puts the result of a child into the inbox of its parent. The result is dropped if the parent's generation has
 /// ended or already has a result of this child (R4.40).
@@ -25,6 +29,19 @@ pub(crate) fn receive_child_result(
 
     plan.add_event(at, &mut record, answer(child.task_id, ended.result, ended.failure));
     child.has_result = true;
+    child.report = ended.report;
+    if let Some(report) = &mut child.report {
+        // Each report leaves most of the remaining room to later ones.
+        let room = REPORT_BYTES.saturating_sub(record.report_bytes) / 16;
+        record.report_bytes += report.shrink(None, room as usize) as u64;
+    }
+    if let Some(cancel) = &mut record.cancel {
+        cancel.open_children = cancel.open_children.saturating_sub(1);
+        cancel.open_handlers += u32::from(child.has_running_handler());
+    }
+    if record.cancel.is_some() || child.report.is_some() {
+        plan.write(at, record);
+    }
     plan.push(Event::ChildWritten { item, child });
 }
 
@@ -54,12 +71,14 @@ impl Plan<'_> {
         at: &InstanceKey,
         record: &InstanceRecord,
         end: wire::ExecutionCompletedEvent,
+        report: Option<Box<Report>>,
     ) {
         let Some(parent) = record.parent() else { return };
         let status = end.orchestration_status();
         let wire::ExecutionCompletedEvent { result, failure_details, .. } = end;
         if status == OrchestrationStatus::Completed {
-            return self.answer(at.hub, &parent, result, None);
+            let ended = ChildResultMessage { link: parent.link, result, failure: None, report };
+            return self.send(at.hub, parent.instance(), MessageBody::ChildEnded(ended));
         }
         // Two SDKs expect failure details for each child that did not complete (R4.39).
         let details = failure_details.unwrap_or_else(|| {
@@ -71,7 +90,9 @@ impl Plan<'_> {
             let made_up = || format!("sub-orchestration {} {what}", at.instance);
             failure(kind, text.map_or_else(made_up, str::to_owned))
         });
-        self.answer(at.hub, &parent, None, Some(details));
+        let ended =
+            ChildResultMessage { link: parent.link, result: None, failure: Some(details), report };
+        self.send(at.hub, parent.instance(), MessageBody::ChildEnded(ended));
     }
 
     /// Sends the result of a child to its parent.
@@ -82,11 +103,11 @@ impl Plan<'_> {
         result: Option<Text>,
         failure: Option<TaskFailureDetails>,
     ) {
-        let ended = ChildResultMessage { link: parent.link, result, failure };
+        let ended = ChildResultMessage { link: parent.link, result, failure, report: None };
         self.send(hub, parent.instance(), MessageBody::ChildEnded(ended));
     }
 
-    /// Terminates children and all their descendants (R2.51). An unrelated orchestration may have reused the instance
+    /// Terminates or cancels children and all their descendants (R2.51). An unrelated orchestration may have reused the
     /// id of a child. Each message therefore names the parent, and only a child of that parent obeys it.
     pub(crate) fn terminate_children<'a>(
         &mut self,
@@ -106,6 +127,7 @@ impl Plan<'_> {
                 output: cascade.output.clone(),
                 recurse: true,
                 from: Some(from),
+                cancel: cascade.cancel.clone(),
             };
             self.send(at.hub, child.instance.clone(), MessageBody::Terminate(message));
         }

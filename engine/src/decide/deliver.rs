@@ -7,7 +7,7 @@
 use prost::Message as _;
 
 use super::{
-    Plan, children, descendants, entity_calls, entity_queue, legacy, raise_event, repair,
+    Plan, children, descendants, entity_calls, entity_queue, handlers, legacy, raise_event, repair,
     schedules, start, terminate,
 };
 use crate::apply::Applied;
@@ -106,6 +106,9 @@ fn apply_message(plan: &mut Plan<'_>, message: MessageRecord) {
         Some(MessageBody::Release(release)) => entity_queue::receive_release(plan, &at, release),
         Some(MessageBody::StartRun(message)) => start::start_run(plan, &at, message),
         Some(MessageBody::RunEnded(message)) => schedules::receive_run_end(plan, at, &message),
+        Some(MessageBody::HandlerChanged(message)) => {
+            handlers::receive_handler_status(plan, &at, message)
+        }
         None => {}
     }
 }

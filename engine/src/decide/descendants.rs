@@ -55,16 +55,24 @@ pub(super) fn terminate_children(
     partition: u32,
     message: TerminateChildrenMessage,
 ) {
-    let TerminateChildrenMessage { children, output } = message;
+    let TerminateChildrenMessage { children, output, cancel } = message;
     let (hub, found) = (children.hub, children.run(plan.view));
     for child in found.children {
         let from = Some(ParentRef { instance: children.parent.instance.clone(), link: child.link });
-        let message = TerminateMessage { output: output.clone(), recurse: true, from };
+        let message = TerminateMessage {
+            output: output.clone(),
+            recurse: true,
+            from,
+            cancel: cancel.clone(),
+        };
         terminate_by_message(plan, &InstanceKey::new(hub, child.instance), message);
     }
     if let Some(after) = found.next {
-        let message =
-            TerminateChildrenMessage { children: GetChildren { after, ..children }, output };
+        let message = TerminateChildrenMessage {
+            children: GetChildren { after, ..children },
+            output,
+            cancel,
+        };
         plan.send_to_partition(hub, partition, MessageBody::TerminateChildren(message));
     }
 }
@@ -81,6 +89,7 @@ impl Plan<'_> {
         let message = TerminateChildrenMessage {
             children: GetChildren { hub: at.hub, parent, after: String::new() },
             output: cascade.output.clone(),
+            cancel: cascade.cancel.clone(),
         };
         for partition in 1..=CHILD_INDEX.get(self.view, ()).map_or(0, |index| index.partitions) {
             self.send_to_partition(

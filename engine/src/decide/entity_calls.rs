@@ -44,7 +44,13 @@ pub(crate) fn receive_operation_result(
     let waits = |record: &InstanceRecord| {
         (record.calls_since.unwrap_or(record.generation)..=record.generation).contains(&generation)
     };
-    if let Some(record) = read::head(plan.view, at).filter(waits) {
+    if let Some(mut record) = read::head(plan.view, at).filter(waits) {
+        if record.is_cancelling()
+            && let Some(cancel) = &mut record.cancel
+        {
+            cancel.open_calls = cancel.open_calls.saturating_sub(1);
+            plan.write(at, record.clone());
+        }
         let event = history(NO_ID, plan.stamp.now, result_event(request_id, output, failure));
         plan.receive_result(at, record, event);
     }

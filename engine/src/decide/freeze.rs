@@ -11,13 +11,14 @@ use crate::command::{
     SetFrozen, SignalEntity, Start, Suspend, Terminate,
 };
 use crate::reply::{CommandResult, Rejection, Reply};
-use crate::{Command, Event, HubId, InstanceKey, View, read};
+use crate::{Command, Effect, Event, HubId, InstanceKey, View, read};
 
 pub(super) fn set_frozen(plan: &mut Plan<'_>, command: SetFrozen) -> CommandResult {
     if read::hub_closed(plan.view, command.hub) {
         return Err(Rejection::HubDeleted);
     }
     plan.push(Event::FrozenSet { hub: command.hub, is_frozen: command.is_frozen });
+    plan.emit(read::first_end_of(plan.view, command.hub).map(|due| Effect::TimerSet { due }));
     Ok(Reply::Done)
 }
 
@@ -63,6 +64,7 @@ fn changed_hub(command: &Command) -> Option<HubId> {
         Command::PauseSchedule(PauseSchedule { at, .. })
         | Command::DeleteSchedule(DeleteSchedule { at })
         | Command::AddRuns(AddRuns { at, .. }) => Some(at.hub),
+        Command::Cancel(command) => Some(command.at.hub),
         Command::DeleteEntity(command) => Some(command.at.hub),
         Command::ExpireEntities(command) => Some(command.hub),
         Command::ExpireRuns(command) => Some(command.hub),
@@ -73,6 +75,7 @@ fn changed_hub(command: &Command) -> Option<HubId> {
         Command::ForceTerminate(_)
         | Command::CompleteTurn(_)
         | Command::FailTurn(_)
+        | Command::WithdrawActivities(_)
         | Command::HoldTurn(_)
         | Command::CompleteActivity(_)
         | Command::RecordLostDelivery(_)
@@ -94,6 +97,7 @@ fn changed_hub(command: &Command) -> Option<HubId> {
         | Command::SetRetention(_)
         | Command::SetHubSettings(_)
         | Command::SetLimit(_)
+        | Command::CopyEndRules(_)
         | Command::SetJobState(_)
         | Command::CreateHub(_)
         | Command::DeleteHub(_)

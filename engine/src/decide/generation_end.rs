@@ -8,7 +8,9 @@ use super::Plan;
 use crate::command::Feature;
 use crate::event::failure;
 use crate::state::tables::{TASKS, TIMERS};
-use crate::state::{ActionKey, ChildRecord, FORMAT, InstanceKey, InstanceRecord};
+use crate::state::{
+    ActionKey, ChildRecord, EARLIER_EXECUTIONS_MAX, FORMAT, InstanceKey, InstanceRecord,
+};
 use crate::{Effect, Event, read};
 
 /// Why a generation ends, or why a generation that has ended gets a successor.
@@ -45,7 +47,7 @@ impl Plan<'_> {
         self.release_locks(at, &mut record);
         self.emit(record.hold.is_some().then(|| Effect::HoldEnded { at: at.clone() }));
         self.discard_history(at, &mut record, ending);
-        self.report_end(at, &record, ending);
+        self.report_end(at, &mut record, ending);
         if matches!(ending, Ending::ContinueAsNew | Ending::Repair) {
             record.first_generation = read::first_generation(self.view, at, &record);
         }
@@ -112,14 +114,15 @@ impl Plan<'_> {
         }
     }
 
-    /// Tells the parent and the schedule that wait for the orchestration.
-    fn report_end(&mut self, at: &InstanceKey, record: &InstanceRecord, ending: &Ending<'_>) {
-        let run = record.run.as_deref();
+    /// Starts the handler, and tells all who wait for the orchestration.
+    fn report_end(&mut self, at: &InstanceKey, record: &mut InstanceRecord, ending: &Ending<'_>) {
         match *ending {
             Ending::Result { end, time, .. } => {
                 let status = end.orchestration_status();
-                self.send_result_to_parent(at, record, end.clone());
-                self.report_run_end(at.hub, run, Some(status));
+                let report = self.start_handler(at, record, end);
+                self.send_result_to_parent(at, record, end.clone(), report);
+                self.report_run_end(at.hub, record.run.as_deref(), Some(status));
+                self.report_handler_status(at, record, status);
                 self.emit(Effect::InstanceEnded {
                     hub: at.hub,
                     status,
@@ -128,7 +131,12 @@ impl Plan<'_> {
             }
             // The new orchestration has no parent, so the parent would wait for ever (R4.44).
             Ending::Replacement if !record.is_terminal() => {
-                self.report_run_end(at.hub, run, Some(OrchestrationStatus::Terminated));
+                self.report_run_end(
+                    at.hub,
+                    record.run.as_deref(),
+                    Some(OrchestrationStatus::Terminated),
+                );
+                self.report_handler_status(at, record, OrchestrationStatus::Terminated);
                 if let Some(parent) = record.parent().filter(|_| self.has(Feature::Families)) {
                     let text =
                         format!("sub-orchestration {} was replaced by a new start", at.instance);
@@ -142,7 +150,8 @@ impl Plan<'_> {
             }
             // These have reported their end before.
             Ending::Replacement | Ending::RepeatedChild | Ending::NextRun => {}
-            Ending::ContinueAsNew | Ending::Repair => {}
+            Ending::Repair => self.report_handler_status(at, record, OrchestrationStatus::Running),
+            Ending::ContinueAsNew => {}
         }
     }
 }
@@ -184,8 +193,10 @@ fn inherited(old: InstanceRecord, ending: &Ending<'_>) -> InstanceRecord {
         suspension,
         clock,
         has_run,
-        // Only continue-as-new keeps this one. A repair begins a new span (R6.8).
+        handler_of,
+        // Only continue-as-new keeps these. A repair begins a new span (R6.8) and a new deadline.
         span,
+        deadline,
         // Only a repair keeps these.
         format,
         start_timer,
@@ -193,9 +204,13 @@ fn inherited(old: InstanceRecord, ending: &Ending<'_>) -> InstanceRecord {
         next_custom_status,
         terminating,
         termination_cascade,
-        indexed_status,
         is_counted_as_held,
+        indexed_status,
+        handler,
+        mut earlier_handlers,
+        report_bytes,
         // These belong to one generation.
+        cancel: _,
         status: _,
         updated: _,
         completed: _,
@@ -223,12 +238,16 @@ fn inherited(old: InstanceRecord, ending: &Ending<'_>) -> InstanceRecord {
         keeps_results: _,
         has_deferred_children: _,
     } = old;
+    earlier_handlers.splice(..0, handler.map(|it| it.instance));
+    earlier_handlers.truncate(EARLIER_EXECUTIONS_MAX);
     let own = match ending {
         Ending::Result { .. } | Ending::Replacement => return InstanceRecord::default(),
         Ending::RepeatedChild | Ending::NextRun => {
             return InstanceRecord { earlier, ..Default::default() };
         }
-        Ending::ContinueAsNew => InstanceRecord { format: FORMAT, span, ..Default::default() },
+        Ending::ContinueAsNew => {
+            InstanceRecord { format: FORMAT, span, deadline, ..Default::default() }
+        }
         Ending::Repair => InstanceRecord {
             format,
             start_timer,
@@ -236,8 +255,11 @@ fn inherited(old: InstanceRecord, ending: &Ending<'_>) -> InstanceRecord {
             next_custom_status,
             terminating,
             termination_cascade,
-            indexed_status,
             is_counted_as_held,
+            // The index of due ends has a row for the old deadline.
+            indexed_status: indexed_status.filter(|_| deadline.is_none()),
+            earlier_handlers,
+            report_bytes,
             ..Default::default()
         },
     };
@@ -260,6 +282,7 @@ fn inherited(old: InstanceRecord, ending: &Ending<'_>) -> InstanceRecord {
         suspension,
         clock,
         has_run,
+        handler_of,
         ..own
     }
 }

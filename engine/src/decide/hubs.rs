@@ -13,8 +13,8 @@ use crate::command::{ClearHub, CreateHub, DeleteHub, ForgetHub, SetRetention};
 use crate::reply::{CommandResult, Rejection, Reply};
 use crate::state::keys::Raw;
 use crate::state::tables::{
-    FROZEN_HUBS, INSTANCES, JOB_PROGRESS, JOBS, LAST_HUB, RUNNING_JOBS, SCHEDULES, TOMBSTONES,
-    WORK_LIMITS,
+    END_RULES, FROZEN_HUBS, INSTANCES, JOB_PROGRESS, JOBS, LAST_HUB, RUNNING_JOBS, SCHEDULES,
+    TOMBSTONES, WORK_LIMITS,
 };
 use crate::state::{DeletedHubRecord, FORMAT, HubRecord};
 use crate::{Effect, Event, read};
@@ -57,6 +57,7 @@ fn delete(plan: &mut Plan<'_>, name: String, hub: &HubRecord) {
         RUNNING_JOBS.with(id).range,
         WORK_LIMITS.with(id).range,
         FROZEN_HUBS.with(id).range,
+        END_RULES.with(id).range,
     ];
     let keys = read::deletable_rows(plan.view, &ranges, usize::MAX, usize::MAX).keys;
     if !keys.is_empty() {
@@ -102,7 +103,7 @@ pub(crate) fn clear_hub(plan: &mut Plan<'_>, command: ClearHub) -> CommandResult
     }
     let ranges = [
         &read::entity_ranges(hub)[..],
-        &[JOB_PROGRESS.with(hub).range, FROZEN_HUBS.with(hub).range],
+        &[JOB_PROGRESS.with(hub).range, FROZEN_HUBS.with(hub).range, END_RULES.with(hub).range],
     ]
     .concat();
     let keys = read::deletable_rows(plan.view, &ranges, ENTITY_ROW_LIMIT, usize::MAX).keys;
@@ -145,6 +146,7 @@ pub(crate) fn set_settings(
     }
     hub.settings.extend(values);
     hub.settings.retain(|_, value| !value.is_empty());
+    plan.derive_handlers(&hub);
     plan.push(Event::RetentionSet { name: command.name, hub });
     plan.emit(Effect::RetentionSet);
     Ok(Reply::Hub { id })

@@ -6,7 +6,8 @@ use durahub_proto::{Text, wire};
 use super::repair::{self, RepairRequest};
 use super::{Plan, decide, start};
 use crate::command::{
-    AdvanceJob, CreateJob, RaiseEvent, Restart, Resume, Rewind, SetJobState, Suspend, Terminate,
+    AdvanceJob, Cancel, CreateJob, RaiseEvent, Restart, Resume, Rewind, SetJobState, Suspend,
+    Terminate,
 };
 use crate::repair::StepRef;
 use crate::reply::{CommandResult, Rejection, Reply};
@@ -116,6 +117,9 @@ fn apply_action(
     if !step.spec.action().applies_to(record.status()) {
         return Err(SkipReason::WrongStatus);
     }
+    if record.handler_of.is_some() && step.spec.action() == JobAction::Cancel {
+        return Err(SkipReason::Handler);
+    }
     if record.parent.is_some() && step.spec.action().skips_children(&step.spec.filter) {
         return Err(SkipReason::Child);
     }
@@ -133,6 +137,11 @@ fn apply_action(
                 wire::TerminateRequest { instance_id, output: reason, recursive: *recursive };
             Command::Terminate(Terminate { hub, request })
         }
+        JobAction::Cancel => Command::Cancel(Cancel {
+            at: at.clone(),
+            reason: reason.map(String::from),
+            grace: step.spec.grace,
+        }),
         JobAction::RaiseEvent => {
             let request =
                 wire::RaiseEventRequest { instance_id, name: event.clone(), input: reason };
@@ -168,6 +177,7 @@ fn apply_action(
     };
     decide(plan, command).map(drop).map_err(|rejection| match rejection {
         Rejection::InboxFull { .. } => SkipReason::InboxFull,
+        Rejection::Terminating { .. } => SkipReason::Terminating,
         Rejection::LocksLost { .. } => SkipReason::LocksLost,
         _ => SkipReason::WrongStatus,
     })

@@ -7,18 +7,22 @@ mod actions;
 mod activity;
 mod backlog;
 mod call_entity;
+mod cancel;
 mod children;
 mod continue_as_new;
 mod counts;
+mod deadlines;
 mod delete_entity;
 mod deliver;
 mod descendants;
 mod earlier_runs;
+mod end_rules;
 mod entity_batch;
 mod entity_calls;
 mod entity_queue;
 pub(super) mod freeze;
 mod generation_end;
+mod handlers;
 mod hubs;
 mod jobs;
 mod kept;
@@ -107,6 +111,9 @@ pub(super) fn decide(plan: &mut Plan<'_>, command: Command) -> CommandResult {
         Command::CallEntity(command) => call_entity::call_entity(plan, command),
         Command::MarkDelivered(command) => key_room::mark_delivered(plan, command),
         Command::ExpireRuns(command) => earlier_runs::expire_runs(plan, &command),
+        Command::Cancel(command) => cancel::cancel(plan, command),
+        Command::WithdrawActivities(command) => cancel::withdraw_activities(plan, command),
+        Command::CopyEndRules(command) => end_rules::copy_end_rules(plan, command),
         Command::Keyed(command) => request_keys::apply_once(plan, *command),
     }
 }

@@ -13,7 +13,9 @@ use super::turn::TurnCommit;
 use crate::command::Feature;
 use crate::event::{NO_ID, failure, history};
 use crate::state::message::{ChildRef, MessageBody, Parent, StartMessage, TerminateMessage};
-use crate::state::{ChildRecord, FORMAT, InstanceKey, InstanceRecord, MessageRecord, is_entity};
+use crate::state::{
+    ChildRecord, FORMAT, HANDLER_TAG, InstanceKey, InstanceRecord, MessageRecord, is_entity,
+};
 use crate::work_class::inherit_tags;
 
 impl TurnCommit {
@@ -108,7 +110,7 @@ impl TurnCommit {
             self.to_self.push(history(NO_ID, self.now, EventType::ExecutionTerminated(event)));
             self.terminates_self = true;
         } else {
-            let message = TerminateMessage { output: reason, recurse, from: None };
+            let message = TerminateMessage { output: reason, recurse, ..Default::default() };
             plan.send(self.at.hub, instance_id, MessageBody::Terminate(message));
         }
     }
@@ -124,11 +126,13 @@ pub(super) fn start_child(
     link: ChildRef,
     created: wire::SubOrchestrationInstanceCreatedEvent,
 ) -> StartMessage {
+    let mut tags = created.tags;
+    tags.extend(record.handler_of.clone().map(|handled| (HANDLER_TAG.to_owned(), handled)));
     let request = wire::CreateInstanceRequest {
         name: created.name,
         version: created.version,
         input: created.input,
-        tags: created.tags,
+        tags,
         parent_trace_context: created.parent_trace_context,
         ..Default::default()
     };

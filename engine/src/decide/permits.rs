@@ -34,6 +34,7 @@ pub(crate) fn set_limit(plan: &mut Plan<'_>, command: SetLimit) -> CommandResult
         (settings.concurrent != Some(0), settings.per_tag.is_empty(), pattern)
     });
     all.revision = plan.stamp.sequence;
+    plan.derive_deadlines(hub, &all);
     plan.push(Event::LimitsWritten { hub, limits: all });
     plan.emit(Effect::LimitsChanged);
     Ok(Reply::Done)

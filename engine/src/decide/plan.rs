@@ -1,5 +1,7 @@
 //! Collects the events and effects of a command while the engine decides about the command.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use durahub_proto::wire::history_event::EventType;
 
@@ -14,8 +16,8 @@ use crate::state::tables::TERM_INDEX;
 use crate::state::{
     ActionKey, FORMAT, InstanceKey, InstanceRecord, MessageRecord, Position, TimerRecord,
 };
-use crate::view::View;
-use crate::{Effect, Event, Stamp, read};
+use crate::view::{Changes, Overlay, View};
+use crate::{Effect, Event, Stamp, evolve, read};
 
 /// Working state of one command. It holds the rows before the command, the command's time and random seed, and the
 /// `Event`s and `Effect`s produced so far.
@@ -34,6 +36,8 @@ pub(crate) struct Plan<'a> {
     pub(super) positions: u32,
     /// Number and size of the rows that this command may still delete.
     pub(super) budget: DeletionBudget,
+    /// The cancelled orchestrations that may have nothing to wait for after this command.
+    pub(super) changed_cancels: BTreeSet<InstanceKey>,
 }
 
 impl<'a> Plan<'a> {
@@ -48,15 +52,37 @@ impl<'a> Plan<'a> {
             effects: Vec::new(),
             positions: 0,
             budget: DeletionBudget::default(),
+            changed_cancels: BTreeSet::new(),
         }
     }
 
     pub(crate) fn finish(&mut self) -> (Vec<Event>, Vec<Effect>) {
+        self.finish_cancels();
         self.advance_backlogs();
         if self.events.iter().any(|event| matches!(event, Event::MessageSent { .. })) {
             self.effects.push(Effect::MessageSent);
         }
         (std::mem::take(&mut self.events), std::mem::take(&mut self.effects))
+    }
+
+    /// Returns the row changes of the events so far.
+    pub(super) fn changes(&self) -> Changes {
+        let mut changes = Changes::new();
+        self.events.iter().for_each(|event| evolve::evolve(self.view, event, &mut changes));
+        changes
+    }
+
+    /// Runs a further step of the command, which reads the rows as they are after the events so far.
+    pub(super) fn afterwards(&mut self, step: impl FnOnce(&mut Plan<'_>)) {
+        let changes = self.changes();
+        let view = &Overlay::new(self.view, &changes);
+        let (events, effects, changed_cancels) = Default::default();
+        let mut next = Plan { view, events, effects, changed_cancels, ..*self };
+        step(&mut next);
+        (self.positions, self.budget) = (next.positions, next.budget);
+        self.events.extend(next.events);
+        self.effects.extend(next.effects);
+        self.changed_cancels.extend(next.changed_cancels);
     }
 
     /// Whether the command has this behaviour. Only for [`Feature::StatedCommandSet`] and later features.
@@ -165,11 +191,16 @@ impl<'a> Plan<'a> {
         }
         self.push(Event::EventReceived { at: at.clone(), position, event });
         self.emit(Effect::turn_ready(at, record));
+        self.changed_cancels.extend(record.is_cancelling().then(|| at.clone()));
     }
 
     /// Writes the record of an orchestration and notifies calls that wait for a change.
     pub(crate) fn write(&mut self, at: &InstanceKey, record: InstanceRecord) {
         self.emit(Effect::InstanceChanged { at: at.clone(), status: record.status() });
+        if record.indexed_status != Some(record.status) {
+            self.emit(record.end_due().map(|due| Effect::TimerSet { due }));
+        }
+        self.changed_cancels.extend(record.is_cancelling().then(|| at.clone()));
         self.push(Event::InstanceWritten { at: at.clone(), record: Box::new(record) });
     }
 

@@ -61,7 +61,8 @@ pub(super) fn repair_by_parent(plan: &mut Plan<'_>, at: &InstanceKey, message: R
     };
     let deferred_at = options.as_ref().and_then(|it| it.deferred_at);
     let has_ended_later = deferred_at.is_some_and(|time| old.completed > Some(time));
-    let is_repeated = need == ChildNeed::NewResult && !has_ended_later;
+    let is_repeated =
+        need == ChildNeed::NewResult && !has_ended_later && !old.has_running_handler();
     if is_repeated && matches!(old.status(), Terminated | Canceled) {
         return start_by_message(plan, at, start);
     }
@@ -73,7 +74,8 @@ pub(super) fn repair_by_parent(plan: &mut Plan<'_>, at: &InstanceKey, message: R
         return;
     }
     if let Some(end) = read::completion(plan.view, at, &record).filter(|_| record.is_terminal()) {
-        plan.send_result_to_parent(at, &record, end);
+        let report = plan.stored_report(at, &record);
+        plan.send_result_to_parent(at, &record, end, report);
     }
     plan.write(at, record);
 }
@@ -157,7 +159,10 @@ pub(super) fn apply(
         record.pending += u32::from(EventCategory::of(&event) == EventCategory::Answer);
         plan.add_to_inbox(at, &mut record, event);
     }
-    plan.write(at, record);
+    match plan.new_deadline(at, &record, plan.clock) {
+        None => plan.write(at, record),
+        deadline => plan.write_with_new_end(at, InstanceRecord { deadline, ..record }),
+    }
     Ok(())
 }
 
@@ -265,6 +270,7 @@ fn continue_steps(
                 let child = ChildRecord {
                     task_id,
                     has_result: message.is_none(),
+                    report: child.report.clone().filter(|_| message.is_none()),
                     previous_link: Some(child.link(old)),
                     deferred: message.map(Box::new),
                     ..child.clone()
@@ -284,7 +290,7 @@ fn continue_steps(
 
 impl Plan<'_> {
     /// Stores the record of a child, and sends its deferred message. The message gives the child its new reference.
-    fn continue_child(&mut self, item: ActionKey, mut child: ChildRecord) {
+    pub(super) fn continue_child(&mut self, item: ActionKey, mut child: ChildRecord) {
         if let Some(message) = child.deferred.take() {
             self.send(item.at.hub, child.instance.clone(), MessageBody::Rewind(*message));
             child.previous_link = None;

@@ -253,7 +253,7 @@ impl Schedule {
         if overlap == Overlap::Terminate {
             for previous in self.record.active_runs() {
                 let output = Some("\"the next run of the schedule has replaced this run\"".into());
-                let message = TerminateMessage { output, recurse: true, from: None };
+                let message = TerminateMessage { output, recurse: true, ..Default::default() };
                 plan.send(self.at.hub, &previous.instance_id, MessageBody::Terminate(message));
             }
             self.drop_waiting_runs();

@@ -41,6 +41,12 @@ pub(super) fn send_event(plan: &mut Plan<'_>, command: SendEvent) -> CommandResu
         (_, Some(record)) if record.terminating => {
             return Err(Rejection::Terminating { instance: at.instance });
         }
+        (_, Some(record)) if record.is_cancelling() => {
+            return Err(Rejection::Cancelling { instance: at.instance });
+        }
+        (_, Some(record)) if record.cancel.is_some() => {
+            return Err(Rejection::Cancelled { instance: at.instance });
+        }
         (Some(start), Some(record)) if only_if_missing || !is_replaced(&record, &start) => {
             raise(plan, &at, record, event)?
         }
@@ -106,17 +112,21 @@ fn raise(
     event: Bytes,
 ) -> Result<(), Rejection> {
     if record.is_terminal() {
-        let status = match record.status() {
-            OrchestrationStatus::Completed => "Completed",
-            OrchestrationStatus::Failed => "Failed",
-            _ => "Terminated",
-        };
-        return Err(Rejection::Ended { instance: at.instance.clone(), status: status.into() });
+        return Err(ended_rejection(at, &record));
     }
     check_room(plan, at, &record)?;
     plan.add_to_inbox(at, &mut record, event);
     plan.push(Event::InstanceWritten { at: at.clone(), record: Box::new(record) });
     Ok(())
+}
+
+pub(super) fn ended_rejection(at: &InstanceKey, record: &InstanceRecord) -> Rejection {
+    let status = match record.status() {
+        OrchestrationStatus::Completed => "Completed",
+        OrchestrationStatus::Failed => "Failed",
+        _ => "Terminated",
+    };
+    Rejection::Ended { instance: at.instance.clone(), status: status.into() }
 }
 
 /// The run that follows a completed one. It takes over the external events of the inbox, from the first starting event on.

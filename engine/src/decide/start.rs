@@ -41,6 +41,9 @@ pub(crate) fn start(plan: &mut Plan<'_>, command: Start) -> CommandResult {
         ReuseDecision::Create => {}
     }
     if let Some(old) = existing {
+        if old.is_cancelling() {
+            return Err(Rejection::Cancelling { instance: at.instance });
+        }
         plan.end_generation(&at, old, &Ending::Replacement);
     }
     let record = new_record(plan, &at, request, None);
@@ -191,6 +194,9 @@ fn new_record_at(
         link,
         ..Default::default()
     };
+    record.handler_of = plan.handled_instance(at, &record);
+    record.deadline = plan.new_deadline(at, &record, due.unwrap_or(plan.clock));
+    plan.report_handler_status(at, &record, OrchestrationStatus::Running);
     if let Some(due) = due {
         let item = ActionKey { at: at.clone(), generation: record.generation, number: 0 };
         let kind = TimerKind::Start.into();

@@ -21,6 +21,11 @@ pub(super) fn control_step(plan: &mut Plan<'_>, command: ControlStep) -> Command
     let at = InstanceKey::new(command.hub, command.instance.clone());
     let changed = || Rejection::InstanceChanged { instance: command.instance.clone() };
     let mut record = read::active(plan.view, &at, command.generation).ok_or_else(changed)?;
+    if record.is_cancelling()
+        && matches!(command.control(), StepControl::Resend | StepControl::Fire)
+    {
+        return Err(Rejection::Cancelling { instance: at.instance });
+    }
     change_step(plan, &at, &mut record, &command).ok_or_else(changed)?;
     plan.write(&at, record);
     Ok(Reply::Done)

@@ -6,6 +6,8 @@
 //!
 //! Whatever the worker answers, that turn starts nothing, and ends the orchestration as terminated (R2.53).
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use durahub_proto::wire::history_event::EventType;
 use durahub_proto::wire::orchestrator_action::OrchestratorActionType as Action;
@@ -20,12 +22,17 @@ use crate::event::{NO_ID, event_type};
 use crate::read;
 use crate::reply::{CommandResult, Reply};
 use crate::state::message::TerminateMessage;
-use crate::state::{InstanceKey, InstanceRecord, TerminationCascade};
+use crate::state::tables::END_RULES;
+use crate::state::{CancelRequest, InstanceKey, InstanceRecord, TerminationCascade};
 
 pub(crate) fn terminate(plan: &mut Plan<'_>, command: Terminate) -> CommandResult {
     let wire::TerminateRequest { instance_id, output, recursive } = command.request;
     let at = InstanceKey::new(command.hub, instance_id);
-    terminate_by_message(plan, &at, TerminateMessage { output, recurse: recursive, from: None });
+    terminate_by_message(
+        plan,
+        &at,
+        TerminateMessage { output, recurse: recursive, ..Default::default() },
+    );
     Ok(Reply::Done)
 }
 
@@ -34,7 +41,12 @@ pub(crate) fn terminate(plan: &mut Plan<'_>, command: Terminate) -> CommandResul
 /// An orchestration with a critical section is not terminated, because its worker may be using the locked entities.
 pub(crate) fn force_terminate(plan: &mut Plan<'_>, command: ForceTerminate) -> CommandResult {
     let mut not_terminated = Vec::new();
+    let mut seen = BTreeSet::new();
     for instance in command.instances {
+        // A repeated id would start a second handler.
+        if !seen.insert(instance.clone()) && END_RULES.contains(plan.view, command.hub) {
+            continue;
+        }
         let at = InstanceKey::new(command.hub, instance);
         let record = read::head(plan.view, &at).filter(|record| !record.is_terminal());
         let record =
@@ -59,12 +71,17 @@ pub(crate) fn terminate_by_message(
     at: &InstanceKey,
     message: TerminateMessage,
 ) {
-    let TerminateMessage { output, recurse, from } = message;
+    let TerminateMessage { output, recurse, from, cancel } = message;
     let Some(record) = read::head(plan.view, at) else { return };
     if from.as_ref().is_some_and(|from| !record.is_child(&from.instance, from.link)) {
         return;
     }
-    if !record.is_terminal() {
+    if let Some(request) = cancel.clone().filter(|_| !record.is_terminal()) {
+        plan.begin_cancel(at, record, request);
+    } else if record.is_cancelling() {
+        // A termination ends the grace. The handler is still that of the cancel.
+        plan.begin_cancel(at, record, CancelRequest { until: plan.clock, ..Default::default() });
+    } else if !record.is_terminal() {
         request_termination(
             plan,
             at,
@@ -73,7 +90,7 @@ pub(crate) fn terminate_by_message(
         );
     } else if recurse && (from.is_some() || plan.has(Feature::Families)) {
         let children = read::children(plan.view, at, record.generation);
-        plan.terminate_children(at, &record, &children, &TerminationCascade { output });
+        plan.terminate_children(at, &record, &children, &TerminationCascade { output, cancel });
     }
 }
 
@@ -86,7 +103,7 @@ fn request_termination(
 ) {
     if record.hold.is_some() {
         record.termination_cascade =
-            event.recurse.then(|| TerminationCascade { output: event.input.clone() });
+            event.recurse.then(|| TerminationCascade { output: event.input.clone(), cancel: None });
     }
     if !record.has_run || record.hold.is_some() {
         return TurnCommit::terminate_without_worker(plan, at.clone(), record, event);
@@ -152,7 +169,7 @@ pub(super) fn cascade_in<'a>(
     events: impl IntoIterator<Item = &'a Bytes>,
 ) -> Option<TerminationCascade> {
     let termination = events.into_iter().filter_map(termination_in).find(|it| it.recurse)?;
-    Some(TerminationCascade { output: termination.input })
+    Some(TerminationCascade { output: termination.input, cancel: None })
 }
 
 /// Whether an action is an unlock or a termination.

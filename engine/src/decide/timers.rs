@@ -57,6 +57,7 @@ pub(crate) fn fire_timers(plan: &mut Plan<'_>, command: FireTimers) -> CommandRe
         operations.into_iter().for_each(|operation| entity.enqueue(plan, operation));
         entity.finish(plan);
     }
+    plan.handle_due_ends(command.up_to.min(plan.clock));
     if more {
         plan.emit(Effect::TimerSet { due: plan.clock });
     }

@@ -33,7 +33,9 @@ const MERGED_HISTORY_BYTES: u64 = 3800;
 
 /// Commits a turn.
 pub(crate) fn complete_turn(plan: &mut Plan<'_>, command: CompleteTurn) -> CommandResult {
-    let mut turn = TurnCommit::begin(plan, &command.turn, command.processed)?;
+    let Some(mut turn) = TurnCommit::begin(plan, &command.turn, command.processed)? else {
+        return Ok(Reply::Done);
+    };
     turn.id_limit = IdLimit { length: command.id_length, names_setting: command.names_id_setting };
     turn.merges_history = command.merges_history;
     turn.inherits_tags = command.inherits_tags;
@@ -61,8 +63,9 @@ pub(crate) fn complete_turn(plan: &mut Plan<'_>, command: CompleteTurn) -> Comma
 
 /// Fails an orchestration whose turn cannot be sent to a worker.
 pub(crate) fn fail_turn(plan: &mut Plan<'_>, command: FailTurn) -> CommandResult {
-    let turn = TurnCommit::begin(plan, &command.turn, None)?;
-    turn.execute(plan, Err(command.reason));
+    if let Some(turn) = TurnCommit::begin(plan, &command.turn, None)? {
+        turn.execute(plan, Err(command.reason));
+    }
     Ok(Reply::Done)
 }
 
@@ -113,15 +116,19 @@ pub(super) struct TurnCommit {
 }
 
 impl TurnCommit {
-    /// Checks that the turn is current, and removes its inbox events.
+    /// Checks that the turn is current, and removes its inbox events. After its deadline, cancels the orchestration instead,
+    /// and returns `None`.
     fn begin(
         plan: &mut Plan<'_>,
         id: &TurnId,
         processed: Option<u32>,
-    ) -> Result<TurnCommit, Rejection> {
+    ) -> Result<Option<TurnCommit>, Rejection> {
         let at = id.at();
         let (mut record, mut waiting) =
             read::current_turn(plan.view, id).ok_or(Rejection::StaleTurn)?;
+        if plan.cancel_if_overdue(&at, &record) {
+            return Ok(None);
+        }
         let received = waiting.last().map(|(position, _)| *position);
         if let Some(processed) = processed {
             // `processed` counts only events that the worker received, so it does not include a hidden
@@ -150,7 +157,15 @@ impl TurnCommit {
         record.updated = now;
         record.has_run = true;
         record.hold = None;
-        Ok(TurnCommit { at, record, processed, received, appended, now, ..Default::default() })
+        Ok(Some(TurnCommit {
+            at,
+            record,
+            processed,
+            received,
+            appended,
+            now,
+            ..Default::default()
+        }))
     }
 
     /// Terminates an orchestration immediately, in a turn without a worker.
@@ -260,7 +275,7 @@ impl TurnCommit {
             execution_id: self.record.execution_id.clone(),
             filter_version,
             scheduled: self.now,
-            lost_deliveries: 0,
+            ..Default::default()
         };
         let class = WorkClass::of_activity(&task, &self.record.tags);
         plan.push(Event::TaskOpened { item: item.clone(), task: Box::new(task) });
@@ -396,7 +411,7 @@ impl TurnCommit {
         mut next_run: Option<&mut NextRun>,
     ) {
         let (view, at) = (plan.view, self.at.clone());
-        if !plan.has(Feature::KeptEvents) && next_run.is_none() {
+        if !plan.has(Feature::KeptEvents) && next_run.is_none() && self.record.cancel.is_none() {
             return plan.clear_inbox(&at);
         }
         self.record.keeps_results = status != OrchestrationStatus::Completed;

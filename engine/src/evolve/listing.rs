@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use crate::state::tables::{
-    CHILD_INDEX, CHILDREN_BY_PARENT, HELD_COUNTS, INSTANCES, INSTANCES_BY_CREATION,
+    CHILD_INDEX, CHILDREN_BY_PARENT, DUE_ENDS, HELD_COUNTS, INSTANCES, INSTANCES_BY_CREATION,
     INSTANCES_BY_END, RUNS_BY_END, TERM_INDEX,
 };
 use crate::state::terms::term_rows;
@@ -121,7 +121,7 @@ pub(super) fn delete_index_rows(
     Some(old)
 }
 
-/// Returns the keys of an instance in the indexes for lists of orchestrations. Returns no keys for an entity.
+/// Returns the keys of an instance in the indexes for lists and for due ends. Returns no keys for an entity.
 pub(crate) fn index_rows(
     at: &InstanceKey,
     record: &InstanceRecord,
@@ -130,6 +130,7 @@ pub(crate) fn index_rows(
     let created = INSTANCES_BY_CREATION.key((prefix, record.created, &at.instance));
     let ended = record.completed.filter(|_| record.is_terminal());
     let ended = ended.map(|time| INSTANCES_BY_END.key((prefix, time, &at.instance)));
+    let due = record.end_due().map(|time| DUE_ENDS.key((at.hub, time, &at.instance)));
     let is_listed = !at.is_entity();
-    std::iter::once(created).chain(ended).filter(move |_| is_listed)
+    std::iter::once(created).chain(ended).chain(due).filter(move |_| is_listed)
 }

@@ -13,8 +13,8 @@ use bytes::Bytes;
 use super::Event;
 use super::state::tables::{
     CHILD_INDEX, CHILDREN, CHILDREN_BY_PARENT, CLOSED_HUBS, COUNT_CURSOR, COUNTER_CURSOR,
-    DELETED_HUBS, DELIVERED, DUE_SCHEDULES, DUE_TIMERS, ENTITY_QUEUES, ENTITY_STATES, FROZEN_HUBS,
-    HUBS, INBOX, INSTANCES, JOB_PROGRESS, JOBS, KEPT_EVENTS, LAST_HUB, LIMIT_COUNTERS,
+    DELETED_HUBS, DELIVERED, DUE_SCHEDULES, DUE_TIMERS, END_RULES, ENTITY_QUEUES, ENTITY_STATES,
+    FROZEN_HUBS, HUBS, INBOX, INSTANCES, JOB_PROGRESS, JOBS, KEPT_EVENTS, LAST_HUB, LIMIT_COUNTERS,
     LOCK_REQUEST, LOCK_REQUESTS, OUTBOX, PERMIT_OWNERS, PERMITS, REQUEST_IDS, RUNNING_JOBS,
     SCHEDULES, TASKS, TERM_INDEX, TIMERS, TOMBSTONES, WORK_LIMITS,
 };
@@ -167,6 +167,7 @@ pub(crate) fn evolve(view: &dyn View, event: &Event, changes: &mut Changes) {
         Event::ScheduleWritten { at, record } => {
             write_schedule(view, at, record.as_deref(), changes)
         }
+        Event::EndRulesWritten { hub, rules } => END_RULES.put(changes, hub, rules),
         Event::RowsDeleted { keys } => delete(keys, changes),
     }
 }

@@ -9,9 +9,9 @@ pub fn task(view: &dyn View, item: &ActionKey) -> Option<TaskRecord> {
     TASKS.get(view, item)
 }
 
-/// Returns the due time of the next timer in the partition, in nanoseconds since the Unix epoch.
+/// Returns the due time of the next timer, deadline or grace in the partition, in nanoseconds since the Unix epoch.
 pub fn next_due(view: &dyn View) -> Option<i64> {
-    DUE_TIMERS.with(()).first_key(view).map(|(time, _)| time)
+    or_next_end(view, DUE_TIMERS.with(()).first_key(view).map(|(time, _)| time))
 }
 
 /// Like [`next_due`], without the timers that only delete expired request ids and keys.
@@ -21,7 +21,11 @@ pub fn next_due_of_instances(view: &dyn View) -> Option<i64> {
         next = (!item.at.instance.is_empty()).then_some(time);
         crate::view::continue_if(next.is_none())
     });
-    next
+    or_next_end(view, next)
+}
+
+fn or_next_end(view: &dyn View, timer: Option<i64>) -> Option<i64> {
+    timer.into_iter().chain(super::next_end(view).map(|(time, _)| time)).min()
 }
 
 /// Returns all children that a generation has started, in the order of their start. Ended children are included.

@@ -5,6 +5,7 @@ mod answers;
 mod counts;
 mod descendants;
 mod details;
+mod ends;
 mod entities;
 mod entity;
 mod entity_locks;
@@ -38,6 +39,9 @@ pub use counts::{CountByName, CountByNameAnswer};
 pub use descendants::{ChildrenAnswer, EarlierGenerations, GetChildren, children_are_indexed};
 pub(crate) use descendants::{earlier_generations, first_generation, has_earlier_generations};
 pub use details::{DetailsAnswer, GetDetails};
+#[doc(hidden)]
+pub use ends::{EndState, end_rules, end_rules_of, lacks_end_rules};
+pub(crate) use ends::{current_deadline, first_end_of, next_end};
 pub use entities::{EntityListFilter, EntitySlice, ListedEntity, metadata};
 #[doc(hidden)]
 pub use entity::calls_in;

@@ -30,7 +30,7 @@ impl ExpectedEvent {
     pub fn of(view: &dyn View, command: &CompleteActivity, now: i64) -> Option<ExpectedEvent> {
         let item = command.task.key();
         let record = active(view, &item.at, item.generation)?;
-        if record.pending != 1 || record.suspension.is_some() {
+        if record.pending != 1 || record.suspension.is_some() || record.cancel.is_some() {
             return None;
         }
         let time = now.max(record.updated);

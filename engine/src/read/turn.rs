@@ -249,9 +249,9 @@ pub fn turn_is_current(view: &dyn View, id: &TurnId) -> bool {
 }
 
 /// Returns the orchestration of a turn and the inbox events of the turn. Returns `None` if the history or these events
-/// have changed since the turn was created.
+/// have changed since the turn was created, and after a cancel.
 pub(crate) fn current_turn(view: &dyn View, id: &TurnId) -> Option<(InstanceRecord, InboxEvents)> {
-    let record = active(view, &id.at(), id.generation)?;
+    let record = active(view, &id.at(), id.generation).filter(|it| it.cancel.is_none())?;
     #[cfg(feature = "testing")]
     if durahub_proto::mistakes::Mistake::AcceptStaleTurn.is_on()
         && record.history_events != id.history_events

@@ -2,6 +2,7 @@
 
 use super::preview::{group, merge};
 use super::{Compensation, History, Rewrite, Step, StepEffect, StepGroup, StepKind};
+use crate::state::InstanceRecord;
 
 /// The field `effect` of these steps has no meaning.
 #[doc(hidden)]
@@ -22,17 +23,26 @@ pub struct Hazards {
     /// The repairs before a reset. They may have removed a refund from the history.
     #[prost(message, repeated, tag = "5")]
     pub earlier_repairs: Vec<StepGroup>,
+    /// Instance ids of the handlers that earlier ends have started. They may have undone steps.
+    #[prost(string, repeated, tag = "6")]
+    pub handlers: Vec<String>,
+    /// Whether the repair begins a new deadline.
+    #[prost(bool, tag = "7")]
+    pub has_deadline: bool,
 }
 
 impl Hazards {
-    pub(super) fn of(history: &History, rewrite: &Rewrite) -> Hazards {
+    pub(super) fn of(history: &History, record: &InstanceRecord, rewrite: &Rewrite) -> Hazards {
         let before_reset = |number| rewrite.step.is_some_and(|target| number < target);
         let arrives = |event: usize| rewrite.inbox.binary_search(&event).is_ok();
         let fired_timers = history.steps.iter().filter(|it| {
             it.kind == StepKind::Timer && it.last.is_some_and(|fired| rewrite.keeps(fired))
         });
         let turns_with_timeout: Vec<_> = fired_timers.map(|it| history.turns[it.first]).collect();
+        let last_handler = record.handler.as_ref().map(|it| &it.instance);
         Hazards {
+            handlers: last_handler.into_iter().chain(&record.earlier_handlers).cloned().collect(),
+            has_deadline: false,
             kept_events: steps(history, |number, step| {
                 before_reset(number) && step.kind == StepKind::EventReceived
             }),
@@ -61,6 +71,8 @@ impl Hazards {
     }
 
     pub(super) fn include(&mut self, other: Hazards) {
+        self.handlers.extend(other.handlers);
+        self.has_deadline |= other.has_deadline;
         for (own, other) in [
             (&mut self.kept_events, other.kept_events),
             (&mut self.kept_failures, other.kept_failures),

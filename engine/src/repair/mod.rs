@@ -109,6 +109,12 @@ impl Rewrite {
         step: Option<&StepRef>,
         options: Option<&RepairOptions>,
     ) -> Result<Rewrite, Refusal> {
+        if record.is_cancelling() {
+            return Err((SkipReason::Cancelling, Vec::new()));
+        }
+        if record.has_running_handler() {
+            return Err((SkipReason::RunningHandler, Vec::new()));
+        }
         // The sender of the command may not have noticed the end of the upgrade yet. An older repair would lose the events.
         let default = (record.kept_events > 0).then(RepairOptions::default);
         let options = options.or(default.as_ref());

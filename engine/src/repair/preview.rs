@@ -174,6 +174,9 @@ impl GetRepair {
             }
             _ => return answer,
         };
+        if record.has_running_handler() {
+            return RepairAnswer { refusal: Some(SkipReason::RunningHandler.into()), ..answer };
+        }
         answer.execution_id.clone_from(&record.execution_id);
         answer.parent = record.parent_ref();
         let history = History::read(view, &self.at, &record);
@@ -217,7 +220,11 @@ impl GetRepair {
                 }));
                 answer.step = rewrite.step.map(|step| step as u32);
                 answer.compensation = rewrite.step.and_then(|step| compensation(&history, step));
-                answer.hazards = Some(Hazards::of(&history, &rewrite));
+                let rules = read::end_rules_of(view, self.at.hub).unwrap_or_default();
+                answer.hazards = Some(Hazards {
+                    has_deadline: rules.deadline_for(&record, self.now).is_some(),
+                    ..Hazards::of(&history, &record, &rewrite)
+                });
                 answer.children = self.child_checks(view, &history, &rewrite);
                 let arriving =
                     rewrite.effects.iter().filter(|(_, it)| *it == StepEffect::ArrivesAgain);

@@ -102,7 +102,12 @@ impl Repartition {
         let terminations = children.map(|child| {
             let instance = message.children.parent.instance.clone();
             let from = Some(ParentRef { instance, link: child.link });
-            let body = TerminateMessage { output: message.output.clone(), recurse: true, from };
+            let body = TerminateMessage {
+                output: message.output.clone(),
+                recurse: true,
+                from,
+                cancel: message.cancel.clone(),
+            };
             let body = Some(MessageBody::Terminate(body));
             MessageRecord { hub, instance: child.instance, body, ..Default::default() }
         });

@@ -33,7 +33,8 @@ static RULES: &[(&[u8], Rule)] = &[
     (INSTANCES_BY_TERM.prefix(), Repartition::move_term),
     (ENTITIES.prefix(), |it, row| it.move_with(&ENTITIES.parse(&row.key)?, row)),
     (ENTITY_STATES.prefix(), |it, row| it.move_with(&ENTITY_STATES.parse(&row.key)?, row)),
-    (ENTITIES_BY_CHANGE.prefix(), Repartition::move_listed_entity),
+    (ENTITIES_BY_CHANGE.prefix(), |it, row| it.move_by_cursor(ENTITIES_BY_CHANGE.parse(&row.key)?, row)),
+    (DUE_ENDS.prefix(), |it, row| it.move_by_cursor(DUE_ENDS.parse(&row.key)?, row)),
     (CONTENDED_ENTITIES.prefix(), |it, row| it.move_with(&CONTENDED_ENTITIES.parse(&row.key)?, row)),
     // This prefix also covers `ENTITY_QUEUES` and `LOCK_REQUESTS`.
     (QUEUED_ENTITIES.prefix(), |it, row| it.move_with(&QUEUED_ENTITIES.parse(&row.key)?, row)),
@@ -59,7 +60,8 @@ static RULES: &[(&[u8], Rule)] = &[
     (JOB_PROGRESS.prefix(), Repartition::add_job_progress),
     (CHILD_INDEX.prefix(), Repartition::add_child_index),
     (TERM_INDEX.prefix(), Repartition::add_term_index),
-    (FROZEN_HUBS.prefix(), Repartition::freeze_all_groups),
+    (FROZEN_HUBS.prefix(), |it, row| it.copy_to_all_groups(FROZEN_HUBS.parse(&row.key)?, &row)),
+    (END_RULES.prefix(), |it, row| it.copy_to_all_groups(END_RULES.parse(&row.key)?, &row)),
 
     // `move_instance` counts the held orchestrations, and the new leaders count the others.
     (HELD_COUNTS.prefix(), leave_out),
@@ -124,9 +126,8 @@ impl Repartition {
         self.move_with(&InstanceKey::new(hub, instance), row)
     }
 
-    fn move_listed_entity(&mut self, row: Row) -> Option<()> {
-        let (hub, ListCursor { instance, .. }) = ENTITIES_BY_CHANGE.parse(&row.key)?;
-        self.move_with(&InstanceKey::new(hub, instance), row)
+    fn move_by_cursor(&mut self, (hub, cursor): (HubId, ListCursor), row: Row) -> Option<()> {
+        self.move_with(&InstanceKey::new(hub, cursor.instance), row)
     }
 
     fn move_request_id(&mut self, row: Row) -> Option<()> {
@@ -208,12 +209,11 @@ impl Repartition {
         Some(())
     }
 
-    /// The metadata group decides, because a freeze reaches it first and ends there last.
-    fn freeze_all_groups(&mut self, row: Row) -> Option<()> {
-        let hub = FROZEN_HUBS.parse(&row.key)?;
+    /// The metadata group decides, because new rules and a freeze reach it first, and a freeze ends there last.
+    fn copy_to_all_groups(&mut self, hub: HubId, row: &Row) -> Option<()> {
         if row.group == METADATA && self.hubs.contains(&hub) {
             for group in METADATA..=self.layout.new_partitions {
-                self.put(group, &FROZEN_HUBS, hub, &());
+                self.converted.push(Row { group, ..row.clone() });
             }
         }
         Some(())

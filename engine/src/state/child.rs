@@ -8,8 +8,9 @@
 //! [`InstanceRecord::is_child`](super::InstanceRecord::is_child) detects this.
 
 use super::message::{ChildRef, RewindMessage};
-use super::{ActionKey, InstanceKey};
+use super::{ActionKey, HandlerRef, InstanceKey};
 use crate::repair::ChildNeed;
+use crate::report::Report;
 
 /// A child that a generation of an orchestration has started.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -33,12 +34,22 @@ pub struct ChildRecord {
     /// The message that the child receives after the first turn of its repaired parent.
     #[prost(message, optional, boxed, tag = "6")]
     pub deferred: Option<Box<RewindMessage>>,
+    /// Set if the child has not completed, in a task hub with rules for handlers.
+    #[doc(hidden)]
+    #[prost(message, optional, boxed, tag = "7")]
+    pub report: Option<Box<Report>>,
 }
 
 impl ChildRecord {
     /// Returns the reference that the child stores. `item` is the current key of this record.
     pub fn link(&self, item: &ActionKey) -> ChildRef {
         self.previous_link.unwrap_or_else(|| ChildRef::of(item))
+    }
+
+    pub(crate) fn has_running_handler(&self) -> bool {
+        self.report
+            .as_ref()
+            .is_some_and(|it| it.handler.as_ref().is_some_and(HandlerRef::is_running))
     }
 
     /// Returns what a repair needs from the child. A rewind whose message is still deferred counts too.

@@ -7,8 +7,8 @@ use durahub_proto::wire::{self, OrchestrationStatus};
 
 use super::message::{ChildRef, Parent, ParentRef};
 use super::{
-    ActionKey, Backlog, CriticalSection, EarlierExecution, Hold, InstanceKey, Intervention,
-    NextAttempt, Position, RunRef,
+    ActionKey, Backlog, CancelRecord, CancelRequest, CriticalSection, Deadline, EarlierExecution,
+    HandlerRef, Hold, InstanceKey, Intervention, NextAttempt, Position, RunRef,
 };
 
 /// Record of an orchestration. Every turn writes it again.
@@ -185,6 +185,31 @@ pub struct InstanceRecord {
     #[doc(hidden)]
     #[prost(btree_map = "int32, int64", tag = "99")]
     pub renewed_timers: BTreeMap<i32, i64>,
+    /// Set from the request of a cancel on.
+    #[doc(hidden)]
+    #[prost(message, optional, boxed, tag = "100")]
+    pub cancel: Option<Box<CancelRecord>>,
+    /// Set if a rule of the task hub limits the time of the orchestration.
+    #[doc(hidden)]
+    #[prost(message, optional, tag = "101")]
+    pub deadline: Option<Deadline>,
+    /// Set if the end of this generation has started a handler.
+    #[doc(hidden)]
+    #[prost(message, optional, boxed, tag = "102")]
+    pub handler: Option<Box<HandlerRef>>,
+    /// For a handler and its descendants: the id of the instance that has ended.
+    // For an optional `string`, prost would add a public method.
+    #[doc(hidden)]
+    #[prost(message, optional, tag = "103")]
+    pub handler_of: Option<String>,
+    /// Instance ids of the last handlers from before a repair.
+    #[doc(hidden)]
+    #[prost(string, repeated, tag = "104")]
+    pub earlier_handlers: Vec<String>,
+    /// Size of the reports in the records of the children, in bytes.
+    #[doc(hidden)]
+    #[prost(uint64, tag = "105")]
+    pub report_bytes: u64,
 }
 
 /// A termination that also applies to the children. They receive it when their parent has ended.
@@ -193,6 +218,10 @@ pub struct TerminationCascade {
     /// Output of the terminated orchestrations.
     #[prost(message, optional, tag = "1")]
     pub output: Option<Text>,
+    /// Set if the orchestrations are cancelled instead.
+    #[doc(hidden)]
+    #[prost(message, optional, tag = "2")]
+    pub cancel: Option<CancelRequest>,
 }
 
 /// An active suspension. It divides the inbox: earlier events can be processed, later events must wait until the
@@ -231,10 +260,10 @@ impl InstanceRecord {
         is_terminal(self.status())
     }
 
-    /// Whether a worker may receive the waiting events. A scheduled start or a suspension prevents it (R2.6, R4.64).
+    /// Whether a worker may receive the waiting events. A scheduled start, a suspension or a cancel prevents it (R2.6, R4.64).
     pub fn is_dispatchable(&self) -> bool {
         let held = self.suspension.is_some() && !self.terminating;
-        !self.is_terminal() && self.start_timer.is_none() && !held
+        !self.is_terminal() && self.start_timer.is_none() && !held && self.cancel.is_none()
     }
 
     /// Whether a rewind has begun the current generation.

@@ -97,6 +97,10 @@ pub struct JobSpec {
     /// The options of a rewind or a reset. Unset until all nodes know them.
     #[prost(message, optional, tag = "7")]
     pub options: Option<RepairOptions>,
+    /// The grace of a cancel, in nanoseconds.
+    #[doc(hidden)]
+    #[prost(int64, tag = "8")]
+    pub grace: i64,
 }
 
 /// Action of a job.
@@ -121,14 +125,23 @@ pub enum JobAction {
     Purge = 7,
     /// Resets orchestrations to a step.
     Reset = 8,
+    /// Cancels active orchestrations.
+    #[doc(hidden)]
+    Cancel = 9,
 }
 
 impl JobAction {
     /// Whether a job skips child orchestrations. A restarted or rewound parent runs its children again, so they would
-    /// run twice. The exception is a filter that asks for children.
+    /// run twice. A child that is cancelled before its parent would let the parent fail. The exception is a filter that asks
+    /// for children.
     pub fn skips_children(self, filter: &ListFilter) -> bool {
-        matches!(self, JobAction::Rewind | JobAction::Restart | JobAction::RestartWithNewId)
-            && filter.is_root.is_none()
+        matches!(
+            self,
+            JobAction::Rewind
+                | JobAction::Restart
+                | JobAction::RestartWithNewId
+                | JobAction::Cancel
+        ) && filter.is_root.is_none()
             && filter.parent.is_empty()
     }
 
@@ -138,7 +151,9 @@ impl JobAction {
         match self {
             JobAction::Suspend => matches!(status, Pending | Running),
             JobAction::Resume => status == Suspended,
-            JobAction::Terminate | JobAction::RaiseEvent => !super::is_terminal(status),
+            JobAction::Terminate | JobAction::Cancel | JobAction::RaiseEvent => {
+                !super::is_terminal(status)
+            }
             JobAction::Rewind => status == Failed,
             JobAction::Reset => status != Pending,
             JobAction::Restart | JobAction::RestartWithNewId | JobAction::Purge => {
@@ -212,7 +227,7 @@ pub enum SkipReason {
     LocksLost = 2,
     /// A recursive purge has found a descendant that has not ended.
     ActiveDescendant = 3,
-    /// The parent runs this child again ([`JobAction::skips_children`]).
+    /// The action belongs to the parent of this child ([`JobAction::skips_children`]).
     Child = 4,
     /// New steps have followed the failure that has ended the orchestration.
     NewSteps = 5,
@@ -234,4 +249,13 @@ pub enum SkipReason {
     ChildReplaced = 13,
     /// The reset would deliver no such event as it should drop.
     NoSuchEvent = 14,
+    /// A cancel waits for the open steps of the orchestration.
+    #[doc(hidden)]
+    Cancelling = 15,
+    /// The handler of the orchestration has not ended.
+    #[doc(hidden)]
+    RunningHandler = 16,
+    /// The orchestration is a handler, or a descendant of one.
+    #[doc(hidden)]
+    Handler = 17,
 }

@@ -7,10 +7,14 @@
 
 use durahub_proto::{Text, wire};
 
-use super::{ActionKey, InstanceKey, LockOwner, LockRequest, Operation, Position, RunRef};
+use super::{
+    ActionKey, CancelRequest, HandlerRef, InstanceKey, LockOwner, LockRequest, Operation, Position,
+    RunRef,
+};
 use crate::command::RepairOptions;
 use crate::read::GetChildren;
 use crate::repair::ChildNeed;
+use crate::report::Report;
 
 /// A message in the outbox.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -26,7 +30,7 @@ pub struct MessageRecord {
     pub instance: String,
     /// Content of the message. `None` if this version does not know the kind of the message. Such a message is
     /// dropped.
-    #[prost(oneof = "MessageBody", tags = "4, 5, 6, 7, 8, 10, 11, 12, 13, 14, 30, 31, 32")]
+    #[prost(oneof = "MessageBody", tags = "4, 5, 6, 7, 8, 10, 11, 12, 13, 14, 30, 31, 32, 33")]
     pub body: Option<MessageBody>,
     /// Number of the receiving partition, if the receiver is not one instance. Otherwise 0.
     #[prost(uint32, tag = "40")]
@@ -85,6 +89,10 @@ pub enum MessageBody {
     /// Terminates the children that a partition has of an orchestration's earlier generations.
     #[prost(message, tag = "32")]
     TerminateChildren(TerminateChildrenMessage),
+    /// Says that a handler has ended, or runs again.
+    #[doc(hidden)]
+    #[prost(message, tag = "33")]
+    HandlerChanged(HandlerMessage),
 }
 
 /// Starts an orchestration.
@@ -178,6 +186,10 @@ pub struct ChildResultMessage {
     /// Failure details. They are set exactly if the child did not complete.
     #[prost(message, optional, tag = "3")]
     pub failure: Option<wire::TaskFailureDetails>,
+    /// Set if the child has not completed, in a task hub with rules for handlers.
+    #[doc(hidden)]
+    #[prost(message, optional, boxed, tag = "4")]
+    pub report: Option<Box<Report>>,
 }
 
 /// Requests the termination of an orchestration. The sender is an orchestration that executes a terminate action, or a
@@ -194,6 +206,10 @@ pub struct TerminateMessage {
     /// child has already ended, a recursive termination still reaches the children of the child.
     #[prost(message, optional, tag = "3")]
     pub from: Option<ParentRef>,
+    /// Set if the orchestration is cancelled instead.
+    #[doc(hidden)]
+    #[prost(message, optional, tag = "4")]
+    pub cancel: Option<CancelRequest>,
 }
 
 /// Terminates children and all their descendants.
@@ -205,6 +221,22 @@ pub struct TerminateChildrenMessage {
     /// Output of the terminated orchestrations.
     #[prost(message, optional, tag = "2")]
     pub output: Option<Text>,
+    /// Set if the orchestrations are cancelled instead.
+    #[doc(hidden)]
+    #[prost(message, optional, tag = "3")]
+    pub cancel: Option<CancelRequest>,
+}
+
+/// The new status of a handler. It goes to the instance that has ended, and from there to its parent.
+#[doc(hidden)]
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct HandlerMessage {
+    /// The handler.
+    #[prost(message, required, tag = "1")]
+    pub handler: HandlerRef,
+    /// Set if the receiver is the parent: the child that has ended.
+    #[prost(message, optional, tag = "2")]
+    pub child: Option<ChildRef>,
 }
 
 /// A parent that sends a message to its child.

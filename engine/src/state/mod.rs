@@ -7,8 +7,10 @@
 //! in the task row of an activity, or in a message to another instance.
 
 mod backlog;
+mod cancel;
 mod child;
 mod counts;
+mod end_rules;
 mod entity;
 pub(crate) mod history;
 pub(crate) mod history_chunk;
@@ -29,9 +31,13 @@ pub(crate) mod tombstone;
 
 #[doc(hidden)]
 pub use backlog::Backlog;
+#[doc(hidden)]
+pub use cancel::{CancelRecord, CancelRequest, DEFAULT_GRACE, Deadline, HANDLER_TAG, HandlerRef};
 pub use child::{ChildIndex, ChildRecord};
 pub use counts::{CountCursor, CountsRecord};
 pub(crate) use counts::{SHORTENED, counted_name};
+#[doc(hidden)]
+pub use end_rules::EndRules;
 #[doc(hidden)]
 pub use entity::entity_id_length;
 pub use entity::{

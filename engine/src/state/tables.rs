@@ -9,8 +9,8 @@ use super::keys::{Raw, Table};
 use super::tombstone::TombstoneRecord;
 use super::{
     ActionKey, ChildIndex, ChildRecord, CountCursor, CountsRecord, DeletedHubRecord,
-    DeliveredRecord, EntityRecord, HubRecord, InstanceKey, InstanceRecord, JobProgress, JobRecord,
-    KeyRecord, KeyUsage, LimitCounter, ListCursor, LockOwner, MessageRecord, PermitKey,
+    DeliveredRecord, EndRules, EntityRecord, HubRecord, InstanceKey, InstanceRecord, JobProgress,
+    JobRecord, KeyRecord, KeyUsage, LimitCounter, ListCursor, LockOwner, MessageRecord, PermitKey,
     PermitRecord, Position, QueuePosition, QueueRecord, ScheduleRecord, TaskRecord, TermIndex,
     TimerRecord, WorkLimits,
 };
@@ -132,6 +132,10 @@ pub(crate) static RUNS_BY_END: ListIndex = Table::new(&[0x32]);
 /// one of the two indexes.
 pub(crate) static EVICTABLE_KEYS: Table<((u32, u8), i64, String, String), u64> =
     Table::new(&[0x33]);
+/// Handlers and deadlines by task hub. The metadata group has the original rows.
+pub(crate) static END_RULES: Table<u32, EndRules> = Table::new(&[0x34]);
+/// Index of the active orchestrations by task hub, end of the grace or deadline, and id.
+pub(crate) static DUE_ENDS: Table<(u32, ListCursor), ()> = Table::new(&[0x35]);
 
 /// Index for lists of orchestrations: task hub, number of the status, and position in the list. A list of several
 /// statuses merges the rows of these statuses. Entities are in other indexes.

@@ -42,4 +42,8 @@ pub struct TaskRecord {
     /// expired. The number is only counted if `limits.max_deliveries` is set.
     #[prost(uint32, tag = "70")]
     pub lost_deliveries: u32,
+    /// Whether the orchestration is being cancelled. No worker gets the activity then, but a result still counts.
+    #[doc(hidden)]
+    #[prost(bool, tag = "71")]
+    pub is_cancelled: bool,
 }

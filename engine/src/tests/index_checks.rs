@@ -8,9 +8,9 @@ use crate::evolve::listing::{index_rows, run_rows};
 use crate::state::Backlog;
 use crate::state::keys::Raw;
 use crate::state::tables::{
-    CONTENDED_ENTITIES, ENTITIES, ENTITIES_BY_CHANGE, HISTORY_BY_GENERATION, HISTORY_BY_INSTANCE,
-    INBOX, INSTANCES, INSTANCES_BY_CREATION, INSTANCES_BY_END, INSTANCES_BY_TERM, RUNS_BY_END,
-    TERM_INDEX, TOMBSTONES,
+    CONTENDED_ENTITIES, DUE_ENDS, ENTITIES, ENTITIES_BY_CHANGE, HISTORY_BY_GENERATION,
+    HISTORY_BY_INSTANCE, INBOX, INSTANCES, INSTANCES_BY_CREATION, INSTANCES_BY_END,
+    INSTANCES_BY_TERM, RUNS_BY_END, TERM_INDEX, TOMBSTONES,
 };
 use crate::state::terms::term_rows;
 use crate::time::seconds;
@@ -21,7 +21,11 @@ pub(crate) fn check_index(rows: &Rows) {
     let instances = INSTANCES.with(()).rows(rows).into_iter();
     let expected: BTreeSet<_> =
         instances.flat_map(|(at, record)| index_rows(&at, &record).collect::<Vec<_>>()).collect();
-    let indexes = [INSTANCES_BY_CREATION.with(()).range, INSTANCES_BY_END.with(()).range];
+    let indexes = [
+        INSTANCES_BY_CREATION.with(()).range,
+        INSTANCES_BY_END.with(()).range,
+        DUE_ENDS.with(()).range,
+    ];
     let stored =
         indexes.into_iter().flat_map(|index| rows.range(index)).map(|(key, _)| key.clone());
     assert_eq!(stored.collect::<BTreeSet<_>>(), expected, "index rows of instances");

@@ -8,6 +8,7 @@
 //! - [`payloads`] checks that the engine does not change texts, tags and failures on their way to a worker.
 //! - [`instance_sizes`] checks that an instance that reaches a limit fails or accepts no further events.
 //! - [`backlogs`] sends an orchestration more events than fit into its history.
+//! - [`cancels`] checks cancels, deadlines and the inputs of handlers.
 //! - [`counts`] compares the stored counts with the instances. [`jobs`] repeats and reorders the steps of jobs.
 //! - [`permits`] checks the limits of task hubs.
 //! - [`repairs`] rewinds and resets random programs.
@@ -19,6 +20,7 @@
 
 mod backlogs;
 pub(crate) mod builders;
+mod cancels;
 pub(crate) mod counting_partition;
 mod counts;
 mod golden;

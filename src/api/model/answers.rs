@@ -77,8 +77,8 @@ impl HubView {
         let wait =
             self.api.wait_for_state(&query, WaitCondition::Completed, Duration::ZERO, &reservation);
         let Some(answer) = self.within(time, wait.boxed()).await else { return Ok(None) };
-        let state = answer?.and_then(|(answer, _)| answer.state);
-        state.map(|state| Some(self.instance_of(state))).ok_or_else(|| self.no_instance(id))
+        let instance = answer?.and_then(|(answer, _)| self.answered_instance(answer));
+        instance.map(Some).ok_or_else(|| self.no_instance(id))
     }
 
     /// Returns a call. While it has no answer, waits up to `time`.

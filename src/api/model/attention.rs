@@ -49,6 +49,8 @@ pub(crate) enum HubProblem {
     },
     /// This many orchestrations wait for the rollback of a deploy.
     Held(u64),
+    /// The number of failed handlers, and the filter that finds them.
+    FailedHandlers(u64, String),
     /// Work waits for a paused limit.
     Paused {
         name: String,
@@ -93,6 +95,12 @@ impl HubView {
             && *held > 0
         {
             problems.insert(0, HubProblem::Held(*held));
+        }
+        if let Some(filter) = self.failed_handlers_filter()
+            && let Ok(found) = Box::pin(self.recent_count(&filter)).await
+            && found.count > 0
+        {
+            problems.insert(0, HubProblem::FailedHandlers(found.count, filter));
         }
         if !report.limited.is_empty() {
             let limits = self

@@ -13,11 +13,11 @@ use tokio::time::Instant;
 use tonic::Status;
 use utoipa::ToSchema;
 
-use super::{HubView, StepKind, Time, excerpt};
+use super::{Ending, HubView, StepKind, Time, excerpt};
 use crate::api::list::StateDetail;
 use crate::api::pages::{Page, PageToken};
 use crate::api::read_partition;
-use crate::engine::read::{GetState, ListFilter, ListInstances, ListOrder, TextField};
+use crate::engine::read::{GetState, ListFilter, ListInstances, ListOrder, StateAnswer, TextField};
 use crate::engine::{InstanceKey, ListCursor};
 use crate::input::choice::deserialize_by_name;
 use crate::input::words::exactly;
@@ -112,6 +112,9 @@ pub(crate) struct Instance {
     pub(crate) output: Option<String>,
     pub(crate) custom_status: Option<String>,
     pub(crate) failure: Option<Failure>,
+    /// Missing in a list, and for an orchestration without a cancel, a deadline and a handler.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) ending: Option<Box<Ending>>,
     /// Sizes of the input, the output and the custom status in bytes, also if they are hidden.
     #[serde(skip)]
     pub(crate) sizes: [Option<usize>; 3],
@@ -151,8 +154,8 @@ pub(crate) struct InstancePage {
 #[derive(Clone, Debug, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct WaitingReason {
-    /// One of `start_time`, `resume`, `lock`, `worker`, `result`, `child`, `timer`, `event`, `limit`, `rollback` and
-    /// `unspecified`.
+    /// One of `start_time`, `resume`, `lock`, `worker`, `result`, `child`, `timer`, `event`, `limit`, `rollback`,
+    /// `unfreeze`, `cancel` and `unspecified`.
     #[schema(value_type = String)]
     #[serde(serialize_with = "serialize_waiting_for")]
     pub(crate) kind: WaitingFor,
@@ -289,7 +292,12 @@ impl HubView {
     async fn read_instance(&self, id: &str, payloads: bool) -> Result<Option<Instance>, Status> {
         let query = GetState { at: InstanceKey::new(self.id, id), payloads, limit: 0 };
         let answer = read_partition(self.api.0.partitions.of(self.id, id), query).await?;
-        Ok(answer.state.map(|state| self.instance_of(state)))
+        Ok(self.answered_instance(answer))
+    }
+
+    pub(super) fn answered_instance(&self, answer: StateAnswer) -> Option<Instance> {
+        let ending = answer.end.map(|end| Box::new(Ending::of(*end, self.shows_payloads)));
+        Some(Instance { ending, ..self.instance_of(answer.state?) })
     }
 
     pub(crate) fn no_instance(&self, id: &str) -> Status {
@@ -361,6 +369,7 @@ impl HubView {
             execution_id: state.execution_id.map(String::from).unwrap_or_default(),
             parent_instance_id: state.parent_instance_id.map(String::from),
             tags: state.tags,
+            ending: None,
             scheduled_start_at: state.scheduled_start_timestamp.map(Time::from),
             created_at: state.created_timestamp.unwrap_or_default().into(),
             last_updated_at: state.last_updated_timestamp.unwrap_or_default().into(),

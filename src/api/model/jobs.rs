@@ -1,5 +1,7 @@
 //! Jobs as callers see them: dry run, creation, progress, and changes of their state. `api::job_runner` executes them.
 
+use std::collections::BTreeSet;
+
 use durahub_proto::{ErrorReason, Text};
 use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
@@ -15,7 +17,9 @@ use crate::api::{filter, propose, read_partition, repair_advice};
 use crate::engine::command::{self, CreateJob, Feature, SetJobState};
 use crate::engine::read::{GetJobs, ListFilter};
 use crate::engine::repair::Preview;
-use crate::engine::state::{JobAction, JobProgress, JobRecord, JobSpec, SKIPPED_KEPT, SkipReason};
+use crate::engine::state::{
+    HANDLER_TAG, JobAction, JobProgress, JobRecord, JobSpec, SKIPPED_KEPT, SkipReason,
+};
 use crate::engine::{Command, Reply};
 use crate::input::choice::deserialize_by_name;
 use crate::input::payload;
@@ -51,15 +55,17 @@ pub(crate) enum Action {
     Restart,
     Purge,
     Reset,
+    Cancel,
 }
 
 deserialize_by_name!(Action);
 
 impl Action {
-    pub(crate) const ALL: [Self; 8] = [
+    pub(crate) const ALL: [Self; 9] = [
         Self::Raise,
         Self::Suspend,
         Self::Resume,
+        Self::Cancel,
         Self::Terminate,
         Self::Rewind,
         Self::Reset,
@@ -68,7 +74,7 @@ impl Action {
     ];
 
     pub(crate) fn name(self) -> &'static str {
-        ["raise", "suspend", "resume", "terminate", "rewind", "restart", "purge", "reset"]
+        ["raise", "suspend", "resume", "terminate", "rewind", "restart", "purge", "reset", "cancel"]
             [self as usize]
     }
 
@@ -88,6 +94,7 @@ impl Action {
             Self::Restart => JobAction::Restart,
             Self::Purge => JobAction::Purge,
             Self::Reset => JobAction::Reset,
+            Self::Cancel => JobAction::Cancel,
         }
     }
 }
@@ -133,6 +140,9 @@ pub(crate) struct JobRequest {
     /// For `reset`: names of the external events that do not arrive again. The job skips an instance without such an event.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) drop_events: Vec<String>,
+    /// For `cancel`: the longest wait for the running steps of each instance. Default: five minutes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) grace_milliseconds: Option<u64>,
 }
 
 impl JobRequest {
@@ -168,9 +178,12 @@ pub(crate) struct DryRun {
     pub(crate) is_exact: bool,
     /// Number of matches that the job would change.
     pub(crate) affected: u64,
-    /// Number of child orchestrations that a restart or rewind skips, because their parents run them again. A filter
+    /// Number of child orchestrations that a restart, a rewind or a cancel leaves to their parents. A filter
     /// with `root:no` or `parent:` skips none.
     pub(crate) skipped_children: u64,
+    /// Number of handlers, and of their descendants, that a cancel skips.
+    #[serde(default)]
+    pub(crate) skipped_handlers: u64,
     /// For `rewind` and `reset`: number of instances for which the dry run has made a preview. At most 2,000.
     pub(crate) checked: u64,
     /// Number of checked instances whose repair is not safe. The job skips them, and `affected` omits them.
@@ -265,6 +278,8 @@ impl HubView {
         }
         found.refused_instances.truncate(EXAMPLES);
         let mut notes = self.filter_notes(&request.q, found.matches.total() == 0).await;
+        notes.append(&mut found.notes);
+        notes.extend(Box::pin(self.handler_warnings(&all.hazards.handlers)).await);
         notes.extend(repair_advice::warnings(&all, request.shift_timers));
         Ok(DryRun { steps: affected_steps("", all.steps()), notes, ..found })
     }
@@ -277,6 +292,8 @@ impl HubView {
         let (mut matches, mut examples, mut after) = (StatusCounts::default(), Vec::new(), None);
         let (skips_children, mut skipped_children) =
             (action.stored(false).skips_children(&list), 0);
+        let (is_cancel, mut skipped_handlers, mut names) =
+            (action == Action::Cancel, 0, BTreeSet::new());
         for _ in 0..COUNTED_PAGES {
             let detail = if examples.len() < EXAMPLES {
                 StateDetail::Excerpts
@@ -288,10 +305,17 @@ impl HubView {
                 let status = state.orchestration_status().into();
                 matches.add(status, 1);
                 match action.applies_to(status) {
+                    true if is_cancel && state.tags.contains_key(HANDLER_TAG) => {
+                        skipped_handlers += 1
+                    }
                     true if skips_children && state.parent_instance_id.is_some() => {
                         skipped_children += 1
                     }
-                    applies => targets.extend(applies.then(|| state.instance_id.clone())),
+                    true => {
+                        targets.push(state.instance_id.clone());
+                        names.extend(is_cancel.then(|| state.name.clone()));
+                    }
+                    false => {}
                 }
             }
             examples.extend(
@@ -313,6 +337,12 @@ impl HubView {
                 is_exact,
                 affected,
                 skipped_children,
+                skipped_handlers,
+                notes: names
+                    .iter()
+                    .filter_map(|name| self.missing_handler(name))
+                    .take(EXAMPLES)
+                    .collect(),
                 examples,
                 ..Default::default()
             },
@@ -332,6 +362,7 @@ impl HubView {
         let step = request.step.as_deref().unwrap_or_default();
         self.api.limits().check_name("step", step).map_err(Status::invalid_argument)?;
         self.api.check_payload("payload", request.payload.clone().map(Text::from).as_ref())?;
+        self.grace_of(request)?;
         Err(Status::invalid_argument(match request.rate {
             Some(rate) if !(1..=RATE_MAX).contains(&rate) => {
                 format!("rate: {rate} is out of range; use 1 to {RATE_MAX}")
@@ -347,6 +378,16 @@ impl HubView {
             ),
             _ => return Ok(()),
         }))
+    }
+
+    /// Returns [`JobSpec::grace`].
+    fn grace_of(&self, request: &JobRequest) -> Result<i64, Status> {
+        match request.action {
+            Action::Cancel => {
+                self.api.check_cancel(request.payload.as_deref(), request.grace_milliseconds)
+            }
+            _ => Ok(0),
+        }
     }
 
     /// Creates a job and returns its number.
@@ -373,6 +414,7 @@ impl HubView {
         let (found, _) = self.count_matches(&request).await?;
         let job = JobRecord {
             spec: JobSpec {
+                grace: self.grace_of(&request)?,
                 filter: self.job_filter(&request.q, found.as_of)?,
                 action: request.action.stored(request.new_id).into(),
                 recursive: request.recursive
@@ -501,7 +543,12 @@ fn skip_text(reason: SkipReason) -> &'static str {
         SkipReason::LocksLost => {
             "The instance failed inside a critical section. Restart it instead."
         }
-        SkipReason::Child => "The instance is a child. Its parent runs it again.",
+        SkipReason::Child => "The instance is a child. Its parent runs it again, or cancels it.",
+        SkipReason::Cancelling => "The instance is being cancelled.",
+        SkipReason::RunningHandler => {
+            "The handler of the instance, or of a descendant, has not ended."
+        }
+        SkipReason::Handler => "The instance is a handler, or a descendant of one.",
         SkipReason::ActiveDescendant => "A descendant of the instance has not ended.",
         SkipReason::NewSteps => "New steps have followed the failure. Reset the instance instead.",
         SkipReason::NoSuchStep => "The history has no step with this name.",

@@ -42,7 +42,7 @@ impl LimitTarget {
     }
 }
 
-/// The numbers of a limit. It needs `concurrent`, `perSecond`, `leaseMilliseconds`, `timeoutMilliseconds` or `batch`.
+/// The numbers of a limit. It needs `concurrent`, `perSecond`, `batch`, a lease, a timeout or a deadline.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(crate) struct LimitSettings {
@@ -59,6 +59,8 @@ pub(crate) struct LimitSettings {
     pub(crate) timeout_milliseconds: Option<u64>,
     /// How many operations of an entity a worker gets at once. Default: 100.
     pub(crate) batch: Option<u32>,
+    /// An orchestration is cancelled this long after its planned start.
+    pub(crate) deadline_milliseconds: Option<u64>,
 }
 
 impl LimitSettings {
@@ -70,6 +72,7 @@ impl LimitSettings {
             lease_milliseconds: self.lease_milliseconds,
             timeout_milliseconds: self.timeout_milliseconds,
             batch: self.batch,
+            deadline_milliseconds: self.deadline_milliseconds,
             ..target
         }
     }
@@ -112,6 +115,7 @@ impl From<own::LimitStatus> for Limit {
                 lease_milliseconds: limit.lease_milliseconds,
                 timeout_milliseconds: limit.timeout_milliseconds,
                 batch: limit.batch,
+                deadline_milliseconds: limit.deadline_milliseconds,
             },
             resumes_with: limit.resumes_with,
             running: limit.concurrent.map(|_| running),
@@ -156,7 +160,7 @@ impl HubView {
             (LimitChange::SetPaused(settings), _) => settings.of(target).with_pause(true),
             (LimitChange::Set(settings), _) => {
                 let limit = settings.of(target);
-                let remedy = "concurrent: a limit needs this number, perSecond, a lease, a timeout or batch; to remove a limit, lift it";
+                let remedy = "concurrent: a limit needs this number, perSecond, a lease, a timeout, a deadline or batch; to remove a limit, lift it";
                 Some(limit)
                     .filter(own::Limit::is_set)
                     .ok_or_else(|| Status::invalid_argument(remedy))?

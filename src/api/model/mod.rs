@@ -7,6 +7,7 @@ mod answers;
 mod attention;
 mod cache;
 mod cluster;
+mod endings;
 mod entities;
 mod hubs;
 mod instances;
@@ -46,6 +47,7 @@ pub(crate) use crate::partition::reader::allow_stale_reads;
 pub(crate) use answers::*;
 pub(crate) use attention::*;
 pub(crate) use cluster::*;
+pub(crate) use endings::*;
 pub(crate) use entities::*;
 pub(crate) use hubs::*;
 pub(crate) use instances::*;
@@ -155,7 +157,11 @@ impl Api {
                     record.history_events,
                     record.status,
                     record.raised_events,
-                    record.terminating,
+                    (
+                        record.terminating,
+                        record.cancel.is_some(),
+                        record.handler.as_ref().map(|it| it.status),
+                    ),
                     (record.hold.is_some(), record.interventions.last().map(|it| it.time)),
                 ));
                 if record.pending > 0 {

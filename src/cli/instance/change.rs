@@ -2,8 +2,10 @@
 
 use std::io::Read as _;
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
+use durahub_proto::own::instance_control_service_client::InstanceControlServiceClient;
 use durahub_proto::own::instance_service_client::InstanceServiceClient;
 use durahub_proto::own::{self, Instance};
 use durahub_proto::{ErrorReason, Text, wire};
@@ -15,8 +17,8 @@ use crate::api::effect::{NoEffect, no_effect};
 use crate::api::model::Action;
 use crate::cli::connect::{Connection, MAX_MESSAGE, Output, Rpc, ServerArgs, durable_task_client};
 use crate::cli::failure::{Failure, Reason};
-use crate::cli::output;
-use crate::input::{file, payload};
+use crate::cli::{json, output};
+use crate::input::{duration, file, payload};
 
 /// The rest of a message is for the other fields of the request.
 const PAYLOAD_BYTES: usize = MAX_MESSAGE - (64 << 10);
@@ -156,6 +158,36 @@ pub(super) struct Target {
 }
 
 impl Target {
+    pub(super) async fn cancel(
+        self,
+        connection: Connection,
+        reason: Option<String>,
+        grace: Option<Duration>,
+    ) -> anyhow::Result<()> {
+        let (instance_id, grace_milliseconds) =
+            (self.id.clone(), grace.map(duration::milliseconds));
+        let request = own::CancelInstanceRequest { instance_id, reason, grace_milliseconds };
+        let answer = InstanceControlServiceClient::new(connection).cancel_instance(request).await;
+        let answer = json::answer_of(answer).map_err(|mut failure| {
+            if failure.error_reason == Some(ErrorReason::InstanceEnded) {
+                failure.reason = Reason::Unchanged;
+            }
+            failure
+        })?;
+        if answer.was_over {
+            let text = format!(
+                "nothing has changed: instance {} was already cancelled",
+                output::escape_controls(&self.id)
+            );
+            Failure::new(Reason::Unchanged, text)
+                .because(ErrorReason::InstanceEnded)
+                .unless(self.is_idempotent)?;
+            return self.print_done("was cancelled");
+        }
+        answer.warnings.iter().for_each(|warning| output::note(warning));
+        self.print_done("cancel requested")
+    }
+
     pub(super) async fn terminate(
         mut self,
         connection: Connection,
@@ -186,10 +218,16 @@ impl Target {
         self.print_done("suspension requested")
     }
 
-    pub(super) async fn resume(mut self, reason: Option<Text>) -> anyhow::Result<()> {
+    pub(super) async fn resume(
+        mut self,
+        connection: Connection,
+        reason: Option<Text>,
+    ) -> anyhow::Result<()> {
         if !self.needs(Action::Resume).await? {
             return self.print_done("is not suspended");
         }
+        let ending = read::ending_in(&read::explain(connection, &self.id).await);
+        ending.and_then(|it| it.resume_warning()).inspect(|warning| output::note(warning));
         let request = wire::ResumeRequest { instance_id: self.id.clone(), reason };
         self.rpc.resume_instance(request).await.map_err(Failure::from)?;
         self.print_done("resumption requested")

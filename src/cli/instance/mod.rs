@@ -3,7 +3,7 @@
 //!
 //! - this file defines the arguments;
 //! - [`raise`]: external events;
-//! - [`change`]: start, terminate, suspend, resume, restart;
+//! - [`change`]: start, cancel, terminate, suspend, resume, restart;
 //! - [`purge`]: the deletion of instances;
 //! - [`list`]: the list of instances, their number, and their errors;
 //! - [`read`]: get, wait;
@@ -86,6 +86,20 @@ pub(super) enum InstanceCommand {
     },
     /// Send an external event to an instance.
     Raise(raise::RaiseArgs),
+    /// Cancel an instance and its descendants, and start its handler.
+    ///
+    /// No further step starts. After the running steps, the instance is terminated, and its handler can undo them. The
+    /// command returns at once. `durahub hub handler` sets the handler.
+    Cancel {
+        /// Id of the instance.
+        id: String,
+        /// Reason for the handler. It also becomes the output.
+        #[arg(long)]
+        reason: Option<String>,
+        /// Longest wait for the running steps, from 0s to 7d. Default: 5m.
+        #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+        grace: Option<Duration>,
+    },
     /// Terminate an instance.
     Terminate {
         /// Id of the instance.
@@ -316,9 +330,9 @@ pub(super) async fn run(
     server: &ServerArgs,
     task_hub: &str,
 ) -> anyhow::Result<()> {
-    use InstanceCommand::{Restart, Resume, Rewind, Suspend, Terminate};
+    use InstanceCommand::{Cancel, Restart, Resume, Rewind, Suspend, Terminate};
     let has_filter = matches!(&command,
-        Rewind(repair::RewindArgs { id, .. }) | Restart { id, .. } | Terminate { id, .. } | Suspend { id, .. } | Resume { id, .. }
+        Rewind(repair::RewindArgs { id, .. }) | Restart { id, .. } | Terminate { id, .. } | Cancel { id, .. } | Suspend { id, .. } | Resume { id, .. }
         if key_and_value(id).is_some_and(|(key, _)| ["status", "name", "error", "tag", "ended", "created"].contains(&key)));
     execute(command, server, task_hub).await.map_err(|error| {
         match error.downcast_ref::<Failure>() {
@@ -365,8 +379,11 @@ async fn execute(
             let reason = reason.map(|reason| serde_json::json!(reason).to_string());
             target(id).terminate(connection, text(output_payload.or(reason)), recursive).await
         }
+        InstanceCommand::Cancel { id, reason, grace } => {
+            target(id).cancel(connection, reason, grace).await
+        }
         InstanceCommand::Suspend { id, reason } => target(id).suspend(text(reason)).await,
-        InstanceCommand::Resume { id, reason } => target(id).resume(text(reason)).await,
+        InstanceCommand::Resume { id, reason } => target(id).resume(connection, text(reason)).await,
         InstanceCommand::Restart { id, new_id } => target(id).restart(new_id).await,
         InstanceCommand::Steps { id, execution } => repairs.steps(&id, execution).await,
         InstanceCommand::Executions { id } => repairs.executions(id).await,

@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use super::Until;
+use crate::api::model::Ending;
 use crate::cli::connect::{Connection, Output, Rpc, durable_task_client};
 use crate::cli::failure::{Failure, Reason};
 use crate::cli::output;
@@ -35,9 +36,7 @@ pub(super) async fn get(
     let mut rpc = durable_task_client(connection.clone());
     let mut state = get_state(&mut rpc, id, payloads).await?;
     add_failure(&mut rpc, &mut state).await;
-    // An ended child can have a note about its retention.
-    let has_notes = !has_ended(&state) || state.parent_instance_id.is_some();
-    let notes = if has_notes { explain(connection, &state).await } else { Notes::default() };
+    let notes = explain(connection, id).await;
     print_instance(output, &state, &notes)
 }
 
@@ -56,13 +55,17 @@ fn print_instance(output: Output, state: &Instance, notes: &Notes) -> anyhow::Re
         Output::Table => {
             let retention = retention.map(|text| format!("\n{}\n", output::escape_controls(text)));
             output::print(
-                &(output::instance(state, &notes.reasons) + &retention.unwrap_or_default()),
+                &(output::instance(state, &notes.reasons, &ending_in(notes).unwrap_or_default())
+                    + &retention.unwrap_or_default()),
             )
         }
         Output::Json => {
             let mut json = instance_json(state, &notes.reasons);
             if let Some(text) = retention {
                 json["retention"] = text.as_str().into();
+            }
+            if let Some(ending) = ending_in(notes) {
+                json["ending"] = serde_json::json!(ending);
             }
             output::print_json(&json)
         }
@@ -79,14 +82,20 @@ fn instance_json(state: &Instance, waiting: &[WaitingReason]) -> Value {
 
 /// Returns what an instance waits for. The result is empty if the instance has ended, or if the server cannot say it.
 async fn waiting_reasons(connection: Connection, state: &Instance) -> Vec<WaitingReason> {
-    if has_ended(state) { Vec::new() } else { explain(connection, state).await.reasons }
+    if has_ended(state) {
+        Vec::new()
+    } else {
+        explain(connection, &state.instance_id).await.reasons
+    }
 }
 
-async fn explain(connection: Connection, state: &Instance) -> Notes {
-    let request = own::GetWaitingReasonsRequest {
-        instance_id: state.instance_id.clone(),
-        checks_descendants: false,
-    };
+pub(super) fn ending_in(notes: &Notes) -> Option<Ending> {
+    serde_json::from_str(&notes.ending_json).ok()
+}
+
+pub(super) async fn explain(connection: Connection, id: &str) -> Notes {
+    let request =
+        own::GetWaitingReasonsRequest { instance_id: id.to_owned(), checks_descendants: false };
     let response = InstanceServiceClient::new(connection).get_waiting_reasons(request).await;
     response.map(tonic::Response::into_inner).unwrap_or_default()
 }
@@ -147,7 +156,7 @@ pub(super) async fn wait(
     until: Until,
     timeout: Option<Duration>,
 ) -> anyhow::Result<()> {
-    let mut rpc = durable_task_client(connection);
+    let mut rpc = durable_task_client(connection.clone());
     let call = async {
         let (mut reconnect, mut is_known) = (Reconnect::default(), false);
         loop {
@@ -176,7 +185,11 @@ pub(super) async fn wait(
             tokio::time::timeout(time, call).await.map_err(|_| timed_out(id, until, time))??
         }
     };
-    print_instance(output, &state, &Notes::default())?;
+    let notes = match state.status() {
+        InstanceStatus::Failed | InstanceStatus::Terminated => explain(connection, id).await,
+        _ => Notes::default(),
+    };
+    print_instance(output, &state, &notes)?;
     check_completed(&state, until)
 }
 

@@ -117,7 +117,12 @@ impl HubQueue {
             return None;
         }
         let (format, priority) = (state.format, ready_key.class.priority);
-        let item = QueuedItem { ready_key, age: self.new_age(now), retry_history: None };
+        let item = QueuedItem {
+            ready_key,
+            age: self.new_age(now),
+            retry_history: None,
+            may_have_run: false,
+        };
         self.lease_to(stream, &key, item, lease, now);
         Some(Assignment {
             key,
@@ -181,6 +186,7 @@ impl HubQueue {
             self.outstanding_activities.add(key, activity.task_id);
         }
         (lease.work, lease.span) = (Some(work), span);
+        lease.item.may_have_run = true;
         lease.delivery_number = self.streams.item_sent(*stream, bytes);
         true
     }

@@ -70,6 +70,8 @@ pub(crate) struct QueuedItem {
     pub(crate) age: Age,
     /// Earlier attempts to process the item. `None` if there were none.
     pub(crate) retry_history: Option<Box<RetryHistory>>,
+    /// Whether this leader has sent the item, or an earlier leader may have.
+    pub(crate) may_have_run: bool,
 }
 
 /// Earlier attempts to process a work item.

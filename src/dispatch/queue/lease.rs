@@ -79,7 +79,7 @@ pub(crate) enum LeaseEnd {
     Failed,
     /// The item cannot be sent now. It is ready again after a short delay.
     Deferred,
-    /// The turn waits for further results until this time, in nanoseconds since the Unix epoch.
+    /// The item was not sent, and waits until this time, in nanoseconds since the Unix epoch.
     Postponed(i64),
 }
 

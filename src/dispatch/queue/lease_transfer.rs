@@ -185,7 +185,7 @@ impl HubQueue {
         let may_be_running = self.may_be_running(key.kind(), since);
         let ready_key = Arc::new(ReadyKey { may_be_running, ..ReadyKey::new(class) });
         let age = self.new_age(since);
-        let mut item = QueuedItem { ready_key, age, retry_history: None };
+        let mut item = QueuedItem { ready_key, age, retry_history: None, may_have_run: true };
         if transferred.timeouts > 0 {
             item.retry_history_mut().timeouts = transferred.timeouts;
         }

@@ -41,7 +41,7 @@
 //! - [`single_operations`]: entities with small batches;
 //! - [`lease_transfer`]: leases that move to the next leader;
 //! - [`overdue`], [`run_times`]: items that run far longer than others of their name;
-//! - [`limited`]: items that wait for a limit of the task hub;
+//! - [`limited`]: items that wait for a limit of the task hub; [`unsent`]: items that no worker has received;
 //! - [`inspect`]: descriptions of work items for operators; [`invariants`]: checks in debug builds.
 
 mod after_start;
@@ -73,6 +73,7 @@ pub(crate) mod suspects;
 pub(crate) mod token;
 mod trials;
 mod unread_streams;
+mod unsent;
 mod worker_progress;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -252,7 +253,10 @@ impl HubQueue {
                 let may_be_running = self.may_be_running(key.kind(), since);
                 let ready_key = Arc::new(ReadyKey { may_be_running, ..ready_key });
                 let age = self.new_age(since);
-                return self.enqueue(key, QueuedItem { ready_key, age, retry_history: None });
+                return self.enqueue(
+                    key,
+                    QueuedItem { ready_key, age, retry_history: None, may_have_run: false },
+                );
             }
         };
         if item.ready_key.class != ready_key.class {

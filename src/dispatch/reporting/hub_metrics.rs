@@ -43,6 +43,7 @@ pub(crate) struct HubMeter {
     pub(crate) removed: Counter,
     pub(crate) expired_entities: Counter,
     pub(crate) failed_signals: Counter,
+    pub(crate) failed_handlers: Counter,
     /// In the order of `KeyKind::EVICTABLE`.
     pub(crate) evicted_keys: [Counter; 3],
     pub(crate) dropped_actions: Counter,
@@ -115,6 +116,7 @@ impl HubMeter {
             started: counter!(names::INSTANCES_STARTED, "hub" => hub.clone()),
             removed: counter!(names::INSTANCES_REMOVED, "hub" => hub.clone()),
             expired_entities: counter!(names::ENTITIES_EXPIRED, "hub" => hub.clone()),
+            failed_handlers: counter!(names::HANDLERS_FAILED, "hub" => hub.clone()),
             failed_signals: counter!(names::SIGNALS_FAILED, "hub" => hub.clone()),
             evicted_keys: ["answer", "start", "old"]
                 .map(|kind| counter!(names::KEYS_EVICTED, "hub" => hub.clone(), "kind" => kind)),

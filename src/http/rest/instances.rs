@@ -35,6 +35,7 @@ pub(super) fn routes() -> Routes {
         .routes(routes!(raise_event))
         .routes(routes!(suspend_orchestration))
         .routes(routes!(resume_orchestration))
+        .routes(routes!(cancel_orchestration))
         .routes(routes!(terminate_orchestration))
         .routes(routes!(rewind_orchestration))
         .routes(routes!(restart_orchestration))
@@ -52,6 +53,18 @@ struct ReasonRequest {
     /// For a rewind: moves the open timers by the time since the failure.
     #[serde(default)]
     shift_timers: bool,
+}
+
+/// Options of a cancel.
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+struct CancelRequest {
+    /// Plain text for the handler. It also becomes the output.
+    #[schema(max_length = 1000)]
+    reason: Option<String>,
+    /// Longest wait for the running steps. Default: five minutes.
+    #[schema(maximum = 604_800_000)]
+    grace_milliseconds: Option<u64>,
 }
 
 /// Options of a termination.
@@ -284,6 +297,18 @@ async fn resume_orchestration(request: ApiRequest) -> Result<StatusCode, Problem
     request_body = ReasonRequest, responses((status = 204)))]
 async fn rewind_orchestration(request: ApiRequest) -> Result<StatusCode, Problem> {
     act_with_reason(&request, Action::Rewind).await
+}
+
+/// Cancels an orchestration and its descendants.
+///
+/// No further step starts. After the running steps, the orchestration is terminated, and its handler starts. The request
+/// returns at once, and is safe to repeat. It fails with 409 if the orchestration has ended without a cancel.
+#[utoipa::path(post, path = "/hubs/{hub}/orchestrations/{id}/cancel", tag = "Orchestrations",
+    request_body = CancelRequest, responses((status = 204)))]
+async fn cancel_orchestration(request: ApiRequest) -> Result<StatusCode, Problem> {
+    let CancelRequest { reason, grace_milliseconds } = request.json()?;
+    let options = ActionOptions { payload: reason, grace_milliseconds, ..Default::default() };
+    act(&request, Action::Cancel, options).await
 }
 
 /// Requests the termination of an orchestration. The status changes a moment later.

@@ -296,7 +296,7 @@ async fn keys_and_waits_work_beside_the_previous_version() {
 }
 
 /// Returns whether the cluster uses each feature of the newest command set. `id` names new instances.
-async fn used_features(cluster: &Cluster, id: &str) -> [bool; 6] {
+async fn used_features(cluster: &Cluster, id: &str) -> [bool; 10] {
     let client = cluster.client(1);
     let send = async |route: String, body| {
         Request::new(&route, body).key("k").send(cluster.node(1).addresses.http).await
@@ -330,7 +330,27 @@ async fn used_features(cluster: &Cluster, id: &str) -> [bool; 6] {
     let signal = format!("POST /entities/@e@{}/signals/add", id.repeat(200));
     let has_long_ids = send(signal, json!({})).await.status == 204;
     let rule = send("PATCH /settings".to_owned(), json!({ "keep-entity:chat": "1d" })).await;
-    [compares_values, has_backlog, stores_starts, has_option, has_long_ids, rule.status == 204]
+    let handler = send("PATCH /settings".to_owned(), json!({ "on-cancel:x": "undo" })).await;
+    let deadline =
+        send("PUT /limits/orchestration/x".to_owned(), json!({ "deadlineMilliseconds": 1000 }))
+            .await;
+    let job = send("POST /jobs".to_owned(), json!({ "action": "cancel", "q": "name:x" })).await;
+    client.start(&format!("{id}-3"), "Order", "").await;
+    let cancel = send(format!("POST /orchestrations/{id}-3/cancel"), json!({})).await;
+    let [rule, handler, deadline, job, cancel] =
+        [rule, handler, deadline, job, cancel].map(|it| it.status < 300);
+    [
+        compares_values,
+        has_backlog,
+        stores_starts,
+        has_option,
+        has_long_ids,
+        rule,
+        handler,
+        deadline,
+        job,
+        cancel,
+    ]
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -352,7 +372,7 @@ async fn backlogs_and_keys_of_starts_wait_for_the_last_node_of_the_previous_vers
     }
     // These instances have leaders of both versions.
     for id in ["a", "b", "c", "d"] {
-        assert_eq!(used_features(&cluster, id).await, [false; 6]);
+        assert_eq!(used_features(&cluster, id).await, [false; 10]);
     }
 
     cluster.terminate(3).await;
@@ -362,7 +382,7 @@ async fn backlogs_and_keys_of_starts_wait_for_the_last_node_of_the_previous_vers
     let search = Request::get("/orchestrations?q=custom:x");
     let is_upgraded = async || search.send(cluster.node(1).addresses.http).await.status == 200;
     until_time(CLUSTER_LIMIT, "the node uses the newest command set", is_upgraded).await;
-    assert_eq!(used_features(&cluster, "e").await, [true; 6]);
+    assert_eq!(used_features(&cluster, "e").await, [true; 10]);
     assert!(has_started(&cluster, 1).await, "the key of the previous version still matches");
     assert_eq!(cluster.log_errors(), [""; 0]);
 }

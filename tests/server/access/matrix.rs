@@ -73,6 +73,7 @@ const MAY: &[(&str, &[&str])] = &[
             "/TaskHubSidecarService/SignalEntity",
             "/TaskHubSidecarService/CleanEntityStorage",
             "/TaskHubSidecarService/SkipGracefulOrchestrationTerminations",
+            "/durahub.v1.InstanceControlService/CancelInstance",
             "/durahub.v1.InstanceService/ResetInstance",
             "/durahub.v1.InstanceService/ControlStep",
             "/durahub.v1.InstanceService/SendEvent",

@@ -243,6 +243,7 @@ pub(crate) const RULES: &[ModuleRule] = &[
             "prost_types",
             "serde",
             "serde_bytes",
+            "serde_json",
             "bytes",
             "thiserror",
         ]),

@@ -5,6 +5,7 @@ mod answers;
 mod backups;
 mod bad_items;
 mod benchmark;
+mod cancels;
 mod compact;
 mod encrypted_backups;
 mod endpoints;

@@ -19,6 +19,7 @@ hub set                      | set_settings                       | /settings
 hub freeze                   | set_settings                       | /settings
 hub unfreeze                 | set_settings                       | /settings
 hub retention                | set_retention                      | /retention
+hub handler --on-cancel      | set_settings                       | /handler
 hub limit                    | list_limits                        | /limits
 hub limit --concurrent       | put_limit                          | /limit-set
 hub limit --pause            | pause_limit                        | /limit-pause
@@ -39,6 +40,7 @@ instance executions          | list_executions                    | /orchestrati
 instance raise               | raise_event                        | /raise?id=a
 instance suspend             | suspend_orchestration              | /suspend?id=a
 instance resume              | resume_orchestration               | /resume?id=a
+instance cancel              | cancel_orchestration               | /cancel?id=a
 instance terminate           | terminate_orchestration            | /terminate?id=a
 instance restart             | restart_orchestration              | /restart?id=a
 instance rewind              | rewind_orchestration               | /rewind?id=a

@@ -192,6 +192,12 @@ test("a tree can be terminated and purged", async () => {
   assert.deepEqual(await search(shop, "id:tree*"), []);
 });
 
+test("a cancel ends an instance with its reason", async () => {
+  await shop.start("unwanted", "Approval");
+  await shop.instance("unwanted", "POST", "/cancel", { reason: "too dear", graceMilliseconds: 1000 });
+  assert.equal((await shop.untilStatus("unwanted", "terminated")).ending.reason, "too dear");
+});
+
 test("the steps have all kinds", async () => {
   await shop.start("receiver", "Approval");
   await shop.start("sender", "Notify", "receiver");

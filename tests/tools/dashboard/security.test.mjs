@@ -108,11 +108,11 @@ test("each form requires its role", async () => {
   const query = "job=1&do=purge&node=9&partition=1&schedule=a&cron=@yearly";
   const form = { name: "forms", confirm: "forms", event: "go", entity: "@a@b", operation: "go", failed: "1d" };
   const forms = [
-    ...each(CONTRIBUTE, `start raise suspend resume terminate rewind reset step restart purge signal call purge-entity delete-entity pause-schedule
+    ...each(CONTRIBUTE, `start raise suspend resume cancel terminate rewind reset step restart purge signal call purge-entity delete-entity pause-schedule
       resume-schedule delete-schedule create-job pause-job resume-job stop-job schedule-create schedule-update
       schedule-pause schedule-resume schedule-trigger schedule-delete schedule-backfill`),
     ...each(OPERATE, "drain undrain lead"),
-    ...each(ADMINISTER, "settings retention limit-set limit-pause limit-resume limit-lift delete-hub"),
+    ...each(ADMINISTER, "settings retention handler limit-set limit-pause limit-resume limit-lift delete-hub"),
   ];
   for (const [name, users] of forms) {
     const route = `/hubs/forms/${name}?id=${["call", "delete-entity"].includes(name) ? "@a@b" : "a"}&${query}${{ reset: "&to=0", step: "&do=fire", "limit-set": "&concurrent=1" }[name] ?? ""}`;
@@ -135,7 +135,7 @@ test("each operation of the REST API requires its role", async () => {
       preview_repair list_executions count_orchestrations export_orchestrations list_limits`),
     ...each(READ, "list_history_events get_payload"),
     ...each(CONTRIBUTE, `start_orchestration start_orchestration_with_id raise_event suspend_orchestration
-      resume_orchestration terminate_orchestration rewind_orchestration restart_orchestration purge_orchestration
+      resume_orchestration cancel_orchestration terminate_orchestration rewind_orchestration restart_orchestration purge_orchestration
       signal_entity call_entity purge_entity pause_schedule resume_schedule delete_schedule
       put_server_schedule pause_server_schedule resume_server_schedule trigger_server_schedule
       delete_server_schedule backfill_server_schedule create_job pause_job resume_job stop_job

@@ -76,7 +76,7 @@ pub(crate) fn rewind_by_parent(plan: &mut Plan<'_>, at: &InstanceKey, message: R
             if status == OrchestrationStatus::Completed
                 && let Some(end) = read::completion(plan.view, at, &record)
             {
-                plan.send_result_to_parent(at, &record, end);
+                plan.send_result_to_parent(at, &record, end, None);
             }
             plan.write(at, record);
         }

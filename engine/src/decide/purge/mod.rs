@@ -61,6 +61,8 @@ impl Purge {
             && self.created_from.is_none_or(|from| record.created >= from)
             && self.created_before.is_none_or(|before| record.created < before)
             && self.ended_before.is_none_or(|before| record.completed.is_some_and(|at| at < before))
+            // Retention waits for the handler, which may read the instance.
+            && (self.ended_before.is_none() || !record.has_running_handler())
     }
 }
 

@@ -12,10 +12,10 @@ use durahub_proto::{own, wire};
 use prost::Message as _;
 
 use super::{
-    ChildrenAnswer, CountByName, CountByNameAnswer, CountsAnswer, DetailsAnswer, EntityListFilter,
-    EntityLock, EntitySlice, GetChildren, GetCompletedRun, GetCounts, GetDetails, GetJobs,
-    GetParent, GetRequestKey, GetSchedules, HistoryPart, JobsAnswer, ListFilter, ListSlice,
-    OpenSteps, ParentAnswer, RequestKeyAnswer, TreeNode, TreeNodeRef,
+    ChildrenAnswer, CountByName, CountByNameAnswer, CountsAnswer, DetailsAnswer, EndState,
+    EntityListFilter, EntityLock, EntitySlice, GetChildren, GetCompletedRun, GetCounts, GetDetails,
+    GetJobs, GetParent, GetRequestKey, GetSchedules, HistoryPart, JobsAnswer, ListFilter,
+    ListSlice, OpenSteps, ParentAnswer, RequestKeyAnswer, TreeNode, TreeNodeRef,
 };
 use crate::repair::{GetNextAttempts, GetRepair, NextAttemptsAnswer, RepairAnswer};
 use crate::state::{InstanceKey, InstanceRecord, ListCursor};
@@ -177,6 +177,10 @@ pub struct StateAnswer {
     /// Size of the state in bytes. Set only if the state exceeds the limit of the query.
     #[prost(uint64, optional, tag = "2")]
     pub too_large: Option<u64>,
+    /// Only [`GetState`] sets this field.
+    #[doc(hidden)]
+    #[prost(message, optional, boxed, tag = "3")]
+    pub end: Option<Box<EndState>>,
 }
 
 impl StateAnswer {
@@ -184,15 +188,18 @@ impl StateAnswer {
     pub(super) fn within(state: Option<wire::OrchestrationState>, limit: u64) -> StateAnswer {
         let bytes = state.as_ref().map_or(0, prost::Message::encoded_len) as u64;
         if limit > 0 && bytes > limit {
-            return StateAnswer { state: None, too_large: Some(bytes) };
+            return StateAnswer { too_large: Some(bytes), ..Default::default() };
         }
-        StateAnswer { state, too_large: None }
+        StateAnswer { state, ..Default::default() }
     }
 }
 
 impl GetState {
     fn answer(&self, view: &dyn View) -> StateAnswer {
-        StateAnswer::within(super::state(view, &self.at, self.payloads), self.limit)
+        let Some(record) = super::head(view, &self.at) else { return StateAnswer::default() };
+        let end = EndState::of(view, self.at.hub, &record);
+        let state = super::instance::state_of(view, &self.at, record, self.payloads);
+        StateAnswer { end, ..StateAnswer::within(Some(state), self.limit) }
     }
 }
 
@@ -262,7 +269,7 @@ impl GetListedStates {
                 false => super::listed_state(view, &self.list, cursor, self.payloads),
             };
             bytes += state.as_ref().map_or(0, prost::Message::encoded_len);
-            states.push(StateAnswer { state, too_large: None });
+            states.push(StateAnswer { state, ..Default::default() });
         }
         ListedStates { states }
     }

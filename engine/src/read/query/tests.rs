@@ -135,7 +135,7 @@ fn a_state_above_the_limit_is_not_sent() {
     let fits = ask(rows, GetState { limit: bytes, ..query.clone() });
     assert!(fits.state.is_some() && fits.too_large.is_none());
     let large = ask(rows, GetState { limit: bytes - 1, ..query });
-    assert_eq!(large, StateAnswer { state: None, too_large: Some(bytes) });
+    assert_eq!(large, StateAnswer { too_large: Some(bytes), ..Default::default() });
 }
 
 /// Children are returned in parts, ordered by number. Older versions receive all children at once.

@@ -195,6 +195,7 @@ pub(crate) fn table() -> Vec<Entry> {
     entries.extend(super::repairs::commands());
     entries.extend(super::requests::commands());
     entries.extend(super::search::commands());
+    entries.extend(super::cancels::commands());
     entries
 }
 

@@ -23,6 +23,7 @@ fn spec() -> JobSpec {
     JobSpec {
         step: String::new(),
         options: None,
+        grace: 0,
         filter,
         action: JobAction::Purge.into(),
         recursive: true,

@@ -18,6 +18,7 @@
 )]
 
 mod bytes;
+mod cancels;
 mod commands;
 mod dashboard;
 mod entities;
@@ -103,6 +104,7 @@ fn tables() -> Vec<Entry> {
         repair_options::renewals_and_hazards(),
         requests::records(),
         search::records(),
+        cancels::records(),
     ];
     tables.into_iter().flatten().collect()
 }

@@ -87,7 +87,7 @@ fn metadata() -> wire::EntityMetadata {
 
 fn state() -> StateAnswer {
     let state = wire::OrchestrationState { instance_id: "o1".into(), ..Default::default() };
-    StateAnswer { state: Some(state), too_large: None }
+    StateAnswer { state: Some(state), ..Default::default() }
 }
 
 fn party() -> LockParty {

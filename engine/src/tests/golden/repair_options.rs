@@ -27,6 +27,7 @@ pub(super) fn renewals_and_hazards() -> Vec<Entry> {
                 timed_out: steps(),
                 forgotten_timers: steps(),
                 earlier_repairs: steps(),
+                ..Default::default()
             },
             &["0a00 1200 1a00 2200 2a00"],
         ),

@@ -90,8 +90,11 @@ pub(super) fn records() -> Vec<Entry> {
     };
     let parent = EarlierGenerations { instance: id(), first: 2, current: 5, created: TIME };
     let children = GetChildren { hub: HUB, parent: parent.clone(), after: "c".into() };
-    let terminate =
-        TerminateChildrenMessage { children: children.clone(), output: Some("t".into()) };
+    let terminate = TerminateChildrenMessage {
+        children: children.clone(),
+        output: Some("t".into()),
+        cancel: None,
+    };
     let body = Some(MessageBody::TerminateChildren(Default::default()));
     let query = GetRepair {
         at: at.clone(),

@@ -241,6 +241,9 @@ fn show_message(message: &MessageRecord) -> String {
             let status = it.status.map_or("not started", |_| status_name(it.status()));
             format!("run {} is {status}", it.run.number)
         }
+        MessageBody::HandlerChanged(it) => {
+            format!("handler is {}", status_name(it.handler.status()))
+        }
         MessageBody::Raise(it) => format!("event {}", it.name),
         MessageBody::Terminate(it) => {
             format!("terminate{}", if it.recurse { " recursively" } else { "" })
@@ -294,6 +297,8 @@ pub(crate) fn show_effect(effect: &Effect) -> String {
         Effect::ActivityGivenUp { item } => format!("activity given up: {}", item.at.instance),
         Effect::CallAnswered { at, id } => format!("answered: {} {id}", at.instance),
         Effect::SignalFailed { .. } => "signal failed".into(),
+        Effect::CancelBegan { at, .. } => format!("cancel began: {}", at.instance),
+        Effect::HandlerFailed { at } => format!("handler failed: {}", at.instance),
         Effect::MessageSent => "message sent".into(),
         Effect::InstanceGone { at } => format!("removed: {}", at.instance),
         Effect::SweepDue => "sweep due".into(),

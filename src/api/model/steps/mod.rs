@@ -180,6 +180,7 @@ impl HubView {
             sizes: [instance.sizes[0], end.result.as_ref().map(|it| it.len()), None],
             output: self.visible(end.result),
             custom_status: None,
+            ending: None,
             failure: end.failure_details.map(|failure| self.failure_of(failure)),
             ..instance
         })

@@ -90,6 +90,7 @@ fn durahub(page: &Page, hub: &str, change: &Change) -> Option<String> {
     let in_hub = |command: &str, arguments: &[&str]| {
         CommandLine::new(command, arguments).option("task-hub", [hub])
     };
+    let time = |milliseconds: u64| duration::format(Duration::from_millis(milliseconds));
     let line = match change {
         Change::Start { id, request, .. } => in_hub("instance start", &[&request.name])
             .option("id", Some(id).filter(|id| !id.is_empty()))
@@ -101,12 +102,25 @@ fn durahub(page: &Page, hub: &str, change: &Change) -> Option<String> {
         Change::Instance {
             id,
             action,
-            options: ActionOptions { event, payload, recursive, new_id, step, repair, .. },
+            options:
+                ActionOptions {
+                    event,
+                    payload,
+                    recursive,
+                    new_id,
+                    step,
+                    repair,
+                    grace_milliseconds,
+                    ..
+                },
         } => {
             let line = in_hub(&format!("instance {}", action.name()), &[id]);
             match action {
                 Action::Raise => in_hub("instance raise", &[id, event]).option("input", payload),
                 Action::Suspend | Action::Resume => line.option("reason", payload),
+                Action::Cancel => {
+                    line.option("reason", payload).option("grace", grace_milliseconds.map(time))
+                }
                 Action::Rewind => line.option("reason", payload).repair(repair),
                 Action::Terminate => {
                     line.option("output-payload", payload).flag("recursive", *recursive)
@@ -164,6 +178,10 @@ fn durahub(page: &Page, hub: &str, change: &Change) -> Option<String> {
                     .flag("at-once", period.at_once),
             }
         }
+        Change::Handlers(it) => CommandLine::new("hub handler", &[hub])
+            .option("orchestration", [&it.orchestration])
+            .option("on-cancel", &it.on_cancel)
+            .option("on-failure", &it.on_failure),
         Change::CreateHub => CommandLine::new("hub create", &[hub]),
         Change::DeleteHub => CommandLine::new("hub delete", &[hub]).flag("yes", true),
         Change::Settings { values, .. } => {
@@ -182,7 +200,6 @@ fn durahub(page: &Page, hub: &str, change: &Change) -> Option<String> {
                 .option(target.kind(), [target.name()])
                 .option("per-tag", target.per_tag());
             let or_off = |value: Option<String>| [value.unwrap_or_else(|| "off".to_owned())];
-            let time = |milliseconds: u64| duration::format(Duration::from_millis(milliseconds));
             match change {
                 LimitChange::Set(it) | LimitChange::SetPaused(it) => line
                     .flag("pause", matches!(change, LimitChange::SetPaused(_)))
@@ -191,6 +208,7 @@ fn durahub(page: &Page, hub: &str, change: &Change) -> Option<String> {
                     .option("grace", it.grace_milliseconds.map(time))
                     .option("lease", or_off(it.lease_milliseconds.map(time)))
                     .option("timeout", or_off(it.timeout_milliseconds.map(time)))
+                    .option("deadline", or_off(it.deadline_milliseconds.map(time)))
                     .option("batch", or_off(it.batch.map(|it| it.to_string()))),
                 LimitChange::Pause => line.flag("pause", true),
                 LimitChange::Resume => line.flag("resume", true),
@@ -203,6 +221,7 @@ fn durahub(page: &Page, hub: &str, change: &Change) -> Option<String> {
             in_hub("job create", &arguments[..if job.q.is_empty() { 1 } else { 2 }])
                 .flag("all", job.q.is_empty())
                 .option("as-of", job.as_of)
+                .option("grace", job.grace_milliseconds.map(time))
                 .option("rate", job.rate)
                 .option("event", &job.event)
                 .option("to", &job.step)
@@ -272,7 +291,17 @@ fn rest_request(api: &Link, hub: &str, change: &Change) -> (&'static str, Link, 
         Change::Instance {
             id,
             action,
-            options: ActionOptions { event, payload, recursive, new_id, step, repair, .. },
+            options:
+                ActionOptions {
+                    event,
+                    payload,
+                    recursive,
+                    new_id,
+                    step,
+                    repair,
+                    grace_milliseconds,
+                    ..
+                },
         } => {
             let link = item("orchestrations", id);
             match action {
@@ -291,6 +320,11 @@ fn rest_request(api: &Link, hub: &str, change: &Change) -> (&'static str, Link, 
                     json!({
                         "to": step, "reason": payload, "shiftTimers": repair.shift_timers, "dropEvents": repair.drop_events,
                     }),
+                ),
+                Action::Cancel => (
+                    "POST",
+                    link.join("cancel"),
+                    json!({ "reason": payload, "graceMilliseconds": grace_milliseconds }),
                 ),
                 Action::Restart => ("POST", link.join("restart"), json!({ "newId": new_id })),
                 Action::Rewind => (
@@ -367,6 +401,7 @@ fn rest_request(api: &Link, hub: &str, change: &Change) -> (&'static str, Link, 
                 LimitChange::Lift => ("DELETE", link, Value::Null),
             }
         }
+        Change::Handlers(it) => ("PATCH", hub.join("settings"), json!(it.clone().into_settings())),
         Change::CreateHub => ("PUT", hub, Value::Null),
         Change::DeleteHub => ("DELETE", hub, Value::Null),
         Change::Settings { values, .. } => ("PATCH", hub.join("settings"), json!(values)),

@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 use tonic::Status;
 
-use super::{Form, job, limit, repair, schedule};
+use super::{Form, handler, job, limit, repair, schedule};
 use crate::api::changes::Change;
 use crate::api::hub_settings::{DEFAULT, FROZEN, HUB_SETTINGS};
 use crate::api::model::{
@@ -12,6 +12,7 @@ use crate::api::model::{
 use crate::http::caller::VIEW;
 use crate::http::dashboard::page::Page;
 use crate::http::dashboard::parts::text::{bytes, capitalize, count, instances, name};
+use crate::http::dashboard::parts::warnings;
 use crate::http::parameters::Parameters;
 use crate::input::time::TimeReader;
 
@@ -36,7 +37,7 @@ pub(super) async fn form(
         title: format!("{verb} {}", name(object)),
         body,
         submit: Some(verb.to_owned()),
-        is_destructive: matches!(verb, "Delete" | "Purge" | "Terminate" | "Stop"),
+        is_destructive: matches!(verb, "Delete" | "Purge" | "Cancel" | "Terminate" | "Stop"),
     };
     let effect = |text: &str| html! { p { (text) } };
     Ok(match change {
@@ -59,6 +60,7 @@ pub(super) async fn form(
             );
             match action {
                 Action::Raise => Form { title: format!("Raise an event for {}", name(id)), ..form },
+                Action::Cancel => Form { submit: Some("Cancel the instance".to_owned()), ..form },
                 _ => form,
             }
         }
@@ -119,6 +121,7 @@ pub(super) async fn form(
             };
             new(verb, &object, body)
         }
+        Change::Handlers(_) => new("Set", "handlers", handler::form(&hub().await?, values).await),
         Change::CreateHub => new("Create", "a task hub", required(values, "name", "Name", &[])),
         Change::DeleteHub => {
             let all = instances(hub().await?.counts().await?.total.total());
@@ -269,9 +272,18 @@ async fn instance_action(
             _ => format!("{at_least}{}", count(active + ended, "child", "children")),
         });
     }
-    Ok(
-        html! { p { (effect(action, "this instance")) } (options(action, values, &events, children.as_deref())) },
-    )
+    let notes = match action {
+        Action::Cancel => hub.cancel_warnings(id).await?,
+        Action::Resume => {
+            Vec::from_iter(instance.ending.and_then(|it| it.resume_warning()).map(str::to_owned))
+        }
+        _ => Vec::new(),
+    };
+    Ok(html! {
+        p { (effect(action, "this instance")) }
+        (warnings(&notes))
+        (options(action, values, &events, children.as_deref()))
+    })
 }
 
 /// States what an action does to `targets`, such as "31 instances".
@@ -282,8 +294,11 @@ pub(super) fn effect(action: Action, targets: &str) -> String {
             format!("Suspends {targets}. Running activities finish, and their results wait.")
         }
         Action::Resume => format!("Resumes {targets}."),
+        Action::Cancel => format!(
+            "Cancels {targets} with all descendants. No further step starts. After the running steps, a handler can undo the work."
+        ),
         Action::Terminate => format!(
-            "Terminates {targets}. Running activities are not cancelled. No except, catch or finally block runs its steps, so nothing is undone."
+            "Terminates {targets}. Running activities are not cancelled. No except, catch or finally block runs its steps, so nothing is undone. To undo the steps, cancel instead of terminating."
         ),
         Action::Rewind => format!("Rewinds {targets}. Failed and unfinished steps run again."),
         Action::Reset => reset_effect(targets, "the step"),
@@ -311,6 +326,10 @@ pub(super) fn options(
         @match action {
             Action::Raise => { (required(values, "event", "Event name", events)) (json(values, "Data")) }
             Action::Suspend | Action::Resume | Action::Rewind | Action::Reset => (optional(values, "payload", "Reason", "none")),
+            Action::Cancel => {
+                (optional(values, "payload", "Reason", "none"))
+                (optional(values, "grace", "Longest wait for running steps", "5m"))
+            }
             Action::Terminate => (json(values, "Output")),
             Action::Restart => (choice(values, "ids", "Instance id", &ids)),
             Action::Purge => {}

@@ -52,9 +52,17 @@ pub(super) async fn form(
         }))
         @if found.skipped_children > 0 {
             p {
-                "The job skips " (count(found.skipped_children, "child", "children")) ", because a parent runs its "
-                "children again. To run children without their parents, add " code { "root:no" } " to the filter."
+                "The job skips " (count(found.skipped_children, "child", "children"))
+                @if action == Action::Cancel {
+                    ", because a parent cancels its children. To cancel"
+                } @else {
+                    ", because a parent runs its children again. To run"
+                }
+                " children without their parents, add " code { "root:no" } " to the filter."
             }
+        }
+        @if found.skipped_handlers > 0 {
+            p { "The job skips " (instances(found.skipped_handlers)) " that belong to handlers." }
         }
         @if found.checked > found.refused { (repair::affected(&found.steps)) }
         (repair::option_fields(page, action, values, &found.steps))
@@ -93,6 +101,6 @@ pub(super) async fn form(
         title: label.clone(),
         body,
         submit: may_change.then_some(label),
-        is_destructive: matches!(action, Action::Terminate | Action::Purge),
+        is_destructive: matches!(action, Action::Cancel | Action::Terminate | Action::Purge),
     })
 }

@@ -17,14 +17,7 @@ use crate::input::duration;
 pub(super) fn change_of(verb: &str, values: &Parameters) -> Result<Change, Status> {
     let invalid =
         |field: &str, remedy: &str| Status::invalid_argument(format!("{field}: {remedy}"));
-    let milliseconds = |field| {
-        let time = values
-            .optional(field)
-            .map(duration::parse)
-            .transpose()
-            .map_err(|it| invalid(field, it))?;
-        Ok::<_, Status>(time.map(|time| time.as_millis().try_into().unwrap_or(u64::MAX)))
-    };
+    let milliseconds = |field| super::milliseconds(values, field);
     let set = if values.has("paused") { LimitChange::SetPaused } else { LimitChange::Set };
     let change = match verb {
         "set" => set(LimitSettings {
@@ -37,6 +30,7 @@ pub(super) fn change_of(verb: &str, values: &Parameters) -> Result<Change, Statu
             grace_milliseconds: milliseconds("grace")?,
             lease_milliseconds: milliseconds("lease")?,
             timeout_milliseconds: milliseconds("timeout")?,
+            deadline_milliseconds: milliseconds("deadline")?,
             batch: values.has("batch").then(|| values.number("batch")).transpose()?,
         }),
         "pause" => LimitChange::Pause,
@@ -92,6 +86,7 @@ pub(super) async fn form(
                 ("grace", time(settings.grace_milliseconds)),
                 ("lease", time(settings.lease_milliseconds)),
                 ("timeout", time(settings.timeout_milliseconds)),
+                ("deadline", time(settings.deadline_milliseconds)),
                 ("batch", settings.batch.map(|it| it.to_string())),
             ] {
                 values.0.insert(0, (field.to_owned(), value.unwrap_or_default()));
@@ -116,6 +111,7 @@ pub(super) async fn form(
                     (optional(values, "timeout", "An activity times out after", "never"))
                     (optional(values, "batch", "Operations in an entity batch", "100"))
                 }
+                (optional(values, "deadline", "An orchestration is cancelled after", "never"))
             };
             (if is_new { "Add" } else { "Change" }, body)
         }

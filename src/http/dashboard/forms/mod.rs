@@ -6,6 +6,7 @@
 
 mod commands;
 mod fields;
+mod handler;
 mod hints;
 mod job;
 mod limit;
@@ -33,6 +34,7 @@ use crate::api::model::{
 };
 use crate::http::parameters::Parameters;
 use crate::http::rest::ProblemType;
+use crate::input::duration;
 use crate::input::time::{Direction, TimeReader};
 use crate::input::words::words;
 
@@ -101,6 +103,12 @@ pub(super) async fn handle(page: Arc<Page>) -> PageResult {
         Some(_) => html! { div #hints role="status" {} },
         None => hints::show(&page, &Ok(change.clone()), &values).await,
     };
+    // In these forms, a button "Cancel" would seem to cancel the instance.
+    let close = if ["Cancel", "Terminate"].iter().any(|verb| form.title.starts_with(verb)) {
+        "Close"
+    } else {
+        "Cancel"
+    };
     let body = html! {
         form #action .fields method="post" action=(page.here()) {
             h1 { (form.title) }
@@ -109,7 +117,7 @@ pub(super) async fn handle(page: Arc<Page>) -> PageResult {
             (hints)
             p.buttons {
                 @if let Some(label) = &form.submit { button.primary.destructive[form.is_destructive] { (label) } }
-                a.button href=(next_page(&page, &hub, &blank, None)) data-close { "Cancel" }
+                a.button href=(next_page(&page, &hub, &blank, None)) data-close { (close) }
             }
             details {
                 summary { "The same from a terminal" }
@@ -223,12 +231,14 @@ fn change_of(name: &str, values: &Parameters, times: &TimeReader) -> Result<Chan
             repeat_failed: repair.repeat_failed,
             shift_timers: repair.shift_timers,
             drop_events: repair.drop_events,
+            grace_milliseconds: milliseconds(values, "grace")?,
         }),
         "pause-job" => Change::JobState { number: values.number("job")?, state: JobState::Paused },
         "resume-job" => {
             Change::JobState { number: values.number("job")?, state: JobState::Running }
         }
         "stop-job" => Change::JobState { number: values.number("job")?, state: JobState::Stopped },
+        "handler" => handler::change_of(values),
         "create-hub" => Change::CreateHub,
         "delete-hub" => Change::DeleteHub,
         "settings" | "retention" => {
@@ -255,6 +265,7 @@ fn change_of(name: &str, values: &Parameters, times: &TimeReader) -> Result<Chan
                 step: text("to"),
                 revision: optional("revision"),
                 repair,
+                grace_milliseconds: milliseconds(values, "grace")?,
             },
         },
     })
@@ -266,10 +277,16 @@ fn job_filter(values: &Parameters) -> String {
     if quoted_ids.is_empty() {
         return filter.to_owned();
     }
-    // A restart or rewind skips children, unless the filter asks for them.
+    // A restart, a rewind or a cancel skips children, unless the filter asks for them.
     let is_of_children =
         words(filter).iter().any(|word| *word == "root:no" || word.starts_with("parent:"));
     format!("id:{}{}", quoted_ids.join(","), if is_of_children { " root:no" } else { "" })
+}
+
+/// Reads a field that can have a duration.
+fn milliseconds(values: &Parameters, field: &str) -> Result<Option<u64>, Status> {
+    let time = values.optional(field).map(|text| duration::parse(text).map(duration::milliseconds));
+    time.transpose().map_err(|remedy| Status::invalid_argument(format!("{field}: {remedy}")))
 }
 
 fn parse_tags(values: &Parameters) -> Result<BTreeMap<String, String>, Status> {
@@ -344,7 +361,7 @@ fn next_page(page: &Page, hub: &str, change: &Change, outcome: Option<&Outcome>)
         (Change::CreateJob(_), Some(outcome)) => links.section(Section::Jobs).join(outcome.job),
         (Change::CreateJob(_), None) => links.list(page.query.get("q")),
         (Change::JobState { number, .. }, _) => links.section(Section::Jobs).join(number),
-        (Change::Limit { .. }, _) => links.section(Section::Limits),
+        (Change::Limit { .. } | Change::Handlers(_), _) => links.section(Section::Limits),
         (Change::CreateHub, None) | (Change::DeleteHub, Some(_)) => links.root("/hubs"),
         (Change::CreateHub | Change::DeleteHub | Change::Settings { .. }, _) => {
             links.of_hub(hub).overview()
@@ -358,6 +375,8 @@ pub(super) fn confirmation(form: &str) -> &'static str {
     match form {
         "raise" => "The event was raised.",
         "terminate" => "The termination was requested.",
+        "cancel" => "The cancel was requested.",
+        "handler" => "The handlers were set.",
         "rewind" => "The instance was rewound.",
         "reset" => "The instance was reset.",
         "step" => "The step was changed.",

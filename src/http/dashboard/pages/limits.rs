@@ -1,10 +1,11 @@
-//! The limits of a task hub, with the work that runs and waits.
+//! The limits of a task hub, with the work that runs and waits, and its handlers.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use maud::{Markup, html};
 
+use crate::api::handlers::Handlers;
 use crate::api::model::{HubView, Limit};
 use crate::http::dashboard::page::{Page, PageResult};
 use crate::http::dashboard::parts::text::{name, number};
@@ -15,6 +16,8 @@ pub(crate) async fn show(page: Arc<Page>, hub: HubView) -> PageResult {
     let (limits, may_change) = (hub.limits().await?, page.may("SetLimit"));
     let mut headings = vec!["State", "Name", "#Waiting", "#Running", "Limit", "Kind"];
     headings.extend(may_change.then_some("Actions"));
+    let handlers =
+        Handlers::list(hub.settings()?.settings.into_iter().map(|(name, it)| (name, it.value)));
     page.live("Limits", html! {
         div.title {
             h1 { "Limits" }
@@ -36,7 +39,37 @@ pub(crate) async fn show(page: Arc<Page>, hub: HubView) -> PageResult {
                 div.limits { (table("Limits", &headings, html! { @for limit in &limits { (row(&page, limit, may_change)) } })) }
             }
         }
+        section #handlers { (handler_table(&page, &handlers)) }
     })
+}
+
+fn handler_table(page: &Page, handlers: &[Handlers]) -> Markup {
+    let form = page.may("SetSettings").then(|| page.links.page("handler"));
+    let mut headings = vec!["Orchestrator", "After a cancel", "After a failure"];
+    headings.extend(form.is_some().then_some("Actions"));
+    let rows = html! {
+        @for it in handlers {
+            @let [on_cancel, on_failure] = [&it.on_cancel, &it.on_failure].map(|name| name.as_deref().unwrap_or_default());
+            tr data-key=(it.orchestration) {
+                @for text in [it.orchestration.as_str(), on_cancel, on_failure] { td.id { (text) } }
+                @if let Some(form) = form.clone() {
+                    @let form = form.with("name", &it.orchestration).with("on-cancel", on_cancel).with("on-failure", on_failure);
+                    td { (form_button(&form, "Change…")) }
+                }
+            }
+        }
+    };
+    html! {
+        div.title {
+            h2 { "Handlers" }
+            @if let Some(form) = &form { div.actions { (form_button(form, "Add handlers…")) } }
+        }
+        @if handlers.is_empty() {
+            p.muted { "No orchestration starts after a cancel or a failure." }
+        } @else {
+            (table("Handlers", &headings, rows))
+        }
+    }
 }
 
 fn row(page: &Page, limit: &Limit, may_change: bool) -> Markup {
@@ -75,6 +108,7 @@ pub(crate) fn describe(limit: &Limit) -> String {
         limit.settings.per_second.map(|rate| format!("{rate} per second")),
         limit.settings.lease_milliseconds.map(|it| format!("lease {}", time(it))),
         limit.settings.timeout_milliseconds.map(|it| format!("timeout {}", time(it))),
+        limit.settings.deadline_milliseconds.map(|it| format!("deadline {}", time(it))),
         limit.settings.batch.map(|size| format!("batches of {size}")),
     ];
     let mut parts: Vec<_> = parts.into_iter().flatten().collect();

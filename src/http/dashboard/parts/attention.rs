@@ -175,6 +175,13 @@ fn describe(page: &Page, problem: &HubProblem) -> Line {
                 count(held, "orchestration is", "orchestrations are")
             )
         }
+        HubProblem::FailedHandlers(failed, filter) => {
+            link = Some(("Failed handlers".to_owned(), links.list(filter)));
+            format!(
+                "{} failed, so some steps may not be undone.",
+                count(failed, "handler has", "handlers have")
+            )
+        }
         HubProblem::Paused { name: limit, waiting } => {
             link = Some(("Limits".to_owned(), links.section(Section::Limits)));
             format!(

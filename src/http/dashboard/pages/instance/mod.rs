@@ -1,6 +1,7 @@
 //! The page of one orchestration: why it waits or has failed, its steps, and its payloads.
 
 mod axis;
+mod ending;
 mod history;
 mod repairs;
 mod rows;
@@ -230,7 +231,11 @@ async fn headline(
         false => None,
     };
     Ok(html! {
-        div class={ "headline " (class) } { (sentences) @if let Some(note) = retention { p { (shorten(&note, TEXT_LENGTH)) } } }
+        div class={ "headline " (class) } {
+            (sentences)
+            @if let Some(ending) = &instance.ending { (ending::show(page, ending)) }
+            @if let Some(note) = retention { p { (shorten(&note, TEXT_LENGTH)) } }
+        }
     })
 }
 

@@ -1,0 +1,53 @@
+//! Derives the [`EndRules`] of a task hub in the metadata group. `CopyEndRules` stores them in a partition.
+
+use std::collections::BTreeMap;
+
+use super::Plan;
+use crate::command::CopyEndRules;
+use crate::reply::{CommandResult, Reply};
+use crate::state::tables::END_RULES;
+use crate::state::{EndRules, HubId, HubRecord, WorkLimits};
+use crate::{Event, read};
+
+pub(super) fn copy_end_rules(plan: &mut Plan<'_>, command: CopyEndRules) -> CommandResult {
+    let CopyEndRules { hub, rules } = command;
+    if read::lacks_end_rules(plan.view, hub, &rules) {
+        plan.push(Event::EndRulesWritten { hub, rules });
+    }
+    Ok(Reply::Done)
+}
+
+impl Plan<'_> {
+    pub(super) fn derive_handlers(&mut self, hub: &HubRecord) {
+        let with_prefix = |prefix: &str| -> BTreeMap<_, _> {
+            let settings = hub.settings.iter();
+            settings
+                .filter_map(|(name, value)| {
+                    Some((name.strip_prefix(prefix)?.to_owned(), value.clone()))
+                })
+                .collect()
+        };
+        let (on_cancel, on_failure) =
+            (with_prefix(EndRules::ON_CANCEL), with_prefix(EndRules::ON_FAILURE));
+        self.change_end_rules(hub.id, |old| EndRules { on_cancel, on_failure, ..old });
+    }
+
+    pub(super) fn derive_deadlines(&mut self, hub: HubId, limits: &WorkLimits) {
+        let settings = limits.limits.iter().map(|it| &it.settings);
+        let deadlines =
+            settings.filter_map(|it| Some((it.name.clone(), it.deadline_milliseconds?))).collect();
+        self.change_end_rules(hub, |old| EndRules { deadlines, ..old });
+    }
+
+    /// A task hub that has never had a rule gets no row, as in older versions.
+    fn change_end_rules(&mut self, hub: HubId, change: impl FnOnce(EndRules) -> EndRules) {
+        let old = END_RULES.get(self.view, hub).unwrap_or_default();
+        let rules = change(old.clone());
+        if rules != old {
+            self.push(Event::EndRulesWritten {
+                hub,
+                rules: EndRules { revision: old.revision + 1, ..rules },
+            });
+        }
+    }
+}

@@ -1,0 +1,178 @@
+//! Reads the report of an orchestration from its history and its kept events.
+
+use std::collections::BTreeMap;
+
+use durahub_proto::Text;
+use durahub_proto::wire::history_event::EventType;
+use durahub_proto::wire::{self, OrchestrationStatus};
+use serde_json::Value;
+
+use super::{Report, ReportEntry};
+use crate::repair::{History, Step, StepKind};
+use crate::state::InstanceRecord;
+
+/// Deeper steps are listed beside their parent's step, because some JSON libraries refuse more than 64 levels.
+const DEPTH_MAX: u32 = 10;
+
+pub(crate) fn collect(history: &History, record: &InstanceRecord) -> Report {
+    let mut report = Report {
+        omitted_events: record.dropped_events.into(),
+        was_repaired: record.is_rewound(),
+        ..Default::default()
+    };
+    let unsent = unsent_steps(history, record);
+    for (number, step) in history.steps.iter().enumerate() {
+        if let Some(EventType::EventRaised(raised)) = history.event(step.first) {
+            let event = ReportEntry::default()
+                .member("name", raised.name.as_str())
+                .member("instanceId", history.instance.as_str())
+                .member("wasDelivered", step.first < history.stored);
+            report.events.push(event.payload("input", raised.input.as_ref()));
+        } else if unsent.binary_search(&number).is_err()
+            && let Some(entry) = step_entry(history, number)
+        {
+            report.add_step(
+                entry,
+                step.child.as_ref().and_then(|(_, child)| child.report.as_deref()),
+            );
+        }
+    }
+    report
+}
+
+/// Returns the members of a handler's input that describe the orchestration itself.
+pub(crate) fn summary(
+    history: &History,
+    record: &InstanceRecord,
+    end: &wire::ExecutionCompletedEvent,
+) -> ReportEntry {
+    let (cause, reason) = match &record.cancel {
+        Some(cancel) => (
+            cancel.request.cause(),
+            end.result.as_ref().filter(|_| cancel.request.reason.is_some()),
+        ),
+        None if end.orchestration_status() == OrchestrationStatus::Failed => ("failed", None),
+        None => ("terminated", end.result.as_ref()),
+    };
+    let input = history.events.iter().find_map(|event| match &event.event_type {
+        Some(EventType::ExecutionStarted(started)) => started.input.as_ref(),
+        _ => None,
+    });
+    ReportEntry::default()
+        .member("instanceId", history.instance.as_str())
+        .member("executionId", record.execution_id.as_str())
+        .member("name", record.name.as_str())
+        .member("parentInstanceId", record.parent_instance())
+        .member("cause", cause)
+        .payload("reason", reason)
+        .json("failure", failure_json(end.failure_details.as_ref()))
+        .json("tags", Value::from_iter(record.tags.clone()).to_string())
+        .payload("input", input)
+        .payload("customStatus", record.custom_status.as_ref())
+}
+
+impl Report {
+    fn add_step(&mut self, mut entry: ReportEntry, child: Option<&Report>) {
+        let Some(child) = child else { return self.steps.push(entry) };
+        if let Some(handler) = &child.handler {
+            let status = match handler.status() {
+                OrchestrationStatus::Completed => "completed",
+                OrchestrationStatus::Failed => "failed",
+                OrchestrationStatus::Terminated => "terminated",
+                _ => "running",
+            };
+            entry = entry
+                .member("handlerInstanceId", handler.instance.as_str())
+                .member("handlerStatus", status);
+        }
+        self.steps.push(ReportEntry { has_steps: true, ..entry });
+        let nested = |step: &ReportEntry| ReportEntry {
+            depth: DEPTH_MAX.min(step.depth + 1),
+            ..step.clone()
+        };
+        self.steps.extend(child.steps.iter().map(nested));
+        self.events.extend_from_slice(&child.events);
+        self.was_repaired |= child.was_repaired;
+        self.omitted_steps += child.omitted_steps;
+        self.omitted_events += child.omitted_events;
+    }
+}
+
+/// Returns the numbers of the activities that no worker has received, in ascending order.
+fn unsent_steps(history: &History, record: &InstanceRecord) -> Vec<usize> {
+    // A repair and an operator can send a step again whose first copy has reached a worker.
+    let has_copies = record.is_rewound() || !record.interventions.is_empty();
+    let Some(cancel) = record.cancel.as_ref().filter(|_| !has_copies) else { return Vec::new() };
+    let is_open = |step: &Step| step.kind == StepKind::Activity && step.last.is_none();
+    let id_of = |number: usize| history.events[history.steps[number].first].event_id;
+    let mut open: Vec<_> =
+        (0..history.steps.len()).filter(|it| is_open(&history.steps[*it])).collect();
+    // Several open activities can have one id (R3.34). Then all of them stay, unless none was sent.
+    let mut sent = BTreeMap::<i32, i64>::new();
+    open.iter().for_each(|number| *sent.entry(id_of(*number)).or_default() += 1);
+    cancel.unsent.iter().for_each(|id| *sent.entry(*id).or_default() -= 1);
+    open.retain(|number| sent.get(&id_of(*number)) == Some(&0));
+    open
+}
+
+/// Returns `None` for a step without side effects, such as a timer.
+fn step_entry(history: &History, number: usize) -> Option<ReportEntry> {
+    let step = &history.steps[number];
+    let (kind, input, target) = match history.event(step.first)? {
+        EventType::TaskScheduled(it) => ("activity", &it.input, None),
+        EventType::SubOrchestrationInstanceCreated(it) => {
+            ("child", &it.input, Some(it.instance_id.as_str()))
+        }
+        EventType::EntityOperationCalled(it) => {
+            ("entityCall", &it.input, it.target_instance_id.as_ref().map(Text::as_str))
+        }
+        EventType::EntityOperationSignaled(it) => {
+            ("signal", &it.input, it.target_instance_id.as_ref().map(Text::as_str))
+        }
+        EventType::EventSent(it) => ("eventSent", &it.input, Some(it.instance_id.as_str())),
+        _ => return None,
+    };
+    let result = step.last.and_then(|last| match history.event(last)? {
+        EventType::TaskCompleted(it) => it.result.as_ref(),
+        EventType::SubOrchestrationInstanceCompleted(it) => it.result.as_ref(),
+        EventType::EntityOperationCompleted(it) => it.output.as_ref(),
+        _ => None,
+    });
+    let mut entry = ReportEntry::default()
+        .member("number", number)
+        .member("kind", kind)
+        .member("name", history.name(step))
+        .member("status", status(history, step))
+        .payload("input", input.as_ref())
+        .payload("result", result);
+    if let Some(target) = target {
+        entry = entry.member("instanceId", target);
+    }
+    if let Some(failure) = history.failure(step) {
+        entry = entry.json("failure", failure_json(failure));
+    }
+    Some(entry)
+}
+
+fn status(history: &History, step: &Step) -> &'static str {
+    // After a failure from the server, such as a timeout, the code of the step may still have had its effect.
+    let is_from_server = |it: &str| it.starts_with("Durahub") || it == "SubOrchestrationTerminated";
+    match history.failure(step) {
+        Some(Some(failure)) if is_from_server(&failure.error_type) => "unknown",
+        Some(_) => "failed",
+        None if step.last.is_some()
+            || matches!(step.kind, StepKind::Signal | StepKind::EventSent) =>
+        {
+            "completed"
+        }
+        None => "unknown",
+    }
+}
+
+fn failure_json(failure: Option<&wire::TaskFailureDetails>) -> String {
+    let Some(failure) = failure else { return "null".to_owned() };
+    let object = ReportEntry::default()
+        .member("errorType", failure.error_type.as_str())
+        .member("errorMessage", failure.error_message.as_str());
+    object.open_object() + "}"
+}

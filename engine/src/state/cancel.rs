@@ -1,0 +1,107 @@
+//! The parts of an instance record for its cancel, its deadline and its handler.
+
+use durahub_proto::wire::OrchestrationStatus;
+
+use super::{InstanceRecord, is_terminal};
+
+/// The tag of a handler and of its descendants. Its value is the id of the instance that has ended.
+pub const HANDLER_TAG: &str = "durahub.handler-of";
+
+/// The grace of a deadline, and of a cancel that names none. In nanoseconds.
+pub const DEFAULT_GRACE: i64 = 300 * 1_000_000_000;
+
+/// What a cancel passes on to all descendants.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct CancelRequest {
+    /// Plain text.
+    #[prost(string, optional, tag = "1")]
+    pub reason: Option<String>,
+    /// Whether a deadline is the cause.
+    #[prost(bool, tag = "2")]
+    pub is_deadline: bool,
+    /// End of the grace, in nanoseconds since the Unix epoch.
+    #[prost(int64, tag = "3")]
+    pub until: i64,
+}
+
+impl CancelRequest {
+    /// The field `cause` of a handler's input.
+    pub fn cause(&self) -> &'static str {
+        if self.is_deadline { "deadline" } else { "cancelled" }
+    }
+}
+
+/// The cancel of an orchestration. It stays in the record after the end.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct CancelRecord {
+    /// The first request, with the shortest grace of all requests.
+    #[prost(message, required, tag = "1")]
+    pub request: CancelRequest,
+    /// Time of the first request, in nanoseconds since the Unix epoch.
+    #[prost(int64, tag = "2")]
+    pub since: i64,
+    /// Number of children without a result.
+    #[prost(uint32, tag = "3")]
+    pub open_children: u32,
+    /// Number of children whose handlers run.
+    #[prost(uint32, tag = "4")]
+    pub open_handlers: u32,
+    /// Number of entity calls without a result.
+    #[prost(uint32, tag = "5")]
+    pub open_calls: u32,
+    /// Set after the grace. The children have the same grace, so their results may take until this time.
+    #[prost(int64, optional, tag = "6")]
+    pub children_until: Option<i64>,
+    /// Task ids of the activities that no worker has received.
+    #[prost(int32, repeated, tag = "7")]
+    pub unsent: Vec<i32>,
+}
+
+/// The period that an orchestration may take. Both times are in nanoseconds since the Unix epoch.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct Deadline {
+    /// The planned start, or the last repair.
+    #[prost(int64, tag = "1")]
+    pub since: i64,
+    /// The end of the period.
+    #[prost(int64, tag = "2")]
+    pub due: i64,
+}
+
+/// The handler that the end of an orchestration has started.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct HandlerRef {
+    /// Instance id of the handler.
+    #[prost(string, tag = "1")]
+    pub instance: String,
+    /// `Running` until the handler reports its end.
+    #[prost(enumeration = "OrchestrationStatus", tag = "2")]
+    pub status: i32,
+}
+
+impl HandlerRef {
+    pub(crate) fn is_running(&self) -> bool {
+        !is_terminal(self.status())
+    }
+}
+
+impl InstanceRecord {
+    /// Whether a cancel waits for the open steps of the orchestration.
+    #[doc(hidden)]
+    pub fn is_cancelling(&self) -> bool {
+        self.cancel.is_some() && !self.is_terminal()
+    }
+
+    pub(crate) fn has_running_handler(&self) -> bool {
+        self.handler.as_deref().is_some_and(HandlerRef::is_running)
+    }
+
+    /// The end of the grace, or else the deadline. A deadline waits for the end of a suspension.
+    pub(crate) fn end_due(&self) -> Option<i64> {
+        let due = match &self.cancel {
+            Some(cancel) => cancel.children_until.unwrap_or(cancel.request.until),
+            None => self.deadline.filter(|_| self.suspension.is_none())?.due,
+        };
+        (!self.is_terminal()).then_some(due)
+    }
+}

@@ -1,0 +1,78 @@
+//! `durahub hub handler`: shows and changes the handlers of a task hub.
+
+use clap::{ArgGroup, Args};
+use durahub_proto::own;
+use durahub_proto::own::instance_service_client::InstanceServiceClient;
+use durahub_proto::own::task_hub_service_client::TaskHubServiceClient;
+use serde_json::json;
+
+use super::connect::{Connection, Output, ServerArgs};
+use super::failure::Failure;
+use super::{hub, output};
+use crate::api::model::Count;
+use crate::input::words::exactly;
+use crate::policy::handlers::Handlers;
+
+const EXAMPLES: &str = "Examples:
+  durahub hub handler default --orchestration order --on-cancel undo_order
+  durahub hub handler default --orchestration '*' --on-failure tell_staff
+  durahub hub handler default --orchestration order --on-cancel default";
+
+/// Arguments of `durahub hub handler`.
+#[derive(Args, Debug)]
+#[command(after_help = EXAMPLES)]
+#[command(group(ArgGroup::new("change").args(["on_cancel", "on_failure"]).multiple(true).requires("orchestration")))]
+pub(super) struct HandlerArgs {
+    /// Name of the task hub.
+    hub: String,
+    /// Name of the orchestrations that end. * stands for any text, case does not matter, and the most specific name counts.
+    #[arg(long, value_name = "NAME", requires = "change")]
+    orchestration: Option<String>,
+    /// The orchestration that starts after a cancel or a deadline. off: none. default: remove this rule.
+    #[arg(long, value_name = "HANDLER")]
+    on_cancel: Option<String>,
+    /// The orchestration that starts after a failure or a termination. off: none. default: remove this rule.
+    #[arg(long, value_name = "HANDLER")]
+    on_failure: Option<String>,
+}
+
+/// Changes handlers if the arguments name some, and prints all handlers.
+pub(super) async fn run(server: &ServerArgs, args: HandlerArgs) -> anyhow::Result<()> {
+    let HandlerArgs { hub, orchestration, on_cancel, on_failure } = args;
+    let mut hub = hub::find(server, &hub).await?;
+    if let Some(orchestration) = orchestration {
+        let values = Handlers { orchestration: orchestration.clone(), on_cancel, on_failure }
+            .into_settings();
+        let connection = server.connect(Some(&hub.name)).await?;
+        let mut rpc = TaskHubServiceClient::new(connection.clone());
+        hub = rpc
+            .set_settings(own::SetSettingsRequest { values })
+            .await
+            .map_err(Failure::from)?
+            .into_inner();
+        warn_of_unknown_name(connection, &orchestration).await;
+    }
+    let handlers = Handlers::list(hub.settings.into_iter().map(|it| (it.name, it.value)));
+    if server.output == Output::Json {
+        return output::print_json(&json!({ "handlers": handlers }));
+    }
+    output::print(&output::list(["ORCHESTRATION", "ON CANCEL", "ON FAILURE"], &handlers, |it| {
+        [Some(it.orchestration.as_str()), it.on_cancel.as_deref(), it.on_failure.as_deref()]
+            .map(|name| output::escape_controls(name.unwrap_or("-")))
+    }))
+}
+
+async fn warn_of_unknown_name(connection: Connection, name: &str) {
+    if name.contains('*') {
+        return;
+    }
+    let request = own::CountInstancesRequest {
+        query: format!("name:{}", exactly(name)),
+        page: String::new(),
+    };
+    let count =
+        super::json::parse(InstanceServiceClient::new(connection).count_instances(request).await);
+    if let Ok(Count { count: 0, next: None, .. }) = count {
+        output::note(&format!("no instance has exactly the name {name} yet; check its spelling"));
+    }
+}

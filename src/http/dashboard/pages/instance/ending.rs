@@ -1,0 +1,21 @@
+//! The sentences about the cancel, the deadline and the handler of an orchestration.
+
+use maud::{Markup, html};
+
+use crate::api::model::Ending;
+use crate::http::dashboard::page::Page;
+use crate::http::dashboard::parts::text::{exact_time, relative_time};
+use crate::http::dashboard::parts::{instance_link, status_badge};
+
+pub(super) fn show(page: &Page, ending: &Ending) -> Markup {
+    html! {
+        @if let Some(time) = ending.cancelled_at {
+            p { "Cancelled " (relative_time(time)) @if let Some(reason) = ending.explanation() { ": " (reason) } @else { "." } }
+        }
+        @if let Some(time) = ending.deadline_at { p { "Its deadline is " (exact_time(time)) "." } }
+        @if let (Some(id), Some(status)) = (&ending.handler_instance_id, ending.handler_status) {
+            p { "Handler: " (instance_link(&page.links, id)) " " (status_badge(status)) }
+        }
+        @if let Some(id) = &ending.handler_of { p { "It handles the end of " (instance_link(&page.links, id)) "." } }
+    }
+}
