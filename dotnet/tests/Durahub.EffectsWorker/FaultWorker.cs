@@ -18,13 +18,14 @@ internal static class FaultWorker
             new NameValueObjectCreator<TaskOrchestration>("retried", "", typeof(Retried)),
             new NameValueObjectCreator<TaskOrchestration>("report", "", typeof(Report)));
         worker.AddTaskActivities(typeof(Step), typeof(Export));
+        Saga.AddTo(worker);
         await worker.StartAsync();
         Console.WriteLine("started");
         await Console.OpenStandardInput().CopyToAsync(Stream.Null);
         await worker.StopAsync();
     }
 
-    private static bool MayEnd(string what) => File.Exists(Path.Join(Environment.GetEnvironmentVariable("SIGNALS"), what));
+    public static bool HasSignal(string what) => File.Exists(Path.Join(Environment.GetEnvironmentVariable("SIGNALS"), what));
 
     internal sealed class Step : AsyncTaskActivity<string, bool>
     {
@@ -32,7 +33,7 @@ internal static class FaultWorker
         {
             Console.WriteLine($"run {input}");
             await Task.Delay(200);
-            return MayEnd("load");
+            return HasSignal("load");
         }
     }
 
@@ -41,7 +42,7 @@ internal static class FaultWorker
         protected override async Task<bool> ExecuteAsync(TaskContext context, string input)
         {
             Console.WriteLine("run export");
-            while (!MayEnd("export"))
+            while (!HasSignal("export"))
             {
                 await Task.Delay(50);
             }

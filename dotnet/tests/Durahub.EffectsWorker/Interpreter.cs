@@ -27,6 +27,11 @@ internal sealed class Interpreter(World world) : TaskOrchestration<int?, JObject
     {
         OrchestrationInstance instance = context.OrchestrationInstance;
         (this.context, data, entities) = (context, input, new(instance.InstanceId, instance.ExecutionId, context));
+        if (data.ContainsKey("cause"))
+        {
+            return await context.CreateTimer(context.CurrentUtcDateTime.AddMilliseconds(50), 0);
+        }
+
         if ((string?)data["case"] is null)
         {
             await Event("never").Task;

@@ -437,18 +437,17 @@ class Case:
                 return 6, f"the root does not end: {reasons}"
         return 6, "a descendant does not end"
 
+    def is_free(self):
+        has_permits = any(it["running"] for it in self.hub.send("GET", "/limits")["items"])
+        return not has_permits and not any(it["lockedBy"] for it in self.hub.read_all("/entities"))
+
     def check_end(self):
         root = self.hub.find(self.root)
         if root is None or root["status"] == "completed":
             missing = self.checker.missing_runs
             self.wait(lambda: not missing(self.lines()), lambda: (1, f"the root has completed without {missing(self.lines())}"))
         self.change_world(hanging=[])
-
-        def is_free():
-            has_permits = any(it["running"] for it in self.hub.send("GET", "/limits")["items"])
-            return not has_permits and not any(it["lockedBy"] for it in self.hub.read_all("/entities"))
-
-        self.wait(is_free, lambda: (6, "a permit or a lock is left"))
+        self.wait(self.is_free, lambda: (6, "a permit or a lock is left"))
         self.repeat_requests(wait=STALL_SECONDS)
         self.note_late_rewinds()
         self.checker.check_runs(self.lines())

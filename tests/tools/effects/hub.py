@@ -2,6 +2,7 @@
 
 import http.client
 import json
+import time
 from urllib.parse import quote, urlencode
 
 
@@ -14,6 +15,8 @@ class Refused(Exception):
 
 
 class Hub:
+    has_kills = False
+
     def __init__(self, address, name):
         self.address, self.name = address, name
 
@@ -28,6 +31,8 @@ class Hub:
             connection.close()
         if 400 <= response.status < 500:
             raise Refused(response.status, json.loads(text)["detail"])
+        if response.status >= 500:
+            raise ConnectionError(f"{method} {url}: {response.status} {text}")
         assert response.status < 300, f"{method} {url}: {response.status} {text}"
         return json.loads(text) if text else None
 
@@ -70,3 +75,24 @@ class Hub:
             return [it["executionId"] for it in self.call("GET", instance, "/executions")["items"]]
         except Refused:
             return []
+
+
+class HubWithKills(Hub):
+    """Repeats each request until its node is back."""
+
+    has_kills = True
+
+    def send(self, method, path, *args, **query):
+        for attempt in range(300):
+            try:
+                return super().send(method, path, *args, **query)
+            except (OSError, http.client.HTTPException):
+                time.sleep(0.2)
+            except Refused as error:
+                if attempt > 0 and (method, error.status) == ("DELETE", 404):
+                    return None
+                # A node that has just started does not know the versions of the others yet.
+                if "finish the upgrade" not in str(error):
+                    raise
+                time.sleep(0.2)
+        raise TimeoutError(f"{method} {path} gets no answer")

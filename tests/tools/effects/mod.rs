@@ -1,11 +1,13 @@
 //! Random programs under the actions of a random operator, with real workers. `checker.py` compares their side effects with
 //! what the operator was told.
 //!
-//! `EFFECT_SEEDS=0..2000 EFFECT_NODES=3 tests/run-with-tools effects::` runs other programs, or a cluster.
+//! `EFFECT_SEEDS=0..2000 EFFECT_NODES=3 tests/run-with-tools effects::` runs other programs, or a cluster. In a cluster, the
+//! tests of cancels also kill nodes.
 
 use std::ops::Range;
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 
 use harness::TestServer;
 use harness::nodes::Cluster;
@@ -15,52 +17,86 @@ use crate::sdks::{PROGRAM_LIMIT, Sdk, provider_worker, skipped};
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
-async fn run_programs(worker: Command, default_seeds: Range<u32>) {
+const TIME_BETWEEN_KILLS: Duration = Duration::from_secs(10);
+
+/// `kind` is `repairs` or `cancels`.
+async fn run_programs(kind: &str, worker: Command, default_seeds: Range<u32>) {
     let seeds = std::env::var("EFFECT_SEEDS").map_or(default_seeds, |text| {
         let (first, end) = text.split_once("..").expect("EFFECT_SEEDS is FIRST..END");
         first.parse().unwrap()..end.parse().unwrap()
     });
-    let (cluster, server);
+    let mut cluster = None;
+    let server;
     let nodes = if std::env::var("EFFECT_NODES").is_ok_and(|count| count == "3") {
-        cluster = Cluster::start().await;
+        let cluster = &*cluster.insert(Cluster::start().await);
         (1..=3).map(|id| cluster.node(id)).collect()
     } else {
         server = TestServer::start().await;
         vec![&server]
     };
+    let has_kills = kind == "cancels" && nodes.len() > 1;
     let mut command = Command::new("python3");
-    command.arg(Path::new(ROOT).join("tests/tools/effects/run.py")).arg(format!("{seeds:?}"));
+    command.arg(Path::new(ROOT).join("tests/tools/effects/run.py"));
+    command.arg(if has_kills { "cancels-with-kills" } else { kind }).arg(format!("{seeds:?}"));
     command.args(nodes.iter().map(|it| format!("{},{}", it.addresses.grpc, it.addresses.http)));
     command.arg("--").arg(worker.get_program()).args(worker.get_args());
     command.current_dir(worker.get_current_dir().unwrap_or(Path::new(ROOT)));
     command.env("no_proxy", "*").env("PYTHONDONTWRITEBYTECODE", "1");
 
     let limit = PROGRAM_LIMIT * (1 + seeds.len() as u32 / 100);
-    let output = output_time(limit, &mut command).unwrap();
+    let mut programs = tokio::task::spawn_blocking(move || output_time(limit, &mut command));
+    let mut victim = 1;
+    let output = loop {
+        if let Ok(output) = tokio::time::timeout(TIME_BETWEEN_KILLS, &mut programs).await {
+            break output.unwrap().unwrap();
+        }
+        if let Some(cluster) = cluster.as_mut().filter(|_| has_kills) {
+            victim = victim % 3 + 1;
+            cluster.kill9(victim);
+            cluster.restart(victim).await;
+        }
+    };
     print!("{}", String::from_utf8_lossy(&output.stdout));
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
-async fn run_with_sdk(sdk: Sdk, worker: &str, seeds: Range<u32>) {
+async fn run_with_sdk(kind: &str, sdk: Sdk, worker: &str, seeds: Range<u32>) {
     if !skipped() {
         sdk.install();
-        run_programs(sdk.command(Path::new("../../effects").join(worker)), seeds).await;
+        run_programs(kind, sdk.command(Path::new("../../effects").join(worker)), seeds).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn python() {
-    run_with_sdk(Sdk::python(), "worker.py", 0..40).await;
+    run_with_sdk("repairs", Sdk::python(), "worker.py", 0..40).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn javascript() {
-    run_with_sdk(Sdk::javascript(), "worker.mjs", 40..80).await;
+    run_with_sdk("repairs", Sdk::javascript(), "worker.mjs", 40..80).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn provider() {
     if !skipped() {
-        run_programs(provider_worker(), 80..120).await;
+        run_programs("repairs", provider_worker(), 80..120).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cancels_python() {
+    run_with_sdk("cancels", Sdk::python(), "worker.py", 0..24).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cancels_javascript() {
+    run_with_sdk("cancels", Sdk::javascript(), "worker.mjs", 24..48).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cancels_provider() {
+    if !skipped() {
+        run_programs("cancels", provider_worker(), 48..72).await;
     }
 }

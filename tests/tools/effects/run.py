@@ -1,6 +1,6 @@
 """Runs random programs with a real worker, and checks their side effects.
 
-    run.py FIRST..END GRPC,HTTP [GRPC,HTTP]… -- WORKER COMMAND
+    run.py repairs|cancels|cancels-with-kills FIRST..END GRPC,HTTP [GRPC,HTTP]… -- WORKER COMMAND
 
 Each seed from FIRST up to END is one case. The worker gets a folder, and then pairs of an endpoint and a task hub.
 """
@@ -15,12 +15,14 @@ import traceback
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 
+from cancels import CancelCase
 from case import Case
 from checker import Violation
-from hub import Hub
+from hub import Hub, HubWithKills
 
 # Each case has a task hub of its own, because it changes settings and limits.
 CASES_AT_ONCE = 8
+KINDS = {"repairs": (Case, Hub), "cancels": (CancelCase, Hub), "cancels-with-kills": (CancelCase, HubWithKills)}
 
 
 def copy_lines(output, folder):
@@ -33,11 +35,12 @@ def copy_lines(output, folder):
 
 def main():
     separator = sys.argv.index("--")
-    seeds = range(*map(int, sys.argv[1].split("..")))
-    nodes = [it.split(",") for it in sys.argv[2:separator]]
+    new_case, new_hub = KINDS[sys.argv[1]]
+    seeds = range(*map(int, sys.argv[2].split("..")))
+    nodes = [it.split(",") for it in sys.argv[3:separator]]
     hubs, arguments = queue.Queue(), []
     for number in range(CASES_AT_ONCE):
-        hub = Hub(nodes[number % len(nodes)][1], f"effects{number}")
+        hub = new_hub(nodes[number % len(nodes)][1], f"effects{number}")
         hub.send("PUT", "")
         hubs.put(hub)
         arguments += [nodes[(number + 1) % len(nodes)][0], hub.name]
@@ -45,7 +48,7 @@ def main():
 
     def run_case(seed):
         hub = hubs.get()
-        case = Case(seed, hub, folder)
+        case = new_case(seed, hub, folder)
         try:
             case.run()
             actions.update(words[1] for words in case.lines() if words[0] == ">")

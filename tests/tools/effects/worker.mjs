@@ -42,6 +42,7 @@ const account = {
 };
 
 async function* orchestrator(ctx, data) {
+  if (data.cause) return yield ctx.createTimer(0.05);
   if (data.case === null) return yield ctx.waitForExternalEvent("never");
   const world = worldOf(data.case);
   if (world.isSlow) await sleep(150);
@@ -108,7 +109,7 @@ for (let index = 0; index < hubs.length; index += 2) {
   metadata.set("taskhub", hubs[index + 1]);
   const metadataGenerator = async () => metadata.clone();
   const worker = new TaskHubGrpcWorker({ hostAddress: hubs[index], metadataGenerator, logger: new NoOpLogger() });
-  for (const name of ["root", ...steps]) worker.addNamedOrchestrator(name, orchestrator);
+  for (const name of ["root", "undo", ...steps]) worker.addNamedOrchestrator(name, orchestrator);
   for (const name of ["wrong", ...steps]) worker.addNamedActivity(name, activity);
   worker.addNamedEntity("account", () => account);
   await worker.start();

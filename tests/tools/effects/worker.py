@@ -51,6 +51,8 @@ def account(_, call):
 
 
 def orchestrator(ctx, data):
+    if "cause" in data:
+        return (yield ctx.create_timer(timedelta(milliseconds=50)))
     case, result = data["case"], None
     if case is None:
         return (yield ctx.wait_for_external_event("never"))
@@ -132,7 +134,7 @@ logging.disable(logging.CRITICAL)
 steps = [f"s{number}" for number in range(NAMES)]
 for endpoint, hub in zip(sys.argv[2::2], sys.argv[3::2], strict=True):
     worker = DurableTaskSchedulerWorker(host_address=endpoint, taskhub=hub, token_credential=None, secure_channel=False)
-    for name in ["root", *steps]:
+    for name in ["root", "undo", *steps]:
         worker.add_orchestrator(named(orchestrator, name))
     for name in ["wrong", *steps]:
         worker.add_activity(named(activity, name))

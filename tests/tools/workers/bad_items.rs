@@ -151,17 +151,6 @@ async fn check_bad_orders(worker: Worker, count: u64, nodes: u64) {
     expect_completed(&client, ORDERS).await;
 }
 
-macro_rules! cases {
-    ($($name:ident: $check:expr;)*) => {$(
-        #[tokio::test(flavor = "multi_thread")]
-        async fn $name() {
-            if !skipped() {
-                $check.await;
-            }
-        }
-    )*};
-}
-
 cases! {
     hanging_python: check_hanging_activity(Worker::Python);
     hanging_javascript: check_hanging_activity(Worker::JavaScript);

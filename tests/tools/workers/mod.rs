@@ -2,6 +2,18 @@
 //!
 //! `DURAHUB_SKIP_SDK=1` skips these tests. Some of them need nginx or HAProxy.
 
+/// Declares one test for each check.
+macro_rules! cases {
+    ($($name:ident: $check:expr;)*) => {$(
+        #[tokio::test(flavor = "multi_thread")]
+        async fn $name() {
+            if !skipped() {
+                $check.await;
+            }
+        }
+    )*};
+}
+
 mod bad_items;
 mod faults;
 mod large_inputs;
@@ -9,6 +21,7 @@ mod nginx;
 pub(crate) mod processes;
 mod proxies;
 mod relay;
+mod sagas;
 mod tokens;
 
 use std::time::Duration;

@@ -72,6 +72,39 @@ async function* retried(ctx) {
   }
 }
 
+async function act(_, what) {
+  writeSync(1, `run ${what}\n`);
+  while (existsSync(join(process.env.SIGNALS, what))) await sleep(50);
+  if (what.startsWith("ship")) throw new Error(what);
+}
+
+async function* part(ctx, what) {
+  yield ctx.callActivity(act, what);
+  yield ctx.waitForExternalEvent("never");
+}
+
+async function* saga(ctx, point) {
+  const run = (verb, inChild) => (inChild ? ctx.callSubOrchestrator(part, `${verb} ${point}`) : ctx.callActivity(act, `${verb} ${point}`));
+  yield run("reserve");
+  yield run("charge", point === "child");
+  if (point === "event") yield ctx.waitForExternalEvent("never");
+  if (point === "timer") yield ctx.createTimer(86400);
+  try {
+    yield run("ship");
+  } catch {
+    yield run("refund", point === "refunding-child");
+    yield run("release");
+  }
+}
+
+async function* undo(ctx, end) {
+  const steps = end.steps.flatMap((step) => step.steps ?? [step]);
+  const isDone = (verb) => steps.some((it) => it.status === "completed" && it.input === `${verb} ${end.input}`);
+  for (const [verb, opposite] of [["charge", "refund"], ["reserve", "release"]]) {
+    if (isDone(verb) && !isDone(opposite)) yield ctx.callActivity(act, `${opposite} ${end.input}`);
+  }
+}
+
 const worker = new TaskHubGrpcWorker({ hostAddress, metadataGenerator });
 worker.addOrchestrator(order);
 worker.addActivity(charge);
@@ -82,6 +115,8 @@ worker.addActivity(step);
 worker.addActivity(exportData);
 worker.addOrchestrator(inbox);
 worker.addActivity(handle);
+worker.addActivity(act);
+for (const orchestrator of [part, saga, undo]) worker.addOrchestrator(orchestrator);
 await worker.start();
 writeSync(1, "started\n");
 await text(process.stdin);

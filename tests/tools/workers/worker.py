@@ -87,6 +87,44 @@ def ask(ctx, key):
         return (yield ctx.call_entity(entity, "run", 7))
 
 
+def act(_, what):
+    os.write(1, f"run {what}\n".encode())
+    while Path(os.environ["SIGNALS"], what).exists():
+        time.sleep(0.05)
+    if what.startswith("ship"):
+        raise ConnectionError(what)
+
+
+def part(ctx, what):
+    yield ctx.call_activity(act, input=what)
+    yield ctx.wait_for_external_event("never")
+
+
+def saga(ctx, point):
+    def run(verb, in_child=False):
+        what = f"{verb} {point}"
+        return ctx.call_sub_orchestrator(part, input=what) if in_child else ctx.call_activity(act, input=what)
+
+    yield run("reserve")
+    yield run("charge", point == "child")
+    if point == "event":
+        yield ctx.wait_for_external_event("never")
+    if point == "timer":
+        yield ctx.create_timer(timedelta(days=1))
+    try:
+        yield run("ship")
+    except TaskFailedError:
+        yield run("refund", point == "refunding-child")
+        yield run("release")
+
+
+def undo(ctx, end):
+    done = [it["input"] for step in end["steps"] for it in step.get("steps", [step]) if it["status"] == "completed"]
+    for verb, opposite in (("charge", "refund"), ("reserve", "release")):
+        if f"{verb} {end['input']}" in done and f"{opposite} {end['input']}" not in done:
+            yield ctx.call_activity(act, input=f"{opposite} {end['input']}")
+
+
 limits = ConcurrencyOptions(maximum_concurrent_activity_work_items=100, maximum_thread_pool_workers=110)
 worker = DurableTaskSchedulerWorker(
     host_address=sys.argv[1],
@@ -106,6 +144,9 @@ worker.add_orchestrator(inbox)
 worker.add_activity(handle)
 worker.add_orchestrator(ask)
 worker.add_entity(agent)
+worker.add_activity(act)
+for orchestrator in (part, saga, undo):
+    worker.add_orchestrator(orchestrator)
 worker.start()
 os.write(1, b"started\n")
 sys.stdin.read()

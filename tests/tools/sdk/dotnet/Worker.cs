@@ -27,7 +27,7 @@ internal static class Worker
             return headers;
         });
         HostApplicationBuilder builder = Host.CreateEmptyApplicationBuilder(null);
-        builder.Services.AddDurableTaskWorker(worker => worker.AddTasks(AddTasks).UseGrpc(options =>
+        builder.Services.AddDurableTaskWorker(worker => worker.AddTasks(AddTasks).AddTasks(Saga.AddTasks).UseGrpc(options =>
         {
             options.CallInvoker = invoker;
             options.ConfigureForAzureManaged();
@@ -40,19 +40,19 @@ internal static class Worker
         await Task.Delay(TimeSpan.FromMinutes(10));
     }
 
-    private static bool MayEnd(string what) => File.Exists(Path.Join(Environment.GetEnvironmentVariable("SIGNALS"), what));
+    public static bool HasSignal(string what) => File.Exists(Path.Join(Environment.GetEnvironmentVariable("SIGNALS"), what));
 
     private static void AddTasks(DurableTaskRegistry tasks) => tasks
         .AddActivityFunc<string, bool>("step", async (_, name) =>
         {
             Console.WriteLine($"run {name}");
             await Task.Delay(200);
-            return MayEnd("load");
+            return HasSignal("load");
         })
         .AddActivityFunc("export", async _ =>
         {
             Console.WriteLine("run export");
-            while (!MayEnd("export"))
+            while (!HasSignal("export"))
             {
                 await Task.Delay(50);
             }

@@ -29,7 +29,7 @@ func (tokenFile) RequireTransportSecurity() bool {
 	return false
 }
 
-func mayEnd(what string) bool {
+func hasSignal(what string) bool {
 	_, err := os.Stat(filepath.Join(os.Getenv("SIGNALS"), what))
 	return err == nil
 }
@@ -39,11 +39,11 @@ func workerTasks() *task.TaskRegistry {
 	check(registry.AddActivityN("step", func(ctx task.ActivityContext) (any, error) {
 		fmt.Println("run " + input[string](ctx))
 		time.Sleep(200 * time.Millisecond)
-		return mayEnd("load"), nil
+		return hasSignal("load"), nil
 	}))
 	check(registry.AddActivityN("export", func(task.ActivityContext) (any, error) {
 		fmt.Println("run export")
-		for !mayEnd("export") {
+		for !hasSignal("export") {
 			time.Sleep(50 * time.Millisecond)
 		}
 		return nil, nil
@@ -63,6 +63,7 @@ func workerTasks() *task.TaskRegistry {
 		policy := &task.RetryPolicy{MaxAttempts: 2, InitialRetryInterval: 10 * time.Millisecond}
 		return fmt.Sprint(ctx.CallActivity("export", task.WithActivityRetryPolicy(policy)).Await(nil)), nil
 	}))
+	addSaga(registry)
 	return registry
 }
 

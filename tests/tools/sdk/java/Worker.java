@@ -22,11 +22,11 @@ final class Worker {
         addActivity(builder, "step", context -> {
             System.out.println("run " + context.getInput(String.class));
             LockSupport.parkNanos(50 * MILLISECOND);
-            return mayEnd("load");
+            return hasSignal("load");
         });
         addActivity(builder, "export", context -> {
             System.out.println("run export");
-            while (!mayEnd("export")) {
+            while (!hasSignal("export")) {
                 LockSupport.parkNanos(50 * MILLISECOND);
             }
             return null;
@@ -45,6 +45,7 @@ final class Worker {
                 context.complete(error.getErrorDetails().getErrorMessage());
             }
         });
+        Saga.addTo(builder);
         var worker = builder.build();
         worker.start();
         System.out.println("started");
@@ -52,7 +53,7 @@ final class Worker {
         worker.stop();
     }
 
-    private static boolean mayEnd(String what) {
+    static boolean hasSignal(String what) {
         return Files.exists(Path.of(System.getenv("SIGNALS"), what));
     }
 
@@ -71,14 +72,14 @@ final class Worker {
         };
     }
 
-    private static void addActivity(DurableTaskGrpcWorkerBuilder builder, String name, TaskActivity activity) {
+    static void addActivity(DurableTaskGrpcWorkerBuilder builder, String name, TaskActivity activity) {
         builder.addActivity(new TaskActivityFactory() {
             public String getName() { return name; }
             public TaskActivity create() { return activity; }
         });
     }
 
-    private static void addOrchestrator(DurableTaskGrpcWorkerBuilder builder, String name, TaskOrchestration orchestrator) {
+    static void addOrchestrator(DurableTaskGrpcWorkerBuilder builder, String name, TaskOrchestration orchestrator) {
         builder.addOrchestration(new TaskOrchestrationFactory() {
             public String getName() { return name; }
             public TaskOrchestration create() { return orchestrator; }
