@@ -4,8 +4,8 @@ from flask.typing import ResponseReturnValue
 
 from ..common import hub
 from ..common.web import checked_id, create_app, serve, text_field, watch
-from .services import pack, pick, refund, ship
-from .workflow import Order, handle_payment
+from .services import pack, pick, refund, restock, ship
+from .workflow import Order, handle_payment, undo_payment
 
 app = create_app(__name__)
 
@@ -17,8 +17,15 @@ def place_order(order: str) -> ResponseReturnValue:
 
 @app.delete("/orders/<order>")
 def cancel_order(order: str) -> ResponseReturnValue:
-    """A paid order keeps its status."""
-    return {"status": hub.call(f"@order@{checked_id(order)}", "cancel")}
+    entity = f"@order@{checked_id(order)}"
+    status = hub.call(entity, "cancel")
+    if status == "paid" and (payment := hub.call(entity, "accepted_payment")):
+        # A real shop sets its handler once, with `durahub hub handler`.
+        hub.send("PATCH", "/settings", {"on-cancel:handle_payment": "undo_payment"})
+        cancel = {"reason": "The customer has cancelled.", "graceMilliseconds": 120_000}
+        hub.send("POST", f"/orchestrations/payment-{payment}/cancel", cancel)
+        status = "cancelling"
+    return {"status": status}
 
 
 @app.post("/webhook")
@@ -44,6 +51,7 @@ def watch_progress(payment: str) -> ResponseReturnValue:
 worker = hub.create_worker()
 worker.add_entity(Order)
 worker.add_orchestrator(handle_payment)
-for activity in (pick, pack, ship, refund):
+worker.add_orchestrator(undo_payment)
+for activity in (pick, pack, ship, restock, refund):
     worker.add_activity(activity)
 serve(app, worker, default_port=8000)

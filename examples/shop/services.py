@@ -28,6 +28,10 @@ def ship(_: ActivityContext, payment: Payment) -> None:
     perform("ship", payment)
 
 
+def restock(_: ActivityContext, payment: Payment) -> None:
+    perform("restock", payment)
+
+
 def refund(_: ActivityContext, payment: Payment) -> None:
     perform("refund", payment)
 

@@ -8,7 +8,7 @@ from typing import Any
 from durabletask.entities import DurableEntity, EntityInstanceId
 from durabletask.task import OrchestrationContext, RetryPolicy, Task
 
-from .services import Payment, pack, pick, refund, ship
+from .services import Payment, pack, pick, refund, restock, ship
 
 RETRIES = RetryPolicy(
     first_retry_interval=timedelta(seconds=1),
@@ -58,6 +58,19 @@ class Order(DurableEntity):
             self.set_state(order)
         return order.payments[payment_id]
 
+    def accepted_payment(self) -> str | None:
+        """Returns the payment for which the order is being shipped."""
+        payments = self.get_state(OrderState, OrderState()).payments
+        return next((it for it, decision in payments.items() if decision == "ship"), None)
+
+    def withdraw(self, payment_id: str) -> str:
+        order = self.get_state(OrderState, OrderState())
+        if order.payments.setdefault(payment_id, "refund") == "ship":
+            order.status = "cancelled"
+            order.payments[payment_id] = "refund"
+        self.set_state(order)
+        return order.payments[payment_id]
+
     def finish(self, payment_id: str) -> str:
         order = self.get_state(OrderState, OrderState())
         if order.payments[payment_id] == "ship":
@@ -83,5 +96,21 @@ def handle_payment(ctx: OrchestrationContext, payment: Payment) -> Generator[Tas
             ctx.set_custom_status(percent)
             yield ctx.call_activity(step, input=payment, retry_policy=RETRIES)
     elif decision == "refund":
+        yield ctx.call_activity(refund, input=payment, retry_policy=RETRIES)
+    return (yield ctx.call_entity(order, "finish", payment.id))
+
+
+def undo_payment(ctx: OrchestrationContext, end: dict[str, Any]) -> Generator[Task[Any], Any, Any]:
+    """Durahub starts this handler after the cancel of `handle_payment`."""
+    payment = Payment(end["input"]["id"], end["input"]["order"])
+    order = EntityInstanceId("order", payment.order)
+    statuses = {step["name"]: step["status"] for step in end["steps"]}
+    if "ship" in statuses:
+        # The parcel may have left, so the cancel is too late.
+        if statuses["ship"] != "completed":
+            yield ctx.call_activity(ship, input=payment, retry_policy=RETRIES)
+    elif (yield ctx.call_entity(order, "withdraw", payment.id)) == "refund":
+        if "pick" in statuses:
+            yield ctx.call_activity(restock, input=payment, retry_policy=RETRIES)
         yield ctx.call_activity(refund, input=payment, retry_policy=RETRIES)
     return (yield ctx.call_entity(order, "finish", payment.id))

@@ -27,7 +27,7 @@ function showOrder(order) {
 
   element("item", HTMLElement).textContent = order.item;
   element("status", HTMLElement).textContent = `The order is ${order.status}.`;
-  cancel.disabled = order.status !== "open";
+  cancel.disabled = !["open", "paid"].includes(order.status);
   if (order.status === "shipped") showProgress(100);
 
   const list = element("payments", HTMLElement);

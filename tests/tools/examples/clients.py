@@ -32,6 +32,7 @@ def act_as_customer(shop: str, order: Order, now: int) -> None:
     if order.cancel_round == now:
         answer = until(f"the cancellation of {order.id} gets an answer", lambda: send(shop, "DELETE", path))
         order.is_cancelled = answer["status"] == "cancelled"
+        order.is_cancelling = answer["status"] in ("cancelling", "paid")
 
 
 def send_report(shop: str, report: Report, now: int) -> bool:

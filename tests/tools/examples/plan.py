@@ -36,6 +36,8 @@ class Order:
     reports: list[Report] = field(default_factory=list)
     # The shop has confirmed the cancellation.
     is_cancelled: bool = False
+    # The shop has cancelled the orchestration of a paid order. Its shipment may have begun.
+    is_cancelling: bool = False
 
 
 def plan_report(random: Random, payment: str, order: str, first_round: int) -> Report:

@@ -125,7 +125,7 @@ class Durahub:
 
     def open_activities(self) -> set[Activity]:
         return {
-            (instance, step["name"])
+            (instance.split(":handler:")[0], step["name"])
             for instance in self.instances("status:running")
             for step in self.read_list(f"/orchestrations/{instance}/steps")
             if step["kind"] == "activity" and step["endedAt"] is None

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from .plan import Order
 from .services import Effect
 
-# The instance id and the name of an activity.
+# The id of an instance, and the name of its own or its handler's activity.
 Activity = tuple[str, str]
 
 
@@ -37,8 +37,11 @@ def violations_of_order(order: Order, actions: dict[str, set[str]]) -> Iterator[
             yield f"a payment was refused for three days: {payment}"
         elif not actions[payment] & {"ship", "refund"}:
             yield f"a payment was lost: {payment}"
-        if "refund" in actions[payment] and len(actions[payment]) > 1:
+        undone = {"pick", "pack", "restock"} if "restock" in actions[payment] else set()
+        if "refund" in actions[payment] and actions[payment] - undone != {"refund"}:
             yield f"a refunded payment has further effects: {payment} has {sorted(actions[payment])}"
+        if undone and "refund" not in actions[payment]:
+            yield f"goods were restocked without a refund: {payment}"
 
     # Each order has a payment. So a shop that refunds everything fails here.
     shipments = sum("ship" in actions[payment] for payment in payments)
@@ -46,7 +49,7 @@ def violations_of_order(order: Order, actions: dict[str, set[str]]) -> Iterator[
     if order.is_cancelled:
         if shipments > 0:
             yield f"a cancelled order was shipped: {order.id}"
-    elif shipments != expected:
+    elif shipments != expected and not (order.is_cancelling and shipments == 0):
         yield f"an order has {shipments} shipments instead of {expected}: {order.id}"
 
     first_payment = min(report.first_round for report in order.reports)

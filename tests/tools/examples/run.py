@@ -82,6 +82,14 @@ class Run:
             process.start_again()
             self.kills.update(before | self.hub.open_activities())
 
+    def cancel_while_picking(self) -> None:
+        """No other activity may run. Then the cancel comes before the shipment, so the shop must refund."""
+        with self.running_activities(-1):
+            order = self.orders[-1]
+            order.cancel_round = -1
+            act_as_customer(self.address, order, -1)
+        order.is_cancelled = True
+
     def play_round(self, now: int, fault: str | None, process: Process) -> None:
         due = [report for report in self.reports if report.is_due(now)]
         self.random.shuffle(due)
@@ -110,11 +118,13 @@ class Run:
 
     def has_finished(self) -> bool:
         self.hub.pass_time(1)
-        return not self.hub.instances("name:handle_payment status:pending,running") and not self.hub.open_activities()
+        running = [f"name:{name} status:pending,running" for name in ("handle_payment", "undo_payment")]
+        return not any(map(self.hub.instances, running)) and not self.hub.open_activities()
 
     def play(self) -> None:
         faults = self.plan_faults()
         end = max(report.first_round for report in self.reports) + REPEAT_ROUNDS + 1
+        self.cancel_while_picking()
         for now in range(end):
             fault, process = faults.get(now, (None, self.shop))
             if fault:
