@@ -40,7 +40,7 @@ async fn run_programs(kind: &str, worker: Command, default_seeds: Range<u32>) {
     command.arg(if has_kills { "cancels-with-kills" } else { kind }).arg(format!("{seeds:?}"));
     command.args(nodes.iter().map(|it| format!("{},{}", it.addresses.grpc, it.addresses.http)));
     command.arg("--").arg(worker.get_program()).args(worker.get_args());
-    command.current_dir(worker.get_current_dir().unwrap_or(Path::new(ROOT)));
+    command.current_dir(worker.get_current_dir().unwrap_or_else(|| Path::new(ROOT)));
     command.env("no_proxy", "*").env("PYTHONDONTWRITEBYTECODE", "1");
 
     let limit = PROGRAM_LIMIT * (1 + seeds.len() as u32 / 100);

@@ -27,11 +27,11 @@ impl Workload {
     /// Starts a schedule whose runs each execute one limited activity, and a backlog of this activity.
     fn start(cluster: &Cluster, sdk: &Sdk, nodes: [u64; 2]) -> Workload {
         let (hub, grpc) = (sdk.name, |node| cluster.grpc(node));
-        let operator = Operator::new(&grpc(1), hub);
+        let operator = Operator::new(grpc(1), hub);
         operator.text(&format!("hub create {hub}"));
         operator
             .text(&format!("hub limit {hub} --activity charge --concurrent {LIMIT} --grace 5s"));
-        let mut applications = nodes.map(|node| Application::start(sdk, &grpc(node), hub));
+        let mut applications = nodes.map(|node| Application::start(sdk, grpc(node), hub));
         for number in 0..BACKLOGS {
             // An activity lasts longer than an election. So a new leader finds activities that still run.
             let order = json!({ "count": 100, "ms": 2000 });
@@ -156,7 +156,7 @@ async fn restarted_nodes_change_limits_and_schedules_while_another_node_is_down(
     (1..=2).for_each(|node| cluster.launch(node));
     for node in 1..=2 {
         cluster.wait_until_ready(node).await;
-        let operator = Operator::new(&cluster.grpc(node), "default");
+        let operator = Operator::new(cluster.grpc(node), "default");
         operator.text(&format!("hub limit default --activity charge-{node} --concurrent 0"));
         operator.text(&format!("schedule create daily-{node} --every 1d --start report"));
     }
@@ -171,8 +171,8 @@ async fn a_restored_backup_continues_its_schedules_and_keeps_its_limits() {
     sdk.install();
     let options = ClusterOptions { members: 1, ..ClusterOptions::default() };
     let mut cluster = Cluster::start_with_options(options).await;
-    let operator = Operator::new(&cluster.grpc(1), "default");
-    let mut application = Application::start(&sdk, &cluster.grpc(1), "default");
+    let operator = Operator::new(cluster.grpc(1), "default");
+    let mut application = Application::start(&sdk, cluster.grpc(1), "default");
     operator.text("hub limit default --activity charge --concurrent 2 --grace 1s");
     let first = create_schedule(&operator, "--start other");
     // The backup contains two permits whose activities never end in the restored cluster.
@@ -190,8 +190,8 @@ async fn a_restored_backup_continues_its_schedules_and_keeps_its_limits() {
     cluster.add_cluster(2, 1).await;
     operator.text(&format!("restore --from {location} --data-dir {}", cluster.data(2).display()));
     cluster.restart(2).await;
-    let operator = Operator::new(&cluster.grpc(2), "default");
-    let mut application = Application::start(&sdk, &cluster.grpc(2), "default");
+    let operator = Operator::new(cluster.grpc(2), "default");
+    let mut application = Application::start(&sdk, cluster.grpc(2), "default");
     application.result("backlog");
     let charges = application.charges();
     assert!(charges.len() == 6 && most_concurrent(&charges) <= 2, "{charges:#?}");

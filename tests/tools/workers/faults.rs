@@ -159,7 +159,7 @@ impl Cell {
             signals: tempfile::tempdir().unwrap(),
             client: issuer
                 .as_ref()
-                .map_or(client.clone(), |it| client.with_token(&it.lasting_token)),
+                .map_or_else(|| client.clone(), |it| client.with_token(&it.lasting_token)),
             issuer,
             relay,
             cluster,
