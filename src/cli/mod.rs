@@ -297,6 +297,9 @@ fn serve(flags: Flags) -> anyhow::Result<()> {
     let config = source.load()?;
     let style = if config.log_format.is_text() { LineFormat::Text } else { LineFormat::Json };
     logs::start(&config.log_level, style)?;
+    if config.exit_when_input_closes {
+        node::shutdown::exit_when_input_closes();
+    }
     runtime()?.block_on(async {
         let signals = Signals::listen().context("listen for signals")?;
         Box::pin(node::run(config, source, signals.first_then_exit_on_second())).await

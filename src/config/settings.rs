@@ -53,6 +53,9 @@ settings! {
         /// Like skip_time, but only while a client waits for the end of an orchestration. So a test can raise an event before
         /// a deadline. Needs the setting ephemeral.
         skip_time_while_waiting: bool = false, any();
+        /// Ends the process at once when its standard input closes. With a pipe as its input, the server of a test so ends
+        /// even if the test is killed. Leave it off for containers and services, which have no input.
+        exit_when_input_closes: bool = false, any();
         /// Address for SDK clients and workers (gRPC). Change it to accept connections from other machines. Port 0
         /// selects a free port.
         grpc_addr: SocketAddr = loopback(8080), any();

@@ -54,6 +54,19 @@ impl Signals {
     }
 }
 
+/// Starts a thread that ends the process at the end of standard input. It skips the drain, because the workers of a killed
+/// test answer no more.
+pub(crate) fn exit_when_input_closes() {
+    std::thread::spawn(|| {
+        // A failed read also means that the other side is gone.
+        drop(io::copy(&mut io::stdin(), &mut io::sink()));
+        tracing::info!(
+            "the process ends, because its input has closed and exit_when_input_closes is set"
+        );
+        logs::exit(0);
+    });
+}
+
 #[cfg(test)]
 mod tests {
     use std::io::{BufRead, BufReader, Write};

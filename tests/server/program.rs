@@ -190,6 +190,16 @@ async fn sigterm_and_ctrl_c_drain_and_exit_with_0() {
 }
 
 #[tokio::test]
+async fn a_flag_ends_the_node_when_its_input_closes() {
+    let (folder, (input, mut pipe)) = (tempfile::tempdir().unwrap(), std::io::pipe().unwrap());
+    std::io::Write::write_all(&mut pipe, b"a line ends nothing\n").unwrap();
+    let mut node = start(durahub(folder.path()).arg("--exit-when-input-closes").stdin(input)).await;
+    assert_eq!(node.http_get("/livez").await.unwrap().1, "alive\n");
+    drop(pipe);
+    assert_eq!(node.ended().await.code(), Some(0));
+}
+
+#[tokio::test]
 async fn a_stopped_node_starts_again_on_its_folder() {
     let folder = tempfile::tempdir().unwrap();
     for _ in 0..2 {

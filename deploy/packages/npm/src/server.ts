@@ -40,14 +40,12 @@ const START_SECONDS = 30;
 const REPORTED = 5;
 const DEFAULTS: Record<string, Setting> = {
   ephemeral: true,
+  exit_when_input_closes: true,
   grpc_addr: "127.0.0.1:0",
   http_addr: "127.0.0.1:0",
   peer_addr: "127.0.0.1:0",
   log_format: "text",
 };
-// This shell runs the server, and kills it when it reads a line or the end of its input. So the server also ends if the
-// test process is killed.
-const SUPERVISOR = '"$@" </dev/null & exec >&- 2>&-; read -r line; kill -9 $!; wait';
 // By default, the SDK prints several lines for each step of an orchestration.
 const LOGGER: sdk.Logger = {
   error: (...parts) => console.error(...parts),
@@ -58,7 +56,7 @@ const LOGGER: sdk.Logger = {
 
 /** What belongs to one start of a server. */
 interface Run {
-  shell: ChildProcessWithoutNullStreams;
+  child: ChildProcessWithoutNullStreams;
   ended: Promise<unknown>;
   /** The text that the server prints when it is ready. */
   banner?: string;
@@ -92,17 +90,15 @@ export class Server implements AsyncDisposable {
       throw new Error("The server is already running. Call stop() first. Concurrent tests need one Server each.");
     }
     const flags = Object.entries(this.settings).map(([name, value]) => `--${name.replace(/[._]/g, "-")}=${String(value)}`);
-    // In its own session, the shell does not get the signals of the terminal, which would end it too early.
-    const options = { env: environment(), detached: true };
-    const shell = spawn("/bin/sh", ["-c", SUPERVISOR, "durahub", programPath(), "serve", ...flags], options);
-    const run: Run = { shell, ended: new Promise((resolve) => shell.on("close", resolve)), cleanup: [], unfinishedWaits: 0 };
+    // In its own session, the server does not get the signals of the terminal, which would end it too early.
+    const options = { env: environment(), detached: true, windowsHide: true };
+    const child = spawn(programPath(), ["serve", ...flags], options);
+    const run: Run = { child, ended: new Promise((resolve) => child.on("close", resolve)), cleanup: [], unfinishedWaits: 0 };
     this.current = run;
     this.logText = "";
-    shell.stderr.setEncoding("utf8").on("data", (text: string) => (this.logText += text));
-    // If the shell has ended already, nothing is left to stop.
-    shell.stdin.on("error", () => {});
+    child.stderr.setEncoding("utf8").on("data", (text: string) => (this.logText += text));
     try {
-      run.banner = await readBanner(shell);
+      run.banner = await readBanner(child);
     } catch (cause) {
       if (this.current === run) await this.stop();
       throw new Error(`The server did not start: ${(cause as Error).message}\n${this.logText}`, { cause });
@@ -123,7 +119,7 @@ export class Server implements AsyncDisposable {
     this.current = undefined;
     // The SDK refuses to stop a worker that the test has stopped already.
     await Promise.allSettled(run.cleanup.map((stop) => stop()));
-    run.shell.stdin.end("\n");
+    run.child.kill("SIGKILL");
     await run.ended;
   }
 
@@ -249,14 +245,14 @@ export class Server implements AsyncDisposable {
 }
 
 /** Reads the text that a server prints when it is ready, up to the empty line behind the addresses. */
-function readBanner(shell: ChildProcessWithoutNullStreams): Promise<string> {
+function readBanner(child: ChildProcessWithoutNullStreams): Promise<string> {
   let timer: NodeJS.Timeout;
   return new Promise<string>((resolve, reject) => {
     timer = setTimeout(() => reject(new Error(`it was not ready within ${START_SECONDS} s.`)), START_SECONDS * 1000);
-    shell.on("error", reject);
-    shell.stdout.on("end", () => reject(new Error("it has ended.")));
+    child.on("error", reject);
+    child.stdout.on("end", () => reject(new Error("it has ended.")));
     let banner = "";
-    shell.stdout.setEncoding("utf8").on("data", (text: string) => {
+    child.stdout.setEncoding("utf8").on("data", (text: string) => {
       banner += text;
       // The server does not listen on ::1, which `localhost` may mean.
       if (/Endpoint=.*\n\n/s.test(banner)) resolve(banner.replaceAll("//localhost:", "//127.0.0.1:"));

@@ -7,12 +7,11 @@ import functools
 import json
 import os
 import re
-import select
 import subprocess
-import tempfile
-import time
+import threading
 import warnings
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor, wait
 from datetime import datetime, timedelta
 from typing import IO, TYPE_CHECKING, Any, Literal, TypedDict
 
@@ -30,14 +29,12 @@ _START_SECONDS = 30
 _REPORTED = 5
 _DEFAULTS: dict[str, Setting] = {
     "ephemeral": True,
+    "exit_when_input_closes": True,
     "grpc_addr": "127.0.0.1:0",
     "http_addr": "127.0.0.1:0",
     "peer_addr": "127.0.0.1:0",
     "log_format": "text",
 }
-# This shell runs the server, and kills it when it reads a line or the end of its input. So the server also ends if the
-# test process is killed.
-_SUPERVISOR = '"$@" </dev/null & exec >&- 2>&-; read -r line; kill -9 $!; wait'
 
 
 class Connection(TypedDict):
@@ -66,8 +63,7 @@ class Server:
         self._settings = {**_DEFAULTS, **clock, **(settings or {})}
         self._cleanup = contextlib.ExitStack()
         self._banner: str | None = None
-        self._log_file: IO[bytes] | None = None
-        self._last_log = ""
+        self._log_parts: list[bytes] = []
 
     def __enter__(self) -> Server:
         self.start()
@@ -81,22 +77,14 @@ class Server:
         if self._banner is not None:
             raise DurahubError("the server is already running; call stop() first, or create another Server")
         flags = [f"--{re.sub('[._]', '-', name)}={_text(value)}" for name, value in self._settings.items()]
-        command = ["/bin/sh", "-c", _SUPERVISOR, "durahub", str(program_path()), "serve", *flags]
-        with contextlib.ExitStack() as cleanup:
-            self._log_file = cleanup.enter_context(tempfile.TemporaryFile())
-            cleanup.callback(self._keep_log)
-            # In its own session, the shell does not get the signals of the terminal, which would end it too early.
-            process = subprocess.Popen(
-                command,
-                stdin=subprocess.PIPE,
-                stdout=subprocess.PIPE,
-                stderr=self._log_file,
-                env=_environment(),
-                start_new_session=True,
-            )
-            cleanup.callback(process.communicate, b"\n")
-            assert process.stdout is not None
-            self._banner = self._read_banner(process.stdout.fileno())
+        with ThreadPoolExecutor(1) as reader, contextlib.ExitStack() as cleanup:
+            banner = reader.submit(_read_banner, self._spawn(flags, cleanup))
+            if not wait([banner], _START_SECONDS).done:
+                raise DurahubError(f"the server was not ready within {_START_SECONDS} s. Its log:\n{self.log}")
+            self._banner = banner.result()
+            if self._banner is None:
+                cleanup.close()  # completes the log
+                raise DurahubError(f"the server did not start:\n{self.log}")
             self._cleanup = cleanup.pop_all()
 
     def stop(self) -> None:
@@ -134,11 +122,7 @@ class Server:
     @property
     def log(self) -> str:
         """The log of the server. It stays readable after `stop`."""
-        if self._log_file is None:
-            return self._last_log
-        # `pread` does not move the position at which the server writes.
-        file = self._log_file.fileno()
-        return os.pread(file, os.fstat(file).st_size, 0).decode(errors="replace")
+        return b"".join(self._log_parts.copy()).decode(errors="replace")
 
     def client(self, **options: Any) -> DurableTaskSchedulerClient:
         """Returns a new client of the SDK. `options` are further arguments of its constructor."""
@@ -204,20 +188,24 @@ class Server:
             raise DurahubError(f"durahub {' '.join(arguments)} ended with code {result.returncode}:\n{result.stderr}")
         return result.stdout
 
-    def _read_banner(self, output: int) -> str:
-        """Reads the text that a server prints when it is ready, up to the empty line behind the addresses."""
-        banner, deadline = b"", time.monotonic() + _START_SECONDS
-        poll = select.poll()
-        poll.register(output, select.POLLIN)
-        while b"\n\n" not in banner.partition(b"Endpoint=")[2]:
-            if not poll.poll(max(0.0, deadline - time.monotonic()) * 1000):
-                raise DurahubError(f"the server was not ready within {_START_SECONDS} s. Its log:\n{self.log}")
-            part = os.read(output, 4096)
-            if not part:
-                raise DurahubError(f"the server did not start:\n{self.log}")
-            banner += part
-        # The server does not listen on ::1, which `localhost` may mean.
-        return banner.decode().replace("//localhost:", "//127.0.0.1:")
+    def _spawn(self, flags: list[str], cleanup: contextlib.ExitStack) -> IO[bytes]:
+        """Runs the server, collects its log, and returns its output. Its input closes if the test process is killed."""
+        command, pipe = [str(program_path()), "serve", *flags], subprocess.PIPE
+        # In its own session, the server does not get the signals of the terminal, which would end it too early.
+        process = subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=pipe, env=_environment(), start_new_session=True)
+        cleanup.enter_context(process)
+        assert process.stdout is not None and process.stderr is not None
+        self._log_parts = []
+        collector = threading.Thread(target=self._collect_log, args=[process.stderr.fileno()], daemon=True)
+        collector.start()
+        cleanup.callback(collector.join)
+        cleanup.callback(process.kill)
+        return process.stdout
+
+    def _collect_log(self, pipe: int) -> None:
+        # A buffered read would hold a lock that Python needs at its exit.
+        while part := os.read(pipe, 1 << 16):
+            self._log_parts.append(part)
 
     def _from_banner(self, pattern: str) -> str:
         if self._banner is None:
@@ -227,8 +215,16 @@ class Server:
             raise DurahubError(f"the server does not offer this address; check its settings:\n{self._banner}")
         return found[1]
 
-    def _keep_log(self) -> None:
-        self._last_log, self._log_file = self.log, None
+
+def _read_banner(output: IO[bytes]) -> str | None:
+    """Reads the text that a server prints when it is ready, up to the empty line behind the addresses."""
+    banner = ""
+    for line in output:
+        if line.isspace() and "Endpoint=" in banner:
+            # The server does not listen on ::1, which `localhost` may mean.
+            return banner.replace("//localhost:", "//127.0.0.1:")
+        banner += line.decode()
+    return None
 
 
 @contextlib.contextmanager
