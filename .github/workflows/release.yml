@@ -46,17 +46,19 @@ jobs:
         with:
           python-version: "3.12"
       - uses: actions/setup-dotnet@v5
-        if: matrix.runner == 'ubuntu-24.04'
         with:
-          dotnet-version: 10.0.x
+          dotnet-version: |
+            8.0.x
+            10.0.x
       - name: Build
         env:
-          # The NuGet packages are the same for all platforms.
-          WITHOUT: ${{ matrix.runner != 'ubuntu-24.04' && 'nuget' || '' }}
+          # The packages of the provider are the same for all platforms.
+          PROVIDER: ${{ matrix.runner == 'ubuntu-24.04' && 'yes' || '' }}
+          LINUX: ${{ runner.os == 'Linux' && 'yes' || '' }}
         run: |
           image=ghcr.io/$(echo "$GITHUB_REPOSITORY" | tr '[:upper:]' '[:lower:]')
           deploy/packages/build --all-platforms --image "$image" --source-url "$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" \
-            ${WITHOUT:+--without "$WITHOUT"}
+            archive wheel npm dotnet-testing chart ${PROVIDER:+nuget} ${LINUX:+image debug}
       # The test of name look-ups needs a user namespace.
       - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
         if: runner.os == 'Linux'
@@ -66,7 +68,7 @@ jobs:
         if: matrix.runner != 'ubuntu-24.04'
         run: |
           version=$(sed -n 's/^version = "\(.*\)"$/\1/p' Cargo.toml | head -n 1)
-          rm target/packages/durahub-chart-* "target/packages/durahub-npm-$version.tgz"*
+          rm target/packages/{durahub-chart-,Durahub.Testing.}* "target/packages/durahub-npm-$version.tgz"*
       - uses: actions/upload-artifact@v6
         with:
           name: packages-${{ matrix.runner }}

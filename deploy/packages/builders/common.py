@@ -44,6 +44,10 @@ class Platform:
         """The name in the files that users download."""
         return f"{self.os}-{self.oci_cpu}"
 
+    @property
+    def dotnet_runtime(self) -> str:
+        return f"{'linux' if self.is_linux else 'osx'}-{self.npm_cpu}"
+
 
 # The keys are the outputs of `uname -s` and `uname -m`.
 PLATFORMS = {

@@ -25,8 +25,17 @@ public sealed class LambdaApp : ITypeLocator, IAsyncDisposable
     {
         var app = new LambdaApp { flow = flow };
         await app.node.RunAsync(["--ephemeral", .. serverFlags]);
+        return await ConnectAsync(app, app.node.ConnectionString(), json);
+    }
+
+    /// <summary>Starts an app that uses another server.</summary>
+    public static Task<LambdaApp> StartAsync(string connectionString, Func<IDurableOrchestrationContext, Task<object?>> flow) =>
+        ConnectAsync(new LambdaApp { flow = flow }, connectionString, json: null);
+
+    private static async Task<LambdaApp> ConnectAsync(LambdaApp app, string connectionString, JsonSerializerSettings? json)
+    {
         app.host = new HostBuilder()
-            .ConfigureAppConfiguration(it => it.AddInMemoryCollection([new("DURABLE_TASK_SCHEDULER_CONNECTION_STRING", app.node.ConnectionString())]))
+            .ConfigureAppConfiguration(it => it.AddInMemoryCollection([new("DURABLE_TASK_SCHEDULER_CONNECTION_STRING", connectionString)]))
             .ConfigureWebJobs(builder =>
             {
                 new DurahubStartup().Configure(builder);

@@ -11,11 +11,13 @@ import json
 import os
 import re
 import shutil
+import socket
 import subprocess
 import sys
 import tarfile
 import tempfile
 import time
+import zipfile
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -101,6 +103,40 @@ def check_npm(packages, folder):
     expect("has version 0.0.1", run(*npx, "durahub", folder=folder, code=1))
     shutil.rmtree(manifest.parent)
     expect("do not use --omit=optional", run(*npx, "durahub", folder=folder, code=1))
+
+
+def is_listening(port):
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0
+
+
+def check_dotnet(packages, folder):
+    project, feed = shutil.copytree(HERE / "dotnet", folder / "project"), folder / "feed"
+    (project / "TrialTests.cs").write_text(example("docs/testing.md", "csharp"))
+    # A release also depends on the programs of other platforms, which are not published yet. Empty packages replace them.
+    feed.mkdir()
+    for runtime in ("linux-x64", "linux-arm64", "osx-x64", "osx-arm64"):
+        name = f"Durahub.Program.{runtime}"
+        with zipfile.ZipFile(feed / f"{name}.{VERSION}.nupkg", "w") as empty:
+            metadata = f"<id>{name}</id><version>{VERSION}</version>"
+            empty.writestr(f"{name}.nuspec", f"<package><metadata>{metadata}</metadata></package>")
+    for package in packages.glob("*.nupkg"):
+        shutil.copy(package, feed)
+    # NuGet never replaces a version that it has unpacked.
+    variables = {"NUGET_PACKAGES": folder / "cache", "RestoreAdditionalProjectSources": feed, "DurahubVersion": VERSION}
+    run("dotnet", "build", "--disable-build-servers", "--output", "bin", folder=project, **variables)
+
+    test = ("dotnet", "test", project / "bin/Shop.Tests.dll", "--filter")
+    printed = run(*test, "TrialTests", folder=project, no_proxy="127.0.0.1", DURAHUB_PARTITIONS="wrong")
+    assert re.search(r"Passed: +1,", printed), printed
+    print(printed.strip().splitlines()[-1])
+
+    one(project, "bin/runtimes/*/native/durahub").chmod(0o644)
+    run(*test, "KilledTests", folder=project, code=1, PORT_FILE=folder / "port")
+    deadline = time.monotonic() + 30
+    while is_listening(int((folder / "port").read_text())):
+        assert time.monotonic() < deadline, "the server still runs"
+        time.sleep(0.05)
 
 
 def check_archive(packages, folder):
@@ -197,7 +233,7 @@ def build_packages(program, packages, folder):
 
     # The names of functions are a large part of a debug build, and their compression takes long.
     run("strip", "-o", folder / "durahub", program)
-    build(folder / "durahub", "wheel", "npm", "chart")
+    build(folder / "durahub", "wheel", "npm", "dotnet-testing", "chart")
     expect("publish the files of all platforms", run(BUILD.with_name("publish"), "npm", packages, code=1, **NO_REGISTRY))
     expect("compile it again", build(build_stand_in(folder, "0.0.1"), "archive", code=1))
     if sys.platform != "linux":
@@ -240,6 +276,7 @@ def main():
                 step(check_wheel_platforms, packages)
             else:
                 step(check_names_of_a_stand_in)
+        step(check_dotnet, packages)
         with ThreadPoolExecutor() as pool:
             list(pool.map(step, [check_wheel, check_npm], [packages, packages]))
     print("ok")
