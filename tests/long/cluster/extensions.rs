@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use durahub_proto::wire::history_event::EventType;
 use durahub_proto::{CALL_KEY_HEADER, wire};
-use harness::actions::{continue_as_new, create_timer, send_event};
+use harness::History;
+use harness::actions::{continue_as_new, create_timer_at, send_event};
 use harness::nodes::{CLUSTER_LIMIT, Cluster, ClusterOptions};
 use harness::rest::Request;
 use harness::server::previous_binary;
@@ -47,11 +48,12 @@ async fn continue_with_status(cluster: &Cluster, id: &str) -> Vec<bool> {
 async fn reset_with_new_time(cluster: &Cluster, id: &str) -> Vec<bool> {
     let (client, mut worker) = cluster.node(1).client_and_worker().await;
     client.raise(id, "go", "").await;
-    let timer = create_timer(1, Duration::from_millis(1));
-    for actions in [vec![timer, send_event(2, "nobody", "ship", "")], Vec::new()] {
-        let turn = worker.next_turn_of(id).await;
-        worker.complete_turn(&turn, actions).await;
-    }
+    let turn = worker.next_turn_of(id).await;
+    // A reset renews only the time that a timer had left by the clock of this turn.
+    let timer = create_timer_at(1, History::of(&turn).now() + Duration::from_millis(1));
+    worker.complete_turn(&turn, vec![timer, send_event(2, "nobody", "ship", "")]).await;
+    let turn = worker.next_turn_of(id).await;
+    worker.complete_turn(&turn, Vec::new()).await;
     let timer_at = async |node| {
         let mut history = cluster.client(node).history(id).await.into_iter();
         history.find(|it| matches!(it.event_type, Some(EventType::TimerCreated(_)))).unwrap()
