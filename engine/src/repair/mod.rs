@@ -112,9 +112,6 @@ impl Rewrite {
         if record.is_cancelling() {
             return Err((SkipReason::Cancelling, Vec::new()));
         }
-        if record.has_running_handler() {
-            return Err((SkipReason::RunningHandler, Vec::new()));
-        }
         // The sender of the command may not have noticed the end of the upgrade yet. An older repair would lose the events.
         let default = (record.kept_events > 0).then(RepairOptions::default);
         let options = options.or(default.as_ref());
@@ -122,6 +119,10 @@ impl Rewrite {
             Some(step) => reset::reset(history, record, step, options)?,
             None => rewind::rewind(history, record, options)?,
         };
+        // This refusal comes last, so that nobody terminates a handler for a repair that is refused anyway.
+        if record.has_running_handler() {
+            return Err((SkipReason::RunningHandler, Vec::new()));
+        }
         // These events would stop the replay: a termination, and a suspension without its end.
         for step in history.steps.iter().filter(|step| step.first < rewrite.end) {
             let has_ended = step.last.is_some_and(|last| last < rewrite.end);

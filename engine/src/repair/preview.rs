@@ -174,7 +174,7 @@ impl GetRepair {
             }
             _ => return answer,
         };
-        if record.has_running_handler() {
+        if is_forgotten && record.has_running_handler() {
             return RepairAnswer { refusal: Some(SkipReason::RunningHandler.into()), ..answer };
         }
         answer.execution_id.clone_from(&record.execution_id);

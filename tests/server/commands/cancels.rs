@@ -88,6 +88,9 @@ async fn a_cancel_waits_for_the_running_activity_but_not_for_a_paused_one() {
     starting_event.send(server.addresses.http).await.is_problem(409, "was cancelled");
     line(&server, "instance cancel a").await.code(9);
     line(&server, "instance cancel a --idempotent").await.code(0);
+    // The end of the handler would not make a rewind possible.
+    line(&server, "instance rewind a").await.code(4).says("not in a failed state");
+    line(&server, "instance reset a --to 0 --yes").await.code(4).says("is still running");
 
     assert!(line(&server, "instance get a").await.out.contains(&format!("{handler} (running)")));
     let shown = line(&server, &format!("instance get {handler} --output json")).await.json();
@@ -251,6 +254,7 @@ async fn skipped_time_reaches_a_deadline_and_a_resume_warns_of_it() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "depends on speed")]
 async fn cancels_and_deadlines_continue_after_a_restore_into_other_partitions() {
     let (server, folder) = (with_handlers(&[]).await, tempfile::tempdir().unwrap());
     let (client, mut worker) = server.client_and_worker().await;
@@ -262,6 +266,8 @@ async fn cancels_and_deadlines_continue_after_a_restore_into_other_partitions() 
     order(&server, &mut worker, "late", &[]).await;
     line(&server, "instance cancel parent --grace 6s").await.code(0);
     line(&server, "hub set default --frozen yes").await.code(0);
+    // Both times pass, but a frozen task hub ends no instance.
+    tokio::time::sleep(Duration::from_secs(6)).await;
     let backup = back_up(&server, folder.path()).await;
 
     let args = [
