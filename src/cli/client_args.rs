@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use anyhow::{Context as _, anyhow, bail};
 use clap::Args;
 use tonic::metadata::{Ascii, MetadataValue};
+use tonic::transport::Uri;
 
 use crate::input::file;
 use crate::tls::{ClientFiles, ClientTls, Dialer, HTTP1, HTTP2};
@@ -34,23 +35,23 @@ pub(super) struct ClientArgs {
 
 impl ClientArgs {
     /// Creates a [`Dialer`] for gRPC connections.
-    pub(super) fn grpc_dialer(&self) -> anyhow::Result<Dialer> {
-        self.tls(HTTP2).map(Dialer)
+    pub(super) fn grpc_dialer(&self, url: &Uri) -> anyhow::Result<Dialer> {
+        self.tls(url, HTTP2).map(Dialer)
     }
 
     /// Creates a client for the HTTP port.
-    pub(super) fn http_client(&self) -> anyhow::Result<reqwest::Client> {
-        Ok(self.tls(HTTP1)?.http_client_builder().no_proxy().build()?)
+    pub(super) fn http_client(&self, url: &Uri) -> anyhow::Result<reqwest::Client> {
+        Ok(self.tls(url, HTTP1)?.http_client_builder().no_proxy().build()?)
     }
 
-    fn tls(&self, protocol: &[u8]) -> anyhow::Result<ClientTls> {
+    fn tls(&self, url: &Uri, protocol: &[u8]) -> anyhow::Result<ClientTls> {
         let identity = match (&self.cert_file, &self.key_file) {
             (Some(cert), Some(key)) => Some((cert.clone(), key.clone())),
             (None, None) => None,
             _ => bail!("--cert-file and --key-file must be set together"),
         };
         let files = ClientFiles { ca: self.ca_file.clone(), identity };
-        Ok(ClientTls::load(&files, protocol)?)
+        Ok(ClientTls::load_for(url, &files, protocol)?)
     }
 
     /// Returns the value of the `authorization` header, or `None` without a token.

@@ -199,9 +199,10 @@ pub(super) async fn admin_client(url: &str, args: &ClientArgs) -> Result<AdminCl
 
 /// Opens a connection to the server at a URL. If the URL is that of an HTTP port, the error says so.
 pub(super) async fn channel(url: &str, args: &ClientArgs) -> Result<Channel, Failure> {
-    let dialer = args.grpc_dialer().map_err(invalid_argument)?;
+    let endpoint = endpoint(url)?;
+    let dialer = args.grpc_dialer(endpoint.uri()).map_err(invalid_argument)?;
     let error: Box<dyn std::error::Error + Send + Sync> =
-        match endpoint(url)?.connect_with_connector(dialer).await {
+        match endpoint.connect_with_connector(dialer).await {
             Err(error) => error.into(),
             // Check that the server speaks gRPC. Any gRPC response proves this, even `UNIMPLEMENTED`. A status with a
             // `source` is a transport error, not a response.

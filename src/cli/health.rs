@@ -84,8 +84,8 @@ fn page(endpoint: &str, path: &str) -> anyhow::Result<Uri> {
 /// Requests the health of a node from its gRPC port. Returns the status and the text that the HTTP port would return.
 /// Returns `None` if no gRPC server responds.
 async fn check_grpc(args: &HealthArgs) -> Option<anyhow::Result<(StatusCode, String)>> {
-    let dialer = args.dial.grpc_dialer().ok()?;
     let endpoint = connect::endpoint(&args.endpoint.url).ok()?;
+    let dialer = args.dial.grpc_dialer(endpoint.uri()).ok()?;
     let mut client = HealthClient::new(endpoint.connect_with_connector(dialer).await.ok()?);
     let checked = client.check(HealthCheckRequest::default()).await;
     Some(match checked.map(|response| response.into_inner().status()) {
@@ -103,7 +103,7 @@ async fn check_grpc(args: &HealthArgs) -> Option<anyhow::Result<(StatusCode, Str
 
 /// Sends a GET request. Returns the status and the body of the response.
 async fn get(dial: &ClientArgs, url: &Uri) -> anyhow::Result<(StatusCode, String)> {
-    let response = dial.http_client()?.get(url.to_string()).send().await;
+    let response = dial.http_client(url)?.get(url.to_string()).send().await;
     let mut response = response.map_err(|error| match error.is_connect() {
         true => anyhow!(error.without_url()),
         false => anyhow!("the response is not HTTP; check that --endpoint is the HTTP port"),

@@ -37,13 +37,32 @@ impl ClientTls {
     /// # Errors
     /// [`TlsError`] if a file cannot be used.
     pub fn load(client: &ClientFiles, protocol: &[u8]) -> Result<ClientTls, TlsError> {
+        ClientTls::load_with(client, protocol, roots_of_machine)
+    }
+
+    /// Like [`ClientTls::load`], for a client of one URL. Reading the authorities of the machine is slow, and only `https`
+    /// needs them.
+    pub(crate) fn load_for(
+        url: &http::Uri,
+        client: &ClientFiles,
+        protocol: &[u8],
+    ) -> Result<ClientTls, TlsError> {
+        let is_https = url.scheme_str() == Some("https");
+        ClientTls::load_with(
+            client,
+            protocol,
+            if is_https { roots_of_machine } else { RootCertStore::empty },
+        )
+    }
+
+    fn load_with(
+        client: &ClientFiles,
+        protocol: &[u8],
+        default_roots: fn() -> RootCertStore,
+    ) -> Result<ClientTls, TlsError> {
         let roots = match &client.ca {
             Some(path) => files::roots(path)?,
-            None => {
-                let mut roots = RootCertStore::empty();
-                roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-                roots
-            }
+            None => default_roots(),
         };
         let builder = ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
@@ -72,6 +91,12 @@ impl ClientTls {
         let stream = TlsConnector::from(self.0.clone()).connect(name, tcp).await?;
         Ok(Box::new(stream))
     }
+}
+
+fn roots_of_machine() -> RootCertStore {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    roots
 }
 
 /// A connection with or without TLS.

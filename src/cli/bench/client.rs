@@ -95,7 +95,8 @@ impl Target {
         let connection = InterceptedService::new(channel, headers.clone());
         let response = connect::durable_task_client(connection).get_instance(request).await;
         response.map_err(Failure::from).with_context(|| format!("{url} refused a request"))?;
-        let (endpoint, dialer) = (connect::endpoint(url)?, args.dial.grpc_dialer()?);
+        let endpoint = connect::endpoint(url)?;
+        let dialer = args.dial.grpc_dialer(endpoint.uri())?;
         Ok(Target { endpoint, dialer, headers, counters: Arc::default() })
     }
 

@@ -81,6 +81,22 @@ async fn commands_refuse_an_untrusted_server_certificate() {
 }
 
 #[tokio::test]
+async fn commands_trust_the_authorities_of_the_machine() {
+    let secured = SecuredServer::start(&[]).await;
+    let addresses = secured.server.addresses;
+    for (words, address) in [(&["hub", "list"][..], addresses.grpc), (&["health"], addresses.http)]
+    {
+        let mut command = std::process::Command::new(harness::binary());
+        command.args(words).arg(format!("--endpoint=https://localhost:{}", address.port()));
+        command
+            .env("SSL_CERT_FILE", secured.path("ca.pem"))
+            .env("DURAHUB_TOKEN", secured.token("root"));
+        let ended = harness::wait::output(&mut command);
+        assert!(ended.status.success(), "{ended:?}");
+    }
+}
+
+#[tokio::test]
 async fn created_token_is_accepted() {
     let folder = tempfile::tempdir().unwrap();
     let run = |line: &[&str]| {
