@@ -17,6 +17,16 @@ fn main() {
     let named = std::env::var("BUILD_COMMIT").ok().filter(|commit| !commit.is_empty());
     let commit = named.or_else(|| git(&["rev-parse", "HEAD"])).unwrap_or_default();
     println!("cargo:rustc-env=BUILD_COMMIT={}", commit.get(..7).unwrap_or(&commit));
+    enlarge_stack_on_windows();
+}
+
+/// Gives the main thread the 8 MiB that it has on Linux. Microsoft's default is 1 MiB.
+fn enlarge_stack_on_windows() {
+    let target = std::env::var("TARGET").unwrap_or_default();
+    if target.contains("windows") {
+        let option = if target.ends_with("msvc") { "/STACK:" } else { "-Wl,--stack," };
+        println!("cargo:rustc-link-arg-bins={option}{}", 8 << 20);
+    }
 }
 
 /// Returns the output of a git command. The repository of a folder above the sources does not count.

@@ -19,6 +19,7 @@
 //! - [`input`]: reads durations, times, sizes and files as people write them
 //! - [`clock`]: the source of time and randomness
 //! - [`collections`]: the fast hash maps
+//! - [`platform`]: what differs between Unix and Windows
 //! - [`node`]: starts and stops all other modules
 //! - [`cli`]: the command line
 //!
@@ -57,6 +58,7 @@ mod input;
 pub(crate) mod leader;
 pub mod node;
 pub mod partition;
+mod platform;
 pub(crate) mod policy;
 pub mod telemetry;
 pub mod tls;

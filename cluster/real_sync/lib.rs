@@ -6,12 +6,6 @@
 //!
 //! The linker prefers this definition to the one in the C library, in dynamic and in static programs.
 
-// This package has no dependencies, so cargo compiles it among the first.
-#[cfg(windows)]
-compile_error!(
-    "Durahub does not run on Windows itself; install it in WSL, or run it in a Linux container"
-);
-
 use std::sync::atomic::{AtomicBool, Ordering};
 
 static WAS_CALLED: AtomicBool = AtomicBool::new(false);

@@ -17,6 +17,7 @@
 //! - [`net`]: accepts and limits the connections of all ports;
 //! - [`hash`]: hash function for placement, ids and state hashes;
 //! - [`host`]: blocking threads and disk syncs;
+//! - `platform`: the file operations that differ between Unix and Windows;
 //! - [`admission`]: refuses commands while a node is short of disk or memory;
 //! - [`admin`]: requests of operators;
 //! - [`backup`]: copies the rows of all groups out of a cluster, and into a new one;
@@ -52,6 +53,8 @@ pub mod metrics;
 pub mod node;
 pub mod partition;
 pub mod placement;
+#[doc(hidden)]
+pub mod platform;
 #[cfg(feature = "testing")]
 pub mod testing;
 pub mod transport;

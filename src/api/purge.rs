@@ -452,7 +452,8 @@ mod tests {
         assert_eq!(limit(0, 0), Ok(None));
         assert_eq!(limit(2, 500_000_000), Ok(Some(Duration::from_millis(2500))));
         let longest = limit(i64::MAX, i32::MAX).unwrap().unwrap();
-        assert_eq!(clock::deadline(longest), None, "longer than the clock can represent");
+        // Only the clock of Windows can represent this time.
+        assert_eq!(clock::deadline(longest).is_some(), cfg!(windows));
         for (seconds, nanos) in [(i64::MIN, 0), (-1, 0), (0, -1), (i64::MIN, i32::MIN)] {
             assert_eq!(limit(seconds, nanos), Err(tonic::Code::InvalidArgument));
         }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, anyhow, bail};
 use bytes::Bytes;
+use durahub_cluster::platform::open_for_sync;
 use futures::{StreamExt as _, TryStreamExt as _};
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::local::LocalFileSystem;
@@ -78,12 +79,23 @@ impl Location {
             Some(_) => bail!("{}: write the path of a folder, or s3://BUCKET/PREFIX", invalid()),
             None => {
                 let folder = resolve(text.as_ref()).with_context(invalid)?;
-                let store = LocalFileSystem::new().with_fsync(true);
-                (Arc::new(store), Path::from_absolute_path(&folder), Some(folder))
+                // A path of the store cannot name the server of a network drive, so the store begins at the drive.
+                let drive = folder.ancestors().last().unwrap_or(&folder);
+                let store = LocalFileSystem::new_with_prefix(drive)
+                    .map_err(flatten)
+                    .with_context(invalid)?;
+                let inside = folder.strip_prefix(drive)?.to_str().with_context(invalid)?;
+                let prefix = Path::parse(inside.replace(std::path::MAIN_SEPARATOR, "/"));
+                (Arc::new(store.with_fsync(true)), prefix, Some(folder))
             }
         };
         let prefix = prefix.with_context(invalid)?;
-        Ok(Location { store, prefix, text: text.trim_end_matches('/').to_owned(), folder })
+        Ok(Location {
+            store,
+            prefix,
+            text: text.trim_end_matches(std::path::is_separator).to_owned(),
+            folder,
+        })
     }
 
     /// The folder with this name inside this location.
@@ -125,8 +137,15 @@ impl Location {
     }
 
     pub(super) async fn write(&self, name: &str, content: Vec<u8>) -> anyhow::Result<()> {
-        let written = self.store.put(&self.file(name), content.into()).await;
-        written.map(drop).map_err(flatten).with_context(|| format!("cannot write {self}/{name}"))
+        let write = async {
+            self.store.put(&self.file(name), content.into()).await.map_err(flatten)?;
+            // The store syncs folders only on Unix.
+            if let Some(folder) = self.folder.clone().filter(|_| cfg!(windows)) {
+                tokio::task::spawn_blocking(move || open_for_sync(&folder)?.sync_all()).await??;
+            }
+            anyhow::Ok(())
+        };
+        write.await.with_context(|| format!("cannot write {self}/{name}"))
     }
 
     /// Deletes this location with all its files. The file `first` is deleted before the others.

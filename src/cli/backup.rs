@@ -14,6 +14,7 @@ use super::failure::{EXIT_CODES, Failure, Reason};
 use super::output::{self, mebibytes, print};
 use crate::backup::{self, BackupKind, Location, PublicKeys, StoredBackup, format_time};
 use crate::config::{Config, UnlistedFlags};
+use crate::input::shell::quote;
 use crate::node::restore::{find_backup, restore as restore_node};
 
 /// Explains locations in the help of the commands.
@@ -242,7 +243,8 @@ pub(super) async fn recover(args: &RecoverArgs, client: &mut AdminClient) -> any
     let key_file = if manifest.is_encrypted() { " --secret-key-file FILE" } else { "" };
     print(&format!(
         "The remaining data is stored. Stop all nodes of the old cluster, and create the new cluster with:\n  \
-         durahub restore --from {folder}{key_file}\n"
+         durahub restore --from {}{key_file}\n",
+        quote(&folder.to_string())
     ))
 }
 

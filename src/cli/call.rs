@@ -58,7 +58,7 @@ pub(super) async fn run(server: &ServerArgs, hub: &str, args: CallArgs) -> anyho
         let text = format!(
             "no answer {cause}, but the operation can still run; to wait again, repeat the command with \
              --idempotency-key {}",
-            output::escape_controls(&quote(&key))
+            quote(&key)
         );
         return Err(Failure::new(reason, text).into());
     };

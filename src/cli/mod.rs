@@ -55,7 +55,7 @@ use crate::node::panics;
 use crate::node::shutdown::Signals;
 use crate::telemetry::logs::{self, LineFormat};
 use crate::telemetry::{FAST_BUILD_COMMAND, IS_SLOW_BUILD};
-use crate::{auth, node};
+use crate::{auth, node, platform};
 use bench::BenchArgs;
 
 /// Minimum number of threads of the async runtime. With fewer threads, a task that blocks for a moment could stop all
@@ -69,6 +69,8 @@ const EVENT_INTERVAL: u32 = 300;
 #[derive(Debug, Parser)]
 #[command(
     name = "durahub",
+    // Otherwise the help would say `durahub.exe` on Windows.
+    bin_name = "durahub",
     version,
     long_version = crate::telemetry::version_text(env!("CARGO_PKG_VERSION"), crate::telemetry::COMMIT),
     about = "A self-hosted, Raft-replicated scheduler for durable orchestrations",
@@ -200,6 +202,7 @@ enum ConfigCommand {
 #[must_use]
 pub fn main() -> ExitCode {
     panics::install();
+    platform::enable_escape_sequences();
     let matches = values::with_common_rules(Cli::command()).try_get_matches().unwrap_or_else(|error| {
         if age_key::contains_secret(&error.to_string()) {
             let text = "an argument is a secret key; save it in a file, and name this file in --secret-key-file\n";

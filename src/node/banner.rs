@@ -4,6 +4,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use crate::input::shell::Syntax;
 use crate::telemetry::FAST_BUILD_COMMAND;
 
 /// Values that the startup banner shows.
@@ -52,7 +53,7 @@ impl Banner<'_> {
         format!(
             "{}  NOTE        This is a slow build, without optimization. It is enough for a first program.\n              \
              For the fast one, run: {FAST_BUILD_COMMAND}\n\n",
-            self.text_with_program(program)
+            self.text_with_program(&Syntax::LOCAL.program(program))
         )
     }
 

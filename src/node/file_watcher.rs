@@ -9,8 +9,9 @@ use std::future::Future;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, MissedTickBehavior};
+
+use crate::platform::ReloadSignal;
 
 /// Interval between two checks of the files.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -68,7 +69,7 @@ pub(crate) fn watch_files(
     files: WatchedFiles,
     mut reload: impl FnMut(ReloadCause) -> bool + Send + 'static,
 ) -> std::io::Result<impl Future<Output = ()> + Send> {
-    let mut sighup = signal(SignalKind::hangup())?;
+    let mut sighup = ReloadSignal::listen()?;
     Ok(async move {
         let mut ticks = tokio::time::interval(CHECK_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -78,7 +79,7 @@ pub(crate) fn watch_files(
         let mut retry: Option<(Instant, Duration)> = None;
         loop {
             let cause = tokio::select! {
-                _ = sighup.recv() => {
+                () = sighup.next() => {
                     last_read = read_versions(&paths).await;
                     last_seen = last_read.clone();
                     ReloadCause::Signal

@@ -14,6 +14,8 @@ use std::net::SocketAddr;
 use anyhow::anyhow;
 use tokio::net::{TcpListener, TcpSocket};
 
+use crate::platform::{FORBIDDEN_PORTS, REUSES_ADDRESSES, port_owner_command};
+
 /// Maximum number of connections to a port that wait until the server accepts them.
 const BACKLOG: u32 = 1024;
 
@@ -42,8 +44,7 @@ pub(crate) struct ReservedPort {
 pub(crate) fn reserve(flag: &'static str, addr: SocketAddr) -> anyhow::Result<ReservedPort> {
     let bind = || -> io::Result<_> {
         let socket = if addr.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-        // `SO_REUSEADDR` allows the bind while connections of the previous server process are still closing.
-        socket.set_reuseaddr(true)?;
+        socket.set_reuseaddr(REUSES_ADDRESSES)?;
         socket.bind(addr)?;
         Ok((socket.local_addr()?, socket))
     };
@@ -72,12 +73,12 @@ fn bind_error(flag: &'static str, addr: SocketAddr, error: &io::Error) -> anyhow
     let remedy = format!("set another address with --{flag} or {variable}");
     let advice = match error.kind() {
         ErrorKind::AddrInUse => format!(
-            "the address is in use; stop the process that uses it (`ss -ltnp 'sport = :{}'` shows it), or {remedy}",
-            addr.port()
+            "the address is in use; stop the process that uses it (`{}` shows it), or {remedy}",
+            port_owner_command(addr.port())
         ),
         ErrorKind::AddrNotAvailable => format!("this machine has no such address; {remedy}"),
         ErrorKind::PermissionDenied => {
-            format!("this user may not open the port (ports below 1024 need privileges); {remedy}")
+            format!("this user may not open the port ({FORBIDDEN_PORTS}); {remedy}")
         }
         _ => format!("{error}; {remedy}"),
     };

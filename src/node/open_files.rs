@@ -5,14 +5,12 @@
 //! not open its own files. Therefore each port has its own share, and the shares together are below the limit.
 
 use durahub_cluster::net::MaxConnections;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+use crate::platform;
 
 /// File descriptors that are reserved for the database, snapshots, logs and outgoing connections. At most a quarter of
 /// the process's limit is reserved.
 const RESERVED: u64 = 512;
-/// Fallback for the soft limit. macOS may report an unlimited hard limit, but still refuse a soft limit above this
-/// value.
-const MACOS_LIMIT: u64 = 10_240;
 
 /// Maximum number of open files of this process. `None` if there is no limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,13 +37,7 @@ impl Share {
 impl OpenFiles {
     /// Raises the soft limit of this process to the hard limit. If the system refuses, the soft limit does not change.
     pub(crate) fn raise_limit() -> OpenFiles {
-        let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-        let raised = [maximum, Some(MACOS_LIMIT)].into_iter().find(|limit| {
-            let is_higher =
-                limit.is_none_or(|limit| current.is_some_and(|current| current < limit));
-            is_higher && setrlimit(Resource::Nofile, Rlimit { current: *limit, maximum }).is_ok()
-        });
-        OpenFiles(raised.unwrap_or(current))
+        OpenFiles(platform::raise_open_file_limit())
     }
 
     /// Caps the connection limits of a port at its share of the file descriptors. If the cap applies, one client

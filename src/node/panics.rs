@@ -59,7 +59,6 @@ fn log_panic(info: &PanicHookInfo<'_>) {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::process::ExitStatusExt;
     use std::process::Command;
 
     use super::*;
@@ -89,7 +88,8 @@ mod tests {
                 };
                 let (during, after) = (run("during"), run("after"));
                 assert!(during.status.success(), "{during:?}");
-                assert_eq!(after.status.signal(), Some(6), "{after:?}");
+                let abort = if cfg!(windows) { "0xc0000409" } else { "SIGABRT" };
+                assert!(after.status.to_string().contains(abort), "{after:?}");
                 for output in [during, after] {
                     let text = String::from_utf8(output.stderr).unwrap();
                     assert!(

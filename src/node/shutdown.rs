@@ -1,23 +1,16 @@
 //! Handles SIGTERM and Ctrl-C: the first signal drains the node, the second signal ends the process at once.
 //!
 //! The drain takes up to `limits.drain_timeout`. After a second signal, the process ends with the exit code that
-//! shells use for this signal. The module supports only Unix: the server runs on Linux and, for development, on
-//! macOS.
+//! shells use for this signal.
 
 use std::io;
 
-use tokio::signal::unix::{Signal, SignalKind, signal};
-
+use crate::platform::StopSignals;
 use crate::telemetry::logs;
 
 /// Receives the signals that ask this process to end.
 #[derive(Debug)]
-pub struct Signals {
-    /// SIGINT, sent by Ctrl-C.
-    interrupt: Signal,
-    /// SIGTERM, sent by Kubernetes, systemd and `docker stop`.
-    terminate: Signal,
-}
+pub struct Signals(StopSignals);
 
 impl Signals {
     /// Starts to receive signals. Before this call, a signal ends the process at once.
@@ -25,29 +18,18 @@ impl Signals {
     /// # Errors
     /// If the system refuses the signal handlers.
     pub fn listen() -> io::Result<Signals> {
-        let interrupt = signal(SignalKind::interrupt())?;
-        let terminate = signal(SignalKind::terminate())?;
-        Ok(Signals { interrupt, terminate })
-    }
-
-    /// Waits for the next signal. Returns the name of the signal and an exit code: 128 plus the number of the signal.
-    /// The process uses this exit code if the signal ends it at once.
-    async fn next(&mut self) -> (&'static str, i32) {
-        tokio::select! {
-            _ = self.interrupt.recv() => ("SIGINT", 130),
-            _ = self.terminate.recv() => ("SIGTERM", 143),
-        }
+        StopSignals::listen().map(Signals)
     }
 
     /// Waits for the first signal, and then starts a task that ends the process at the second signal.
     pub async fn first_then_exit_on_second(mut self) {
-        let (signal, _) = self.next().await;
+        let (signal, _) = self.0.next().await;
         tracing::info!(
             signal,
             "the node stops after this signal; a second signal ends the process at once"
         );
         tokio::spawn(async move {
-            let (signal, exit_code) = self.next().await;
+            let (signal, exit_code) = self.0.next().await;
             tracing::warn!(signal, "the process ends at once after a second signal");
             logs::exit(exit_code);
         });
@@ -79,6 +61,7 @@ mod tests {
 
     /// The second signal ends the whole process. Therefore this test runs itself again in child processes.
     #[test]
+    #[cfg_attr(windows, ignore = "needs Unix signals")]
     fn first_signal_drains_and_second_signal_ends_the_process() {
         if std::env::var(CHILD).is_ok() {
             let runtime =

@@ -4,6 +4,7 @@
 //! - [`nodes::Cluster`] makes a cluster of such servers, and [`links`] cuts their connections;
 //! - [`history_checker`] creates a load, and checks the invariants afterwards;
 //! - [`client::Client`] makes the calls of an application, one line for each call;
+//! - [`platform`] sends signals and copies folders on each system;
 //! - [`ports`] finds addresses that no other server uses;
 //! - [`worker::Worker`] is a worker whose work items the test completes one by one;
 //! - [`program::Program`] is a worker that runs orchestrators and activities given as closures;
@@ -35,6 +36,7 @@ pub mod wait;
 pub mod worker;
 
 pub use client::Client;
+pub use harness_platform as platform;
 pub use history::History;
 pub use program::Program;
 pub use server::TestServer;
@@ -46,6 +48,7 @@ pub fn binary() -> std::ffi::OsString {
     other.unwrap_or_else(|| {
         // The program has the name of the test's package. Cargo puts the tests into the folder `deps` beside it.
         let name = std::env::var("CARGO_PKG_NAME").unwrap_or_else(|_| "durahub".into());
+        let name = name + std::env::consts::EXE_SUFFIX;
         std::env::current_exe().unwrap().ancestors().nth(2).unwrap().join(name).into()
     })
 }

@@ -13,9 +13,9 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::client::Client;
-use super::ports;
 use super::wait::{LIMIT, output, output_time, until, until_time, within};
 use super::worker::Worker;
+use super::{platform, ports};
 
 const BUILD_LIMIT: Duration = Duration::from_secs(30 * 60);
 /// Number of log lines that a failed test prints.
@@ -90,6 +90,7 @@ impl TestServer {
     pub fn spawn(command: &mut Command) -> TestServer {
         let mut server = TestServer::prepare(ServerOptions::default());
         let log = File::create(server.log_path()).expect("create the log file");
+        platform::accept_signals(command);
         server.process = Some(command.stderr(log).spawn().expect("start the server"));
         server
     }
@@ -193,10 +194,7 @@ impl TestServer {
 
     /// Sends a signal, such as `TERM`.
     pub fn signal(&self, name: &str) {
-        // The standard library can only send SIGKILL, so a shell sends the signal.
-        let signal = format!("kill -{name} {}", self.pid());
-        let sent = Command::new("sh").args(["-c", &signal]).status().expect("run a shell");
-        assert!(sent.success(), "could not signal the server");
+        platform::signal(self.pid(), name);
     }
 
     async fn end(&mut self, why: &str) -> ExitStatus {
@@ -261,7 +259,7 @@ impl TestServer {
         let program = self.options.program.clone().map_or_else(crate::binary, Into::into);
         let mut words = self.options.within.iter().map(Into::into).chain([program]);
         let mut command = Command::new(words.next().expect("a program"));
-        command
+        platform::accept_signals(&mut command)
             .args(words)
             .arg("serve")
             .arg("--data-dir")

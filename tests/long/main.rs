@@ -3,6 +3,7 @@
 //! `cargo test -p durahub-long-tests cluster::kills` runs a part. The tests with `previous_version` in their names need a
 //! build of that version, so `tests/run-with-tools` runs them.
 
+#![cfg(unix)]
 #![allow(clippy::unwrap_used, clippy::print_stdout, clippy::print_stderr)]
 
 mod bank;

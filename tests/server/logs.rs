@@ -49,8 +49,7 @@ impl Node {
     }
 
     async fn check_stop(mut self) {
-        let signal = format!("kill -TERM {}", self.process.id().unwrap());
-        assert!(std::process::Command::new("sh").args(["-c", &signal]).status().unwrap().success());
+        harness::platform::signal(self.process.id().unwrap(), "TERM");
         let status = within("SIGTERM ends the node", self.process.wait()).await.unwrap();
         assert!(status.success(), "{status}");
     }
@@ -63,6 +62,7 @@ async fn purge_nothing(client: &Client) {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /dev/full")]
 async fn full_log_disk_does_not_stop_the_server() {
     let full = File::options().write(true).open("/dev/full").unwrap();
     let node = Node::start(full.into(), &[]).await;

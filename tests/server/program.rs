@@ -242,7 +242,8 @@ async fn banner_of_a_slow_build_names_its_path_and_the_fast_build() {
     command.args(["grpc", "http", "peer"].map(|port| format!("--{port}-addr=127.0.0.1:0")));
     let _node = TestServer::spawn(command.current_dir(&folder).stdout(printed.reopen().unwrap()));
     let read = async || std::fs::read_to_string(printed.path()).ok().filter(|it| !it.is_empty());
-    let banner = until("the banner is printed", read).await;
+    // A path with a space has quotes.
+    let banner = until("the banner is printed", read).await.replace('\'', "");
     let benchmark = format!(" {program} bench sequence");
     for part in [&benchmark, "This is a slow build", "run: cargo install --path . --locked\n"] {
         assert!(banner.contains(part), "{part:?} is missing in:\n{banner}");

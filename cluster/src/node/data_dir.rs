@@ -31,8 +31,9 @@ use super::identity::{
 };
 use crate::error::StartError;
 use crate::metadata::starts::StartHistory;
+use crate::platform;
 use crate::store::disk::{DATABASE_FOLDER, LOG_FOLDER};
-use crate::store::files::{replace_file, sync_dir};
+use crate::store::files::{self, replace_file, sync_dir};
 use crate::store::reserve::Reserve;
 use crate::store::sled::{LOG_ENDS, STARTS, missing_file};
 use crate::store::{is_full, segments};
@@ -226,7 +227,7 @@ impl RestoredDir {
 
     fn remove(&self, folders: &[&str]) -> io::Result<()> {
         let folders = folders.iter().map(|name| self.path.join(name));
-        folders.filter(|folder| folder.exists()).try_for_each(fs::remove_dir_all)
+        folders.filter(|folder| folder.exists()).try_for_each(platform::remove_dir_all)
     }
 }
 
@@ -243,9 +244,9 @@ impl Drop for RestoredDir {
 fn lock_folder(path: &Path) -> Result<File, StartError> {
     fs::create_dir_all(path).map_err(folder_error(path))?;
     let lock_path = path.join("lock");
-    let lock = OpenOptions::new().create(true).truncate(false).write(true).open(&lock_path);
+    let lock = files::open(&lock_path, OpenOptions::new().create(true).truncate(false).write(true));
     let lock = lock.map_err(folder_error(&lock_path))?;
-    lock.try_lock().map_err(|error| match error {
+    platform::try_lock(&lock).map_err(|error| match error {
         TryLockError::WouldBlock => StartError::InUse { path: path.to_owned() },
         TryLockError::Error(cause) => StartError::Folder { path: lock_path, cause },
     })?;
@@ -317,7 +318,11 @@ fn store_record(folder: &Path, record: &Record) -> io::Result<()> {
 /// Syncs the names in a data folder, and the name of the folder itself.
 fn sync_data_dir(folder: &Path) -> io::Result<()> {
     sync_dir(folder)?;
-    folder.parent().filter(|parent| !parent.as_os_str().is_empty()).map_or(Ok(()), sync_dir)
+    match folder.parent().filter(|parent| !parent.as_os_str().is_empty()).map_or(Ok(()), sync_dir) {
+        // A user may create `C:\data`, but lacks the right to write that a sync of `C:\` needs.
+        Err(error) if cfg!(windows) && error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
+        synced => synced,
+    }
 }
 
 #[cfg(test)]

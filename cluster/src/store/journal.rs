@@ -57,7 +57,9 @@ impl JournalEngine {
             journal.rows.write(group.map_or(KeySpace::Log, KeySpace::State), batch)?;
             rest = after;
         }
-        journal.file.set_len((stored.len() - rest.len()) as u64)?;
+        // Windows cannot shorten a file that is open only for appends.
+        let writable = File::options().write(true).open(folder.join(ROWS))?;
+        writable.set_len((stored.len() - rest.len()) as u64)?;
         // A start refuses an empty database file.
         journal.write(KeySpace::State(0), WriteBatch::new())?;
         journal.sync()?;

@@ -4,12 +4,12 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use rustix::fs::FallocateFlags;
+
+use crate::platform::{self, FileExt as _};
 
 const NAME: &str = "reserve";
 const MIB: u64 = 1 << 20;
@@ -58,20 +58,19 @@ impl Reserve {
     }
 
     pub(crate) fn disk(&self) -> io::Result<Disk> {
-        let disk = rustix::fs::statvfs(&self.folder)?;
-        let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
-        Ok(Disk { free: bytes(disk.f_bavail), total: bytes(disk.f_blocks) })
+        platform::disk_space(&self.folder).map(|(free, total)| Disk { free, total })
     }
 
     /// Disk space of the file. A copy of the file may have its length without its space.
     pub(crate) fn bytes(&self) -> u64 {
-        fs::metadata(self.path()).map_or(0, |file| file.len().min(file.blocks() * 512))
+        let length = fs::metadata(self.path()).map_or(0, |file| file.len());
+        length.min(platform::occupied_bytes(&self.path()).unwrap_or(0))
     }
 
     /// Frees the whole reserve if the disk may be too full for a start. Must be called before the start writes a file.
     pub(crate) fn release_for_start(&self) -> io::Result<()> {
         match self.bytes() > 0 && self.disk()?.free < self.bytes() {
-            true => fs::remove_file(self.path()),
+            true => platform::remove_file(self.path()),
             false => Ok(()),
         }
     }
@@ -86,7 +85,7 @@ impl Reserve {
         // Other writes wait below the whole margin, so they do not take this space.
         let bytes = bytes.max((disk.margin() / 2).saturating_sub(disk.free)).min(reserved);
         if bytes > 0 {
-            self.open()?.set_len(reserved - bytes)?;
+            open_with_length(&self.path(), reserved - bytes)?;
         }
         match disk.free + bytes < disk.last_bytes() {
             true => Err(io::Error::other("the disk has too little space for a copy of the rows")),
@@ -108,7 +107,7 @@ impl Reserve {
         let bytes = reserved.saturating_sub(lacking).max(smallest);
         if bytes < reserved {
             self.borrowed.fetch_add(kept.min(reserved).saturating_sub(bytes), Ordering::Relaxed);
-            self.open()?.set_len(bytes)?;
+            open_with_length(&self.path(), bytes)?;
         }
         Ok(())
     }
@@ -138,27 +137,18 @@ impl Reserve {
         self.kept.store(kept, Ordering::Relaxed);
         self.borrowed.fetch_min(kept.saturating_sub(bytes), Ordering::Relaxed);
         if bytes > reserved {
-            enlarge(&self.open()?, reserved, bytes, allocate)
+            enlarge(&self.path(), reserved, bytes, platform::allocate)
         } else if bytes < reserved {
-            self.open()?.set_len(bytes)
+            open_with_length(&self.path(), bytes).map(drop)
         } else {
             Ok(())
         }
     }
 
-    /// Creates a file without a name on the same disk.
+    /// Creates a file on the same disk that disappears when it is closed.
     pub(crate) fn scratch_file(&self) -> io::Result<File> {
-        // All these files have the same name for a moment, so a crash leaves at most one empty file.
         let _only_user = self.resizing.lock();
-        let path = self.folder.join("scratch");
-        let file =
-            File::options().create(true).read(true).write(true).truncate(true).open(&path)?;
-        fs::remove_file(path)?;
-        Ok(file)
-    }
-
-    fn open(&self) -> io::Result<File> {
-        File::options().create(true).write(true).truncate(false).open(self.path())
+        platform::create_temporary(&self.folder.join("scratch"))
     }
 
     fn path(&self) -> PathBuf {
@@ -166,33 +156,35 @@ impl Reserve {
     }
 }
 
+fn open_with_length(path: &Path, bytes: u64) -> io::Result<File> {
+    platform::when_released(path, || {
+        let file = File::options().create(true).write(true).truncate(false).open(path)?;
+        file.set_len(bytes)?;
+        Ok(file)
+    })
+}
+
 /// Enlarges a file from `from` to `to` bytes with `allocate`, and checks that the new part occupies space.
 fn enlarge(
-    file: &File,
+    path: &Path,
     from: u64,
     to: u64,
-    allocate: fn(&File, u64, u64) -> io::Result<()>,
+    allocate: fn(&File, u64, u64) -> io::Result<bool>,
 ) -> io::Result<()> {
-    file.set_len(from)?;
-    allocate(file, from, to)?;
+    let file = open_with_length(path, from)?;
+    // Some network file systems cannot reserve space without a write.
+    if !allocate(&file, from, to)? {
+        let zeros = vec![0; MIB as usize];
+        let start = from.min(file.metadata()?.len());
+        (start..to).step_by(zeros.len()).try_for_each(|at| file.write_all_at(&zeros, at))?;
+    }
     // ZFS reports success, and leaves a sparse file.
-    match file.metadata()?.blocks() * 512 < from.midpoint(to) {
+    match platform::occupied_bytes(path)? < from.midpoint(to) {
         true => Err(io::Error::other(format!(
             "the file system sets no space aside for the file `{NAME}`; keep {} MiB of the disk free of other files",
             to.div_ceil(MIB)
         ))),
         false => Ok(()),
-    }
-}
-
-fn allocate(file: &File, from: u64, to: u64) -> io::Result<()> {
-    match rustix::fs::fallocate(file, FallocateFlags::empty(), from, to - from) {
-        // Some network file systems cannot reserve space without a write.
-        Err(rustix::io::Errno::OPNOTSUPP) => {
-            let zeros = vec![0; MIB as usize];
-            (from..to).step_by(zeros.len()).try_for_each(|at| file.write_all_at(&zeros, at))
-        }
-        allocated => Ok(allocated?),
     }
 }
 
@@ -214,16 +206,41 @@ mod tests {
         assert_eq!(resized(40, |total| total), 35);
         assert_eq!(resized(0, |_| 0), 16);
 
-        // A sparse copy of the file occupies no space.
-        File::create(reserve.path()).unwrap().set_len(16 * MIB).unwrap();
-        assert_eq!(reserve.bytes(), 0);
-        assert_eq!(resized(0, |_| 0), 16);
+        assert_eq!(resized(24, |_| 0), 24);
+        assert_eq!(platform::occupied_bytes(&reserve.path()).unwrap() / MIB, 24);
     }
 
     #[test]
+    #[cfg_attr(windows, ignore = "needs sparse files")]
+    fn a_sparse_copy_of_the_file_gets_its_space_again() {
+        let dir = tempfile::tempdir().unwrap();
+        let reserve = Reserve::new(dir.path());
+        File::create(reserve.path()).unwrap().set_len(16 * MIB).unwrap();
+        assert_eq!(reserve.bytes(), 0);
+        reserve.resize(0, &|_| 0, 0).unwrap();
+        assert_eq!(reserve.bytes(), 16 * MIB);
+    }
+
+    #[test]
+    #[cfg_attr(windows, ignore = "needs sparse files")]
     fn a_file_system_that_only_changes_the_length_of_the_file_causes_an_error() {
-        let file = tempfile::tempfile().unwrap();
-        let error = enlarge(&file, 0, 16 * MIB, |file, _, to| file.set_len(to)).unwrap_err();
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let pretend = |file: &File, _, to| file.set_len(to).map(|()| true);
+        let error = enlarge(file.path(), 0, 16 * MIB, pretend).unwrap_err();
         assert!(error.to_string().ends_with("keep 16 MiB of the disk free of other files"));
+    }
+
+    #[test]
+    fn scratch_files_are_separate_and_disappear() {
+        let dir = tempfile::tempdir().unwrap();
+        let reserve = Reserve::new(dir.path());
+        let first = reserve.scratch_file().unwrap();
+        first.write_all_at(b"first", 0).unwrap();
+        reserve.scratch_file().unwrap().write_all_at(b"other", 0).unwrap();
+        let mut read = [0; 5];
+        first.read_exact_at(&mut read, 0).unwrap();
+        assert_eq!(&read, b"first");
+        drop(first);
+        assert_eq!(fs::read_dir(&dir).unwrap().count(), 0);
     }
 }

@@ -11,9 +11,7 @@ use super::Capacity;
 /// # Errors
 /// An I/O error when the operating system does not provide the numbers.
 pub(crate) fn capacity(path: &Path) -> io::Result<Capacity> {
-    let disk = rustix::fs::statvfs(path)?;
-    let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
-    Ok(Capacity { free: bytes(disk.f_bavail), total: bytes(disk.f_blocks) })
+    durahub_cluster::platform::disk_space(path).map(|(free, total)| Capacity { free, total })
 }
 
 #[cfg(test)]

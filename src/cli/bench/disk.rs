@@ -6,8 +6,7 @@
 //! ended, so that it does not slow the load down.
 
 use std::fs::{File, OpenOptions};
-use std::io::Write;
-use std::os::unix::fs::FileExt;
+use std::io::{Seek as _, SeekFrom, Write as _};
 use std::path::Path;
 use std::time::Instant;
 
@@ -59,8 +58,9 @@ fn measure_writes(file: &mut File) -> anyhow::Result<Histogram<u64>> {
     for sample in 0..SAMPLES {
         // Each write has new content, because some disks skip a write that changes nothing.
         let block = [sample as u8 | 1; BLOCK];
+        file.seek(SeekFrom::Start((sample % BLOCKS * BLOCK) as u64))?;
         let start = Instant::now();
-        file.write_all_at(&block, (sample % BLOCKS * BLOCK) as u64)?;
+        file.write_all(&block)?;
         file.sync_data()?;
         micros.record(u64::try_from(start.elapsed().as_micros())?)?;
     }

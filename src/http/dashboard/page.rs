@@ -25,6 +25,7 @@ use crate::http::parameters::Parameters;
 use crate::http::protection::text_of;
 use crate::http::rest::{Problem, ProblemType};
 use crate::http::{HttpState, cookies};
+use crate::input::shell::Syntax;
 use crate::input::time::TimeReader;
 
 /// The script sends the version of its page in this header.
@@ -46,6 +47,8 @@ pub(crate) struct Page {
     pub(super) host: String,
     /// Reads typed times in the zone in which the page shows times.
     pub(super) times: TimeReader,
+    /// The syntax of shown commands. They run on the machine of the browser.
+    pub(super) shell: Syntax,
     here: Link,
 }
 
@@ -227,5 +230,7 @@ async fn read_request(
         now: Time::now().0,
         zone: zone.filter(|it| !it.is_unknown()).unwrap_or(TimeZone::UTC),
     };
-    Ok(Page { caller, links, section, path, query, form, host, times, here })
+    let browser = text_of(&head.headers, header::USER_AGENT).unwrap_or_default();
+    let shell = if browser.contains("Windows") { Syntax::PowerShell } else { Syntax::Posix };
+    Ok(Page { caller, links, section, path, query, form, host, times, shell, here })
 }

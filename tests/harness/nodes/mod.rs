@@ -4,13 +4,14 @@ mod logs;
 mod status;
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
-use std::process::{Command, ExitStatus};
+use std::path::PathBuf;
+use std::process::ExitStatus;
 use std::time::Duration;
 
 use durahub_proto::peer::StatusResponse;
 
 use crate::links::Links;
+pub use crate::platform::copy_folder;
 use crate::server::{Addresses, ServerOptions};
 use crate::{Client, TestServer};
 
@@ -258,12 +259,6 @@ impl Cluster {
     pub async fn wait_for_end(&mut self, id: u64) -> ExitStatus {
         self.node_mut(id).ended().await
     }
-}
-
-/// Copies a data folder that no process uses.
-pub fn copy_folder(from: &Path, to: &Path) {
-    let copied = Command::new("cp").arg("-r").args([from, to]).status();
-    assert!(copied.expect("run cp").success());
 }
 
 impl Drop for Cluster {

@@ -23,6 +23,7 @@ async fn lines(secured: &SecuredServer, count: usize) -> Vec<Value> {
 }
 
 #[tokio::test]
+#[cfg_attr(windows, ignore = "needs Unix signals")]
 async fn audit_log_records_changes_and_denied_calls_without_payloads() {
     let secured = SecuredServer::start(&[]).await;
     let contributor = secured.client("contributor");

@@ -153,6 +153,7 @@ async fn health_checks_get_an_answer_when_clients_use_up_the_open_files() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs ulimit and the address 127.0.0.2")]
 async fn soft_limit_of_open_files_does_not_limit_the_connections() {
     let server = with_open_files("-Sn", 128).await;
     let _kept = flood("127.0.0.2", server.addresses.grpc, 200, &[]).await;
@@ -186,6 +187,7 @@ async fn silent_connections_are_closed() {
 }
 
 #[tokio::test]
+#[cfg_attr(target_os = "macos", ignore = "needs the address 127.0.0.2")]
 async fn connection_limit_can_be_reloaded() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("durahub.toml");

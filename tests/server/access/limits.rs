@@ -305,6 +305,7 @@ async fn empty_node_stays_well_below_the_smallest_memory_budget() {
 
 /// A node above its memory budget refuses new work. Running instances continue.
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 async fn node_above_its_memory_budget_refuses_only_new_work() {
     let text = "cache_mb = 1024\n";
     let (server, folder) = with_file(text).await;

@@ -125,10 +125,11 @@ impl SecuredServer {
         Client::over(self.channel(None)).in_hub("a").with_token(self.token(token))
     }
 
-    /// Sends SIGHUP, so that the server reads its files again.
+    /// Sends SIGHUP, so that the server reads its files at once. On Windows, it notices their change by itself.
     pub(crate) fn send_sighup(&self) {
-        let signal = format!("kill -HUP {}", self.server.pid());
-        assert!(Command::new("sh").args(["-c", &signal]).status().unwrap().success());
+        if cfg!(unix) {
+            self.server.signal("HUP");
+        }
     }
 
     /// Runs a `durahub` command with these environment variables. Returns exit code, standard output and standard

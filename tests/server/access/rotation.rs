@@ -341,6 +341,7 @@ impl Pipe {
 
 /// The issuer withdraws a key while the server reloads its files. The reload must not restore the key.
 #[tokio::test]
+#[cfg_attr(windows, ignore = "needs Unix signals")]
 async fn reload_does_not_restore_a_withdrawn_key() {
     const GRANTS: &str = "grants = ['claim.role:worker=contributor@default']\n";
     let (old, next) = (Signer::new("one"), Signer::new("two"));
@@ -361,8 +362,7 @@ async fn reload_does_not_restore_a_withdrawn_key() {
     let by =
         |signer: &Signer| server.client().with_token(&signer.token(&json!({ "role": "worker" })));
     until(&by(&old), Code::Ok).await;
-    let signal = format!("kill -HUP {}", server.pid());
-    assert!(std::process::Command::new("sh").args(["-c", &signal]).status().unwrap().success());
+    server.signal("HUP");
     // The server has begun to read. The key is withdrawn now.
     let mut reading = grants.open_reader().await;
     issuer.set(key_set(&[&next]));

@@ -144,6 +144,7 @@ async fn worker_with_an_id_keeps_its_activity_when_it_connects_with_a_new_token(
 }
 
 #[tokio::test]
+#[cfg_attr(windows, ignore = "needs Unix signals")]
 async fn withdrawn_token_or_role_ends_only_its_own_streams() {
     let secured = SecuredServer::start(&[]).await;
     let contributor = secured.client("contributor");

@@ -57,7 +57,17 @@ pub(crate) const RULES: &[ModuleRule] = &[
     ModuleRule {
         name: "cli",
         paths: &["src/cli/", "src/main.rs", "src/lib.rs"],
-        modules: Some(&["node", "backup", "config", "policy", "auth", "tls", "telemetry", "clock"]),
+        modules: Some(&[
+            "node",
+            "backup",
+            "config",
+            "policy",
+            "auth",
+            "tls",
+            "telemetry",
+            "clock",
+            "platform",
+        ]),
         forbidden: HIDDEN,
         except: &[
             "crate::api::effect",
@@ -217,7 +227,7 @@ pub(crate) const RULES: &[ModuleRule] = &[
     },
     ModuleRule {
         name: "clock",
-        paths: &["src/clock/", "src/collections.rs"],
+        paths: &["src/clock/", "src/collections.rs", "src/platform/"],
         modules: Some(&[]),
         forbidden: &["openraft", "sled", "durahub_cluster", "durahub_proto"],
         ..DEFAULT
@@ -289,6 +299,7 @@ pub(crate) const RULES: &[ModuleRule] = &[
             "peer",
             "metadata",
             "store",
+            "platform",
             "net",
             "machine",
             "admission",
@@ -305,7 +316,9 @@ pub(crate) const RULES: &[ModuleRule] = &[
     ModuleRule {
         name: "cluster/src/store",
         paths: &["cluster/src/store/"],
-        modules: Some(&["net", "machine", "config", "error", "hash", "host", "metrics"]),
+        modules: Some(&[
+            "net", "machine", "config", "error", "hash", "host", "metrics", "platform",
+        ]),
         forbidden: &["durahub", "durahub_proto", "openraft", "tonic"],
         ..DEFAULT
     },

@@ -31,9 +31,11 @@ async fn damaged_or_partial_backup_is_refused_and_leaves_no_data() {
     let folder = tempfile::tempdir().unwrap();
     server.client().start("a", "Greet", "\"Ann\"").await;
     let backup = back_up(&server, &folder.path().join("new/backups")).await;
-    let check =
-        output(Command::new("sha256sum").args(["--check", "SHA256SUMS"]).current_dir(&backup));
-    assert!(check.status.success(), "{check:?}");
+    if cfg!(target_os = "linux") {
+        let check =
+            output(Command::new("sha256sum").args(["--check", "SHA256SUMS"]).current_dir(&backup));
+        assert!(check.status.success(), "{check:?}");
+    }
 
     let data = folder.path().join("data");
     let restore = ["restore", "--from", text(&backup), "--data-dir", text(&data)];

@@ -96,6 +96,7 @@ async fn each_backup_of_the_node_is_encrypted_and_only_a_restore_needs_a_secret_
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs sha256sum")]
 async fn the_flag_replaces_the_keys_of_the_node_and_shows_no_secret_key() {
     let folder = tempfile::tempdir().unwrap();
     let (_, of_node) = new_key(folder.path(), "node");

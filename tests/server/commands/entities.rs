@@ -145,6 +145,7 @@ fn with_state(state: &str) -> wire::EntityBatchResult {
 }
 
 #[tokio::test]
+#[cfg_attr(windows, ignore = "needs a Unix terminal")]
 async fn call_that_nobody_answers_is_shown_and_a_deletion_ends_it() {
     let server = TestServer::start().await;
     let call = Request::new("POST /entities/@chat@ann/calls/ask", serde_json::json!({}));

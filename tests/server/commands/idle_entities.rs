@@ -36,6 +36,7 @@ async fn wait_for_states(server: &TestServer, ids: &[&str]) {
 }
 
 #[tokio::test]
+#[cfg_attr(windows, ignore = "needs a Unix terminal")]
 async fn the_most_specific_rule_deletes_a_state_after_its_last_operation() {
     let server = TestServer::start_with_args(&["--ephemeral"]).await;
     let (_, mut worker) = server.client_and_worker().await;

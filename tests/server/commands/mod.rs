@@ -36,8 +36,6 @@ use harness::actions::{complete, fail, failure, schedule_task};
 use harness::program::Running;
 use harness::wait::{output, within};
 use harness::{Program, TestServer, WorkerOptions};
-use rustix::fs::{Mode, OFlags};
-use rustix::pty;
 use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
@@ -94,14 +92,29 @@ async fn line(server: &TestServer, line: &str) -> CommandOutput {
     run(server, &line.split(' ').collect::<Vec<_>>()).await
 }
 
-/// Runs a command at a terminal at which a person types `answer`. `err` contains the text of the terminal.
-async fn at_terminal(server: &TestServer, line: &str, answer: &str) -> CommandOutput {
-    let mut screen =
+/// Returns both ends of a new terminal: that of the person, and that of the program.
+#[cfg(unix)]
+fn open_terminal() -> (File, File) {
+    use rustix::fs::{Mode, OFlags};
+    use rustix::pty;
+
+    let screen =
         File::from(pty::openpt(pty::OpenptFlags::RDWR | pty::OpenptFlags::NOCTTY).unwrap());
     pty::grantpt(&screen).and_then(|()| pty::unlockpt(&screen)).unwrap();
     let name = pty::ptsname(&screen, Vec::new()).unwrap();
     let flags = OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC;
     let terminal = File::from(rustix::fs::open(name, flags, Mode::empty()).unwrap());
+    (screen, terminal)
+}
+
+#[cfg(windows)]
+fn open_terminal() -> (File, File) {
+    panic!("this test needs a Unix terminal");
+}
+
+/// Runs a command at a terminal at which a person types `answer`. `err` contains the text of the terminal.
+async fn at_terminal(server: &TestServer, line: &str, answer: &str) -> CommandOutput {
+    let (mut screen, terminal) = open_terminal();
     writeln!(screen, "{answer}").unwrap();
     // The read ends with an error when the last process has closed the terminal.
     let shown = tokio::task::spawn_blocking(move || {
@@ -177,6 +190,7 @@ pub(crate) fn greeter(server: &TestServer) -> Running {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Bash 4")]
 async fn completion_scripts_contain_all_commands() {
     let server = TestServer::start().await;
     for shell in ["bash", "zsh", "fish"] {

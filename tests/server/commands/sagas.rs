@@ -91,6 +91,7 @@ async fn a_preview_names_a_terminated_child_whether_or_not_its_parent_has_heard_
 }
 
 #[tokio::test]
+#[cfg_attr(windows, ignore = "needs a Unix terminal")]
 async fn the_completion_of_a_step_warns_of_the_parent_before_it_rewinds_the_child() {
     let server = TestServer::start().await;
     let (client, mut worker) = server.client_and_worker().await;

@@ -1,6 +1,8 @@
 //! Incomplete, damaged and copied data folders, and those of older versions.
 
 mod formats;
+#[cfg(windows)]
+mod scanner;
 mod small_files;
 
 use std::collections::BTreeMap;
@@ -90,8 +92,7 @@ async fn copy_of_a_single_node_starts_only_without_the_original() {
     server.client().start("before", "Greet", "").await;
     server.terminate().await;
     let (data, copy) = (server.data_dir(), server.data_dir().with_file_name("copy"));
-    let copied = Command::new("cp").arg("-r").args([&data, &copy]).status();
-    assert!(copied.unwrap().success());
+    harness::platform::copy_folder(&data, &copy);
     server.restart_same_ports().await;
     server.client().start("after", "Greet", "").await;
 

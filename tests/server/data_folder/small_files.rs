@@ -1,7 +1,6 @@
 //! Each small file of a single node is missing, empty, or has a flipped bit. The node must start with all its data.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use super::contents;
 use harness::TestServer;
@@ -30,7 +29,7 @@ async fn restart(server: &mut TestServer) {
 
 fn replace_folder(from: &Path, to: &Path) {
     let _ = std::fs::remove_dir_all(to);
-    assert!(Command::new("cp").arg("-r").args([from, to]).status().unwrap().success());
+    harness::platform::copy_folder(from, to);
 }
 
 /// The name of a file, without the number in the name of sled's snapshots.

@@ -27,7 +27,8 @@ const ADDRESSES: u32 = 64 << 20;
 pub(crate) async fn start(task_hubs: &[&str], args: &[&str]) -> TestServer {
     let all = |texts: &[&str]| texts.iter().map(|text| (*text).to_owned()).collect();
     let limited = format!("ulimit -v {ADDRESSES}; exec \"$@\"");
-    let within = all(&["sh", "-c", &limited, "sh"]);
+    let within =
+        if cfg!(target_os = "linux") { all(&["sh", "-c", &limited, "sh"]) } else { Vec::new() };
     let options =
         ServerOptions { task_hubs: all(task_hubs), args: all(args), within, ..Default::default() };
     TestServer::start_with(options).await

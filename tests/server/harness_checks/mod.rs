@@ -36,6 +36,7 @@ async fn expired_wait_for_a_condition_shows_its_last_error() {
 }
 
 #[test]
+#[cfg_attr(windows, ignore = "needs /usr/bin/env")]
 fn command_without_variables_inherits_none() {
     let mut env = std::process::Command::new("/usr/bin/env");
     assert_eq!(output(env.env_clear().env("ONLY", "this")).stdout, b"ONLY=this\n");

@@ -221,7 +221,7 @@ impl SnapshotStore {
     /// Syncs a received snapshot file to disk and stores the install marker. The marker makes the next start repeat the
     /// installation if the process ends too early.
     async fn begin_install(&self, path: &Path) -> io::Result<()> {
-        crate::host::sync_all(&fs::File::open(path)?)?;
+        crate::host::sync_all(&crate::platform::open_for_sync(path)?)?;
         // The folder of the group and the folder of all snapshots may be new, so their names need a sync too.
         let mut folders = path.ancestors().skip(1).take(3).filter(|it| !it.as_os_str().is_empty());
         folders.try_for_each(sync_dir)?;

@@ -12,13 +12,13 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read as _};
-use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use crate::hash::mix;
 use crate::host;
+use crate::platform::FileExt as _;
 use crate::store::damaged;
-use crate::store::files::sync_dir;
+use crate::store::files::{self, sync_dir};
 
 /// Bytes per group in the file. A slot holds two little-endian numbers: the index after the last synced log entry, and
 /// a checksum of that index.
@@ -35,7 +35,7 @@ pub(crate) struct LogEnds {
 impl LogEnds {
     /// Reads the file `path` if it exists.
     pub(crate) fn open(&mut self, path: &Path) -> io::Result<()> {
-        match OpenOptions::new().read(true).write(true).open(path) {
+        match files::open(path, OpenOptions::new().read(true).write(true)) {
             Ok(mut file) => {
                 self.slots.clear();
                 file.read_to_end(&mut self.slots)?;

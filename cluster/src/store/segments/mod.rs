@@ -17,7 +17,6 @@ mod tests;
 use std::fs::{self, File};
 use std::io;
 use std::ops::Range;
-use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -29,9 +28,10 @@ use self::index::{Index, Location};
 pub(crate) use self::manifest::missing_file;
 use self::manifest::{Manifest, segment_path};
 use self::recovery::SegmentEnd;
-use super::files::sync_dir;
+use super::files::{self, sync_dir};
 use super::{RowVisitor, WriteBatch, check_limits, closed, corrupt, keys};
 use crate::host;
+use crate::platform::{self, FileExt as _};
 
 /// A segment is full when its frames have this size.
 pub(crate) const SEGMENT_BYTES: usize = 8 << 20;
@@ -73,7 +73,7 @@ impl SegmentLog {
         for file in fs::read_dir(folder)? {
             let path = file?.path();
             if path.extension().is_some_and(|extension| extension == "segment") {
-                fs::remove_file(path)?;
+                platform::remove_file(path)?;
             }
         }
         create_newest_segment(folder, &Manifest::new(segment_bytes))?;
@@ -88,8 +88,10 @@ impl SegmentLog {
         for number in manifest.first..=manifest.last {
             end = recovery::read_segment(folder, &manifest, number, &mut index)?;
         }
-        let newest =
-            File::options().read(true).write(true).open(segment_path(folder, manifest.last))?;
+        let newest = files::open(
+            &segment_path(folder, manifest.last),
+            File::options().read(true).write(true),
+        )?;
         let SegmentEnd { last_frame, torn } = end;
         // After a failed sync, Linux may keep the last frame in its cache and never write it. A new write repairs that.
         newest.write_all_at(&last_frame, (torn.start - last_frame.len()) as u64)?;
@@ -178,8 +180,8 @@ impl SegmentLog {
 
     pub(crate) fn size_on_disk(&self) -> io::Result<u64> {
         let folder = self.lock()?.folder.clone();
-        let files = fs::read_dir(folder)?.filter_map(|file| file.ok()?.metadata().ok());
-        Ok(files.map(|file| file.blocks() * 512).sum())
+        let files = fs::read_dir(folder)?;
+        Ok(files.filter_map(|file| platform::occupied_bytes(&file.ok()?.path()).ok()).sum())
     }
 
     /// Closes the files. Writes since the last sync are lost.
@@ -260,14 +262,13 @@ impl OpenLog {
         self.last_read = None;
         self.manifest.first += 1;
         self.manifest.write(&self.folder)?;
-        fs::remove_file(segment_path(&self.folder, self.manifest.first - 1))
+        platform::remove_file(segment_path(&self.folder, self.manifest.first - 1))
     }
 }
 
 /// Creates the last segment of `manifest`, and then stores the manifest.
 fn create_newest_segment(folder: &Path, manifest: &Manifest) -> io::Result<File> {
-    let path = segment_path(folder, manifest.last);
-    let file = File::options().read(true).write(true).create(true).truncate(true).open(path)?;
+    let file = files::create(&segment_path(folder, manifest.last))?;
     // The file has its full length from the beginning, so that a start recognizes a shortened file.
     file.set_len(manifest.segment_bytes as u64)?;
     host::sync_all(&file)?;

@@ -18,7 +18,8 @@ use sled::Db;
 use super::folders::ROWS;
 use super::table::Table;
 use super::tree::to_io;
-use crate::store::files::sync_dir;
+use crate::platform;
+use crate::store::files::{self, sync_dir};
 use crate::store::{KeySpace, damaged, with_remedy};
 
 /// Interval of sled's own thread, which moves the remaining pages out of parts of the file that are mostly unused.
@@ -54,7 +55,9 @@ impl Database {
         cache_bytes: u64,
         sharing: Sharing,
     ) -> io::Result<Self> {
-        let file = File::options().create(true).append(true).open(folder.join(ROWS))?;
+        // Windows cannot lock a file that is open only for appends.
+        let file =
+            files::open(&folder.join(ROWS), File::options().create(true).read(true).append(true))?;
         // A killed process may have left unsynced writes. sled will overwrite the pages that they have replaced.
         file.sync_data()?;
         let db = match open_sled(folder, cache_bytes, sharing) {
@@ -128,7 +131,8 @@ impl Database {
     /// Size of the files in bytes.
     pub(super) fn size(&self) -> u64 {
         let files = fs::read_dir(&self.folder).into_iter().flatten();
-        let files = files.filter_map(|file| file.ok()?.metadata().ok());
+        // On Windows, the entry of a folder has an old size while the file is open.
+        let files = files.filter_map(|file| fs::metadata(file.ok()?.path()).ok());
         files.filter(fs::Metadata::is_file).map(|file| file.len()).sum()
     }
 
@@ -149,12 +153,12 @@ fn open_sled(folder: &Path, cache_bytes: u64, sharing: Sharing) -> io::Result<Db
     let config =
         sled::Config::new().path(folder).cache_capacity(cache_bytes).flush_every_ms(interval);
     // For some kinds of corrupt data, sled panics instead of returning an error.
-    match catch_unwind(AssertUnwindSafe(|| config.open())) {
+    platform::when_released(folder, || match catch_unwind(AssertUnwindSafe(|| config.open())) {
         // sled reports a damaged file `conf` in this way.
         Ok(Err(sled::Error::Unsupported(text))) => Err(damaged(text)),
         Ok(result) => result.map_err(to_io),
         Err(_) => Err(damaged("sled panicked while it opened the database")),
-    }
+    })
 }
 
 /// Deletes sled's settings and the snapshots of its page table. sled writes both again from the file of the rows.
@@ -162,7 +166,7 @@ fn remove_derived_files(folder: &Path) -> io::Result<()> {
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
         if entry.file_name().to_str().is_some_and(|it| it == "conf" || it.starts_with("snap.")) {
-            fs::remove_file(entry.path())?;
+            platform::remove_file(entry.path())?;
         }
     }
     Ok(())
@@ -205,6 +209,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg(unix)]
     fn failed_sync_is_never_repeated() {
         let dir = tempfile::tempdir().unwrap();
         let mut database = open(dir.path());

@@ -14,6 +14,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use crate::platform;
 use crate::store::files::{has_content, replace_file, sync_dir};
 
 /// File that contains the rows of a database.
@@ -129,7 +130,7 @@ impl Folders {
         fs::create_dir(&next)?;
         File::create(next.join(UNFINISHED))?;
         sync_dir(&next)?;
-        fs::rename(next, &folder)?;
+        platform::rename(next, &folder)?;
         Ok(folder)
     }
 
@@ -139,7 +140,7 @@ impl Folders {
     /// After an error, it is unknown which generation a start would use.
     pub(super) fn finish(&mut self, shard: usize) -> io::Result<()> {
         let folder = self.folder(shard, self.next(shard));
-        fs::remove_file(folder.join(UNFINISHED))?;
+        platform::remove_file(folder.join(UNFINISHED))?;
         sync_dir(&folder)?;
         self.generations.insert(shard, self.next(shard));
         Ok(())
@@ -159,7 +160,7 @@ impl Folders {
             } else if is_database {
                 remove_database(&path)?;
             } else if name == CURRENT {
-                fs::remove_file(&path)?;
+                platform::remove_file(&path)?;
             }
         }
         Ok(())
@@ -180,11 +181,11 @@ fn remove_database(folder: &Path) -> io::Result<()> {
     let next = folder.with_file_name(NEXT);
     if folder != next && folder.join(UNFINISHED).exists() {
         remove_database(&next)?;
-        fs::rename(folder, &next)?;
+        platform::rename(folder, &next)?;
         folder.parent().map_or(Ok(()), sync_dir)?;
         return remove_database(&next);
     }
-    match fs::remove_dir_all(folder) {
+    match platform::remove_dir_all(folder) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         removed => removed,
     }

@@ -2,9 +2,9 @@
 
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 
+use crate::platform::FileExt as _;
 use crate::store::KeyValueEngine;
 use crate::store::space::DiskSpace;
 

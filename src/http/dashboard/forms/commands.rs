@@ -14,7 +14,7 @@ use crate::http::dashboard::links::Link;
 use crate::http::dashboard::page::Page;
 use crate::http::dashboard::parts::code_block;
 use crate::input::duration;
-use crate::input::shell::quote;
+use crate::input::shell::Syntax;
 
 /// A page does not show a longer command, in bytes.
 const COMMAND_BYTES: usize = 8 << 10;
@@ -25,6 +25,9 @@ pub(super) fn show(page: &Page, hub: &str, change: &Change) -> Markup {
         .into_iter()
         .chain([("REST API", curl(page, hub, change))]);
     html! {
+        @if page.shell == Syntax::PowerShell {
+            p.muted { "These commands are for PowerShell 7.3 or newer." }
+        }
         @for (label, command) in commands {
             // A terminal would interpret a pasted control character, even inside quotes.
             @if command.contains(|c: char| c.is_control() && c != '\n') {
@@ -40,14 +43,17 @@ pub(super) fn show(page: &Page, hub: &str, change: &Change) -> Markup {
 
 /// The words of a `durahub` command.
 struct CommandLine {
-    text: String,
+    command: String,
+    /// A flag has no value.
+    options: Vec<(String, Option<String>)>,
     arguments: Vec<String>,
 }
 
 impl CommandLine {
     fn new(command: &str, arguments: &[&str]) -> CommandLine {
         CommandLine {
-            text: format!("durahub {command}"),
+            command: command.to_owned(),
+            options: Vec::new(),
             arguments: arguments.iter().map(|it| (*it).to_owned()).collect(),
         }
     }
@@ -58,14 +64,12 @@ impl CommandLine {
         name: &str,
         values: impl IntoIterator<Item = impl ToString>,
     ) -> CommandLine {
-        self.text.extend(
-            values.into_iter().map(|value| format!(" --{name}={}", quote(&value.to_string()))),
-        );
+        self.options.extend(values.into_iter().map(|it| (name.to_owned(), Some(it.to_string()))));
         self
     }
 
     fn flag(mut self, name: &str, is_set: bool) -> CommandLine {
-        self.text.extend(is_set.then(|| format!(" --{name}")));
+        self.options.extend(is_set.then(|| (name.to_owned(), None)));
         self
     }
 
@@ -75,13 +79,18 @@ impl CommandLine {
             .option("drop-event", &options.drop_events)
     }
 
-    fn finish(self) -> String {
+    fn finish(self, shell: Syntax) -> String {
+        let mut words = vec!["durahub".to_owned(), self.command];
+        words.extend(self.options.iter().map(|(name, value)| match value {
+            Some(value) => format!("--{name}={}", shell.quote(value)),
+            None => format!("--{name}"),
+        }));
         // After `--`, an id cannot be mistaken for an option.
-        let separator =
-            if self.arguments.iter().any(|it| it.starts_with('-')) { " --" } else { "" };
-        self.arguments
-            .iter()
-            .fold(self.text + separator, |text, argument| format!("{text} {}", quote(argument)))
+        if self.arguments.iter().any(|it| it.starts_with('-')) {
+            words.push("--".to_owned());
+        }
+        words.extend(self.arguments.iter().map(|it| shell.quote(it)));
+        words.join(" ")
     }
 }
 
@@ -242,7 +251,7 @@ fn durahub(page: &Page, hub: &str, change: &Change) -> Option<String> {
         // No form makes this change.
         Change::Event { .. } => return None,
     };
-    Some(line.option("endpoint", [page.grpc_endpoint()]).finish())
+    Some(line.option("endpoint", [page.grpc_endpoint()]).finish(page.shell))
 }
 
 fn job_verb(state: JobState) -> &'static str {
@@ -263,16 +272,22 @@ fn curl(page: &Page, hub: &str, change: &Change) -> String {
             }
         };
     let (method, link, body) = rest_request(&page.links.root("/api/v1"), hub, change);
-    let mut command = format!("curl -X {method} {}", quote(&format!("{origin}{link}")));
+    let (curl, token) = match page.shell {
+        Syntax::Posix => ("curl", "$DURAHUB_TOKEN"),
+        // In Windows PowerShell, `curl` is another command.
+        Syntax::PowerShell => ("curl.exe", "$env:DURAHUB_TOKEN"),
+    };
+    let mut command =
+        format!("{curl} -X {method} {}", page.shell.quote(&format!("{origin}{link}")));
     if !port.authorizer.is_open() {
-        command += " -H \"Authorization: Bearer $DURAHUB_TOKEN\"";
+        command += &format!(" -H \"Authorization: Bearer {token}\"");
     }
     let mut fields: Map<_, _> = body.as_object().cloned().unwrap_or_default();
     fields.retain(|_, value| ![json!(null), json!(false), json!([]), json!({})].contains(value));
     if !fields.is_empty() {
         command += &format!(
             " -H 'Content-Type: application/json' -d {}",
-            quote(&Value::from(fields).to_string())
+            page.shell.quote(&Value::from(fields).to_string())
         );
     }
     command

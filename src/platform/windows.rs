@@ -1,0 +1,61 @@
+//! The process on Windows.
+
+use std::io;
+
+use tokio::signal::windows::{CtrlBreak, CtrlC, CtrlClose, ctrl_break, ctrl_c, ctrl_close};
+
+/// `SO_REUSEADDR` would let two servers listen at one port. Closing connections do not prevent a bind.
+pub(crate) const REUSES_ADDRESSES: bool = false;
+pub(crate) const FORBIDDEN_PORTS: &str = "another program or Hyper-V may have reserved it, see \
+    `netsh interface ipv4 show excludedportrange protocol=tcp`";
+
+#[derive(Debug)]
+pub(crate) struct StopSignals {
+    interrupt: CtrlC,
+    /// The only signal that another program can send to a single group of processes.
+    terminate: CtrlBreak,
+    /// Windows ends the process five seconds after its window has closed.
+    close: CtrlClose,
+}
+
+impl StopSignals {
+    pub(crate) fn listen() -> io::Result<Self> {
+        Ok(Self { interrupt: ctrl_c()?, terminate: ctrl_break()?, close: ctrl_close()? })
+    }
+
+    /// Returns the name of the next signal, and the same exit code as on Unix.
+    pub(crate) async fn next(&mut self) -> (&'static str, i32) {
+        tokio::select! {
+            _ = self.interrupt.recv() => ("CTRL_C", 130),
+            _ = self.terminate.recv() => ("CTRL_BREAK", 143),
+            _ = self.close.recv() => ("CTRL_CLOSE", 143),
+        }
+    }
+}
+
+/// Windows has no such signal, so a node reloads its files only when they change.
+pub(crate) struct ReloadSignal;
+
+impl ReloadSignal {
+    pub(crate) fn listen() -> io::Result<Self> {
+        Ok(Self)
+    }
+
+    pub(crate) async fn next(&mut self) {
+        std::future::pending().await
+    }
+}
+
+/// Windows has no such limit.
+pub(crate) fn raise_open_file_limit() -> Option<u64> {
+    None
+}
+
+pub(crate) fn port_owner_command(port: u16) -> String {
+    format!("netstat -ano | findstr :{port}")
+}
+
+/// By default, the classic console prints the sequences for colours and progress lines as text.
+pub(crate) fn enable_escape_sequences() {
+    anstyle_query::windows::enable_ansi_colors();
+}
