@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use durahub_proto::wire::history_event::EventType;
 use durahub_proto::{CALL_KEY_HEADER, wire};
-use harness::History;
 use harness::actions::{continue_as_new, create_timer_at, send_event};
 use harness::nodes::{CLUSTER_LIMIT, Cluster, ClusterOptions};
 use harness::rest::Request;
@@ -50,7 +49,7 @@ async fn reset_with_new_time(cluster: &Cluster, id: &str) -> Vec<bool> {
     client.raise(id, "go", "").await;
     let turn = worker.next_turn_of(id).await;
     // A reset renews only the time that a timer had left by the clock of this turn.
-    let timer = create_timer_at(1, History::of(&turn).now() + Duration::from_millis(1));
+    let timer = create_timer_at(1, turn.history.now() + Duration::from_millis(1));
     worker.complete_turn(&turn, vec![timer, send_event(2, "nobody", "ship", "")]).await;
     let turn = worker.next_turn_of(id).await;
     worker.complete_turn(&turn, Vec::new()).await;
