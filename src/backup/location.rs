@@ -13,7 +13,7 @@ use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{ClientConfigKey, ObjectStore, ObjectStoreExt as _};
 
-use crate::input::size;
+use crate::input::{file, size};
 
 /// Size of a part. S3 allows 10,000 parts, so this size allows a file of 97 GiB.
 const PART_BYTES: usize = 10 << 20;
@@ -77,6 +77,9 @@ impl Location {
                 (Arc::new(store.with_context(invalid)?), Path::parse(prefix), None)
             }
             Some(_) => bail!("{}: write the path of a folder, or s3://BUCKET/PREFIX", invalid()),
+            None if let Some(problem) = file::path_problem(text) => {
+                bail!("{}: {problem}", invalid())
+            }
             None => {
                 let folder = resolve(text.as_ref()).with_context(invalid)?;
                 // A path of the store cannot name the server of a network drive, so the store begins at the drive.

@@ -8,6 +8,7 @@ use prost_types::Timestamp;
 
 use super::output::{self, nanos_to_timestamp};
 use crate::clock;
+use crate::input::shell::Syntax;
 use crate::input::time::{Direction, TimeReader};
 use crate::input::words::{key_and_value, quote, words};
 use crate::input::{duration, payload, time};
@@ -105,8 +106,13 @@ impl Boundary {
     }
 }
 
-/// Checks that a payload is JSON, which the SDKs require. The error shows how to quote the payload for the shell.
+/// Checks that a payload is JSON, which the SDKs require.
 pub(super) fn parse_json(text: &str) -> Result<String, String> {
+    check_json(text, Syntax::LOCAL)
+}
+
+/// The error shows how to quote the payload for the shell.
+fn check_json(text: &str, shell: Syntax) -> Result<String, String> {
     let text = text.trim_start_matches('\u{feff}');
     if payload::is_json(text) {
         return Ok(text.to_owned());
@@ -121,13 +127,17 @@ pub(super) fn parse_json(text: &str) -> Result<String, String> {
             ));
         }
     }
+    let other_shells = match shell {
+        Syntax::Posix => "",
+        Syntax::PowerShell => "; in cmd.exe and before PowerShell 7.3, use --input-file",
+    };
     let with_double_quotes = text.replace('\'', "\"");
     let json = match text.chars().next() {
         Some('[' | '{') if payload::is_json(&with_double_quotes) => with_double_quotes,
         Some('[' | '{') => {
             return Err("this is not JSON; put the whole value into single quotes, and each name and text into double \
                         quotes, such as '{\"name\": \"Ann\"}'"
-                .to_owned());
+                .to_owned() + other_shells);
         }
         Some('@') if !text[1..].contains('@') => {
             return Err(format!(
@@ -137,7 +147,7 @@ pub(super) fn parse_json(text: &str) -> Result<String, String> {
         }
         _ => serde_json::json!(text).to_string(),
     };
-    Err(format!("this is not JSON; write '{}'", json.replace('\'', r"'\''")))
+    Err(format!("this is not JSON; write {}{other_shells}", shell.quote(&json)))
 }
 
 pub(super) fn parse_tag(text: &str) -> Result<(String, String), String> {
@@ -184,7 +194,10 @@ mod tests {
         for json in ["5", "\"Ann\"", "null", "{\"a\": [1, 2]}"] {
             assert_eq!(parse_json(json).as_deref(), Ok(json));
         }
-        let hint = |text: &str| parse_json(text).unwrap_err();
+        let hint = |text: &str| check_json(text, Syntax::PowerShell).unwrap_err();
+        assert!(hint("it's").contains(r#"write '"it''s"';"#));
+        assert!(hint("{name: Ann}").ends_with("use --input-file"));
+        let hint = |text: &str| check_json(text, Syntax::Posix).unwrap_err();
         assert_eq!(hint("Tokyo"), "this is not JSON; write '\"Tokyo\"'");
         assert_eq!(hint("it's"), r#"this is not JSON; write '"it'\''s"'"#);
         assert_eq!(hint("['Tokyo']"), "this is not JSON; write '[\"Tokyo\"]'");

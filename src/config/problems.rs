@@ -5,7 +5,7 @@ use std::fmt;
 use super::{AuthMode, Config};
 use crate::admission::pressure::Watermark;
 use crate::input::choice::most_similar;
-use crate::input::{duration, size};
+use crate::input::{duration, file, size};
 
 /// A problem of the configuration, with the origin of the value and the remedy.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -71,6 +71,7 @@ pub(super) fn cause(placeholder: &str, text: &str) -> Option<&'static str> {
     match placeholder {
         "BYTES" if has_number => size::parse(text).err(),
         "TIME" if has_number => duration::parse(text).err(),
+        "FILE" | "DIR" if let Some(problem) = file::path_problem(text) => Some(problem),
         _ => text.contains(char::is_control).then_some(
             "the value contains a control character; in TOML, put a path with backslashes into single quotes",
         ),

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::admission::pressure::Watermark;
-use crate::input::{choice, duration, size};
+use crate::input::{choice, duration, file, size};
 
 /// Type of a single value in the configuration. Lists and optional values consist of such values.
 pub(super) trait SettingType: Sized + 'static {
@@ -53,7 +53,8 @@ values! {
         |text| text.to_ascii_lowercase().replacen("localhost:", "127.0.0.1:", 1).parse().ok(),
         |value| value.to_string().into();
     String, "TEXT", "a text", |text| Some(text.to_owned()), |value| value.clone().into();
-    PathBuf, "FILE", "a path", |text| (!text.contains(char::is_control)).then(|| text.into()),
+    PathBuf, "FILE", "a path",
+        |text| (!text.contains(char::is_control) && file::path_problem(text).is_none()).then(|| text.into()),
         |value| value.display().to_string().into();
 }
 

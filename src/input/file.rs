@@ -38,8 +38,26 @@ pub(crate) fn read_toml<T: DeserializeOwned>(path: &Path) -> Result<T, String> {
     toml::from_str(&text).map_err(|error| {
         let before = &text.as_bytes()[..error.span().map_or(0, |span| span.start.min(text.len()))];
         let line = 1 + before.iter().filter(|byte| **byte == b'\n').count();
-        format!("line {line} is not valid TOML: {}", error.message().replace('\n', ", "))
+        let has_backslash = text.lines().nth(line - 1).is_some_and(|it| it.contains('\\'));
+        let remedy =
+            if has_backslash { "; put a path with backslashes into single quotes" } else { "" };
+        format!("line {line} is not valid TOML: {}{remedy}", error.message().replace('\n', ", "))
     })
+}
+
+/// Finds what a shell of Windows has left in a path, although a Unix shell would have replaced it.
+pub(crate) fn path_problem(path: &str) -> Option<&'static str> {
+    if !cfg!(windows) {
+        None
+    } else if path.contains('"') {
+        Some(
+            "the path contains a quotation mark; write none in a variable, and no backslash before a closing one",
+        )
+    } else if path.split(['/', '\\']).next() == Some("~") {
+        Some("the shell has not replaced ~; write the whole path")
+    } else {
+        None
+    }
 }
 
 /// Returns the token in a text that was copied from a file or from a header.

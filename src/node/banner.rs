@@ -141,7 +141,9 @@ fn url(addr: SocketAddr, tls: bool) -> String {
     let scheme = if tls { "https" } else { "http" };
     let is_local = |ip: IpAddr| ip.is_loopback() || ip.is_unspecified();
     if is_local(addr.ip().to_canonical()) {
-        format!("{scheme}://localhost:{}", addr.port())
+        // For `localhost`, Windows tries `::1` for two seconds. But a certificate usually has only the name.
+        let host = if cfg!(windows) && addr.is_ipv4() && !tls { "127.0.0.1" } else { "localhost" };
+        format!("{scheme}://{host}:{}", addr.port())
     } else {
         format!("{scheme}://{addr}")
     }
@@ -150,6 +152,10 @@ fn url(addr: SocketAddr, tls: bool) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn on_this_system(text: &str) -> String {
+        text.replace("localhost", if cfg!(windows) { "127.0.0.1" } else { "localhost" })
+    }
 
     fn banner<'a>(grpc: &str, hubs: &'a [String]) -> Banner<'a> {
         let addr = |text: &str| text.parse().unwrap();
@@ -181,7 +187,7 @@ mod tests {
             "",
             "",
         ];
-        assert_eq!(banner("127.0.0.1:8080", &hubs).text(), expected.join("\n"));
+        assert_eq!(banner("127.0.0.1:8080", &hubs).text(), on_this_system(&expected.join("\n")));
     }
 
     #[test]
@@ -194,7 +200,7 @@ mod tests {
             "durahub bench sequence --endpoint http://localhost:9090",
             "in memory",
         ] {
-            assert!(text.contains(part), "{part:?} is missing in:\n{text}");
+            assert!(text.contains(&on_this_system(part)), "{part:?} is missing in:\n{text}");
         }
     }
 
@@ -211,7 +217,7 @@ mod tests {
         assert!(
             banner("0.0.0.0:8080", &[])
                 .text()
-                .contains("Endpoint=http://localhost:8080;TaskHub=default")
+                .contains(&on_this_system("Endpoint=http://localhost:8080;TaskHub=default"))
         );
         assert!(banner("10.0.0.7:8080", &[]).text().contains("WARNING     this node is reachable"));
     }

@@ -317,3 +317,22 @@ async fn no_log_line_and_no_output_passes_control_characters() {
         assert!(!has_control(&lines), "{lines:?}");
     }
 }
+
+#[tokio::test]
+async fn mistakes_in_paths_of_windows_get_a_remedy() {
+    let (server, folder) = (TestServer::start().await, tempfile::tempdir().unwrap());
+    let file = folder.path().join("durahub.toml");
+    std::fs::write(&file, r#"data_dir = "C:\Users\me""#).unwrap();
+    run(&server, &["config", "check", "--config", file.to_str().unwrap()])
+        .await
+        .code(1)
+        .says("into single quotes");
+    if cfg!(windows) {
+        for (path, problem) in
+            [("my data\"", "contains a quotation mark"), (r"~\data", "has not replaced ~")]
+        {
+            run(&server, &["config", "check", "--data-dir", path]).await.code(1).says(problem);
+            run(&server, &["backup", "--to", path]).await.code(2).says(problem);
+        }
+    }
+}
