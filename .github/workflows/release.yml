@@ -75,9 +75,70 @@ jobs:
           path: target/packages
           if-no-files-found: error
 
+  build-windows:
+    needs: tag
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-node@v5
+        with:
+          node-version: 22
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.12"
+      - uses: actions/setup-dotnet@v5
+        with:
+          dotnet-version: |
+            8.0.x
+            10.0.x
+      - run: sudo apt-get update && sudo apt-get install -y gcc-mingw-w64-x86-64-win32
+      - name: Build
+        run: deploy/packages/build --windows --all-platforms --source-url "$GITHUB_SERVER_URL/$GITHUB_REPOSITORY"
+      - uses: actions/upload-artifact@v6
+        with:
+          name: packages-windows
+          # The job `build` has the packages that all platforms share.
+          path: target/packages/*win*
+          if-no-files-found: error
+      - uses: actions/upload-artifact@v6
+        with:
+          name: to-test-on-windows
+          path: target/packages
+
+  test-windows:
+    needs: build-windows
+    runs-on: windows-2025
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-node@v5
+        with:
+          node-version: 22
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.12"
+      - uses: actions/setup-dotnet@v5
+        with:
+          dotnet-version: |
+            8.0.x
+            10.0.x
+      - uses: actions/download-artifact@v7
+        with:
+          name: to-test-on-windows
+          path: target/packages
+      - name: Install the packages, and run the examples of the manual
+        run: python tests/tools/deploy/packages/check.py --built target/packages
+        env:
+          PYTHONUTF8: "1"
+
   # One job for each destination, so that a failed one can run again alone.
   publish:
-    needs: [checks, build]
+    needs: [checks, build, test-windows]
     if: github.event_name == 'push'
     strategy:
       fail-fast: false
@@ -98,6 +159,7 @@ jobs:
       - uses: actions/download-artifact@v7
         with:
           path: target/packages
+          pattern: packages-*
           merge-multiple: true
       - uses: actions/setup-node@v6
         if: matrix.destination == 'npm'

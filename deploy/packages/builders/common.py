@@ -40,15 +40,22 @@ class Platform:
         return self.os == "linux"
 
     @property
+    def is_windows(self) -> bool:
+        return self.os == "win32"
+
+    @property
     def name(self) -> str:
         """The name in the files that users download."""
-        return f"{self.os}-{self.oci_cpu}"
+        return f"{'windows' if self.is_windows else self.os}-{self.oci_cpu}"
 
     @property
     def dotnet_runtime(self) -> str:
-        return f"{'linux' if self.is_linux else 'osx'}-{self.npm_cpu}"
+        system = {"linux": "linux", "darwin": "osx", "win32": "win"}[self.os]
+        return f"{system}-{self.npm_cpu}"
 
 
+# These packages are built on Linux, with MinGW.
+WINDOWS = Platform("x86_64-pc-windows-gnu", "win32", "x64", "amd64")
 # The keys are the outputs of `uname -s` and `uname -m`.
 PLATFORMS = {
     ("Linux", "x86_64"): Platform("x86_64-unknown-linux-gnu", "linux", "x64", "amd64"),
@@ -56,6 +63,7 @@ PLATFORMS = {
     ("Darwin", "x86_64"): Platform("x86_64-apple-darwin", "darwin", "x64", "amd64"),
     ("Darwin", "arm64"): Platform("aarch64-apple-darwin", "darwin", "arm64", "arm64"),
 }
+ALL_PLATFORMS = [*PLATFORMS.values(), WINDOWS]
 
 
 @dataclass(frozen=True)
@@ -73,7 +81,7 @@ class Build:
     @property
     def program(self) -> Path:
         """The program without debug information. On Linux, `work` has all files of `deploy/image-root`."""
-        return self.work / "root/durahub"
+        return self.work / "root" / ("durahub.exe" if self.platform.is_windows else "durahub")
 
     @property
     def stem(self) -> str:

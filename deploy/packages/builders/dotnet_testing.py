@@ -3,7 +3,7 @@
 from pathlib import Path
 from xml.etree import ElementTree
 
-from builders.common import PLATFORMS, PROJECT, Build, Platform, run
+from builders.common import ALL_PLATFORMS, PROJECT, Build, Platform, run
 
 FOLDER = PROJECT / "dotnet/src/Durahub.Testing"
 FRAMEWORK = "net8.0"
@@ -19,7 +19,7 @@ def build(build: Build) -> list[Path]:
     library = {compiled / f"Durahub.Testing.{suffix}": f"lib/{FRAMEWORK}/" for suffix in ("dll", "xml")}
     program = {build.program: f"runtimes/{build.platform.dotnet_runtime}/native/"}
     # NuGet has no optional dependencies, and only a release has the packages of all platforms.
-    programs = [program_package(it) for it in (PLATFORMS.values() if build.all_platforms else [build.platform])]
+    programs = [program_package(it) for it in (ALL_PLATFORMS if build.all_platforms else [build.platform])]
     return [
         pack(build, "Durahub.Testing", "A Durahub server for each test, with a clock that skips time.", library, programs),
         pack(build, program_package(build.platform), "The program of Durahub.Testing. Install that package.", program, []),

@@ -5,7 +5,7 @@ import shutil
 from pathlib import Path
 from typing import Any
 
-from builders.common import PLATFORMS, PROJECT, SOURCES, Build, Platform, installed_tool, run
+from builders.common import ALL_PLATFORMS, PROJECT, SOURCES, Build, Platform, installed_tool, run
 
 FOLDER = SOURCES / "npm"
 
@@ -33,7 +33,7 @@ def build_main_package(build: Build) -> Path:
     manifest = json.loads((FOLDER / "package.json").read_text())
     del manifest["devDependencies"]
     # `npm ci` fails if an optional dependency does not exist. Only a release has the packages of all platforms.
-    platforms = PLATFORMS.values() if build.all_platforms else [build.platform]
+    platforms = ALL_PLATFORMS if build.all_platforms else [build.platform]
     manifest["optionalDependencies"] = {package_name(platform): build.version for platform in platforms}
     return pack(build, folder, manifest, f"durahub-npm-{build.version}.tgz")
 

@@ -5,14 +5,20 @@ from pathlib import Path
 
 from builders.common import PROJECT, TARGET, Build, BuildError, run
 
+MINGW_STRIP = "x86_64-w64-mingw32-strip"
 
-def compile_dist() -> Path:
-    return Path(run(PROJECT / "deploy/build-program", variables={"CARGO_TARGET_DIR": str(TARGET)}).strip())
+
+def compile_dist(build: Build) -> Path:
+    options = ["--windows"] if build.platform.is_windows else []
+    return Path(run(PROJECT / "deploy/build-program", *options, variables={"CARGO_TARGET_DIR": str(TARGET)}).strip())
 
 
 def prepare(build: Build, source: Path) -> None:
     """Creates `build.program` from the program `source`."""
     source = source.resolve()
+    if build.platform.is_windows:
+        prepare_for_windows(build, source)
+        return
     printed = run(source, "--version").strip()
     if printed.split()[:2] != ["durahub", build.version]:
         raise BuildError(f'{source} says "{printed}", but the sources are durahub {build.version}; compile it again')
@@ -24,6 +30,15 @@ def prepare(build: Build, source: Path) -> None:
         run("strip", "-S", build.program)
         # On arm64, macOS runs only programs whose signature matches their content.
         run("codesign", "--force", "--sign", "-", build.program)
+
+
+def prepare_for_windows(build: Build, source: Path) -> None:
+    """This machine cannot ask the program for its version. The tests of a release do that on Windows."""
+    with source.open("rb") as file:
+        if file.read(2) != b"MZ":
+            raise BuildError(f"--program: {source} is no program for Windows; name a durahub.exe, or omit --windows")
+    build.program.parent.mkdir()
+    run(MINGW_STRIP, "-o", build.program, source)
 
 
 def is_static(build: Build) -> bool:

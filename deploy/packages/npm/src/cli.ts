@@ -1,7 +1,7 @@
 #!/usr/bin/env node
 // `npx durahub`: runs the program, passes signals on to it, and ends as it does.
 
-import { spawn } from "node:child_process";
+import { type ChildProcess, spawn } from "node:child_process";
 import { constants } from "node:os";
 import { isatty } from "node:tty";
 
@@ -12,13 +12,22 @@ function fail(error: unknown): never {
   process.exit(1);
 }
 
-function main(): void {
-  const child = spawn(programPath(), process.argv.slice(2), { argv0: "durahub", stdio: "inherit" });
+function passSignalsOn(child: ChildProcess): void {
+  if (process.platform === "win32") {
+    // The console sends each signal to the program too, and `kill` would end it at once.
+    for (const signal of ["SIGINT", "SIGBREAK", "SIGHUP"]) process.on(signal, () => {});
+    return;
+  }
   process.on("SIGTERM", () => child.kill("SIGTERM"));
   process.on("SIGHUP", () => child.kill("SIGHUP"));
   // A terminal sends Ctrl-C to the program too. After a second signal, a server would not finish its calls.
   const hasTerminal = [0, 1, 2].some((descriptor) => isatty(descriptor));
   process.on("SIGINT", () => hasTerminal || child.kill("SIGINT"));
+}
+
+function main(): void {
+  const child = spawn(programPath(), process.argv.slice(2), { argv0: "durahub", stdio: "inherit" });
+  passSignalsOn(child);
   child.on("error", fail);
   child.on("exit", (code, signal) => process.exit(signal ? 128 + constants.signals[signal] : code));
 }

@@ -19,7 +19,7 @@ export function programPath(): string {
   if (!(name in optionalDependencies)) {
     throw new Error(
       `This package has no program for ${process.platform}-${process.arch}, only ${Object.keys(optionalDependencies).join(", ")}. ` +
-        "On Linux and macOS, build the package on this platform. On Windows, use WSL or a container.",
+        "Build the package for this platform with deploy/packages/build.",
     );
   }
   let manifest: string;
@@ -36,5 +36,5 @@ export function programPath(): string {
   if (installed !== version) {
     throw new Error(`${name} has version ${installed}, but durahub has ${version}. Install the same version of both.`);
   }
-  return join(dirname(manifest), "bin", "durahub");
+  return join(dirname(manifest), "bin", process.platform === "win32" ? "durahub.exe" : "durahub");
 }

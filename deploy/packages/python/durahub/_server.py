@@ -192,7 +192,15 @@ class Server:
         """Runs the server, collects its log, and returns its output. Its input closes if the test process is killed."""
         command, pipe = [str(program_path()), "serve", *flags], subprocess.PIPE
         # In its own session, the server does not get the signals of the terminal, which would end it too early.
-        process = subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=pipe, env=_environment(), start_new_session=True)
+        process = subprocess.Popen(
+            command,
+            stdin=pipe,
+            stdout=pipe,
+            stderr=pipe,
+            env=_environment(),
+            start_new_session=True,
+            creationflags=getattr(subprocess, "CREATE_NEW_PROCESS_GROUP", 0),  # the same on Windows
+        )
         cleanup.enter_context(process)
         assert process.stdout is not None and process.stderr is not None
         self._log_parts = []

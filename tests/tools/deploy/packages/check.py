@@ -27,12 +27,16 @@ BUILD = PROJECT / "deploy/packages/build"
 VERSION = re.search(r'^version = "(.+)"$', (PROJECT / "Cargo.toml").read_text(), re.M)[1]
 # If the guard of a test fails, npm must not reach a real registry.
 NO_REGISTRY = {"npm_config_offline": "true", "npm_config_dry_run": "true", "npm_config_registry": "http://registry.invalid"}
+IS_WINDOWS = sys.platform == "win32"
+PROGRAM = "durahub.exe" if IS_WINDOWS else "durahub"
 # The tests must work without a program `durahub` in PATH.
-PATH = os.pathsep.join(folder for folder in os.get_exec_path() if not Path(folder, "durahub").exists())
+PATH = os.pathsep.join(folder for folder in os.get_exec_path() if not Path(folder, PROGRAM).exists())
 
 
 def run(*command, folder=None, code=0, **variables):
-    environment = {**os.environ, "PATH": PATH, "NO_COLOR": "1", **variables}
+    environment = {**os.environ, "PATH": PATH, "NO_COLOR": "1", **{name: str(it) for name, it in variables.items()}}
+    if IS_WINDOWS and command[0] in ("npm", "npx"):
+        command = (shutil.which(f"{command[0]}.cmd"), *command[1:])
     streams = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
     result = subprocess.run(command, cwd=folder, env=environment, text=True, timeout=300, **streams)
     assert result.returncode == code, f"{command} ended with {result.returncode}:\n{result.stdout}"
@@ -54,7 +58,7 @@ def one(packages, pattern):
 
 def check_wheel(packages, folder):
     run(sys.executable, "-m", "venv", folder / "venv")
-    tools = folder / "venv/bin"
+    tools = folder / "venv" / ("Scripts" if IS_WINDOWS else "bin")
     pins = PROJECT / "tests/tools/sdk/python/requirements.txt"
     run(tools / "pip", "install", "--no-compile", "--constraint", pins, f"{one(packages, '*.whl')}[testing]")
     expect(f"durahub {VERSION}", run(tools / "durahub", "--version"))
@@ -115,7 +119,7 @@ def check_dotnet(packages, folder):
     (project / "TrialTests.cs").write_text(example("docs/testing.md", "csharp"))
     # A release also depends on the programs of other platforms, which are not published yet. Empty packages replace them.
     feed.mkdir()
-    for runtime in ("linux-x64", "linux-arm64", "osx-x64", "osx-arm64"):
+    for runtime in ("linux-x64", "linux-arm64", "osx-x64", "osx-arm64", "win-x64"):
         name = f"Durahub.Program.{runtime}"
         with zipfile.ZipFile(feed / f"{name}.{VERSION}.nupkg", "w") as empty:
             metadata = f"<id>{name}</id><version>{VERSION}</version>"
@@ -131,7 +135,7 @@ def check_dotnet(packages, folder):
     assert re.search(r"Passed: +1,", printed), printed
     print(printed.strip().splitlines()[-1])
 
-    one(project, "bin/runtimes/*/native/durahub").chmod(0o644)
+    one(project, f"bin/runtimes/*/native/{PROGRAM}").chmod(0o644)
     run(*test, "KilledTests", folder=project, code=1, PORT_FILE=folder / "port")
     deadline = time.monotonic() + 30
     while is_listening(int((folder / "port").read_text())):
@@ -148,6 +152,29 @@ def check_archive(packages, folder):
     assert (root / "LICENSE").read_text() == (PROJECT / "LICENSE").read_text()
     for shell, name in {"bash": "durahub.bash", "zsh": "_durahub", "fish": "durahub.fish"}.items():
         assert (root / "completions" / name).read_text() == run(root / "durahub", "completions", shell)
+
+
+def check_zip(packages, folder):
+    shutil.unpack_archive(one(packages, "*.zip"), folder)
+    expect(f"durahub {VERSION}", run(one(folder, "*/durahub.exe"), "--version"))
+
+
+def check_files_for_windows(folder):
+    """Each package has the program where its test kit looks for it. Only Windows can run these packages."""
+    (folder / "stand_in.c").write_text("int main(void) { return 0; }\n")
+    run("x86_64-w64-mingw32-gcc", "-o", "stand_in.exe", "stand_in.c", folder=folder)
+    build = (sys.executable, BUILD, "--windows", "--all-platforms", "--output", folder, "--program")
+    expect("is no program for Windows", run(*build, sys.executable, code=1))
+    run(*build, folder / "stand_in.exe")
+    for pattern, place in {
+        "*-windows-amd64.zip": f"durahub-{VERSION}-windows-amd64",
+        "*-py3-none-win_amd64.whl": ".data/scripts",
+        "Durahub.Program.win-x64.*.nupkg": "runtimes/win-x64/native",
+    }.items():
+        with zipfile.ZipFile(one(folder, pattern)) as package:
+            expect(f"{place}/durahub.exe", str(package.namelist()))
+    expect("package/bin/durahub.exe", run("tar", "-tf", one(folder, "*-windows-amd64.tgz")))
+    expect("@durahub/win32-x64", run("tar", "-xOf", folder / f"durahub-npm-{VERSION}.tgz", "package/package.json"))
 
 
 def look_up_name(command, folder, code):
@@ -268,7 +295,7 @@ def main():
         if arguments.program:
             step(build_packages, arguments.program, packages)
             step(check_chart, packages)
-        step(check_archive, packages)
+        step(check_zip if IS_WINDOWS else check_archive, packages)
         if sys.platform == "linux":
             step(check_image, packages)
             if arguments.built:
@@ -276,6 +303,7 @@ def main():
                 step(check_wheel_platforms, packages)
             else:
                 step(check_names_of_a_stand_in)
+                step(check_files_for_windows)
         step(check_dotnet, packages)
         with ThreadPoolExecutor() as pool:
             list(pool.map(step, [check_wheel, check_npm], [packages, packages]))

@@ -3,6 +3,7 @@
 import { spawn, spawnSync } from "node:child_process";
 import { once } from "node:events";
 import { connect } from "node:net";
+import { resolve } from "node:path";
 import { createInterface } from "node:readline";
 import { URL } from "node:url";
 
@@ -13,7 +14,8 @@ import { expect, onTestFinished, test, vi } from "vitest";
 vi.setConfig({ testTimeout: 60_000 });
 
 const HOUR = 3_600_000;
-const COMMAND = "node_modules/.bin/durahub";
+const COMMAND = resolve("node_modules/.bin/durahub");
+const IS_WINDOWS = process.platform === "win32";
 
 const double = (ctx, number) => 2 * number;
 
@@ -124,7 +126,7 @@ test("the server ends if the test process is killed", async () => {
   await expect.poll(() => isListening(endpoint), { timeout: 30_000 }).toBe(false);
 });
 
-test.each(["SIGTERM", "SIGINT"])("the command runs a server, and passes %s on", async (signal) => {
+test.skipIf(IS_WINDOWS).each(["SIGTERM", "SIGINT"])("the command runs a server, and passes %s on", async (signal) => {
   const ports = ["grpc", "http", "peer"].map((port) => `--${port}-addr=127.0.0.1:0`);
   const { child, endpoint } = await spawnWithServer(COMMAND, "serve", "--ephemeral", ...ports);
   expect(await isListening(endpoint)).toBe(true);
@@ -134,5 +136,5 @@ test.each(["SIGTERM", "SIGINT"])("the command runs a server, and passes %s on", 
 });
 
 test("the command ends with the code of the program", () => {
-  expect(spawnSync(COMMAND, ["--unknown"]).status).toBe(2);
+  expect(spawnSync(COMMAND, ["--unknown"], { shell: IS_WINDOWS }).status).toBe(2);
 });
