@@ -56,3 +56,24 @@ jobs:
           ALL: ${{ (inputs.all || github.event_name == 'schedule' || github.event_name == 'workflow_dispatch') && 'yes' || '' }}
       - name: Keep only the dependencies in the cache
         run: cargo clean --workspace --target-dir ~/.cache/durahub/target
+
+  other-systems:
+    strategy:
+      fail-fast: false
+      matrix:
+        runner: [windows-2025, macos-15]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/cache@v5
+        with:
+          path: |
+            target
+            ~/.cargo/registry
+          key: ${{ matrix.runner }}-${{ hashFiles('Cargo.lock', 'Cargo.toml', 'rust-toolchain.toml') }}
+      - run: cargo test --locked --no-fail-fast
+      - name: Keep only the dependencies in the cache
+        run: cargo clean --workspace

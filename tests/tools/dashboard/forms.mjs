@@ -44,8 +44,9 @@ export async function runCommand(page, label) {
     await until("the commands follow the input", () => old.evaluate((it) => !it.isConnected));
   }
   const command = await page.locator("#commands .block", { hasText: label }).locator("pre").textContent();
-  const env = { PATH: path.dirname(DURAHUB) + path.delimiter + process.env.PATH };
-  const { stdout } = await promisify(execFile)("sh", ["-c", command], { env, timeout: WAIT_LIMIT });
+  const env = { PATH: path.dirname(DURAHUB) + path.delimiter + process.env.PATH, POWERSHELL_TELEMETRY_OPTOUT: "1" };
+  const shell = (await page.evaluate("navigator.userAgent")).includes("Windows") ? "pwsh" : "sh";
+  const { stdout } = await promisify(execFile)(shell, ["-c", command], { env, timeout: WAIT_LIMIT });
   assert.doesNotMatch(stdout, /"type":"[^"]*\/api#/, command);
 }
 

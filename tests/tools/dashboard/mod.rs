@@ -29,8 +29,8 @@ fn run(name: &str) {
 }
 
 macro_rules! test_files {
-    ($($name:ident)+) => {
-        $(#[test] fn $name() { run(stringify!($name)); })+
+    ($($(#[$mark:meta])? $name:ident)+) => {
+        $(#[test] $(#[$mark])? fn $name() { run(stringify!($name)); })+
 
         #[test]
         fn every_test_file_is_in_the_list() {
@@ -45,4 +45,5 @@ macro_rules! test_files {
 
 test_files! {
     accessibility actions cluster commands hostile jobs live questions rest security selections typed
+    #[ignore = "run it with: .ci/run platforms"] powershell
 }
