@@ -227,7 +227,7 @@ pub(crate) const RULES: &[ModuleRule] = &[
     },
     ModuleRule {
         name: "clock",
-        paths: &["src/clock/", "src/collections.rs", "src/platform/"],
+        paths: &["src/clock/", "src/collections.rs"],
         modules: Some(&[]),
         forbidden: &["openraft", "sled", "durahub_cluster", "durahub_proto"],
         ..DEFAULT
@@ -237,6 +237,13 @@ pub(crate) const RULES: &[ModuleRule] = &[
         paths: &["src/input/"],
         modules: Some(&["engine"]),
         forbidden: HIDDEN,
+        ..DEFAULT
+    },
+    ModuleRule {
+        name: "platform",
+        paths: &["src/platform/"],
+        modules: Some(&[]),
+        forbidden: NO_CLUSTER,
         ..DEFAULT
     },
     ModuleRule { name: "calendar", paths: &["engine/src/calendar.rs"], ..DEFAULT },
