@@ -246,7 +246,7 @@ fn a_file_must_exist_and_be_toml() {
 fn printed_configuration_is_read_back_unchanged() {
     let flags = [
         "--activity-lease=1h 30m",
-        "--data-dir=/a\"b",
+        if cfg!(windows) { r"--data-dir=C:\a'b" } else { "--data-dir=/a\"b" },
         "--task-hubs=a,b",
         "--advertise-peer=[::1]:9",
         "--ephemeral",

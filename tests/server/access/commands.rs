@@ -89,6 +89,7 @@ async fn commands_trust_the_authorities_of_the_machine() {
         let mut command = std::process::Command::new(harness::binary());
         command.args(words).arg(format!("--endpoint=https://localhost:{}", address.port()));
         command
+            .env_remove("SSL_CERT_DIR")
             .env("SSL_CERT_FILE", secured.path("ca.pem"))
             .env("DURAHUB_TOKEN", secured.token("root"));
         let ended = harness::wait::output(&mut command);
