@@ -155,6 +155,14 @@ pub enum Effect {
         /// The handler.
         at: InstanceKey,
     },
+    /// An entity has sent a signal or a start to an invalid id. Only the log uses this effect.
+    #[doc(hidden)]
+    EntityActionDropped {
+        /// The entity.
+        at: InstanceKey,
+        /// The problem and its remedy.
+        reason: String,
+    },
 }
 
 impl Effect {

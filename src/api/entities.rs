@@ -27,6 +27,7 @@ impl Api {
         key: Option<RequestKey>,
     ) -> Result<(), Status> {
         request.instance_id = self.check_entity(&request.instance_id)?;
+        Api::check_id_bytes("instanceId", &request.instance_id)?;
         // Durable Functions allows an empty name. Its provider then sends a note (R10.2).
         if request.name.is_empty() && request.note.is_empty() {
             return Err(Status::invalid_argument("name: must name the operation"));
@@ -39,7 +40,7 @@ impl Api {
             self.check_upgraded(Feature::Extensions, "notes of entity operations")?;
             limits.check_note(&request.note).map_err(Status::invalid_argument)?;
         }
-        // One key of a row contains both ids, and needs two bytes for a NUL.
+        // Older replicas put both ids into one key, which needs two bytes for a NUL.
         let ids = [&request.instance_id, &request.request_id]
             .map(|id| id.len() + id.matches('\0').count());
         if !request.request_id.is_empty() && ids[0] + ids[1] > SIGNAL_IDS_BYTES {

@@ -38,6 +38,7 @@ impl Api {
 
     pub(super) fn check_orchestration_id(&self, id: &str) -> Result<(), Status> {
         self.check_id("instanceId", id)?;
+        Api::check_id_bytes("instanceId", id)?;
         if is_entity(id) {
             return Err(Status::invalid_argument(
                 "instanceId: '@name@key' is the id of an entity; choose another id for the orchestration",

@@ -151,6 +151,10 @@ impl Api {
             })
         });
         let (hub, instance) = (event.hub, event.request.instance_id.clone());
+        if event.key.is_some() {
+            // An older version may have stored an id that leaves no room for the key.
+            Api::check_id_bytes("instanceId", &instance)?;
+        }
         self.submit_with_key(hub, &instance, Command::SendEvent(event)).await
     }
 
@@ -164,6 +168,7 @@ impl Api {
         key: Option<IdempotencyKey>,
     ) -> Result<String, Status> {
         let instance = self.check_entity(entity)?;
+        Api::check_id_bytes("instanceId", &instance)?;
         if operation.is_empty() {
             return Err(Status::invalid_argument(
                 "operation: is empty; set it to the name of the operation",

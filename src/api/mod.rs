@@ -87,7 +87,7 @@ use crate::admission::throttle::{RequestReservation, ResponseReservation};
 use crate::clock::Clock;
 use crate::dispatch::Dispatch;
 use crate::engine::command::Feature;
-use crate::engine::state::entity_id_length;
+use crate::engine::state::{entity_id_length, excess_id_bytes};
 use crate::engine::{Command, CommandResult, HubId, Rejection, Reply, decode_answer, read};
 use crate::partition::Partitions;
 use crate::partition::reader::{self, PartitionReader};
@@ -286,6 +286,16 @@ impl Api {
             )));
         }
         Ok(())
+    }
+
+    /// Returns an error if the store cannot hold a new instance with this id.
+    fn check_id_bytes(field: &str, id: &str) -> Result<(), Status> {
+        match excess_id_bytes(id) {
+            Some(excess) => Err(Status::invalid_argument(format!(
+                "{field}: its length is {excess}; choose a shorter id"
+            ))),
+            None => Ok(()),
+        }
     }
 
     /// Reserves memory for a response to a client. Waits until the client has read enough of its earlier responses.

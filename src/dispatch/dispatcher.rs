@@ -173,6 +173,12 @@ impl Dispatcher {
                     "a handler has failed; see docs/alerts.md#durahubhandlerfailed"
                 );
             }
+            Effect::EntityActionDropped { at, reason } => tracing::warn!(
+                hub = %self.metrics.hub_name(at.hub),
+                instance = at.instance,
+                reason,
+                "action of an entity dropped"
+            ),
             Effect::SignalFailed { hub } => self.metrics.for_hub(hub).failed_signals.increment(1),
             Effect::InstanceChanged { at, status } => {
                 if status == wire::OrchestrationStatus::Terminated {

@@ -135,4 +135,6 @@ features! {
     EntityExpiry = 11;
     /// The commands, settings and limits for cancels, deadlines and handlers.
     Cancels = 11;
+    /// The engine creates no instance whose id has too many bytes for a key.
+    IdBytes = 11;
 }

@@ -53,7 +53,10 @@ pub(crate) fn complete_batch(plan: &mut Plan<'_>, command: CompleteBatch) -> Com
     plan.push(Event::EntityStateWritten { at: entity.at.clone(), state });
     for (index, action) in (0_u64..).zip(actions) {
         if let Some(action) = action.operation_action_type {
-            execute_action(plan, &entity, index, action, id_length);
+            // An action with an invalid id must not fail the batch (R5.26).
+            if let Err(reason) = execute_action(plan, &entity, index, action, id_length) {
+                plan.emit(Effect::EntityActionDropped { at: entity.at.clone(), reason });
+            }
         }
     }
     entity.finish(plan);
@@ -166,15 +169,16 @@ fn execute_action(
     index: u64,
     action: Action,
     id_length: u32,
-) {
+) -> Result<(), String> {
     let hub = entity.at.hub;
-    let fits = |id: &str, length: u32| length == 0 || id.chars().count() <= length as usize;
+    let id_limit = plan.id_limit(id_length, true);
     match action {
         Action::SendSignal(action) => {
-            // A signal to an invalid entity id is dropped. It must not fail the batch (R5.26).
-            let length = plan.entity_id_length(id_length);
-            let target = entity_id(&action.instance_id).filter(|target| fits(target, length));
-            let Some(target) = target else { return };
+            let target = entity_id(&action.instance_id)
+                .ok_or("the target of a signal is not an entity; use the form @name@key")?;
+            if let Some(excess) = plan.entity_id_limit(id_limit).excess(&target) {
+                return Err(format!("the target of a signal has {excess}; choose a shorter key"));
+            }
             let due = action.scheduled_time.as_ref().map(nanos);
             let signal = wire::EntityOperationSignaledEvent {
                 request_id: new_request_id(plan.stamp.seed, index),
@@ -192,8 +196,11 @@ fn execute_action(
                 true => new_execution_id(plan.stamp.seed ^ (index + 1).rotate_left(32)),
                 false => action.instance_id,
             };
-            if !fits(&instance, id_length) || is_entity(&instance) {
-                return;
+            if let Some(excess) = id_limit.excess(&instance) {
+                return Err(format!("the id of a start has {excess}; choose a shorter id"));
+            }
+            if is_entity(&instance) {
+                return Err("the id of a start has the form @name@key; choose another id".into());
             }
             let request = wire::CreateInstanceRequest {
                 name: action.name,
@@ -213,6 +220,7 @@ fn execute_action(
             );
         }
     }
+    Ok(())
 }
 
 impl Plan<'_> {

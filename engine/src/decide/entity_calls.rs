@@ -165,10 +165,11 @@ fn check_message(
 }
 
 fn check_id(id: &str, limit: IdLimit) -> Result<(), String> {
-    if entity_id(id).is_none() {
+    let Some(stored) = entity_id(id) else {
         return Err(format!("{id:?} does not name an entity; the form is @name@key"));
-    }
-    if let Some(excess) = limit.excess(id) {
+    };
+    // A letter can have more bytes in lower case.
+    if let Some(excess) = limit.excess(id).or_else(|| limit.excess_bytes(&stored)) {
         return Err(format!("the length of an entity's id is {excess}; choose a shorter key"));
     }
     Ok(())

@@ -7,8 +7,9 @@
 use super::Plan;
 use crate::reply::Rejection;
 use crate::sizes::InstanceSizes;
+use crate::state::long_keys::lock_request_key;
 use crate::state::message::{MessageBody, OperationMessage, ReleaseMessage};
-use crate::state::tables::{LOCK_REQUEST, LOCK_REQUESTS};
+use crate::state::tables::LOCK_REQUESTS;
 use crate::state::{
     ActionKey, EntityRecord, FORMAT, GenerationRef, InstanceKey, Lock, LockOwner, LockRequest,
     Operation, Position, QueueLane, QueuePosition, QueuedRequest, TimerKind, TimerRecord,
@@ -167,7 +168,7 @@ impl EntityUpdate {
 
     /// Removes the lock request of `owner` from the queue. Returns whether the queue contained the lock request.
     fn withdraw(&mut self, plan: &mut Plan<'_>, owner: &LockOwner) -> bool {
-        let position = LOCK_REQUESTS.get(plan.view, (&self.at, LOCK_REQUEST, owner));
+        let position = LOCK_REQUESTS.get(plan.view, lock_request_key(&self.at, owner));
         if let Some(position) = position {
             self.remove_lock_request(plan, position, owner);
         }

@@ -186,7 +186,7 @@ fn apply_action(
 /// Starts a copy of an orchestration. The copy can belong to another partition, so the start goes through the outbox.
 fn start_copy(plan: &mut Plan<'_>, step: &AdvanceJob, at: &InstanceKey, record: &InstanceRecord) {
     let mut id = format!("{}-job{}", at.instance, step.number);
-    if id.chars().count() > step.id_length as usize {
+    if plan.id_limit(step.id_length, false).excess(&id).is_some() {
         id = start::new_execution_id(plan.stamp.seed);
     }
     let request = wire::CreateInstanceRequest {

@@ -10,6 +10,7 @@ use super::start::new_execution_id;
 use crate::command::SignalEntity;
 use crate::event::{NO_ID, history};
 use crate::reply::{CommandResult, Rejection, Reply};
+use crate::state::long_keys::request_id_key;
 use crate::state::tables::{REQUEST_IDS, TIMERS};
 use crate::state::{
     ActionKey, FORMAT, GenerationRef, InstanceKey, Operation, TimerKind, TimerRecord,
@@ -74,8 +75,7 @@ fn store_request_id(plan: &mut Plan<'_>, at: &InstanceKey, id: &str) -> bool {
         return true;
     }
     let period = u32::try_from(plan.stamp.now.max(0) / PERIOD).unwrap_or(u32::MAX);
-    let is_known =
-        |period: u32| REQUEST_IDS.contains(plan.view, (at.hub, period, &at.instance, id));
+    let is_known = |period: u32| REQUEST_IDS.contains(plan.view, request_id_key(at, period, id));
     if is_known(period) || is_known(period.saturating_sub(1)) {
         return false;
     }

@@ -12,7 +12,7 @@ use super::actions::SortedActions;
 use crate::command::Feature;
 use crate::event::{EventCategory, is_call_result};
 use crate::sizes::InstanceSizes;
-use crate::state::{InstanceRecord, entity_id_length};
+use crate::state::{InstanceRecord, entity_id_length, excess_id_bytes};
 
 /// Updates the counters for an inbox event that a turn processes.
 pub(crate) fn count_processed_event(record: &mut InstanceRecord, event: &Bytes) {
@@ -97,18 +97,27 @@ fn event_size(action: &Action) -> usize {
     }
 }
 
-/// The limit for the id of a child or an entity that a turn names.
+/// The limit for the id of an instance that a command would create.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct IdLimit {
     /// In characters. 0 means no limit.
-    pub(super) length: u32,
-    pub(super) names_setting: bool,
+    length: u32,
+    names_setting: bool,
+    limits_bytes: bool,
 }
 
 impl Plan<'_> {
-    /// Returns the limit for the ids of entities, from the limit that a command has for those of orchestrations.
-    pub(super) fn entity_id_length(&self, id_length: u32) -> u32 {
-        if self.has(Feature::LongEntityIds) { entity_id_length(id_length) } else { id_length }
+    /// Returns the limit for the ids of orchestrations, from the fields of a command.
+    pub(super) fn id_limit(&self, length: u32, names_setting: bool) -> IdLimit {
+        IdLimit { length, names_setting, limits_bytes: self.has(Feature::IdBytes) }
+    }
+
+    /// Returns the limit for the ids of entities, from that for the ids of orchestrations.
+    pub(super) fn entity_id_limit(&self, limit: IdLimit) -> IdLimit {
+        match self.has(Feature::LongEntityIds) {
+            true => IdLimit { length: entity_id_length(limit.length), ..limit },
+            false => limit,
+        }
     }
 }
 
@@ -116,8 +125,14 @@ impl IdLimit {
     /// Returns the length and the limit as a part of an error, if the id is too long.
     pub(super) fn excess(self, id: &str) -> Option<String> {
         let (length, limit) = (id.chars().count(), self.length as usize);
-        let setting = if self.names_setting { " (limits.max_instance_id_length)" } else { "" };
-        (limit > 0 && length > limit)
-            .then(|| format!("{length} characters, the limit is {limit}{setting}"))
+        if limit > 0 && length > limit {
+            let setting = if self.names_setting { " (limits.max_instance_id_length)" } else { "" };
+            return Some(format!("{length} characters, the limit is {limit}{setting}"));
+        }
+        self.excess_bytes(id)
+    }
+
+    pub(super) fn excess_bytes(self, id: &str) -> Option<String> {
+        excess_id_bytes(id).filter(|_| self.limits_bytes)
     }
 }

@@ -36,7 +36,7 @@ pub(crate) fn complete_turn(plan: &mut Plan<'_>, command: CompleteTurn) -> Comma
     let Some(mut turn) = TurnCommit::begin(plan, &command.turn, command.processed)? else {
         return Ok(Reply::Done);
     };
-    turn.id_limit = IdLimit { length: command.id_length, names_setting: command.names_id_setting };
+    turn.id_limit = plan.id_limit(command.id_length, command.names_id_setting);
     turn.merges_history = command.merges_history;
     turn.inherits_tags = command.inherits_tags;
     turn.next_custom_status = command.next_custom_status;
@@ -53,7 +53,7 @@ pub(crate) fn complete_turn(plan: &mut Plan<'_>, command: CompleteTurn) -> Comma
     {
         turn.record.span = Some(span);
     }
-    let entity_ids = IdLimit { length: plan.entity_id_length(command.id_length), ..turn.id_limit };
+    let entity_ids = plan.entity_id_limit(turn.id_limit);
     let sorted = actions::sort(command.actions)
         .and_then(|sorted| entity_calls::check(&turn.record, sorted, entity_ids))
         .and_then(|sorted| sizes::check(&plan.limits, &mut turn.record, &turn.appended, sorted));

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
+use crate::state::long_keys::child_key;
 use crate::state::tables::{
     CHILD_INDEX, CHILDREN_BY_PARENT, DUE_ENDS, HELD_COUNTS, INSTANCES, INSTANCES_BY_CREATION,
     INSTANCES_BY_END, RUNS_BY_END, TERM_INDEX,
@@ -92,10 +93,10 @@ pub(super) fn replace_parent_and_hold(
     let [old_parent, parent] = [old, new].map(|record| record?.parent_instance());
     if old_parent != parent && CHILD_INDEX.contains(view, ()) {
         if let Some(parent) = old_parent {
-            CHILDREN_BY_PARENT.delete(changes, (at.hub, parent, &at.instance));
+            CHILDREN_BY_PARENT.delete(changes, child_key(parent, at));
         }
         if let Some(parent) = parent {
-            CHILDREN_BY_PARENT.put(changes, (at.hub, parent, &at.instance), &());
+            CHILDREN_BY_PARENT.put(changes, child_key(parent, at), &());
         }
     }
     let [was_held, is_held] =

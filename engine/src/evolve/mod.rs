@@ -11,12 +11,13 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 
 use super::Event;
+use super::state::long_keys::{child_key, lock_request_key, request_id_key};
 use super::state::tables::{
     CHILD_INDEX, CHILDREN, CHILDREN_BY_PARENT, CLOSED_HUBS, COUNT_CURSOR, COUNTER_CURSOR,
     DELETED_HUBS, DELIVERED, DUE_SCHEDULES, DUE_TIMERS, END_RULES, ENTITY_QUEUES, ENTITY_STATES,
     FROZEN_HUBS, HUBS, INBOX, INSTANCES, JOB_PROGRESS, JOBS, KEPT_EVENTS, LAST_HUB, LIMIT_COUNTERS,
-    LOCK_REQUEST, LOCK_REQUESTS, OUTBOX, PERMIT_OWNERS, PERMITS, REQUEST_IDS, RUNNING_JOBS,
-    SCHEDULES, TASKS, TERM_INDEX, TIMERS, TOMBSTONES, WORK_LIMITS,
+    LOCK_REQUESTS, OUTBOX, PERMIT_OWNERS, PERMITS, REQUEST_IDS, RUNNING_JOBS, SCHEDULES, TASKS,
+    TERM_INDEX, TIMERS, TOMBSTONES, WORK_LIMITS,
 };
 use super::state::{
     DeliveredRecord, FORMAT, HistoryRows, InstanceKey, InstanceRecord, JobState, QueueRecord,
@@ -93,7 +94,7 @@ pub(crate) fn evolve(view: &dyn View, event: &Event, changes: &mut Changes) {
         }
         Event::WaitBegan { at, queue_position, waiting } => {
             if let QueuedRequest::Lock(request) = waiting.as_ref() {
-                let key = (at, LOCK_REQUEST, &request.owner);
+                let key = lock_request_key(at, &request.owner);
                 LOCK_REQUESTS.put(changes, key, &queue_position.1);
             }
             let row = QueueRecord { format: FORMAT, request: Some(waiting.as_ref().clone()) };
@@ -102,11 +103,11 @@ pub(crate) fn evolve(view: &dyn View, event: &Event, changes: &mut Changes) {
         Event::WaitEnded { at, queue_position, owner } => {
             ENTITY_QUEUES.delete(changes, (at, queue_position));
             if let Some(owner) = owner {
-                LOCK_REQUESTS.delete(changes, (at, LOCK_REQUEST, &**owner));
+                LOCK_REQUESTS.delete(changes, lock_request_key(at, owner));
             }
         }
         Event::RequestSeen { at, period, id } => {
-            REQUEST_IDS.put(changes, (at.hub, period, &at.instance, id), &());
+            REQUEST_IDS.put(changes, request_id_key(at, *period, id), &());
         }
         Event::KeyWritten { at, id, record } => request_keys::write(view, at, id, record, changes),
         Event::KeyExpired { at, id, expires } => {
@@ -123,7 +124,7 @@ pub(crate) fn evolve(view: &dyn View, event: &Event, changes: &mut Changes) {
         }
         Event::ChildrenIndexed { children, index } => {
             for (parent, at) in children {
-                CHILDREN_BY_PARENT.put(changes, (at.hub, parent, &at.instance), &());
+                CHILDREN_BY_PARENT.put(changes, child_key(parent, at), &());
             }
             CHILD_INDEX.put(changes, (), index);
         }

@@ -3,11 +3,12 @@
 use super::inbox::first_event;
 use super::{TreeNodeRef, head};
 use crate::event::time_of;
+use crate::state::long_keys::{child_key, hash_text};
 use crate::state::tables::{CHILD_INDEX, CHILDREN_BY_PARENT};
 use crate::state::{ChunkEvents, HistoryRows, InstanceKey, InstanceRecord};
-use crate::view::View;
+use crate::view::{View, continue_if};
 
-/// Maximum number of index rows that one query reads.
+/// Maximum number of children that one query checks.
 const ROWS: usize = 128;
 
 /// The generations of an orchestration from its start to its current one, without the current one. A restart, or a new
@@ -59,23 +60,36 @@ impl GetChildren {
             return ChildrenAnswer { children: Vec::new(), next: Some(self.after.clone()) };
         }
         let EarlierGenerations { instance: parent, first, current, created } = &self.parent;
-        let rows = CHILDREN_BY_PARENT.with((self.hub, parent)).after(Some((
-            self.hub,
-            parent,
-            &self.after,
-        )));
-        let ids = rows.limit(ROWS).keys(view);
-        let next = ids.get(ROWS - 1).map(|(.., id)| id.clone());
-        let children = ids.into_iter().filter_map(|(hub, parent, instance)| {
-            let record = head(view, &InstanceKey::new(hub, &instance))?;
+        let mut ids = self.ids_under(view, parent);
+        ids.extend(self.ids_under(view, &hash_text(parent)));
+        ids.sort();
+        let next = ids.get(ROWS - 1).cloned();
+        let children = ids.into_iter().take(ROWS).filter_map(|instance| {
+            let record = head(view, &InstanceKey::new(self.hub, &instance))
+                .filter(|record| record.parent_instance() == Some(parent))?;
             let link = record.link.filter(|link| (*first..*current).contains(&link.generation))?;
             (*first > 0 || record.created >= *created).then_some(TreeNodeRef {
                 instance,
-                parent: Some(parent),
+                parent: Some(parent.clone()),
                 link,
             })
         });
         ChildrenAnswer { children: children.collect(), next }
+    }
+
+    /// Returns the next children whose keys have `in_key` for the parent. Beside a long id, this is a hash.
+    fn ids_under(&self, view: &dyn View, in_key: &str) -> Vec<String> {
+        let mut ids = Vec::new();
+        let rows = CHILDREN_BY_PARENT.with((self.hub, in_key));
+        rows.after(Some((self.hub, in_key, &self.after))).visit(view, |(hub, _, id), ()| {
+            // Another parent can have the hash as its id. Its rows must not change the pages of older versions.
+            let child = InstanceKey::new(hub, id);
+            if child_key(&self.parent.instance, &child).1 == in_key {
+                ids.push(child.instance);
+            }
+            continue_if(ids.len() < ROWS)
+        });
+        ids
     }
 }
 

@@ -7,6 +7,7 @@ use durahub_proto::Text;
 
 use crate::command::BatchId;
 use crate::state::keys::Raw;
+use crate::state::long_keys::with_hashed_id;
 use crate::state::tables::{ENTITIES, ENTITY_QUEUES, ENTITY_STATES, LOCK_REQUEST, LOCK_REQUESTS};
 use crate::state::{
     EntityRecord, GenerationRef, InstanceKey, LockRequest, Operation, Position, QueueLane,
@@ -216,9 +217,12 @@ pub(crate) fn lock_request_of(
     at: &InstanceKey,
     owner: &GenerationRef,
 ) -> Option<(Position, LockRequest)> {
-    let rows = LOCK_REQUESTS.with((at, LOCK_REQUEST, owner));
-    let position = rows.limit(1).values(view).pop()?;
-    Some((position, lock_request_at(view, at, position)?))
+    [owner, &with_hashed_id(owner)].into_iter().find_map(|in_key| {
+        let rows = LOCK_REQUESTS.with((at, LOCK_REQUEST, in_key));
+        let position = rows.limit(1).values(view).pop()?;
+        let request = lock_request_at(view, at, position)?;
+        (request.owner.orchestration == *owner).then_some((position, request))
+    })
 }
 
 #[cfg(test)]

@@ -18,6 +18,7 @@ mod hub;
 mod instance;
 mod job;
 pub(crate) mod keys;
+pub(crate) mod long_keys;
 pub mod message;
 mod permit;
 mod repair;
@@ -53,6 +54,8 @@ pub use job::{
     SkipReason, SkippedInstance,
 };
 pub use keys::{ActionKey, InstanceKey, ListCursor, is_entity};
+#[doc(hidden)]
+pub use long_keys::excess_id_bytes;
 pub use message::{DeliveredRecord, MessageRecord};
 pub use permit::{
     CounterKey, LIMITS_MAX, LimitCounter, PermitKey, PermitRank, PermitRecord, PermitWaiter,

@@ -8,6 +8,7 @@ use std::time::Duration;
 use durahub_proto::own::{self, WorkKind};
 
 use super::keys::WriteKey;
+use super::long_keys::counted_value;
 
 /// Maximum number of limits of a task hub.
 pub const LIMITS_MAX: usize = 100;
@@ -88,7 +89,7 @@ pub struct CounterKey {
 
 impl WriteKey for CounterKey {
     fn write(&self, key: &mut Vec<u8>) {
-        (self.limit, &self.value).write(key);
+        (self.limit, &*counted_value(&self.value)).write(key);
     }
 }
 

@@ -3,7 +3,8 @@
 //! Each declaration shows the fields of the keys, the type of the values and the prefix of the keys. The prefix of a
 //! removed table is never used again. The table with the prefix `1e 01` was removed before the first release.
 //!
-//! A new table needs a rule in `repartition/rules.rs`.
+//! A new table needs a rule in `repartition/rules.rs`. If its keys contain more text of users than one id, it also needs one in
+//! `long_keys.rs`.
 
 use super::keys::{Raw, Table};
 use super::tombstone::TombstoneRecord;

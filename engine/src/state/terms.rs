@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use super::keys::KEY_BYTES;
+use super::long_keys::hash_text;
 use super::tables::INSTANCES_BY_TERM;
 use super::{InstanceKey, InstanceRecord};
 
@@ -48,11 +49,8 @@ fn shorten(term: String) -> String {
     if term.len() <= TERM_BYTES {
         return term;
     }
-    // FNV-1a.
-    let add = |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
-    let hash = term.bytes().fold(0xcbf2_9ce4_8422_2325, add);
     let beginning = &term[..term.floor_char_boundary(TERM_BYTES - 16)];
-    format!("{beginning}{hash:016x}")
+    format!("{beginning}{}", hash_text(&term))
 }
 
 /// Returns the keys of an orchestration in [`INSTANCES_BY_TERM`].

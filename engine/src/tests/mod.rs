@@ -7,6 +7,7 @@
 //! - [`history_rows`] checks that readers do not notice the merge of history rows.
 //! - [`payloads`] checks that the engine does not change texts, tags and failures on their way to a worker.
 //! - [`instance_sizes`] checks that an instance that reaches a limit fails or accepts no further events.
+//! - [`long_keys`] uses ids and tags that do not fit into a key.
 //! - [`backlogs`] sends an orchestration more events than fit into its history.
 //! - [`cancels`] checks cancels, deadlines and the inputs of handlers.
 //! - [`counts`] compares the stored counts with the instances. [`jobs`] repeats and reorders the steps of jobs.
@@ -29,6 +30,7 @@ mod index_checks;
 mod instance_sizes;
 mod jobs;
 mod lock_simulation;
+mod long_keys;
 mod message_simulation;
 pub(crate) mod partition;
 mod payloads;

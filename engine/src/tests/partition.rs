@@ -9,6 +9,7 @@ use super::SECOND;
 use super::builders::{complete_turn, decode_event, key, raise_event, start, task_id};
 use crate::command::{self, TurnId};
 use crate::repair::StepRef;
+use crate::state::keys::KEY_BYTES;
 use crate::state::{ActionKey, InstanceKey, Position};
 use crate::{
     Changes, Command, CommandResult, Effect, Event, InstanceSizes, Stamp, apply, decode_answer,
@@ -60,6 +61,7 @@ pub(crate) fn apply_command(rows: &mut Rows, stamp: Stamp, command: &Bytes) -> (
 
 pub(super) fn write(rows: &mut Rows, changes: &Changes) {
     for (key, value) in changes {
+        assert!(key.len() <= KEY_BYTES, "the store refuses a key of table {:#x}", key[0]);
         match value {
             Some(value) => rows.insert(key.clone(), value.clone()),
             None => rows.remove(key),

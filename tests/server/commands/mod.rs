@@ -50,7 +50,7 @@ pub(crate) struct CommandOutput {
 impl CommandOutput {
     /// Checks the exit code.
     #[track_caller]
-    fn code(self, code: i32) -> CommandOutput {
+    pub(crate) fn code(self, code: i32) -> CommandOutput {
         assert_eq!(self.code, code, "{self:?}");
         // A failed command prints one message, a successful one none.
         let messages = self.err.lines().filter(|line| line.starts_with("error: ")).count();

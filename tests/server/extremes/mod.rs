@@ -6,6 +6,7 @@
 
 mod calls;
 mod fields;
+mod long_texts;
 mod tokens;
 mod work;
 

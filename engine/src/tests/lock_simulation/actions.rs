@@ -114,7 +114,8 @@ impl LockSimulation {
         let lock_set = (0..count).map(|_| self.random_account()).collect();
         let request = wire::EntityLockRequestedEvent {
             // There are only two ids, because some workers use the same id for several critical sections.
-            critical_section_id: format!("section{}", self.random.below(2)),
+            // The second id does not fit into a key.
+            critical_section_id: "section".repeat(*self.random.pick(&[1, 300])),
             lock_set,
             ..Default::default()
         };

@@ -296,6 +296,7 @@ pub(crate) fn show_effect(effect: &Effect) -> String {
         Effect::BatchGivenUp { at } => format!("batch given up: {}", at.instance),
         Effect::ActivityGivenUp { item } => format!("activity given up: {}", item.at.instance),
         Effect::CallAnswered { at, id } => format!("answered: {} {id}", at.instance),
+        Effect::EntityActionDropped { reason, .. } => format!("action dropped: {reason}"),
         Effect::SignalFailed { .. } => "signal failed".into(),
         Effect::CancelBegan { at, .. } => format!("cancel began: {}", at.instance),
         Effect::HandlerFailed { at } => format!("handler failed: {}", at.instance),
