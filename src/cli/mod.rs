@@ -143,7 +143,8 @@ enum Command {
     /// Print a completion script for a shell.
     #[command(after_help = "Bash: run source <(durahub completions bash)\n\
         Zsh:  write the script to a file named _durahub in a folder of $fpath\n\
-        Fish: write the script to ~/.config/fish/completions/durahub.fish")]
+        Fish: write the script to ~/.config/fish/completions/durahub.fish\n\
+        PowerShell: run durahub completions powershell | Out-String | Invoke-Expression")]
     Completions {
         /// Shell that reads the script.
         #[arg(value_enum)]
