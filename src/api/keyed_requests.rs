@@ -151,10 +151,6 @@ impl Api {
             })
         });
         let (hub, instance) = (event.hub, event.request.instance_id.clone());
-        if event.key.is_some() {
-            // An older version may have stored an id that leaves no room for the key.
-            Api::check_id_bytes("instanceId", &instance)?;
-        }
         self.submit_with_key(hub, &instance, Command::SendEvent(event)).await
     }
 

@@ -158,7 +158,7 @@ settings! {
         /// histories, but first raise the gRPC option max_receive_message_length of all workers and clients.
         worker_message_bytes: ByteSize = mib(4), within(mib(4)..=gib(1));
         /// Maximum length of an instance id, in characters. Keep 100 for compatibility with the managed service. From 100 on,
-        /// the id of an entity may have at least 256 characters. No id may have more than 1990 bytes in UTF-8.
+        /// the id of an entity may have at least 256 characters. No id may have more than 2048 bytes in UTF-8.
         max_instance_id_length: usize = 100, within(1..=1000), reload: true;
         /// Maximum size of a payload: an input, an output, a reason or the data of an event. Keep 1MiB for
         /// compatibility with the managed service.

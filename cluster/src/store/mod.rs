@@ -41,9 +41,8 @@ use crate::host::spawn_blocking;
 /// Maximum length of a value in bytes. Callers split longer values into several keys.
 pub(crate) const VALUE_LIMIT: usize = 4096;
 
-/// Maximum length of a key in bytes. sled stores up to 16 keys with their values in one leaf of its tree. With longer
-/// keys, a leaf could become so large that sled never syncs it.
-pub(crate) const KEY_LIMIT: usize = 2048;
+/// Maximum length of a key in bytes: an id of 2 KiB, the other fields of its row, and the number of a chunk.
+pub(crate) const KEY_LIMIT: usize = 2048 + 80;
 
 /// A separate set of keys in the engine. All keys of one batch belong to the same key space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -120,8 +119,8 @@ pub(crate) trait KeyValueEngine: Send + Sync + 'static {
     fn close(&self);
 }
 
-/// Returns an error if a key or value exceeds its limit. sled writes longer keys and values into files that it never
-/// syncs.
+/// Returns an error if a key or value exceeds its limit. sled stores 16 rows in one page, and a page above 128 KiB
+/// needs a file of its own.
 pub(crate) fn check_limits(batch: &WriteBatch) -> io::Result<()> {
     for (key, value) in batch {
         let value = value.as_ref().map_or(0, Vec::len);

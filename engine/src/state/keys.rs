@@ -12,7 +12,7 @@ use bytes::Bytes;
 use super::{GenerationRef, LockOwner, Position, QueueLane, entity_name};
 use crate::view::{Changes, View, after_prefix, continue_if};
 
-/// Maximum length of a key in bytes. The store refuses longer keys.
+/// A key with more bytes is shortened, because older versions refuse it. Stored keys depend on this value.
 pub(crate) const KEY_BYTES: usize = 2047;
 
 /// Identifies an instance: an orchestration or an entity of a task hub.

@@ -1,7 +1,7 @@
-//! Keeps keys with long texts of users within [`KEY_BYTES`]. A longer key would end each replica, again at each start.
+//! Shortens keys with long texts of users. A key that the store refuses would end each replica, again at each start.
 //!
-//! One id of at most [`ID_BYTES`] fits into each key. A key with several ids, or with a tag, can be longer. Only such a key
-//! contains hashes instead of these texts, so all other keys are those of older versions.
+//! The store accepts one id of [`ID_BYTES`], and 64 bytes of other fields. A key with several ids, or with a tag, can be
+//! longer. Above [`KEY_BYTES`], it contains hashes instead of these texts. All other keys are those of older versions.
 
 use std::borrow::Cow;
 
@@ -9,8 +9,8 @@ use super::keys::KEY_BYTES;
 use super::tables::{CHILDREN_BY_PARENT, LIMIT_COUNTERS, LOCK_REQUEST, LOCK_REQUESTS, REQUEST_IDS};
 use super::{GenerationRef, InstanceKey, LockOwner};
 
-/// Maximum size of the id of an instance. The key of a lock request needs the rest.
-pub(crate) const ID_BYTES: usize = 1990;
+/// Maximum size of the id of an instance. No older version could store a longer one.
+pub(crate) const ID_BYTES: usize = 2048;
 
 /// Returns the size and the limit as a part of an error, if an id does not fit into a key.
 #[doc(hidden)]

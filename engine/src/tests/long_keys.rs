@@ -5,6 +5,7 @@ use durahub_proto::wire::send_entity_message_action::EntityMessageType;
 
 use super::*;
 use crate::command::{COMMAND_SET, CompleteBatch, IndexChildren, SignalEntity};
+use crate::read::{EarlierGenerations, GetChildren, Query as _};
 use crate::state::keys::KEY_BYTES;
 use crate::state::long_keys::{ID_BYTES, child_key, hash_text, lock_request_key};
 use crate::state::tables::{
@@ -57,9 +58,8 @@ fn keys_that_fit_are_those_of_older_versions() {
         assert!(first.len() < 200 && first != second);
     }
     let longest = key(&padded("@e@", ID_BYTES));
-    assert!(
-        LOCK_REQUESTS.key(lock_request_key(&longest, &owner("s".repeat(99)))).len() <= KEY_BYTES
-    );
+    let longest = LOCK_REQUESTS.key(lock_request_key(&longest, &owner("s".repeat(99))));
+    assert!(longest.len() <= partition::STORED_KEY_BYTES);
     assert_eq!(hash_text("a"), "af63dc4c8601ec8c");
 }
 
@@ -91,6 +91,21 @@ fn a_recursive_termination_finds_children_with_long_and_short_ids() {
     }
 }
 
+/// An older replica reads no rows under the hash, and must get the same pages.
+#[test]
+fn a_parent_with_the_hash_as_its_id_does_not_change_the_pages_of_children() {
+    let stranger = hash_text("parent");
+    let mut partition = partition_with(&stranger, COMMAND_SET);
+    index_children(&mut partition);
+    partition.answer(&stranger, (1..200).map(|id| child(id, &id.to_string())).collect());
+    let has_second_page = |instance: &str| {
+        let parent = EarlierGenerations { instance: instance.into(), ..Default::default() };
+        GetChildren { hub: HUB, parent, after: String::new() }.run(&partition.rows).next.is_some()
+    };
+    assert!(has_second_page(&stranger));
+    assert!(!has_second_page("parent"));
+}
+
 #[test]
 fn a_turn_cannot_create_an_id_above_the_limit_after_an_upgrade() {
     let signal = EntityMessageType::EntityOperationSignaled(wire::EntityOperationSignaledEvent {
@@ -108,7 +123,7 @@ fn a_turn_cannot_create_an_id_above_the_limit_after_an_upgrade() {
                 partition.answer("a", Vec::new());
             }
             let history = format!("{:?}", partition.history("a"));
-            assert_eq!(history.contains("1991 bytes in UTF-8, the limit is 1990"), is_refused);
+            assert_eq!(history.contains("2049 bytes in UTF-8, the limit is 2048"), is_refused);
             assert_eq!(count_instances(&partition), if is_refused { 1 } else { 2 });
         }
     }

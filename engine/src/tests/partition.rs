@@ -9,7 +9,7 @@ use super::SECOND;
 use super::builders::{complete_turn, decode_event, key, raise_event, start, task_id};
 use crate::command::{self, TurnId};
 use crate::repair::StepRef;
-use crate::state::keys::KEY_BYTES;
+use crate::state::long_keys::ID_BYTES;
 use crate::state::{ActionKey, InstanceKey, Position};
 use crate::{
     Changes, Command, CommandResult, Effect, Event, InstanceSizes, Stamp, apply, decode_answer,
@@ -59,9 +59,12 @@ pub(crate) fn apply_command(rows: &mut Rows, stamp: Stamp, command: &Bytes) -> (
     (outcome, applied.changes)
 }
 
+/// The store accepts a row with a key of this size.
+pub(super) const STORED_KEY_BYTES: usize = ID_BYTES + 64;
+
 pub(super) fn write(rows: &mut Rows, changes: &Changes) {
     for (key, value) in changes {
-        assert!(key.len() <= KEY_BYTES, "the store refuses a key of table {:#x}", key[0]);
+        assert!(key.len() <= STORED_KEY_BYTES, "the store refuses a key of table {:#x}", key[0]);
         match value {
             Some(value) => rows.insert(key.clone(), value.clone()),
             None => rows.remove(key),

@@ -129,10 +129,10 @@ async fn extensions_work_beside_the_previous_version() {
     assert_eq!(cluster.log_errors(), [""; 0]);
 }
 
-/// The previous version accepts an id slightly above the limit for bytes, so all replicas must accept it.
+/// The previous version stores ids of about 2,000 bytes, so all nodes must accept them.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "run it with: tests/run-with-tools previous_version"]
-async fn long_ids_of_children_have_one_result_beside_the_previous_version() {
+async fn long_ids_work_beside_the_previous_version() {
     let mut cluster = Cluster::prepare(ClusterOptions::default()).await;
     for id in 1..=3 {
         cluster.options_mut(id).args.push("--max-instance-id-length=1000".into());
@@ -142,12 +142,13 @@ async fn long_ids_of_children_have_one_result_beside_the_previous_version() {
     let client = cluster.client(1);
     let mut worker = Worker::connect(&client, WorkerOptions::default()).await;
     for parent in (10..26).map(|number| number.to_string()) {
-        let child = format!("{parent}{}", "ü".repeat(995));
+        let child = format!("{parent}{}", "ü".repeat(998));
         client.start(&parent, "O", "").await;
         let turn = worker.next_turn_of(&parent).await;
         worker.complete_turn(&turn, vec![start_child(1, &child, "C", "")]).await;
         let turn = worker.next_turn_of(&child).await;
         worker.complete_turn(&turn, Vec::new()).await;
     }
+    client.start(&"ü".repeat(1000), "O", "").await;
     assert_eq!(cluster.log_errors(), [""; 0]);
 }

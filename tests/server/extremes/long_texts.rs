@@ -15,9 +15,9 @@ use crate::entities::ok;
 
 const LONG_IDS: [&str; 1] = ["--max-instance-id-length=1000"];
 
-/// Returns an id of 1,990 bytes. `beginning` has four bytes.
+/// Returns an id of 2,048 bytes. `beginning` has four bytes.
 fn longest_id(beginning: &str) -> String {
-    format!("{beginning}{}", "注".repeat(662))
+    format!("{beginning}-{}", "注".repeat(681))
 }
 
 fn route(pattern: &str, id: &str) -> String {
@@ -108,16 +108,17 @@ async fn the_longest_ids_work() {
 async fn longer_ids_are_refused() {
     let mut server = TestServer::start_with_args(&LONG_IDS).await;
     let (http, (_, mut worker)) = (server.addresses.http, server.client_and_worker().await);
-    let (id, problem) = ("注".repeat(900), "bytes in UTF-8, the limit is 1990");
+    let (id, problem) = ("注".repeat(900), "bytes in UTF-8, the limit is 2048");
     for (pattern, body) in [
         ("PUT /orchestrations/ID", json!({ "name": "Order" })),
         ("POST /orchestrations/ID/events/e", json!({ "start": { "name": "Order" } })),
-        ("POST /orchestrations/ID/events/e", json!({})),
         ("POST /entities/@e@ID/signals/add", json!({})),
         ("POST /entities/@e@ID/calls/get", json!({})),
     ] {
         Request::new(&route(pattern, &id), body).key("k").send(http).await.is_problem(400, problem);
     }
+    let event = Request::new(&route("POST /orchestrations/ID/events/e", &id), json!({}));
+    assert_eq!(event.key("k").send(http).await.status, 404);
 
     Request::new("POST /entities/@e@1/signals/forward", json!({})).send(http).await;
     let batch = worker.next_entity().await;

@@ -104,6 +104,7 @@ on_both_engines! {
     purge_deletes_records_and_chunks
     missing_chunk_is_damage_only_inside_the_log
     rows_of_any_size_are_read_back
+    row_with_the_longest_key_can_have_chunks
     buffered_rows_hide_stored_rows
     write_buffer_is_bounded
     random_reads_and_writes_match_a_map

@@ -52,6 +52,13 @@ pub(crate) fn rows_of_any_size_are_read_back(fixture: TestEngine) {
     assert_eq!(sizes(&fixture.reopen().rows(1)), expected);
 }
 
+pub(crate) fn row_with_the_longest_key_can_have_chunks(fixture: TestEngine) {
+    let (rows, key) = (fixture.rows(1), vec![1; 2048 + 64]);
+    rows.write(changes(&[(&key, Some(9000))]), Vec::new());
+    rows.flush_buffer().unwrap();
+    assert_eq!(sizes(&fixture.rows(1)), [(key, 9000)]);
+}
+
 pub(crate) fn buffered_rows_hide_stored_rows(fixture: TestEngine) {
     let rows = fixture.rows(1);
     let (a, b, c) = (b"a".to_vec(), b"b".to_vec(), b"c".to_vec());
