@@ -11,7 +11,7 @@
 //! - [`space`] and [`reserve`]: keep the disk from filling up.
 //!
 //! The engine has no flush timer, no asynchronous flush and no transactions. Values are limited to [`VALUE_LIMIT`]
-//! bytes, because sled 0.34 writes larger leaves into separate files that it never syncs.
+//! bytes, because sled 0.34 writes larger leaves into separate files, each of which needs its own sync.
 
 #[cfg(test)]
 mod conformance;

@@ -1,6 +1,6 @@
 //! The power fails under load, with the real sled. The node must start again, and have every acknowledged call (S1).
 //!
-//! `power_failure/disk.c` drops the unsynced writes. `DURAHUB_POWER_FOLDERS` is the number of data folders (default 6).
+//! `power_failure/disk.c` drops the unsynced writes. `DURAHUB_POWER_FOLDERS` is the number of data folders of each test.
 //! Each folder goes through six power failures.
 
 #![cfg(target_os = "linux")]
@@ -26,6 +26,10 @@ const FAILURES: [(&str, &str); 6] = [
     ("write", "growth"),
 ];
 
+fn folders(default: u64) -> u64 {
+    std::env::var("DURAHUB_POWER_FOLDERS").map_or(default, |text| text.parse().unwrap())
+}
+
 fn input(id: &str) -> String {
     let client: usize = id.split('-').next().unwrap().parse().unwrap();
     format!("{id} {}", harness::noise(id, INPUT_BYTES[client]))
@@ -41,9 +45,9 @@ fn program() -> Program {
 }
 
 /// Runs one instance after the other until a call fails. Returns the ids of the acknowledged starts.
-async fn run_instances(client: Client, prefix: String) -> Vec<String> {
+async fn run_instances(client: Client, prefix: String, suffix: String) -> Vec<String> {
     let mut acknowledged = Vec::new();
-    for id in (0..).map(|count| format!("{prefix}-{count}")) {
+    for id in (0..).map(|count| format!("{prefix}-{count}{suffix}")) {
         let (instance_id, input) = (id.clone(), Some(input(&id).into()));
         let start = wire::CreateInstanceRequest {
             instance_id,
@@ -62,17 +66,23 @@ async fn run_instances(client: Client, prefix: String) -> Vec<String> {
 }
 
 /// Runs the load until the power fails. Returns the ids of the acknowledged starts.
-async fn load_until_the_power_fails(server: &mut TestServer, round: usize) -> Vec<String> {
+async fn load_until_the_power_fails(
+    server: &mut TestServer,
+    round: usize,
+    suffix: &str,
+) -> Vec<String> {
     let _worker = program().run(&server.client(), WorkerOptions::default());
-    let clients = (0..INPUT_BYTES.len())
-        .map(|number| run_instances(server.client(), format!("{number}-{round}")));
+    let clients = (0..INPUT_BYTES.len()).map(|number| {
+        run_instances(server.client(), format!("{number}-{round}"), suffix.to_owned())
+    });
     let clients: tokio::task::JoinSet<_> = clients.collect();
     assert_eq!(server.ended().await.code(), Some(POWER_FAILURE));
     clients.join_all().await.concat()
 }
 
-async fn check_folder(library: &Path, random: &mut fastrand::Rng) {
-    let args = vec!["--partitions=2".to_owned()];
+/// All ids end with `suffix`.
+async fn check_folder(library: &Path, random: &mut fastrand::Rng, suffix: &str) -> TestServer {
+    let args = vec!["--partitions=2".to_owned(), "--max-instance-id-length=1000".to_owned()];
     let plain = ServerOptions { args, ..Default::default() };
     let mut server = TestServer::start_with(plain.clone()).await;
     let (data, mut acknowledged) = (server.data_dir(), Vec::new());
@@ -98,7 +108,7 @@ async fn check_folder(library: &Path, random: &mut fastrand::Rng) {
             harness::wait::until("a compaction begins", copy).await;
         }
         std::fs::write(&armed, "").unwrap();
-        acknowledged.extend(load_until_the_power_fails(&mut server, round).await);
+        acknowledged.extend(load_until_the_power_fails(&mut server, round, suffix).await);
         std::fs::remove_file(&armed).unwrap();
     }
     server.set_options(plain);
@@ -111,13 +121,27 @@ async fn check_folder(library: &Path, random: &mut fastrand::Rng) {
         assert!(state.input.map(String::from) == Some(input(id)), "{id} has another input");
         assert_eq!(client.output(id).await, input(id).len().to_string(), "{id}");
     }
+    server
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_starts_with_all_acknowledged_calls_after_each_power_failure() {
     let library = crate::preload::compile("power_failure/disk.c");
-    let folders = std::env::var("DURAHUB_POWER_FOLDERS").map_or(6, |text| text.parse().unwrap());
-    for seed in 0..folders {
-        check_folder(&library, &mut fastrand::Rng::with_seed(seed)).await;
+    for seed in 0..folders(6) {
+        check_folder(&library, &mut fastrand::Rng::with_seed(seed), "").await;
     }
+}
+
+/// With long keys, sled stores index pages in separate files.
+#[tokio::test(flavor = "multi_thread")]
+async fn instances_with_long_ids_survive_each_power_failure() {
+    let library = crate::preload::compile("power_failure/disk.c");
+    let (suffix, mut blobs) = ("注".repeat(250), 0);
+    for seed in 0..folders(2) {
+        let server = check_folder(&library, &mut fastrand::Rng::with_seed(seed), &suffix).await;
+        let shards = server.data_dir().join("sled").read_dir().unwrap();
+        let files = shards.filter_map(|shard| shard.unwrap().path().join("blobs").read_dir().ok());
+        blobs += files.flatten().count();
+    }
+    assert!(blobs > 0, "no page was large enough");
 }

@@ -12,9 +12,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use durahub_real_sync::BeforeSync;
 use parking_lot::Mutex;
 use sled::Db;
 
+use super::blobs::Blobs;
 use super::folders::ROWS;
 use super::table::Table;
 use super::tree::to_io;
@@ -40,6 +42,9 @@ pub(super) struct Database {
     tables: BTreeMap<KeySpace, Arc<Table>>,
     folder: PathBuf,
     file: File,
+    blobs: Arc<Blobs>,
+    /// sled also syncs by itself, and then overwrites the pages that a blob has replaced.
+    _before_sync: BeforeSync,
     pub(super) sharing: Sharing,
     /// Number of finished writes.
     writes: AtomicU64,
@@ -58,7 +63,13 @@ impl Database {
         // Windows cannot lock a file that is open only for appends.
         let file =
             files::open(&folder.join(ROWS), File::options().create(true).read(true).append(true))?;
+        let blobs = Arc::new(Blobs::of(folder));
+        let _before_sync = BeforeSync::new(&file, {
+            let blobs = blobs.clone();
+            move || blobs.sync()
+        })?;
         // A killed process may have left unsynced writes. sled will overwrite the pages that they have replaced.
+        blobs.sync()?;
         file.sync_data()?;
         let db = match open_sled(folder, cache_bytes, sharing) {
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
@@ -79,7 +90,8 @@ impl Database {
         sync_dir(folder)?;
         folder.parent().map_or(Ok(()), sync_dir)?;
         let (writes, synced) = (AtomicU64::new(0), Mutex::new(Ok(0)));
-        Ok(Self { db, tables, folder: folder.to_owned(), file, sharing, writes, synced })
+        let folder = folder.to_owned();
+        Ok(Self { db, tables, folder, file, blobs, _before_sync, sharing, writes, synced })
     }
 
     pub(super) fn table(&self, space: KeySpace) -> io::Result<&Arc<Table>> {
@@ -125,10 +137,10 @@ impl Database {
                  durahub-real-sync",
             ));
         }
-        self.file.sync_data().map_err(with_remedy)
+        self.blobs.sync().and_then(|()| self.file.sync_data()).map_err(with_remedy)
     }
 
-    /// Size of the files in bytes.
+    /// Size of the files in bytes. Blobs do not count: sled keeps replaced ones, but a copy would have as many.
     pub(super) fn size(&self) -> u64 {
         let files = fs::read_dir(&self.folder).into_iter().flatten();
         // On Windows, the entry of a folder has an old size while the file is open.

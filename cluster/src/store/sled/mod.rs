@@ -5,6 +5,7 @@
 //! space for one shard only. Data folders of format 3 and older have one shared database, which the node splits.
 //!
 //! - [`database`]: one open sled database;
+//! - [`blobs`]: syncs the files of large pages;
 //! - [`table`]: the rows of one key space in a database;
 //! - [`frozen`]: lets a table delete rows with almost no disk space;
 //! - [`tree`]: reads a sled tree;
@@ -13,6 +14,7 @@
 //! - [`compaction`]: copies the rows of a shard into a new database;
 //! - [`space`]: keeps the disk from filling up.
 
+mod blobs;
 mod compaction;
 mod database;
 pub(crate) mod folders;
