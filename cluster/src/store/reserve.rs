@@ -47,7 +47,7 @@ pub(crate) struct Reserve {
     resizing: Mutex<()>,
     /// Bytes that [`Reserve::resize`] leaves in the file on a full disk.
     kept: AtomicU64,
-    /// The part of the kept bytes that batches of rows have taken nevertheless.
+    /// The part of the kept bytes that batches of rows and finished compactions have taken nevertheless.
     borrowed: AtomicU64,
 }
 
@@ -106,13 +106,19 @@ impl Reserve {
         let lacking = (disk.margin() / 2).saturating_sub(disk.free);
         let bytes = reserved.saturating_sub(lacking).max(smallest);
         if bytes < reserved {
-            self.borrowed.fetch_add(kept.min(reserved).saturating_sub(bytes), Ordering::Relaxed);
+            self.count_as_borrowed(reserved, bytes);
             open_with_length(&self.path(), bytes)?;
         }
         Ok(())
     }
 
-    /// Free bytes for new log entries. The space that is borrowed for the rows of earlier entries does not count.
+    /// Keeps log entries out of the kept bytes that became free when the file shrank from `before` to `after` bytes.
+    pub(crate) fn count_as_borrowed(&self, before: u64, after: u64) {
+        let kept = self.kept.load(Ordering::Relaxed);
+        self.borrowed.fetch_add(kept.min(before).saturating_sub(after), Ordering::Relaxed);
+    }
+
+    /// Free bytes for new log entries. The borrowed space does not count, because the rows of these entries need it.
     pub(crate) fn free_for_entries(&self, disk: Disk) -> u64 {
         disk.free.saturating_sub(self.borrowed.load(Ordering::Relaxed))
     }

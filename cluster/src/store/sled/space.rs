@@ -154,9 +154,11 @@ impl SledEngine {
     fn compact_own(&self, folders: &mut Folders, shard: usize, is_slow: bool) -> io::Result<()> {
         let Some(before) = self.usage(shard, Sharing::OneShard) else { return Ok(()) };
         let max_bytes = before.needed_bytes().max(before.file_bytes);
-        let started = Instant::now();
+        let (started, reserved) = (Instant::now(), self.reserve.bytes());
         let compacted =
             self.compact_shard(folders, shard, CopyOptions { max_bytes, is_slow, dropped: None })?;
+        // The space that the copy took from the reserve is free again, but on a full disk the reserve does not grow.
+        self.reserve.count_as_borrowed(reserved, self.reserve.bytes());
         let Some(after) = self.usage(shard, Sharing::OneShard) else { return Ok(()) };
         // The copy may contain the space of rows that were deleted meanwhile.
         let rows = if after.rows.bytes > before.rows.bytes { after.rows } else { before.rows };

@@ -5,6 +5,7 @@ use std::ops::ControlFlow;
 
 use super::compaction::CopyOptions;
 use super::*;
+use crate::store::reserve::Disk;
 use crate::store::space::{RowTotals, Urgency};
 use crate::wait::{blocking, received, until};
 
@@ -326,4 +327,17 @@ fn old_database_stays_current_until_the_copy_is_complete() {
     assert!(dir.path().join("sled/shard-1.2").exists());
     assert_eq!(rows(&open(dir.path()), STATE).len(), 401);
     assert!(!dir.path().join("sled/shard-1.2").exists());
+}
+
+#[test]
+fn log_entries_get_at_most_half_of_the_reserve_after_compactions() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = engine_with_few_live_rows(dir.path());
+    engine.reserve.resize(16 << 20, &|_| 0, 0).unwrap();
+    engine.reserve.lend(8 << 20).unwrap();
+    engine.compact_all().unwrap();
+
+    let freed = (16 << 20) - engine.reserve.bytes();
+    assert!(freed > 8 << 20, "the copies took nothing from the reserve");
+    assert_eq!(engine.reserve.free_for_entries(Disk { free: freed, total: 1 << 30 }), 8 << 20);
 }
