@@ -295,7 +295,7 @@ async fn keys_and_waits_work_beside_the_previous_version() {
     assert_eq!(cluster.log_errors(), [""; 0]);
 }
 
-/// Returns whether the cluster uses each feature of the newest command set. `id` names new instances.
+/// Returns whether the cluster uses each feature of command set 11. `id` names new instances.
 async fn used_features(cluster: &Cluster, id: &str) -> [bool; 10] {
     let client = cluster.client(1);
     let send = async |route: String, body| {
@@ -355,7 +355,7 @@ async fn used_features(cluster: &Cluster, id: &str) -> [bool; 10] {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "run it with: tests/run-with-tools previous_version"]
-async fn backlogs_and_keys_of_starts_wait_for_the_last_node_of_the_previous_version() {
+async fn backlogs_and_keys_of_starts_work_beside_the_previous_version() {
     let mut cluster = Cluster::prepare(ClusterOptions::default()).await;
     cluster.options_mut(3).program = Some(previous_binary());
     cluster.start_members_balanced().await;
@@ -372,17 +372,7 @@ async fn backlogs_and_keys_of_starts_wait_for_the_last_node_of_the_previous_vers
     }
     // These instances have leaders of both versions.
     for id in ["a", "b", "c", "d"] {
-        assert_eq!(used_features(&cluster, id).await, [false; 10]);
+        assert_eq!(used_features(&cluster, id).await, [true; 10]);
     }
-
-    cluster.terminate(3).await;
-    cluster.options_mut(3).program = None;
-    cluster.restart(3).await;
-    cluster.wait_until_balanced(3).await;
-    let search = Request::get("/orchestrations?q=custom:x");
-    let is_upgraded = async || search.send(cluster.node(1).addresses.http).await.status == 200;
-    until_time(CLUSTER_LIMIT, "the node uses the newest command set", is_upgraded).await;
-    assert_eq!(used_features(&cluster, "e").await, [true; 10]);
-    assert!(has_started(&cluster, 1).await, "the key of the previous version still matches");
     assert_eq!(cluster.log_errors(), [""; 0]);
 }

@@ -4,9 +4,9 @@ use std::process::Command;
 use std::time::{Duration, SystemTime};
 
 use durahub_proto::wire;
-use harness::nodes::{CLUSTER_LIMIT, Cluster, ClusterOptions};
+use harness::nodes::{Cluster, ClusterOptions};
 use harness::server::previous_binary;
-use harness::wait::{output, until, until_time};
+use harness::wait::{output, until};
 use harness::{Client, TestServer, binary};
 
 use crate::preload::compile;
@@ -69,7 +69,7 @@ async fn nothing_runs_early_and_schedules_run_after_a_clock_was_ahead() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "run it with: tests/run-with-tools previous_version"]
-async fn leader_clock_timeouts_and_deletions_wait_for_the_last_node_of_the_previous_version() {
+async fn leader_clock_timeouts_and_deletions_work_beside_the_previous_version() {
     let library = compile("cluster/clock_ahead.c");
     let mut cluster = Cluster::prepare(ClusterOptions::default()).await;
     cluster.options_mut(3).program = Some(previous_binary());
@@ -84,11 +84,9 @@ async fn leader_clock_timeouts_and_deletions_wait_for_the_last_node_of_the_previ
     }
     cluster.start_members_balanced().await;
     for id in plan_starts(&cluster.client(1), "mixed").await {
-        assert_eq!(
-            is_planned(cluster.node(1), &id).await,
-            is_planned(cluster.node(3), &id).await,
-            "{id}"
-        );
+        for node in [1, 3] {
+            assert!(is_planned(cluster.node(node), &id).await, "{id} on node {node}");
+        }
     }
     run(cluster.node(1), "entity signal @a@1 add").unwrap();
     let commands = [
@@ -97,18 +95,7 @@ async fn leader_clock_timeouts_and_deletions_wait_for_the_last_node_of_the_previ
         "entity delete @a@1 --waiting",
     ];
     for command in commands {
-        assert!(run(cluster.node(1), command).unwrap_err().contains("finish the upgrade"));
-        assert!(run(cluster.node(3), command).unwrap_err().contains(" old"));
-    }
-
-    cluster.options_mut(3).program = None;
-    cluster.terminate(3).await;
-    cluster.restart(3).await;
-    for command in commands {
-        until_time(CLUSTER_LIMIT, command, async || run(cluster.node(1), command)).await;
-    }
-    for id in plan_starts(&cluster.client(1), "later").await {
-        assert!(is_planned(cluster.node(3), &id).await, "{id}");
+        run(cluster.node(1), command).unwrap();
     }
     assert_eq!(cluster.log_errors(), [""; 0]);
 }

@@ -1,14 +1,13 @@
-//! The extensions of the protocol, and the option of a reset, that need the newest command set, during an upgrade.
+//! Extensions of the protocol, and an option of a reset, during an upgrade.
 
 use std::time::Duration;
 
 use durahub_proto::wire::history_event::EventType;
 use durahub_proto::{CALL_KEY_HEADER, wire};
 use harness::actions::{continue_as_new, create_timer_at, send_event};
-use harness::nodes::{CLUSTER_LIMIT, Cluster, ClusterOptions};
+use harness::nodes::{Cluster, ClusterOptions};
 use harness::rest::Request;
 use harness::server::previous_binary;
-use harness::wait::until_time;
 use serde_json::json;
 
 /// Sends a start with a call key twice, through node 1. Returns whether the server has recognized the repetition.
@@ -70,29 +69,14 @@ async fn reset_with_new_time(cluster: &Cluster, id: &str) -> Vec<bool> {
 /// R10.10, R10.11
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "run it with: tests/run-with-tools previous_version"]
-async fn call_keys_next_statuses_and_renewed_timers_wait_for_the_last_node_of_the_previous_version()
-{
+async fn call_keys_next_statuses_and_renewed_timers_work_beside_the_previous_version() {
     let mut cluster = Cluster::prepare(ClusterOptions::default()).await;
     cluster.options_mut(3).program = Some(previous_binary());
     cluster.start_members_balanced().await;
     // These instances have leaders of both versions.
     for id in ["a", "b", "c", "d"] {
-        assert!(!start_twice(&cluster, id).await);
-        assert_eq!(continue_with_status(&cluster, id).await, [false; 3]);
-        assert_eq!(reset_with_new_time(&cluster, id).await, [false; 3]);
+        assert!(start_twice(&cluster, id).await);
+        assert_eq!(continue_with_status(&cluster, id).await, [true; 3]);
+        assert_eq!(reset_with_new_time(&cluster, id).await, [true; 3]);
     }
-
-    cluster.terminate(3).await;
-    cluster.options_mut(3).program = None;
-    cluster.restart(3).await;
-    cluster.wait_until_balanced(3).await;
-    for node in 1..=3 {
-        let search = Request::get("/orchestrations?q=custom:kept");
-        let is_upgraded =
-            async || search.send(cluster.node(node).addresses.http).await.status == 200;
-        until_time(CLUSTER_LIMIT, "the node uses the newest command set", is_upgraded).await;
-    }
-    assert!(start_twice(&cluster, "e").await);
-    assert_eq!(continue_with_status(&cluster, "e").await, [true; 3]);
-    assert_eq!(reset_with_new_time(&cluster, "e").await, [true; 3]);
 }

@@ -1,4 +1,4 @@
-//! Searches in the data of the previous version: before, during and after the build of the search index.
+//! Searches in the data of older versions: before, during and after the build of the search index.
 
 use harness::TestServer;
 use harness::nodes::{CLUSTER_LIMIT, Cluster, ClusterOptions};
@@ -50,28 +50,23 @@ fn format_of(server: &TestServer) -> Value {
     serde_json::from_slice::<Value>(&identity).unwrap()["format"].take()
 }
 
+/// Commit 5aba2fea has no search index. It has written this folder for `durahub bench orders --instances=600 --payload=10`.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "run it with: tests/run-with-tools previous_version"]
-async fn folder_of_the_previous_version_is_indexed_when_the_disk_has_space() {
-    let mut cluster =
-        Cluster::prepare(ClusterOptions { members: 1, partitions: 1, ..Default::default() }).await;
-    cluster.options_mut(1).program = Some(previous_binary());
-    cluster.restart(1).await;
-    add_orders(cluster.node(1), 2000);
-    let all = search(cluster.node(1), "").await;
-    cluster.terminate(1).await;
+async fn folder_of_format_4_is_indexed_when_the_disk_has_space() {
+    let mut server = TestServer::prepare(Default::default());
+    server.unpack("tests/long/large_data/orders-5aba2fea.tar.xz");
+    server.options_mut().args = vec!["--partitions=1".into(), "--storage-low-free=1024GiB".into()];
+    server.restart().await;
+    server.wait_for_log("the search index waits for more disk space").await;
+    let all = search(&server, "").await;
+    assert_eq!(all.len(), 600);
+    check_random_search(&server, &all).await;
+    assert_eq!(server.metric(INDEX).await, 0.0);
+    server.terminate().await;
 
-    cluster.options_mut(1).program = None;
-    cluster.options_mut(1).env.push(("DURAHUB_STORAGE_LOW_FREE".into(), "1024GiB".into()));
-    cluster.restart(1).await;
-    cluster.node(1).wait_for_log("the search index waits for more disk space").await;
-    check_random_search(cluster.node(1), &all).await;
-    assert_eq!(cluster.node(1).metric(INDEX).await, 0.0);
-    cluster.terminate(1).await;
-
-    cluster.options_mut(1).env.pop();
-    cluster.restart(1).await;
-    let server = cluster.node(1);
+    server.options_mut().args.pop();
+    server.restart().await;
+    let server = &server;
     let is_complete = async || {
         check_random_search(server, &all).await;
         server.metric(INDEX).await == 1.0
@@ -81,18 +76,14 @@ async fn folder_of_the_previous_version_is_indexed_when_the_disk_has_space() {
         check_random_search(server, &all).await;
     }
 
-    // The previous version would not find the new histories.
+    // Older versions would not find the new histories.
     until_time(CLUSTER_LIMIT, "the folder has the new format", async || format_of(server) == 5)
         .await;
-    cluster.terminate(1).await;
-    cluster.options_mut(1).program = Some(previous_binary());
-    let (_, log) = cluster.start_refused(1).await;
-    assert!(log.contains("format 5"), "{log}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "run it with: tests/run-with-tools previous_version"]
-async fn index_and_custom_status_wait_for_the_last_node_of_the_previous_version() {
+async fn index_and_custom_status_work_beside_the_previous_version() {
     let mut cluster = Cluster::prepare(ClusterOptions::default()).await;
     cluster.options_mut(3).program = Some(previous_binary());
     cluster.start_members_balanced().await;
@@ -101,15 +92,6 @@ async fn index_and_custom_status_wait_for_the_last_node_of_the_previous_version(
     let sleeping = search(cluster.node(3), "status:running").await;
     let count = run(&mut command(cluster.node(1), "instance list --count name:benchsubscription"));
     assert_eq!(count.trim(), sleeping.len().to_string());
-    let custom = Request::get("/orchestrations?q=custom:renewal");
-    custom.send(cluster.node(1).addresses.http).await.is_problem(409, "filters with custom:");
-    assert_eq!(cluster.node(1).metric(INDEX).await, 0.0);
-    assert_eq!(format_of(cluster.node(1)), 4);
-
-    cluster.terminate(3).await;
-    cluster.options_mut(3).program = None;
-    cluster.restart(3).await;
-    add_orders(cluster.node(3), 200);
     let all = search(cluster.node(1), "").await;
     for server in [1, 2, 3].map(|id| cluster.node(id)) {
         let is_upgraded = async || server.metric(INDEX).await == 1.0 && format_of(server) == 5;

@@ -267,6 +267,11 @@ async fn folder_of_5aba2fea_opens_whole() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn folder_of_format_5_opens_whole() {
+    assert_opens_whole("format-5-242eb065").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn backup_of_4f2e7ca_is_restored_whole() {
     assert_opens_whole("backup-4f2e7ca").await;
 }
@@ -279,4 +284,9 @@ async fn backup_of_ca02052_is_restored_whole() {
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_of_5aba2fea_is_restored_whole() {
     assert_opens_whole("backup-5aba2fea").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_of_242eb065_is_restored_whole() {
+    assert_opens_whole("backup-242eb065").await;
 }

@@ -19,7 +19,7 @@ public sealed class RefusalTests
         await BeginAsync(1);
         await app.Client.TerminateInstanceAsync(await BeginAsync(2));
         Exception refusal = await Assert.ThrowsAsync<OrchestrationAlreadyExistsException>(() => BeginAsync(3));
-        Assert.Equal(isPrevious ? null : "INSTANCE_EXISTS", DurahubException.ReasonOf(refusal));
+        Assert.Equal("INSTANCE_EXISTS", DurahubException.ReasonOf(refusal));
         Assert.Equal("2", (await app.EndAsync("a")).Input);
     }
 
@@ -32,7 +32,7 @@ public sealed class RefusalTests
         await using var app = DtfxApp.On(node.Endpoint);
         Task RaiseAsync() => app.Client.RaiseEventAsync(new() { InstanceId = "my task hub" }, "Go", 1);
         Exception refusal = await Assert.ThrowsAsync<DurahubException>(RaiseAsync);
-        Assert.Equal(isPrevious ? null : "TASK_HUB_NOT_FOUND", DurahubException.ReasonOf(refusal));
+        Assert.Equal("TASK_HUB_NOT_FOUND", DurahubException.ReasonOf(refusal));
         await app.Service.CreateIfNotExistsAsync();
         await RaiseAsync();
     }
