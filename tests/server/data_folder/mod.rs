@@ -50,7 +50,9 @@ async fn folder_without_its_database_is_refused_and_not_changed() {
         let refused = output(&mut server.command());
         let text = String::from_utf8_lossy(&refused.stderr);
         assert_eq!(refused.status.code(), Some(78), "without {lost}: {text}");
-        let named = data.join(named).display().to_string();
+        // On Windows, the program prints a backslash between the parts.
+        let named = named.split('/').fold(data.clone(), |path, part| path.join(part));
+        let named = named.display();
         assert!(text.contains(&format!("{named} is missing")), "{text}");
         assert!(contents(&data) == before, "the refused start has changed the folder");
         std::fs::rename(&aside, data.join(lost)).unwrap();
