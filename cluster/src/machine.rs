@@ -96,6 +96,10 @@ pub trait StateMachine: Send + Sync + 'static {
     /// command until [`Partition::all_nodes_know`](crate::Partition::all_nodes_know) returns true for the new version.
     const COMMAND_SET: u32 = 0;
 
+    /// The command set of the oldest version that may share a cluster with this one.
+    #[doc(hidden)]
+    const BASELINE_COMMAND_SET: u32 = 0;
+
     /// Applies one command. Each replica calls it once per command, in log order.
     fn apply(&self, rows: &dyn Rows, stamp: Stamp, command: &Bytes) -> ApplyOutcome<Self::Effect>;
 
@@ -136,6 +140,8 @@ pub trait StateMachine: Send + Sync + 'static {
 pub(crate) trait AnyMachine: Send + Sync {
     fn command_set(&self) -> u32;
 
+    fn baseline_command_set(&self) -> u32;
+
     /// See [`StateMachine::read`].
     fn answer(&self, rows: &dyn Rows, query: &Bytes) -> Option<Bytes>;
 
@@ -162,6 +168,10 @@ pub(crate) trait AppliedCommands {
 impl<M: StateMachine> AnyMachine for M {
     fn command_set(&self) -> u32 {
         M::COMMAND_SET
+    }
+
+    fn baseline_command_set(&self) -> u32 {
+        M::BASELINE_COMMAND_SET
     }
 
     fn answer(&self, rows: &dyn Rows, query: &Bytes) -> Option<Bytes> {

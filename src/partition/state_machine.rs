@@ -58,6 +58,7 @@ impl StateMachine for EngineStateMachine {
     type Effect = Effect;
 
     const COMMAND_SET: u32 = engine::command::COMMAND_SET;
+    const BASELINE_COMMAND_SET: u32 = engine::command::BASELINE_COMMAND_SET;
 
     fn apply(&self, rows: &dyn Rows, stamp: Stamp, command: &Bytes) -> ApplyOutcome<Effect> {
         self.apply_with_clock(rows, stamp, stamp.now, command)

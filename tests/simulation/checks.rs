@@ -86,7 +86,7 @@ pub(crate) async fn wait_until_stable() -> Result<(), String> {
     .await
 }
 
-/// Lets each node ask the others for their versions. A node refuses leases and changes of schedules until it knows them.
+/// Lets each node ask the others for their versions. Until then, it uses the command set of the last release.
 /// The real program asks regularly in the check of its readiness, which simulated nodes do not run.
 pub(crate) async fn exchange_versions() {
     for machine in machines() {

@@ -24,6 +24,7 @@
 
 mod checks;
 mod clients;
+mod command_sets;
 mod disk;
 mod faults;
 mod limited_work;

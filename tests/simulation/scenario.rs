@@ -12,7 +12,7 @@ use crate::faults::{self, Fault};
 use crate::load::Load;
 use crate::process::Process;
 use crate::world::{Millis, between, machines, now, one_in, partitions, random, violation, world};
-use crate::{limited_work, live_worker, restore};
+use crate::{command_sets, limited_work, live_worker, restore};
 use harness::history_checker::checker;
 use harness::history_checker::client_load::{self, LoadOptions};
 use harness::history_checker::pace::Pace;
@@ -150,7 +150,8 @@ pub(crate) async fn run(process: Arc<Process>) {
         checks::short_pause_keeps_the_leader().await?;
         checks::lost_leader_is_replaced(&load).await?;
         checks::restarted_follower_respects_the_lease().await?;
-        checks::purge_leaves_equal_and_small_replicas(&load).await
+        checks::purge_leaves_equal_and_small_replicas(&load).await?;
+        command_sets::joining_node_adopts_the_set(&load).await
     };
     check.await.unwrap_or_else(violation);
     tracing::info!(load = %history.summary(), "the run ends");

@@ -125,6 +125,7 @@ pub(crate) fn run(scenario: Scenario, seed: u64, folder: PathBuf) -> Result<u64,
         processes
             .extract_if(.., |it| it.process.end().is_some())
             .for_each(RunningProcess::clean_up);
+        crate::command_sets::check_baseline();
         world.now.fetch_add(step, Ordering::Relaxed);
     }
     // The program ends now. Tasks that end in an arbitrary order would only cause misleading errors.

@@ -1,28 +1,41 @@
 //! Determines the newest [`COMMAND_SET`](crate::StateMachine::COMMAND_SET) that all nodes know.
 //!
-//! A node that is down cannot report its command set. So each node stores the set that all nodes have confirmed. After
-//! a restart, the stored set applies to each node that has not reported yet. The stored set stays valid, because no node
-//! may return to an older version after all nodes were upgraded.
+//! Each node reports its own set. When all members have reported, their lowest set is *confirmed*. It stays valid, because no
+//! node may return to an older version after all nodes were upgraded.
+//!
+//! A member that is down cannot report, so the confirmed set stands in for its report. A restarted node has stored this set, and
+//! a node that joins learns it from the reports of its peers. If nobody knows a confirmed set, as in a new cluster whose third
+//! node is late, the baseline stands in: the set of the oldest version that may be a member.
 
 use std::collections::BTreeMap;
 
+use durahub_proto::peer::NodeReport;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use crate::metadata::Metadata;
-
-/// The command sets of the other nodes, as far as this node knows them.
+/// The command sets of the nodes, as far as this node knows them.
 pub(crate) struct CommandSets {
+    own: u32,
+    baseline: u32,
     /// The last report of each other node since the start of this node.
-    reported: Mutex<BTreeMap<u64, u32>>,
-    /// The common set at the last time when all nodes had reported.
+    reported: Mutex<BTreeMap<u64, Reported>>,
+    /// 0 if this node knows no confirmed set.
     confirmed: watch::Sender<u32>,
+}
+
+struct Reported {
+    own: u32,
+    confirmed: u32,
 }
 
 impl CommandSets {
     /// `stored` is the confirmed set from before the start of this node, or 0.
-    pub(crate) fn new(stored: u32) -> Self {
-        Self { reported: Mutex::default(), confirmed: watch::Sender::new(stored) }
+    pub(crate) fn new(own: u32, baseline: u32, stored: u32) -> Self {
+        Self { own, baseline, reported: Mutex::default(), confirmed: watch::Sender::new(stored) }
+    }
+
+    pub(crate) fn confirmed(&self) -> u32 {
+        *self.confirmed.borrow()
     }
 
     /// Returns a receiver of each change of the confirmed set.
@@ -30,60 +43,80 @@ impl CommandSets {
         self.confirmed.subscribe()
     }
 
-    /// Records the command sets that nodes have reported, by node id.
-    pub(crate) fn record(&self, reports: impl Iterator<Item = (u64, u32)>) {
-        self.reported.lock().extend(reports);
+    /// The set that this node shares with a member that has not reported.
+    pub(crate) fn assumed(&self) -> u32 {
+        match self.confirmed() {
+            0 => self.baseline,
+            confirmed => confirmed.min(self.own),
+        }
     }
 
-    /// Returns the newest set that this node and `others` know, and confirms this set if all `others` have reported.
-    pub(crate) fn update_common(&self, own: u32, others: &[u64], metadata: &Metadata) -> u32 {
+    pub(crate) fn record(&self, node: u64, report: &NodeReport) {
+        let sets = Reported { own: report.command_set, confirmed: report.confirmed_command_set };
+        self.reported.lock().insert(node, sets);
+    }
+
+    /// Returns the newest set that all nodes know, and updates the confirmed set. `is_complete` says whether `others` has all
+    /// other members.
+    pub(crate) fn update_common(&self, others: &[u64], is_complete: bool) -> u32 {
         let reported = self.reported.lock();
-        let confirmed = *self.confirmed.borrow();
-        // The same release introduced start records and command set 1.
-        let assumed = |node: &u64| confirmed.max(metadata.starts.contains_key(node).into());
-        let known = |node: &u64| reported.get(node).copied().unwrap_or_else(|| assumed(node));
-        let common = others.iter().map(known).fold(own, u32::min);
-        let is_confirmed =
-            !others.is_empty() && others.iter().all(|node| reported.contains_key(node));
-        if is_confirmed && common != confirmed {
-            self.confirmed.send_replace(common);
+        let reports: Vec<_> = others.iter().filter_map(|node| reported.get(node)).collect();
+        let lowest = reports.iter().map(|it| it.own).fold(self.own, u32::min);
+        if !is_complete || reports.len() < others.len() {
+            self.confirm(reports.iter().map(|it| it.confirmed).fold(self.confirmed(), u32::max));
+            return lowest.min(self.assumed());
         }
-        common
+        if !others.is_empty() {
+            self.confirm(lowest);
+        }
+        lowest
+    }
+
+    fn confirm(&self, set: u32) {
+        self.confirmed.send_if_modified(|confirmed| std::mem::replace(confirmed, set) != set);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::metadata::starts::StartRecord;
+
+    /// A node with set 5, whose baseline is set 4.
+    fn node_with_stored(set: u32) -> CommandSets {
+        CommandSets::new(5, 4, set)
+    }
+
+    /// Records a report of node 2 or 3. Returns the common and the confirmed set.
+    fn report(sets: &CommandSets, node: u64, own: u32, confirmed: u32) -> (u32, u32) {
+        let report =
+            NodeReport { command_set: own, confirmed_command_set: confirmed, ..Default::default() };
+        sets.record(node, &report);
+        (sets.update_common(&[2, 3], true), sets.confirmed())
+    }
 
     #[test]
-    fn new_commands_wait_until_all_nodes_have_reported_that_they_know_them() {
-        let starts = BTreeMap::from([(5, StartRecord::default())]);
-        let metadata = Metadata { starts, ..Metadata::default() };
-        let common = |others: &[u64]| {
-            let sets = CommandSets::new(0);
-            sets.record([(1, 2), (2, 3), (3, 1)].into_iter());
-            sets.update_common(2, others, &metadata)
-        };
-        assert_eq!(common(&[]), 2, "a single node");
-        assert_eq!(common(&[1, 2]), 2);
-        assert_eq!(common(&[1, 2, 3]), 1, "node 3 has an older version");
-        assert_eq!(common(&[1, 4]), 0, "node 4 has not reported anything yet");
-        assert_eq!(common(&[1, 5]), 1, "node 5 has only recorded its start");
+    fn a_new_cluster_has_the_baseline_until_all_nodes_have_reported() {
+        let sets = node_with_stored(0);
+        assert_eq!(sets.update_common(&[], true), 5, "a single node");
+        assert_eq!(sets.update_common(&[2, 3], true), 4);
+        assert_eq!(report(&sets, 2, 6, 0), (4, 0));
+        assert_eq!(sets.update_common(&[2], false), 4, "there may be further members");
+        assert_eq!(report(&sets, 3, 5, 0), (5, 5));
+    }
+
+    #[test]
+    fn a_joining_node_adopts_the_confirmed_set_of_a_peer() {
+        assert_eq!(report(&node_with_stored(0), 2, 5, 5), (5, 5));
+        assert_eq!(report(&node_with_stored(0), 2, 5, 4), (4, 4), "node 3 is not upgraded");
+        assert_eq!(report(&node_with_stored(0), 2, 4, 0), (4, 0), "node 2 is too old to say");
     }
 
     #[test]
     fn the_stored_set_applies_to_a_node_until_this_node_reports() {
-        let sets = CommandSets::new(4);
-        let common_and_confirmed = |report: (u64, u32)| {
-            sets.record([report].into_iter());
-            let common = sets.update_common(5, &[2, 3], &Metadata::default());
-            (common, *sets.watch_confirmed().borrow())
-        };
-        assert_eq!(common_and_confirmed((2, 3)), (3, 4), "a report has priority");
-        assert_eq!(common_and_confirmed((2, 5)), (4, 4), "node 3 may not be upgraded yet");
-        assert_eq!(common_and_confirmed((3, 5)), (5, 5));
-        assert_eq!(common_and_confirmed((3, 4)), (4, 4));
+        let sets = node_with_stored(3);
+        assert_eq!(report(&sets, 2, 2, 0), (2, 3), "a report has priority");
+        assert_eq!(report(&sets, 2, 5, 0), (3, 3), "node 3 may be older than the baseline");
+        assert_eq!(report(&sets, 3, 5, 0), (5, 5));
+        assert_eq!(report(&sets, 3, 4, 0), (4, 4));
     }
 }

@@ -123,6 +123,7 @@ impl ReportCollector {
             parts: true,
             clock: self.now(),
             command_set: self.groups[0].inner.context.machine.command_set(),
+            confirmed_command_set: self.command_sets.confirmed(),
             records_starts: true,
             // A node that does not learn of its removal would never close its port.
             serves_clients: self.serves_clients.load(Ordering::Acquire)
@@ -179,11 +180,10 @@ impl ReportCollector {
         });
         let answers: Vec<_> = join_all(requests).await.into_iter().flatten().collect();
         self.clock_skew.update(answers.iter().filter_map(|(_, _, lead)| *lead).collect());
-        let reported = answers.iter().map(|(node, report, _)| (*node, report.command_set));
-        self.command_sets.record(reported);
-        self.other_formats
-            .lock()
-            .extend(answers.iter().map(|(node, report, _)| (*node, report.data_format)));
+        for (node, report, _) in &answers {
+            self.command_sets.record(*node, report);
+            self.other_formats.lock().insert(*node, report.data_format);
+        }
         self.update_common_command_set(metadata);
         answers.into_iter().map(|(node, report, _)| (node, report)).collect()
     }
@@ -204,19 +204,11 @@ impl ReportCollector {
     fn update_common_command_set(&self, metadata: &Metadata) {
         let others = metadata.nodes.values().filter(|node| self.metadata.is_other_member(node));
         let others: Vec<u64> = others.map(|node| node.node).collect();
-        let common = match metadata.nodes.contains_key(&self.metadata.node_id) {
-            true => self.command_sets.update_common(
-                self.groups[0].inner.context.machine.command_set(),
-                &others,
-                metadata,
-            ),
-            // A single node serves workers before it has written its metadata.
-            false if self.groups[0].is_only_member() => {
-                self.groups[0].inner.context.machine.command_set()
-            }
-            // The local metadata does not list this node yet, so other members may be missing from it too.
-            false => 0,
-        };
+        // Metadata that does not list this node yet can lack other members too. But a single node serves workers before it has
+        // written its metadata.
+        let is_complete =
+            metadata.nodes.contains_key(&self.metadata.node_id) || self.groups[0].is_only_member();
+        let common = self.command_sets.update_common(&others, is_complete);
         self.groups[0].inner.context.common_command_set.store(common, Ordering::Relaxed);
     }
 

@@ -154,7 +154,7 @@ impl DataDir {
         replace_file(&self.database(), STARTS, &history.encode_to_vec())
     }
 
-    /// Reads the command set that all nodes have confirmed. A missing or damaged file gives 0, which is always safe.
+    /// Reads the command set that all nodes have confirmed. A missing or damaged file gives 0, which means none.
     pub(crate) fn read_command_set(&self) -> u32 {
         let text = fs::read_to_string(self.path.join(COMMAND_SET)).unwrap_or_default();
         text.parse().unwrap_or(0)

@@ -169,6 +169,11 @@ impl Node {
         let greeting = identity.greeting(0, &history);
         config.options.transport.set_identity(greeting, check, Arc::clone(&refused));
 
+        let command_sets = CommandSets::new(
+            machine.command_set(),
+            machine.baseline_command_set(),
+            data_dir.as_ref().map_or(0, DataDir::read_command_set),
+        );
         let is_stopped = Arc::<AtomicBool>::default();
         let context = ReplicaContext {
             node: identity.node,
@@ -196,7 +201,7 @@ impl Node {
             stamp: Arc::clone(&config.stamp),
             session,
             admit: Arc::clone(&config.options.admit),
-            common_command_set: AtomicU32::new(0),
+            common_command_set: AtomicU32::new(command_sets.assumed()),
         };
         let groups = startup::open_groups(context, partitions, data_dir.as_ref()).await?;
 
@@ -209,7 +214,6 @@ impl Node {
             options.initial_members.clone(),
             cached_metadata,
         ));
-        let command_sets = CommandSets::new(data_dir.as_ref().map_or(0, DataDir::read_command_set));
         let confirmed_command_set = command_sets.watch_confirmed();
         let reports = Arc::new(ReportCollector::new(
             Arc::clone(&groups),

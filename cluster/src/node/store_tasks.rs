@@ -255,7 +255,7 @@ pub(crate) async fn store_command_set(
         let (command_set, data_dir) = (*confirmed.borrow_and_update(), Arc::clone(&data_dir));
         let write = move || data_dir.lock().as_ref().map(|it| it.write_command_set(command_set));
         if let Ok(Some(Err(error))) = spawn_blocking(write).await {
-            tracing::warn!(%error, "could not store the version of the cluster; after a restart, new features of this node wait until all nodes answer");
+            tracing::warn!(%error, "could not store the version of the cluster; after a restart, new features of this node wait until another node answers");
         }
     }
 }

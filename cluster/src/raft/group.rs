@@ -91,7 +91,7 @@ pub(crate) struct ReplicaContext {
     /// Random number that the node chose at its last start. It is part of the ids of its proposals.
     pub(crate) session: u64,
     pub(crate) admit: AdmissionCheck,
-    /// The newest [`StateMachine::COMMAND_SET`] that all nodes of the cluster know. 0 until they have reported it.
+    /// The newest [`StateMachine::COMMAND_SET`] that all nodes of the cluster know.
     pub(crate) common_command_set: AtomicU32,
 }
 

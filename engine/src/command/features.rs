@@ -32,8 +32,12 @@ macro_rules! features {
     };
 }
 
+/// The command set of the last release. No older release can share a cluster with this build.
+#[doc(hidden)]
+pub const BASELINE_COMMAND_SET: u32 = 11;
+
 // Add a line for each new command, and for each new field that changes the result of a command. Its number must be higher
-// than that of the last release.
+// than `BASELINE_COMMAND_SET`.
 features! {
     /// The command [`RecordLostDelivery`].
     LostDeliveries = 1, RecordLostDelivery::COMMAND_SET;

@@ -21,6 +21,8 @@ use super::state::{InstanceKey, Position};
 
 #[doc(hidden)]
 pub use cancels::{Cancel, CopyEndRules, WithdrawActivities};
+#[doc(hidden)]
+pub use features::BASELINE_COMMAND_SET;
 pub use features::{COMMAND_SET, Feature};
 #[doc(hidden)]
 pub use hubs::ExpireEntities;
