@@ -92,7 +92,7 @@ pub enum Effect {
         /// Id of the call's key.
         id: String,
     },
-    /// An instance was deleted.
+    /// An instance was deleted, or a new start or run has taken its id.
     InstanceGone {
         /// The instance.
         at: InstanceKey,

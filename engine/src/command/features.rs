@@ -141,4 +141,10 @@ features! {
     Cancels = 11;
     /// The engine creates no instance whose id has too many bytes for a key.
     IdBytes = 11;
+    /// A start commits the accepted termination of the orchestration that it replaces.
+    #[doc(hidden)]
+    TerminationBeforeReplacement = 12;
+    /// An earlier run keeps the id of its start.
+    #[doc(hidden)]
+    StartIdsOfRuns = 12;
 }

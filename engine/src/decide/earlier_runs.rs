@@ -33,8 +33,11 @@ impl Plan<'_> {
             earlier.is_run |= earlier.generation < current_run
                 && earlier.status() == OrchestrationStatus::Completed;
         }
+        let start_id =
+            if self.has(Feature::StartIdsOfRuns) { record.start_id.clone() } else { None };
         record.remember_execution(EarlierExecution {
             is_run,
+            start_id,
             ..EarlierExecution::of(record, self.stamp.now)
         });
     }

@@ -48,6 +48,9 @@ impl Plan<'_> {
         self.emit(record.hold.is_some().then(|| Effect::HoldEnded { at: at.clone() }));
         self.discard_history(at, &mut record, ending);
         self.report_end(at, &mut record, ending);
+        if matches!(ending, Ending::Replacement | Ending::NextRun) {
+            self.emit(Effect::InstanceGone { at: at.clone() });
+        }
         if matches!(ending, Ending::ContinueAsNew | Ending::Repair) {
             record.first_generation = read::first_generation(self.view, at, &record);
         }

@@ -40,14 +40,16 @@ pub(crate) fn start(plan: &mut Plan<'_>, command: Start) -> CommandResult {
         ReuseDecision::Reject => return Err(Rejection::AlreadyExists { instance: at.instance }),
         ReuseDecision::Create => {}
     }
-    if let Some(old) = existing {
-        if old.is_cancelling() {
-            return Err(Rejection::Cancelling { instance: at.instance });
-        }
-        plan.end_generation(&at, old, &Ending::Replacement);
+    if existing.as_ref().is_some_and(InstanceRecord::is_cancelling) {
+        return Err(Rejection::Cancelling { instance: at.instance });
     }
-    let record = new_record(plan, &at, request, None);
-    plan.write(&at, InstanceRecord { start_id, start_hash, ..record });
+    plan.after_accepted_termination(&at, existing, |plan, existing| {
+        if let Some(old) = existing {
+            plan.end_generation(&at, old, &Ending::Replacement);
+        }
+        let record = new_record(plan, &at, request, None);
+        plan.write(&at, InstanceRecord { start_id, start_hash, ..record });
+    });
     Ok(Reply::Started { instance: at.instance })
 }
 
@@ -80,10 +82,20 @@ pub(super) fn restart_request(
 
 /// Handles a message that starts an orchestration. The sender is an orchestration (the parent) or an entity. If an
 /// active orchestration has the same id, the parent receives a failure (R4.38). An ended orchestration is replaced
-/// (R4.37).
+/// (R4.37), and so is one that is being terminated: the next run of a terminated parent often uses the same ids for its children.
 pub(crate) fn start_by_message(plan: &mut Plan<'_>, at: &InstanceKey, message: StartMessage) {
+    plan.after_accepted_termination(at, read::head(plan.view, at), |plan, existing| {
+        start_unless_active(plan, at, existing, message);
+    });
+}
+
+fn start_unless_active(
+    plan: &mut Plan<'_>,
+    at: &InstanceKey,
+    existing: Option<InstanceRecord>,
+    message: StartMessage,
+) {
     let StartMessage { request, parent, repaired_generations } = message;
-    let existing = read::head(plan.view, at);
     if existing.as_ref().is_some_and(|existing| !existing.is_terminal()) {
         if let Some(parent) = parent {
             let text = format!(

@@ -120,6 +120,36 @@ fn request_termination(
     plan.write(at, record);
 }
 
+impl Plan<'_> {
+    /// Commits the termination that `existing` has accepted, if there is one. Then calls `replace` with the current record.
+    ///
+    /// A replacement deletes the inbox. A termination that still waits there would reach neither the children nor the handler.
+    pub(super) fn after_accepted_termination(
+        &mut self,
+        at: &InstanceKey,
+        existing: Option<InstanceRecord>,
+        replace: impl FnOnce(&mut Plan<'_>, Option<InstanceRecord>),
+    ) {
+        match existing {
+            Some(old) if old.terminating && self.has(Feature::TerminationBeforeReplacement) => {
+                let mut inbox = read::inbox_one_by_one(self.view, at, None);
+                // Before `Feature::FinalTerminations`, a turn could take the event without an end.
+                let event = inbox.find_map(|(_, event)| termination_in(&event)).unwrap_or_default();
+                TurnCommit::terminate_without_worker(self, at.clone(), old, event);
+                self.afterwards(|plan| {
+                    let ended = read::head(plan.view, at);
+                    // A command deletes only the rows that existed before it, so the sweeper must delete the last turn.
+                    if let Some(ended) = &ended {
+                        plan.discard_all(at, ended);
+                    }
+                    replace(plan, ended);
+                });
+            }
+            existing => replace(self, existing),
+        }
+    }
+}
+
 impl TurnCommit {
     /// Returns the answer that the engine commits instead of `answer`, if a termination decides the turn.
     ///

@@ -41,6 +41,10 @@ pub struct EarlierExecution {
     #[doc(hidden)]
     #[prost(bool, tag = "8")]
     pub is_repaired: bool,
+    /// [`InstanceRecord::start_id`] of a run. With it, a waiting start finds its own result.
+    #[doc(hidden)]
+    #[prost(string, optional, tag = "9")]
+    pub start_id: Option<String>,
 }
 
 impl EarlierExecution {

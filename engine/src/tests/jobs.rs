@@ -32,7 +32,10 @@ fn fail_all(partition: &mut TestPartition) -> usize {
 }
 
 fn ten_instances(have_failed: bool) -> TestPartition {
-    let mut partition = TestPartition::default();
+    ten_instances_in(TestPartition::default(), have_failed)
+}
+
+fn ten_instances_in(mut partition: TestPartition, have_failed: bool) -> TestPartition {
     ids().for_each(|id| drop(partition.start(start_request(&id))));
     if have_failed {
         fail_all(&mut partition);
@@ -61,6 +64,7 @@ fn next_step(partition: &TestPartition, action: JobAction) -> Command {
         reached,
         id_length: 100,
         marks_instances: true,
+        repairs: partition.command_set > 0,
         ..Default::default()
     })
 }
@@ -91,8 +95,12 @@ fn a_repeated_step_raises_no_second_event() {
 
 #[test]
 fn an_instance_that_fails_again_does_not_run_a_third_time() {
-    for action in [JobAction::Restart, JobAction::Rewind] {
-        let (mut partition, mut runs) = (ten_instances(true), 0);
+    let newest = command::COMMAND_SET;
+    for (action, command_set) in
+        [(JobAction::Restart, newest), (JobAction::Rewind, newest), (JobAction::Rewind, 0)]
+    {
+        let empty = TestPartition { command_set, ..Default::default() };
+        let (mut partition, mut runs) = (ten_instances_in(empty, true), 0);
         run(&mut partition, action, |partition| runs += fail_all(partition));
         assert_eq!((runs, progress(&partition).changed), (10, 10));
         let executions: std::collections::BTreeSet<_> =
@@ -151,7 +159,10 @@ fn a_step_waits_for_a_leader_whose_clock_is_behind() {
 fn a_step_omits_an_instance_that_has_changed_since_it_was_listed() {
     let mut partition = ten_instances(true);
     let step = next_step(&partition, JobAction::Purge);
-    partition.propose(rewind("i1", None));
+    let revision = command::Revision::of(&read::head(&partition.rows, &key("i1")).unwrap());
+    let rewind =
+        command::Repair { hub: HUB, instance: "i1".into(), revision, ..Default::default() };
+    assert!(partition.propose(Command::Repair(rewind)).is_ok());
     fail_all(&mut partition);
     partition.propose(step);
     assert_eq!(

@@ -123,7 +123,7 @@ impl Default for TestPartition {
             restored: Default::default(),
             now: SECOND,
             limits,
-            command_set: 0,
+            command_set: command::COMMAND_SET,
         }
     }
 }

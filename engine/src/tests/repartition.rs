@@ -68,8 +68,7 @@ struct Cluster(Vec<TestPartition>);
 impl Cluster {
     fn new(partitions: u32) -> Cluster {
         let partition = |_| {
-            let mut partition =
-                TestPartition { command_set: command::COMMAND_SET, ..Default::default() };
+            let mut partition = TestPartition::default();
             partition.propose(Command::IndexChildren(IndexChildren { partitions }));
             partition
         };

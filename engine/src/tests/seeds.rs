@@ -81,9 +81,13 @@ pub(crate) fn run_cases(
     }
 }
 
-/// Every second case has the newest command set. The others have that of older versions.
+/// Half of the cases have the newest command set. The others have that of a rolling upgrade, or that of the oldest logs.
 pub(crate) fn command_set_of(seed: u64) -> u32 {
-    if seed.is_multiple_of(2) { crate::command::COMMAND_SET } else { 0 }
+    match seed % 4 {
+        1 => crate::command::BASELINE_COMMAND_SET,
+        3 => 0,
+        _ => crate::command::COMMAND_SET,
+    }
 }
 
 /// Reads a number from an environment variable.

@@ -42,7 +42,7 @@ fn with_events(
     names: impl IntoIterator<Item = String>,
     steps: Vec<wire::OrchestratorAction>,
 ) -> TestPartition {
-    let mut partition = TestPartition { command_set: command::COMMAND_SET, ..Default::default() };
+    let mut partition = TestPartition::default();
     partition.start(start_request("o"));
     for name in names {
         partition.propose(raise_event("o", &name, Some("x".repeat(100_000).into())));

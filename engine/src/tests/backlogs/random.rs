@@ -91,7 +91,7 @@ fn run_step(partition: &mut TestPartition, random: &mut Random) {
 
 fn case(seed: u64) -> Counts {
     let (mut random, mut counts) = (Random(seed), Counts::default());
-    let mut partition = TestPartition { command_set: command::COMMAND_SET, ..Default::default() };
+    let mut partition = TestPartition::default();
     partition.start(start_request("o"));
     let (mut orchestrator, mut sent, mut open_turn) = (Orchestrator::default(), Vec::new(), None);
     for round in 0.. {

@@ -2,6 +2,7 @@
 
 mod deadlines;
 mod inputs;
+mod replacements;
 
 use OrchestrationStatus::{Completed, Failed, Running, Terminated};
 use serde_json::{Value, json};
@@ -18,7 +19,7 @@ fn with_steps(
     pattern: &str,
     steps: Vec<wire::OrchestratorAction>,
 ) -> (TestPartition, Vec<ActionKey>) {
-    let mut partition = TestPartition { command_set: command::COMMAND_SET, ..Default::default() };
+    let mut partition = TestPartition::default();
     partition.change_rules(|rules| {
         rules.on_cancel.insert(pattern.into(), "undo".into());
         rules.on_failure.insert(pattern.into(), "tell".into());

@@ -169,6 +169,7 @@ pub(super) fn records() -> Vec<Entry> {
             EarlierExecution { is_run: true, is_repaired: true, ..Default::default() },
             &["3801 4001"],
         ),
+        record(EarlierExecution { start_id: Some("s".into()), ..Default::default() }, &["4a0173"]),
         record(
             InstanceRecord {
                 event_bytes: 1,

@@ -132,6 +132,7 @@ impl Program {
                 statuses.contains(&status)
             });
         let old = self.generation(name);
+        let was_terminating = is_known && !has_ended && self.instances[name].is_terminating;
         self.instances.entry(name).or_default();
         if is_accepted {
             self.close_activities(name, old, 0);
@@ -142,6 +143,12 @@ impl Program {
         let outcome = self.partition.start(request);
         self.note_effects(&outcome);
         assert_eq!(outcome.is_ok(), is_accepted, "S2: {:?}", outcome.result);
+        let must_terminate = is_accepted
+            && was_terminating
+            && self.partition.command_set
+                >= command::Feature::TerminationBeforeReplacement.command_set();
+        let is_end = |it: &Effect| matches!(it, Effect::InstanceEnded { status: Terminated, .. });
+        assert_eq!(outcome.effects.iter().any(is_end), must_terminate, "R2.18");
     }
 
     fn raise_event(&mut self, name: &'static str) {

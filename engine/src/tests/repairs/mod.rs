@@ -29,7 +29,7 @@ use crate::tests::index_checks::stored_histories;
 use crate::{Command, InstanceRecord};
 
 /// Returns the preview of a repair, and its command. `partitions` are the rows of all partitions.
-fn prepare<'a>(
+pub(super) fn prepare<'a>(
     partitions: &[&Rows],
     rows_of: impl Fn(&str) -> &'a Rows,
     mut query: GetRepair,
@@ -160,7 +160,7 @@ impl Simulation<World> {
         let options = (self.command_set > 0).then(|| RepairOptions {
             repeats_failed: step.is_none() && self.random.one_in(2),
             shifts_timers: self.random.one_in(2),
-            renews_timers: self.command_set == crate::command::COMMAND_SET && self.random.one_in(2),
+            renews_timers: self.random.one_in(2),
             defers_children: self.random.one_in(2),
             ..Default::default()
         });

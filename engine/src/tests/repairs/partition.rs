@@ -89,7 +89,7 @@ pub(super) fn send_event(id: i32, to: &str, name: &str) -> wire::OrchestratorAct
 impl TestPartition {
     /// Starts the orchestration `a`. The commands are those of an older version.
     pub(super) fn with_instance() -> TestPartition {
-        let mut partition = TestPartition::default();
+        let mut partition = TestPartition { command_set: 0, ..Default::default() };
         partition.start(start_request("a"));
         partition
     }

@@ -18,7 +18,7 @@ use crate::{Rejection, Reply};
 const ENTITY: &str = "@a@b";
 
 fn partition() -> TestPartition {
-    TestPartition { command_set: command::COMMAND_SET, ..Default::default() }
+    TestPartition::default()
 }
 
 /// A key that expires a minute after its answer. `content` stands for the hash of its request.

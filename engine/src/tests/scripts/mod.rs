@@ -15,6 +15,9 @@
 //!
 //! `UPDATE_GOLDENFILES=1 cargo test -p durahub-engine scripts` records new output. Read the difference before you commit
 //! it. After each script, the test replays the commands and checks that they produce the same rows.
+//!
+//! The scripts have the newest command set. Those in `old_logs/` have the commands of the oldest release, where their results
+//! differ. A node can still find such commands in its log, so the rows and replies of these scripts must never change.
 
 mod arguments;
 mod entities;
@@ -26,7 +29,7 @@ use std::error::Error;
 use std::fmt::Write as _;
 
 use bytes::Bytes;
-use durahub_proto::wire;
+use durahub_proto::{Text, wire};
 use goldenscript::Context;
 
 use self::arguments::{Arguments, parse_response, parse_statuses, parse_tags};
@@ -37,6 +40,7 @@ use super::index_checks::check_index;
 use super::partition::{Rows, TestPartition, encoded_history, outbox};
 use super::{HUB, SECOND};
 use crate::command::{self, BatchId, TurnId};
+use crate::state::history::KEYED_BY_GENERATION;
 use crate::state::{ActionKey, ChildRecord, InstanceKey};
 use crate::{Command, Effect, View, read, time};
 
@@ -54,14 +58,35 @@ struct ScriptPartition {
 
 #[test]
 fn scripts_produce_the_recorded_output() {
-    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/src/tests/testscripts");
-    let mut paths: Vec<_> =
-        std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
+    // A leader builds these indexes when it first leads a partition.
+    let mut indexed = TestPartition::default();
+    indexed.propose(Command::IndexChildren(command::IndexChildren { partitions: 1 }));
+    indexed.propose(Command::IndexTerms(command::IndexTerms {}));
+    run_scripts("testscripts", command::COMMAND_SET, &indexed.rows);
+}
+
+#[test]
+fn scripts_of_old_logs_keep_their_output() {
+    run_scripts("testscripts/old_logs", 0, &Rows::new());
+}
+
+/// Each script of the folder begins with `rows`.
+fn run_scripts(folder: &str, command_set: u32, rows: &Rows) {
+    let folder = format!("{}/src/tests/{folder}", env!("CARGO_MANIFEST_DIR"));
+    let entries = std::fs::read_dir(&folder).unwrap().map(|entry| entry.unwrap().path());
+    let mut paths: Vec<_> = entries.filter(|path| path.is_file()).collect();
     paths.sort();
-    assert!(paths.len() >= 10, "only {} scripts in {folder}", paths.len());
+    assert!(!paths.is_empty(), "{folder} has no scripts");
     for path in paths {
+        let partition = TestPartition {
+            rows: rows.clone(),
+            restored: (rows.clone(), 0),
+            now: 0,
+            command_set,
+            ..Default::default()
+        };
         let mut script = ScriptPartition {
-            partition: TestPartition { now: 0, ..TestPartition::default() },
+            partition,
             turns: BTreeMap::new(),
             batches: BTreeMap::new(),
             counted: Vec::new(),
@@ -116,7 +141,7 @@ impl goldenscript::Runner for ScriptPartition {
             }
             "suspend" => Ok(self.propose(suspend(&args.next()?, args.text("reason")))),
             "resume" => Ok(self.propose(resume(&args.next()?, args.text("reason")))),
-            "rewind" => Ok(self.propose(rewind(&args.next()?, args.text("reason")))),
+            "rewind" => Ok(self.rewind(&args.next()?, args.text("reason"))),
             "restart" => {
                 let restart = command::Restart { hub: HUB, instance: args.next()? };
                 Ok(self.propose(Command::Restart(restart)))
@@ -139,7 +164,8 @@ impl goldenscript::Runner for ScriptPartition {
                 let instance = args.next()?;
                 let head = read::head(&self.partition.rows, &key(&instance));
                 let current = head.ok_or("no such instance")?.generation;
-                let generation = args.number("generation")?.unwrap_or(current);
+                let generation =
+                    args.number("generation")?.map_or(current, |it| self.generation(it));
                 let number = args.next()?.parse()?;
                 let failure = (command.name == "fail").then(|| {
                     crate::event::failure("Oops", args.value("message").unwrap_or_default())
@@ -241,7 +267,35 @@ impl goldenscript::Runner for ScriptPartition {
 
 impl ScriptPartition {
     fn propose(&mut self, command: Command) -> String {
-        self.apply(command.into_bytes())
+        self.apply(command.into_bytes_for(self.partition.command_set, &self.partition.limits))
+    }
+
+    fn is_old_log(&self) -> bool {
+        self.partition.command_set == 0
+    }
+
+    /// Scripts write the number of a generation without the bit for the layout of its history.
+    fn generation(&self, number: u64) -> u64 {
+        if self.is_old_log() || number == 0 { number } else { number | KEYED_BY_GENERATION }
+    }
+
+    /// Like a gateway, proposes the rewind only if its preview allows it.
+    fn rewind(&mut self, instance: &str, reason: Option<Text>) -> String {
+        if self.is_old_log() {
+            return self.propose(rewind(instance, reason));
+        }
+        let TestPartition { ref rows, now, .. } = self.partition;
+        if read::head(rows, &key(instance)).is_none() {
+            return "refused: no such instance".into();
+        }
+        let options = Some(command::RepairOptions::default());
+        let query =
+            crate::repair::GetRepair { at: key(instance), options, now, ..Default::default() };
+        let (preview, repair) = super::repairs::prepare(&[rows], |_| rows, query);
+        match preview.refusal {
+            Some(refusal) => format!("refused: {:?} in {}", refusal.reason, refusal.instance),
+            None => self.propose(Command::Repair(command::Repair { reason, ..repair })),
+        }
     }
 
     /// Applies a command one millisecond after the previous command. Returns its events, effects and result as text.
@@ -284,7 +338,8 @@ impl ScriptPartition {
         let mut targets = Vec::new();
         for target in args.rest() {
             let (instance, generation) = target.split_once('@').unwrap_or((&target, "0"));
-            let (instance, generation) = (instance.to_owned(), generation.parse()?);
+            let (instance, generation) =
+                (instance.to_owned(), self.generation(generation.parse()?));
             targets.push(command::PurgeTarget { instance, generation });
         }
         let statuses = args.value("status").map(|list| parse_statuses(&list).replaceable_status);
@@ -301,7 +356,13 @@ impl ScriptPartition {
     fn commit(&mut self, instance: &str, args: &Arguments) -> ScriptResult<String> {
         let turn = self.turns.get(instance).ok_or("no turn was taken")?.clone();
         let response = parse_response(&args.values)?;
-        let complete = command::CompleteTurn { turn, id_length: 100, ..response };
+        let complete = command::CompleteTurn {
+            turn,
+            id_length: 100,
+            merges_history: !self.is_old_log(),
+            names_id_setting: !self.is_old_log(),
+            ..response
+        };
         Ok(self.propose(Command::CompleteTurn(complete)))
     }
 
@@ -345,7 +406,9 @@ impl ScriptPartition {
         ];
         let mut shown = Vec::new();
         for (kind, name, is_always_shown) in kinds {
-            let count = self.partition.rows.keys().filter(|key| key[0] == kind).count();
+            // Histories have two tables.
+            let has_kind = |key: &&Vec<u8>| key[0] == kind || (key[0], kind) == (0x31, 0x12);
+            let count = self.partition.rows.keys().filter(has_kind).count();
             if is_always_shown || count > 0 {
                 shown.push(format!("{name} {count}"));
             }

@@ -164,7 +164,7 @@ fn delete_all(partition: &mut TestPartition) {
 fn run_case(seed: u64) -> Counts {
     let mut random = Random(seed);
     let mut counts = Counts::default();
-    let new = |_| TestPartition { command_set: command::COMMAND_SET, ..Default::default() };
+    let new = |_| TestPartition::default();
     let mut partitions: Vec<_> = (0..3).map(new).collect();
     for step in 0..1500 {
         let ids = *random.pick(&[3, 120, 120]);
