@@ -13,6 +13,7 @@ use utoipa::ToSchema;
 
 use super::Api;
 use super::keyed_requests::IdempotencyKey;
+use super::started_run::StartedRun;
 pub(crate) use super::starts::{EventRequest, StartRequest};
 use super::starts::{send_event, start};
 use crate::api::effect::no_effect;
@@ -133,8 +134,8 @@ pub(crate) struct Outcome {
     pub(crate) instance_id: String,
     /// Whether an earlier, equal request has already started this orchestration.
     pub(crate) is_repeated: bool,
-    /// Whether the orchestration of this earlier request was deleted or replaced.
-    pub(crate) is_gone: bool,
+    /// The orchestration of a start. `None` if it was deleted or replaced after that earlier request.
+    pub(crate) run: Option<StartedRun>,
     /// Whether an event has started its orchestration.
     pub(crate) has_started: bool,
     /// Id of the call of an entity.

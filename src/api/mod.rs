@@ -67,6 +67,7 @@ mod repair_advice;
 pub(crate) mod restart;
 mod retention;
 mod schedules;
+pub(crate) mod started_run;
 mod starts;
 mod status;
 mod time;

@@ -15,9 +15,11 @@ use utoipa::ToSchema;
 use super::changes::Outcome;
 use super::keyed_requests::{IdempotencyKey, hash, normalize, with_key};
 use super::model::{HubView, Instance, InstanceStatus, Time};
+use super::started_run::StartedRun;
 use super::{read_partition, status};
-use crate::engine::command::{Feature, SendEvent, Start};
-use crate::engine::read::GetHead;
+use crate::engine::command::{Feature, RequestKey, SendEvent, Start};
+use crate::engine::read::{GetHead, GetRequestKey};
+use crate::engine::state::KeyRecord;
 use crate::engine::{Command, InstanceKey, Rejection, Reply};
 use crate::input::payload;
 use crate::partition::state_machine::VersionGate as _;
@@ -116,19 +118,28 @@ pub(super) async fn start(
     if !request.replace.is_empty() && key.take().is_some() {
         warnings.push("Idempotency-Key does not protect a start with replace: a repetition can start the orchestration again".to_owned());
     }
-    let request = request.checked(hub, &id)?;
+    let mut request = request.checked(hub, &id)?;
     let content = value_hash(&request);
-    let start = Start { hub: hub.id, request, ..Default::default() };
+    // The instance keeps the execution id of a repeatable start, so that a wait can recognize it.
+    let execution_id = api.new_id();
+    request.execution_id = Some(execution_id.as_str().into());
+    let is_repeatable = api.0.metadata.supports(Feature::Extensions);
+    let start = Start { hub: hub.id, request, is_repeatable, ..Default::default() };
+    let key = key.map(|key| api.stored_key(key.for_start(), content.clone(), Bytes::new));
     let command = if api.0.metadata.supports(Feature::KeyKinds) {
-        let key = key.map(|key| api.stored_key(key.for_start(), content.clone(), Bytes::new));
-        with_key(hub.id, &id, Command::Start(Start { value_hash: content.clone(), ..start }), key)
+        with_key(
+            hub.id,
+            &id,
+            Command::Start(Start { value_hash: content.clone(), ..start }),
+            key.clone(),
+        )
     } else {
         Command::Start(start)
     };
     let is_repeated = match api.submit(hub.id, &id, command).await? {
         Ok(reply) => matches!(reply, Reply::Repeated { .. }),
         Err(exists @ Rejection::AlreadyExists { .. }) => {
-            if !was_started_by(hub, &id, &content).await? {
+            if find_run(hub, &id, &content, None).await?.is_none() {
                 return Err(ErrorReason::InstanceExists.error(format!(
                     "{exists}; it has another name, version, input, tags or start time"
                 )));
@@ -145,20 +156,41 @@ pub(super) async fn start(
         }
         Err(rejection) => return Err(status::from_rejection(rejection)),
     };
-    let is_gone = is_repeated && !was_started_by(hub, &id, &content).await?;
-    warnings.extend(is_gone.then(|| "an earlier request has started this instance; it has since been deleted or replaced, so its result is unknown".to_owned()));
-    Ok(Outcome { instance_id: id, is_repeated, is_gone, warnings, ..Default::default() })
+    let run = match is_repeated {
+        true => find_run(hub, &id, &content, key).await?,
+        false => Some(StartedRun::new(execution_id)),
+    };
+    if run.is_none() {
+        warnings.push("an earlier request has started this instance; it has since been deleted or replaced, so its result is unknown".to_owned());
+    }
+    Ok(Outcome { instance_id: id, is_repeated, run, warnings, ..Default::default() })
 }
 
-/// Whether an instance exists, and comes from a start with this [`value_hash`].
-async fn was_started_by(hub: &HubView, id: &str, content: &Bytes) -> Result<bool, Status> {
-    let query = GetHead { at: InstanceKey::new(hub.id, id), steps: false };
-    match read_partition(hub.api.0.partitions.of(hub.id, id), query).await?.record {
-        None => return Ok(false),
-        Some(record) if record.start_hash == content => return Ok(true),
-        Some(_) => {}
+/// Returns the run of an instance, if it comes from a start with this [`value_hash`] and this key.
+async fn find_run(
+    hub: &HubView,
+    id: &str,
+    content: &Bytes,
+    key: Option<RequestKey>,
+) -> Result<Option<StartedRun>, Status> {
+    let (at, partition) = (InstanceKey::new(hub.id, id), hub.api.0.partitions.of(hub.id, id));
+    let head = read_partition(partition, GetHead { at: at.clone(), steps: false }).await?;
+    let Some(record) = head.record else { return Ok(None) };
+    // A start stores its key in its own command. So a younger instance comes from another start, even with equal content.
+    for id in key.into_iter().flat_map(|key| [key.id, key.other_id]).filter(|id| !id.is_empty()) {
+        let stored = read_partition(partition, GetRequestKey { at: at.clone(), id }).await?.record;
+        if let Some(KeyRecord { expires: Some(expires), lifetime, .. }) = stored
+            && expires < record.created.saturating_add(lifetime)
+        {
+            return Ok(None);
+        }
     }
-    // An instance of an SDK or of an older version has no hash.
+    let is_equal = record.start_hash == content || has_content(hub, id, content).await?;
+    Ok(is_equal.then(|| StartedRun::of(&record)))
+}
+
+/// An instance of an SDK or of an older version has no hash, so this function computes it.
+async fn has_content(hub: &HubView, id: &str, content: &Bytes) -> Result<bool, Status> {
     match hub.instance(id).await {
         Ok(instance) => {
             Ok(value_hash(&StartRequest::of(instance).into_wire(id.to_owned())) == content)

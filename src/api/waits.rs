@@ -9,6 +9,7 @@ use durahub_proto::wire;
 use tonic::{Response, Status};
 
 use super::instances::{no_instance, state_response};
+use super::started_run::StartedRun;
 use super::{Api, status, stopping_status};
 use crate::admission::throttle::{RequestReservation, ResponseReservation};
 use crate::engine::read::{
@@ -128,18 +129,20 @@ impl Api {
         let limit = self.send_limit(reservation) as u64;
         let at = InstanceKey::new(hub, request.instance_id);
         let query = GetState { at, payloads: request.get_inputs_and_outputs, limit };
-        match self.wait_for_state(&query, condition, UNKNOWN_WAIT, reservation).await? {
+        match self.wait_for_state(&query, condition, None, UNKNOWN_WAIT, reservation).await? {
             Some((state, reserved)) => state_response(state, reserved, limit),
             None => Ok(no_instance()),
         }
     }
 
     /// Answers `query` when its instance meets the condition. `None` if the instance was purged (R2.37), or has not been
-    /// created within `unknown_wait`.
+    /// created within `unknown_wait`. Without `run`, the wait continues for an orchestration that replaces the first one. With
+    /// it, a replacement counts as a purge.
     pub(super) async fn wait_for_state(
         &self,
         query: &GetState,
         condition: WaitCondition,
+        run: Option<&StartedRun>,
         unknown_wait: Duration,
         reservation: &RequestReservation,
     ) -> Result<Option<AwaitedState>, Status> {
@@ -149,7 +152,7 @@ impl Api {
         loop {
             let reading = async {
                 let reader = watch.reader().await?;
-                self.read_if_met(reader, query, condition, &mut seen, reservation).await
+                self.read_if_met(reader, query, condition, run, &mut seen, reservation).await
             };
             let read = Box::pin(reading).await;
             if let Some(state) = watch.check(read)? {
@@ -175,6 +178,7 @@ impl Api {
         reader: PartitionReader<'_>,
         query: &GetState,
         condition: WaitCondition,
+        run: Option<&StartedRun>,
         seen: &mut Seen,
         reservation: &RequestReservation,
     ) -> Result<Option<AwaitedState>, Error> {
@@ -182,7 +186,7 @@ impl Api {
         let reserve = async || self.reserve_response(reservation).await.or(Err(Error::Stopping));
         let record = head().await?.record;
         let generation = record.as_ref().map_or(0, |it| it.generation);
-        let since = *seen.first_generation.get_or_insert(generation);
+        let first_generation = *seen.first_generation.get_or_insert(generation);
         let Some(record) = record else {
             return match seen.has_existed {
                 true => Ok(Some((StateAnswer::default(), reserve().await?))),
@@ -190,13 +194,25 @@ impl Api {
             };
         };
         seen.has_existed = true;
+        let Some(since) = run.map_or(Some(first_generation), |run| run.generation_in(&record))
+        else {
+            return Ok(Some((StateAnswer::default(), reserve().await?)));
+        };
+        // The instance can be replaced between two reads.
+        let is_of_other_run = |state: &StateAnswer, execution_id: &str| {
+            let found = state.state.as_ref().and_then(|it| it.execution_id.as_ref());
+            run.is_some() && found.is_some_and(|it| it.as_str() != execution_id)
+        };
         // A starting event can replace the awaited run in the command that completes it.
         if condition == WaitCondition::Completed
-            && record.completed_since(since).is_some()
+            && let Some(completed) = record.completed_since(since)
             && self.knows_keys()
         {
             let reserved = reserve().await?;
             let state = reader.read(GetCompletedRun { state: query.clone(), since }).await?;
+            if is_of_other_run(&state, &completed.execution_id) {
+                return Ok(None);
+            }
             return Ok(Some((state, reserved)));
         }
         if !condition.is_met_by(record.status()) {
@@ -204,6 +220,9 @@ impl Api {
         }
         let reserved = reserve().await?;
         let state = reader.read_inline(query.clone()).await?;
+        if is_of_other_run(&state, &record.execution_id) {
+            return Ok(None);
+        }
         // The orchestration may have restarted or continued as new while this call was waiting for memory.
         let is_met = match &state.state {
             Some(state) => condition.is_met_by(state.orchestration_status()),

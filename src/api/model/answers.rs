@@ -10,10 +10,11 @@ use utoipa::ToSchema;
 
 use super::{Failure, HubView, Instance, excerpt};
 use crate::admission::throttle::RequestReservation;
+use crate::api::started_run::StartedRun;
 use crate::api::{PortState, WaitCondition, read_partition};
 use crate::engine::InstanceKey;
 use crate::engine::command::{DeliveredAnswer, Feature};
-use crate::engine::read::{GetRequestKey, GetState};
+use crate::engine::read::{GetHead, GetRequestKey, GetState};
 use crate::engine::state::{KeyKind, KeyRecord};
 
 /// A call of an entity's operation.
@@ -66,19 +67,45 @@ fn no_call(query: &GetRequestKey) -> Status {
 }
 
 impl HubView {
-    /// Returns an orchestration as soon as it has ended. `None` if the time is over first, or if the node stops.
+    /// Returns an orchestration as soon as it has ended. `None` if the time is over first, or if the node stops. With `run`, an
+    /// orchestration that has replaced this run counts as missing.
     pub(crate) async fn result(
         &self,
         id: &str,
+        run: Option<&StartedRun>,
         time: Duration,
     ) -> Result<Option<Instance>, Status> {
         let query = GetState { at: InstanceKey::new(self.id, id), payloads: true, limit: 0 };
         let reservation = RequestReservation::default();
-        let wait =
-            self.api.wait_for_state(&query, WaitCondition::Completed, Duration::ZERO, &reservation);
+        let wait = self.api.wait_for_state(
+            &query,
+            WaitCondition::Completed,
+            run,
+            Duration::ZERO,
+            &reservation,
+        );
         let Some(answer) = self.within(time, wait.boxed()).await else { return Ok(None) };
         let instance = answer?.and_then(|(answer, _)| self.answered_instance(answer));
         instance.map(Some).ok_or_else(|| self.no_instance(id))
+    }
+
+    /// Like [`HubView::result`], but returns the present state. `None` if that cannot be read within `time`.
+    pub(crate) async fn present_state(
+        &self,
+        id: &str,
+        run: Option<&StartedRun>,
+        time: Duration,
+    ) -> Result<Option<Instance>, Status> {
+        let read = async {
+            let instance = self.instance(id).await?;
+            let Some(run) = run else { return Ok(Some(instance)) };
+            let query = GetHead { at: InstanceKey::new(self.id, id), steps: false };
+            match read_partition(self.api.0.partitions.of(self.id, id), query).await?.record {
+                Some(record) if run.is_current(&record) => Ok(Some(instance)),
+                _ => self.result(id, Some(run), time).await,
+            }
+        };
+        tokio::time::timeout(time, read.boxed()).await.unwrap_or(Ok(None))
     }
 
     /// Returns a call. While it has no answer, waits up to `time`.

@@ -4,7 +4,7 @@ use axum::Json;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use serde::{Deserialize, Serialize};
-use tonic::Status;
+use tonic::{Code, Status};
 use utoipa::ToSchema;
 use utoipa_axum::routes;
 
@@ -147,18 +147,23 @@ async fn start(id: String, mut request: ApiRequest) -> Result<Response, Problem>
     let outcome = Box::pin(request.apply(Change::Start { id, request: body, key })).await?;
     let status = if outcome.is_repeated { StatusCode::OK } else { StatusCode::CREATED };
     let id = outcome.instance_id;
-    let Some(time) = time.filter(|_| !outcome.is_gone) else {
+    let (Some(time), Some(run)) = (time, outcome.run) else {
         return Ok((status, Json(Started::new(id))).into_response());
     };
     let wait = async {
         let hub = Box::pin(request.caller.view(request.path.get("hub"))).await?;
-        request.wait_for_end(&hub, &id, time).await
+        request.wait_for_end(&hub, &id, Some(&run), time).await
     };
     Ok(match wait.await {
         Ok(Waited::Ended(instance)) => {
             (status, request.body_of(Started::from(*instance))).into_response()
         }
         Ok(Waited::Unfinished(response)) => response,
+        // The header `Location` of a 202 could lead to the result of another start.
+        Err(Problem(error)) if error.code() == Code::NotFound => {
+            request.warn("the instance has started; it has since been deleted or replaced, so its result is unknown");
+            (status, Json(Started::new(id))).into_response()
+        }
         // After an error, the caller would think that nothing has started.
         Err(_) => request.unfinished(Started::new(id)),
     })
@@ -174,7 +179,7 @@ async fn start(id: String, mut request: ApiRequest) -> Result<Response, Problem>
 async fn get_orchestration(mut request: ApiRequest) -> Result<Response, Problem> {
     let (hub, id) = (Box::pin(request.hub()).await?, request.id());
     match (request.known_tags(), request.take_wait_time()) {
-        (None, Some(time)) => Ok(match request.wait_for_end(&hub, &id, time).await? {
+        (None, Some(time)) => Ok(match request.wait_for_end(&hub, &id, None, time).await? {
             Waited::Ended(instance) => with_tag(instance.tag(), request.body_of(instance)),
             Waited::Unfinished(response) => response,
         }),

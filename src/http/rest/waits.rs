@@ -12,6 +12,7 @@ use utoipa::ToSchema;
 use super::Problem;
 use super::request::ApiRequest;
 use crate::api::model::{CallStatus, EntityCall, Failure, HubView, Instance, InstanceStatus};
+use crate::api::started_run::StartedRun;
 use crate::http::dashboard::{Link, Links};
 use crate::input::prefer;
 
@@ -26,7 +27,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 #[serde(rename_all = "camelCase")]
 pub(super) struct Started {
     pub(super) instance_id: String,
-    /// Missing if the node cannot read it at the moment.
+    /// Missing if the node cannot read it at the moment, or if the instance was replaced or purged.
     #[serde(skip_serializing_if = "Option::is_none")]
     status: Option<InstanceStatus>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -67,14 +68,15 @@ impl ApiRequest {
         time.map(|time| time.min(WAIT_MAX))
     }
 
-    /// Waits for the end of an orchestration.
+    /// Waits for the end of an orchestration, or of one of its runs.
     pub(super) async fn wait_for_end(
         &self,
         hub: &HubView,
         id: &str,
+        run: Option<&StartedRun>,
         time: Duration,
     ) -> Result<Waited, Problem> {
-        let result = Box::pin(hub.result(id, time));
+        let result = Box::pin(hub.result(id, run, time));
         if let Some(instance) = self.caller.while_allowed(&hub.name, result).await?? {
             return Ok(Waited::Ended(Box::new(instance)));
         }
@@ -82,12 +84,12 @@ impl ApiRequest {
         if hub.is_stopping() {
             return Ok(Waited::Unfinished(self.unfinished(Started::new(id.to_owned()))));
         }
-        let state = match tokio::time::timeout(STATUS_TIMEOUT, Box::pin(hub.instance(id))).await {
-            Ok(Ok(instance)) if instance.status.has_ended() => {
+        let state = match hub.present_state(id, run, STATUS_TIMEOUT).await {
+            Ok(Some(instance)) if instance.status.has_ended() => {
                 return Ok(Waited::Ended(Box::new(instance)));
             }
-            Ok(Ok(instance)) => instance.into(),
-            Ok(Err(missing)) if missing.code() == tonic::Code::NotFound => {
+            Ok(Some(instance)) => instance.into(),
+            Err(missing) if missing.code() == tonic::Code::NotFound => {
                 return Err(missing.into());
             }
             _ => Started::new(id.to_owned()),

@@ -31,6 +31,7 @@ mod backups;
 mod changes;
 #[cfg(target_os = "linux")]
 mod clocks;
+mod command_sets;
 mod copies;
 mod cuts;
 mod deploys;

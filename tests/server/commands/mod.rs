@@ -22,6 +22,7 @@ mod limits;
 mod moving;
 mod progress;
 mod repairs;
+mod replacements;
 mod sagas;
 mod side_effects;
 mod surfaces;

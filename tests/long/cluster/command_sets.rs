@@ -1,0 +1,144 @@
+//! The behaviour of a cluster while a member is missing, or has the previous version (S20).
+
+use std::process::Command;
+
+use harness::actions::{complete, continue_as_new};
+use harness::nodes::{CLUSTER_LIMIT, Cluster, ClusterOptions};
+use harness::rest::{Answer, Request};
+use harness::server::previous_binary;
+use harness::wait::{output, until_time};
+use harness::{TestServer, Worker, WorkerOptions};
+use serde_json::{Value, json};
+
+async fn send(node: &TestServer, route: &str, body: Value) -> Answer {
+    Request::new(route, body).send(node.addresses.http).await
+}
+
+/// Cancels, and the keys of starts, need command set 11.
+async fn assert_has_baseline(node: &TestServer) {
+    let start = Request::new("PUT /orchestrations/order", json!({ "name": "Order" })).key("k");
+    assert_eq!(start.send(node.addresses.http).await.status, 201);
+    let cancel = send(node, "POST /orchestrations/order/cancel", json!({})).await;
+    assert_eq!(cancel.status, 204, "{cancel:?}");
+    node.client().wait("order").await;
+    assert_eq!(send(node, "DELETE /orchestrations/order", json!({})).await.status, 204);
+    start.send(node.addresses.http).await.warns(200, "an earlier request");
+}
+
+async fn wait_for_confirmed_set(cluster: &Cluster, id: u64, set: &str) {
+    let stored = || std::fs::read_to_string(cluster.data(id).join("commands")).unwrap_or_default();
+    until_time(CLUSTER_LIMIT, format!("node {id} has set {set}"), async || stored() == set).await;
+}
+
+/// Node 3 dies, and node 4 joins.
+async fn replace_a_machine(cluster: &mut Cluster, confirmed_set: &str) {
+    cluster.start_members_balanced().await;
+    wait_for_confirmed_set(cluster, 1, confirmed_set).await;
+    cluster.kill9(3);
+    cluster.join(4).await;
+    assert_has_baseline(cluster.node(4)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_that_joins_while_a_member_is_down_has_the_set_of_its_cluster() {
+    let mut cluster = Cluster::prepare(ClusterOptions::default()).await;
+    replace_a_machine(&mut cluster, "12").await;
+    wait_for_confirmed_set(&cluster, 4, "12").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "run it with: tests/run-with-tools previous_version"]
+async fn node_joins_nodes_of_the_previous_version_while_one_is_down() {
+    let mut cluster = Cluster::prepare(ClusterOptions::default()).await;
+    (1..=3).for_each(|id| cluster.options_mut(id).program = Some(previous_binary()));
+    replace_a_machine(&mut cluster, "11").await;
+    cluster.restart(3).await;
+    wait_for_confirmed_set(&cluster, 4, "11").await;
+    assert_eq!(cluster.log_errors(), [""; 0]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_cluster_has_the_baseline_without_its_third_node() {
+    let mut cluster = Cluster::prepare(ClusterOptions::default()).await;
+    cluster.start_nodes(1..=2).await;
+    assert_has_baseline(cluster.node(1)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restored_cluster_has_the_baseline_without_its_third_node() {
+    let mut cluster =
+        Cluster::prepare(ClusterOptions { partitions: 3, ..Default::default() }).await;
+    for id in 1..=2 {
+        let node = cluster.node(id);
+        node.unpack("tests/server/data_folder/formats/backup-242eb065.tar.gz");
+        let backups = node.data_dir().with_file_name("backups");
+        let backup = backups.read_dir().unwrap().next().unwrap().unwrap().path();
+        let mut restore = Command::new(harness::binary());
+        restore
+            .args(["restore", "--data-dir=data", "--from"])
+            .arg(backup)
+            .args(&node.options().args);
+        let restored = output(restore.current_dir(node.data_dir().parent().unwrap()));
+        assert!(restored.status.success(), "{restored:?}");
+    }
+    cluster.start_nodes(1..=2).await;
+    assert_has_baseline(cluster.node(1)).await;
+}
+
+/// Makes both changes of command set 12 through node 1: a next run after a waiting start, and a replacement after a termination.
+async fn run_and_replace(cluster: &Cluster, id: &str, continues_as_new: bool) {
+    let (node, client) = (cluster.node(1), cluster.client(1));
+    let mut worker = Worker::connect(&client, WorkerOptions::default().serving(&[id], &[])).await;
+    let route = format!("PUT /orchestrations/{id}");
+    let start = Request::new(&route, json!({ "name": id })).wait(600);
+    let waiting = start.begin(node.addresses.http).await.unwrap();
+    let mut turn = worker.next_turn_of(id).await;
+    if continues_as_new {
+        worker.complete_turn(&turn, vec![continue_as_new(1, "", Vec::new())]).await;
+        turn = worker.next_turn_of(id).await;
+    }
+    let event = json!({ "start": { "name": id } });
+    send(node, &format!("POST /orchestrations/{id}/events/e"), event).await;
+    worker.complete_turn(&turn, vec![complete(1, "first")]).await;
+    assert_eq!(waiting.answer().await.unwrap().body["output"], "first");
+
+    let turn = worker.next_turn_of(id).await;
+    worker.complete_turn(&turn, Vec::new()).await;
+    client.terminate(id, "").await;
+    let replacement = json!({ "name": "Other", "replace": ["running", "terminated"] });
+    assert_eq!(send(node, &route, replacement).await.status, 201);
+}
+
+async fn has_handler(node: &TestServer, id: &str) -> bool {
+    let list = send(node, &format!("GET /orchestrations?q=name:undo+id:{id}*"), Value::Null).await;
+    !list.body["items"].as_array().unwrap().is_empty()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "run it with: tests/run-with-tools previous_version"]
+async fn set_12_waits_for_the_last_node_of_the_previous_version() {
+    let mut cluster = Cluster::prepare(ClusterOptions::default()).await;
+    cluster.options_mut(3).program = Some(previous_binary());
+    cluster.start_members_balanced().await;
+    send(cluster.node(1), "PATCH /settings", json!({ "on-failure:*": "undo" })).await;
+    // These instances have leaders of both versions.
+    for id in ["a", "b", "c", "d"] {
+        run_and_replace(&cluster, id, false).await;
+    }
+    wait_for_confirmed_set(&cluster, 1, "11").await;
+    // A busy machine can be so slow that the leader commits a termination before the replacement.
+    let logs: String = (1..=3).map(|id| cluster.log_text(id)).collect();
+    let is_slow = logs.contains("instance terminated without a worker");
+    assert!(is_slow || !has_handler(cluster.node(3), "").await, "set 11 drops the termination");
+
+    cluster.terminate(3).await;
+    cluster.options_mut(3).program = None;
+    cluster.restart(3).await;
+    for id in 1..=3 {
+        wait_for_confirmed_set(&cluster, id, "12").await;
+    }
+    cluster.wait_until_balanced(3).await;
+    run_and_replace(&cluster, "e", true).await;
+    until_time(CLUSTER_LIMIT, "the handler starts", || has_handler(cluster.node(3), "e")).await;
+    assert_eq!(cluster.log_errors(), [""; 0]);
+}
