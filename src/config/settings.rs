@@ -194,7 +194,7 @@ settings! {
         /// partition has an equal share. Raise it for large answers of entities.
         max_idempotency_bytes: ByteSize = gib(2), within(kib(1)..=gib(1024)), reload: true;
         /// Maximum size of the history in a work item. Workers request a larger history with a separate call, if they
-        /// support this. Lower it for smaller work items.
+        /// support this; JavaScript only if it does not fit. Lower it for smaller work items.
         stream_history_above: ByteSize = mib(1), within(kib(1)..=mib(3));
         /// Time that a connected worker has for one orchestrator turn. After this time, the node sends the turn to a
         /// worker again. With the default, it first does so after 15 s and doubles this time, because a result can be lost.

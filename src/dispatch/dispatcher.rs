@@ -331,6 +331,7 @@ impl Dispatcher {
             since: to.since,
             histories: &self.histories,
             stream_history_above: to.format.streams_history.then_some(self.stream_history_above),
+            prefers_whole_turns: to.format.prefers_whole_turns,
             turn: match (expected, &to.turn) {
                 (Some(expected), _) => TurnEvents::Expected(expected),
                 (None, Some(again)) => TurnEvents::Again(again),

@@ -1,7 +1,7 @@
 //! What the server knows about each SDK, because its workers and clients do not say it.
 //!
 //! The gRPC library sends its name in the header `user-agent`. [`detect`] is the only function that reads this text, and
-//! [`SdkHabits::of`] is the only place that tells the SDKs apart.
+//! [`SdkHabits`] is the only place that tells the SDKs apart.
 
 pub(crate) use durahub_proto::peer::WorkerSdk;
 use durahub_proto::wire;
@@ -11,14 +11,16 @@ pub(crate) fn detect(user_agent: &str, request: &wire::GetWorkItemsRequest) -> W
     let states_limits = request.max_concurrent_orchestration_work_items > 0
         || request.max_concurrent_activity_work_items > 0;
     let uses = |library| user_agent.contains(library);
+    // On .NET Framework, the SDK uses the older library Grpc.Core.
+    let is_dotnet = uses("grpc-dotnet") || uses("grpc-csharp");
     match () {
         () if uses("grpc-java") && states_limits => WorkerSdk::JavaWithLimits,
         () if uses("grpc-java") => WorkerSdk::Java,
         () if uses("grpc-go/") && states_limits => WorkerSdk::GoWithLimits,
         () if uses("grpc-go/") => WorkerSdk::Go,
         () if uses("grpc-node") => WorkerSdk::Javascript,
-        () if uses("grpc-dotnet") && request.stream_number > 0 => WorkerSdk::Provider,
-        () if uses("grpc-dotnet") => WorkerSdk::Dotnet,
+        () if is_dotnet && request.stream_number > 0 => WorkerSdk::Provider,
+        () if is_dotnet => WorkerSdk::Dotnet,
         () if uses("grpc-python") && states_limits => WorkerSdk::Python,
         () => WorkerSdk::Other,
     }
@@ -49,6 +51,9 @@ pub(crate) struct SdkHabits {
     pub(crate) drops_entities: bool,
     /// An empty list in its work item filters means all names.
     pub(crate) empty_filters_accept_all: bool,
+    /// It fails an orchestration after any error in the request for its history (R3.30). So it gets each history that fits with
+    /// the turn.
+    pub(crate) prefers_whole_turns: bool,
 
     /// It cancels its running items with its stream, while its program may keep the connection for a client.
     pub(crate) cancels_items: bool,
@@ -78,18 +83,15 @@ impl SdkHabits {
             stops_at_continue_as_new: true,
             ..known
         };
-        let go = SdkHabits {
-            returns_tokens: false,
-            starts_out_of_order: true,
-            empty_filters_accept_all: true,
-            ..known
-        };
+        let go = SdkHabits { starts_out_of_order: true, empty_filters_accept_all: true, ..known };
         match sdk {
             WorkerSdk::Unspecified | WorkerSdk::Other => SdkHabits::default(),
             WorkerSdk::Python => {
                 SdkHabits { has_few_threads: true, enforces_capacity: true, ..known }
             }
-            WorkerSdk::Javascript => SdkHabits { drops_results: true, ..known },
+            WorkerSdk::Javascript => {
+                SdkHabits { drops_results: true, prefers_whole_turns: true, ..known }
+            }
             WorkerSdk::Dotnet => SdkHabits { cancels_items: true, ..dotnet },
             WorkerSdk::Provider => SdkHabits { enforces_capacity: true, ..dotnet },
             WorkerSdk::Java => SdkHabits {
@@ -101,13 +103,23 @@ impl SdkHabits {
             },
             WorkerSdk::JavaWithLimits => java,
             WorkerSdk::Go => SdkHabits {
+                returns_tokens: false,
                 needs_hidden_tokens: true,
                 drops_entities: true,
                 cancels_items: true,
                 ..go
             },
-            WorkerSdk::GoWithLimits => go,
+            WorkerSdk::GoWithLimits => SdkHabits { enforces_capacity: true, ..go },
         }
+    }
+
+    /// Like [`SdkHabits::of`], with a habit that only the worker's gateway needs.
+    pub(crate) fn of_worker(sdk: WorkerSdk, request: &wire::GetWorkItemsRequest) -> SdkHabits {
+        let mut habits = SdkHabits::of(sdk);
+        // One change after JavaScript 0.4.0 has added both this capability and this habit.
+        habits.cancels_items |= sdk == WorkerSdk::Javascript
+            && request.capabilities().any(|it| it == wire::WorkerCapability::HistoryStreaming);
+        habits
     }
 
     /// The habits of the caller of a completion, or of a client.
@@ -146,6 +158,7 @@ mod tests {
             ("shop/2 grpc-go/1.60.1", [WorkerSdk::Go, WorkerSdk::GoWithLimits]),
             ("grpc-node-js/1.14.0", [WorkerSdk::Javascript; 2]),
             ("grpc-dotnet/2.67.0", [WorkerSdk::Dotnet, WorkerSdk::Provider]),
+            ("grpc-csharp/2.46.6 grpc-c/24.0.0", [WorkerSdk::Dotnet, WorkerSdk::Provider]),
             ("grpc-python/1.76.0 grpc-c/51.0.0", [WorkerSdk::Other, WorkerSdk::Python]),
             ("", [WorkerSdk::Other; 2]),
         ] {

@@ -65,6 +65,8 @@ pub(crate) struct ItemOptions<'a> {
     /// Maximum size of the history in the message, in bytes. The worker requests a larger history separately. `None` if
     /// the worker does not support this.
     pub(crate) stream_history_above: Option<usize>,
+    /// Whether a history above that size still comes with its turn, if it fits.
+    pub(crate) prefers_whole_turns: bool,
     pub(crate) turn: read::TurnEvents<'a>,
     /// Time at which the item became ready, in nanoseconds since the Unix epoch.
     pub(crate) since: i64,
@@ -94,17 +96,19 @@ pub(crate) fn read_work_item(
 
 fn read_turn(view: &EngineView<'_>, at: InstanceKey, options: ItemOptions<'_>) -> Option<ReadItem> {
     let limit = options.limit;
-    let budget = read::TurnBudget {
-        bytes: limit.saturating_sub(TURN_OVERHEAD) as u64,
-        history_bytes: options.stream_history_above.map(|bytes| bytes as u64),
+    let read_with = |history_bytes: Option<u64>| {
+        let bytes = limit.saturating_sub(TURN_OVERHEAD) as u64;
+        let budget = read::TurnBudget { bytes, history_bytes };
+        read::turn_without_history(view, &at, options.now, budget, options.turn)
     };
-    let (turn, record) = match read::turn_without_history(
-        view,
-        &at,
-        options.now,
-        budget,
-        options.turn,
-    )? {
+    let found = match options.stream_history_above {
+        Some(_) if options.prefers_whole_turns => match read_with(None)? {
+            Ok(whole) => Ok(whole),
+            Err(_) => read_with(Some(0))?,
+        },
+        above => read_with(above.map(|bytes| bytes as u64))?,
+    };
+    let (turn, record) = match found {
         Ok(turn) => turn,
         Err(too_large) => {
             let reason = format!(

@@ -1,7 +1,7 @@
 //! A turn that has failed only because the stream of its history broke (R3.30).
 //!
-//! The .NET SDK before 1.28 reports an error of `StreamInstanceHistory` as the failure of the orchestration. An orchestrator
-//! that makes gRPC calls itself can fail in the same way, so the turn is repeated only a few times.
+//! The .NET SDK before 1.28 and the JavaScript SDK after 0.4.0 report an error of `StreamInstanceHistory` as the failure of the
+//! orchestration. An orchestrator that makes gRPC calls itself can fail in the same way, so the turn is repeated only a few times.
 
 use durahub_cluster::Error;
 use durahub_proto::wire;
@@ -10,9 +10,18 @@ use durahub_proto::wire::orchestrator_action::OrchestratorActionType as Action;
 use super::{CompletionHandler, CompletionTarget, LeaseGuard};
 use crate::dispatch::queue::LeaseEnd;
 
-/// The gRPC library uses other codes than `Unavailable` for some errors of a connection.
+/// The gRPC library of .NET uses other codes than `Unavailable` for some errors of a connection.
 const TRANSPORT_DETAILS: [&str; 2] =
     [r#"Detail="Error reading next message."#, r#"Detail="Error starting gRPC call."#];
+/// The beginnings of the errors of grpc-js for a broken connection, a reset stream, a deadline, and a busy node.
+const JAVASCRIPT_CODES: [&str; 6] = [
+    "1 CANCELLED:",
+    "2 UNKNOWN:",
+    "4 DEADLINE_EXCEEDED:",
+    "8 RESOURCE_EXHAUSTED:",
+    "13 INTERNAL:",
+    "14 UNAVAILABLE:",
+];
 
 impl CompletionHandler {
     /// Returns true if the response is dropped, and the turn is sent again.
@@ -46,9 +55,16 @@ fn is_transport_failure(actions: &[wire::OrchestratorAction]) -> bool {
         return false;
     };
     let Some(failure) = &end.failure_details else { return false };
-    let Some((code, detail)) = failure.error_message.split_once(", ") else { return false };
-    end.orchestration_status() == wire::OrchestrationStatus::Failed
-        && failure.error_type == "Grpc.Core.RpcException"
-        && (code == r#"Status(StatusCode="Unavailable""#
-            || TRANSPORT_DETAILS.iter().any(|it| detail.starts_with(it)))
+    if end.orchestration_status() != wire::OrchestrationStatus::Failed {
+        return false;
+    }
+    let message = &failure.error_message;
+    match failure.error_type.as_str() {
+        "Grpc.Core.RpcException" => message.split_once(", ").is_some_and(|(code, detail)| {
+            code == r#"Status(StatusCode="Unavailable""#
+                || TRANSPORT_DETAILS.iter().any(|it| detail.starts_with(it))
+        }),
+        "Error" => JAVASCRIPT_CODES.iter().any(|code| message.starts_with(code)),
+        _ => false,
+    }
 }

@@ -49,6 +49,8 @@ pub(crate) struct StreamOffer {
 pub(crate) struct ItemFormat {
     /// Whether the worker can request a history separately (R3.30).
     pub(crate) streams_history: bool,
+    /// Whether it should do so only if the history does not fit into the work item.
+    pub(crate) prefers_whole_turns: bool,
     /// The size of the largest message that the worker accepts, in bytes. 0 if it has stated none (R10.3).
     pub(crate) receive_bytes: usize,
     /// Whether an activity comes with the tags of its orchestration (R10.4).

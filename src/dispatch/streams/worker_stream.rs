@@ -105,7 +105,7 @@ impl WorkerStreams {
     ) -> WorkerStream {
         let StreamRequest { hub, request, user_agent, worker, forwarded_for } = options;
         let sdk = sdk_habits::detect(&user_agent, &request);
-        let habits = SdkHabits::of(sdk);
+        let habits = SdkHabits::of_worker(sdk, &request);
         let now = self.dispatcher.clock.now();
         let traits = stream_traits(sdk, &worker, forwarded_for, now);
         let cancelled = Arc::<Notify>::default();
@@ -201,6 +201,7 @@ pub(crate) fn stream_offer(
         streams_history: request
             .capabilities()
             .any(|capability| capability == wire::WorkerCapability::HistoryStreaming),
+        prefers_whole_turns: SdkHabits::of(traits.sdk).prefers_whole_turns,
         receive_bytes: usize::try_from(request.max_receive_bytes).unwrap_or(usize::MAX),
         has_orchestration_tags: request.wants_orchestration_tags,
     };

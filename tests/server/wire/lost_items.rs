@@ -6,7 +6,7 @@ use std::time::Duration;
 use durahub_proto::wire;
 use durahub_proto::wire::orchestrator_action::OrchestratorActionType as Action;
 
-use harness::actions::{complete, schedule_task};
+use harness::actions::{complete, fail, failure, schedule_task};
 use harness::wait::{LIMIT, output};
 use harness::worker::Activity;
 use harness::{Client, TestServer, Worker, WorkerOptions};
@@ -174,6 +174,58 @@ async fn turn_whose_history_stream_broke_is_sent_again_five_times() {
             assert_eq!(has_failed, turn_number == turns, "{code}, turn {turn_number}");
         }
     }
+}
+
+#[tokio::test]
+async fn javascript_requests_only_a_history_that_does_not_fit_and_survives_a_broken_request() {
+    for (input_bytes, is_streamed) in [(2000, false), (5 << 20, true)] {
+        let args = ["--stream-history-above=1KiB", "--redelivery-grace=0s"];
+        let server = TestServer::start_with_args(&args).await;
+        let client = server.client().with_user_agent("grpc-node-js/1.14.0");
+        let mut worker = Worker::connect(&client, streaming().serving(&["Order"], &[])).await;
+        client.start("a", "Order", "").await;
+        for step in 1..=8 {
+            let (turn, input) = (worker.next_turn().await, "x".repeat(input_bytes / 8));
+            worker.complete_turn(&turn, vec![schedule_task(step, "Charge", &input)]).await;
+            client.raise("a", "go", "").await;
+        }
+        let turn = worker.next_turn().await;
+        assert_eq!(turn.request.requires_history_streaming, is_streamed);
+        let broken = failure("Error", "14 UNAVAILABLE: Connection dropped");
+        worker.complete_turn(&turn, vec![fail(0, broken)]).await;
+        assert_eq!(client.status("a").await == wire::OrchestrationStatus::Running, is_streamed);
+    }
+}
+
+#[tokio::test]
+async fn stop_of_newer_javascript_or_of_dotnet_framework_frees_the_activities() {
+    for user_agent in ["grpc-node-js/1.14.0", "grpc-csharp/2.46.6 grpc-c/24.0.0"] {
+        let server = TestServer::start_with_args(&["--redelivery-grace=0s"]).await;
+        let client = server.client().with_user_agent(user_agent);
+        let options = WorkerOptions { is_direct: true, ..streaming() };
+        let mut worker = Worker::connect(&client, options).await;
+        begin_activity(&client, &mut worker, "a").await;
+        // The client keeps the connection open.
+        worker.drop_stream();
+        let mut next = Worker::connect(&server.client(), direct()).await;
+        assert_eq!(next.next_activity().await.instance(), "a");
+    }
+}
+
+/// Go 1.0 stops reading its stream while an activity waits for a slot.
+#[tokio::test]
+async fn timed_out_run_keeps_its_slot_in_a_go_worker() {
+    let server = TestServer::start().await;
+    run_command(&server, &["hub", "limit", "default", "--activity=Charge", "--timeout=1s"]);
+    let client = server.client().with_user_agent("grpc-go/1.83.2");
+    let options = WorkerOptions { orchestrations: 9, activities: 1, ..direct() };
+    let mut worker = Worker::connect(&client, options).await;
+    let slow = begin_activity(&client, &mut worker, "a").await;
+    let turn = worker.next_turn_of("a").await;
+    worker.complete_turn(&turn, vec![schedule_task(2, "Refund", "")]).await;
+    worker.expect_nothing(Duration::from_millis(500)).await;
+    worker.complete_activity(&slow, "late").await;
+    assert_eq!(worker.next_activity().await.request.name, "Refund");
 }
 
 #[tokio::test]
