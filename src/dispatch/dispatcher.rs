@@ -318,7 +318,9 @@ impl Dispatcher {
     ) -> Result<(), HeldBack> {
         let Assignment { key, stream, lease, .. } = &to;
         let partition = self.partitions.of(hub, key.instance());
-        if self.terms.is_transferring(partition) {
+        // Without a quorum, a lease expires although a gateway keeps its result.
+        let may_have_result = to.has_expired && self.terms.has_recently_lacked_quorum(partition);
+        if may_have_result || self.terms.is_transferring(partition) {
             self.end_lease(hub, &to, LeaseEnd::Deferred);
             return Ok(());
         }

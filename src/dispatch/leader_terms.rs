@@ -19,8 +19,12 @@ use crate::partition::state_machine::Partition;
 pub(super) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A copy of leases is valid for this time. Gateways repeat a completion for longer, so a failover within this time loses
-/// no result. After a longer outage, the next leader sends all items again at once.
-const COPY_LIFETIME: Duration = REQUEST_SEARCH_TIMEOUT.saturating_sub(Duration::from_secs(2));
+/// no result. After a longer outage, the next leader sends all items again.
+pub(crate) const COPY_LIFETIME: Duration =
+    REQUEST_SEARCH_TIMEOUT.saturating_sub(Duration::from_secs(2));
+
+/// A deferred item is tried once per second. So the gateways have at least a second for their kept results.
+const AFTER_LOST_QUORUM: Duration = Duration::from_secs(2);
 
 /// Leases of another term: this term, the time of their arrival, and the leases.
 type ReceivedLeases = Mutex<Option<(u64, Instant, Vec<Lease>)>>;
@@ -44,6 +48,8 @@ struct TermState {
     copied_leases: ReceivedLeases,
     /// Notified when the time limit for a leader transfer is over.
     transfer_due: Notify,
+    /// The last time at which this node has found itself without a quorum.
+    without_quorum_at: Mutex<Option<Instant>>,
 }
 
 impl LeaderTerms {
@@ -81,6 +87,22 @@ impl LeaderTerms {
             }
             _ => copy.map(|(.., leases)| leases).unwrap_or_default(),
         }
+    }
+
+    /// Whether a leader has just sent its leases for a transfer to this node. [`LeaderTerms::begin_term`] takes them.
+    pub(crate) fn has_received_leases(&self, partition: &Partition) -> bool {
+        let received = self.state(partition).received_leases.lock();
+        received.as_ref().is_some_and(|(_, arrived, _)| arrived.elapsed() < TRANSFER_TIMEOUT)
+    }
+
+    /// Whether this leader has no quorum now, or had none at a call within [`AFTER_LOST_QUORUM`].
+    pub(super) fn has_recently_lacked_quorum(&self, partition: &Partition) -> bool {
+        let has_quorum = partition.progress().has_quorum;
+        let mut last = self.state(partition).without_quorum_at.lock();
+        if !has_quorum {
+            *last = Some(Instant::now());
+        }
+        last.is_some_and(|time| time.elapsed() < AFTER_LOST_QUORUM)
     }
 
     /// The term in which this node leads a partition. `None` if it does not lead.

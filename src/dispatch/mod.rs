@@ -215,6 +215,7 @@ impl Dispatch {
             service: leader_service.clone(),
             partitions: partitions.clone(),
             peers,
+            kept: Default::default(),
         });
         Dispatch {
             clock,
@@ -236,6 +237,9 @@ impl Dispatch {
     pub fn connect(&self, tasks: &mut JoinSet<()>) {
         tasks.spawn(self.streams.clone().connect_members());
         tasks.spawn(lease_copies::run_copies(self.dispatcher.clone(), self.streams.peers.clone()));
+        for partition in self.partitions.all() {
+            tasks.spawn(requests::kept_results::run(self.leader_client.clone(), partition.clone()));
+        }
     }
 
     /// Sets the function that describes this node in its reports for operators.

@@ -42,6 +42,7 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::JoinSet;
 
 use crate::dispatch::dispatcher::Dispatcher;
+use crate::dispatch::leader_terms::COPY_LIFETIME;
 use crate::dispatch::lease_transfer::LeaseTransfer;
 use crate::dispatch::limits::keeper;
 use crate::dispatch::reporting::hub_metrics::seconds;
@@ -52,6 +53,9 @@ use crate::engine::{Command, Effect, InstanceSizes};
 use crate::partition::run_blocking;
 use crate::partition::state_machine::{EffectListener, EngineView, Partition, VersionGate as _};
 use crate::telemetry::metrics as names;
+
+/// A new leader sends all work without a lease again. The gateways first get this time to deliver the results that they keep.
+const KEPT_RESULTS_WAIT: Duration = Duration::from_millis(500);
 
 /// Number of instances, entities or activities that a new leader reads at a time. The partition applies no commands
 /// during such a read.
@@ -251,6 +255,7 @@ impl PartitionLeader {
         // The leases of the previous term must become invalid before their items are removed from the queues. Otherwise
         // the node would ignore a completion for such a lease as outdated.
         let Dispatcher { terms, queues, .. } = &*self.dispatcher;
+        let is_transfer = terms.has_received_leases(&self.partition);
         let leases = terms.begin_term(&self.partition, term, queues.next_id());
         if previous.is_some() {
             self.stop_leading();
@@ -287,6 +292,9 @@ impl PartitionLeader {
             } else {
                 open
             };
+            if !is_transfer && self.may_have_kept_results(&open) {
+                tokio::time::sleep(KEPT_RESULTS_WAIT).await;
+            }
             self.queue_open_work(open);
             self.terminations = Some((sender, task));
             self.dispatcher.terms.set_queue_complete(&self.partition, new_term);
@@ -312,6 +320,16 @@ impl PartitionLeader {
                 outbox::run(partitions.clone(), partition.clone(), wake)
             }));
         }
+    }
+
+    /// Whether an activity or an entity batch is old enough to have ended during a long time without a leader.
+    fn may_have_kept_results(&self, open: &[OpenItem]) -> bool {
+        let now = self.dispatcher.clock.now();
+        // After a clock was ahead, the stored times are in the future, and the age is unknown.
+        let may_be_old =
+            |it: &OpenItem| Duration::from_nanos(now.abs_diff(it.since)) > COPY_LIFETIME;
+        let mut work = open.iter().filter(|it| !matches!(it.effect, Effect::TurnReady { .. }));
+        !self.partition.is_only_member() && work.any(may_be_old)
     }
 
     /// Sends work to workers again after a leader transfer has failed. Does nothing if the transfer began in an earlier

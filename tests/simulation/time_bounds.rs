@@ -1,6 +1,7 @@
 //! How long calls, timers and a restart may take. A test with real processes cannot check this, because a busy machine can
 //! delay anything. Simulated time passes only while a process waits.
 
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -21,7 +22,7 @@ use crate::process::{End, Process};
 use crate::scenario::id_in_partition;
 use crate::world::{EPOCH, Millis, between, machines, now, partitions, violation, world};
 use crate::{clients, faults};
-use harness::actions::complete;
+use harness::actions::{complete, schedule_task};
 use harness::history::History;
 use harness::history_checker::calls::{Client, within};
 
@@ -59,6 +60,8 @@ pub(crate) async fn run(process: Arc<Process>) {
         callers.single_node_restarts_without_an_election_timeout().await;
     } else {
         callers.calls_outlast_the_isolation_of_their_leader().await;
+        callers.results_outlast_the_loss_of_the_majority("paused").await;
+        callers.results_outlast_the_loss_of_the_majority("killed").await;
         callers.isolated_nodes_refuse_calls().await;
     }
 }
@@ -105,17 +108,18 @@ impl Callers {
 
     async fn complete_next_turn(&mut self) {
         let item = self.next_item().await;
-        self.complete_turn(item).await;
+        self.complete_turn(item, complete(1, "")).await;
     }
 
     async fn complete_turn(
         &mut self,
         wire::WorkItem { request, completion_token }: wire::WorkItem,
+        action: wire::OrchestratorAction,
     ) {
         let Some(Item::OrchestratorRequest(turn)) = request else { panic!("{request:?}") };
         let response = wire::OrchestratorResponse {
             instance_id: turn.instance_id,
-            actions: vec![complete(1, "")],
+            actions: vec![action],
             completion_token,
             ..Default::default()
         };
@@ -191,7 +195,7 @@ impl Callers {
             History::of(turn).now() <= wall_time(now() + PROMPT),
             "the orchestrator's clock is ahead"
         );
-        self.complete_turn(item).await;
+        self.complete_turn(item, complete(1, "")).await;
     }
 
     /// All clocks jump ahead by hours or years. Each partition, a rate and a schedule store this time.
@@ -259,6 +263,67 @@ impl Callers {
         join_all(calls).await;
         expect_time("all calls succeed", before, 0..=5000);
         wait_until_stable().await.unwrap();
+    }
+
+    /// The worker sends each result only once, and must not get its activity again.
+    async fn results_outlast_the_loss_of_the_majority(&mut self, fault: &str) {
+        sleep(QUIET_TIME).await;
+        let mut open: BTreeSet<_> =
+            (1..=partitions()).map(|it| id_in_partition(fault, it)).collect();
+        let tokens = self.begin_activities(&open).await;
+        sleep(Duration::from_secs(1)).await;
+        let back = now() + 35_000;
+        for machine in &machines()[1..] {
+            let process = machine.process().unwrap();
+            if fault == "paused" {
+                process.paused_until.store(back, Ordering::Relaxed);
+            } else {
+                machine.down_until.store(back, Ordering::Relaxed);
+                process.end_now(End::Killed);
+            }
+        }
+        let results = tokens.into_iter().map(async |completion_token| {
+            let result = wire::ActivityResponse { completion_token, ..Default::default() };
+            self.clients[0].clone().complete_activity_task(within(60, result)).await.unwrap_err();
+        });
+        join_all(results).await;
+        while !open.is_empty() {
+            let item = self.next_item().await;
+            match &item.request {
+                // The turn after a result can come before its commit.
+                Some(Item::OrchestratorRequest(_)) if now() < back => {}
+                Some(Item::OrchestratorRequest(turn)) => {
+                    open.remove(&turn.instance_id);
+                    self.complete_turn(item, complete(2, "")).await;
+                }
+                Some(Item::ActivityRequest(it)) => return violation(format!("{it:?} runs again")),
+                _ => {}
+            }
+        }
+        expect_time("the results reach their orchestrations", back, 0..=5000);
+        wait_until_stable().await.unwrap();
+    }
+
+    /// Starts orchestrations with one activity each, and completes all others. Returns the tokens of the activities.
+    async fn begin_activities(&mut self, ids: &BTreeSet<String>) -> Vec<String> {
+        for id in ids {
+            start(&self.clients[0], id).await.unwrap();
+        }
+        let mut tokens = Vec::new();
+        while tokens.len() < ids.len() {
+            let item = self.next_item().await;
+            match &item.request {
+                Some(Item::OrchestratorRequest(turn)) if ids.contains(&turn.instance_id) => {
+                    self.complete_turn(item, schedule_task(1, "charge", "")).await;
+                }
+                Some(Item::OrchestratorRequest(_)) => {
+                    self.complete_turn(item, complete(1, "")).await
+                }
+                Some(Item::ActivityRequest(_)) => tokens.push(item.completion_token),
+                _ => {}
+            }
+        }
+        tokens
     }
 
     async fn isolated_nodes_refuse_calls(&self) {

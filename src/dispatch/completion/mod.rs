@@ -53,6 +53,13 @@ pub enum CompletionError {
     TooManyParts,
 }
 
+impl CompletionError {
+    /// Whether the same request can succeed when the partition has a leader again.
+    pub(super) fn is_leader_missing(&self) -> bool {
+        matches!(self, CompletionError::Cluster(Error::NotLeader { .. } | Error::Unavailable(_)))
+    }
+}
+
 /// The work item and the lease that a completion belongs to.
 struct CompletionTarget {
     hub: HubId,
@@ -310,6 +317,9 @@ impl CompletionHandler {
     /// Returns an item to the queue after its worker has abandoned it. The item is sent again after a delay, which
     /// doubles each time (R3.61, R3.62).
     ///
+    /// With `is_result_lost`, the item has run. Its lease then expires soon, as after a commit with an unknown outcome. So the
+    /// worker can still repeat its result, and the run counts for `limits.max_deliveries`.
+    ///
     /// # Errors
     /// If another node leads the partition.
     pub(crate) async fn handle_abandon(
@@ -317,13 +327,17 @@ impl CompletionHandler {
         hub: HubId,
         kind: WorkKind,
         token: &str,
+        is_result_lost: bool,
     ) -> Result<(), CompletionError> {
-        match self.find_leased_work(hub, token).await? {
-            Some(target) if target.key.kind() == kind => {
-                self.return_item(&target, "abandoned").await
-            }
-            _ => Ok(()),
+        let target = self.find_leased_work(hub, token).await?;
+        let Some(target) = target.filter(|it| it.key.kind() == kind) else { return Ok(()) };
+        if !is_result_lost {
+            return self.return_item(&target, "abandoned").await;
         }
+        target.check_queue_complete()?;
+        let mut guard = self.claim_lease(&target).await?;
+        guard.end = None;
+        Ok(())
     }
 
     async fn return_item(

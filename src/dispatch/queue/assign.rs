@@ -38,6 +38,7 @@ impl HubQueue {
         };
         let format = self.streams.get(stream).map(|it| it.format).unwrap_or_default();
         let turn = item.retry_history.as_mut().and_then(|past| past.turn.take());
+        let has_expired = item.retry_history.as_ref().is_some_and(|it| it.expired_lease.is_some());
         let (since, priority) = (item.age.0, item.ready_key.class.priority);
         let operations = self.batch_size(&key, &item.ready_key.class.name);
         self.lease_to(stream, &key, item, id, now);
@@ -54,6 +55,7 @@ impl HubQueue {
             priority,
             operations,
             hides_token,
+            has_expired,
         })
     }
 
@@ -134,6 +136,7 @@ impl HubQueue {
             priority,
             operations: 1,
             hides_token: false,
+            has_expired: false,
         })
     }
 

@@ -129,6 +129,8 @@ pub(crate) struct Assignment {
     pub(crate) operations: usize,
     /// Whether the item must carry its token in its instance id.
     pub(crate) hides_token: bool,
+    /// Whether the last lease of the item has expired.
+    pub(crate) has_expired: bool,
 }
 
 /// Maximum number of operations in an entity batch (R3.42).

@@ -23,6 +23,7 @@ use prost::Message as _;
 use crate::dispatch::completion::CompletionError;
 use crate::dispatch::hidden_tokens::{restore_activity_token, restore_turn_token};
 use crate::dispatch::queue::WorkKind;
+use crate::dispatch::requests::kept_results::KeptResults;
 use crate::dispatch::requests::request::LeaderRequest;
 use crate::dispatch::requests::service::{DONE, LeaderService, WAIT_TIMEOUT, run_to_end};
 use crate::engine::command::Feature;
@@ -39,6 +40,7 @@ pub(crate) struct LeaderClient {
     pub(crate) service: Arc<LeaderService>,
     pub(crate) partitions: Partitions,
     pub(crate) peers: PeerClient,
+    pub(crate) kept: KeptResults,
 }
 
 impl LeaderClient {
@@ -89,8 +91,7 @@ impl LeaderClient {
     }
 
     /// Sends a completion to the leader, even if the caller disconnects in the meantime. Otherwise the completion could
-    /// be lost, and the worker would keep the lease of an item that it has already completed. If no leader is found,
-    /// the lease ends after a time limit (`HubQueue::release_claim`).
+    /// be lost, and the worker would keep the lease of an item that it has already completed.
     fn complete(
         self: &Arc<Self>,
         hub: HubId,
@@ -115,7 +116,11 @@ impl LeaderClient {
         kind: WorkKind,
         token: &str,
     ) -> Result<(), CompletionError> {
-        let abandon = Abandon { kind: kind as u32, token: token.to_owned() };
+        // The .NET SDK abandons an item after its completion has failed. The item must not run again for that.
+        if self.kept.has_result(token) {
+            return Ok(());
+        }
+        let abandon = Abandon { kind: kind as u32, token: token.to_owned(), is_result_lost: false };
         Box::pin(self.send(hub, LeaderRequest::Abandon(abandon))).await.map(drop)
     }
 
@@ -179,9 +184,13 @@ impl LeaderClient {
         }
     }
 
-    /// Sends a request to the leader of a partition, and repeats it until a leader has handled it. The future is large
-    /// and deeply nested, so callers box it.
-    async fn send(&self, hub: HubId, request: LeaderRequest) -> Result<Outcome, CompletionError> {
+    /// Sends a request to the leader of a partition, and repeats it until a leader has handled it. If none does in time,
+    /// the result of a worker waits in [`KeptResults`]. The future is large and deeply nested, so callers box it.
+    pub(super) async fn send(
+        &self,
+        hub: HubId,
+        request: LeaderRequest,
+    ) -> Result<Outcome, CompletionError> {
         if let Some(probe) = request.answered_probe() {
             self.service.dispatcher.record_answered_probe(hub, probe);
             return Ok(DONE);
@@ -209,8 +218,12 @@ impl LeaderClient {
                 outcome => Ok(outcome),
             }
         };
-        Box::pin(partition.call_leader(REQUEST_SEARCH_TIMEOUT, request.repetition(), attempt))
-            .await?
+        let search = partition.call_leader(REQUEST_SEARCH_TIMEOUT, request.repetition(), attempt);
+        let outcome = Box::pin(search).await.unwrap_or_else(|error| Err(error.into()));
+        if outcome.as_ref().is_err_and(CompletionError::is_leader_missing) {
+            self.kept.keep(partition.id(), hub, request);
+        }
+        outcome
     }
 
     /// Sends a request to the leader on another node.

@@ -9,6 +9,7 @@ use prost::Message;
 
 use crate::dispatch::probe::ProbeId;
 use crate::dispatch::queue::token::CompletionToken;
+use crate::dispatch::queue::{WorkKind, is_partial};
 use crate::engine::HubId;
 
 /// A request to the leader of an instance.
@@ -76,6 +77,24 @@ impl LeaderRequest {
             return (!instance.is_empty()).then(|| instance.to_owned());
         }
         Some(CompletionToken::from_text(token)?.work?.key().instance().to_string())
+    }
+
+    /// Returns a request that gives the same work item back. `None` if this request has no completion token.
+    pub(super) fn without_result(&self) -> Option<Abandon> {
+        let (kind, token) = match self {
+            LeaderRequest::Turn(it) => (WorkKind::Turn, &it.completion_token),
+            LeaderRequest::Activity(it) => (WorkKind::Activity, &it.completion_token),
+            LeaderRequest::Batch(it) => (WorkKind::Entity, &it.completion_token),
+            LeaderRequest::Abandon(it) => return Some(it.clone()),
+            LeaderRequest::LeasedWork(_) | LeaderRequest::Wait(_) => return None,
+        };
+        let abandon = Abandon { kind: kind as u32, token: token.clone(), is_result_lost: true };
+        (!token.is_empty()).then_some(abandon)
+    }
+
+    /// Whether more parts of a completion must follow this one.
+    pub(super) fn is_partial(&self) -> bool {
+        matches!(self, LeaderRequest::Turn(response) if is_partial(response))
     }
 
     pub(super) fn answered_probe(&self) -> Option<ProbeId> {

@@ -87,9 +87,9 @@ impl LeaderService {
                 self.completions.commit_activity(hub, response).await?
             }
             LeaderRequest::Batch(result) => self.completions.commit_batch(hub, result).await?,
-            LeaderRequest::Abandon(Abandon { kind, token }) => {
+            LeaderRequest::Abandon(Abandon { kind, token, is_result_lost }) => {
                 let Some(kind) = WorkKind::from_number(kind) else { return Ok(DONE) };
-                self.completions.handle_abandon(hub, kind, &token).await?;
+                self.completions.handle_abandon(hub, kind, &token, is_result_lost).await?;
             }
             LeaderRequest::LeasedWork(HandedOut { kind, instance }) => {
                 let Some(kind) = WorkKind::from_number(kind) else { return Ok(DONE) };

@@ -478,7 +478,7 @@ async fn an_abandoned_item_is_refused_if_a_leader_transfer_begins_meanwhile() {
         lease
     });
     let completions = &dispatch.leader_service.completions;
-    let abandon = completions.handle_abandon(1, WorkKind::Turn, &item.completion_token);
+    let abandon = completions.handle_abandon(1, WorkKind::Turn, &item.completion_token, false);
     let mut abandon = Box::pin(abandon);
     assert!(futures::poll!(&mut abandon).is_pending());
     dispatch.dispatcher.terms.begin_transfer(&dispatch.partitions.all()[0], term);

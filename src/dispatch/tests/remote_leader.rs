@@ -149,7 +149,11 @@ async fn a_follower_rejects_completions_and_abandoned_items() {
     );
     assert!(
         is_not_leader(
-            follower.leader_service.completions.handle_abandon(1, WorkKind::Turn, &token).await
+            follower
+                .leader_service
+                .completions
+                .handle_abandon(1, WorkKind::Turn, &token, false)
+                .await
         ),
         "R3.61"
     );
@@ -289,7 +293,7 @@ async fn an_old_leader_does_not_end_the_lease_at_the_next_leader() {
 async fn an_item_abandoned_at_the_old_leader_returns_to_the_next_leader() {
     let (leader, other, _stream, token) = transfer_leader_with_lease().await;
     let completions = &leader.dispatch.leader_service.completions;
-    assert!(is_not_leader(completions.handle_abandon(1, WorkKind::Turn, &token).await));
+    assert!(is_not_leader(completions.handle_abandon(1, WorkKind::Turn, &token, false).await));
     let client = &leader.dispatch.leader_client;
     client.abandon(1, WorkKind::Turn, &token).await.expect("the next leader accepts it");
     assert_eq!(turns(&other.dispatch), (1, 0), "the item waits again");

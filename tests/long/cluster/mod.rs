@@ -5,6 +5,8 @@
 //! - [`clocks`]: a node with a wrong clock;
 //! - [`copies`]: copied data folders, and nodes at new addresses;
 //! - [`changes`]: rolling restarts, nodes that join, leave and are replaced;
+//! - [`command_sets`]: the behaviour of a cluster while a member is missing, or has the previous version;
+//! - [`kept_results`]: results that arrive while the cluster has no majority;
 //! - [`feeds`]: work of all leaders at any gateway;
 //! - [`moves`]: planned changes of leaders while workers hold work items;
 //! - [`lost_nodes`]: running activities after the loss of a node, and with nodes of two versions;
@@ -38,6 +40,7 @@ mod deploys;
 mod extensions;
 mod feeds;
 mod idle;
+mod kept_results;
 mod kills;
 mod load;
 mod lost_nodes;
