@@ -55,9 +55,9 @@ pub(super) struct LimitArgs {
     #[arg(long, value_name = "RATE")]
     per_second: Option<OrOff<f64>>,
     /// How long an activity or entity batch still counts as running after its worker or its leader is lost. The server
-    /// sends it again only after this time. Use more than its longest run time. Default: 30s.
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
-    grace: Option<Duration>,
+    /// sends it again only after this time. Use more than its longest run time. off: the default of 30s.
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration_or_off)]
+    grace: Option<OrOff<Duration>>,
     /// Send an activity again if it has no result after this time, for example because a proxy has lost the result. Also
     /// applies to running activities. Use more than the longest run time. off: the setting limits.activity_lease applies.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration_or_off)]
@@ -125,7 +125,8 @@ impl LimitArgs {
         let mut limit = old.filter(|_| !self.lift).unwrap_or(&target).clone();
         limit.concurrent = self.concurrent.map_or(limit.concurrent, |count| count.0);
         limit.per_second = self.per_second.map_or(limit.per_second, |rate| rate.0);
-        limit.grace_milliseconds = self.grace.map(milliseconds).or(limit.grace_milliseconds);
+        limit.grace_milliseconds =
+            self.grace.map_or(limit.grace_milliseconds, |it| it.0.map(milliseconds));
         limit.lease_milliseconds =
             self.lease.map_or(limit.lease_milliseconds, |it| it.0.map(milliseconds));
         limit.timeout_milliseconds =
@@ -139,7 +140,7 @@ impl LimitArgs {
         {
             output::note("the lease has no effect while this name has a timeout");
         }
-        if self.grace.is_some() && limit.deadline().is_some() {
+        if self.grace.is_some_and(|it| it.0.is_some()) && limit.deadline().is_some() {
             output::note("--grace does not apply to a deadline, whose grace is five minutes");
         }
         if self.pause || self.resume {

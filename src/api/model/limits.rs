@@ -64,6 +64,11 @@ pub(crate) struct LimitSettings {
 }
 
 impl LimitSettings {
+    /// Whether these numbers are enough for a limit.
+    pub(crate) fn is_set(self) -> bool {
+        self.of(own::Limit::default()).is_set()
+    }
+
     fn of(self, target: own::Limit) -> own::Limit {
         own::Limit {
             concurrent: self.concurrent,

@@ -10,7 +10,8 @@ use crate::cli::values::{Boundary, parse_seconds, parse_tag};
 use crate::input::{cron, duration};
 
 /// The settings that `--unset` can remove.
-pub(super) const OPTIONAL: [&str; 5] = ["first", "last", "input", "version-name", "tag"];
+pub(super) const OPTIONAL: [&str; 8] =
+    ["first", "last", "input", "version-name", "tag", "zone", "jitter", "catch-up"];
 
 /// Settings of a schedule. An omitted flag changes nothing.
 #[derive(Args, Debug)]
@@ -95,6 +96,9 @@ pub(super) fn unset(mut spec: ScheduleSpec, names: &[String]) -> ScheduleSpec {
             "last" => spec.last = None,
             "input" => spec.input = None,
             "version-name" => spec.version = None,
+            "zone" => spec.zone.clear(),
+            "jitter" => spec.jitter_seconds = 0,
+            "catch-up" => spec.catch_up_seconds = None,
             _ => spec.tags.clear(),
         }
     }

@@ -136,6 +136,7 @@ fn describe(name: &str, is_in_path: bool) -> (Value, &'static str) {
         "repeatFailed" => (json!({ "type": "boolean" }), "The option of a rewind."),
         "shiftTimers" => (json!({ "type": "boolean" }), "The option of a rewind or a reset."),
         "dropEvents" => (text, "The option of a reset, with commas between its entries."),
+        "onlyIfMissing" => (json!({ "type": "boolean" }), "Fails with 409 if the name is in use."),
         "paused" => (
             json!({ "type": "boolean" }),
             "The limit is paused, and gets its numbers at the next resume.",

@@ -53,9 +53,10 @@ async fn get_server_schedule(request: ApiRequest) -> Answer<ServerSchedule> {
 
 /// Creates a schedule, or replaces all its settings.
 #[utoipa::path(put, path = "/hubs/{hub}/server-schedules/{schedule}", tag = "Schedules",
-    request_body = ScheduleSettings, responses((status = 204)))]
+    params(("onlyIfMissing", Query)), request_body = ScheduleSettings, responses((status = 204)))]
 async fn put_server_schedule(request: ApiRequest) -> Result<StatusCode, Problem> {
-    let put = ServerScheduleChange::Put { settings: request.json()?, revision: None };
+    let revision = request.switch("onlyIfMissing")?.then_some(0);
+    let put = ServerScheduleChange::Put { settings: request.json()?, revision };
     request.apply_without_answer(change(&request, put)).await
 }
 

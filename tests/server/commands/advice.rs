@@ -133,14 +133,14 @@ async fn a_pause_neither_ends_nor_misses_its_work_without_a_warning() {
     assert!(
         page(&server, "limit-set?kind=activity&name=hello")
             .await
-            .contains(r#"name="paused" value="yes""#)
+            .contains("The work stays paused.")
     );
     assert_eq!(
         request(
             &server,
             "POST",
             "/hubs/default/limit-set?kind=activity&name=hello",
-            "concurrent=3&paused=yes"
+            "concurrent=3"
         )
         .await
         .0,

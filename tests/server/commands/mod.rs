@@ -11,6 +11,7 @@ mod encrypted_backups;
 mod endpoints;
 mod entities;
 mod events;
+mod forms;
 mod health;
 mod hubs;
 mod idle_entities;

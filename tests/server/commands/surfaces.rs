@@ -11,7 +11,7 @@ use crate::public_interface::help_texts;
 
 /// Each row is one operation: its command with a necessary flag, its operations in the REST API, and its page below
 /// `/hubs/default`. A cell that begins with `-` says why the surface lacks the operation.
-const OPERATIONS: &str = "
+pub(super) const OPERATIONS: &str = "
 hub list                     | list_hubs get_hub get_caller       | /../../hubs
 hub create                   | create_hub                         | /create-hub
 hub delete                   | delete_hub                         | /delete-hub
@@ -48,7 +48,7 @@ instance reset               | reset_orchestration                | /reset?id=a
 instance reset --dry-run     | preview_repair                     | /reset?id=a&to=0
 instance step                | control_step                       | /step?id=a&step=0
 instance purge               | purge_orchestration                | /purge?id=a
-instance purge               | purge_entity                       | /purge-entity?id=@e@1
+entity delete                | purge_entity                       | /purge-entity?id=@e@1
 entity delete                | purge_entity                       | /delete-entity?id=@e@1
 job list                     | list_jobs                          | /jobs
 job get                      | get_job                            | /jobs/1

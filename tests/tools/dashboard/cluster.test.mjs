@@ -5,6 +5,7 @@ import { once } from "node:events";
 import net from "node:net";
 import { after, before, test } from "node:test";
 import { assertCountsEqualLists, assertOneEventEach, startMany, untilReaches } from "./bulk.mjs";
+import { runCommand } from "./forms.mjs";
 import { Hub, Server, cleanUp, launchBrowser, temporaryFolder, until, withPage } from "./support.mjs";
 
 const IDS = [1, 2, 3];
@@ -77,10 +78,15 @@ test("a node says that it is starting, and shows the dashboard when the cluster 
   await untilBalanced();
 });
 
-test("the Cluster page drains a node, moves a leader, and undrains the node", () =>
+/** With the label of a `command`, runs this command instead of submitting each form. */
+const changeLeaders = (command) =>
   withPage(browser, {}, async (page) => {
     const submit = async (place, link, button) => {
       await place.getByRole("link", { name: link, exact: true }).click();
+      if (command) {
+        await runCommand(page, command);
+        return page.reload();
+      }
       await page.getByRole("dialog").getByRole("button", { name: button }).click();
       await page.getByRole("dialog").waitFor({ state: "hidden" });
     };
@@ -102,7 +108,11 @@ test("the Cluster page drains a node, moves a leader, and undrains the node", ()
     await submit(page.locator(row), "Undrain…", "Undrain");
     await shows(page, row, "active");
     await untilBalanced();
-  }));
+  });
+
+test("the Cluster page drains a node, moves a leader, and undrains the node", () => changeLeaders());
+test("its durahub commands do the same", () => changeLeaders("Command line"));
+test("its curl commands do the same", () => changeLeaders("REST API"));
 
 test("every node shows the workers, the refused names and the counts of the whole cluster", async () => {
   const mail = await nodes[2].hub("mail");

@@ -112,7 +112,7 @@ const ACTIONS = {
     const state = async () => (await read(hub, "/entities/@account@8")).body.state;
     await hub.api("POST", "/entities/@account@8/signals/add", { input: "12" });
     await until("the entity has a state", state);
-    await act("/entities/@account@8", "Purge state…", {}, /state \(2 B\)/);
+    await act("/entities/@account@8", "Delete…", {}, /state \(2 B\)/);
     assert.ok(!(await state()));
   },
 

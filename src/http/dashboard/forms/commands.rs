@@ -157,8 +157,9 @@ fn durahub(page: &Page, hub: &str, change: &Change) -> Option<String> {
             match change {
                 ServerScheduleChange::Put { settings, revision } => {
                     let is_new = *revision == Some(0);
+                    let optional = "first,last,input,version-name,tag,zone,jitter,catch-up";
                     line(if is_new { "create" } else { "update" })
-                        .option("unset", (!is_new).then_some("first,last,input,version-name,tag"))
+                        .option("unset", (!is_new).then_some(optional))
                         .option("cron", &settings.cron)
                         .option("every", settings.every_seconds.iter().map(seconds))
                         .option("zone", &settings.zone)
@@ -210,11 +211,13 @@ fn durahub(page: &Page, hub: &str, change: &Change) -> Option<String> {
                 .option("per-tag", target.per_tag());
             let or_off = |value: Option<String>| [value.unwrap_or_else(|| "off".to_owned())];
             match change {
+                // The form refuses this, but the command would lift the limit.
+                LimitChange::Set(it) if !it.is_set() => return None,
                 LimitChange::Set(it) | LimitChange::SetPaused(it) => line
                     .flag("pause", matches!(change, LimitChange::SetPaused(_)))
                     .option("concurrent", or_off(it.concurrent.map(|it| it.to_string())))
                     .option("per-second", or_off(it.per_second.map(|it| it.to_string())))
-                    .option("grace", it.grace_milliseconds.map(time))
+                    .option("grace", or_off(it.grace_milliseconds.map(time)))
                     .option("lease", or_off(it.lease_milliseconds.map(time)))
                     .option("timeout", or_off(it.timeout_milliseconds.map(time)))
                     .option("deadline", or_off(it.deadline_milliseconds.map(time)))
@@ -242,14 +245,13 @@ fn durahub(page: &Page, hub: &str, change: &Change) -> Option<String> {
         Change::JobState { number, state } => {
             in_hub(&format!("job {}", job_verb(*state)), &[&number.to_string()])
         }
-        Change::PurgeEntity { id } => in_hub("instance purge", &[id]),
         Change::DeleteEntity { id, waiting } => {
             in_hub("entity delete", &[id]).flag("waiting", *waiting)
         }
         // The SDKs' schedules are entities, and the names of their operations differ between the SDKs.
         Change::Schedule { .. } => return None,
-        // No form makes this change.
-        Change::Event { .. } => return None,
+        // No form makes these changes.
+        Change::Event { .. } | Change::PurgeEntity { .. } => return None,
     };
     Some(line.option("endpoint", [page.grpc_endpoint()]).finish(page.shell))
 }
@@ -384,6 +386,9 @@ fn rest_request(api: &Link, hub: &str, change: &Change) -> (&'static str, Link, 
         Change::ServerSchedule { name, change } => {
             let link = hub.join("server-schedules").join(name);
             match change {
+                ServerScheduleChange::Put { settings, revision: Some(0) } => {
+                    ("PUT", link.with("onlyIfMissing", true), json!(settings))
+                }
                 ServerScheduleChange::Put { settings, .. } => ("PUT", link, json!(settings)),
                 ServerScheduleChange::Pause => post(link.join("pause")),
                 ServerScheduleChange::Resume => post(link.join("resume")),

@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 use tonic::Status;
 
-use super::{Form, handler, job, limit, repair, schedule};
+use super::{Form, edits, handler, job, limit, repair, schedule};
 use crate::api::changes::Change;
 use crate::api::hub_settings::{DEFAULT, FROZEN, HUB_SETTINGS};
 use crate::api::model::{
@@ -50,7 +50,9 @@ pub(super) async fn form(
         Change::Step { id, .. } => {
             repair::step_form(&hub().await?, id, values.number("step")?, values).await?
         }
-        Change::Event { .. } => return Err(Status::not_found("this page does not exist")),
+        Change::Event { .. } | Change::PurgeEntity { .. } => {
+            return Err(Status::not_found("this page does not exist"));
+        }
         Change::Call { id, .. } => new("Call", id, call(values)),
         Change::Instance { id, action, .. } => {
             let form = new(
@@ -70,16 +72,6 @@ pub(super) async fn form(
             if id.is_empty() { "an entity" } else { id },
             signal(id, values, &page.times),
         ),
-        Change::PurgeEntity { id } => {
-            let size = bytes(hub().await?.entity(id).await?.entity.state_bytes.unwrap_or(0) as u64);
-            new(
-                "Purge",
-                id,
-                effect(&format!(
-                    "Deletes the entity's state ({size}). The lock and the waiting operations remain."
-                )),
-            )
-        }
         Change::DeleteEntity { id, .. } => {
             new("Delete", id, delete_entity(&hub().await?, id, values).await?)
         }
@@ -121,7 +113,13 @@ pub(super) async fn form(
             };
             new(verb, &object, body)
         }
-        Change::Handlers(_) => new("Set", "handlers", handler::form(&hub().await?, values).await),
+        Change::Handlers(it) => {
+            let body = handler::form(&hub().await?, &it.orchestration, values).await?;
+            match it.orchestration.as_str() {
+                "" => new("Set", "handlers", body),
+                name => new("Set", &format!("the handlers of {name}"), body),
+            }
+        }
         Change::CreateHub => new("Create", "a task hub", required(values, "name", "Name", &[])),
         Change::DeleteHub => {
             let all = instances(hub().await?.counts().await?.total.total());
@@ -342,11 +340,15 @@ pub(super) fn options(
 }
 
 fn settings(hub: &HubView, values: &mut Parameters) -> Result<Markup, Status> {
-    // A form that was opened before a freeze must not end it.
-    for (name, it) in hub.settings()?.settings.into_iter().filter(|(name, _)| name != FROZEN) {
-        values.0.insert(0, (name, if it.is_default { DEFAULT.to_owned() } else { it.value }));
+    let mut stored = Vec::new();
+    for (name, it) in hub.settings()?.settings {
+        // A freeze that has failed halfway must be repeated, so its field begins empty.
+        if HUB_SETTINGS.iter().any(|setting| setting.name == name) && name != FROZEN {
+            stored.push((name, if it.is_default { DEFAULT.to_owned() } else { it.value }));
+        }
     }
     Ok(html! {
+        (edits::show(values, stored))
         p { "Write " code { (DEFAULT) } " for the setting of the server. A retention also purges instances that have already ended." }
         @for it in HUB_SETTINGS {
             (optional(values, it.name, &capitalize(&it.name.replace('-', " ")), "unchanged"))

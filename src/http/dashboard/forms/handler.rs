@@ -1,7 +1,9 @@
 //! The form for the handlers of one name.
 
 use maud::{Markup, html};
+use tonic::Status;
 
+use super::edits;
 use super::fields::{optional, required};
 use crate::api::changes::Change;
 use crate::api::handlers::Handlers;
@@ -9,9 +11,13 @@ use crate::api::hub_settings::DEFAULT;
 use crate::api::model::HubView;
 use crate::http::parameters::Parameters;
 
+const FIELDS: [&str; 2] = ["on-cancel", "on-failure"];
+
 pub(super) fn change_of(values: &Parameters) -> Change {
-    let [on_cancel, on_failure] = ["on-cancel", "on-failure"]
-        .map(|field| Some(values.optional(field).unwrap_or(DEFAULT).to_owned()));
+    let [on_cancel, on_failure] = FIELDS.map(|field| {
+        edits::is_edited(values, field)
+            .then(|| values.optional(field).unwrap_or(DEFAULT).to_owned())
+    });
     Change::Handlers(Handlers {
         orchestration: values.get("name").to_owned(),
         on_cancel,
@@ -19,14 +25,27 @@ pub(super) fn change_of(values: &Parameters) -> Change {
     })
 }
 
-pub(super) async fn form(hub: &HubView, values: &Parameters) -> Markup {
+/// `name` is empty in the form that adds handlers.
+pub(super) async fn form(
+    hub: &HubView,
+    name: &str,
+    values: &mut Parameters,
+) -> Result<Markup, Status> {
+    let mut settings = hub.settings()?.settings;
+    let stored = FIELDS.into_iter().filter_map(|field| {
+        let setting = settings.remove(&format!("{field}:{}", name.to_lowercase()))?;
+        Some((field.to_owned(), setting.value))
+    });
+    let twins = edits::show(values, stored.collect());
     let names: Vec<_> = hub.counts().await.unwrap_or_default().by_name.into_keys().collect();
-    html! {
+    let if_empty = if name.is_empty() { "unchanged" } else { "no rule" };
+    Ok(html! {
+        (twins)
         p { "A handler is an orchestration that starts once when an instance does not complete. Its input lists the steps of this instance." }
-        (required(values, "name", "Orchestrator, in which * stands for any text", &names))
+        @if name.is_empty() { (required(values, "name", "Orchestrator, in which * stands for any text", &names)) }
         div.columns {
-            (optional(values, "on-cancel", "After a cancel or a deadline", "no rule"))
-            (optional(values, "on-failure", "After a failure or a termination", "no rule"))
+            (optional(values, "on-cancel", "After a cancel or a deadline", if_empty))
+            (optional(values, "on-failure", "After a failure or a termination", if_empty))
         }
-    }
+    })
 }

@@ -5,9 +5,10 @@ use std::time::Duration;
 use maud::{Markup, html};
 use tonic::Status;
 
+use super::edits;
 use super::fields::{choice, optional, required};
 use crate::api::changes::Change;
-use crate::api::model::{HubView, LimitChange, LimitSettings, LimitTarget};
+use crate::api::model::{HubView, Limit, LimitChange, LimitSettings, LimitTarget};
 use crate::http::dashboard::pages::limits::describe;
 use crate::http::dashboard::parts::text::{count, name};
 use crate::http::parameters::Parameters;
@@ -15,24 +16,8 @@ use crate::input::duration;
 
 /// Returns the change of the form `limit-{verb}`.
 pub(super) fn change_of(verb: &str, values: &Parameters) -> Result<Change, Status> {
-    let invalid =
-        |field: &str, remedy: &str| Status::invalid_argument(format!("{field}: {remedy}"));
-    let milliseconds = |field| super::milliseconds(values, field);
-    let set = if values.has("paused") { LimitChange::SetPaused } else { LimitChange::Set };
     let change = match verb {
-        "set" => set(LimitSettings {
-            concurrent: values
-                .has("concurrent")
-                .then(|| values.number("concurrent"))
-                .transpose()?,
-            per_second: (values.optional("per-second").map(str::parse).transpose())
-                .map_err(|_| invalid("per-second", "write a number such as 10 or 0.5"))?,
-            grace_milliseconds: milliseconds("grace")?,
-            lease_milliseconds: milliseconds("lease")?,
-            timeout_milliseconds: milliseconds("timeout")?,
-            deadline_milliseconds: milliseconds("deadline")?,
-            batch: values.has("batch").then(|| values.number("batch")).transpose()?,
-        }),
+        "set" => LimitChange::Set(settings_in(values)?),
         "pause" => LimitChange::Pause,
         "resume" => LimitChange::Resume,
         "lift" => LimitChange::Lift,
@@ -43,6 +28,51 @@ pub(super) fn change_of(verb: &str, values: &Parameters) -> Result<Change, Statu
         target: LimitTarget::new(kind, values.get("name"), values.get("per-tag"))?,
         change,
     })
+}
+
+fn settings_in(values: &Parameters) -> Result<LimitSettings, Status> {
+    let milliseconds = |field| super::milliseconds(values, field);
+    let count = |field| values.has(field).then(|| values.number(field)).transpose();
+    Ok(LimitSettings {
+        concurrent: count("concurrent")?,
+        per_second: (values.optional("per-second").map(str::parse).transpose()).map_err(|_| {
+            Status::invalid_argument("per-second: write a number such as 10 or 0.5")
+        })?,
+        grace_milliseconds: milliseconds("grace")?,
+        lease_milliseconds: milliseconds("lease")?,
+        timeout_milliseconds: milliseconds("timeout")?,
+        deadline_milliseconds: milliseconds("deadline")?,
+        batch: count("batch")?,
+    })
+}
+
+/// Returns the text of each field. A paused limit shows the number for its resume.
+fn fields_of(limit: &Limit) -> Vec<(String, String)> {
+    let settings = limit.settings;
+    let concurrent = if limit.is_paused { limit.resumes_with } else { settings.concurrent };
+    let time = |time: Option<u64>| time.map(|it| duration::format(Duration::from_millis(it)));
+    let fields = [
+        ("concurrent", concurrent.map(|it| it.to_string())),
+        ("per-second", settings.per_second.map(|it| it.to_string())),
+        ("grace", time(settings.grace_milliseconds)),
+        ("lease", time(settings.lease_milliseconds)),
+        ("timeout", time(settings.timeout_milliseconds)),
+        ("deadline", time(settings.deadline_milliseconds)),
+        ("batch", settings.batch.map(|it| it.to_string())),
+    ];
+    fields.map(|(field, text)| (field.to_owned(), text.unwrap_or_default())).into()
+}
+
+/// Applies the edited fields to a limit, and keeps its pause.
+pub(super) fn edited(stored: &Limit, values: &Parameters) -> Result<LimitChange, Status> {
+    let mut fields = fields_of(stored);
+    for (field, text) in fields.iter_mut().filter(|(field, _)| edits::is_edited(values, field)) {
+        *text = values.get(field).to_owned();
+    }
+    let settings = settings_in(&Parameters(fields))?;
+    // The number 0 is a pause by itself, and must not replace the number for the resume.
+    let needs_pause = stored.is_paused && settings.concurrent != Some(0);
+    Ok(if needs_pause { LimitChange::SetPaused(settings) } else { LimitChange::Set(settings) })
 }
 
 /// Returns the verb and the content of a form. Adds the first values of its fields to `values`.
@@ -72,31 +102,13 @@ pub(super) async fn form(
             html! { p { "No further work with this name starts until you resume it. Running work continues." } (which) },
         ),
         (LimitChange::Set(_) | LimitChange::SetPaused(_), stored) => {
-            let mut settings = stored.as_ref().map(|it| it.settings).unwrap_or_default();
-            let paused = stored.filter(|it| it.is_paused);
-            if let Some(paused) = &paused {
-                settings.concurrent = paused.resumes_with;
-                values.set("paused", "yes");
-            }
-            let time =
-                |time: Option<u64>| time.map(|it| duration::format(Duration::from_millis(it)));
-            for (field, value) in [
-                ("concurrent", settings.concurrent.map(|it| it.to_string())),
-                ("per-second", settings.per_second.map(|it| it.to_string())),
-                ("grace", time(settings.grace_milliseconds)),
-                ("lease", time(settings.lease_milliseconds)),
-                ("timeout", time(settings.timeout_milliseconds)),
-                ("deadline", time(settings.deadline_milliseconds)),
-                ("batch", settings.batch.map(|it| it.to_string())),
-            ] {
-                values.0.insert(0, (field.to_owned(), value.unwrap_or_default()));
-            }
             let body = html! {
+                (edits::show(values, stored.as_ref().map(fields_of).unwrap_or_default()))
                 p { "The limit applies to the whole cluster, and counts only work that starts afterwards." }
-                @if paused.is_some() {
+                @if stored.is_some_and(|it| it.is_paused) {
                     p { "The work stays paused. These numbers apply when you resume it." }
-                    input type="hidden" name="paused" value="yes";
                 }
+                @if is_new { p { "If the name already has a limit, each empty field keeps its value, and a pause stays." } }
                 (which)
                 div.columns {
                     (optional(values, "concurrent", "At the same time", "any number"))

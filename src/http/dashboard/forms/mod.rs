@@ -5,6 +5,7 @@
 //! fields, so a link can fill a form, and a rejected form keeps its input.
 
 mod commands;
+mod edits;
 mod fields;
 mod handler;
 mod hints;
@@ -27,11 +28,13 @@ use super::parts::text::sentence;
 use crate::api::changes::{
     ActionOptions, CallRequest, Change, Outcome, SignalRequest, StartRequest,
 };
+use crate::api::handlers::Handlers;
 use crate::api::hub_settings::HUB_SETTINGS;
 use crate::api::model::{
-    Action, ClusterChange, InstanceStatus, JobRequest, JobState, ScheduleChange,
+    Action, ClusterChange, InstanceStatus, JobRequest, JobState, LimitChange, ScheduleChange,
     ServerScheduleChange, StepAction, StepRequest, Time,
 };
+use crate::http::caller::VIEW;
 use crate::http::parameters::Parameters;
 use crate::http::rest::ProblemType;
 use crate::input::duration;
@@ -66,7 +69,7 @@ pub(super) async fn handle(page: Arc<Page>) -> PageResult {
         _ => page.path.get("hub").to_owned(),
     };
     if values.has("preview") {
-        let change = change_of(name, &values, &page.times);
+        let change = requested_change(&page, name, &values).await;
         let preview = html! {
             (hints::show(&page, &change, &values).await)
             @if let Ok(change) = &change { (commands::show(&page, &hub, change)) }
@@ -98,7 +101,7 @@ pub(super) async fn handle(page: Arc<Page>) -> PageResult {
         Ok(form) => form,
         Err(status) => return Err(problem.unwrap_or(status)),
     };
-    let change = change_of(name, &values, &page.times).unwrap_or_else(|_| blank.clone());
+    let change = requested_change(&page, name, &values).await.unwrap_or_else(|_| blank.clone());
     let hints = match problem {
         Some(_) => html! { div #hints role="status" {} },
         None => hints::show(&page, &Ok(change.clone()), &values).await,
@@ -135,7 +138,12 @@ async fn submit(
     name: &str,
     values: &Parameters,
 ) -> Result<Outcome, Status> {
-    let change = change_of(name, values, &page.times)?;
+    let change = requested_change(page, name, values).await?;
+    if let Change::Handlers(Handlers { on_cancel: None, on_failure: None, .. }) = change {
+        return Err(Status::invalid_argument(
+            "nothing has changed: write or remove at least one handler",
+        ));
+    }
     if matches!(change, Change::DeleteHub)
         && page.form.as_ref().is_none_or(|form| form.get("confirm") != hub)
     {
@@ -156,6 +164,33 @@ async fn submit(
         ))),
         outcome => Ok(outcome),
     }
+}
+
+/// Like [`change_of`], for a change that replaces a whole record. The fields that the user has not edited keep their stored values.
+async fn requested_change(page: &Page, name: &str, values: &Parameters) -> Result<Change, Status> {
+    let mut requested = change_of(name, values, &page.times)?;
+    if !page.may(requested.call().0) {
+        return Ok(requested);
+    }
+    let hub = || page.caller.open(VIEW, page.path.get("hub"));
+    match &mut requested {
+        Change::Limit { target, change: change @ LimitChange::Set(_) } => {
+            if let Some(stored) = hub().await?.limit(target).await? {
+                *change = limit::edited(&stored, values)?;
+            }
+        }
+        Change::ServerSchedule {
+            name,
+            change: ServerScheduleChange::Put { settings, revision: Some(1..) },
+        } => {
+            schedule::keep_exact_texts(
+                settings,
+                hub().await?.server_schedule(name).await?.settings,
+            );
+        }
+        _ => {}
+    }
+    Ok(requested)
 }
 
 /// Returns the change that the form with this name describes.
@@ -212,8 +247,9 @@ fn change_of(name: &str, values: &Parameters, times: &TimeReader) -> Result<Chan
             };
             Change::Step { id, step: values.number::<usize>("step")?.to_string(), request }
         }
-        "purge-entity" => Change::PurgeEntity { id },
-        "delete-entity" => Change::DeleteEntity { id, waiting: values.get("waiting") == "end" },
+        "delete-entity" | "purge-entity" => {
+            Change::DeleteEntity { id, waiting: values.get("waiting") == "end" }
+        }
         "pause-schedule" => Change::Schedule { id, change: ScheduleChange::Pause },
         "resume-schedule" => Change::Schedule { id, change: ScheduleChange::Resume },
         "delete-schedule" => Change::Schedule { id, change: ScheduleChange::Delete },
@@ -242,8 +278,8 @@ fn change_of(name: &str, values: &Parameters, times: &TimeReader) -> Result<Chan
         "create-hub" => Change::CreateHub,
         "delete-hub" => Change::DeleteHub,
         "settings" | "retention" => {
-            let values =
-                HUB_SETTINGS.iter().filter_map(|it| Some((it.name.to_owned(), optional(it.name)?)));
+            let edited = HUB_SETTINGS.iter().filter(|it| edits::is_edited(values, it.name));
+            let values = edited.filter_map(|it| Some((it.name.to_owned(), optional(it.name)?)));
             Change::Settings { call: "SetSettings", values: values.collect() }
         }
         "drain" | "undrain" => Change::Cluster(ClusterChange::Drain {
@@ -332,9 +368,7 @@ fn next_page(page: &Page, hub: &str, change: &Change, outcome: Option<&Outcome>)
         (Change::Call { id, .. }, Some(outcome)) => {
             links.instance(id).with("call", &outcome.call_id)
         }
-        (Change::PurgeEntity { .. } | Change::DeleteEntity { .. }, Some(_)) => {
-            links.section(Section::Entities)
-        }
+        (Change::DeleteEntity { .. }, Some(_)) => links.section(Section::Entities),
         (Change::Signal { id, .. }, _) if id.is_empty() => links.section(Section::Entities),
         (
             Change::Instance { id, .. }
@@ -382,8 +416,7 @@ pub(super) fn confirmation(form: &str) -> &'static str {
         "step" => "The step was changed.",
         "restart" => "The instance was restarted.",
         "purge" => "The instance was purged.",
-        "purge-entity" => "The state was deleted.",
-        "delete-entity" => "The entity was deleted.",
+        "delete-entity" | "purge-entity" => "The entity was deleted.",
         "signal" | "pause-schedule" | "resume-schedule" | "delete-schedule" => {
             "The signal was sent to the entity."
         }

@@ -144,6 +144,17 @@ pub(super) async fn form(
     })
 }
 
+/// The fields cannot show each text exactly, such as a tag with outer spaces, or an input with CR LF.
+pub(super) fn keep_exact_texts(typed: &mut ScheduleSettings, stored: ScheduleSettings) {
+    let shown = values_of(stored.clone());
+    if parse_tags(&shown).is_ok_and(|tags| tags == typed.tags) {
+        typed.tags = stored.tags;
+    }
+    if shown.get("payload").replace("\r\n", "\n") == typed.input.as_deref().unwrap_or_default() {
+        typed.input = stored.input;
+    }
+}
+
 fn values_of(settings: ScheduleSettings) -> Parameters {
     let time = |time: Option<Time>| time.map(|time| time.to_string());
     let mut values = Parameters::default();

@@ -139,10 +139,7 @@ pub(crate) async fn show(page: Arc<Page>, hub: HubView) -> PageResult {
             div.actions {
                 @if page.may("SignalEntity") { (form_button(&links.page("signal").with("id", id), "Signal…")) }
                 @if page.may("CallEntity") { (form_button(&links.page("call").with("id", id), "Call…")) }
-                @if page.may("PurgeInstances") && entity.state_bytes.is_some() {
-                    (form_button(&links.page("purge-entity").with("id", id), "Purge state…"))
-                }
-                @if page.may("DeleteEntity") && owner.is_none() && !operations.is_empty() {
+                @if page.may("DeleteEntity") && owner.is_none() && (entity.state_bytes.is_some() || !operations.is_empty()) {
                     (form_button(&links.page("delete-entity").with("id", id), "Delete…"))
                 }
             }

@@ -53,7 +53,7 @@ fn handler_table(page: &Page, handlers: &[Handlers]) -> Markup {
             tr data-key=(it.orchestration) {
                 @for text in [it.orchestration.as_str(), on_cancel, on_failure] { td.id { (text) } }
                 @if let Some(form) = form.clone() {
-                    @let form = form.with("name", &it.orchestration).with("on-cancel", on_cancel).with("on-failure", on_failure);
+                    @let form = form.with("name", &it.orchestration);
                     td { (form_button(&form, "Change…")) }
                 }
             }
