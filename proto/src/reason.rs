@@ -1,13 +1,17 @@
 //! The reasons of errors (R10.14). A text may change between versions, so programs read the reason instead.
 
+use std::borrow::Cow;
 use std::collections::HashMap;
 
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt as _};
 
 const DOMAIN: &str = "durahub";
-/// The details repeat the text, as the standard demands. But clients limit all trailers to 8 KiB.
-const REPEATED_TEXT_BYTES: usize = 1500;
+/// The size of the text of an error in the headers. All headers must fit into 4 KiB: by default, nginx takes larger ones for a
+/// failure of the node, and sends it no calls for ten seconds.
+const TEXT_BYTES: usize = 3300;
+/// The size of one word in a text that is too long. Such a word is usually a quoted id.
+const WORD_BYTES: usize = 500;
 
 macro_rules! reasons {
     ($($reason:ident = $name:literal, $code:ident;)*) => {
@@ -73,7 +77,7 @@ reasons! {
 }
 
 impl ErrorReason {
-    /// Creates an error with this reason.
+    /// Creates an error with this reason. A very long text is shortened.
     pub fn error(self, text: impl Into<String>) -> Status {
         self.with_code(self.code(), text.into())
     }
@@ -81,10 +85,8 @@ impl ErrorReason {
     /// Creates an error that keeps the code of an older version.
     #[doc(hidden)]
     pub fn with_code(self, code: Code, text: String) -> Status {
-        let repeated = if text.len() <= REPEATED_TEXT_BYTES { text.as_str() } else { "" };
         let info = ErrorDetails::with_error_info(self.name(), DOMAIN, HashMap::new());
-        let details = Status::with_error_details(code, repeated, info).details().to_vec();
-        Status::with_details(code, text, details.into())
+        Status::with_error_details(code, shortened(text), info)
     }
 
     /// Returns the reason of an error of this version.
@@ -103,4 +105,40 @@ impl ErrorReason {
     pub fn added_to(error: &Status) -> Status {
         Self::of(error).with_code(error.code(), error.message().to_owned())
     }
+}
+
+/// Keeps the beginning and the end of a long text, because they name the problem and the remedy.
+fn shortened(text: String) -> String {
+    if fitting_bytes(text.chars(), TEXT_BYTES) == text.len() {
+        return text;
+    }
+    let words = text.split_inclusive(' ').map(|word| without_middle(word, WORD_BYTES));
+    without_middle(&words.collect::<String>(), TEXT_BYTES).into_owned()
+}
+
+fn without_middle(text: &str, header_bytes: usize) -> Cow<'_, str> {
+    if fitting_bytes(text.chars(), header_bytes) == text.len() {
+        return text.into();
+    }
+    let half = (header_bytes - header_bits('…').div_ceil(8)) / 2;
+    let start = &text[..fitting_bytes(text.chars(), half)];
+    let end = &text[text.len() - fitting_bytes(text.chars().rev(), half)..];
+    format!("{start}…{end}").into()
+}
+
+/// Returns the length in UTF-8 of the first characters that fit into `header_bytes`.
+fn fitting_bytes(characters: impl Iterator<Item = char>, header_bytes: usize) -> usize {
+    let mut bits = 0;
+    let fitting = characters.take_while(|character| {
+        bits += header_bits(*character);
+        bits <= 8 * header_bytes
+    });
+    fitting.map(char::len_utf8).sum()
+}
+
+/// The headers have each character twice: percent-encoded in the message, and as Base64 in the details.
+fn header_bits(character: char) -> usize {
+    const BASE64_BITS: usize = 11;
+    let percent_bits = if character.is_ascii_alphanumeric() { 8 } else { 24 };
+    character.len_utf8() * (percent_bits + BASE64_BITS)
 }

@@ -13,8 +13,7 @@ const PUSHBACK: &str = "grpc-retry-pushback-ms";
 
 /// Returns the gRPC status for a command that the engine has rejected. Such a command has changed nothing.
 pub(crate) fn from_rejection(rejection: Rejection) -> Status {
-    // A text can repeat an id of any length, and clients limit the size of a status.
-    let text = format!("{:.1000}", rejection.to_string());
+    let text = rejection.to_string();
     let reason = match rejection {
         Rejection::NotFound { .. } => ErrorReason::InstanceNotFound,
         Rejection::NoSchedule { .. } => ErrorReason::ScheduleNotFound,

@@ -41,8 +41,9 @@ const LAST_CALL_TIME: Duration = Duration::from_secs(5);
 /// The server resets a stream if the client violates the protocol. After more than this number of such resets on a
 /// connection, the server closes the connection.
 const SERVER_RESETS_LIMIT: usize = 256;
-/// Maximum size of a reflection request, in bytes. Such a request contains only a name.
-const MAX_REFLECTION_REQUEST: usize = 16 << 10;
+/// Maximum size of a reflection request, in bytes. Such a request contains only a name. The library quotes an unknown name in its
+/// error, which must fit into 4 KiB of headers (R10.14).
+const MAX_REFLECTION_REQUEST: usize = 1 << 10;
 
 /// Authorization and limits for all calls of the gRPC port.
 pub(crate) struct CallGuards {

@@ -61,6 +61,42 @@ async fn grpc_error_has_error_info() {
     }
 }
 
+/// R10.14: nginx takes larger headers for a failure of the node.
+#[tokio::test]
+async fn grpc_error_fits_into_4_kib_whatever_it_quotes() {
+    let server = TestServer::start().await;
+    for (text, count) in
+        ["x", "注", "😀", " ", "% ü"].into_iter().flat_map(|it| [(it, 400), (it, 5000)])
+    {
+        let text = text.repeat(count);
+        let event =
+            wire::RaiseEventRequest { instance_id: text.clone(), name: "e".into(), input: None };
+        let mut rpc = server.client().rpc();
+        let missing = rpc.raise_event(event).await.unwrap_err();
+        assert_eq!(ErrorReason::stated_in(&missing), Some(ErrorReason::InstanceNotFound));
+        let signal = wire::SignalEntityRequest { instance_id: text, ..Default::default() };
+        let invalid = rpc.signal_entity(signal).await.unwrap_err();
+        for error in [missing, invalid] {
+            let details: tonic_types::Status = prost::Message::decode(error.details()).unwrap();
+            assert_eq!(details.message, error.message(), "Python compares both copies");
+            let response = error.into_http::<()>();
+            // HTTP/2 counts 32 further bytes for each header.
+            let sizes =
+                response.headers().iter().map(|(name, it)| name.as_str().len() + it.len() + 32);
+            assert!(sizes.sum::<usize>() < 4000, "{response:?}");
+        }
+    }
+}
+
+#[test]
+fn long_error_keeps_its_problem_and_its_remedy() {
+    let id = "注".repeat(1000);
+    let error =
+        ErrorReason::WrongState.error(format!("entity {id} is locked by {id}; end it first"));
+    let words = error.message().replace('注', "");
+    assert_eq!(words, "entity … is locked by …; end it first");
+}
+
 #[tokio::test]
 async fn rest_error_has_a_reason() {
     let server = start_server().await;

@@ -144,13 +144,13 @@ impl GuardedConnection {
     }
 }
 
-/// Gives an error without a reason the general reason of its code (R10.14).
+/// Gives an error without a reason the general reason of its code, and limits its size (R10.14).
 fn add_reason(response: &mut Response<Body>) {
     if let Some(error) = Status::from_header_map(response.headers())
         && error.code() != Code::Ok
         && error.details().is_empty()
     {
-        // This cannot fail, because the same text was a valid header before.
+        // This cannot fail, because each text is percent-encoded.
         let _ = ErrorReason::added_to(&error).add_header(response.headers_mut());
     }
 }

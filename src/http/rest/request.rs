@@ -28,6 +28,8 @@ pub(super) const LIMIT_MAX: usize = 1000;
 /// Proxies limit the size of all headers, so a response has few and short warnings.
 const WARNINGS_MAX: usize = 6;
 const WARNING_LENGTH: usize = 250;
+/// The escape of one character can have ten bytes.
+const WARNING_BYTES: usize = 450;
 
 /// An authenticated request.
 pub(super) struct ApiRequest {
@@ -63,9 +65,9 @@ impl Warnings {
                     c.escape_unicode().to_string()
                 }
             };
-            if let Ok(value) =
-                warning.chars().take(WARNING_LENGTH).map(ascii).collect::<String>().parse()
-            {
+            let mut text: String = warning.chars().take(WARNING_LENGTH).map(ascii).collect();
+            text.truncate(WARNING_BYTES);
+            if let Ok(value) = text.parse() {
                 headers.append("durahub-warning", value);
             }
         }
