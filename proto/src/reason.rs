@@ -59,6 +59,7 @@ reasons! {
     DescendantNotEnded = "DESCENDANT_NOT_ENDED", FailedPrecondition;
     RepairRefused = "REPAIR_REFUSED", FailedPrecondition;
     ChangedMeanwhile = "CHANGED_MEANWHILE", FailedPrecondition;
+    EtagMismatch = "ETAG_MISMATCH", FailedPrecondition;
     KeyReused = "KEY_REUSED", FailedPrecondition;
     LimitReached = "LIMIT_REACHED", FailedPrecondition;
     HubFrozen = "TASK_HUB_FROZEN", FailedPrecondition;

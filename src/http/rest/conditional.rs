@@ -1,16 +1,18 @@
-//! Reads with an `ETag`. With `If-None-Match` and `Prefer: wait`, such a read answers at the next change, or with 304.
+//! Reads with an `ETag`. With `If-None-Match` and `Prefer: wait`, such a read answers at the next change, or with 304. A request
+//! with an outdated tag in `If-Match` is not executed.
 
 use std::time::Duration;
 
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use durahub_proto::ErrorReason;
 use serde::Serialize;
 
 use super::Problem;
 use super::request::ApiRequest;
-use crate::api::model::{ChangeTag, HubView, Watched};
+use crate::api::model::{ChangeTag, EntityDetails, HubView, Instance, Watched};
 
-/// The header `If-None-Match`.
+/// The header `If-None-Match` or `If-Match`.
 pub(super) struct KnownTags {
     tags: Vec<ChangeTag>,
     /// `*` matches everything that exists.
@@ -24,19 +26,51 @@ impl KnownTags {
 }
 
 impl ApiRequest {
-    /// A tag counts also without its quotes, because a shell removes them.
     pub(super) fn known_tags(&self) -> Option<KnownTags> {
-        self.headers.get(header::IF_NONE_MATCH)?;
+        self.headers.contains_key(header::IF_NONE_MATCH).then(|| self.tags_in("if-none-match"))
+    }
+
+    /// A tag counts also without its quotes, because a shell removes them.
+    fn tags_in(&self, header: &'static str) -> KnownTags {
         let mut known = KnownTags { tags: Vec::new(), has_wildcard: false };
-        for text in self.header_values("if-none-match").flat_map(|it| it.split(',')).map(str::trim)
-        {
+        for text in self.header_values(header).flat_map(|it| it.split(',')).map(str::trim) {
             let digits = text.trim_start_matches("W/").trim_matches('"');
             // A proxy that compresses the body can append `-gzip`.
             let digits = digits.get(..16).unwrap_or_default();
             known.tags.extend(u64::from_str_radix(digits, 16).map(ChangeTag));
             known.has_wildcard |= text == "*";
         }
-        Some(known)
+        known
+    }
+
+    /// Compares `If-Match` with the orchestration or entity of the path. RFC 9110 lets no weak tag match, but all our tags are
+    /// weak, and a client that sends the current one expects its change.
+    pub(super) async fn check_if_match(&self, route: &str) -> Result<(), Problem> {
+        let expected = self.tags_in("if-match");
+        let refuse =
+            |text| Err(ErrorReason::EtagMismatch.error(format!("If-Match: {text}")).into());
+        let id = if route.contains("/orchestrations/{id}") {
+            Instance::stored_id(self.path.get("id"))
+        } else if route.contains("/entities/{id}") {
+            EntityDetails::stored_id(self.path.get("id"))
+        } else if expected.has_wildcard {
+            return Ok(());
+        } else {
+            return refuse("only orchestrations and entities have an ETag; omit this header");
+        };
+        let tag = match id {
+            Some(id) => self.hub().await?.change_tag(&id).await?,
+            None => ChangeTag::MISSING,
+        };
+        match tag {
+            tag if expected.contains(tag) => Ok(()),
+            ChangeTag::MISSING => {
+                refuse("the instance does not exist, so the request was not executed")
+            }
+            _ => refuse(
+                "the instance has another ETag, so the request was not executed; read it again",
+            ),
+        }
     }
 
     /// Returns the orchestration or entity of the path, as soon as its tag is not among the known ones.

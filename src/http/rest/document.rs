@@ -18,7 +18,8 @@ pub(crate) static DOCUMENT: LazyLock<Value> = LazyLock::new(|| {
         "description": "Payloads are strings, as in the gRPC protocol, except in fields such as inputValue. \
                         Version 1 only gains operations and fields. \
                         Unknown fields and parameters are errors. The header Durahub-Warning says if a change has \
-                        probably not done what was meant.",
+                        probably not done what was meant. A request for an orchestration or an entity fails with 412 if its \
+                        header If-Match has an outdated ETag.",
     });
     // The address is relative to the document, so it also works behind a proxy with a path.
     document["servers"] = json!([{ "url": ".." }]);

@@ -31,11 +31,17 @@ pub(crate) const PROBLEM_TYPES: &[ProblemType] = &[
     row(Code::AlreadyExists, 409, "ALREADY_EXISTS", "The id is in use", "Choose another id, or set `replace`."),
     row(Code::FailedPrecondition, 409, "FAILED_PRECONDITION", "The state does not allow this", "Read the state."),
     row(Code::Aborted, 409, "ABORTED", "The instance has changed during the read", "Repeat the request."),
+    ETAG_MISMATCH,
     row(Code::OutOfRange, 413, "OUT_OF_RANGE", "The body is too large", "Send less data."),
     row(Code::ResourceExhausted, 429, "RESOURCE_EXHAUSTED", "A limit is reached", "Repeat the request later."),
     row(Code::Unavailable, 503, "UNAVAILABLE", "The node cannot answer now", "Repeat the request later."),
     row(Code::Unknown, 504, "UNKNOWN", "The outcome is unknown", "Check the state before you repeat the request."),
 ];
+
+/// gRPC has no code of its own for this type.
+#[rustfmt::skip]
+const ETAG_MISMATCH: ProblemType =
+    row(Code::FailedPrecondition, 412, "ETAG_MISMATCH", "The header If-Match does not match", "Read the instance again.");
 
 const fn row(
     code: Code,
@@ -96,6 +102,7 @@ impl IntoResponse for Problem {
         let kind = match reason {
             // Programs take 409 as final, and would drop their request.
             ErrorReason::HubFrozen => ProblemType::with_code(Code::Unavailable),
+            ErrorReason::EtagMismatch => &ETAG_MISMATCH,
             _ => ProblemType::of(&self.0),
         };
         // Every message about an invalid field begins with the name of the field.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::{FromRequest, MatchedPath, Request};
-use axum::http::{HeaderMap, Method, StatusCode};
+use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -82,7 +82,8 @@ impl FromRequest<Arc<HttpState>> for ApiRequest {
         let caller = Box::pin(Caller::identify(port, &head)).await?;
         let (path, query) = Parameters::of(&mut head).await?;
         // A misspelt parameter must be an error. Otherwise `?recursiv=true` would silently do something else.
-        let route = head.extensions.get::<MatchedPath>().map_or("", MatchedPath::as_str);
+        let route = head.extensions.get::<MatchedPath>().cloned();
+        let route = route.as_ref().map_or("", MatchedPath::as_str);
         // The route begins with the path of a proxy if the proxy keeps that path.
         let route = route.rfind("/api/v1/").map_or(route, |start| &route[start..]);
         let method = if head.method == Method::HEAD {
@@ -123,6 +124,9 @@ impl FromRequest<Arc<HttpState>> for ApiRequest {
             wants_values: false,
             warnings,
         };
+        if request.headers.contains_key(header::IF_MATCH) {
+            Box::pin(request.check_if_match(route)).await?;
+        }
         Ok(ApiRequest { wants_values: request.switch("values")?, ..request })
     }
 }

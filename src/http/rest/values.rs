@@ -84,13 +84,15 @@ fn replace_in(schema: &str, path: &str, object: &str) -> Result<Option<Box<RawVa
         is_changed = true;
         // A generated client can send null for each field that it does not set.
         let has_field = fields.get(*field).is_some_and(|it| it.get() != "null");
-        if !has_field {
-            fields.insert((*field).to_owned(), raw(value.get()));
-        } else if value.get() != "null" {
+        let is_unset = value.get() == "null" && (has_field || !takes_value(&fields));
+        if !is_unset && has_field {
             return Err(invalid(
                 &format!("{path}{}", twin(field)),
                 &format!("replaces {field}; omit one of them"),
             ));
+        }
+        if !is_unset {
+            fields.insert((*field).to_owned(), raw(value.get()));
         }
     }
     if let Some(start) = fields.get_mut("start").filter(|_| schema == "EventRequest")
@@ -99,6 +101,12 @@ fn replace_in(schema: &str, path: &str, object: &str) -> Result<Option<Box<RawVa
         (*start, is_changed) = (replaced, true);
     }
     Ok(is_changed.then(|| raw(&fields)))
+}
+
+/// Whether a request passes a value to the user's code. The other actions of steps and jobs take a reason, or nothing.
+fn takes_value(fields: &Fields) -> bool {
+    let action = fields.get("action").and_then(|it| serde_json::from_str::<String>(it.get()).ok());
+    action.is_none_or(|it| ["complete", "raise", "terminate"].contains(&it.as_str()))
 }
 
 /// Returns an answer with a twin for each payload that it shows.

@@ -114,3 +114,33 @@ async fn a_stop_and_the_end_of_the_time_give_304_and_a_tag_outlives_a_restart() 
         assert_eq!(answer.status, status, "{header}");
     }
 }
+
+#[tokio::test]
+async fn a_change_with_an_outdated_tag_is_not_executed() {
+    let server = TestServer::start().await;
+    let (http, (client, mut worker)) = (server.addresses.http, server.client_and_worker().await);
+    let send = async |route: &str, tag: &str| {
+        Request::new(route, json!({})).header("If-Match", tag).send(http).await
+    };
+    send("POST /entities/@e@1/signals/add", "*").await.is_problem(412, "does not exist");
+    line(&server, "entity signal @e@1 add").await.code(0);
+    let batch = worker.next_entity().await;
+    client.start("a", "Order", "").await;
+    let paths = ["/orchestrations/a", "/entities/@E@1"];
+    let mut old_tags = Vec::new();
+    for path in paths {
+        old_tags.push(Request::get(path).send(http).await.tag);
+    }
+    worker.complete_entity(&batch, ok(&["1"], "1")).await;
+    send("POST /orchestrations/a/terminate", "\"other\"").await.is_problem(412, "another ETag");
+    assert_eq!(send("POST /orchestrations/a/terminate", "*").await.status, 204);
+
+    for (path, old) in paths.into_iter().zip(old_tags) {
+        let refusal = send(&format!("DELETE {path}"), &old).await;
+        assert_eq!((refusal.status, &refusal.body["reason"]), (412, &json!("ETAG_MISMATCH")));
+        let current = Request::get(path).send(http).await;
+        assert_eq!(current.status, 200);
+        assert_eq!(send(&format!("DELETE {path}"), &current.tag).await.status, 204);
+    }
+    send("DELETE /api/v1/hubs/default", "\"1\"").await.is_problem(412, "omit this header");
+}

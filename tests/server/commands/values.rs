@@ -1,10 +1,14 @@
 //! Payloads as JSON values in the REST API.
 
+use std::time::Duration;
+
 use harness::TestServer;
+use harness::actions::{create_timer, schedule_task};
 use harness::rest::Request;
 use serde_json::{Value, json};
 
-use super::{greeter, request};
+use super::repairs::answer;
+use super::{greeter, request, rest};
 
 #[tokio::test]
 async fn a_text_stays_a_text_on_its_way_to_the_code_and_back() {
@@ -66,4 +70,22 @@ async fn each_payload_field_has_a_twin_and_a_request_has_only_one_of_them() {
         Request::get("/entities/@e@1").send(http).await.body["operations"][0]["input"],
         r#""42""#
     );
+}
+
+#[tokio::test]
+async fn null_is_no_payload_for_an_action_that_takes_no_value() {
+    let server = TestServer::start().await;
+    let (client, mut worker) = server.client_and_worker().await;
+    client.start("a", "Order", "").await;
+    let timer = create_timer(3, Duration::from_secs(3600));
+    answer(&mut worker, "a", vec![schedule_task(1, "A", ""), schedule_task(2, "B", ""), timer])
+        .await;
+    drop(worker);
+    for (step, action) in [(0, "resend"), (0, "fail"), (1, "complete"), (2, "fire")] {
+        let body = json!({ "action": action, "result": null, "resultValue": null, "error": null });
+        let control = Request::new(&format!("POST /orchestrations/a/steps/{step}/control"), body);
+        let answer = control.send(server.addresses.http).await;
+        assert!(answer.status < 300, "{action}: {answer:?}");
+    }
+    assert_eq!(rest(&server, "/orchestrations/a/steps/1").await["output"], "null");
 }
