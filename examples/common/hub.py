@@ -24,6 +24,23 @@ def send(method: str, path: str, body: dict[str, Any], key: str | None = None) -
     return response
 
 
+def read(path: str) -> Any:
+    response = requests.get(API + path, timeout=TIMEOUT_SECONDS)
+    response.raise_for_status()
+    return response.json()
+
+
+def reason(response: requests.Response | None) -> str | None:
+    """Returns the reason of an error, such as INSTANCE_ENDED. The error of a proxy has none."""
+    if response is None or response.headers.get("Content-Type") != "application/problem+json":
+        return None
+    return str(response.json()["reason"])
+
+
+def is_temporary(refusal: requests.Response) -> bool:
+    return "Retry-After" in refusal.headers or reason(refusal) in ("INSTANCE_TERMINATING", "DEADLINE_EXCEEDED")
+
+
 def call(entity: str, operation: str, value: object = None, key: str | None = None) -> Any:
     """Calls an operation of an entity, and returns its result."""
     answer = send("POST", f"/entities/{entity}/calls/{operation}?values=true", {"inputValue": value}, key).json()

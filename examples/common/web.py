@@ -25,8 +25,11 @@ def create_app(module: str) -> Flask:
         return send_from_directory(Path(__file__).parent / "static", name)
 
     @app.errorhandler(requests.RequestException)
-    def ask_to_repeat(error: requests.RequestException) -> ResponseReturnValue:
+    def report_failure(error: requests.RequestException) -> ResponseReturnValue:
         app.logger.warning("A request to Durahub has failed: %s", error)
+        answer = error.response
+        if answer is not None and answer.status_code < 500 and not hub.is_temporary(answer):
+            return "The request was refused. The log of the app says why.\n", 502
         return "Please repeat the request.\n", 503, {"Retry-After": "1"}
 
     return app

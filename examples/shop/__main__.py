@@ -1,5 +1,6 @@
 """The web handlers of the shop. They keep no state, and each request is safe to repeat."""
 
+import requests
 from flask.typing import ResponseReturnValue
 
 from ..common import hub
@@ -23,9 +24,21 @@ def cancel_order(order: str) -> ResponseReturnValue:
         # A real shop sets its handler once, with `durahub hub handler`.
         hub.send("PATCH", "/settings", {"on-cancel:handle_payment": "undo_payment"})
         cancel = {"reason": "The customer has cancelled.", "graceMilliseconds": 120_000}
-        hub.send("POST", f"/orchestrations/payment-{payment}/cancel", cancel)
+        try:
+            hub.send("POST", f"/orchestrations/payment-{payment}/cancel", cancel)
+        except requests.HTTPError as error:
+            if hub.reason(error.response) != "INSTANCE_ENDED":
+                raise
+            undo_ended_payment(payment, order)
         status = "cancelling"
     return {"status": status}
+
+
+def undo_ended_payment(payment: str, order: str) -> None:
+    steps = hub.read(f"/orchestrations/payment-{payment}/steps?limit=1000")["items"]
+    activities = [{"name": it["name"], "status": it["state"]} for it in steps if it["kind"] == "activity"]
+    end = {"input": {"id": payment, "order": order}, "steps": activities}
+    hub.send("PUT", f"/orchestrations/undo-{payment}", {"name": "undo_payment", "inputValue": end})
 
 
 @app.post("/webhook")

@@ -18,7 +18,10 @@ fn blocks(language: &str) -> Vec<&'static str> {
 }
 
 /// Returns the process of the app, and its address.
-async fn start_app(module: &str, server: &TestServer) -> (tokio::process::Child, String) {
+pub(super) async fn start_app(
+    module: &str,
+    server: &TestServer,
+) -> (tokio::process::Child, String) {
     assert!(PAGE.contains(&format!("`python -m {module}`")));
     let address = harness::ports::free();
     let mut command = tokio::process::Command::from(python(module));

@@ -4,6 +4,7 @@
 //! If `SHOP_FOLDER` names an empty folder, the logs and the data of such a run stay there.
 
 mod browser;
+mod ended_payment;
 mod http_page;
 mod random;
 
