@@ -49,10 +49,10 @@ impl AdminAuthorizer for ChangePolicy {
         if rule.is_some_and(|rule| rule.needs == Requirement::Observe) {
             return Ok(());
         }
-        let remote = extensions.get::<ConnectionInfo>().map(|it| it.remote.ip().to_canonical());
+        let is_local = extensions.get().is_some_and(ConnectionInfo::is_local);
         match self {
             ChangePolicy::ByRole => Ok(()),
-            ChangePolicy::LoopbackOnly if remote.is_some_and(|ip| ip.is_loopback()) => Ok(()),
+            ChangePolicy::LoopbackOnly if is_local => Ok(()),
             ChangePolicy::LoopbackOnly => Err(Status::unauthenticated(
                 "without auth.mode, this port accepts changes of the cluster and backups only from the node's machine: \
                  run the command there, or send it to the peer port (--endpoint http://HOST:8083)",

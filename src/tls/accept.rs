@@ -6,7 +6,7 @@
 
 use std::any::Any;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -48,10 +48,18 @@ impl PlaintextPolicy {
     fn allows(self, from: SocketAddr) -> bool {
         match self {
             PlaintextPolicy::Never => false,
-            PlaintextPolicy::Loopback => from.ip().to_canonical().is_loopback(),
+            PlaintextPolicy::Loopback => is_local(from),
             PlaintextPolicy::Always => true,
         }
     }
+}
+
+/// The sidecar of Istio passes the connections of other pods on from this loopback address.
+const MESH_SIDECAR: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 6);
+
+fn is_local(client: SocketAddr) -> bool {
+    let address = client.ip().to_canonical();
+    address.is_loopback() && address != MESH_SIDECAR
 }
 
 /// A connection of a client.
@@ -92,6 +100,11 @@ impl ConnectionInfo {
             newest_token,
             completion_refused,
         }
+    }
+
+    /// Whether the client runs on the machine of this node.
+    pub(crate) fn is_local(&self) -> bool {
+        is_local(self.remote)
     }
 }
 

@@ -17,7 +17,7 @@ use harness::{Client, TestServer};
 const SOON: Duration = Duration::from_secs(5);
 
 /// Connects from the given local address. Every address of 127.0.0.0/8 belongs to this machine.
-async fn from(address: &str, to: SocketAddr) -> std::io::Result<TcpStream> {
+pub(super) async fn from(address: &str, to: SocketAddr) -> std::io::Result<TcpStream> {
     let socket = TcpSocket::new_v4()?;
     socket.bind(format!("{address}:0").parse().unwrap())?;
     socket.connect(to).await

@@ -8,6 +8,7 @@ use tonic::Code;
 
 use super::SecuredServer;
 use super::calls::call;
+use crate::commands::run;
 use harness::security::{Ca, Pair, channel};
 use harness::server::ServerOptions;
 use harness::wait::{LIMIT, output, until, until_time};
@@ -47,6 +48,41 @@ async fn plaintext_can_be_disabled() {
     // The server closes the connection without an answer.
     assert!(refused.is_err());
     secured.client("contributor").rpc().hello(()).await.unwrap();
+}
+
+/// Returns the endpoint of a proxy that connects to the server from this address.
+async fn proxy_from(source: &'static str, server: &TestServer) -> String {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (own, target) = (listener.local_addr().unwrap(), server.addresses.grpc);
+    tokio::spawn(async move {
+        while let Ok((mut outer, _)) = listener.accept().await {
+            let mut inner = super::connections::from(source, target).await.unwrap();
+            tokio::spawn(
+                async move { tokio::io::copy_bidirectional(&mut outer, &mut inner).await },
+            );
+        }
+    });
+    own.to_string()
+}
+
+#[tokio::test]
+#[cfg_attr(target_os = "macos", ignore = "needs the address 127.0.0.6")]
+async fn callers_behind_the_sidecar_of_istio_are_not_local() {
+    let (open, secured) = (TestServer::start().await, SecuredServer::start(&[]).await);
+    let folder = open.data_dir().with_file_name("backups").display().to_string();
+    for (source, is_local) in [("127.0.0.6", false), ("127.0.0.1", true)] {
+        let endpoint = format!("--endpoint={}", proxy_from(source, &open).await);
+        run(&open, &["cluster", "status", &endpoint]).await.code(0);
+        run(&open, &["backup", "--to", &folder, &endpoint]).await.code(if is_local {
+            0
+        } else {
+            6
+        });
+
+        let plain = Client::new(proxy_from(source, &secured.server).await).in_hub("a");
+        let answer = plain.with_token(secured.token("reader")).rpc().hello(()).await;
+        assert_eq!(answer.is_ok(), is_local, "{answer:?}");
+    }
 }
 
 /// Silent connections do not keep other clients out.
