@@ -294,6 +294,14 @@ impl PartitionLeader {
             };
             if !is_transfer && self.may_have_kept_results(&open) {
                 tokio::time::sleep(KEPT_RESULTS_WAIT).await;
+                if *self.partition.leadership().borrow() != (Leadership::Leader { term: new_term })
+                {
+                    // The next leader sends this work.
+                    self.term = None;
+                    let Dispatcher { terms, queues, .. } = &*self.dispatcher;
+                    terms.begin_term(&self.partition, None, queues.next_id());
+                    return self.stop_leading();
+                }
             }
             self.queue_open_work(open);
             self.terminations = Some((sender, task));
