@@ -60,11 +60,13 @@ methods!(durahub_engine::command::ControlStep: control, set_control);
 methods!(durahub_engine::command::CountInstances: COMMAND_SET);
 methods!(durahub_engine::command::CreateJob: COMMAND_SET);
 methods!(durahub_engine::command::Delivery: new, position);
-names!(durahub_engine::command::Feature: AnnouncedStop, ChildIndex, Counts, EntityStartTags, Extensions, FailedSignals,
-    Families, FilterPatterns, FinalTerminations, Freezing, GoTokens, Hold, HubSettings, IdSettingInErrors,
-    InheritedTags, JobMarks, Jobs, KeptEvents, LargeEntityStates, LeasesOfNames, Limits, LostDeliveries, MergedHistory,
-    PausedLimits, RankedPermits, RepairOptions, Repairs, RequestKeys, Retries, RunTimes, Schedules, Speculation,
-    StatedCommandSet, TerminateGeneration);
+names!(durahub_engine::command::Feature: AnnouncedStop, Backlogs, Cancels, ChangeWaits, ChildIndex, Counts,
+    CustomStatusFilter, EntityDeletion, EntityExpiry, EntityStartTags, Extensions, FailedSignals, Families,
+    FilterPatterns, FinalTerminations, Freezing, GoTokens, Hold, HubSettings, IdBytes, IdSettingInErrors, InheritedTags,
+    JobMarks, Jobs, KeptEvents, KeyKinds, KeyedChanges, LargeEntityStates, LeaderClock, LeasesOfNames, Limits,
+    LongEntityIds, LostDeliveries, MergedHistory, NextCustomStatus, PausedLimits, RankedPermits, RenewedTimers,
+    RepairOptions, Repairs, RequestKeys, Retries, RunTimes, Schedules, SearchIndex, SeparateRuns, Speculation,
+    StatedCommandSet, TerminateGeneration, TimeoutsAndBatches);
 methods!(durahub_engine::command::Feature: command_set);
 methods!(durahub_engine::command::ForceTerminate: GENERATION_COMMAND_SET, generation);
 methods!(durahub_engine::command::Purge: created_before, created_from, ended_before, push_statuses, statuses);
@@ -109,7 +111,7 @@ methods!(durahub_engine::read::OpenWorkScan: oldest_first, read_next);
 methods!(durahub_engine::read::ParentAnswer: matters_for, may_need, set_status, status);
 methods!(durahub_engine::read::StateAnswer: too_large);
 methods!(durahub_engine::read::TextCondition: field, set_field);
-names!(durahub_engine::read::TextField: ErrorMessage, ErrorType, Id, Name, Parent, Tag, Version);
+names!(durahub_engine::read::TextField: CustomStatus, ErrorMessage, ErrorType, Id, Name, Parent, Tag, Version);
 methods!(durahub_engine::read::TextField: from_i32, is_valid);
 methods!(durahub_engine::read::TextPattern: matches);
 methods!(durahub_engine::read::TimeRange: before, from);
@@ -117,11 +119,12 @@ methods!(durahub_engine::read::TreeNode: more);
 methods!(durahub_engine::read::TreeNodeRef: parent, root);
 methods!(durahub_engine::read::TreeNodesAnswer: covered);
 names!(durahub_engine::read::TurnEvents: Again, Expected, Inbox);
-names!(durahub_engine::repair: ChildCheck, ChildNeed, Compensation, GetNextAttempts, GetRepair, NextAttemptsAnswer,
-    Pairing, Preview, PreviewRefusal, RESET_TAG, RepairAnswer, StepChange, StepEffect, StepGroup, StepKind, StepRef,
-    check_last_turn, is_nondeterminism, nondeterminism_in);
+names!(durahub_engine::repair: ChildCheck, ChildNeed, Compensation, FilteredTurn, GetNextAttempts, GetRepair,
+    NextAttemptsAnswer, Pairing, Preview, PreviewRefusal, RESET_TAG, RepairAnswer, StepChange, StepEffect, StepGroup,
+    StepKind, StepRef, check_last_turn, filter_last_turn, is_nondeterminism, nondeterminism_in);
 names!(durahub_engine::repair::ChildNeed: AnyResult, Ended, NewResult);
 methods!(durahub_engine::repair::ChildNeed: from_i32, is_valid);
+methods!(durahub_engine::repair::FilteredTurn: dropped);
 methods!(durahub_engine::repair::GetRepair: need, set_need);
 methods!(durahub_engine::repair::Pairing: add, steps);
 methods!(durahub_engine::repair::Preview: add, add_found, forgotten_senders, include, new, steps, take_checks,
@@ -152,7 +155,7 @@ methods!(durahub_engine::state::ChildRecord: link);
 methods!(durahub_engine::state::CountsRecord: add);
 methods!(durahub_engine::state::CriticalSection: lock_owner);
 methods!(durahub_engine::state::DeliveredRecord: position);
-methods!(durahub_engine::state::EarlierExecution: set_status, status);
+methods!(durahub_engine::state::EarlierExecution: set_status, start_id, status);
 methods!(durahub_engine::state::EntityRecord: backlog, indexed_second, is_contended, is_empty, is_runnable);
 methods!(durahub_engine::state::HubRecord: FROZEN, is_frozen);
 methods!(durahub_engine::state::InstanceKey: is_entity);
