@@ -28,7 +28,10 @@ GROWING_MODULES = (
 # These structs may gain public fields. No other program can build them, because it cannot import the type of `policy`.
 NOT_CONSTRUCTIBLE = {"durahub::api::ApiSettings", "durahub::dispatch::DispatchSettings"}
 # Items that are public although the baseline lacks them. Empty this set when the baseline moves.
-ADDED: set[str] = set()
+ADDED: set[str] = {
+    # prost generates this getter for a hidden field.
+    "durahub_engine::state::EarlierExecution::start_id",
+}
 
 
 class Api:
