@@ -116,7 +116,9 @@ impl StoreTasks {
     pub(crate) async fn raise_format(self: Arc<Self>, data_dir: Arc<Mutex<Option<DataDir>>>) {
         if self.reach_format(&data_dir, SHARDS_FORMAT).await {
             self.allow_split();
-            self.reach_format(&data_dir, FORMAT).await;
+            for format in SHARDS_FORMAT + 1..=FORMAT {
+                self.reach_format(&data_dir, format).await;
+            }
         }
     }
 
