@@ -195,6 +195,12 @@ groups:
         annotations:
           summary: "A handler of the task hub {{ $labels.hub }} has failed, so the steps of an instance may not be undone."
           runbook: "docs/alerts.md#durahubhandlerfailed"
+      - alert: DurahubUndoingSlow
+        expr: max by (namespace, job, hub) (durahub_longest_undoing_seconds) > 300
+        labels: {severity: warning}
+        annotations:
+          summary: "An instance of the task hub {{ $labels.hub }} has waited for its undoing for more than five minutes."
+          runbook: "docs/alerts.md#durahubundoingslow"
       - alert: DurahubInstancesFail
         expr: |
           sum by (namespace, job, hub) (rate(durahub_instances_finished_total{status="failed"}[15m]))

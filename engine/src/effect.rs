@@ -155,6 +155,16 @@ pub enum Effect {
         /// The handler.
         at: InstanceKey,
     },
+    /// Activities that their orchestration has not awaited will not be sent. Only metrics and the log use this effect.
+    #[doc(hidden)]
+    ActivitiesDropped {
+        /// The orchestration.
+        at: InstanceKey,
+        /// Number of the activities.
+        count: u64,
+        /// Whether they should have run, but the orchestration has too many.
+        exceeds_limit: bool,
+    },
     /// An entity has sent a signal or a start to an invalid id. Only the log uses this effect.
     #[doc(hidden)]
     EntityActionDropped {

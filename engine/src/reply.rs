@@ -294,6 +294,15 @@ pub enum Rejection {
         /// Id of the instance.
         instance: String,
     },
+    /// The change would run beside the undoing, or the handler would not learn of it.
+    #[doc(hidden)]
+    #[error(
+        "nothing has changed: instance {instance} is being undone; wait for its end, or terminate its handler"
+    )]
+    Undoing {
+        /// Id of the instance.
+        instance: String,
+    },
 }
 
 /// Result of a command. The replica that applied the command sends it to the caller.
@@ -415,6 +424,7 @@ results! {
     125 => Err Rejection::KeysTooLarge {};
     140 => Err Rejection::Cancelling { instance: instance };
     141 => Err Rejection::Cancelled { instance: instance };
+    142 => Err Rejection::Undoing { instance: instance };
 }
 
 #[cfg(test)]

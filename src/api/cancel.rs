@@ -13,7 +13,7 @@ use crate::engine::read::{self, GetHead};
 use crate::engine::state::{DEFAULT_GRACE, EndRules};
 use crate::engine::{Command, HubId, InstanceKey, InstanceRecord};
 use crate::partition::state_machine::{EngineView, LocalRows};
-use crate::policy::handlers::{HANDLERS_MAX, is_handler};
+use crate::policy::handlers::{self, HANDLERS_MAX};
 
 /// Seven days, in milliseconds.
 const GRACE_MAX: u64 = 7 * 86_400_000;
@@ -40,22 +40,41 @@ impl Api {
         Ok(grace_milliseconds.map_or(DEFAULT_GRACE, |it| it as i64 * 1_000_000))
     }
 
-    /// Checks a change of the handlers in the `settings` of a task hub.
+    /// Checks and completes a change of the handlers in the `settings` of a task hub. Returns warnings.
     pub(super) fn check_handlers(
         &self,
         mut settings: BTreeMap<String, String>,
-        changes: &BTreeMap<String, String>,
-    ) -> Result<(), Status> {
+        changes: &mut BTreeMap<String, String>,
+    ) -> Result<Vec<String>, Status> {
         self.check_upgraded(Feature::Cancels, "handlers")?;
+        if changes
+            .iter()
+            .any(|(name, value)| handlers::marked_rule(name).is_some() && !value.is_empty())
+        {
+            self.check_upgraded(Feature::Undoing, "handlers that undo")?;
+        }
+        let warnings =
+            handlers::update_marks(&settings, changes).map_err(Status::invalid_argument)?;
         settings.extend(changes.clone());
-        if settings.iter().filter(|(name, value)| is_handler(name) && !value.is_empty()).count()
+        if settings
+            .iter()
+            .filter(|(name, value)| handlers::split(name).is_some() && !value.is_empty())
+            .count()
             > HANDLERS_MAX
         {
             return Err(ErrorReason::LimitReached.error(format!(
                 "a task hub has at most {HANDLERS_MAX} handlers; remove one with the value default, or combine names with *"
             )));
         }
-        Ok(())
+        Ok(warnings)
+    }
+
+    /// Checks the option of a termination that starts no handler.
+    pub(super) fn check_no_handler(&self, is_set: bool) -> Result<(), Status> {
+        match is_set {
+            true => self.check_upgraded(Feature::Undoing, "terminations without a handler"),
+            false => Ok(()),
+        }
     }
 
     /// Returns when all partitions follow the current handlers and deadlines of a task hub.
@@ -99,6 +118,11 @@ impl HubView {
     }
 
     fn warnings_for(&self, record: &InstanceRecord) -> Vec<String> {
+        if record.undoing.is_some() {
+            return vec![
+                "the instance is already being undone, so no further handler starts".to_owned(),
+            ];
+        }
         if record.cancel.is_some() {
             return vec![
                 "the instance is already being cancelled, so only a shorter grace counts"

@@ -16,7 +16,7 @@ use super::keyed_requests::IdempotencyKey;
 use super::started_run::StartedRun;
 pub(crate) use super::starts::{EventRequest, StartRequest};
 use super::starts::{send_event, start};
-use crate::api::effect::no_effect;
+use crate::api::effect::no_effect_with;
 use crate::api::filter;
 use crate::api::model::{
     Action, AddedRuns, ClusterChange, ClusterView, HubView, Instance, JobRequest, JobState,
@@ -24,7 +24,7 @@ use crate::api::model::{
     ServerScheduleChange, StepRequest, Time,
 };
 use crate::input::{duration, payload};
-use crate::policy::handlers::Handlers;
+use crate::policy::handlers::HandlerChange;
 
 /// A change.
 #[derive(Clone, Debug)]
@@ -99,7 +99,7 @@ pub(crate) enum Change {
         call: &'static str,
         values: BTreeMap<String, String>,
     },
-    Handlers(Handlers),
+    Handlers(HandlerChange),
     Cluster(ClusterChange),
 }
 
@@ -118,6 +118,7 @@ pub(crate) struct ActionOptions {
     /// Data of an event, output of a termination, or reason of another action.
     pub(crate) payload: Option<String>,
     pub(crate) recursive: bool,
+    pub(crate) no_handler: bool,
     pub(crate) new_id: bool,
     /// Number or name of the step of a reset.
     pub(crate) step: String,
@@ -347,8 +348,8 @@ impl Change {
             }
             Change::CreateHub => api.create_task_hub(hub, &Default::default()).await?,
             Change::DeleteHub => api.delete_task_hub(hub).await?,
-            Change::Settings { values, .. } => drop(api.set_settings(hub, &values).await?),
-            Change::Handlers(it) => drop(api.set_settings(hub, &it.into_settings()).await?),
+            Change::Settings { values, .. } => return set_settings(api, hub, &values).await,
+            Change::Handlers(it) => return set_settings(api, hub, &it.into_settings()).await,
             Change::Cluster(change) => {
                 let refused =
                     || Status::permission_denied("this connection cannot change the cluster");
@@ -369,6 +370,7 @@ async fn act(
         event,
         payload,
         recursive,
+        no_handler,
         new_id,
         step,
         revision,
@@ -382,9 +384,11 @@ async fn act(
         && recursive
         && status.has_ended()
         && hub.api.terminates_descendants(hub.id, &instance_id).await?;
-    let no_effect = no_effect(action, status).filter(|_| !reaches_children).map(|it| {
-        (it.error_reason, format!("nothing has changed: instance {instance_id} {}", it.reason))
-    });
+    let ending = ending.unwrap_or_default();
+    let no_effect =
+        no_effect_with(action, status, &ending).filter(|_| !reaches_children).map(|it| {
+            (it.error_reason, format!("nothing has changed: instance {instance_id} {}", it.reason))
+        });
     // Version 1 of the REST API answers the other actions with success.
     if let (Some((reason, text)), Action::Raise | Action::Purge) = (&no_effect, action) {
         return Err(reason.error(text));
@@ -404,14 +408,17 @@ async fn act(
             warnings = hub.cancel(&instance_id, payload, grace_milliseconds).boxed().await?
         }
         Action::Resume => {
-            let ending = ending.filter(|_| no_effect.is_none());
-            warnings.extend(ending.and_then(|it| it.resume_warning()).map(str::to_owned));
+            warnings
+                .extend(ending.resume_warning().filter(|_| no_effect.is_none()).map(str::to_owned));
             api.resume(hub.id, wire::ResumeRequest { instance_id, reason }, None).await?
         }
         Action::Terminate => {
+            if !no_handler {
+                warnings.extend(hub.coming_handler(&instance_id, action).boxed().await?);
+            }
             api.terminate(
                 hub.id,
-                wire::TerminateRequest { instance_id, output: reason, recursive },
+                wire::TerminateRequest { instance_id, output: reason, recursive, no_handler },
                 None,
             )
             .await?
@@ -437,6 +444,14 @@ async fn act(
         }
     }
     Ok(Outcome { no_effect, warnings, ..Default::default() })
+}
+
+async fn set_settings(
+    api: &Api,
+    hub: &str,
+    values: &BTreeMap<String, String>,
+) -> Result<Outcome, Status> {
+    Ok(Outcome { warnings: api.set_settings(hub, values).await?.warnings, ..Default::default() })
 }
 
 async fn delete_entity(hub: &HubView, id: &str, waiting: bool) -> Result<Outcome, Status> {

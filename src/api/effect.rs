@@ -3,7 +3,7 @@
 
 use durahub_proto::ErrorReason;
 
-use super::model::{Action, InstanceStatus};
+use super::model::{Action, Ending, InstanceStatus};
 
 /// The reason why an action changes nothing.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -14,6 +14,33 @@ pub(crate) struct NoEffect {
     pub(crate) is_wanted_state: bool,
     /// The reason for programs.
     pub(crate) error_reason: ErrorReason,
+}
+
+/// Like [`no_effect`], and also knows undoings and unawaited activities.
+pub(crate) fn no_effect_with(
+    action: Action,
+    status: InstanceStatus,
+    ending: &Ending,
+) -> Option<NoEffect> {
+    if ending.has_unawaited_activities
+        && matches!(action, Action::Cancel | Action::Terminate)
+        && status.has_ended()
+    {
+        return None;
+    }
+    let reason = match (action, &ending.handler_instance_id) {
+        _ if ending.undoing_since.is_none() => return no_effect(action, status),
+        (Action::Terminate, Some(handler)) => {
+            format!("is being undone; to end this wait, terminate its handler {handler}")
+        }
+        (Action::Raise, Some(_)) | (Action::Suspend, _) => {
+            "is being undone, and its code runs no more".to_owned()
+        }
+        _ => return no_effect(action, status),
+    };
+    let error_reason =
+        if action == Action::Raise { ErrorReason::InstanceEnded } else { ErrorReason::WrongState };
+    Some(NoEffect { reason, is_wanted_state: action == Action::Terminate, error_reason })
 }
 
 /// Returns `None` if the action changes the instance, or if the server refuses it with its own error.

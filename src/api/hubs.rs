@@ -17,10 +17,10 @@ use crate::engine::command::{ClearHub, CreateHub, DeleteHub, Feature, SetFrozen}
 use crate::engine::state::HubRecord;
 use crate::engine::{Command, HubId, Reply, read};
 use crate::partition::run_blocking;
-use crate::partition::state_machine::EngineView;
+use crate::partition::state_machine::{EngineView, VersionGate as _};
 use crate::policy::InstancePolicy;
 use crate::policy::handlers::is_handler;
-use crate::policy::hub_settings::{self, FROZEN, HUB_SETTINGS, HubSetting};
+use crate::policy::hub_settings::{self, FROZEN, HUB_SETTINGS, HubSetting, UNAWAITED};
 use crate::policy::idle_entities::{self, IdleRules, RULES_MAX};
 
 /// Maximum length of a task hub's name, in characters.
@@ -33,14 +33,14 @@ impl Api {
     /// # Errors
     /// If the name is invalid or the metadata group cannot be reached.
     pub async fn create_hub(&self, name: &str) -> Result<HubId, Status> {
-        let command = CreateHub { name: name.to_owned(), recreate: false };
+        let command = CreateHub { name: name.to_owned(), ..Default::default() };
         self.propose_create_hub(command, AdmissionClass::Always).await
     }
 
     /// Creates a task hub for a client, unless the task hub exists. With `recreate`, an existing task hub and all its
     /// instances are deleted first.
     async fn create_hub_for_client(&self, name: &str, recreate: bool) -> Result<HubId, Status> {
-        let command = CreateHub { name: name.to_owned(), recreate };
+        let command = CreateHub { name: name.to_owned(), recreate, ..Default::default() };
         let class = admission_class(&Command::CreateHub(command.clone()));
         self.propose_create_hub(command, class).await
     }
@@ -62,9 +62,22 @@ impl Api {
         if !recreate && let Some(hub) = self.read_hub(&name).await? {
             return Ok(hub.id);
         }
-        let command = Command::CreateHub(command).into_bytes();
+        // A new cluster creates its first task hubs before all nodes have reported their versions.
+        let takes_settings = self.0.metadata.supports(Feature::UnawaitedActivities);
+        let settings = if takes_settings { hub_settings::initial() } else { BTreeMap::new() };
+        let command = Command::CreateHub(CreateHub { settings, ..command }).into_bytes();
         match propose_admitted(&self.0.metadata, command, class).await? {
             Reply::Hub { id } => {
+                if !takes_settings && self.0.metadata.supports(Feature::HubSettings) {
+                    let change = hub_settings::change_of(&name, &hub_settings::initial())
+                        .map_err(Status::internal)?;
+                    propose_admitted(
+                        &self.0.metadata,
+                        Command::SetHubSettings(change).into_bytes(),
+                        AdmissionClass::Always,
+                    )
+                    .await?;
+                }
                 if recreate {
                     self.close_deleted_hub(&name).await;
                 }
@@ -206,7 +219,7 @@ impl Api {
     ) -> Result<own::TaskHub, Status> {
         let not_found = || ErrorReason::HubNotFound.error(format!("Task hub not found: {name}"));
         let HubRecord { id, settings, .. } = self.read_hub(name).await?.ok_or_else(not_found)?;
-        let change = hub_settings::change_of(name, values).map_err(Status::invalid_argument)?;
+        let mut change = hub_settings::change_of(name, values).map_err(Status::invalid_argument)?;
         if change.values.keys().any(|name| name.starts_with(idle_entities::PREFIX)) {
             self.check_upgraded(Feature::EntityExpiry, "retention times of entities")?;
             if IdleRules::after(&settings, &change.values).count() > RULES_MAX {
@@ -216,8 +229,15 @@ impl Api {
             }
         }
         let has_handlers = change.values.keys().any(|name| is_handler(name));
+        let mut warnings = Vec::new();
         if has_handlers {
-            self.check_handlers(settings, &change.values)?;
+            warnings = self.check_handlers(settings, &mut change.values)?;
+            warnings.extend(
+                Box::pin(self.view(name, false).await?.misspelt_handlers(&change.values)).await,
+            );
+        }
+        if change.values.contains_key(UNAWAITED) {
+            self.check_upgraded(Feature::UnawaitedActivities, "rules for unawaited activities")?;
         }
         let is_frozen = change.values.get(FROZEN).map(|value| !value.is_empty());
         if is_frozen.is_some() {
@@ -249,7 +269,7 @@ impl Api {
                 "another call has changed the setting frozen meanwhile; look at the task hub again",
             ));
         }
-        Ok(hub_response(name, &hub, &self.0.settings.policy.get()))
+        Ok(own::TaskHub { warnings, ..hub_response(name, &hub, &self.0.settings.policy.get()) })
     }
 
     async fn freeze_partitions(&self, hub: HubId, is_frozen: bool) -> Result<(), Status> {
@@ -312,5 +332,6 @@ pub(super) fn hub_response(name: &str, hub: &HubRecord, policy: &InstancePolicy)
         failed: time(effective.failed, stored.failed),
         terminated: time(effective.terminated, stored.terminated),
         settings: HUB_SETTINGS.iter().map(setting).chain(of_names).collect(),
+        warnings: Vec::new(),
     }
 }

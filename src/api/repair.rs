@@ -233,6 +233,7 @@ impl Api {
             let refusal = checked.preview.refusal.as_ref().map(|it| match it.reason {
                 reason @ (SkipReason::RunningChild
                 | SkipReason::ChildReplaced
+                | SkipReason::Undone
                 | SkipReason::RunningHandler) => reason,
                 reason if it.instance == instance => reason,
                 _ => SkipReason::UnsafeDescendant,

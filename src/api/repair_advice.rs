@@ -4,7 +4,7 @@
 
 use crate::engine::Rejection;
 use crate::engine::repair::{
-    Compensation, Preview, PreviewRefusal, StepEffect, StepGroup, StepKind, StepRef,
+    Compensation, Preview, PreviewRefusal, StepEffect, StepGroup, StepKind, StepRef, UndoneBy,
 };
 use crate::engine::state::SkipReason;
 use crate::input::shell::instance_command;
@@ -66,7 +66,24 @@ pub(super) fn refusal(
             )
         }
         SkipReason::Terminating => "its termination was requested; wait for its end".to_owned(),
-        SkipReason::Cancelling => "it is being cancelled; wait for its end".to_owned(),
+        SkipReason::Cancelling => "it is being cancelled or undone; wait for its end".to_owned(),
+        SkipReason::Undone => {
+            let undone = preview.undone.clone().unwrap_or_default();
+            let whole = if undone.parent.is_empty() { instance } else { &undone.parent };
+            format!(
+                "{subject} was undone by its handler {}, and a rewind would take the undone steps as done; {}; see: {}",
+                undone.instance,
+                advice_after_undoing(&undone),
+                instance_command("steps", whole, &format!("--task-hub {hub}"))
+            )
+        }
+        SkipReason::UndoneAncestor => {
+            let ancestor = preview.undone.clone().unwrap_or_default().instance;
+            format!(
+                "the undoing of its ancestor {ancestor} includes its steps, so it cannot continue alone; see: {}",
+                instance_command("get", &ancestor, &format!("--task-hub {hub}"))
+            )
+        }
         SkipReason::RunningHandler => format!(
             "{subject} has a handler that is still running; wait for the handler, or terminate it; see: {}",
             instance_command("get", instance, &format!("--task-hub {hub}"))
@@ -92,6 +109,19 @@ pub(super) fn refusal(
     Some(format!("orchestration instance cannot be {verb}: {root}; {problem}"))
 }
 
+/// A restart repeats all steps, so it is right only if all of them were undone.
+fn advice_after_undoing(undone: &UndoneBy) -> String {
+    match undone {
+        UndoneBy { is_complete: false, .. } => {
+            "the handler has not completed, so repair the handler first".to_owned()
+        }
+        UndoneBy { parent, .. } if parent.is_empty() => "restart the instance instead".to_owned(),
+        UndoneBy { parent, .. } => format!(
+            "the steps of its parent stay in effect, so reset {parent} to the step of this child"
+        ),
+    }
+}
+
 /// Returns the warnings that follow from the steps of a safe repair. `shifts_timers` is the repair's option.
 pub(super) fn warnings(preview: &Preview, shifts_timers: bool) -> Vec<String> {
     if preview.refusal.is_some() {
@@ -100,6 +130,12 @@ pub(super) fn warnings(preview: &Preview, shifts_timers: bool) -> Vec<String> {
     let steps = preview.steps();
     let has = |effect| steps.iter().any(|it| it.effect() == effect);
     let mut warnings = lasting_effects(preview, &steps);
+    if !preview.hazards.old_keys.is_empty() {
+        warnings.push(format!(
+            "{} the old input, also a generated idempotency key; if a handler has undone such a step, its service may ignore the new request",
+            with_verb(&preview.hazards.old_keys, "keep")
+        ));
+    }
     if let failed @ [first, ..] = &preview.hazards.kept_failures[..] {
         warnings.push(format!(
             "the orchestrator gets the failure or the termination of {}, and may undo its work; to repeat that step, reset to step {}",

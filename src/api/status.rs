@@ -30,9 +30,9 @@ pub(crate) fn from_rejection(rejection: Rejection) -> Status {
         Rejection::EntityLocked { .. } => ErrorReason::WrongState,
         Rejection::HubFrozen => ErrorReason::HubFrozen,
         Rejection::Ended { .. } | Rejection::Cancelled { .. } => ErrorReason::InstanceEnded,
-        Rejection::Terminating { .. } | Rejection::Cancelling { .. } => {
-            ErrorReason::InstanceTerminating
-        }
+        Rejection::Terminating { .. }
+        | Rejection::Cancelling { .. }
+        | Rejection::Undoing { .. } => ErrorReason::InstanceTerminating,
         Rejection::KeyReused { .. } => ErrorReason::KeyReused,
         Rejection::NotEnded { .. } => ErrorReason::InstanceNotEnded,
         Rejection::InstanceChanged { .. } | Rejection::ScheduleChanged { .. } => {

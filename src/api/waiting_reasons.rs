@@ -7,20 +7,21 @@ use std::collections::HashMap;
 
 use durahub_proto::own::{self, WaitingFor, WaitingReason};
 use durahub_proto::peer::{ActivityItem, Isolation, ItemPhase, ItemState, ItemStates};
+use durahub_proto::wire::OrchestrationStatus;
 use tokio::sync::OnceCell;
 use tonic::{Response, Status};
 
-use super::model::Ending;
+use super::model::{Action, Ending};
 use super::{Api, read_partition};
 use crate::admission::throttle::RequestReservation;
 use crate::clock;
 use crate::dispatch::queue::COPIES_MAX;
 use crate::engine::read::{
-    GetHead, GetState, ListLocks, LockParty, OpenCall, OpenSteps, RepeatedFailure,
+    GetHead, GetState, ListLocks, LockParty, OpenCall, OpenSteps, RepeatedFailure, short_error_type,
 };
 use crate::engine::state::CancelRecord;
 use crate::engine::time::{nanos, timestamp};
-use crate::engine::{HubId, InstanceKey, is_entity};
+use crate::engine::{HubId, InstanceKey, InstanceRecord, is_entity};
 
 /// Maximum number of reasons in a response.
 const REASONS_MAX: usize = 5;
@@ -55,12 +56,22 @@ impl Api {
         let instance = &request.instance_id;
         let reserved = self.reserve_response(reservation).await?;
         let reasons = self.explain_wait(hub, instance, true).await?;
-        let mut response = own::GetWaitingReasonsResponse { reasons, ..Default::default() };
+        let mut response = own::GetWaitingReasonsResponse {
+            reasons,
+            knows_no_handler: true,
+            ..Default::default()
+        };
         if response.reasons.is_empty() {
             response.retention =
                 self.explain_retention(hub, instance).await.ok().flatten().unwrap_or_default();
             response.has_running_descendant =
                 request.checks_descendants && self.terminates_descendants(hub, instance).await?;
+        } else if request.checks_descendants
+            && let Some(view) = self.known_view(&self.0.dispatch.metrics.hub_name(hub))
+        {
+            response
+                .termination_notes
+                .extend(Box::pin(view.coming_handler(instance, Action::Terminate)).await?);
         }
         let query = GetState { at: InstanceKey::new(hub, instance), ..Default::default() };
         if let Some(end) = read_partition(self.0.partitions.of(hub, instance), query).await?.end {
@@ -128,7 +139,15 @@ impl Api {
                 .for_each(|failures| failures.error_message = "(hidden)".to_owned());
         }
         if let Some(cancel) = &record.cancel {
-            return Ok(Some((record.name, vec![cancel_reason(cancel, &steps)])));
+            let mut reason = cancel_reason(&record, cancel, &steps);
+            if let (Some(handler), Some(depth)) = (&record.handler, children.checked_sub(1))
+                && let Some((_, inner)) =
+                    Box::pin(self.explain(hub, &handler.instance, depth, payloads, workers)).await?
+                && let Some(inner) = inner.first()
+            {
+                reason.text += &format!(" The handler: {}", inner.text);
+            }
+            return Ok(Some((record.name, vec![reason])));
         }
         if let (Some(_), Some(start)) = (record.start_timer, record.scheduled_start) {
             let reason = WaitingReason {
@@ -507,27 +526,59 @@ fn isolation_text(state: &ItemState, is_entity: bool) -> Option<String> {
     })
 }
 
-fn cancel_reason(cancel: &CancelRecord, steps: &OpenSteps) -> WaitingReason {
+fn cancel_reason(
+    record: &InstanceRecord,
+    cancel: &CancelRecord,
+    steps: &OpenSteps,
+) -> WaitingReason {
+    let mut reason = WaitingReason {
+        kind: WaitingFor::Cancel.into(),
+        since: Some(timestamp(cancel.since)),
+        ..Default::default()
+    };
+    let undone = record.undoing.as_ref().map(|it| {
+        let cause = match &it.end.failure_details {
+            Some(failure) => format!("failure with {}", short_error_type(&failure.error_type)),
+            None if it.is_cancelled => "cancel".to_owned(),
+            None if it.end.orchestration_status() == OrchestrationStatus::Failed => {
+                "failure".to_owned()
+            }
+            None => "termination".to_owned(),
+        };
+        format!("The instance is being undone after its {cause}.")
+    });
+    if let (Some(undone), Some(handler)) = (&undone, &record.handler) {
+        reason.instance_id.clone_from(&handler.instance);
+        reason.text = format!(
+            "{undone} It ends when its handler {} ends, or is terminated.",
+            handler.instance
+        );
+        return reason;
+    }
+    let subject =
+        undone.map_or_else(|| "The cancel".to_owned(), |it| it + " Before its handler starts, it");
+    reason.text = format!("{subject} waits for {}.", awaited_steps(cancel, steps));
+    if cancel.children_until.is_none() {
+        let until = timestamp(cancel.request.until);
+        reason.text += &format!(" Its grace ends {}.", at_time(&until));
+        reason.until = Some(until);
+    }
+    reason
+}
+
+fn awaited_steps(cancel: &CancelRecord, steps: &OpenSteps) -> String {
     let mut open: Vec<_> =
         steps.activities.iter().map(|it| format!("activity {}", it.name)).collect();
     open.extend(steps.children.iter().map(|id| format!("child {id}")));
     open.extend((cancel.open_calls > 0).then(|| "the answer of an entity".to_owned()));
     open.extend((cancel.open_handlers > 0).then(|| "the handler of a child".to_owned()));
+    if open.is_empty() {
+        return "its descendants".to_owned();
+    }
     open.dedup();
     let more = if open.len() > REASONS_MAX { " and more" } else { "" };
     open.truncate(REASONS_MAX);
-    let until = timestamp(cancel.request.until);
-    WaitingReason {
-        kind: WaitingFor::Cancel.into(),
-        text: format!(
-            "The cancel waits for {}{more}. Its grace ends {}.",
-            open.join(", "),
-            at_time(&until)
-        ),
-        since: Some(timestamp(cancel.since)),
-        until: Some(until),
-        ..Default::default()
-    }
+    open.join(", ") + more
 }
 
 fn suspension_reason(since: i64, reason: &str, events: u32) -> WaitingReason {

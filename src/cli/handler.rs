@@ -1,5 +1,6 @@
 //! `durahub hub handler`: shows and changes the handlers of a task hub.
 
+use clap::builder::BoolishValueParser;
 use clap::{ArgGroup, Args};
 use durahub_proto::own;
 use durahub_proto::own::instance_service_client::InstanceServiceClient;
@@ -11,10 +12,10 @@ use super::failure::Failure;
 use super::{hub, output};
 use crate::api::model::Count;
 use crate::input::words::exactly;
-use crate::policy::handlers::Handlers;
+use crate::policy::handlers::{HandlerChange, Handlers};
 
 const EXAMPLES: &str = "Examples:
-  durahub hub handler default --orchestration order --on-cancel undo_order
+  durahub hub handler default --orchestration order --on-cancel undo_order --on-failure undo_order --undoes
   durahub hub handler default --orchestration '*' --on-failure tell_staff
   durahub hub handler default --orchestration order --on-cancel default";
 
@@ -34,15 +35,21 @@ pub(super) struct HandlerArgs {
     /// The orchestration that starts after a failure or a termination. off: none. default: remove this rule.
     #[arg(long, value_name = "HANDLER")]
     on_failure: Option<String>,
+    /// The handlers of this command undo steps. An instance then ends only after its handler, and no rewind continues it.
+    /// A handler keeps this mark until --undoes=no.
+    #[arg(long, value_name = "yes|no", requires = "change", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "yes")]
+    undoes: Option<bool>,
 }
 
 /// Changes handlers if the arguments name some, and prints all handlers.
 pub(super) async fn run(server: &ServerArgs, args: HandlerArgs) -> anyhow::Result<()> {
-    let HandlerArgs { hub, orchestration, on_cancel, on_failure } = args;
+    let HandlerArgs { hub, orchestration, on_cancel, on_failure, undoes } = args;
     let mut hub = hub::find(server, &hub).await?;
     if let Some(orchestration) = orchestration {
-        let values = Handlers { orchestration: orchestration.clone(), on_cancel, on_failure }
-            .into_settings();
+        let values =
+            HandlerChange { orchestration: orchestration.clone(), on_cancel, on_failure, undoes }
+                .into_settings();
         let connection = server.connect(Some(&hub.name)).await?;
         let mut rpc = TaskHubServiceClient::new(connection.clone());
         hub = rpc
@@ -50,6 +57,7 @@ pub(super) async fn run(server: &ServerArgs, args: HandlerArgs) -> anyhow::Resul
             .await
             .map_err(Failure::from)?
             .into_inner();
+        hub.warnings.iter().for_each(|warning| output::note(warning));
         warn_of_unknown_name(connection, &orchestration).await;
     }
     let handlers = Handlers::list(hub.settings.into_iter().map(|it| (it.name, it.value)));
@@ -57,8 +65,7 @@ pub(super) async fn run(server: &ServerArgs, args: HandlerArgs) -> anyhow::Resul
         return output::print_json(&json!({ "handlers": handlers }));
     }
     output::print(&output::list(["ORCHESTRATION", "ON CANCEL", "ON FAILURE"], &handlers, |it| {
-        [Some(it.orchestration.as_str()), it.on_cancel.as_deref(), it.on_failure.as_deref()]
-            .map(|name| output::escape_controls(name.unwrap_or("-")))
+        it.cells().map(|cell| output::escape_controls(&cell))
     }))
 }
 

@@ -101,6 +101,9 @@ pub(super) struct CreateArgs {
     /// For terminate and purge: include all descendants.
     #[arg(long)]
     recursive: bool,
+    /// For terminate: start no handler.
+    #[arg(long)]
+    no_handler: bool,
     /// For restart: start a copy with the id ID-jobN, and keep the old instance.
     #[arg(long)]
     new_id: bool,
@@ -146,6 +149,7 @@ impl CreateArgs {
             (self.action.as_str(), self.input.clone().payload()?.map(String::from));
         for (option, is_set, actions) in [
             ("--recursive", self.recursive, &["terminate", "purge"][..]),
+            ("--no-handler", self.no_handler, &["terminate"]),
             ("--grace", self.grace.is_some(), &["cancel"]),
             ("--new-id", self.new_id, &["restart"]),
             ("--event", self.event.is_some(), &["raise"]),
@@ -187,6 +191,7 @@ impl CreateArgs {
             as_of: self.as_of.map(Into::into),
             rate: self.rate,
             recursive: self.recursive,
+            no_handler: self.no_handler,
             new_id: self.new_id,
             event: self.event.clone(),
             step: self.to.clone(),

@@ -207,6 +207,12 @@ fn ending_rows(ending: &Ending) -> impl Iterator<Item = (&'static str, String)> 
         ("Deadline", ending.deadline_at.map(|at| time(Some(&at.into())))),
         ("Handler", handler.map(|(id, status)| format!("{id} ({})", status.name()))),
         ("Handler of", ending.handler_of.clone()),
+        (
+            "Earlier handlers",
+            Some(ending.earlier_handler_instance_ids.join(", ")).filter(|it| !it.is_empty()),
+        ),
+        ("Undone with", ending.undone_with.clone()),
+        ("Unawaited activities", ending.unawaited_text()),
     ];
     rows.into_iter().filter_map(|(name, text)| Some((name, escape_controls(&text?))))
 }

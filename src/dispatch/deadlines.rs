@@ -19,7 +19,7 @@ use crate::dispatch::queue::{HubQueue, LeaseEnd, LeaseId, WorkKey, WorkKind};
 use crate::dispatch::work_item::read_name;
 use crate::engine::command::{CompleteActivity, Feature, RecordLostDelivery, TaskId};
 use crate::engine::{ActionKey, Command, HubId, InstanceKey, View, decode_answer, read};
-use crate::partition::state_machine::EngineView;
+use crate::partition::state_machine::{EngineView, VersionGate as _};
 use crate::telemetry::spans::ItemOutcome;
 
 const OVERDUE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -166,7 +166,9 @@ async fn record_lost_delivery(dispatcher: Arc<Dispatcher>, hub: HubId, delivery:
     let mut end = LeaseEnd::Done;
     if let Some(command) = command {
         let is_last = matches!(command, Command::CompleteActivity(_));
-        let committed = partition.propose(command.into_bytes()).await;
+        let committed = partition
+            .propose(partition.encode(command, &dispatcher.policy.get().limits.engine))
+            .await;
         if !is_last || committed.is_err() {
             end = LeaseEnd::Expired;
         }

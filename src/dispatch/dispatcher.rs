@@ -1,5 +1,6 @@
 //! Sends ready work items to worker streams.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -100,21 +101,25 @@ impl Dispatcher {
     /// Sets the gauges that show how many work items and worker streams there are.
     pub(crate) fn update_gauges(&self) {
         let now = self.clock.now();
-        let mut loads = self.queues.loads(now);
+        let mut loads = BTreeMap::from_iter(self.queues.loads(now));
         for partition in
             self.partitions.all().iter().filter(|it| self.terms.leading_term(it).is_some())
         {
-            for (hub, held) in partition
-                .try_read_stale(|rows| read::held_counts(&EngineView(rows)))
-                .unwrap_or_default()
-            {
-                loads
-                    .iter_mut()
-                    .filter(|(id, _)| *id == hub)
-                    .for_each(|(_, load)| load.held += held);
+            let stored = partition.try_read_stale(|rows| {
+                (read::held_counts(&EngineView(rows)), read::oldest_undoings(&EngineView(rows)))
+            });
+            let (held, undoings) = stored.unwrap_or_default();
+            for (hub, held) in held {
+                loads.entry(hub).and_modify(|load| load.held += held);
+            }
+            for (hub, since) in undoings {
+                // Without a queue, the gauge would keep its last value for ever.
+                self.queues.with_hub(hub, |_| ());
+                let load = loads.entry(hub).or_default();
+                load.longest_undoing = load.longest_undoing.max(now.saturating_sub(since));
             }
         }
-        self.metrics.update_gauges(&loads, now);
+        self.metrics.update_gauges(&Vec::from_iter(loads), now);
     }
 
     /// Records the numbers of waiting and leased work items at a fixed interval, for the dashboard. Also frees
@@ -172,6 +177,17 @@ impl Dispatcher {
                     instance = at.instance,
                     "a handler has failed; see docs/alerts.md#durahubhandlerfailed"
                 );
+            }
+            Effect::ActivitiesDropped { at, count, exceeds_limit } => {
+                self.metrics.for_hub(at.hub).dropped_activities.increment(count);
+                if exceeds_limit {
+                    tracing::warn!(
+                        hub = %self.metrics.hub_name(at.hub),
+                        instance = at.instance,
+                        count,
+                        "dropped unawaited activities above limits.max_pending_per_instance; await some before continue-as-new"
+                    );
+                }
             }
             Effect::EntityActionDropped { at, reason } => tracing::warn!(
                 hub = %self.metrics.hub_name(at.hub),

@@ -125,6 +125,7 @@ impl WorkQueues {
     pub(crate) fn loads(&self, now: i64) -> Vec<(HubId, HubLoad)> {
         let load = |queue: &HubQueue| HubLoad {
             held: 0,
+            longest_undoing: 0,
             items: WorkKind::ALL.map(|kind| queue.counts(kind)),
             limited: WorkKind::ALL.map(|kind| queue.count_limited(kind)),
             oldest: WorkKind::ALL.map(|kind| queue.oldest(kind)),
@@ -186,12 +187,15 @@ pub(crate) struct HubLoad {
     pub(crate) overdue: u64,
     /// How many orchestrations are held. Only the gauges read this number from the rows.
     pub(crate) held: u64,
+    /// The longest time for which an orchestration has waited for its undoing, in nanoseconds.
+    pub(crate) longest_undoing: i64,
 }
 
 impl HubLoad {
     /// Whether there are waiting items, leased items or worker streams.
     pub(crate) fn has_any(&self) -> bool {
-        self.streams > 0
+        self.longest_undoing > 0
+            || self.streams > 0
             || self.items != HubLoad::default().items
             || self.limited != [0; WorkKind::COUNT]
     }
@@ -203,6 +207,7 @@ impl HubLoad {
         self.harmful.extend_from_slice(&other.harmful);
         self.overdue += other.overdue;
         self.held += other.held;
+        self.longest_undoing = self.longest_undoing.max(other.longest_undoing);
         for kind in 0..WorkKind::COUNT {
             let (waiting, leased) = other.items[kind];
             self.items[kind].0 += waiting;

@@ -1,4 +1,5 @@
-//! The handlers of a task hub. Each one is a setting of its own, such as `on-cancel:order`.
+//! The handlers of a task hub. Each one is a setting of its own, such as `on-cancel:order`. A second setting,
+//! such as `undoes:on-cancel:order`, marks a handler that undoes.
 
 use std::collections::BTreeMap;
 
@@ -11,6 +12,7 @@ use crate::input::choice;
 /// Each call reads the settings of its task hub, so they must stay small.
 pub(crate) const HANDLERS_MAX: usize = 100;
 const NAME_BYTES: usize = 200;
+const YES: &str = "yes";
 
 /// The handlers of one name of orchestrations.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -19,46 +21,135 @@ pub(crate) struct Handlers {
     pub(crate) orchestration: String,
     pub(crate) on_cancel: Option<String>,
     pub(crate) on_failure: Option<String>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) on_cancel_undoes: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) on_failure_undoes: bool,
+}
+
+/// A change of the handlers of one name. `None` changes nothing.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct HandlerChange {
+    pub(crate) orchestration: String,
+    pub(crate) on_cancel: Option<String>,
+    pub(crate) on_failure: Option<String>,
+    /// Applies to the handlers that this change names.
+    pub(crate) undoes: Option<bool>,
 }
 
 impl Handlers {
     /// Finds the handlers among the settings of a task hub.
     pub(crate) fn list(settings: impl IntoIterator<Item = (String, String)>) -> Vec<Handlers> {
-        let mut by_name = BTreeMap::new();
-        for (setting, value) in settings {
-            let Some((prefix, name)) = split(&setting) else { continue };
+        let (settings, mut by_name) = (BTreeMap::from_iter(settings), BTreeMap::new());
+        for (setting, value) in &settings {
+            let Some((prefix, name)) = split(setting) else { continue };
             let new = || Handlers { orchestration: name.to_owned(), ..Default::default() };
-            let handlers = by_name.entry(name.to_owned()).or_insert_with(new);
+            let handlers = by_name.entry(name).or_insert_with(new);
+            let rule = (Some(value.clone()), settings.contains_key(&mark_of(setting)));
             match prefix {
-                EndRules::ON_CANCEL => handlers.on_cancel = Some(value),
-                _ => handlers.on_failure = Some(value),
+                EndRules::ON_CANCEL => (handlers.on_cancel, handlers.on_cancel_undoes) = rule,
+                _ => (handlers.on_failure, handlers.on_failure_undoes) = rule,
             }
         }
         by_name.into_values().collect()
     }
 
-    pub(crate) fn into_settings(self) -> BTreeMap<String, String> {
-        let values =
-            [(EndRules::ON_CANCEL, self.on_cancel), (EndRules::ON_FAILURE, self.on_failure)];
-        values
-            .into_iter()
-            .filter_map(|(prefix, value)| Some((format!("{prefix}{}", self.orchestration), value?)))
-            .collect()
+    /// Returns the name and its two handlers for a table.
+    pub(crate) fn cells(&self) -> [String; 3] {
+        let cell = |handler: &Option<String>, undoes| {
+            format!(
+                "{}{}",
+                handler.as_deref().unwrap_or("-"),
+                if undoes { " (undoes)" } else { "" }
+            )
+        };
+        [
+            self.orchestration.clone(),
+            cell(&self.on_cancel, self.on_cancel_undoes),
+            cell(&self.on_failure, self.on_failure_undoes),
+        ]
     }
 }
 
-fn split(setting: &str) -> Option<(&'static str, &str)> {
+impl HandlerChange {
+    pub(crate) fn into_settings(self) -> BTreeMap<String, String> {
+        let mut settings = BTreeMap::new();
+        for (prefix, value) in
+            [(EndRules::ON_CANCEL, self.on_cancel), (EndRules::ON_FAILURE, self.on_failure)]
+        {
+            let Some(value) = value else { continue };
+            let rule = format!("{prefix}{}", self.orchestration);
+            if let Some(undoes) = self.undoes.filter(|_| names_handler(&value)) {
+                settings.insert(mark_of(&rule), if undoes { YES } else { "no" }.to_owned());
+            }
+            settings.insert(rule, value);
+        }
+        settings
+    }
+}
+
+/// Returns the prefix of a rule, and its name of orchestrations.
+pub(crate) fn split(setting: &str) -> Option<(&'static str, &str)> {
     [EndRules::ON_CANCEL, EndRules::ON_FAILURE]
         .into_iter()
         .find_map(|it| Some((it, setting.strip_prefix(it)?)))
 }
 
+/// Whether a setting names a handler, or marks one.
 pub(crate) fn is_handler(setting: &str) -> bool {
-    split(setting).is_some()
+    split(marked_rule(setting).unwrap_or(setting)).is_some()
+}
+
+/// If `setting` is a mark, returns the setting with the name of its handler.
+pub(crate) fn marked_rule(setting: &str) -> Option<&str> {
+    setting.strip_prefix(EndRules::UNDOES)
+}
+
+fn mark_of(rule: &str) -> String {
+    format!("{}{rule}", EndRules::UNDOES)
+}
+
+/// Whether the value of a rule is the name of an orchestration.
+pub(crate) fn names_handler(value: &str) -> bool {
+    !(value.is_empty() || choice::is(value, DEFAULT) || choice::is(value, EndRules::OFF))
+}
+
+/// Completes the `changes` of the `stored` settings: a mark belongs to its handler, and goes with it. Returns warnings.
+pub(crate) fn update_marks(
+    stored: &BTreeMap<String, String>,
+    changes: &mut BTreeMap<String, String>,
+) -> Result<Vec<String>, String> {
+    let mut warnings = Vec::new();
+    for (setting, value) in changes.clone() {
+        let mark = mark_of(&setting);
+        if let Some(rule) = marked_rule(&setting) {
+            let handler = changes.get(rule).or_else(|| stored.get(rule));
+            if value == YES && !handler.is_some_and(|it| names_handler(it)) {
+                return Err(format!("{setting}: there is no handler to mark; set {rule} too"));
+            }
+        } else if stored.contains_key(&mark)
+            && !changes.contains_key(&mark)
+            && stored.get(&setting) != Some(&value)
+        {
+            changes.insert(mark, String::new());
+            warnings.extend(names_handler(&value).then(|| {
+                format!("{setting}: unlike the handler that it replaces, {value} is not marked as undoing; if it undoes, add --undoes")
+            }));
+        }
+    }
+    Ok(warnings)
 }
 
 /// Returns the stored name and value of a handler's setting. An empty value removes the setting.
 pub(super) fn stored(setting: &str, value: &str) -> Result<(String, String), String> {
+    if let Some(rule) = marked_rule(setting) {
+        let value = match value.trim().to_lowercase().as_str() {
+            YES | "true" => YES,
+            "no" | "false" | DEFAULT => "",
+            _ => return Err(format!("{setting:.64}: write yes or no")),
+        };
+        return Ok((mark_of(&stored(rule, DEFAULT)?.0), value.to_owned()));
+    }
     let (prefix, name) = split(setting).unwrap_or_default();
     let (name, value) = (name.trim().to_lowercase(), value.trim());
     let is_name = |it: &str| {

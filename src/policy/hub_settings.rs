@@ -17,6 +17,13 @@ pub(crate) const DEFAULT: &str = "default";
 /// Name of the setting that freezes a task hub.
 pub(crate) const FROZEN: &str = HubRecord::FROZEN;
 
+/// Name of the setting for the activities that an orchestration has not awaited.
+///
+/// A task hub of an older version has no value, and drops them. So a task hub must store the default too.
+pub(crate) const UNAWAITED: &str = "unawaited-activities";
+const RUN: &str = "run";
+const DROP: &str = "drop";
+
 /// A setting that each task hub can have.
 pub(crate) struct HubSetting {
     /// Also the name of the flag.
@@ -49,6 +56,12 @@ pub(crate) const HUB_SETTINGS: &[HubSetting] = &[
     },
     ON_NONDETERMINISM,
     HubSetting {
+        name: UNAWAITED,
+        help: "What happens to an activity that is still open when its orchestration completes or continues as new. run: it still runs. drop: no further worker gets it.",
+        choices: &[RUN, DROP],
+        default: |_| RUN.to_owned(),
+    },
+    HubSetting {
         name: FROZEN,
         help: "yes: the task hub refuses changes and hands out no work, for example before its last backup. no: it continues.",
         choices: &["no", "yes"],
@@ -67,6 +80,15 @@ pub(crate) fn holds_nondeterminism(hub: &HubRecord, policy: &InstancePolicy) -> 
     ON_NONDETERMINISM.value(hub, policy).0 == "hold"
 }
 
+pub(crate) fn runs_unawaited_activities(hub: &HubRecord) -> bool {
+    hub.settings.get(UNAWAITED).is_some_and(|it| it == RUN)
+}
+
+/// The stored settings of a new task hub.
+pub(crate) fn initial() -> BTreeMap<String, String> {
+    BTreeMap::from([(UNAWAITED.to_owned(), RUN.to_owned())])
+}
+
 impl HubSetting {
     /// Returns the value for a task hub, and whether it is the setting of the server.
     pub(crate) fn value(&self, hub: &HubRecord, policy: &InstancePolicy) -> (String, bool) {
@@ -76,6 +98,7 @@ impl HubSetting {
             "keep-completed" => stored.completed.map(|_| retention_text(effective.completed)),
             "keep-failed" => stored.failed.map(|_| retention_text(effective.failed)),
             "keep-terminated" => stored.terminated.map(|_| retention_text(effective.terminated)),
+            UNAWAITED => (!runs_unawaited_activities(hub)).then(|| DROP.to_owned()),
             name => hub.settings.get(name).cloned(),
         };
         own.map_or_else(|| ((self.default)(policy), true), |own| (own, false))
@@ -109,7 +132,7 @@ pub(crate) fn change_of(
         let Some(setting) = HUB_SETTINGS.iter().find(is_meant) else {
             let names: Vec<_> = HUB_SETTINGS.iter().map(|it| it.name).collect();
             return Err(format!(
-                "{name:.64}: there is no such setting; use {}, on-cancel:NAME, on-failure:NAME or keep-entity:NAME",
+                "{name:.64}: there is no such setting; use {}, on-cancel:NAME, on-failure:NAME, undoes:on-cancel:NAME, undoes:on-failure:NAME or keep-entity:NAME",
                 names.join(", ")
             ));
         };
@@ -119,6 +142,7 @@ pub(crate) fn change_of(
             ("keep-completed", _) => command.retention.completed = time()?,
             ("keep-failed", _) => command.retention.failed = time()?,
             ("keep-terminated", _) => command.retention.terminated = time()?,
+            (UNAWAITED, value) if value == DEFAULT => command.values.extend(initial()),
             (_, value) if value == DEFAULT || (name == FROZEN && value == "no") => {
                 drop(command.values.insert(name.clone(), String::new()))
             }

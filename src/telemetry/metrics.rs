@@ -95,6 +95,10 @@ table! {
         "Signals whose entity operation has failed in partitions that this node leads. No caller receives their error.";
     HANDLERS_FAILED = "durahub_handlers_failed_total", Counter, ["hub"],
         "Handlers of cancels and failures that have failed, in partitions that this node leads.";
+    LONGEST_UNDOING = "durahub_longest_undoing_seconds", Gauge, ["hub"],
+        "The longest time for which an active instance has waited for its undoing, in partitions that this node leads.";
+    ACTIVITIES_DROPPED = "durahub_unawaited_activities_dropped_total", Counter, ["hub"],
+        "Activities that their orchestration has not awaited, and that were dropped without a result, in partitions that this node leads.";
     ENTITIES_EXPIRED = "durahub_entities_expired_total", Counter, ["hub"],
         "Idle entities that retention has deleted in partitions that this node leads.";
     KEYS_EVICTED = "durahub_idempotency_keys_evicted_total", Counter, ["hub", "kind"],

@@ -209,6 +209,7 @@ impl Client {
             instance_id: id.into(),
             output: Some(output.into()),
             recursive: false,
+            ..Default::default()
         };
         expect_ok(&format!("terminate {id:?}"), self.rpc().terminate_instance(request).await);
     }

@@ -237,6 +237,7 @@ async fn recursive_termination_ends_all_descendants() {
         instance_id: "all".into(),
         output: Some("\"stop\"".into()),
         recursive: true,
+        ..Default::default()
     };
     client.rpc().terminate_instance(request).await.expect("is accepted");
     client.terminate("one", "alone").await;

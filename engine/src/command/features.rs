@@ -147,4 +147,13 @@ features! {
     /// An earlier run keeps the id of its start.
     #[doc(hidden)]
     StartIdsOfRuns = 12;
+    /// A rule can say that its handler undoes, and a termination can start no handler.
+    #[doc(hidden)]
+    Undoing = 12;
+    /// A cancel waits for all descendants that it reaches, and a report counts those whose steps it lacks.
+    #[doc(hidden)]
+    AllDescendants = 12;
+    /// The fields `CompleteTurn::keeps_activities` and `CreateHub::settings`. A record lists the activities that were dropped.
+    #[doc(hidden)]
+    UnawaitedActivities = 12;
 }

@@ -11,6 +11,10 @@ pub struct CreateHub {
     /// Whether the command first deletes an existing task hub of the same name, with all its instances (R2.97).
     #[prost(bool, tag = "20")]
     pub recreate: bool,
+    /// The first settings of the task hub, without rules for handlers.
+    #[doc(hidden)]
+    #[prost(btree_map = "string, string", tag = "21")]
+    pub settings: BTreeMap<String, String>,
 }
 
 /// Deletes a task hub from the list in the metadata group. Later commands delete the instances of the task hub.

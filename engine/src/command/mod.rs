@@ -346,6 +346,10 @@ pub struct CompleteTurn {
     #[doc(hidden)]
     #[prost(message, optional, tag = "16")]
     pub next_custom_status: Option<Text>,
+    /// If the turn completes the orchestration or continues as new, its open activities still run.
+    #[doc(hidden)]
+    #[prost(bool, tag = "17")]
+    pub keeps_activities: bool,
 }
 
 /// Fails an instance because its turn cannot be sent to a worker (R1.27).

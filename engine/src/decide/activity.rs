@@ -16,6 +16,9 @@ pub(crate) fn complete_activity(plan: &mut Plan<'_>, command: CompleteActivity) 
     let item = command.task.key();
     let task = read::task(plan.view, &item).ok_or(Rejection::TaskNotOpen)?;
     let (at, generation) = (item.at.clone(), item.generation);
+    if task.is_carried {
+        plan.close_carried(&item);
+    }
     plan.push(Event::TaskClosed { item });
 
     // The result of an activity can arrive after the end of the generation that scheduled the activity (R4.29).

@@ -4,6 +4,8 @@
 //!    The descendants are cancelled too.
 //! 2. Results still arrive in the inbox. The leader withdraws the activities that it has never sent.
 //! 3. The command after which nothing is open terminates the orchestration. So does the end of the grace.
+//!
+//! If the handler undoes, the end then waits for it too (`undoing.rs`).
 
 use durahub_proto::wire;
 use durahub_proto::wire::history_event::EventType;
@@ -11,14 +13,14 @@ use durahub_proto::wire::history_event::EventType;
 use super::Plan;
 use super::send_event::ended_rejection;
 use super::turn::TurnCommit;
-use crate::command::{Cancel, WithdrawActivities};
+use crate::command::{Cancel, Feature, WithdrawActivities};
 use crate::event::{event_type, is_call_result};
 use crate::repair::ChildNeed;
 use crate::reply::{CommandResult, Rejection, Reply};
 use crate::state::tables::TASKS;
 use crate::state::{
-    ActionKey, CancelRecord, CancelRequest, ChildRecord, InstanceKey, InstanceRecord, TaskRecord,
-    TerminationCascade,
+    ActionKey, CancelRecord, CancelRequest, ChildRecord, InstanceKey, InstanceRecord, Receipt,
+    TaskRecord, TerminationCascade,
 };
 use crate::{Effect, Event, View, read};
 
@@ -27,8 +29,12 @@ const WAIT_FOR_CHILDREN: i64 = 60 * 1_000_000_000;
 
 pub(super) fn cancel(plan: &mut Plan<'_>, command: Cancel) -> CommandResult {
     let Cancel { at, reason, grace } = command;
-    let record = plan.existing(&at)?;
+    let mut record = plan.existing(&at)?;
     if record.is_terminal() {
+        if plan.drop_unawaited(&at, &mut record) {
+            plan.write(&at, record);
+            return Ok(Reply::Done);
+        }
         return record
             .cancel
             .is_some()
@@ -39,7 +45,7 @@ pub(super) fn cancel(plan: &mut Plan<'_>, command: Cancel) -> CommandResult {
         return Err(Rejection::Terminating { instance: at.instance });
     }
     let until = plan.clock.saturating_add(grace);
-    plan.begin_cancel(&at, record, CancelRequest { reason, is_deadline: false, until });
+    plan.begin_cancel(&at, record, CancelRequest { reason, until, ..Default::default() });
     Ok(Reply::Done)
 }
 
@@ -70,10 +76,30 @@ impl Plan<'_> {
         request: CancelRequest,
     ) {
         if record.terminating
+            || record.awaits_handler()
             || record.cancel.as_ref().is_some_and(|it| it.request.until <= request.until)
         {
             return;
         }
+        if record.cancel.is_none() {
+            self.stop_activities(at, &mut record);
+        }
+        self.await_steps(at, record, request);
+    }
+
+    /// Cancels the descendants, and writes the record with all that it waits for.
+    pub(super) fn await_steps(
+        &mut self,
+        at: &InstanceKey,
+        mut record: InstanceRecord,
+        request: CancelRequest,
+    ) {
+        let mut receipt =
+            (record.cancel.is_none() && self.has(Feature::AllDescendants)).then(|| Receipt {
+                instance: at.instance.clone(),
+                generation: record.generation,
+                ..Default::default()
+            });
         let children = self.attach_deferred_children(at, &mut record);
         let count = |is_open: fn(&ChildRecord) -> bool| {
             children.iter().filter(|(_, it)| is_open(it)).count() as u32
@@ -83,24 +109,26 @@ impl Plan<'_> {
                 request: CancelRequest { until: request.until, ..earlier.request },
                 ..*earlier
             },
-            None => {
-                self.stop_activities(at, record.generation);
-                CancelRecord {
-                    request,
-                    since: self.stamp.now,
-                    open_children: count(|child| !child.has_result),
-                    open_handlers: count(ChildRecord::has_running_handler),
-                    open_calls: count_open_calls(self.view, at, &record),
-                    ..Default::default()
-                }
-            }
+            None => CancelRecord {
+                request,
+                since: self.stamp.now,
+                open_children: count(|child| !child.has_result),
+                open_handlers: count(ChildRecord::has_running_handler),
+                open_calls: count_open_calls(self.view, at, &record),
+                ..Default::default()
+            },
         };
-        let cascade = TerminationCascade { output: None, cancel: Some(cancel.request.clone()) };
-        self.terminate_children(at, &record, &children, &cascade);
-        self.write_with_new_end(
-            at,
-            InstanceRecord { cancel: Some(Box::new(cancel)), hold: None, ..record },
-        );
+        let mut request = cancel.request.clone();
+        record.cancel = Some(Box::new(cancel));
+        if request.undone_with.is_empty() && self.needs_undoing(at, &record) {
+            request.undone_with.clone_from(&at.instance);
+        }
+        let cascade = TerminationCascade { output: None, cancel: Some(request) };
+        self.terminate_children(at, &record, &children, &cascade, &mut receipt);
+        if let (Some(cancel), Some(receipt)) = (&mut record.cancel, receipt) {
+            cancel.open_receipts = receipt.share;
+        }
+        self.write_with_new_end(at, InstanceRecord { hold: None, ..record });
     }
 
     /// Returns all children. Those that wait for the first turn after a repair now report to this generation, without a rewind.
@@ -121,8 +149,9 @@ impl Plan<'_> {
         children
     }
 
-    fn stop_activities(&mut self, at: &InstanceKey, generation: u64) {
-        let mut activities = Vec::new();
+    pub(super) fn stop_activities(&mut self, at: &InstanceKey, record: &mut InstanceRecord) {
+        self.drop_unawaited(at, record);
+        let (generation, mut activities) = (record.generation, Vec::new());
         for (item, task) in TASKS.with((at, generation)).rows(self.view) {
             activities.push(item.number);
             self.push(Event::TaskOpened {
@@ -139,9 +168,28 @@ impl Plan<'_> {
     pub(super) fn end_grace(&mut self, at: &InstanceKey, mut record: InstanceRecord) {
         let Some(cancel) = &mut record.cancel else { return };
         if cancel.children_until.replace(self.clock.saturating_add(WAIT_FOR_CHILDREN)).is_some() {
-            cancel.open_children = 0;
+            cancel.unreported += u32::from(std::mem::take(&mut cancel.open_receipts) != 0);
+            cancel.has_no_time_limit = self.has_undoing_rule(at);
+            if !cancel.has_no_time_limit {
+                cancel.open_children = 0;
+            }
         }
         self.write_with_new_end(at, record);
+    }
+
+    /// Handles a termination during a cancel. It ends the grace, or else the wait for children that has followed it.
+    pub(super) fn cut_cancel_short(&mut self, at: &InstanceKey, mut record: InstanceRecord) {
+        match record.cancel.as_mut().filter(|it| it.has_no_time_limit) {
+            Some(cancel) => {
+                cancel.open_children = 0;
+                self.write(at, record);
+            }
+            None => self.begin_cancel(
+                at,
+                record,
+                CancelRequest { until: self.clock, ..Default::default() },
+            ),
+        }
     }
 
     /// Terminates the orchestrations whose cancels have nothing to wait for after this command.
@@ -154,16 +202,35 @@ impl Plan<'_> {
 }
 
 fn finish_if_ready(plan: &mut Plan<'_>, at: InstanceKey) {
-    let Some(record) = read::head(plan.view, &at).filter(InstanceRecord::is_cancelling) else {
+    let Some(mut record) = read::head(plan.view, &at).filter(InstanceRecord::is_cancelling) else {
         return;
     };
     let Some(cancel) = &record.cancel else { return };
-    let has_open_work = || {
-        cancel.open_calls + cancel.open_handlers > 0
-            || !TASKS.with((&at, record.generation)).is_empty(plan.view)
-    };
-    if cancel.open_children > 0 || (cancel.children_until.is_none() && has_open_work()) {
+    if record.awaits_handler() {
+        if !record.has_running_handler() {
+            plan.advance_undoing(at, record);
+        }
         return;
+    }
+    let has_grace = cancel.children_until.is_none();
+    if has_grace
+        && (cancel.open_calls > 0 || !TASKS.with((&at, record.generation)).is_empty(plan.view))
+    {
+        return;
+    }
+    if cancel.open_children > 0
+        || cancel.open_receipts != 0
+        || (has_grace && cancel.open_handlers > 0)
+    {
+        // The undoing of a descendant may need the same entities.
+        if record.critical_section.is_some() && plan.has_undoing_rule(&at) {
+            plan.release_locks(&at, &mut record);
+            plan.write(&at, record);
+        }
+        return;
+    }
+    if record.undoing.is_some() {
+        return plan.advance_undoing(at, record);
     }
     // The SDKs read an output as JSON.
     let reason = cancel.request.reason.as_deref().unwrap_or_else(|| cancel.request.cause());
@@ -174,6 +241,15 @@ fn finish_if_ready(plan: &mut Plan<'_>, at: InstanceKey) {
         record,
         wire::ExecutionTerminatedEvent { input, recurse: false },
     );
+}
+
+/// Returns the rejection for a change that must wait for the end of a cancel or an undoing.
+pub(super) fn cancelling_rejection(at: &InstanceKey, record: &InstanceRecord) -> Rejection {
+    let instance = at.instance.clone();
+    match record.undoing {
+        Some(_) => Rejection::Undoing { instance },
+        None => Rejection::Cancelling { instance },
+    }
 }
 
 /// An entity call has no row in the partition of its caller, so only the events show it.

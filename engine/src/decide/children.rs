@@ -9,7 +9,9 @@ use crate::event::failure;
 use crate::report::Report;
 use crate::state::message::{ChildResultMessage, MessageBody, Parent, ParentRef, TerminateMessage};
 use crate::state::tables::CHILDREN;
-use crate::state::{ActionKey, ChildRecord, InstanceKey, InstanceRecord, TerminationCascade};
+use crate::state::{
+    ActionKey, ChildRecord, InstanceKey, InstanceRecord, Receipt, TerminationCascade,
+};
 use crate::{Event, read};
 
 /// A generation stores reports of its children up to this size in bytes, because some commands read all its children.
@@ -22,7 +24,9 @@ pub(crate) fn receive_child_result(
     at: &InstanceKey,
     ended: ChildResultMessage,
 ) {
-    let Some(mut record) = read::active(plan.view, at, ended.link.generation) else { return };
+    let Some(mut record) = read::active(plan.view, at, ended.link.generation) else {
+        return plan.close_earlier_child(at, ended.link);
+    };
     let item = ended.link.item(at.clone());
     let child = CHILDREN.get(plan.view, &item).filter(|child| !child.has_result);
     let Some(mut child) = child else { return };
@@ -109,25 +113,30 @@ impl Plan<'_> {
 
     /// Terminates or cancels children and all their descendants (R2.51). An unrelated orchestration may have reused the
     /// id of a child. Each message therefore names the parent, and only a child of that parent obeys it.
+    /// Each message takes a part of `receipt`.
     pub(crate) fn terminate_children<'a>(
         &mut self,
         at: &InstanceKey,
         record: &InstanceRecord,
         children: impl IntoIterator<Item = &'a (ActionKey, ChildRecord)>,
         cascade: &TerminationCascade,
+        receipt: &mut Option<Receipt>,
     ) {
-        self.terminate_earlier_children(at, record, cascade);
+        self.terminate_earlier_children(at, record, cascade, receipt);
         // A child that a repair has moved still refers to an earlier generation.
         let is_reached = |child: &ChildRecord| {
             child.previous_link.is_some() && record.first_generation > Some(0)
         };
         for (item, child) in children.into_iter().filter(|(_, child)| !is_reached(child)) {
             let from = ParentRef { instance: at.instance.clone(), link: child.link(item) };
+            let is_for_open_child = !record.is_terminal() && !child.has_result;
             let message = TerminateMessage {
                 output: cascade.output.clone(),
                 recurse: true,
                 from: Some(from),
                 cancel: cascade.cancel.clone(),
+                receipt: self.split_receipt(receipt).map(|it| Receipt { is_for_open_child, ..it }),
+                no_handler: record.starts_no_handler,
             };
             self.send(at.hub, child.instance.clone(), MessageBody::Terminate(message));
         }

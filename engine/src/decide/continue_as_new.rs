@@ -27,6 +27,7 @@ impl TurnCommit {
             inherit_tags(&mut action.tags, &self.record.tags);
         }
         let TurnCommit { at, record: mut old, processed, to_self, terminates_self, now, .. } = self;
+        plan.carry_children(&at, &mut old, self.children.len());
         let remaining = read::inbox(plan.view, &at, processed);
         for (position, _) in &remaining {
             plan.push(Event::EventTaken { at: at.clone(), position: *position });

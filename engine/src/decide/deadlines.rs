@@ -71,7 +71,7 @@ impl Plan<'_> {
             self.begin_cancel(
                 at,
                 record.clone(),
-                CancelRequest { reason: None, is_deadline: true, until },
+                CancelRequest { is_deadline: true, until, ..Default::default() },
             );
         }
         is_overdue

@@ -7,8 +7,8 @@
 use prost::Message as _;
 
 use super::{
-    Plan, children, descendants, entity_calls, entity_queue, handlers, legacy, raise_event, repair,
-    schedules, start, terminate,
+    Plan, children, descendants, entity_calls, entity_queue, handlers, legacy, raise_event,
+    receipts, repair, schedules, start, terminate,
 };
 use crate::apply::Applied;
 use crate::command::{Deliver, TruncateOutbox};
@@ -86,7 +86,8 @@ fn apply_message(plan: &mut Plan<'_>, message: MessageRecord) {
             raise_event::raise_by_message(plan, &at, raised, message.sender)
         }
         Some(MessageBody::Terminate(message)) => {
-            terminate::terminate_by_message(plan, &at, message)
+            let receipt = terminate::terminate_by_message(plan, &at, message);
+            plan.return_receipts(at.hub, receipt);
         }
         Some(MessageBody::TerminateChildren(it)) => {
             descendants::terminate_children(plan, message.partition, it)
@@ -109,6 +110,7 @@ fn apply_message(plan: &mut Plan<'_>, message: MessageRecord) {
         Some(MessageBody::HandlerChanged(message)) => {
             handlers::receive_handler_status(plan, &at, message)
         }
+        Some(MessageBody::ReceiptReturned(it)) => receipts::receive_receipt(plan, &at, &it),
         None => {}
     }
 }

@@ -7,12 +7,16 @@
 use super::Plan;
 use super::terminate::terminate_by_message;
 use crate::Event;
-use crate::command::IndexChildren;
+use crate::command::{Feature, IndexChildren};
 use crate::read::{self, GetChildren, Query as _};
 use crate::reply::{CommandResult, Reply};
-use crate::state::message::{MessageBody, ParentRef, TerminateChildrenMessage, TerminateMessage};
+use crate::state::message::{
+    ChildRef, MessageBody, ParentRef, TerminateChildrenMessage, TerminateMessage,
+};
 use crate::state::tables::{CHILD_INDEX, INSTANCES};
-use crate::state::{ChildIndex, InstanceKey, InstanceRecord, TerminationCascade};
+use crate::state::{
+    ChildIndex, EarlierChildren, InstanceKey, InstanceRecord, Receipt, TerminationCascade,
+};
 use crate::view::{MeteredView, continue_if};
 
 /// Maximum number of records that one command reads.
@@ -55,7 +59,7 @@ pub(super) fn terminate_children(
     partition: u32,
     message: TerminateChildrenMessage,
 ) {
-    let TerminateChildrenMessage { children, output, cancel } = message;
+    let TerminateChildrenMessage { children, output, cancel, mut receipt, no_handler } = message;
     let (hub, found) = (children.hub, children.run(plan.view));
     for child in found.children {
         let from = Some(ParentRef { instance: children.parent.instance.clone(), link: child.link });
@@ -64,16 +68,25 @@ pub(super) fn terminate_children(
             recurse: true,
             from,
             cancel: cancel.clone(),
+            receipt: plan.split_receipt(&mut receipt),
+            no_handler,
         };
-        terminate_by_message(plan, &InstanceKey::new(hub, child.instance), message);
+        let unused = terminate_by_message(plan, &InstanceKey::new(hub, child.instance), message);
+        if let (Some(receipt), Some(unused)) = (&mut receipt, unused) {
+            receipt.share ^= unused.share;
+        }
     }
     if let Some(after) = found.next {
         let message = TerminateChildrenMessage {
             children: GetChildren { after, ..children },
             output,
             cancel,
+            receipt,
+            no_handler,
         };
         plan.send_to_partition(hub, partition, MessageBody::TerminateChildren(message));
+    } else {
+        plan.return_receipts(hub, receipt);
     }
 }
 
@@ -84,19 +97,51 @@ impl Plan<'_> {
         at: &InstanceKey,
         record: &InstanceRecord,
         cascade: &TerminationCascade,
+        receipt: &mut Option<Receipt>,
     ) {
         let Some(parent) = read::earlier_generations(self.view, at, record) else { return };
-        let message = TerminateChildrenMessage {
-            children: GetChildren { hub: at.hub, parent, after: String::new() },
-            output: cascade.output.clone(),
-            cancel: cascade.cancel.clone(),
-        };
         for partition in 1..=CHILD_INDEX.get(self.view, ()).map_or(0, |index| index.partitions) {
-            self.send_to_partition(
-                at.hub,
-                partition,
-                MessageBody::TerminateChildren(message.clone()),
-            );
+            let message = TerminateChildrenMessage {
+                children: GetChildren { hub: at.hub, parent: parent.clone(), after: String::new() },
+                output: cascade.output.clone(),
+                cancel: cascade.cancel.clone(),
+                receipt: self.split_receipt(receipt),
+                no_handler: record.starts_no_handler,
+            };
+            self.send_to_partition(at.hub, partition, MessageBody::TerminateChildren(message));
+        }
+    }
+
+    /// Counts the children that outlast a continue-as-new. `of_last_turn` of them have no rows.
+    pub(super) fn carry_children(
+        &self,
+        at: &InstanceKey,
+        record: &mut InstanceRecord,
+        of_last_turn: usize,
+    ) {
+        if !self.has(Feature::AllDescendants) && record.earlier_children.is_none() {
+            return;
+        }
+        let mut open = of_last_turn as u32;
+        if record.pending > 0 {
+            let children = read::children(self.view, at, record.generation);
+            open += children.iter().filter(|(_, it)| !it.has_result).count() as u32;
+        }
+        let older = record.earlier_children.filter(|it| it.open > 0);
+        let since = older.map_or(record.generation, |it| it.since);
+        let open = open.saturating_add(older.map_or(0, |it| it.open));
+        record.earlier_children =
+            (open > 0).then_some(EarlierChildren { since, carried: open, open });
+    }
+
+    /// Counts the result of a child that has outlasted a continue-as-new.
+    pub(super) fn close_earlier_child(&mut self, at: &InstanceKey, link: ChildRef) {
+        let Some(mut record) = read::head(self.view, at) else { return };
+        if let Some(children) = &mut record.earlier_children
+            && (children.since..record.generation).contains(&link.generation)
+        {
+            children.open = children.open.saturating_sub(1);
+            self.push(Event::InstanceWritten { at: at.clone(), record: Box::new(record) });
         }
     }
 }

@@ -3,11 +3,14 @@
 use std::collections::BTreeMap;
 
 use super::Plan;
-use crate::command::CopyEndRules;
+use crate::command::{CopyEndRules, Feature};
 use crate::reply::{CommandResult, Reply};
 use crate::state::tables::END_RULES;
 use crate::state::{EndRules, HubId, HubRecord, WorkLimits};
 use crate::{Event, read};
+
+/// Maximum length of [`EndRules::former_handlers`].
+const FORMER_HANDLERS: usize = 32;
 
 pub(super) fn copy_end_rules(plan: &mut Plan<'_>, command: CopyEndRules) -> CommandResult {
     let CopyEndRules { hub, rules } = command;
@@ -29,7 +32,18 @@ impl Plan<'_> {
         };
         let (on_cancel, on_failure) =
             (with_prefix(EndRules::ON_CANCEL), with_prefix(EndRules::ON_FAILURE));
-        self.change_end_rules(hub.id, |old| EndRules { on_cancel, on_failure, ..old });
+        let undoing = with_prefix(EndRules::UNDOES).into_keys().collect();
+        let remembers = self.has(Feature::Undoing);
+        self.change_end_rules(hub.id, |old| {
+            let mut rules = EndRules { on_cancel, on_failure, undoing, ..old.clone() };
+            for name in old.handlers().filter(|_| remembers) {
+                if !rules.handlers().chain(&rules.former_handlers).any(|it| it == name) {
+                    rules.former_handlers.insert(0, name.clone());
+                }
+            }
+            rules.former_handlers.truncate(FORMER_HANDLERS);
+            rules
+        });
     }
 
     pub(super) fn derive_deadlines(&mut self, hub: HubId, limits: &WorkLimits) {

@@ -7,7 +7,7 @@ use durahub_proto::wire::{self, OrchestrationStatus};
 use super::Plan;
 use crate::command::Feature;
 use crate::event::failure;
-use crate::state::tables::{TASKS, TIMERS};
+use crate::state::tables::TIMERS;
 use crate::state::{
     ActionKey, ChildRecord, EARLIER_EXECUTIONS_MAX, FORMAT, InstanceKey, InstanceRecord,
 };
@@ -43,16 +43,22 @@ impl Plan<'_> {
         mut record: InstanceRecord,
         ending: &Ending<'_>,
     ) -> InstanceRecord {
+        let activities = self.end_activities(at, &mut record, ending);
         self.end_open_work(at, &mut record, ending);
         self.release_locks(at, &mut record);
         self.emit(record.hold.is_some().then(|| Effect::HoldEnded { at: at.clone() }));
         self.discard_history(at, &mut record, ending);
+        for (item, task) in activities {
+            self.push(Event::TaskOpened { item, task: Box::new(task) });
+        }
         self.report_end(at, &mut record, ending);
         if matches!(ending, Ending::Replacement | Ending::NextRun) {
             self.emit(Effect::InstanceGone { at: at.clone() });
         }
         if matches!(ending, Ending::ContinueAsNew | Ending::Repair) {
             record.first_generation = read::first_generation(self.view, at, &record);
+        } else {
+            self.return_receipts(at.hub, std::mem::take(&mut record.receipts));
         }
         match *ending {
             Ending::Result { end, time, .. } => ended(record, end.orchestration_status(), time),
@@ -68,13 +74,7 @@ impl Plan<'_> {
     ) {
         match *ending {
             Ending::Result { new_children, .. } => {
-                // These rows lack the activities of the last turn, which are still executed (R4.26).
-                for item in TASKS.with((at, record.generation)).keys(self.view) {
-                    self.push(Event::TaskClosed { item });
-                }
-                for (item, timer) in TIMERS.with((at, record.generation)).rows(self.view) {
-                    self.push(Event::TimerCleared { item, due: timer.due });
-                }
+                self.clear_timers(at, record);
                 if let Some(cascade) = record.termination_cascade.take() {
                     let children = read::children(self.view, at, record.generation);
                     self.terminate_children(
@@ -82,6 +82,7 @@ impl Plan<'_> {
                         record,
                         children.iter().chain(new_children),
                         &cascade,
+                        &mut None,
                     );
                 }
             }
@@ -90,6 +91,12 @@ impl Plan<'_> {
                 self.clear_events(at, record)
             }
             Ending::NextRun => self.clear_kept_events(at, record),
+        }
+    }
+
+    pub(super) fn clear_timers(&mut self, at: &InstanceKey, record: &InstanceRecord) {
+        for (item, timer) in TIMERS.with((at, record.generation)).rows(self.view) {
+            self.push(Event::TimerCleared { item, due: timer.due });
         }
     }
 
@@ -168,6 +175,9 @@ fn ended(record: InstanceRecord, status: OrchestrationStatus, time: i64) -> Inst
         terminating: false,
         raised_events: 0,
         backlog: None,
+        cancel: record.requested_cancel().cloned().map(Box::new),
+        undoing: None,
+        starts_no_handler: false,
         ..record
     }
 }
@@ -197,6 +207,12 @@ fn inherited(old: InstanceRecord, ending: &Ending<'_>) -> InstanceRecord {
         clock,
         has_run,
         handler_of,
+        ancestors,
+        has_begun_step,
+        starts_no_handler,
+        receipts,
+        earlier_children,
+        mut unawaited,
         // Only continue-as-new keeps these. A repair begins a new span (R6.8) and a new deadline.
         span,
         deadline,
@@ -214,6 +230,9 @@ fn inherited(old: InstanceRecord, ending: &Ending<'_>) -> InstanceRecord {
         report_bytes,
         // These belong to one generation.
         cancel: _,
+        undoing: _,
+        undone_with: _,
+        keeps_activities: _,
         status: _,
         updated: _,
         completed: _,
@@ -243,6 +262,7 @@ fn inherited(old: InstanceRecord, ending: &Ending<'_>) -> InstanceRecord {
     } = old;
     earlier_handlers.splice(..0, handler.map(|it| it.instance));
     earlier_handlers.truncate(EARLIER_EXECUTIONS_MAX);
+    unawaited.iter_mut().for_each(|it| it.dropped.clear());
     let own = match ending {
         Ending::Result { .. } | Ending::Replacement => return InstanceRecord::default(),
         Ending::RepeatedChild | Ending::NextRun => {
@@ -286,6 +306,12 @@ fn inherited(old: InstanceRecord, ending: &Ending<'_>) -> InstanceRecord {
         clock,
         has_run,
         handler_of,
+        ancestors,
+        has_begun_step,
+        starts_no_handler,
+        receipts,
+        earlier_children,
+        unawaited,
         ..own
     }
 }

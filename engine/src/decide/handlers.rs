@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use durahub_proto::wire::orchestrator_action::OrchestratorActionType as Action;
 use durahub_proto::wire::{self, OrchestrationStatus};
 
 use super::Plan;
@@ -10,9 +11,12 @@ use super::start::hash_seed;
 use crate::command::Feature;
 use crate::repair::History;
 use crate::report::{self, INPUT_BYTES, Report};
+use crate::state::keys::Raw;
 use crate::state::message::{ChildRef, HandlerMessage, MessageBody, StartMessage};
-use crate::state::tables::{CHILDREN, END_RULES};
-use crate::state::{EndRules, HANDLER_TAG, HandlerRef, InstanceKey, InstanceRecord};
+use crate::state::tables::{CHILDREN, END_RULES, KEPT_EVENTS};
+use crate::state::{
+    Ancestors, EndRules, HANDLER_TAG, HandlerRef, HandlerRule, InstanceKey, InstanceRecord,
+};
 use crate::work_class::inherit_tags;
 use crate::{Effect, Event, read};
 
@@ -20,7 +24,7 @@ use crate::{Effect, Event, read};
 const ID_PREFIX_LENGTH: usize = 48;
 
 impl Plan<'_> {
-    /// Starts the handler of an orchestration that ends, if it has one. Returns the report for its parent.
+    /// Starts the handler of an orchestration that ends, unless it has none or has started it. Returns the report for its parent.
     pub(super) fn start_handler(
         &mut self,
         at: &InstanceKey,
@@ -29,14 +33,14 @@ impl Plan<'_> {
     ) -> Option<Box<Report>> {
         let rules = self.rules_for_end(at, record, end.orchestration_status())?;
         let has_completed = end.orchestration_status() == OrchestrationStatus::Completed;
-        let name =
-            rules.handler_for(&record.name, record.cancel.is_some()).filter(|_| !has_completed);
-        if name.is_none() && record.parent.is_none() {
+        let rule =
+            rules.handler_at_end(record).filter(|_| !has_completed && !record.awaits_handler());
+        if rule.is_none() && record.parent.is_none() {
             return None;
         }
         let history = self.final_history(at, record);
-        let mut report = report::collect(&history, record);
-        if let Some(name) = name {
+        let mut report = self.report(&history, record);
+        if let Some(HandlerRule { name, undoes }) = rule {
             let mut tags = BTreeMap::from([(HANDLER_TAG.to_owned(), at.instance.clone())]);
             inherit_tags(&mut tags, &record.tags);
             let request = wire::CreateInstanceRequest {
@@ -50,15 +54,18 @@ impl Plan<'_> {
                 ..Default::default()
             };
             let instance = handler_id(at, record.generation, self.stamp.seed);
+            let ancestors = undoes
+                .then(|| Box::new(Ancestors { await_undoing: true, ..Ancestors::below(record) }));
             self.send(
                 at.hub,
                 &instance,
-                MessageBody::Start(StartMessage { request, ..Default::default() }),
+                MessageBody::Start(StartMessage { request, ancestors, ..Default::default() }),
             );
-            report.handler =
-                Some(HandlerRef { instance, status: OrchestrationStatus::Running.into() });
-            record.handler = report.handler.clone().map(Box::new);
+            let status = OrchestrationStatus::Running.into();
+            record.handler =
+                Some(Box::new(HandlerRef { instance, status, undoes, has_begun_step: false }));
         }
+        report.handler = record.handler.as_deref().cloned();
         report.shrink(None, INPUT_BYTES);
         Some(Box::new(report))
     }
@@ -70,10 +77,18 @@ impl Plan<'_> {
         record: &InstanceRecord,
     ) -> Option<Box<Report>> {
         self.rules_for_end(at, record, record.status())?;
-        let mut report = report::collect(&History::read(self.view, at, record), record);
+        let mut report = self.report(&History::read(self.view, at, record), record);
         report.handler = record.handler.as_deref().cloned();
         report.shrink(None, INPUT_BYTES);
         Some(Box::new(report))
+    }
+
+    fn report(&self, history: &History, record: &InstanceRecord) -> Report {
+        let mut report = report::collect(history, record);
+        if self.has(Feature::AllDescendants) || record.undoing.is_some() {
+            report.count_unreported(history, record);
+        }
+        report
     }
 
     /// Returns `None` if no handler can need a report of this end.
@@ -94,9 +109,16 @@ impl Plan<'_> {
     fn final_history(&self, at: &InstanceKey, record: &InstanceRecord) -> History {
         let mut encoded = read::events(self.view, at, record.generation, record.history_events);
         let mut kept = Vec::<Bytes>::new();
+        if record.awaits_handler() {
+            kept.extend(KEPT_EVENTS.with(at).values(self.view).into_iter().map(|Raw(event)| event));
+        }
         for event in &self.events {
             match event {
-                Event::HistoryAppended { at: owner, events, .. } if owner == at => {
+                Event::HistoryAppended { at: owner, first, events, .. } if owner == at => {
+                    // The end after an undoing replaces the last row.
+                    if record.undoing.is_some() {
+                        encoded.truncate(*first as usize);
+                    }
                     encoded.extend_from_slice(events)
                 }
                 Event::EventKept { at: owner, event, .. } if owner == at => {
@@ -121,6 +143,14 @@ impl Plan<'_> {
             .then(|| instance.clone())
     }
 
+    /// Sets [`InstanceRecord::has_begun_step`] for an action of a turn.
+    pub(super) fn note_step_of_handler(&self, record: &mut InstanceRecord, action: &Action) {
+        let is_known = self.has(Feature::Undoing) || record.ancestors.is_some();
+        if is_known && record.handler_of.is_some() && !matches!(action, Action::CreateTimer(_)) {
+            record.has_begun_step = true;
+        }
+    }
+
     /// If the orchestration is a handler, tells its new status to the instance that it handles.
     pub(super) fn report_handler_status(
         &mut self,
@@ -131,7 +161,12 @@ impl Plan<'_> {
         let Some(handled) = record.handler_of.as_ref().filter(|_| record.parent.is_none()) else {
             return;
         };
-        let handler = HandlerRef { instance: at.instance.clone(), status: status.into() };
+        let handler = HandlerRef {
+            instance: at.instance.clone(),
+            status: status.into(),
+            has_begun_step: record.has_begun_step,
+            ..Default::default()
+        };
         self.send(
             at.hub,
             handled,
@@ -154,19 +189,23 @@ pub(super) fn receive_handler_status(
     at: &InstanceKey,
     message: HandlerMessage,
 ) {
-    let HandlerMessage { handler, child } = message;
+    let HandlerMessage { mut handler, child } = message;
     let Some(mut record) = read::head(plan.view, at) else { return };
     if let Some(link) = child {
         return update_child(plan, at, record, link, handler);
     }
-    if !record.handler.as_deref().is_some_and(|known| is_news(known, &handler)) {
+    let Some(known) = record.handler.as_deref().filter(|known| is_news(known, &handler)) else {
         return;
-    }
+    };
+    handler.undoes = known.undoes;
+    // A restarted handler has forgotten its steps.
+    handler.has_begun_step |= known.has_begun_step;
     if let Some(parent) = record.parent_ref() {
         let message = HandlerMessage { handler: handler.clone(), child: Some(parent.link) };
         plan.send(at.hub, parent.instance, MessageBody::HandlerChanged(message));
     }
     record.handler = Some(Box::new(handler));
+    plan.changed_cancels.extend(record.awaits_handler().then(|| at.clone()));
     plan.push(Event::InstanceWritten { at: at.clone(), record: Box::new(record) });
 }
 

@@ -34,7 +34,13 @@ pub(crate) fn create_hub(plan: &mut Plan<'_>, command: CreateHub) -> CommandResu
     }
     let last = LAST_HUB.get(plan.view, ()).and_then(|Raw(row)| row[..].try_into().ok());
     let id = last.map_or(0, u32::from_be_bytes) + 1;
-    let hub = HubRecord { format: FORMAT, id, created: plan.stamp.now, ..Default::default() };
+    let hub = HubRecord {
+        format: FORMAT,
+        id,
+        created: plan.stamp.now,
+        retention: None,
+        settings: command.settings,
+    };
     plan.push(Event::HubCreated { name: command.name, hub });
     Ok(Reply::Hub { id })
 }

@@ -133,8 +133,12 @@ fn apply_action(
             Command::Resume(Resume { hub, request: wire::ResumeRequest { instance_id, reason } })
         }
         JobAction::Terminate => {
-            let request =
-                wire::TerminateRequest { instance_id, output: reason, recursive: *recursive };
+            let request = wire::TerminateRequest {
+                instance_id,
+                output: reason,
+                recursive: *recursive,
+                no_handler: step.spec.no_handler,
+            };
             Command::Terminate(Terminate { hub, request })
         }
         JobAction::Cancel => Command::Cancel(Cancel {

@@ -34,6 +34,7 @@ mod permits;
 mod plan;
 mod purge;
 mod raise_event;
+mod receipts;
 mod repair;
 mod request_keys;
 mod schedules;
@@ -47,6 +48,8 @@ mod terminate;
 mod terms;
 mod timers;
 mod turn;
+mod unawaited;
+mod undoing;
 
 pub(super) use deliver::deliver;
 pub(super) use plan::Plan;

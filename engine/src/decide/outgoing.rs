@@ -14,7 +14,8 @@ use crate::command::Feature;
 use crate::event::{NO_ID, failure, history};
 use crate::state::message::{ChildRef, MessageBody, Parent, StartMessage, TerminateMessage};
 use crate::state::{
-    ChildRecord, FORMAT, HANDLER_TAG, InstanceKey, InstanceRecord, MessageRecord, is_entity,
+    Ancestors, ChildRecord, FORMAT, HANDLER_TAG, InstanceKey, InstanceRecord, MessageRecord,
+    is_entity,
 };
 use crate::work_class::inherit_tags;
 
@@ -144,5 +145,7 @@ pub(super) fn start_child(
     };
     let repaired = record.earlier.iter().filter(|_| plan.has(Feature::Families));
     let repaired_generations = repaired.map(|it| it.generation).collect();
-    StartMessage { request, parent: Some(Parent { info, link }), repaired_generations }
+    let needs_ancestors = record.ancestors.is_some() || plan.has_undoing_rule(at);
+    let ancestors = needs_ancestors.then(|| Box::new(Ancestors::below(record)));
+    StartMessage { request, parent: Some(Parent { info, link }), repaired_generations, ancestors }
 }

@@ -66,7 +66,9 @@ pub(super) fn repair_by_parent(plan: &mut Plan<'_>, at: &InstanceKey, message: R
     if is_repeated && matches!(old.status(), Terminated | Canceled) {
         return start_by_message(plan, at, start);
     }
-    let record = InstanceRecord { parent: Some(info), link: Some(link), ..old };
+    // The ancestors continue, so they were not undone, or a reset has accepted that.
+    let record =
+        InstanceRecord { parent: Some(info), link: Some(link), undone_with: String::new(), ..old };
     // A child can fail after its parent was checked. If its rewind is not safe, the parent gets the failure.
     let request = RepairRequest { reason, options: options.as_ref(), ..Default::default() };
     if is_repeated && record.status() == Failed && apply(plan, at, record.clone(), request).is_ok()

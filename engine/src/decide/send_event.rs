@@ -8,6 +8,7 @@ use durahub_proto::wire::history_event::EventType;
 use durahub_proto::wire::{self, OrchestrationStatus};
 
 use super::Plan;
+use super::cancel::cancelling_rejection;
 use super::continue_as_new::reserve_suspension;
 use super::raise_event::check_room;
 use super::start::next_run;
@@ -42,7 +43,7 @@ pub(super) fn send_event(plan: &mut Plan<'_>, command: SendEvent) -> CommandResu
             return Err(Rejection::Terminating { instance: at.instance });
         }
         (_, Some(record)) if record.is_cancelling() => {
-            return Err(Rejection::Cancelling { instance: at.instance });
+            return Err(cancelling_rejection(&at, &record));
         }
         (_, Some(record)) if record.cancel.is_some() => {
             return Err(Rejection::Cancelled { instance: at.instance });
@@ -113,6 +114,9 @@ fn raise(
 ) -> Result<(), Rejection> {
     if record.is_terminal() {
         return Err(ended_rejection(at, &record));
+    }
+    if record.awaits_handler() {
+        return Err(cancelling_rejection(at, &record));
     }
     check_room(plan, at, &record)?;
     plan.add_to_inbox(at, &mut record, event);

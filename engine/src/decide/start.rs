@@ -7,6 +7,7 @@ use durahub_proto::wire::history_event::EventType;
 use durahub_proto::wire::{self, OrchestrationStatus};
 
 use super::Plan;
+use super::cancel::cancelling_rejection;
 use super::generation_end::Ending;
 use crate::command::{Restart, Start};
 use crate::event::{START_ID, failure, history};
@@ -40,8 +41,12 @@ pub(crate) fn start(plan: &mut Plan<'_>, command: Start) -> CommandResult {
         ReuseDecision::Reject => return Err(Rejection::AlreadyExists { instance: at.instance }),
         ReuseDecision::Create => {}
     }
-    if existing.as_ref().is_some_and(InstanceRecord::is_cancelling) {
-        return Err(Rejection::Cancelling { instance: at.instance });
+    match &existing {
+        Some(old) if old.is_cancelling() => return Err(cancelling_rejection(&at, old)),
+        Some(old) if old.terminating && plan.needs_undoing(&at, old) => {
+            return Err(Rejection::Undoing { instance: at.instance });
+        }
+        _ => {}
     }
     plan.after_accepted_termination(&at, existing, |plan, existing| {
         if let Some(old) = existing {
@@ -95,7 +100,7 @@ fn start_unless_active(
     existing: Option<InstanceRecord>,
     message: StartMessage,
 ) {
-    let StartMessage { request, parent, repaired_generations } = message;
+    let StartMessage { request, parent, repaired_generations, ancestors } = message;
     if existing.as_ref().is_some_and(|existing| !existing.is_terminal()) {
         if let Some(parent) = parent {
             let text = format!(
@@ -113,14 +118,12 @@ fn start_unless_active(
         old.parent_instance() == parent.as_ref().map(Parent::instance)
             && old.link.is_some_and(|link| repaired_generations.contains(&link.generation))
     };
-    match existing {
-        Some(old) if is_repeated(&old) => {
-            let earlier = plan.end_generation(at, old, &Ending::RepeatedChild).earlier;
-            let record = new_record(plan, at, request, parent);
-            plan.write(at, InstanceRecord { earlier, ..record });
-        }
-        existing => create(plan, at, existing.as_ref(), request, parent),
-    }
+    let earlier = existing.map(|old| {
+        let ending = if is_repeated(&old) { Ending::RepeatedChild } else { Ending::Replacement };
+        plan.end_generation(at, old, &ending).earlier
+    });
+    let record = new_record(plan, at, request, parent);
+    plan.write(at, InstanceRecord { earlier: earlier.unwrap_or_default(), ancestors, ..record });
 }
 
 /// Begins the run of a starting event, with `executionStarted` at `position`. The caller must write the returned record.

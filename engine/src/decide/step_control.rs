@@ -8,6 +8,7 @@ use durahub_proto::wire::history_event::EventType;
 use durahub_proto::{Text, wire};
 
 use super::Plan;
+use super::cancel::cancelling_rejection;
 use super::turn::TurnCommit;
 use crate::command::{CompleteActivity, ControlStep, Feature, StepControl};
 use crate::event::event_type;
@@ -24,7 +25,7 @@ pub(super) fn control_step(plan: &mut Plan<'_>, command: ControlStep) -> Command
     if record.is_cancelling()
         && matches!(command.control(), StepControl::Resend | StepControl::Fire)
     {
-        return Err(Rejection::Cancelling { instance: at.instance });
+        return Err(cancelling_rejection(&at, &record));
     }
     change_step(plan, &at, &mut record, &command).ok_or_else(changed)?;
     plan.write(&at, record);

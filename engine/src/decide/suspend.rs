@@ -21,7 +21,7 @@ pub(crate) fn suspend(plan: &mut Plan<'_>, command: Suspend) -> CommandResult {
     let wire::SuspendRequest { instance_id, reason } = command.request;
     let at = InstanceKey::new(command.hub, instance_id);
     let mut record = plan.existing(&at)?;
-    if record.is_terminal() || record.suspension.is_some() {
+    if record.is_terminal() || record.undoing.is_some() || record.suspension.is_some() {
         return Ok(Reply::Done);
     }
     let event = EventType::ExecutionSuspended(wire::ExecutionSuspendedEvent { input: reason });

@@ -23,28 +23,31 @@ use crate::read;
 use crate::reply::{CommandResult, Reply};
 use crate::state::message::TerminateMessage;
 use crate::state::tables::END_RULES;
-use crate::state::{CancelRequest, InstanceKey, InstanceRecord, TerminationCascade};
+use crate::state::{InstanceKey, InstanceRecord, Receipt, TerminationCascade};
 
 pub(crate) fn terminate(plan: &mut Plan<'_>, command: Terminate) -> CommandResult {
-    let wire::TerminateRequest { instance_id, output, recursive } = command.request;
+    let wire::TerminateRequest { instance_id, output, recursive, no_handler } = command.request;
     let at = InstanceKey::new(command.hub, instance_id);
     terminate_by_message(
         plan,
         &at,
-        TerminateMessage { output, recurse: recursive, ..Default::default() },
+        TerminateMessage { output, recurse: recursive, no_handler, ..Default::default() },
     );
     Ok(Reply::Done)
 }
 
 /// Terminates all listed orchestrations that are active. The reply lists the instances that were not terminated.
 ///
-/// An orchestration with a critical section is not terminated, because its worker may be using the locked entities.
+/// An orchestration with a critical section is not terminated, because its worker may be using the locked entities. Nor is
+/// one that waits for its undoing.
 pub(crate) fn force_terminate(plan: &mut Plan<'_>, command: ForceTerminate) -> CommandResult {
     let mut not_terminated = Vec::new();
     let mut seen = BTreeSet::new();
     for instance in command.instances {
-        // A repeated id would start a second handler.
-        if !seen.insert(instance.clone()) && END_RULES.contains(plan.view, command.hub) {
+        // A repeated id would start a second handler, and return its receipts twice.
+        if !seen.insert(instance.clone())
+            && (plan.has(Feature::AllDescendants) || END_RULES.contains(plan.view, command.hub))
+        {
             continue;
         }
         let at = InstanceKey::new(command.hub, instance);
@@ -57,6 +60,11 @@ pub(crate) fn force_terminate(plan: &mut Plan<'_>, command: ForceTerminate) -> C
             not_terminated.push(at.instance);
             continue;
         };
+        if record.undoing.is_some() {
+            not_terminated.push(at.instance.clone());
+            plan.cut_cancel_short(&at, record);
+            continue;
+        }
         let input = command.reason.clone();
         let event = wire::ExecutionTerminatedEvent { input, recurse: false };
         TurnCommit::terminate_without_worker(plan, at, record, event);
@@ -66,21 +74,42 @@ pub(crate) fn force_terminate(plan: &mut Plan<'_>, command: ForceTerminate) -> C
 
 /// Handles a message that terminates an orchestration. If the sender is a parent, the message applies only to its own
 /// child. If the orchestration has already ended, a recursive termination still reaches its children (R2.51).
+///
+/// Returns the part of the receipt for which no descendant must end.
 pub(crate) fn terminate_by_message(
     plan: &mut Plan<'_>,
     at: &InstanceKey,
     message: TerminateMessage,
-) {
-    let TerminateMessage { output, recurse, from, cancel } = message;
-    let Some(record) = read::head(plan.view, at) else { return };
-    if from.as_ref().is_some_and(|from| !record.is_child(&from.instance, from.link)) {
-        return;
+) -> Option<Receipt> {
+    let TerminateMessage { output, recurse, from, cancel, mut receipt, no_handler } = message;
+    let is_meant = |record: &InstanceRecord| {
+        from.as_ref().is_none_or(|it| record.is_child(&it.instance, it.link))
+    };
+    let Some(old) = read::head(plan.view, at).filter(is_meant) else { return receipt };
+
+    // These changes count even if the orchestration has already accepted its end.
+    let mut record = old.clone();
+    if let Some(request) = cancel.as_ref().filter(|it| !it.undone_with.is_empty())
+        && record.status() != OrchestrationStatus::Completed
+    {
+        record.undone_with.clone_from(&request.undone_with);
     }
+    if record.is_terminal() {
+        plan.drop_unawaited(at, &mut record);
+    } else {
+        record.starts_no_handler |= no_handler;
+        let kept = receipt.take_if(|it| !it.is_for_open_child);
+        record.receipts.extend(kept.map(|it| Receipt { was_kept: true, ..it }));
+    }
+    if record != old {
+        plan.write(at, record.clone());
+    }
+
     if let Some(request) = cancel.clone().filter(|_| !record.is_terminal()) {
         plan.begin_cancel(at, record, request);
     } else if record.is_cancelling() {
-        // A termination ends the grace. The handler is still that of the cancel.
-        plan.begin_cancel(at, record, CancelRequest { until: plan.clock, ..Default::default() });
+        // The handler is still that of the cancel.
+        plan.cut_cancel_short(at, record);
     } else if !record.is_terminal() {
         request_termination(
             plan,
@@ -90,8 +119,16 @@ pub(crate) fn terminate_by_message(
         );
     } else if recurse && (from.is_some() || plan.has(Feature::Families)) {
         let children = read::children(plan.view, at, record.generation);
-        plan.terminate_children(at, &record, &children, &TerminationCascade { output, cancel });
+        let record = InstanceRecord { starts_no_handler: no_handler, ..record };
+        plan.terminate_children(
+            at,
+            &record,
+            &children,
+            &TerminationCascade { output, cancel },
+            &mut receipt,
+        );
     }
+    receipt
 }
 
 /// Requests the termination of an active orchestration.
@@ -124,6 +161,7 @@ impl Plan<'_> {
     /// Commits the termination that `existing` has accepted, if there is one. Then calls `replace` with the current record.
     ///
     /// A replacement deletes the inbox. A termination that still waits there would reach neither the children nor the handler.
+    /// An orchestration that needs an undoing cannot end at once, so it stays active.
     pub(super) fn after_accepted_termination(
         &mut self,
         at: &InstanceKey,
@@ -131,7 +169,11 @@ impl Plan<'_> {
         replace: impl FnOnce(&mut Plan<'_>, Option<InstanceRecord>),
     ) {
         match existing {
-            Some(old) if old.terminating && self.has(Feature::TerminationBeforeReplacement) => {
+            Some(old)
+                if old.terminating
+                    && self.has(Feature::TerminationBeforeReplacement)
+                    && !self.needs_undoing(at, &old) =>
+            {
                 let mut inbox = read::inbox_one_by_one(self.view, at, None);
                 // Before `Feature::FinalTerminations`, a turn could take the event without an end.
                 let event = inbox.find_map(|(_, event)| termination_in(&event)).unwrap_or_default();

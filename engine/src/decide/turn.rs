@@ -38,6 +38,7 @@ pub(crate) fn complete_turn(plan: &mut Plan<'_>, command: CompleteTurn) -> Comma
     };
     turn.id_limit = plan.id_limit(command.id_length, command.names_id_setting);
     turn.merges_history = command.merges_history;
+    turn.record.keeps_activities = command.keeps_activities;
     turn.inherits_tags = command.inherits_tags;
     turn.next_custom_status = command.next_custom_status;
     let inherited = turn.record.next_custom_status.take();
@@ -168,6 +169,16 @@ impl TurnCommit {
         }))
     }
 
+    /// Begins a turn of the engine itself, which takes nothing from the inbox.
+    pub(super) fn without_events(
+        at: InstanceKey,
+        mut record: InstanceRecord,
+        now: i64,
+    ) -> TurnCommit {
+        record.updated = now.max(record.updated);
+        TurnCommit { at, now: record.updated, record, ..Default::default() }
+    }
+
     /// Terminates an orchestration immediately, in a turn without a worker.
     pub(super) fn terminate_without_worker(
         plan: &mut Plan<'_>,
@@ -227,6 +238,7 @@ impl TurnCommit {
 
     /// Executes an action that does not end the generation.
     fn apply_action(&mut self, plan: &mut Plan<'_>, id: i32, action: Action, ends: bool) {
+        plan.note_step_of_handler(&mut self.record, &action);
         match action {
             Action::ScheduleTask(action) => self.schedule_activity(plan, id, action),
             Action::CreateTimer(action) => self.create_timer(id, action, ends),
@@ -362,10 +374,12 @@ impl TurnCommit {
         plan.write(&self.at, self.record);
     }
 
-    /// Ends the orchestration. Its timers and unfinished activities are deleted. Activities that this turn has scheduled are
-    /// still executed (R4.26).
-    fn end(mut self, plan: &mut Plan<'_>, id: i32, end: wire::ExecutionCompletedEvent) {
+    /// Ends the orchestration, unless it must first be undone. Activities that this turn has scheduled are still executed (R4.26).
+    pub(super) fn end(mut self, plan: &mut Plan<'_>, id: i32, end: wire::ExecutionCompletedEvent) {
         let status = end.orchestration_status();
+        if status != OrchestrationStatus::Completed && plan.needs_undoing(&self.at, &self.record) {
+            return self.postpone_end(plan, id, end);
+        }
         self.appended.push(history(id, self.now, EventType::ExecutionCompleted(end.clone())));
         let appended = std::mem::take(&mut self.appended);
         plan.append(&self.at, &mut self.record, appended);
@@ -404,7 +418,7 @@ impl TurnCommit {
     }
 
     /// Empties the inbox of an orchestration that ends, and keeps the events that a repair can use (R4.52).
-    fn close_inbox(
+    pub(super) fn close_inbox(
         &mut self,
         plan: &mut Plan<'_>,
         status: OrchestrationStatus,
@@ -414,7 +428,10 @@ impl TurnCommit {
         if !plan.has(Feature::KeptEvents) && next_run.is_none() && self.record.cancel.is_none() {
             return plan.clear_inbox(&at);
         }
-        self.record.keeps_results = status != OrchestrationStatus::Completed;
+        // Before an undoing, the inbox was closed once, and a result may not have fitted.
+        if !self.record.awaits_handler() {
+            self.record.keeps_results = status != OrchestrationStatus::Completed;
+        }
         for (position, event) in read::inbox_one_by_one(view, &at, self.processed) {
             if next_run.as_mut().is_some_and(|run| run.takes(position, &event)) {
                 continue;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use crate::state::long_keys::child_key;
 use crate::state::tables::{
     CHILD_INDEX, CHILDREN_BY_PARENT, DUE_ENDS, HELD_COUNTS, INSTANCES, INSTANCES_BY_CREATION,
-    INSTANCES_BY_END, RUNS_BY_END, TERM_INDEX,
+    INSTANCES_BY_END, RUNS_BY_END, TERM_INDEX, UNDOINGS,
 };
 use crate::state::terms::term_rows;
 use crate::state::{InstanceKey, InstanceRecord};
@@ -122,7 +122,7 @@ pub(super) fn delete_index_rows(
     Some(old)
 }
 
-/// Returns the keys of an instance in the indexes for lists and for due ends. Returns no keys for an entity.
+/// Returns the keys of an instance in the indexes for lists, due ends and undoings. Returns no keys for an entity.
 pub(crate) fn index_rows(
     at: &InstanceKey,
     record: &InstanceRecord,
@@ -132,6 +132,7 @@ pub(crate) fn index_rows(
     let ended = record.completed.filter(|_| record.is_terminal());
     let ended = ended.map(|time| INSTANCES_BY_END.key((prefix, time, &at.instance)));
     let due = record.end_due().map(|time| DUE_ENDS.key((at.hub, time, &at.instance)));
+    let undoing = record.undoing.as_ref().map(|it| UNDOINGS.key((at.hub, it.since, &at.instance)));
     let is_listed = !at.is_entity();
-    std::iter::once(created).chain(ended).chain(due).filter(move |_| is_listed)
+    std::iter::once(created).chain(ended).chain(due).chain(undoing).filter(move |_| is_listed)
 }

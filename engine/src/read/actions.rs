@@ -1,12 +1,22 @@
 //! Reads the activities, timers and children of orchestrations.
 
 use crate::state::tables::{CHILDREN, DUE_TIMERS, TASKS};
-use crate::state::{ActionKey, ChildRecord, InstanceKey, TaskRecord};
+use crate::state::{ActionKey, ChildRecord, InstanceKey, InstanceRecord, TaskRecord};
 use crate::view::View;
 
 /// Returns the record of an activity. `None` if the activity has a result or is no longer needed.
 pub fn task(view: &dyn View, item: &ActionKey) -> Option<TaskRecord> {
     TASKS.get(view, item)
+}
+
+/// Whether an ended orchestration, or an earlier run with its id, has left activities that must still run.
+pub(crate) fn has_unawaited_activities(
+    view: &dyn View,
+    at: &InstanceKey,
+    record: &InstanceRecord,
+) -> bool {
+    let has_carried = record.unawaited.as_ref().is_some_and(|it| it.carried > 0);
+    has_carried || (record.keeps_activities && !TASKS.with(at).is_empty(view))
 }
 
 /// Returns the due time of the next timer, deadline or grace in the partition, in nanoseconds since the Unix epoch.

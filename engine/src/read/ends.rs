@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use super::{hub_closed, hub_frozen};
-use crate::state::tables::{DUE_ENDS, END_RULES};
-use crate::state::{CancelRecord, Deadline, EndRules, HandlerRef, HubId, InstanceRecord};
+use super::{has_unawaited_activities, hub_closed, hub_frozen};
+use crate::state::tables::{DUE_ENDS, END_RULES, UNDOINGS};
+use crate::state::{
+    CancelRecord, Deadline, EndRules, HandlerRef, HubId, InstanceKey, InstanceRecord,
+};
 use crate::view::View;
 
 /// What users see of the cancel, the deadline and the handler of an orchestration.
@@ -22,20 +24,40 @@ pub struct EndState {
     /// See [`InstanceRecord::handler_of`].
     #[prost(string, optional, tag = "4")]
     pub handler_of: Option<String>,
+    /// Set while the orchestration waits for its undoing: the time of its last turn.
+    #[prost(int64, optional, tag = "5")]
+    pub undoing_since: Option<i64>,
+    /// See [`InstanceRecord::earlier_handlers`].
+    #[prost(string, repeated, tag = "6")]
+    pub earlier_handlers: Vec<String>,
+    /// See [`InstanceRecord::undone_with`].
+    #[prost(string, tag = "7")]
+    pub undone_with: String,
+    /// Whether activities of ended generations must still run.
+    #[prost(bool, tag = "8")]
+    pub has_unawaited_activities: bool,
+    /// Number of such activities that were dropped.
+    #[prost(uint64, tag = "9")]
+    pub dropped_activities: u64,
 }
 
 impl EndState {
     /// Returns `None` if no field would be set.
     pub(super) fn of(
         view: &dyn View,
-        hub: HubId,
+        at: &InstanceKey,
         record: &InstanceRecord,
     ) -> Option<Box<EndState>> {
         let state = EndState {
-            cancel: record.cancel.clone(),
-            deadline: current_deadline(view, hub, record),
+            cancel: record.requested_cancel().cloned().map(Box::new),
+            deadline: current_deadline(view, at.hub, record),
             handler: record.handler.clone(),
             handler_of: record.handler_of.clone(),
+            undoing_since: record.undoing.as_ref().map(|it| it.since),
+            earlier_handlers: record.earlier_handlers.clone(),
+            undone_with: record.undone_with.clone(),
+            has_unawaited_activities: has_unawaited_activities(view, at, record),
+            dropped_activities: record.unawaited.as_ref().map_or(0, |it| it.dropped_count),
         };
         (state != EndState::default()).then(|| Box::new(state))
     }
@@ -76,4 +98,11 @@ pub(crate) fn next_end(view: &dyn View) -> Option<(i64, HubId)> {
     let after = |hub: Option<HubId>| DUE_ENDS.with(()).after(hub).first_key(view);
     let firsts = std::iter::successors(after(None), |(hub, _)| after(Some(*hub)));
     firsts.filter(|(hub, _)| !hub_frozen(view, *hub)).map(|(hub, cursor)| (cursor.time, hub)).min()
+}
+
+/// Returns for each task hub since when an orchestration has waited for its undoing.
+pub fn oldest_undoings(view: &dyn View) -> Vec<(HubId, i64)> {
+    let after = |hub: Option<HubId>| UNDOINGS.with(()).after(hub).first_key(view);
+    let firsts = std::iter::successors(after(None), |(hub, _)| after(Some(*hub)));
+    firsts.map(|(hub, cursor)| (hub, cursor.time)).collect()
 }

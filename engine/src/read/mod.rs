@@ -29,6 +29,7 @@ pub(crate) mod tombstones;
 mod tree;
 mod turn;
 
+pub(crate) use actions::has_unawaited_activities;
 pub use actions::{children, next_due, next_due_of_instances, task};
 #[doc(hidden)]
 pub use answers::oldest_run;
@@ -40,7 +41,7 @@ pub use descendants::{ChildrenAnswer, EarlierGenerations, GetChildren, children_
 pub(crate) use descendants::{earlier_generations, first_generation, has_earlier_generations};
 pub use details::{DetailsAnswer, GetDetails};
 #[doc(hidden)]
-pub use ends::{EndState, end_rules, end_rules_of, lacks_end_rules};
+pub use ends::{EndState, end_rules, end_rules_of, lacks_end_rules, oldest_undoings};
 pub(crate) use ends::{current_deadline, first_end_of, next_end};
 pub use entities::{EntityListFilter, EntitySlice, ListedEntity, metadata};
 #[doc(hidden)]

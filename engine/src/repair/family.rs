@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use super::preview::merge;
 use super::{
     ChildCheck, ChildNeed, Compensation, GetRepair, Hazards, RepairAnswer, StepEffect, StepGroup,
+    UndoneBy,
 };
 use crate::read::{EarlierGenerations, TreeNodeRef};
 use crate::state::message::ParentRef;
@@ -39,6 +40,9 @@ pub struct Preview {
     pub hazards: Hazards,
     /// Set if the repair is not safe.
     pub refusal: Option<PreviewRefusal>,
+    /// Set if the cause of the refusal was undone.
+    #[doc(hidden)]
+    pub undone: Option<UndoneBy>,
 }
 
 impl Preview {
@@ -106,6 +110,7 @@ impl Preview {
             let (instance, reason) = (instance.to_owned(), answer.refusal());
             self.refusal = Some(PreviewRefusal { instance, reason, steps: answer.steps });
             self.compensation = answer.compensation;
+            self.undone = answer.undone;
             return;
         }
         self.compensation = self.compensation.take().or(answer.compensation);

@@ -29,6 +29,9 @@ pub struct Hazards {
     /// Whether the repair begins a new deadline.
     #[prost(bool, tag = "7")]
     pub has_deadline: bool,
+    /// The steps that a reset after a handler begins again in their old turn. The SDKs derive generated ids from the time of the turn.
+    #[prost(message, repeated, tag = "8")]
+    pub old_keys: Vec<StepGroup>,
 }
 
 impl Hazards {
@@ -40,7 +43,17 @@ impl Hazards {
         });
         let turns_with_timeout: Vec<_> = fired_timers.map(|it| history.turns[it.first]).collect();
         let last_handler = record.handler.as_ref().map(|it| &it.instance);
+        let turn_of_reset = rewrite.step.map(|it| history.turns[history.steps[it].first]);
+        let may_be_undone = last_handler.is_some()
+            || !record.earlier_handlers.is_empty()
+            || !record.undone_with.is_empty();
         Hazards {
+            old_keys: steps(history, |number, step| {
+                may_be_undone
+                    && step.kind.has_side_effects()
+                    && !before_reset(number)
+                    && Some(history.turns[step.first]) == turn_of_reset
+            }),
             handlers: last_handler.into_iter().chain(&record.earlier_handlers).cloned().collect(),
             has_deadline: false,
             kept_events: steps(history, |number, step| {
@@ -76,6 +89,7 @@ impl Hazards {
         for (own, other) in [
             (&mut self.kept_events, other.kept_events),
             (&mut self.kept_failures, other.kept_failures),
+            (&mut self.old_keys, other.old_keys),
             (&mut self.timed_out, other.timed_out),
             (&mut self.forgotten_timers, other.forgotten_timers),
             (&mut self.earlier_repairs, other.earlier_repairs),

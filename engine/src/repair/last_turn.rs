@@ -12,7 +12,7 @@
 //!
 //! The leader calls this module before it proposes the turn. So unlike the repairs, its rules may change.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use durahub_proto::wire::orchestrator_action::OrchestratorActionType as Action;
 use durahub_proto::wire::send_entity_message_action::EntityMessageType as Message;
@@ -24,6 +24,7 @@ use prost::Message as _;
 use super::failures::{is_step_error, nondeterminism_in, quotes_a_step};
 use super::{History, Step, StepKind};
 use crate::command::TurnId;
+use crate::event::failure;
 use crate::read;
 use crate::state::{InstanceKey, InstanceRecord};
 use crate::view::View;
@@ -97,6 +98,48 @@ pub fn filter_last_turn(
     Some(FilteredTurn {
         replay_error: None,
         removed: actions.extract_if(.., is_repeated).collect(),
+    })
+}
+
+/// Whether the answer of a worker ends the generation.
+pub fn ends_generation(actions: &[OrchestratorAction]) -> bool {
+    actions.iter().any(|it| end_of(it).is_some())
+}
+
+/// Returns an error if an action of a last turn has the id of another step. The code then has lost a step that the history has.
+///
+/// Python reports no such error once its code has ended. The requests that have moved would run a second time, and the events
+/// in the rest of the history would be lost.
+pub fn misplaced_action(
+    view: &dyn View,
+    turn: &TurnId,
+    actions: &[OrchestratorAction],
+) -> Option<TaskFailureDetails> {
+    let at = turn.at();
+    let record = read::active(view, &at, turn.generation).filter(|it| !it.terminating)?;
+    if is_renumbered(actions) || has_only_new_ids(view, &at, &record, actions) {
+        return None;
+    }
+    let history = History::read(view, &at, &record);
+    // Python compares `retry_timeout` with the real time, so a later replay can give up where an earlier one has retried.
+    let first_id = actions.iter().map(|it| it.id).min()?;
+    if timers_after_failures(&history).any(|(id, _)| id == first_id) {
+        return None;
+    }
+    let steps: BTreeMap<_, _> = requests(&history).filter(|(id, _)| *id >= 0).collect();
+    actions.iter().find_map(|action| {
+        let step = steps.get(&action.id)?;
+        let known = (step.kind, history.name(step));
+        let now = match end_of(action).map(CompleteOrchestrationAction::orchestration_status) {
+            Some(OrchestrationStatus::Completed) => "completes".to_owned(),
+            Some(OrchestrationStatus::ContinuedAsNew) => "continues as new".to_owned(),
+            // A failure can have any id (R4.28), so `stops_early` judges it.
+            Some(_) => return None,
+            None => format!("begins {}", request_of(action).filter(|it| *it != known)?.1),
+        };
+        let text =
+            format!("the code {now} where the history has the step {} (id {})", known.1, action.id);
+        Some(failure("DurahubNonDeterminism", text))
     })
 }
 

@@ -21,6 +21,8 @@ mod steps;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use durahub_proto::wire::OrchestrationStatus;
+
 use crate::command::RepairOptions;
 use crate::state::{InstanceRecord, SkipReason};
 
@@ -29,8 +31,12 @@ pub use family::{Preview, PreviewRefusal};
 #[doc(hidden)]
 pub use hazards::Hazards;
 pub use last_turn::{FilteredTurn, check_last_turn, filter_last_turn};
+#[doc(hidden)]
+pub use last_turn::{ends_generation, misplaced_action};
 pub use next_attempts::{GetNextAttempts, NextAttemptsAnswer};
 pub use pairing::{Pairing, StepChange, StepKind};
+#[doc(hidden)]
+pub use preview::UndoneBy;
 pub use preview::{ChildCheck, Compensation, GetRepair, RepairAnswer, StepGroup, StepRef};
 pub(crate) use steps::{History, Step};
 
@@ -111,6 +117,14 @@ impl Rewrite {
     ) -> Result<Rewrite, Refusal> {
         if record.is_cancelling() {
             return Err((SkipReason::Cancelling, Vec::new()));
+        }
+        if step.is_none() && record.status() == OrchestrationStatus::Failed {
+            if !record.undone_with.is_empty() {
+                return Err((SkipReason::UndoneAncestor, Vec::new()));
+            }
+            if record.is_undone() {
+                return Err((SkipReason::Undone, Vec::new()));
+            }
         }
         // The sender of the command may not have noticed the end of the upgrade yet. An older repair would lose the events.
         let default = (record.kept_events > 0).then(RepairOptions::default);

@@ -101,6 +101,37 @@ pub struct RepairAnswer {
     #[doc(hidden)]
     #[prost(bool, tag = "13")]
     pub keeps_failure: bool,
+    /// For a refusal: who has undone the orchestration.
+    #[doc(hidden)]
+    #[prost(message, optional, tag = "14")]
+    pub undone: Option<UndoneBy>,
+}
+
+/// Says who has undone an orchestration, so that a refusal can give the right advice.
+#[doc(hidden)]
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct UndoneBy {
+    /// Id of the ancestor whose undoing includes the orchestration, or else of its own handler.
+    #[prost(string, tag = "1")]
+    pub instance: String,
+    /// Whether the own handler has completed.
+    #[prost(bool, tag = "2")]
+    pub is_complete: bool,
+    /// The parent of the orchestration. Empty if it has none.
+    #[prost(string, tag = "3")]
+    pub parent: String,
+}
+
+impl UndoneBy {
+    fn of(record: &InstanceRecord) -> Option<UndoneBy> {
+        let handler = record.handler.as_ref().filter(|_| record.is_undone());
+        let ancestor = Some(&record.undone_with).filter(|it| !it.is_empty());
+        Some(UndoneBy {
+            instance: ancestor.or_else(|| handler.map(|it| &it.instance))?.clone(),
+            is_complete: handler.is_some_and(|it| it.status() == OrchestrationStatus::Completed),
+            parent: record.parent_instance().unwrap_or_default().to_owned(),
+        })
+    }
 }
 
 /// The steps that a repair takes as done, and the later ones that may have undone them.
@@ -157,10 +188,14 @@ impl GetRepair {
         let is_meant = |record: &InstanceRecord| {
             self.parent.as_ref().is_none_or(|it| record.is_child(&it.instance, it.link))
         };
-        let record = match read::head(view, &self.at) {
+        let mut record = match read::head(view, &self.at) {
             Some(record) if is_meant(&record) => record,
             other => return self.answer_without_child(other.as_ref()),
         };
+        if self.parent.is_some() {
+            // The ancestors have answered for themselves.
+            record.undone_with.clear();
+        }
         let mut answer =
             RepairAnswer { revision: Some(Revision::of(&record)), ..Default::default() };
         let is_forgotten = match (self.need(), record.status()) {
@@ -197,6 +232,7 @@ impl GetRepair {
                 // The first step has another meaning than the others.
                 let (first, others) = steps.split_at(steps.len().min(1));
                 answer.steps = [groups(first), groups(others)].concat();
+                answer.undone = UndoneBy::of(&record);
                 if reason == SkipReason::NewSteps {
                     answer.compensation = compensation(&history, steps[0].0);
                 }

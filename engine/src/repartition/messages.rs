@@ -107,6 +107,9 @@ impl Repartition {
                 recurse: true,
                 from,
                 cancel: message.cancel.clone(),
+                no_handler: message.no_handler,
+                // Each new partition has a copy of the receipt. So none returns it, and the cancel waits for its whole grace.
+                receipt: None,
             };
             let body = Some(MessageBody::Terminate(body));
             MessageRecord { hub, instance: child.instance, body, ..Default::default() }

@@ -14,6 +14,9 @@ use crate::state::InstanceRecord;
 /// Deeper steps are listed beside their parent's step, because some JSON libraries refuse more than 64 levels.
 const DEPTH_MAX: u32 = 10;
 
+/// The errors of a child that has never started.
+const REFUSED_STARTS: [&str; 2] = ["SubOrchestrationAlreadyExists", "DurahubInvalidInstanceId"];
+
 pub(crate) fn collect(history: &History, record: &InstanceRecord) -> Report {
     let mut report = Report {
         omitted_events: record.dropped_events.into(),
@@ -46,7 +49,7 @@ pub(crate) fn summary(
     record: &InstanceRecord,
     end: &wire::ExecutionCompletedEvent,
 ) -> ReportEntry {
-    let (cause, reason) = match &record.cancel {
+    let (cause, reason) = match record.requested_cancel() {
         Some(cancel) => (
             cancel.request.cause(),
             end.result.as_ref().filter(|_| cancel.request.reason.is_some()),
@@ -72,6 +75,21 @@ pub(crate) fn summary(
 }
 
 impl Report {
+    /// Adds the descendants without a report to the omitted steps. The number of their steps is unknown, so each counts once.
+    pub(crate) fn count_unreported(&mut self, history: &History, record: &InstanceRecord) {
+        let is_unreported = |step: &&Step| {
+            let error = history.failure(step).flatten();
+            step.kind == StepKind::Child
+                && step.child.as_ref().is_none_or(|(_, child)| child.report.is_none())
+                && !error.is_some_and(|it| REFUSED_STARTS.contains(&it.error_type.as_str()))
+        };
+        self.omitted_steps += history.steps.iter().filter(is_unreported).count() as u64;
+        self.omitted_steps += u64::from(record.earlier_children.map_or(0, |it| it.carried));
+        // Most descendants that the cancel has found are already counted.
+        let found = record.cancel.as_ref().map_or(0, |it| it.unreported);
+        self.omitted_steps = self.omitted_steps.max(found.into());
+    }
+
     fn add_step(&mut self, mut entry: ReportEntry, child: Option<&Report>) {
         let Some(child) = child else { return self.steps.push(entry) };
         if let Some(handler) = &child.handler {

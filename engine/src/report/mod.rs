@@ -33,7 +33,7 @@ pub struct Report {
     /// The external events, also those that no worker has received.
     #[prost(message, repeated, tag = "2")]
     pub events: Vec<ReportEntry>,
-    /// Number of the steps that did not fit.
+    /// Number of the steps that did not fit, and of the descendants without a report.
     #[prost(uint64, tag = "3")]
     pub omitted_steps: u64,
     /// Number of the events that did not fit.

@@ -22,6 +22,32 @@ pub struct CancelRequest {
     /// End of the grace, in nanoseconds since the Unix epoch.
     #[prost(int64, tag = "3")]
     pub until: i64,
+    /// Whether the failure or the termination of an ancestor is the cause.
+    #[prost(bool, tag = "4")]
+    pub follows_failure: bool,
+    /// Id of the highest ancestor whose handler will undo the steps. Empty if there is none.
+    #[prost(string, tag = "5")]
+    pub undone_with: String,
+}
+
+/// Travels with a cancel to the descendants, and returns when they have ended (`decide/receipts.rs`).
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct Receipt {
+    /// Id of the orchestration that waits.
+    #[prost(string, tag = "1")]
+    pub instance: String,
+    /// Its generation.
+    #[prost(uint64, tag = "2")]
+    pub generation: u64,
+    /// A part of [`CancelRecord::open_receipts`].
+    #[prost(fixed64, tag = "3")]
+    pub share: u64,
+    /// Whether the receiver is a child that [`CancelRecord::open_children`] counts.
+    #[prost(bool, tag = "4")]
+    pub is_for_open_child: bool,
+    /// Whether a running descendant has kept the receipt until its end.
+    #[prost(bool, tag = "5")]
+    pub was_kept: bool,
 }
 
 impl CancelRequest {
@@ -55,6 +81,15 @@ pub struct CancelRecord {
     /// Task ids of the activities that no worker has received.
     #[prost(int32, repeated, tag = "7")]
     pub unsent: Vec<i32>,
+    /// The XOR of the shares of all receipts that have not returned. 0 if there are none.
+    #[prost(fixed64, tag = "8")]
+    pub open_receipts: u64,
+    /// Number of the descendants that were running, and that have sent no report to this orchestration.
+    #[prost(uint32, tag = "9")]
+    pub unreported: u32,
+    /// Set after `children_until` if the children may be undone, which takes any time.
+    #[prost(bool, tag = "10")]
+    pub has_no_time_limit: bool,
 }
 
 /// The period that an orchestration may take. Both times are in nanoseconds since the Unix epoch.
@@ -77,6 +112,12 @@ pub struct HandlerRef {
     /// `Running` until the handler reports its end.
     #[prost(enumeration = "OrchestrationStatus", tag = "2")]
     pub status: i32,
+    /// Whether the rule has said that the handler undoes.
+    #[prost(bool, tag = "3")]
+    pub undoes: bool,
+    /// Whether a run of the handler that has ended has begun a step with a side effect.
+    #[prost(bool, tag = "4")]
+    pub has_begun_step: bool,
 }
 
 impl HandlerRef {
@@ -86,7 +127,7 @@ impl HandlerRef {
 }
 
 impl InstanceRecord {
-    /// Whether a cancel waits for the open steps of the orchestration.
+    /// Whether a cancel waits for the open steps of the orchestration, or for its undoing.
     #[doc(hidden)]
     pub fn is_cancelling(&self) -> bool {
         self.cancel.is_some() && !self.is_terminal()
@@ -99,6 +140,7 @@ impl InstanceRecord {
     /// The end of the grace, or else the deadline. A deadline waits for the end of a suspension.
     pub(crate) fn end_due(&self) -> Option<i64> {
         let due = match &self.cancel {
+            Some(cancel) if cancel.has_no_time_limit || self.awaits_handler() => return None,
             Some(cancel) => cancel.children_until.unwrap_or(cancel.request.until),
             None => self.deadline.filter(|_| self.suspension.is_none())?.due,
         };

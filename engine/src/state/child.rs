@@ -71,3 +71,17 @@ pub struct ChildIndex {
     #[prost(uint32, tag = "2")]
     pub partitions: u32,
 }
+
+/// Counts the children that have outlasted a continue-as-new. The parent has no records of them, and so no reports.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct EarlierChildren {
+    /// The first generation whose children are counted.
+    #[prost(uint64, tag = "1")]
+    pub since: u64,
+    /// Number of those that had no result at the last continue-as-new.
+    #[prost(uint32, tag = "2")]
+    pub carried: u32,
+    /// Number of those that still have none.
+    #[prost(uint32, tag = "3")]
+    pub open: u32,
+}

@@ -23,6 +23,21 @@ pub struct EndRules {
     /// Deadlines in milliseconds.
     #[prost(btree_map = "string, uint64", tag = "4")]
     pub deadlines: BTreeMap<String, u64>,
+    /// The settings whose handlers undo, such as `on-cancel:order`.
+    #[prost(string, repeated, tag = "5")]
+    pub undoing: Vec<String>,
+    /// Names of the last handlers that the rules have lost, the newest first. A search for failed handlers needs them.
+    #[prost(string, repeated, tag = "6")]
+    pub former_handlers: Vec<String>,
+}
+
+/// What the rules say about one end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct HandlerRule<'a> {
+    /// Name of the handler.
+    pub name: &'a str,
+    /// Whether the instance ends only after this handler.
+    pub undoes: bool,
 }
 
 impl EndRules {
@@ -30,18 +45,42 @@ impl EndRules {
     pub const ON_CANCEL: &str = "on-cancel:";
     /// The settings for [`EndRules::on_failure`] begin with this text.
     pub const ON_FAILURE: &str = "on-failure:";
+    /// This text before one of these settings gives the setting that marks its handler as one that undoes.
+    pub const UNDOES: &str = "undoes:";
     /// This value exempts a name from a more general rule.
     pub const OFF: &str = "off";
 
-    /// Returns the name of the handler for a name of orchestrations.
-    pub fn handler_for(&self, name: &str, is_cancelled: bool) -> Option<&str> {
-        let handlers = if is_cancelled { &self.on_cancel } else { &self.on_failure };
-        most_specific(handlers, name).map(String::as_str).filter(|it| *it != Self::OFF)
+    /// Returns the handler for a name of orchestrations.
+    pub fn handler_for(&self, name: &str, is_cancelled: bool) -> Option<HandlerRule<'_>> {
+        let (prefix, handlers) = match is_cancelled {
+            true => (Self::ON_CANCEL, &self.on_cancel),
+            false => (Self::ON_FAILURE, &self.on_failure),
+        };
+        let (pattern, name) = most_specific(handlers, name).filter(|(_, it)| *it != Self::OFF)?;
+        let undoes = self.undoing.iter().any(|it| it.strip_prefix(prefix) == Some(pattern));
+        Some(HandlerRule { name, undoes })
+    }
+
+    /// Returns the handler that starts if an orchestration ends now, without completing.
+    pub fn handler_at_end(&self, record: &InstanceRecord) -> Option<HandlerRule<'_>> {
+        if record.handler_of.is_some() || record.starts_no_handler {
+            return None;
+        }
+        let on_failure = self.handler_for(&record.name, false);
+        let Some(cancel) = record.requested_cancel() else { return on_failure };
+        // An application that never cancels has rules only for failures, and a failure must undo its children too.
+        let substitute = on_failure.filter(|it| it.undoes && cancel.request.follows_failure);
+        self.handler_for(&record.name, true).or(substitute)
+    }
+
+    /// Returns the names of the current handlers, some of them repeatedly.
+    pub fn handlers(&self) -> impl Iterator<Item = &String> {
+        self.on_cancel.values().chain(self.on_failure.values()).filter(|it| *it != Self::OFF)
     }
 
     /// Returns the deadline of an orchestration whose time begins at `since`.
     pub(crate) fn deadline_for(&self, record: &InstanceRecord, since: i64) -> Option<Deadline> {
-        let milliseconds = *most_specific(&self.deadlines, &record.name)?;
+        let milliseconds = *most_specific(&self.deadlines, &record.name)?.1;
         let due = since.saturating_add_unsigned(milliseconds.saturating_mul(1_000_000));
         record.handler_of.is_none().then_some(Deadline { since, due })
     }
@@ -54,8 +93,8 @@ impl EndRules {
     }
 }
 
-fn most_specific<'a, T>(rules: &'a BTreeMap<String, T>, name: &str) -> Option<&'a T> {
+fn most_specific<'a, T>(rules: &'a BTreeMap<String, T>, name: &str) -> Option<(&'a String, &'a T)> {
     let name = name.to_lowercase();
     let matching = rules.iter().filter(|(pattern, _)| matches_pattern(pattern, &name));
-    matching.max_by_key(|(pattern, _)| (!pattern.contains('*'), pattern.len())).map(|(_, it)| it)
+    matching.max_by_key(|(pattern, _)| (!pattern.contains('*'), pattern.len()))
 }

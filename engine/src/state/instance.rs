@@ -7,8 +7,9 @@ use durahub_proto::wire::{self, OrchestrationStatus};
 
 use super::message::{ChildRef, Parent, ParentRef};
 use super::{
-    ActionKey, Backlog, CancelRecord, CancelRequest, CriticalSection, Deadline, EarlierExecution,
-    HandlerRef, Hold, InstanceKey, Intervention, NextAttempt, Position, RunRef,
+    ActionKey, Ancestors, Backlog, CancelRecord, CancelRequest, CriticalSection, Deadline,
+    EarlierChildren, EarlierExecution, HandlerRef, Hold, InstanceKey, Intervention, NextAttempt,
+    Position, Receipt, RunRef, Unawaited, Undoing,
 };
 
 /// Record of an orchestration. Every turn writes it again.
@@ -210,6 +211,42 @@ pub struct InstanceRecord {
     #[doc(hidden)]
     #[prost(uint64, tag = "105")]
     pub report_bytes: u64,
+    /// Set between the last turn and the end, if the handler undoes.
+    #[doc(hidden)]
+    #[prost(message, optional, boxed, tag = "106")]
+    pub undoing: Option<Box<Undoing>>,
+    /// Id of the ancestor whose undoing includes the steps of this generation. Empty if there is none.
+    #[doc(hidden)]
+    #[prost(string, tag = "107")]
+    pub undone_with: String,
+    /// Set for a child or a handler, in a task hub with a handler that undoes.
+    #[doc(hidden)]
+    #[prost(message, optional, boxed, tag = "108")]
+    pub ancestors: Option<Box<Ancestors>>,
+    /// Only for a handler: whether it has begun a step with a side effect.
+    #[doc(hidden)]
+    #[prost(bool, tag = "109")]
+    pub has_begun_step: bool,
+    /// Whether an accepted termination has asked for no handler.
+    #[doc(hidden)]
+    #[prost(bool, tag = "110")]
+    pub starts_no_handler: bool,
+    /// The receipts of the cancelled ancestors that wait for the end of this orchestration.
+    #[doc(hidden)]
+    #[prost(message, repeated, tag = "111")]
+    pub receipts: Vec<Receipt>,
+    /// Set if children had no result at the last continue-as-new.
+    #[doc(hidden)]
+    #[prost(message, optional, tag = "112")]
+    pub earlier_children: Option<EarlierChildren>,
+    /// The field `CompleteTurn::keeps_activities` of the last turn.
+    #[doc(hidden)]
+    #[prost(bool, tag = "113")]
+    pub keeps_activities: bool,
+    /// Set if an activity has outlasted a continue-as-new, or was dropped.
+    #[doc(hidden)]
+    #[prost(message, optional, boxed, tag = "114")]
+    pub unawaited: Option<Box<Unawaited>>,
 }
 
 /// A termination that also applies to the children. They receive it when their parent has ended.

@@ -101,6 +101,10 @@ pub struct JobSpec {
     #[doc(hidden)]
     #[prost(int64, tag = "8")]
     pub grace: i64,
+    /// Whether a termination starts no handler.
+    #[doc(hidden)]
+    #[prost(bool, tag = "9")]
+    pub no_handler: bool,
 }
 
 /// Action of a job.
@@ -258,4 +262,10 @@ pub enum SkipReason {
     /// The orchestration is a handler, or a descendant of one.
     #[doc(hidden)]
     Handler = 17,
+    /// The handler of the orchestration has begun to undo its steps.
+    #[doc(hidden)]
+    Undone = 18,
+    /// The undoing of an ancestor includes the steps of the orchestration.
+    #[doc(hidden)]
+    UndoneAncestor = 19,
 }

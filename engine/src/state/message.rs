@@ -8,8 +8,8 @@
 use durahub_proto::{Text, wire};
 
 use super::{
-    ActionKey, CancelRequest, HandlerRef, InstanceKey, LockOwner, LockRequest, Operation, Position,
-    RunRef,
+    ActionKey, Ancestors, CancelRequest, HandlerRef, InstanceKey, LockOwner, LockRequest,
+    Operation, Position, Receipt, RunRef,
 };
 use crate::command::RepairOptions;
 use crate::read::GetChildren;
@@ -30,7 +30,7 @@ pub struct MessageRecord {
     pub instance: String,
     /// Content of the message. `None` if this version does not know the kind of the message. Such a message is
     /// dropped.
-    #[prost(oneof = "MessageBody", tags = "4, 5, 6, 7, 8, 10, 11, 12, 13, 14, 30, 31, 32, 33")]
+    #[prost(oneof = "MessageBody", tags = "4, 5, 6, 7, 8, 10, 11, 12, 13, 14, 30, 31, 32, 33, 34")]
     pub body: Option<MessageBody>,
     /// Number of the receiving partition, if the receiver is not one instance. Otherwise 0.
     #[prost(uint32, tag = "40")]
@@ -93,6 +93,10 @@ pub enum MessageBody {
     #[doc(hidden)]
     #[prost(message, tag = "33")]
     HandlerChanged(HandlerMessage),
+    /// Tells a cancelled orchestration that some of its descendants have ended.
+    #[doc(hidden)]
+    #[prost(message, tag = "34")]
+    ReceiptReturned(Receipt),
 }
 
 /// Starts an orchestration.
@@ -108,6 +112,10 @@ pub struct StartMessage {
     /// this id, its history stays readable.
     #[prost(uint64, repeated, tag = "3")]
     pub repaired_generations: Vec<u64>,
+    /// The field `InstanceRecord::ancestors` of the new orchestration.
+    #[doc(hidden)]
+    #[prost(message, optional, boxed, tag = "4")]
+    pub ancestors: Option<Box<Ancestors>>,
 }
 
 /// Starts the orchestration of a schedule's run.
@@ -210,6 +218,14 @@ pub struct TerminateMessage {
     #[doc(hidden)]
     #[prost(message, optional, tag = "4")]
     pub cancel: Option<CancelRequest>,
+    /// Set if a cancelled ancestor waits for the end.
+    #[doc(hidden)]
+    #[prost(message, optional, tag = "5")]
+    pub receipt: Option<Receipt>,
+    /// Whether the end starts no handler.
+    #[doc(hidden)]
+    #[prost(bool, tag = "6")]
+    pub no_handler: bool,
 }
 
 /// Terminates children and all their descendants.
@@ -225,6 +241,14 @@ pub struct TerminateChildrenMessage {
     #[doc(hidden)]
     #[prost(message, optional, tag = "3")]
     pub cancel: Option<CancelRequest>,
+    /// Set if a cancelled ancestor waits for the end.
+    #[doc(hidden)]
+    #[prost(message, optional, tag = "4")]
+    pub receipt: Option<Receipt>,
+    /// Whether the end starts no handler.
+    #[doc(hidden)]
+    #[prost(bool, tag = "5")]
+    pub no_handler: bool,
 }
 
 /// The new status of a handler. It goes to the instance that has ended, and from there to its parent.

@@ -29,16 +29,22 @@ mod task;
 pub(crate) mod terms;
 mod timer;
 pub(crate) mod tombstone;
+mod unawaited;
+mod undoing;
 
 #[doc(hidden)]
 pub use backlog::Backlog;
 #[doc(hidden)]
-pub use cancel::{CancelRecord, CancelRequest, DEFAULT_GRACE, Deadline, HANDLER_TAG, HandlerRef};
+pub use cancel::{
+    CancelRecord, CancelRequest, DEFAULT_GRACE, Deadline, HANDLER_TAG, HandlerRef, Receipt,
+};
+#[doc(hidden)]
+pub use child::EarlierChildren;
 pub use child::{ChildIndex, ChildRecord};
 pub use counts::{CountCursor, CountsRecord};
 pub(crate) use counts::{SHORTENED, counted_name};
 #[doc(hidden)]
-pub use end_rules::EndRules;
+pub use end_rules::{EndRules, HandlerRule};
 #[doc(hidden)]
 pub use entity::entity_id_length;
 pub use entity::{
@@ -73,6 +79,10 @@ pub use task::TaskRecord;
 pub use terms::TermIndex;
 pub use timer::{TimerKind, TimerRecord};
 pub use tombstone::Tombstone;
+#[doc(hidden)]
+pub use unawaited::Unawaited;
+#[doc(hidden)]
+pub use undoing::{Ancestors, Undoing};
 
 /// Format version that this build writes.
 pub(crate) const FORMAT: u32 = 1;

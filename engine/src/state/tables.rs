@@ -137,6 +137,8 @@ pub(crate) static EVICTABLE_KEYS: Table<((u32, u8), i64, String, String), u64> =
 pub(crate) static END_RULES: Table<u32, EndRules> = Table::new(&[0x34]);
 /// Index of the active orchestrations by task hub, end of the grace or deadline, and id.
 pub(crate) static DUE_ENDS: Table<(u32, ListCursor), ()> = Table::new(&[0x35]);
+/// Index of the orchestrations that wait for their undoing, by task hub, time of the last turn, and id.
+pub(crate) static UNDOINGS: Table<(u32, ListCursor), ()> = Table::new(&[0x36]);
 
 /// Index for lists of orchestrations: task hub, number of the status, and position in the list. A list of several
 /// statuses merges the rows of these statuses. Entities are in other indexes.

@@ -46,4 +46,8 @@ pub struct TaskRecord {
     #[doc(hidden)]
     #[prost(bool, tag = "71")]
     pub is_cancelled: bool,
+    /// Whether `Unawaited::carried` counts the activity.
+    #[doc(hidden)]
+    #[prost(bool, tag = "72")]
+    pub is_carried: bool,
 }

@@ -40,7 +40,12 @@ pub(crate) fn resume(instance: &str, reason: Option<Text>) -> Command {
 }
 
 pub(crate) fn terminate(instance: &str, output: Option<Text>, recursive: bool) -> Command {
-    let request = wire::TerminateRequest { instance_id: instance.into(), output, recursive };
+    let request = wire::TerminateRequest {
+        instance_id: instance.into(),
+        output,
+        recursive,
+        ..Default::default()
+    };
     Command::Terminate(command::Terminate { hub: HUB, request })
 }
 

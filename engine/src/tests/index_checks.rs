@@ -10,7 +10,7 @@ use crate::state::keys::Raw;
 use crate::state::tables::{
     CONTENDED_ENTITIES, DUE_ENDS, ENTITIES, ENTITIES_BY_CHANGE, HISTORY_BY_GENERATION,
     HISTORY_BY_INSTANCE, INBOX, INSTANCES, INSTANCES_BY_CREATION, INSTANCES_BY_END,
-    INSTANCES_BY_TERM, RUNS_BY_END, TERM_INDEX, TOMBSTONES,
+    INSTANCES_BY_TERM, RUNS_BY_END, TERM_INDEX, TOMBSTONES, UNDOINGS,
 };
 use crate::state::terms::term_rows;
 use crate::time::seconds;
@@ -25,6 +25,7 @@ pub(crate) fn check_index(rows: &Rows) {
         INSTANCES_BY_CREATION.with(()).range,
         INSTANCES_BY_END.with(()).range,
         DUE_ENDS.with(()).range,
+        UNDOINGS.with(()).range,
     ];
     let stored =
         indexes.into_iter().flat_map(|index| rows.range(index)).map(|(key, _)| key.clone());

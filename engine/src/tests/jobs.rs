@@ -187,7 +187,11 @@ fn a_rejection_skips_only_its_instance() {
 #[test]
 fn a_task_hub_keeps_a_hundred_jobs_until_its_deletion() {
     let mut partition = TestPartition::default();
-    partition.propose(Command::CreateHub(CreateHub { name: "h".into(), recreate: false }));
+    partition.propose(Command::CreateHub(CreateHub {
+        name: "h".into(),
+        recreate: false,
+        ..Default::default()
+    }));
     let job = JobRecord { spec: spec(JobAction::Purge), ..Default::default() };
     let create = Command::CreateJob(CreateJob { hub_name: "h".into(), job });
     for number in 1..=JOBS_KEPT {

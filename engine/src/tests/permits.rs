@@ -31,7 +31,11 @@ fn permit(instance: &str) -> PermitKey {
 impl Metadata {
     fn with(limits: &[Limit]) -> Metadata {
         let mut metadata = Metadata(TestPartition::default());
-        metadata.0.propose(Command::CreateHub(CreateHub { name: "hub".into(), recreate: false }));
+        metadata.0.propose(Command::CreateHub(CreateHub {
+            name: "hub".into(),
+            recreate: false,
+            ..Default::default()
+        }));
         limits.iter().for_each(|limit| metadata.set(limit.clone()).map(drop).unwrap());
         for partition in 1..=3 {
             metadata

@@ -58,7 +58,11 @@ pub(super) fn repartition(
 /// Returns a metadata group with the task hub `hub`.
 pub(super) fn metadata() -> TestPartition {
     let mut metadata = TestPartition::default();
-    metadata.propose(Command::CreateHub(CreateHub { name: "hub".into(), recreate: false }));
+    metadata.propose(Command::CreateHub(CreateHub {
+        name: "hub".into(),
+        recreate: false,
+        ..Default::default()
+    }));
     metadata
 }
 
@@ -254,7 +258,11 @@ fn request_ids_stay_known_until_they_expire() {
 fn only_the_selected_task_hubs_that_exist_are_restored() {
     let mut cluster = Cluster::new(2);
     for name in ["second", "deleted"] {
-        cluster.0[0].propose(Command::CreateHub(CreateHub { name: name.into(), recreate: false }));
+        cluster.0[0].propose(Command::CreateHub(CreateHub {
+            name: name.into(),
+            recreate: false,
+            ..Default::default()
+        }));
     }
     cluster.0[0].propose(Command::DeleteHub(DeleteHub { name: "deleted".into() }));
     for hub in 1..=3 {
@@ -273,7 +281,11 @@ fn only_the_selected_task_hubs_that_exist_are_restored() {
             ["hub", "second", "deleted"].map(|it| read::hub(&cluster.0[0].rows, it).is_some()),
             expected
         );
-        let create = Command::CreateHub(CreateHub { name: "new".into(), recreate: false });
+        let create = Command::CreateHub(CreateHub {
+            name: "new".into(),
+            recreate: false,
+            ..Default::default()
+        });
         assert_eq!(cluster.0[0].propose(create).result, Ok(crate::Reply::Hub { id: 4 }));
     }
     let error = repartition(&Vec::from_iter(&cluster.0), 1, &["deleted"]).err().unwrap();

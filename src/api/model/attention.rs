@@ -96,7 +96,7 @@ impl HubView {
         {
             problems.insert(0, HubProblem::Held(*held));
         }
-        if let Some(filter) = self.failed_handlers_filter()
+        if let Some(filter) = Box::pin(self.failed_handlers_filter()).await
             && let Ok(found) = Box::pin(self.recent_count(&filter)).await
             && found.count > 0
         {

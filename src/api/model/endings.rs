@@ -1,17 +1,10 @@
 //! The cancel, the deadline and the handler of an orchestration.
 
-use std::collections::BTreeSet;
-
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::{HubView, InstanceStatus, StepKind, StepState, Time, excerpt};
+use super::{InstanceStatus, Time};
 use crate::engine::read::EndState;
-use crate::engine::state::HANDLER_TAG;
-use crate::input::words::exactly;
-
-/// The warnings of a repair name this many handlers.
-const NAMED_HANDLERS: usize = 3;
 
 /// The cancel, the deadline and the handler of an orchestration.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
@@ -33,12 +26,40 @@ pub(crate) struct Ending {
     pub(crate) handler_status: Option<InstanceStatus>,
     /// For a handler and its descendants: the instance that has ended.
     pub(crate) handler_of: Option<String>,
+    /// Whether the rule has marked the handler as one that undoes.
+    #[serde(default)]
+    pub(crate) handler_undoes: bool,
+    /// Set while the orchestration waits for its undoing: the time of its last turn.
+    pub(crate) undoing_since: Option<Time>,
+    /// Whether an undoing has begun a step, or includes this child. The server then refuses a rewind.
+    #[serde(default)]
+    pub(crate) is_undone: bool,
+    /// The ancestor whose undoing includes this child.
+    pub(crate) undone_with: Option<String>,
+    /// The handlers from before a rewind or a reset, the newest first.
+    #[serde(default)]
+    pub(crate) earlier_handler_instance_ids: Vec<String>,
+    /// Whether activities still wait or run, although their execution has ended.
+    #[serde(default)]
+    pub(crate) has_unawaited_activities: bool,
+    /// Number of such activities that were dropped.
+    #[serde(default)]
+    pub(crate) dropped_activities: u64,
 }
 
 impl Ending {
     pub(crate) fn of(state: EndState, shows_payloads: bool) -> Ending {
-        let EndState { cancel, deadline, handler, handler_of } = state;
+        let EndState { cancel, deadline, handler, handler_of, undone_with, .. } = state;
+        let undoing_handler = handler.as_ref().filter(|it| it.undoes);
         Ending {
+            handler_undoes: undoing_handler.is_some(),
+            undoing_since: state.undoing_since.map(Time),
+            is_undone: undoing_handler.is_some_and(|it| it.has_begun_step)
+                || !undone_with.is_empty(),
+            undone_with: Some(undone_with).filter(|it| !it.is_empty()),
+            earlier_handler_instance_ids: state.earlier_handlers,
+            has_unawaited_activities: state.has_unawaited_activities,
+            dropped_activities: state.dropped_activities,
             cause: cancel.as_ref().map(|it| it.request.cause().to_owned()),
             cancelled_at: cancel.as_ref().map(|it| Time(it.since)),
             grace_ends_at: cancel.as_ref().map(|it| Time(it.request.until)),
@@ -59,6 +80,14 @@ impl Ending {
         }
     }
 
+    /// Describes the activities that the orchestration has not awaited, for people.
+    pub(crate) fn unawaited_text(&self) -> Option<String> {
+        let open = self.has_unawaited_activities.then(|| "some still wait or run".to_owned());
+        let dropped =
+            (self.dropped_activities > 0).then(|| format!("{} dropped", self.dropped_activities));
+        open.into_iter().chain(dropped).reduce(|open, dropped| format!("{open}, {dropped}"))
+    }
+
     /// Returns a warning for the resume of the orchestration.
     pub(crate) fn resume_warning(&self) -> Option<&'static str> {
         if self.cause.is_some() {
@@ -66,45 +95,5 @@ impl Ending {
         }
         self.is_overdue
             .then_some("the deadline of the instance has passed, so the resume cancels it")
-    }
-}
-
-impl HubView {
-    /// Returns the filter for the failed handlers. `None` if the task hub has no handlers.
-    pub(super) fn failed_handlers_filter(&self) -> Option<String> {
-        let rules = self.end_rules();
-        // With the names, the search uses an index.
-        let names: BTreeSet<_> = rules
-            .on_cancel
-            .values()
-            .chain(rules.on_failure.values())
-            .map(|it| exactly(it))
-            .collect();
-        let names = Vec::from_iter(names).join(",");
-        (!names.is_empty())
-            .then(|| format!("status:failed root:yes name:{names} tag:{HANDLER_TAG}=*"))
-    }
-
-    /// Says what the handlers of earlier ends have done, for the preview of a repair.
-    pub(in crate::api) async fn handler_warnings(&self, handlers: &[String]) -> Vec<String> {
-        use StepKind::{Activity, Child, EntityCall, EventSent, Signal};
-        let mut warnings = Vec::new();
-        for id in handlers.iter().take(NAMED_HANDLERS) {
-            let run = self.execution(id).await.ok();
-            let steps = run.iter().flat_map(|run| run.steps()).filter(|step| {
-                step.state != StepState::Failed
-                    && matches!(step.kind, Activity | Child | EntityCall | EventSent | Signal)
-            });
-            let names = Vec::from_iter(BTreeSet::from_iter(steps.map(|step| step.name.as_str())))
-                .join(", ");
-            let names = if names.is_empty() { names } else { format!(" ({})", excerpt(&names)) };
-            warnings.push(format!(
-                "the steps of the handler {id}{names} stay in effect; if it has undone a step, reset to the first such step"
-            ));
-        }
-        if handlers.len() > NAMED_HANDLERS {
-            warnings.push(format!("in all, {} handlers have run", handlers.len()));
-        }
-        warnings
     }
 }

@@ -121,6 +121,9 @@ pub(crate) struct JobRequest {
     /// For `terminate` and `purge`: includes all descendants.
     #[serde(default)]
     pub(crate) recursive: bool,
+    /// For `terminate`: starts no handler.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) no_handler: bool,
     /// For `restart`: starts a copy with the id `ID-jobN`, or with a random id if that id is too long.
     #[serde(default)]
     pub(crate) new_id: bool,
@@ -294,6 +297,7 @@ impl HubView {
             (action.stored(false).skips_children(&list), 0);
         let (is_cancel, mut skipped_handlers, mut names) =
             (action == Action::Cancel, 0, BTreeSet::new());
+        let starts_handlers = is_cancel || (action == Action::Terminate && !request.no_handler);
         for _ in 0..COUNTED_PAGES {
             let detail = if examples.len() < EXAMPLES {
                 StateDetail::Excerpts
@@ -313,7 +317,10 @@ impl HubView {
                     }
                     true => {
                         targets.push(state.instance_id.clone());
-                        names.extend(is_cancel.then(|| state.name.clone()));
+                        names.extend(
+                            (starts_handlers && !state.tags.contains_key(HANDLER_TAG))
+                                .then(|| state.name.clone()),
+                        );
                     }
                     false => {}
                 }
@@ -340,8 +347,9 @@ impl HubView {
                 skipped_handlers,
                 notes: names
                     .iter()
-                    .filter_map(|name| self.missing_handler(name))
+                    .filter_map(|name| self.coming_handler_of_name(name, action))
                     .take(EXAMPLES)
+                    .chain(self.handlers_of_descendants(&names).filter(|_| !names.is_empty()))
                     .collect(),
                 examples,
                 ..Default::default()
@@ -363,6 +371,7 @@ impl HubView {
         self.api.limits().check_name("step", step).map_err(Status::invalid_argument)?;
         self.api.check_payload("payload", request.payload.clone().map(Text::from).as_ref())?;
         self.grace_of(request)?;
+        self.api.check_no_handler(request.no_handler)?;
         Err(Status::invalid_argument(match request.rate {
             Some(rate) if !(1..=RATE_MAX).contains(&rate) => {
                 format!("rate: {rate} is out of range; use 1 to {RATE_MAX}")
@@ -372,6 +381,9 @@ impl HubView {
             }
             _ if request.action == Action::Reset && step.is_empty() => {
                 "step: is empty; set it to the name of an activity".to_owned()
+            }
+            _ if request.no_handler && request.action != Action::Terminate => {
+                "noHandler: only the action terminate has this option".to_owned()
             }
             _ if bytes > PAYLOAD_BYTES => format!(
                 "payload: has {bytes} bytes, the limit for a job is {PAYLOAD_BYTES}; send less data"
@@ -415,6 +427,7 @@ impl HubView {
         let job = JobRecord {
             spec: JobSpec {
                 grace: self.grace_of(&request)?,
+                no_handler: request.no_handler,
                 filter: self.job_filter(&request.q, found.as_of)?,
                 action: request.action.stored(request.new_id).into(),
                 recursive: request.recursive
@@ -544,7 +557,11 @@ fn skip_text(reason: SkipReason) -> &'static str {
             "The instance failed inside a critical section. Restart it instead."
         }
         SkipReason::Child => "The instance is a child. Its parent runs it again, or cancels it.",
-        SkipReason::Cancelling => "The instance is being cancelled.",
+        SkipReason::Cancelling => "The instance is being cancelled or undone.",
+        SkipReason::Undone => "A handler has undone steps of the instance, or of a descendant.",
+        SkipReason::UndoneAncestor => {
+            "The undoing of an ancestor includes the steps of the instance."
+        }
         SkipReason::RunningHandler => {
             "The handler of the instance, or of a descendant, has not ended."
         }

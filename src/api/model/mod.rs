@@ -9,6 +9,7 @@ mod cache;
 mod cluster;
 mod endings;
 mod entities;
+mod handlers;
 mod hubs;
 mod instances;
 mod jobs;

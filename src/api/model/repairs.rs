@@ -35,6 +35,9 @@ pub(crate) struct RepairPreview {
     #[serde(default)]
     #[schema(required)]
     pub(crate) warnings: Vec<String>,
+    /// Instance ids of the handlers that have run for the instance, or for an affected descendant. At most 1,000.
+    #[serde(default)]
+    pub(crate) handlers: Vec<String>,
 }
 
 /// The options of a rewind or a reset.
@@ -217,6 +220,7 @@ impl HubView {
             refusal: repair_advice::refusal(&self.name, id, step.as_ref(), &checked.preview),
             steps: affected_steps(id, checked.preview.steps()),
             warnings: self.api.repair_warnings(self.id, id, &checked).await,
+            handlers: checked.preview.hazards.handlers.into_iter().take(ENTRIES_MAX).collect(),
             revision: checked.token,
             step: checked.step,
         })

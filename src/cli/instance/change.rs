@@ -13,8 +13,8 @@ use serde_json::json;
 use tonic::{Code, Status};
 
 use super::{Input, StartArgs, StatusName, Until, read, statuses};
-use crate::api::effect::{NoEffect, no_effect};
-use crate::api::model::Action;
+use crate::api::effect::{NoEffect, no_effect, no_effect_with};
+use crate::api::model::{Action, Ending};
 use crate::cli::connect::{Connection, MAX_MESSAGE, Output, Rpc, ServerArgs, durable_task_client};
 use crate::cli::failure::{Failure, Reason};
 use crate::cli::{json, output};
@@ -133,14 +133,6 @@ async fn accept_existing(
     Err(Failure::new(Reason::Refused, text).because(ErrorReason::InstanceExists))
 }
 
-/// An older server, which cannot terminate these descendants, answers no.
-async fn has_running_descendant(connection: Connection, id: &str) -> Result<bool, Failure> {
-    let request =
-        own::GetWaitingReasonsRequest { instance_id: id.to_owned(), checks_descendants: true };
-    let answer = InstanceServiceClient::new(connection).get_waiting_reasons(request).await?;
-    Ok(answer.into_inner().has_running_descendant)
-}
-
 /// Prints only the id, so that scripts can use the output: `id=$(durahub instance start Hello)`.
 fn print_id(output: Output, id: &str) -> anyhow::Result<()> {
     match output {
@@ -151,6 +143,7 @@ fn print_id(output: Output, id: &str) -> anyhow::Result<()> {
 
 /// One instance that a command changes.
 pub(super) struct Target {
+    pub(super) connection: Connection,
     pub(super) rpc: Rpc,
     pub(super) output: Output,
     pub(super) id: String,
@@ -160,14 +153,15 @@ pub(super) struct Target {
 impl Target {
     pub(super) async fn cancel(
         self,
-        connection: Connection,
         reason: Option<String>,
         grace: Option<Duration>,
     ) -> anyhow::Result<()> {
         let (instance_id, grace_milliseconds) =
             (self.id.clone(), grace.map(duration::milliseconds));
         let request = own::CancelInstanceRequest { instance_id, reason, grace_milliseconds };
-        let answer = InstanceControlServiceClient::new(connection).cancel_instance(request).await;
+        let answer = InstanceControlServiceClient::new(self.connection.clone())
+            .cancel_instance(request)
+            .await;
         let answer = json::answer_of(answer).map_err(|mut failure| {
             if failure.error_reason == Some(ErrorReason::InstanceEnded) {
                 failure.reason = Reason::Unchanged;
@@ -190,23 +184,46 @@ impl Target {
 
     pub(super) async fn terminate(
         mut self,
-        connection: Connection,
         output: Option<Text>,
         recursive: bool,
+        no_handler: bool,
     ) -> anyhow::Result<()> {
-        let request = wire::TerminateRequest { instance_id: self.id.clone(), output, recursive };
-        if recursive
-            && read::has_ended(&read::get_state(&mut self.rpc, &self.id, false).await?)
-            && has_running_descendant(connection, &self.id).await?
+        let request =
+            wire::TerminateRequest { instance_id: self.id.clone(), output, recursive, no_handler };
+        let question = own::GetWaitingReasonsRequest {
+            instance_id: self.id.clone(),
+            checks_descendants: true,
+        };
+        let has_ended = read::has_ended(&read::get_state(&mut self.rpc, &self.id, false).await?);
+        let notes = match InstanceServiceClient::new(self.connection.clone())
+            .get_waiting_reasons(question)
+            .await
         {
+            Err(status) if no_handler || (recursive && has_ended) => {
+                return Err(Failure::from(status).into());
+            }
+            answer => answer.map(tonic::Response::into_inner).unwrap_or_default(),
+        };
+        if no_handler && !notes.knows_no_handler {
+            let text = "this server is too old for --no-handler; upgrade the server";
+            return Err(Failure::new(Reason::Refused, text)
+                .because(ErrorReason::NotSupported)
+                .into());
+        }
+        if recursive && notes.has_running_descendant {
             self.rpc.terminate_instance(request).await.map_err(Failure::from)?;
             return self.print_done("has ended; termination of its descendants requested");
         }
         if !self.needs(Action::Terminate).await? {
-            return self.print_done("has ended");
+            return self.print_done(if has_ended { "has ended" } else { "is being undone" });
         }
         self.rpc.terminate_instance(request).await.map_err(Failure::from)?;
-        self.print_done("termination requested")
+        notes.termination_notes.iter().filter(|_| !no_handler).for_each(|note| output::note(note));
+        self.print_done(if has_ended {
+            "has ended; its unawaited activities are dropped"
+        } else {
+            "termination requested"
+        })
     }
 
     pub(super) async fn suspend(mut self, reason: Option<Text>) -> anyhow::Result<()> {
@@ -218,16 +235,11 @@ impl Target {
         self.print_done("suspension requested")
     }
 
-    pub(super) async fn resume(
-        mut self,
-        connection: Connection,
-        reason: Option<Text>,
-    ) -> anyhow::Result<()> {
+    pub(super) async fn resume(mut self, reason: Option<Text>) -> anyhow::Result<()> {
         if !self.needs(Action::Resume).await? {
             return self.print_done("is not suspended");
         }
-        let ending = read::ending_in(&read::explain(connection, &self.id).await);
-        ending.and_then(|it| it.resume_warning()).inspect(|warning| output::note(warning));
+        self.ending().await.resume_warning().inspect(|warning| output::note(warning));
         let request = wire::ResumeRequest { instance_id: self.id.clone(), reason };
         self.rpc.resume_instance(request).await.map_err(Failure::from)?;
         self.print_done("resumption requested")
@@ -242,9 +254,15 @@ impl Target {
         print_id(self.output, &answer.into_inner().instance_id)
     }
 
+    async fn ending(&self) -> Ending {
+        read::ending_in(&read::explain(self.connection.clone(), &self.id).await).unwrap_or_default()
+    }
+
     /// Whether the instance needs the action. If not, this is an error, unless `--idempotent` accepts its state.
     pub(super) async fn needs(&mut self, action: Action) -> Result<bool, Failure> {
-        match effect_on(action, &read::get_state(&mut self.rpc, &self.id, false).await?) {
+        let status = read::get_state(&mut self.rpc, &self.id, false).await?.status;
+        let Ok(status) = wire::OrchestrationStatus::try_from(status) else { return Ok(true) };
+        match no_effect_with(action, status.into(), &self.ending().await) {
             None => Ok(true),
             Some(NoEffect { is_wanted_state: true, .. }) if self.is_idempotent => Ok(false),
             Some(NoEffect { reason, error_reason, .. }) => {

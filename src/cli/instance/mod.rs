@@ -113,6 +113,9 @@ pub(super) enum InstanceCommand {
         /// Terminate the child orchestrations too, even if the instance itself has ended.
         #[arg(long)]
         recursive: bool,
+        /// Start no handler, also for the descendants that end too. Nothing is undone.
+        #[arg(long)]
+        no_handler: bool,
     },
     /// Suspend an instance until you resume it.
     Suspend {
@@ -140,7 +143,7 @@ pub(super) enum InstanceCommand {
     },
     /// Rewind a failed instance, so that its failed activities and child orchestrations run again.
     ///
-    /// The server refuses if new steps, such as a refund, have followed the failure.
+    /// The server refuses if new steps, such as a refund, have followed the failure, or if a handler with --undoes has begun a step.
     Rewind(repair::RewindArgs),
     /// Continue an instance from just before a step.
     ///
@@ -355,7 +358,13 @@ async fn execute(
     let (output, is_idempotent) = (server.output, server.idempotent);
     let connection = server.connect(Some(task_hub)).await?;
     let rpc = durable_task_client(connection.clone());
-    let target = |id| change::Target { rpc: rpc.clone(), output, id, is_idempotent };
+    let target = |id| change::Target {
+        connection: connection.clone(),
+        rpc: rpc.clone(),
+        output,
+        id,
+        is_idempotent,
+    };
     let repairs = Repairs::new(connection.clone(), output);
     let text = |text: Option<String>| text.map(Into::into);
     match command {
@@ -374,16 +383,14 @@ async fn execute(
             read::watch(connection, output, &id, until, true, wait.timeout).await
         }
         InstanceCommand::History(args) => history::show(rpc, output, args).await,
-        InstanceCommand::Raise(args) => raise::run(connection, target(args.id.clone()), args).await,
-        InstanceCommand::Terminate { id, output_payload, reason, recursive } => {
+        InstanceCommand::Raise(args) => raise::run(target(args.id.clone()), args).await,
+        InstanceCommand::Terminate { id, output_payload, reason, recursive, no_handler } => {
             let reason = reason.map(|reason| serde_json::json!(reason).to_string());
-            target(id).terminate(connection, text(output_payload.or(reason)), recursive).await
+            target(id).terminate(text(output_payload.or(reason)), recursive, no_handler).await
         }
-        InstanceCommand::Cancel { id, reason, grace } => {
-            target(id).cancel(connection, reason, grace).await
-        }
+        InstanceCommand::Cancel { id, reason, grace } => target(id).cancel(reason, grace).await,
         InstanceCommand::Suspend { id, reason } => target(id).suspend(text(reason)).await,
-        InstanceCommand::Resume { id, reason } => target(id).resume(connection, text(reason)).await,
+        InstanceCommand::Resume { id, reason } => target(id).resume(text(reason)).await,
         InstanceCommand::Restart { id, new_id } => target(id).restart(new_id).await,
         InstanceCommand::Steps { id, execution } => repairs.steps(&id, execution).await,
         InstanceCommand::Executions { id } => repairs.executions(id).await,

@@ -9,7 +9,7 @@ use super::change::Target;
 use super::{Input, StatusName};
 use crate::api::changes::{EventRequest, StartRequest};
 use crate::api::model::{Action, SentEvent};
-use crate::cli::connect::{Connection, Output};
+use crate::cli::connect::Output;
 use crate::cli::failure::{Failure, Reason, error_reason};
 use crate::cli::values::{parse_json, parse_tag};
 use crate::cli::{json, output};
@@ -52,11 +52,7 @@ pub(in crate::cli) struct RaiseArgs {
     only_if_missing: bool,
 }
 
-pub(super) async fn run(
-    connection: Connection,
-    mut target: Target,
-    args: RaiseArgs,
-) -> anyhow::Result<()> {
+pub(super) async fn run(mut target: Target, args: RaiseArgs) -> anyhow::Result<()> {
     const STORED: &str = "the server has stored the event";
     let RaiseArgs { id: instance_id, name, idempotency_key, .. } = args;
     let input = args.data.payload()?;
@@ -81,20 +77,21 @@ pub(super) async fn run(
     });
     let json = json!(EventRequest { input: input.map(String::from), start }).to_string();
     let request = own::SendEventRequest { instance_id, name, json, idempotency_key };
-    let sent: SentEvent = match InstanceServiceClient::new(connection).send_event(request).await {
-        // An ended instance has the same exit code as without a key.
-        Err(status)
-            if matches!(
-                error_reason(&status),
-                Some(ErrorReason::InstanceEnded | ErrorReason::InstanceTerminating)
-            ) =>
-        {
-            let mut failure = Failure::from(status);
-            failure.reason = Reason::Unchanged;
-            return Err(failure.into());
-        }
-        answer => json::parse(answer)?,
-    };
+    let sent: SentEvent =
+        match InstanceServiceClient::new(target.connection.clone()).send_event(request).await {
+            // An ended instance has the same exit code as without a key.
+            Err(status)
+                if matches!(
+                    error_reason(&status),
+                    Some(ErrorReason::InstanceEnded | ErrorReason::InstanceTerminating)
+                ) =>
+            {
+                let mut failure = Failure::from(status);
+                failure.reason = Reason::Unchanged;
+                return Err(failure.into());
+            }
+            answer => json::parse(answer)?,
+        };
     sent.warnings.iter().for_each(|warning| output::note(warning));
     match target.output {
         Output::Json => json::print(&sent),

@@ -32,6 +32,9 @@ pub(in crate::cli) struct RewindArgs {
     /// Only show what would happen.
     #[arg(long)]
     pub(super) dry_run: bool,
+    /// At a terminal, do not ask, even if a handler has run.
+    #[arg(long, conflicts_with = "dry_run")]
+    yes: bool,
 }
 
 #[derive(Args, Debug)]
@@ -114,6 +117,7 @@ fn step_row(step: &Step) -> [String; 6] {
         json::name(step.kind),
         output::escape_controls(&step.name),
         match step.state {
+            _ if step.is_dropped => "dropped".to_owned(),
             StepState::Unneeded if has_result => "result unused".to_owned(),
             // The server cannot see whether the orchestrator has read the event.
             StepState::Completed if step.kind == StepKind::EventReceived => "delivered".to_owned(),
@@ -236,15 +240,23 @@ impl Repairs {
     }
 
     pub(super) async fn rewind(mut self, mut rpc: Rpc, args: RewindArgs) -> anyhow::Result<()> {
-        let RewindArgs { id, reason, repeat_failed, shift_timers, dry_run } = args;
+        let RewindArgs { id, reason, repeat_failed, shift_timers, dry_run, yes } = args;
         let options = own::RepairOptions { repeat_failed, shift_timers, drop_events: Vec::new() };
         let preview = self.read_preview(&id, None, &options).await;
         if dry_run {
             return self.print_preview(&preview?, NO_STEP);
         }
         // A plain rewind also works with a server that has no preview.
-        let preview =
+        let mut preview =
             if repeat_failed || shift_timers { preview? } else { preview.unwrap_or_default() };
+        if !yes
+            && preview.refusal.is_none()
+            && !preview.handlers.is_empty()
+            && confirm::has_terminal()
+        {
+            preview.warnings.drain(..).for_each(|warning| output::note(&warning));
+            confirm::ask("A handler has run, and may have undone steps. Rewind anyway?", "rewind")?;
+        }
         let request = wire::RewindInstanceRequest {
             instance_id: id.clone(),
             reason: reason.map(Into::into),

@@ -31,10 +31,12 @@ use crate::dispatch::queue::{
 };
 use crate::dispatch::reporting::unknown_names::UnknownNames;
 use crate::engine::command::{CompleteActivity, CompleteBatch, CompleteTurn, Feature, TurnId};
+use crate::engine::repair::ends_generation;
 use crate::engine::{Command, CommandResult, HubId, Rejection, Reply, decode_answer};
 use crate::partition::leads;
 use crate::partition::state_machine::{Partition, VersionGate as _};
 use crate::policy::PolicyHandle;
+use crate::policy::hub_settings::runs_unawaited_activities;
 use crate::telemetry::spans::ItemOutcome;
 
 /// If a worker sends a completion twice, the second call waits for the outcome of the first one. It checks the outcome
@@ -176,8 +178,17 @@ impl CompletionHandler {
                 Box::new(whole)
             }
         };
-        if let Some(hold) = self.check_determinism(&turn, &mut response.actions) {
-            return self.commit(guard, hold).await;
+        let mut keeps_activities = false;
+        if ends_generation(&response.actions) {
+            let record = self.hub_record(hub);
+            if let Some(hold) =
+                self.check_determinism(record.as_ref(), &turn, &mut response.actions)
+            {
+                return self.commit(guard, hold).await;
+            }
+            // A task hub that this node does not know yet is a new one.
+            keeps_activities = partition.supports(Feature::UnawaitedActivities)
+                && record.as_ref().is_none_or(runs_unawaited_activities);
         }
         let policy = self.policy.get();
         policy.limits.shorten_failures(&mut response);
@@ -196,6 +207,7 @@ impl CompletionHandler {
                 .and_then(|n| u32::try_from(n).ok())
                 .filter(|n| *n > 0),
             id_length: policy.instance_id_length as u32,
+            keeps_activities,
             merges_history: partition.supports(Feature::MergedHistory),
             inherits_tags: partition.supports(Feature::InheritedTags),
             names_id_setting: partition.supports(Feature::IdSettingInErrors),

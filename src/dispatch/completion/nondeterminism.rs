@@ -4,7 +4,8 @@ use durahub_proto::wire;
 
 use super::CompletionHandler;
 use crate::engine::command::{Feature, HoldTurn, TurnId};
-use crate::engine::repair::{FilteredTurn, filter_last_turn};
+use crate::engine::repair::{FilteredTurn, filter_last_turn, misplaced_action};
+use crate::engine::state::HubRecord;
 use crate::engine::{Command, HubId, read};
 use crate::partition::state_machine::{EngineView, LocalRows, VersionGate as _};
 use crate::policy::hub_settings::holds_nondeterminism;
@@ -18,15 +19,19 @@ impl CompletionHandler {
     /// turn, if the task hub holds the orchestration.
     pub(super) fn check_determinism(
         &self,
+        hub: Option<&HubRecord>,
         turn: &TurnId,
         actions: &mut Vec<wire::OrchestratorAction>,
     ) -> Option<Command> {
         let partition = self.of(turn.hub, &turn.instance);
-        let filtered = filter_last_turn(&LocalRows(partition), turn, actions)?;
-        if let Some(error) = &filtered.replay_error
-            && partition.supports(Feature::Hold)
-            && self.holds(turn.hub)
-        {
+        // Holding loses nothing, so it is the right answer if this node does not know the task hub yet.
+        let holds = partition.supports(Feature::Hold)
+            && hub.is_none_or(|it| holds_nondeterminism(it, &self.policy.get()));
+        let misplaced =
+            holds.then(|| misplaced_action(&LocalRows(partition), turn, actions)).flatten();
+        let filtered = filter_last_turn(&LocalRows(partition), turn, actions);
+        let replay_error = filtered.as_ref().and_then(|it| it.replay_error.as_ref());
+        if holds && let Some(error) = replay_error.or(misplaced.as_ref()) {
             let failure = wire::TaskFailureDetails {
                 error_type: shorten(&error.error_type),
                 error_message: shorten(&error.error_message),
@@ -34,7 +39,7 @@ impl CompletionHandler {
             };
             return Some(Command::HoldTurn(HoldTurn { turn: turn.clone(), failure }));
         }
-        self.report_dropped(turn, &filtered);
+        self.report_dropped(turn, &filtered?);
         None
     }
 
@@ -59,13 +64,13 @@ impl CompletionHandler {
         }
     }
 
-    fn holds(&self, hub: HubId) -> bool {
+    /// Reads a task hub from this node's copy of the metadata.
+    pub(super) fn hub_record(&self, hub: HubId) -> Option<HubRecord> {
         let name = self.dispatcher.metrics.hub_name(hub);
-        let metadata = self.dispatcher.limiter.metadata();
-        let record =
-            metadata.and_then(|it| it.try_read_stale(|rows| read::hub(&EngineView(rows), &name)));
-        // Holding loses nothing, so it is the right answer if this node does not know the task hub yet.
-        record.flatten().is_none_or(|record| holds_nondeterminism(&record, &self.policy.get()))
+        self.dispatcher
+            .limiter
+            .metadata()?
+            .try_read_stale(|rows| read::hub(&EngineView(rows), &name))?
     }
 }
 

@@ -34,10 +34,12 @@ impl LimitedWork {
             .find(|it| it.settings.kind() == kind && it.settings.needs_permits())?;
         let key = current_permit_key(view, hub, item)?;
         let at = InstanceKey::new(hub, &**item.instance());
+        let mut ancestors = None;
         let (name, tags) = match *item {
             WorkKey::Turn { .. } => {
                 // An orchestration needs its permit for the first turn, and for the first turn after a repair.
                 let record = read::head(view, &at).filter(|it| !it.has_run || it.rewinding)?;
+                ancestors = record.ancestors;
                 (record.name, record.tags)
             }
             WorkKey::Activity { generation, number, .. } => {
@@ -54,7 +56,14 @@ impl LimitedWork {
             let value = tag.and_then(|tag| tags.get(tag)).cloned().unwrap_or_default();
             CounterKey { limit: limit.id, value }
         };
-        let counters: Vec<_> = limits.matching(kind, &name).map(counter).collect();
+        // An instance keeps its permit until it is undone, so its undoing runs under this permit.
+        let is_needed = |WorkLimit { settings, .. }: &&WorkLimit| {
+            let has_places = settings.concurrent.is_some_and(|places| places > 0);
+            !(has_places
+                && ancestors.as_ref().is_some_and(|it| it.may_block_undoing(&settings.name)))
+        };
+        let counters: Vec<_> =
+            limits.matching(kind, &name).filter(is_needed).map(counter).collect();
         (!counters.is_empty()).then_some(LimitedWork {
             key,
             name,

@@ -47,6 +47,7 @@ pub(crate) struct HubMeter {
     /// In the order of `KeyKind::EVICTABLE`.
     pub(crate) evicted_keys: [Counter; 3],
     pub(crate) dropped_actions: Counter,
+    pub(crate) dropped_activities: Counter,
     pub(crate) timeouts: Counter,
     completed: FinishedMeter,
     failed: FinishedMeter,
@@ -57,6 +58,7 @@ pub(crate) struct HubMeter {
     harmful: Mutex<BTreeMap<(String, &'static str), Gauge>>,
     overdue: Gauge,
     held: Gauge,
+    longest_undoing: Gauge,
     /// Metric handles for each kind of work.
     pub(crate) kinds: [KindMeter; WorkKind::COUNT],
     /// Recent measurements, for the dashboard.
@@ -125,6 +127,8 @@ impl HubMeter {
             silent_streams: gauge!(names::SILENT_WORKERS, "hub" => hub.clone()),
             harmful: Mutex::default(),
             overdue: gauge!(names::OVERDUE_ACTIVITIES, "hub" => hub.clone()),
+            dropped_activities: counter!(names::ACTIVITIES_DROPPED, "hub" => hub.clone()),
+            longest_undoing: gauge!(names::LONGEST_UNDOING, "hub" => hub.clone()),
             held: gauge!(names::HELD_ORCHESTRATIONS, "hub" => hub.clone()),
             completed: ended("completed"),
             failed: ended("failed"),
@@ -174,6 +178,7 @@ impl HubMeter {
         self.silent_streams.set(load.silent_streams as f64);
         self.set_harmful(&load.harmful);
         self.overdue.set(load.overdue as f64);
+        self.longest_undoing.set(seconds(load.longest_undoing));
         self.held.set(load.held as f64);
         for (kind, meter) in self.kinds.iter().enumerate() {
             let (ready, leased) = load.items[kind];

@@ -108,7 +108,12 @@ async fn a_deleted_hub_leaves_no_queue_behind() {
 /// Requests the termination of the instance "a".
 async fn terminate(dispatch: &Dispatch) {
     let output = Some("stop".into());
-    let request = wire::TerminateRequest { instance_id: "a".into(), output, recursive: false };
+    let request = wire::TerminateRequest {
+        instance_id: "a".into(),
+        output,
+        recursive: false,
+        ..Default::default()
+    };
     let terminate = Command::Terminate(Terminate { hub: 1, request });
     dispatch.partitions.of(1, "a").propose(terminate.into_bytes()).await.expect("commits");
 }
@@ -214,7 +219,8 @@ async fn a_termination_does_not_need_a_free_worker() {
 async fn retention_waits_until_an_instance_is_due() {
     let (node, dispatch, _leading) = start_dispatch().await;
     let metadata = node.group(GroupId::METADATA).clone();
-    let create = Command::CreateHub(CreateHub { name: "h".into(), recreate: false });
+    let create =
+        Command::CreateHub(CreateHub { name: "h".into(), recreate: false, ..Default::default() });
     metadata.propose(create.into_bytes()).await.expect("commits");
     let minute = Duration::from_secs(60);
     let policy = PolicyHandle::new(policy());

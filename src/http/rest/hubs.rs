@@ -101,7 +101,8 @@ async fn set_retention(request: ApiRequest) -> Result<StatusCode, Problem> {
 /// Changes settings of a task hub. The value `default` lets the setting of the server apply.
 ///
 /// `keep-entity:NAME` is the time after which idle entities with this name are deleted. `on-cancel:NAME` and
-/// `on-failure:NAME` are the handlers of the orchestrations with this name.
+/// `on-failure:NAME` are the handlers of the orchestrations with this name. `undoes:on-cancel:NAME` and
+/// `undoes:on-failure:NAME` with the value `yes` mark them as handlers that undo.
 #[utoipa::path(patch, path = "/hubs/{hub}/settings", tag = "Task hubs",
     request_body(content = BTreeMap<String, String>, example = json!({ "keep-completed": "30d" })),
     responses((status = 204)))]

@@ -77,6 +77,9 @@ struct TerminateRequest {
     /// Also terminates all descendants.
     #[serde(default)]
     recursive: bool,
+    /// Starts no handler, also for the descendants that end too.
+    #[serde(default)]
+    no_handler: bool,
 }
 
 /// Options of a restart.
@@ -320,11 +323,11 @@ async fn cancel_orchestration(request: ApiRequest) -> Result<StatusCode, Problem
 #[utoipa::path(post, path = "/hubs/{hub}/orchestrations/{id}/terminate", tag = "Orchestrations",
     request_body = TerminateRequest, responses((status = 204)))]
 async fn terminate_orchestration(request: ApiRequest) -> Result<StatusCode, Problem> {
-    let TerminateRequest { output, recursive } = request.json()?;
+    let TerminateRequest { output, recursive, no_handler } = request.json()?;
     act(
         &request,
         Action::Terminate,
-        ActionOptions { payload: output, recursive, ..Default::default() },
+        ActionOptions { payload: output, recursive, no_handler, ..Default::default() },
     )
     .await
 }

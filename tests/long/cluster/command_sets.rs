@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use harness::actions::{complete, continue_as_new};
+use harness::actions::{complete, continue_as_new, fail, failure, schedule_task, start_child};
 use harness::nodes::{CLUSTER_LIMIT, Cluster, ClusterOptions};
 use harness::rest::{Answer, Request};
 use harness::server::previous_binary;
@@ -85,7 +85,7 @@ async fn restored_cluster_has_the_baseline_without_its_third_node() {
     assert_has_baseline(cluster.node(1)).await;
 }
 
-/// Makes both changes of command set 12 through node 1: a next run after a waiting start, and a replacement after a termination.
+/// Makes two changes of command set 12 through node 1: a next run after a waiting start, and a replacement after a termination.
 async fn run_and_replace(cluster: &Cluster, id: &str, continues_as_new: bool) {
     let (node, client) = (cluster.node(1), cluster.client(1));
     let mut worker = Worker::connect(&client, WorkerOptions::default().serving(&[id], &[])).await;
@@ -109,6 +109,42 @@ async fn run_and_replace(cluster: &Cluster, id: &str, continues_as_new: bool) {
     assert_eq!(send(node, &route, replacement).await.status, 201);
 }
 
+/// Leaves an activity and a child behind, and fails. Returns whether the activity still runs, and whether the handler hears of the child.
+async fn leave_work_and_fail(cluster: &Cluster, id: &str) -> (bool, bool) {
+    let client = cluster.client(1);
+    let mut worker = Worker::connect(&client, WorkerOptions::default().serving(&[id], &[])).await;
+    client.start(id, id, "").await;
+    let work =
+        vec![schedule_task(1, "mail", ""), start_child(2, &format!("{id}-child"), "Pay", "")];
+    let turn = worker.next_turn_of(id).await;
+    worker.complete_turn(&turn, work).await;
+    client.raise(id, "go", "").await;
+    for end in [continue_as_new(3, "", Vec::new()), fail(1, failure("KeyError", ""))] {
+        let turn = worker.next_turn_of(id).await;
+        worker.complete_turn(&turn, vec![end]).await;
+    }
+    until_time(CLUSTER_LIMIT, "the handler starts", || has_handler(cluster.node(1), id)).await;
+    let read = async |node, id: &str| {
+        send(cluster.node(node), &format!("GET /orchestrations/{id}?values=true"), Value::Null)
+            .await
+            .body
+    };
+    let ending = read(1, id).await["ending"].take();
+    let handler = ending["handlerInstanceId"].as_str().unwrap();
+    let input = read(1, handler).await["inputValue"].take();
+    assert_eq!(read(3, handler).await["inputValue"], input, "the replicas differ");
+    (ending["hasUnawaitedActivities"] == true, input["omittedSteps"] == 1)
+}
+
+/// The requests that need command set 12.
+fn new_requests() -> [Request; 3] {
+    [
+        Request::new("PATCH /settings", json!({ "undoes:on-failure:*": "yes" })),
+        Request::new("PATCH /settings", json!({ "unawaited-activities": "run" })),
+        Request::new("POST /orchestrations/a/terminate", json!({ "noHandler": true })),
+    ]
+}
+
 async fn has_handler(node: &TestServer, id: &str) -> bool {
     let list = send(node, &format!("GET /orchestrations?q=name:undo+id:{id}*"), Value::Null).await;
     !list.body["items"].as_array().unwrap().is_empty()
@@ -130,6 +166,13 @@ async fn set_12_waits_for_the_last_node_of_the_previous_version() {
     let logs: String = (1..=3).map(|id| cluster.log_text(id)).collect();
     let is_slow = logs.contains("instance terminated without a worker");
     assert!(is_slow || !has_handler(cluster.node(3), "").await, "set 11 drops the termination");
+    for id in ["f", "g", "h", "i"] {
+        assert_eq!(leave_work_and_fail(&cluster, id).await, (false, false));
+    }
+    for request in new_requests() {
+        request.send(cluster.node(1).addresses.http).await.is_problem(409, "finish the upgrade");
+    }
+    assert_eq!(send(cluster.node(3), "PUT /api/v1/hubs/old", Value::Null).await.status, 204);
 
     cluster.terminate(3).await;
     cluster.options_mut(3).program = None;
@@ -140,5 +183,12 @@ async fn set_12_waits_for_the_last_node_of_the_previous_version() {
     cluster.wait_until_balanced(3).await;
     run_and_replace(&cluster, "e", true).await;
     until_time(CLUSTER_LIMIT, "the handler starts", || has_handler(cluster.node(3), "e")).await;
+    for request in new_requests() {
+        assert_eq!(request.send(cluster.node(1).addresses.http).await.status, 204);
+    }
+    send(cluster.node(1), "PATCH /settings", json!({ "undoes:on-failure:*": "no" })).await;
+    assert_eq!(leave_work_and_fail(&cluster, "j").await, (true, true));
+    let old_hub = send(cluster.node(3), "GET /api/v1/hubs/old", Value::Null).await.body;
+    assert_eq!(old_hub["settings"]["unawaited-activities"]["value"], "drop");
     assert_eq!(cluster.log_errors(), [""; 0]);
 }

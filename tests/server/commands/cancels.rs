@@ -15,7 +15,7 @@ use super::{line, request, rest};
 use crate::entities::locks::lock_accounts;
 
 /// Time in which a worker would get an item that the server must not send.
-const QUIET: Duration = Duration::from_millis(300);
+pub(super) const QUIET: Duration = Duration::from_millis(300);
 
 async fn with_handlers(args: &[&str]) -> TestServer {
     let server = TestServer::start_with_args(args).await;
@@ -26,7 +26,7 @@ async fn with_handlers(args: &[&str]) -> TestServer {
 }
 
 /// Starts an order with these activities.
-async fn order(server: &TestServer, worker: &mut Worker, id: &str, activities: &[&str]) {
+pub(super) async fn order(server: &TestServer, worker: &mut Worker, id: &str, activities: &[&str]) {
     server.client().start(id, "Order", "").await;
     answer(
         worker,

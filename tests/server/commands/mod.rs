@@ -27,6 +27,8 @@ mod replacements;
 mod sagas;
 mod side_effects;
 mod surfaces;
+mod unawaited;
+mod undoing;
 mod values;
 mod workers;
 

@@ -124,6 +124,7 @@ async fn too_long_reasons(client: &Client, text: &str) -> Vec<(&'static str, Sta
         instance_id: instance_id.clone(),
         output: reason.clone(),
         recursive: false,
+        ..Default::default()
     };
     let suspend = wire::SuspendRequest { instance_id: instance_id.clone(), reason: reason.clone() };
     let resume = wire::ResumeRequest { instance_id: instance_id.clone(), reason: reason.clone() };

@@ -239,6 +239,7 @@ async fn recursive_purge_waits_for_terminated_descendants() {
         instance_id: "top".into(),
         output: Some("stop".into()),
         recursive: true,
+        ..Default::default()
     };
     client.rpc().terminate_instance(request).await.expect("is accepted");
     let turn = worker.next_turn_of("top").await;

@@ -4,8 +4,10 @@ use std::process::Command;
 use std::time::Duration;
 
 use durahub_proto::wire;
+use serde_json::json;
 
 use harness::actions::{complete, continue_as_new, schedule_task};
+use harness::rest::Request;
 use harness::wait::{output, until};
 use harness::{TestServer, Worker, WorkerOptions};
 
@@ -85,6 +87,8 @@ async fn activity_that_runs_far_longer_than_others_is_reported_and_not_sent_agai
 async fn activities_of_ended_and_purged_orchestrations_leave_the_queues() {
     let server = TestServer::start_with_args(&["--redelivery-grace=0s"]).await;
     let client = server.client();
+    let drops = Request::new("PATCH /settings", json!({ "unawaited-activities": "drop" }));
+    drops.send(server.addresses.http).await;
     let [ready, limited, leased] = ["ready_items", "limited_items", "leases"]
         .map(|name| format!(r#"durahub_{name}{{hub="default",kind="activity"}}"#));
     limit(&server, "--activity Stopped --concurrent 0").unwrap();

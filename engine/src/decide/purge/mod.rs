@@ -76,6 +76,11 @@ pub(crate) fn purge(plan: &mut Plan<'_>, command: Purge) -> CommandResult {
         else {
             continue;
         };
+        // Retention waits for the activities that the orchestration has not awaited.
+        if command.ended_before.is_some() && read::has_unawaited_activities(plan.view, &at, &record)
+        {
+            continue;
+        }
         if seen.insert(target.instance.clone()) {
             plan.remove(&at, &record);
         }
@@ -129,6 +134,7 @@ impl Plan<'_> {
     /// Deletes an orchestration.
     pub(crate) fn remove(&mut self, at: &InstanceKey, record: &InstanceRecord) {
         self.clear_events(at, record);
+        self.count_purged_activities(at, record);
         let later = !self.budget.spend(record);
         self.push(Event::InstanceRemoved { at: at.clone(), generation: record.generation, later });
         self.emit(Effect::InstanceGone { at: at.clone() });

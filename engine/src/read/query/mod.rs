@@ -197,7 +197,7 @@ impl StateAnswer {
 impl GetState {
     fn answer(&self, view: &dyn View) -> StateAnswer {
         let Some(record) = super::head(view, &self.at) else { return StateAnswer::default() };
-        let end = EndState::of(view, self.at.hub, &record);
+        let end = EndState::of(view, &self.at, &record);
         let state = super::instance::state_of(view, &self.at, record, self.payloads);
         StateAnswer { end, ..StateAnswer::within(Some(state), self.limit) }
     }

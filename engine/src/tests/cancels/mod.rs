@@ -1,10 +1,13 @@
 //! Tests of cancels and handlers.
 
 mod deadlines;
+mod descendants;
 mod inputs;
 mod replacements;
+mod unawaited;
+mod undoing;
 
-use OrchestrationStatus::{Completed, Failed, Running, Terminated};
+use OrchestrationStatus::{Completed, ContinuedAsNew, Failed, Running, Terminated};
 use serde_json::{Value, json};
 
 use super::backlogs::{call, child, timer};
@@ -29,7 +32,29 @@ fn with_steps(
     (partition, activities)
 }
 
+/// The orchestration `a` has the name `N`, and its descendants have the name `C`. Those in `pattern` have the handler `undo`.
+fn with_handler(pattern: &str, undoes: bool) -> TestPartition {
+    let mut partition = TestPartition::upgraded();
+    partition.change_rules(|rules| {
+        rules.on_cancel.insert(pattern.into(), "undo".into());
+        rules.on_failure.insert(pattern.into(), "undo".into());
+        if undoes {
+            rules.undoing = vec![format!("on-cancel:{pattern}"), format!("on-failure:{pattern}")];
+        }
+    });
+    partition
+}
+
+fn end(status: OrchestrationStatus) -> Vec<wire::OrchestratorAction> {
+    vec![action(99, complete(status))]
+}
+
 impl TestPartition {
+    /// Takes a turn that begins one activity.
+    fn begin_activity(&mut self, instance: &str, id: i32) -> ActionKey {
+        self.answer(instance, vec![schedule_activity(id)]).ready_activities().remove(0)
+    }
+
     fn change_rules(&mut self, change: impl FnOnce(&mut EndRules)) {
         let mut rules = read::end_rules_of(&self.rows, HUB).unwrap_or_default();
         rules.revision += 1;

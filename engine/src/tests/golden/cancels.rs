@@ -16,7 +16,7 @@ use crate::state::{
 use crate::{Command, InstanceKey, InstanceRecord, TaskRecord};
 
 /// A field that is set to a message with an entry of its own.
-fn set<T: Default>() -> Option<T> {
+pub(super) fn set<T: Default>() -> Option<T> {
     Some(T::default())
 }
 
@@ -42,7 +42,12 @@ pub(super) fn commands() -> Vec<Entry> {
 }
 
 pub(super) fn records() -> Vec<Entry> {
-    let request = CancelRequest { reason: Some("r".into()), is_deadline: true, until: 3 };
+    let request = CancelRequest {
+        reason: Some("r".into()),
+        is_deadline: true,
+        until: 3,
+        ..Default::default()
+    };
     let entries = || vec![ReportEntry::default()];
     vec![
         record(request.clone(), &["0a0172 1001 1803"]),
@@ -55,11 +60,15 @@ pub(super) fn records() -> Vec<Entry> {
                 open_calls: 5,
                 children_until: Some(6),
                 unsent: vec![7],
+                ..Default::default()
             },
             &["0a070a017210011803 1002 1803 2004 2805 3006 3a0107"],
         ),
         record(Deadline { since: 1, due: 2 }, &["0801 1002"]),
-        record(HandlerRef { instance: "h".into(), status: 1 }, &["0a0168 1001"]),
+        record(
+            HandlerRef { instance: "h".into(), status: 1, ..Default::default() },
+            &["0a0168 1001"],
+        ),
         record(HandlerMessage { handler: HandlerRef::default(), child: set() }, &["0a00 1200"]),
         record(
             EndRules {
@@ -67,11 +76,18 @@ pub(super) fn records() -> Vec<Entry> {
                 on_cancel: [("a".into(), "b".into())].into(),
                 on_failure: [("c".into(), "d".into())].into(),
                 deadlines: [("e".into(), 4)].into(),
+                ..Default::default()
             },
             &["0801 12060a0161120162 1a060a0163120164 22050a01651004"],
         ),
         record(
-            EndState { cancel: set(), deadline: set(), handler: set(), handler_of: set() },
+            EndState {
+                cancel: set(),
+                deadline: set(),
+                handler: set(),
+                handler_of: set(),
+                ..Default::default()
+            },
             &["0a020a00 1200 1a00 2200"],
         ),
         record(

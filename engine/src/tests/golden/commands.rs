@@ -121,7 +121,7 @@ pub(crate) fn table() -> Vec<Entry> {
         }, &["08013a12 0807 120e0a026f311202476f1a040a02696e"]),
         command(Command::Terminate, Terminate {
             hub: HUB,
-            request: wire::TerminateRequest { instance_id: instance(), output: Some("out".into()), recursive: true },
+            request: wire::TerminateRequest { instance_id: instance(), output: Some("out".into()), recursive: true, ..Default::default() },
             ..Default::default()
         }, &["08014211 0807 120d0a026f3112050a036f75741801"]),
         command(Command::Suspend, Suspend {

@@ -29,6 +29,7 @@ fn spec() -> JobSpec {
         recursive: true,
         event: "e".into(),
         payload: Some("p".into()),
+        ..Default::default()
     }
 }
 

@@ -31,6 +31,7 @@ mod requests;
 mod schedules;
 mod search;
 mod source;
+mod undoing;
 
 use std::collections::BTreeSet;
 
@@ -105,6 +106,7 @@ fn tables() -> Vec<Entry> {
         requests::records(),
         search::records(),
         cancels::records(),
+        undoing::records(),
     ];
     tables.into_iter().flatten().collect()
 }

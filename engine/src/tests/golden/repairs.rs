@@ -94,6 +94,7 @@ pub(super) fn records() -> Vec<Entry> {
         children: children.clone(),
         output: Some("t".into()),
         cancel: None,
+        ..Default::default()
     };
     let body = Some(MessageBody::TerminateChildren(Default::default()));
     let query = GetRepair {

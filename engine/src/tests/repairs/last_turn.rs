@@ -3,14 +3,15 @@
 use durahub_proto::wire::{OrchestrationStatus, OrchestratorAction};
 
 use super::partition::*;
-use crate::repair::check_last_turn;
+use crate::repair::{check_last_turn, misplaced_action};
 use crate::tests::builders::{action, complete, schedule_activity};
 use crate::tests::partition::TestPartition;
 
 /// Returns the ids of the actions that remain, and whether a task hub with `hold` holds the orchestration.
 fn check(partition: &TestPartition, mut actions: Vec<OrchestratorAction>) -> (Vec<i32>, bool) {
     let turn = partition.next_turn("a").unwrap().id;
-    let is_held = check_last_turn(&partition.rows, &turn, &mut actions).is_some();
+    let is_misplaced = misplaced_action(&partition.rows, &turn, &actions).is_some();
+    let is_held = check_last_turn(&partition.rows, &turn, &mut actions).is_some() || is_misplaced;
     (actions.iter().map(|action| action.id).collect(), is_held)
 }
 
@@ -56,6 +57,8 @@ fn python_may_retry_in_its_last_turn_or_give_up_before_its_first_retry() {
     let end = action(3, complete(OrchestrationStatus::Completed));
     assert_eq!(check(&partition, vec![schedule_activity(1), end]), (vec![1, 3], false));
     assert_eq!(check(&partition, vec![fail_with(2, "RuntimeError", "no mail")]), (vec![2], false));
+    let caught = action(2, complete(OrchestrationStatus::Completed));
+    assert_eq!(check(&partition, vec![caught]), (vec![2], false));
 }
 
 #[test]
@@ -84,4 +87,19 @@ fn only_a_turn_that_continues_as_new_with_the_ids_0_to_n_may_reuse_ids() {
     assert_eq!(remaining(&[1, 2], 3, continues), [2, 3]);
     assert_eq!(remaining(&[0, 1, 2], 4, continues), [2, 4]);
     assert_eq!(remaining(&[0, 1, 2], 3, completes), [2, 3]);
+}
+
+#[test]
+fn a_last_turn_is_held_if_an_action_has_the_id_of_another_step() {
+    let mut partition = TestPartition::upgraded();
+    partition.answer("a", vec![schedule_activity(1), signal(2)]);
+    partition.raise_event("a", "go");
+    for status in [OrchestrationStatus::Completed, OrchestrationStatus::ContinuedAsNew] {
+        let end = |id| action(id, complete(status));
+        assert!(check(&partition, vec![end(2)]).1);
+        assert!(check(&partition, vec![schedule_activity(2), end(3)]).1);
+        assert_eq!(check(&partition, vec![signal(2), end(3)]), (vec![3], false));
+    }
+    let of_old_provider = vec![signal(0), action(1, complete(OrchestrationStatus::ContinuedAsNew))];
+    assert!(!check(&partition, of_old_provider).1);
 }

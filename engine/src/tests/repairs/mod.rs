@@ -6,7 +6,7 @@ mod ends;
 mod families;
 mod last_turn;
 mod next_attempts;
-mod partition;
+pub(super) mod partition;
 mod program;
 
 use std::collections::BTreeSet;

@@ -25,7 +25,7 @@ pub(super) fn error(error_type: &str, message: &str) -> wire::TaskFailureDetails
     }
 }
 
-pub(super) fn fail(error_type: &str) -> wire::OrchestratorAction {
+pub(crate) fn fail(error_type: &str) -> wire::OrchestratorAction {
     fail_with(99, error_type, "")
 }
 
@@ -38,7 +38,7 @@ pub(super) fn fail_with(id: i32, error_type: &str, message: &str) -> wire::Orche
     action(id, Action::CompleteOrchestration(end))
 }
 
-pub(super) fn child(id: i32, instance: &str) -> wire::OrchestratorAction {
+pub(crate) fn child(id: i32, instance: &str) -> wire::OrchestratorAction {
     let child = wire::CreateSubOrchestrationAction {
         instance_id: instance.into(),
         name: "C".into(),
@@ -56,7 +56,7 @@ pub(super) fn to_entity(id: i32, message: Message) -> wire::OrchestratorAction {
     )
 }
 
-pub(super) fn lock(id: i32) -> wire::OrchestratorAction {
+pub(crate) fn lock(id: i32) -> wire::OrchestratorAction {
     let (critical_section_id, lock_set) = ("s".to_owned(), vec!["@e@1".to_owned()]);
     let request =
         wire::EntityLockRequestedEvent { critical_section_id, lock_set, ..Default::default() };
@@ -95,7 +95,7 @@ impl TestPartition {
     }
 
     /// Like [`TestPartition::with_instance`], with the newest command set.
-    pub(super) fn upgraded() -> TestPartition {
+    pub(crate) fn upgraded() -> TestPartition {
         let mut partition = TestPartition { command_set: COMMAND_SET, ..Self::with_instance() };
         partition.build_index();
         partition
@@ -126,7 +126,7 @@ impl TestPartition {
         }
     }
 
-    pub(super) fn fail_activity(&mut self, item: &ActionKey) {
+    pub(crate) fn fail_activity(&mut self, item: &ActionKey) {
         let (task, failure) = (task_id(item), Some(error("Declined", "declined")));
         self.propose(Command::CompleteActivity(CompleteActivity {
             task,
@@ -150,7 +150,7 @@ impl TestPartition {
         prepare(&[&self.rows], |_| &self.rows, query)
     }
 
-    pub(super) fn try_repair(
+    pub(crate) fn try_repair(
         &mut self,
         step: Option<StepRef>,
     ) -> Result<Vec<(StepEffect, u32)>, SkipReason> {
@@ -176,7 +176,7 @@ impl TestPartition {
         Ok(preview.steps().iter().map(|it| (it.effect(), it.number)).collect())
     }
 
-    pub(super) fn record(&self, instance: &str) -> InstanceRecord {
+    pub(crate) fn record(&self, instance: &str) -> InstanceRecord {
         read::head(&self.rows, &key(instance)).expect("the instance exists")
     }
 
@@ -186,7 +186,7 @@ impl TestPartition {
         assert_eq!(self.propose(Command::HoldTurn(hold)).result, Ok(Reply::Held));
     }
 
-    pub(super) fn is_locked(&self) -> bool {
+    pub(crate) fn is_locked(&self) -> bool {
         read::entity(&self.rows, &key("@e@1")).is_some_and(|entity| entity.lock.is_some())
     }
 

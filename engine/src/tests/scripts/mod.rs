@@ -214,7 +214,8 @@ impl goldenscript::Runner for ScriptPartition {
             // Commands for task hubs.
             "hub" => {
                 let recreate = args.value("recreate").is_some();
-                let create = command::CreateHub { name: args.next()?, recreate };
+                let create =
+                    command::CreateHub { name: args.next()?, recreate, ..Default::default() };
                 Ok(self.propose(Command::CreateHub(create)))
             }
             "retention" => Ok(self.propose(Command::SetRetention(command::SetRetention {

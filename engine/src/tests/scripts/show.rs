@@ -244,6 +244,7 @@ fn show_message(message: &MessageRecord) -> String {
         MessageBody::HandlerChanged(it) => {
             format!("handler is {}", status_name(it.handler.status()))
         }
+        MessageBody::ReceiptReturned(_) => "receipt".into(),
         MessageBody::Raise(it) => format!("event {}", it.name),
         MessageBody::Terminate(it) => {
             format!("terminate{}", if it.recurse { " recursively" } else { "" })
@@ -300,6 +301,9 @@ pub(crate) fn show_effect(effect: &Effect) -> String {
         Effect::SignalFailed { .. } => "signal failed".into(),
         Effect::CancelBegan { at, .. } => format!("cancel began: {}", at.instance),
         Effect::HandlerFailed { at } => format!("handler failed: {}", at.instance),
+        Effect::ActivitiesDropped { at, count, .. } => {
+            format!("activities dropped: {count} of {}", at.instance)
+        }
         Effect::MessageSent => "message sent".into(),
         Effect::InstanceGone { at } => format!("removed: {}", at.instance),
         Effect::SweepDue => "sweep due".into(),

@@ -259,6 +259,12 @@ impl HubView {
         if let Some(reset_at) = run.ended_at.filter(|_| !run.status.has_ended()) {
             Arc::make_mut(&mut run.summary).end(reset_at);
         }
+        if let Some(unawaited) = record.unawaited.filter(|it| !it.dropped.is_empty()) {
+            Arc::make_mut(&mut run.summary).mark_dropped(unawaited.dropped);
+        }
+        if let Some(undoing) = record.undoing.filter(|_| record.handler.is_some()) {
+            Arc::make_mut(&mut run.summary).end(Time(undoing.since));
+        }
         for it in record.interventions {
             let action = StepAction::ALL.into_iter().find(|action| action.stored() == it.control());
             if let Some(step) = Arc::make_mut(&mut run.summary).steps.get_mut(it.step as usize) {

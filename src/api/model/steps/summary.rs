@@ -92,6 +92,9 @@ pub(crate) struct Step {
     pub(crate) waits_for_worker: bool,
     /// Whether a limit of the task hub is the reason for this wait.
     pub(crate) waits_for_limit: bool,
+    /// Whether the activity was not awaited, and the server has dropped it. It has run only if a worker had it before.
+    #[serde(default)]
+    pub(crate) is_dropped: bool,
     pub(crate) error_type: Option<String>,
     pub(crate) input_bytes: Option<usize>,
     pub(crate) output_bytes: Option<usize>,
@@ -163,6 +166,7 @@ impl HistorySummary {
                     worker: None,
                     waits_for_worker: false,
                     waits_for_limit: false,
+                    is_dropped: false,
                     error_type: None,
                     input_bytes: bytes,
                     output_bytes: None,
@@ -207,6 +211,18 @@ impl HistorySummary {
             step.state =
                 if step.started_at.is_some() { StepState::Completed } else { StepState::Unneeded };
             step.ended_at = Some(time);
+        }
+    }
+
+    /// Marks the activities without a result that have these task ids.
+    pub(super) fn mark_dropped(&mut self, mut ids: Vec<i32>) {
+        ids.sort_unstable();
+        for step in self
+            .steps
+            .iter_mut()
+            .filter(|it| it.kind == StepKind::Activity && it.last_event.is_none())
+        {
+            step.is_dropped = ids.binary_search(&step.event_id).is_ok();
         }
     }
 }

@@ -116,6 +116,7 @@ fn durahub(page: &Page, hub: &str, change: &Change) -> Option<String> {
                     event,
                     payload,
                     recursive,
+                    no_handler,
                     new_id,
                     step,
                     repair,
@@ -131,9 +132,10 @@ fn durahub(page: &Page, hub: &str, change: &Change) -> Option<String> {
                     line.option("reason", payload).option("grace", grace_milliseconds.map(time))
                 }
                 Action::Rewind => line.option("reason", payload).repair(repair),
-                Action::Terminate => {
-                    line.option("output-payload", payload).flag("recursive", *recursive)
-                }
+                Action::Terminate => line
+                    .option("output-payload", payload)
+                    .flag("recursive", *recursive)
+                    .flag("no-handler", *no_handler),
                 Action::Restart => line.flag("new-id", *new_id),
                 Action::Reset => line.option("to", [step]).option("reason", payload).repair(repair),
                 Action::Purge => line.flag("recursive", *recursive),
@@ -191,7 +193,8 @@ fn durahub(page: &Page, hub: &str, change: &Change) -> Option<String> {
         Change::Handlers(it) => CommandLine::new("hub handler", &[hub])
             .option("orchestration", [&it.orchestration])
             .option("on-cancel", &it.on_cancel)
-            .option("on-failure", &it.on_failure),
+            .option("on-failure", &it.on_failure)
+            .option("undoes", it.undoes.map(|undoes| if undoes { "yes" } else { "no" })),
         Change::CreateHub => CommandLine::new("hub create", &[hub]),
         Change::DeleteHub => CommandLine::new("hub delete", &[hub]).flag("yes", true),
         Change::Settings { values, .. } => {
@@ -239,6 +242,7 @@ fn durahub(page: &Page, hub: &str, change: &Change) -> Option<String> {
                 .option("to", &job.step)
                 .option(if has_json { "input" } else { "reason" }, &job.payload)
                 .flag("recursive", job.recursive)
+                .flag("no-handler", job.no_handler)
                 .flag("new-id", job.new_id)
                 .repair(&job.repair_options())
         }
@@ -313,6 +317,7 @@ fn rest_request(api: &Link, hub: &str, change: &Change) -> (&'static str, Link, 
                     event,
                     payload,
                     recursive,
+                    no_handler,
                     new_id,
                     step,
                     repair,
@@ -329,7 +334,7 @@ fn rest_request(api: &Link, hub: &str, change: &Change) -> (&'static str, Link, 
                 Action::Terminate => (
                     "POST",
                     link.join("terminate"),
-                    json!({ "output": payload, "recursive": recursive }),
+                    json!({ "output": payload, "recursive": recursive, "noHandler": no_handler }),
                 ),
                 Action::Reset => (
                     "POST",

@@ -260,7 +260,7 @@ async fn instance_action(
     if action == Action::Raise {
         events = hub.event_names(&instance).await.unwrap_or_default();
     }
-    if matches!(action, Action::Terminate | Action::Purge) {
+    if matches!(action, Action::Cancel | Action::Terminate | Action::Purge) {
         let (active, ended) = hub.api.count_descendants(hub.id, id, DESCENDANTS_MAX).await?;
         let at_least = if active + ended == DESCENDANTS_MAX { "at least " } else { "" };
         children = (active + ended > 0).then(|| match action {
@@ -270,18 +270,39 @@ async fn instance_action(
             _ => format!("{at_least}{}", count(active + ended, "child", "children")),
         });
     }
-    let notes = match action {
+    let mut notes = match action {
         Action::Cancel => hub.cancel_warnings(id).await?,
         Action::Resume => {
             Vec::from_iter(instance.ending.and_then(|it| it.resume_warning()).map(str::to_owned))
         }
         _ => Vec::new(),
     };
+    let mut handlers = Vec::new();
+    if matches!(action, Action::Cancel | Action::Terminate) {
+        handlers.extend(hub.coming_handler(id, action).await?);
+        if action == Action::Terminate && handlers.is_empty() {
+            notes.push("this termination starts no handler for the instance".to_owned());
+        }
+        handlers.extend(
+            hub.handlers_of_descendants(&[instance.name].into()).filter(|_| children.is_some()),
+        );
+    }
+    notes.splice(..0, handlers.clone());
     Ok(html! {
         p { (effect(action, "this instance")) }
         (warnings(&notes))
         (options(action, values, &events, children.as_deref()))
+        @if action == Action::Terminate && !handlers.is_empty() { (handler_choice(values)) }
     })
+}
+
+pub(super) fn handler_choice(values: &mut Parameters) -> Markup {
+    choice(
+        values,
+        "handler",
+        "Handlers",
+        &[("start", "Start them as the rules say"), ("none", "Start no handler")],
+    )
 }
 
 /// States what an action does to `targets`, such as "31 instances".
@@ -296,7 +317,7 @@ pub(super) fn effect(action: Action, targets: &str) -> String {
             "Cancels {targets} with all descendants. No further step starts. After the running steps, a handler can undo the work."
         ),
         Action::Terminate => format!(
-            "Terminates {targets}. Running activities are not cancelled. No except, catch or finally block runs its steps, so nothing is undone. To undo the steps, cancel instead of terminating."
+            "Terminates {targets}. Running activities are not cancelled. No except, catch or finally block runs its steps, so only a handler can undo the work."
         ),
         Action::Rewind => format!("Rewinds {targets}. Failed and unfinished steps run again."),
         Action::Reset => reset_effect(targets, "the step"),

@@ -4,24 +4,32 @@ use maud::{Markup, html};
 use tonic::Status;
 
 use super::edits;
-use super::fields::{optional, required};
+use super::fields::{choice, optional, required};
 use crate::api::changes::Change;
-use crate::api::handlers::Handlers;
+use crate::api::handlers::HandlerChange;
 use crate::api::hub_settings::DEFAULT;
 use crate::api::model::HubView;
 use crate::http::parameters::Parameters;
 
 const FIELDS: [&str; 2] = ["on-cancel", "on-failure"];
+const UNDOES: [(&str, &str); 3] = [
+    ("", "Unchanged, and no for a new handler"),
+    ("yes", "Yes: an instance ends only after its handler, and no rewind continues it"),
+    ("no", "No: the handler starts after the end"),
+];
 
 pub(super) fn change_of(values: &Parameters) -> Change {
+    let undoes = values.optional("undoes").map(|answer| answer == "yes");
     let [on_cancel, on_failure] = FIELDS.map(|field| {
-        edits::is_edited(values, field)
+        let is_marked = undoes.is_some() && values.optional(field).is_some();
+        (is_marked || edits::is_edited(values, field))
             .then(|| values.optional(field).unwrap_or(DEFAULT).to_owned())
     });
-    Change::Handlers(Handlers {
+    Change::Handlers(HandlerChange {
         orchestration: values.get("name").to_owned(),
         on_cancel,
         on_failure,
+        undoes,
     })
 }
 
@@ -47,5 +55,6 @@ pub(super) async fn form(
             (optional(values, "on-cancel", "After a cancel or a deadline", if_empty))
             (optional(values, "on-failure", "After a failure or a termination", if_empty))
         }
+        (choice(values, "undoes", "Do these handlers undo steps?", &UNDOES))
     })
 }

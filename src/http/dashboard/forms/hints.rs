@@ -55,6 +55,11 @@ async fn meaning(page: &Page, change: &Change, warnings: &mut Vec<String>) -> Op
                 }
             })
         }
+        Change::Handlers(handlers) => {
+            warnings
+                .extend(hub().await?.misspelt_handlers(&handlers.clone().into_settings()).await);
+            None
+        }
         Change::Settings { values, .. } => {
             warnings.extend(change.warnings());
             let expiring =

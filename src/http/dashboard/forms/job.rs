@@ -3,7 +3,7 @@
 use maud::html;
 use tonic::Status;
 
-use super::fields::{effect, label_of, optional, options};
+use super::fields::{effect, handler_choice, label_of, optional, options};
 use super::{Form, repair};
 use crate::api::model::{Action, DEFAULT_RATE, HubView, InstanceStatus, JobRequest, Time};
 use crate::http::dashboard::page::Page;
@@ -88,6 +88,7 @@ pub(super) async fn form(
             input type="hidden" name="as-of" value=(found.as_of);
             @if let Some(step) = &step { input type="hidden" name="to" value=(step); }
             (options(action, values, &[], Some("their children")))
+            @if action == Action::Terminate { (handler_choice(values)) }
             div.columns { (optional(values, "rate", "Instances per second", &DEFAULT_RATE.to_string())) }
             p.muted { "The job starts after ten seconds. Until then, you can undo it." }
         }

@@ -28,7 +28,7 @@ use super::parts::text::sentence;
 use crate::api::changes::{
     ActionOptions, CallRequest, Change, Outcome, SignalRequest, StartRequest,
 };
-use crate::api::handlers::Handlers;
+use crate::api::handlers::HandlerChange;
 use crate::api::hub_settings::HUB_SETTINGS;
 use crate::api::model::{
     Action, ClusterChange, InstanceStatus, JobRequest, JobState, LimitChange, ScheduleChange,
@@ -139,7 +139,7 @@ async fn submit(
     values: &Parameters,
 ) -> Result<Outcome, Status> {
     let change = requested_change(page, name, values).await?;
-    if let Change::Handlers(Handlers { on_cancel: None, on_failure: None, .. }) = change {
+    if let Change::Handlers(HandlerChange { on_cancel: None, on_failure: None, .. }) = change {
         return Err(Status::invalid_argument(
             "nothing has changed: write or remove at least one handler",
         ));
@@ -205,6 +205,7 @@ fn change_of(name: &str, values: &Parameters, times: &TimeReader) -> Result<Chan
     };
     let (id, payload) = (text("id"), optional("payload"));
     let (recursive, new_id) = (values.get("children") == "include", values.get("ids") == "new");
+    let no_handler = values.get("handler") == "none";
     let repair = repair::options_in(values);
     if let Some(verb) = name.strip_prefix("schedule-") {
         return Ok(Change::ServerSchedule {
@@ -262,6 +263,7 @@ fn change_of(name: &str, values: &Parameters, times: &TimeReader) -> Result<Chan
             event: optional("event"),
             step: optional("to"),
             recursive,
+            no_handler,
             new_id,
             payload,
             repeat_failed: repair.repeat_failed,
@@ -297,6 +299,7 @@ fn change_of(name: &str, values: &Parameters, times: &TimeReader) -> Result<Chan
                 event: text("event"),
                 payload,
                 recursive,
+                no_handler,
                 new_id,
                 step: text("to"),
                 revision: optional("revision"),

@@ -49,9 +49,8 @@ fn handler_table(page: &Page, handlers: &[Handlers]) -> Markup {
     headings.extend(form.is_some().then_some("Actions"));
     let rows = html! {
         @for it in handlers {
-            @let [on_cancel, on_failure] = [&it.on_cancel, &it.on_failure].map(|name| name.as_deref().unwrap_or_default());
             tr data-key=(it.orchestration) {
-                @for text in [it.orchestration.as_str(), on_cancel, on_failure] { td.id { (text) } }
+                @for text in it.cells() { td.id { (text) } }
                 @if let Some(form) = form.clone() {
                     @let form = form.with("name", &it.orchestration);
                     td { (form_button(&form, "Change…")) }

@@ -16,6 +16,11 @@ pub(super) fn show(page: &Page, ending: &Ending) -> Markup {
         @if let (Some(id), Some(status)) = (&ending.handler_instance_id, ending.handler_status) {
             p { "Handler: " (instance_link(&page.links, id)) " " (status_badge(status)) }
         }
+        @if !ending.earlier_handler_instance_ids.is_empty() {
+            p { "Handlers before the repair:" @for id in &ending.earlier_handler_instance_ids { " " (instance_link(&page.links, id)) } }
+        }
+        @if let Some(id) = &ending.undone_with { p { "The undoing of " (instance_link(&page.links, id)) " includes its steps." } }
+        @if let Some(text) = ending.unawaited_text() { p { "Activities that it has not awaited: " (text) "." } }
         @if let Some(id) = &ending.handler_of { p { "It handles the end of " (instance_link(&page.links, id)) "." } }
     }
 }

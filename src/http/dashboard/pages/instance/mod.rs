@@ -195,7 +195,7 @@ async fn headline(
                             }
                         }
                     }
-                    @if is_misfit { (repairs::nondeterminism_advice(page, &instance.instance_id, false)) }
+                    @if is_misfit { (repairs::nondeterminism_advice(page, instance, false)) }
                 },
             )
         }
@@ -220,7 +220,7 @@ async fn headline(
                 html! {
                     @if run.is_terminating { p { "The termination was requested." } }
                     @for reason in &reasons { (waiting_reason(page, reason)) }
-                    @if first == Some(WaitingFor::Rollback) { (repairs::nondeterminism_advice(page, &instance.instance_id, true)) }
+                    @if first == Some(WaitingFor::Rollback) { (repairs::nondeterminism_advice(page, instance, true)) }
                     @if !events.is_empty() { (known_events(page, instance, &events)) }
                 },
             )
@@ -321,6 +321,7 @@ async fn step_panel(page: &Page, hub: &HubView) -> Result<Markup, Status> {
         }
         p { (repairs::step_buttons(page, id, &step, has_next_attempt)) }
         @if state_name(&step) == UNUSED { p { "The orchestration went on without this result. The step may have run." } }
+        @if step.is_dropped { p { "The orchestration has not awaited this activity. It has run only if a worker had it before it was dropped." } }
         dl.facts {
             dt { "State" } dd { (state_name(&step)) " " (repairs::interventions(&step)) }
             @if let Some(worker) = &step.worker { dt { "Worker" } dd { (name(worker)) } }
@@ -368,6 +369,7 @@ fn state_name(step: &Step) -> &'static str {
         (StepState::Completed, StepKind::EventReceived) => "delivered",
         (StepState::Completed, _) => "completed",
         (StepState::Failed, _) => "failed",
+        (StepState::Unneeded, _) if step.is_dropped => "dropped",
         (StepState::Unneeded, StepKind::Activity | StepKind::Child | StepKind::EntityCall) => {
             UNUSED
         }

@@ -2,10 +2,10 @@
 
 use maud::{Markup, html};
 
-use crate::api::model::{Execution, Step, StepAction, StepKind, StepState};
+use crate::api::model::{Execution, Instance, Step, StepAction, StepKind, StepState};
 use crate::http::dashboard::page::Page;
 use crate::http::dashboard::parts::text::relative_time;
-use crate::http::dashboard::parts::{form_button, status_badge};
+use crate::http::dashboard::parts::{form_button, instance_link, status_badge};
 
 /// The buttons of a step. `id` is the instance that has the step.
 pub(super) fn step_buttons(page: &Page, id: &str, step: &Step, has_next_attempt: bool) -> Markup {
@@ -68,7 +68,9 @@ pub(super) fn executions(page: &Page, run: &Execution) -> Markup {
 }
 
 /// The advice for an instance whose code does not fit its history.
-pub(super) fn nondeterminism_advice(page: &Page, id: &str, is_held: bool) -> Markup {
+pub(super) fn nondeterminism_advice(page: &Page, instance: &Instance, is_held: bool) -> Markup {
+    let (id, ending) = (&instance.instance_id, instance.ending.clone().unwrap_or_default());
+    let handler = ending.handler_instance_id.as_ref().map(|it| instance_link(&page.links, it));
     html! {
         @if is_held {
             p {
@@ -78,7 +80,13 @@ pub(super) fn nondeterminism_advice(page: &Page, id: &str, is_held: bool) -> Mar
             }
         } @else {
             p {
-                "The worker's code does not fit the history. Roll the deploy back, and then rewind the instance. "
+                "The worker's code does not fit the history. Roll the deploy back"
+                @match (handler, ending.is_undone) {
+                    (None, false) => ", and then rewind the instance. ",
+                    (None, true) => ". The instance was undone with its ancestor, so it cannot continue alone. ",
+                    (Some(handler), false) => { ". Rewind the instance only if its handler " (handler) " has undone nothing. " }
+                    (Some(handler), true) => { ". The handler " (handler) " has undone steps, so the instance must begin anew. " }
+                }
                 "Consider " code { "durahub hub set " (page.links.hub) " --on-nondeterminism hold" } ": such instances "
                 "then wait for the rollback."
             }

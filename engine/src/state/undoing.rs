@@ -1,0 +1,79 @@
+//! The parts of an instance record for a handler that undoes. `decide/undoing.rs` explains its phases.
+
+use durahub_proto::wire;
+
+use super::permit::matches_pattern;
+use super::{CancelRecord, InstanceRecord};
+
+/// Each descendant stores the names of its ancestors. Above this number, they count as unknown.
+const NAMES_MAX: usize = 32;
+
+/// The end of an orchestration that has had its last turn, and waits for its undoing.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Undoing {
+    /// The last event of the history, which is still missing there.
+    #[prost(message, required, tag = "1")]
+    pub end: wire::ExecutionCompletedEvent,
+    /// The id of this event.
+    #[prost(int32, tag = "2")]
+    pub event_id: i32,
+    /// Time of the last turn, in nanoseconds since the Unix epoch.
+    #[prost(int64, tag = "3")]
+    pub since: i64,
+    /// False after a failure or a termination. The record then has a cancel too, but only to stop the steps.
+    #[prost(bool, tag = "4")]
+    pub is_cancelled: bool,
+}
+
+/// The orchestrations that keep their permits while they wait for this one. An instance is an ancestor of its undoing handler.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct Ancestors {
+    /// Their names in lower case. Empty if they are unknown.
+    #[prost(string, repeated, tag = "1")]
+    pub names: Vec<String>,
+    /// Whether this orchestration is a handler that undoes, or a descendant of one.
+    #[prost(bool, tag = "2")]
+    pub await_undoing: bool,
+}
+
+impl Ancestors {
+    /// Returns the ancestors for a child or the handler of `record`.
+    pub(crate) fn below(record: &InstanceRecord) -> Ancestors {
+        let is_root = record.parent.is_none() && record.ancestors.is_none();
+        let mut ancestors = record.ancestors.as_deref().cloned().unwrap_or_default();
+        let (names, name) = (&mut ancestors.names, record.name.to_lowercase());
+        if (is_root || !names.is_empty()) && !names.contains(&name) {
+            names.push(name);
+        }
+        if names.len() > NAMES_MAX {
+            names.clear();
+        }
+        ancestors
+    }
+
+    /// Whether an undoing could wait for ever, if it needed a permit of the limit for the names in `pattern`.
+    pub fn may_block_undoing(&self, pattern: &str) -> bool {
+        self.await_undoing
+            && (self.names.is_empty()
+                || self.names.iter().any(|name| matches_pattern(pattern, name)))
+    }
+}
+
+impl InstanceRecord {
+    /// The cancel that a user, a deadline or an ancestor has requested.
+    #[doc(hidden)]
+    pub fn requested_cancel(&self) -> Option<&CancelRecord> {
+        self.cancel.as_deref().filter(|_| self.undoing.as_ref().is_none_or(|it| it.is_cancelled))
+    }
+
+    /// Whether the handler has its input, and the orchestration only waits for the end of this handler.
+    #[doc(hidden)]
+    pub fn awaits_handler(&self) -> bool {
+        self.undoing.is_some() && self.handler.is_some()
+    }
+
+    /// Whether the own handler may have undone a step of this generation.
+    pub(crate) fn is_undone(&self) -> bool {
+        self.handler.as_ref().is_some_and(|it| it.undoes && it.has_begun_step)
+    }
+}

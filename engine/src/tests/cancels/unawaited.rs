@@ -1,0 +1,99 @@
+//! Tests of the activities that are open when their generation ends.
+
+use super::*;
+use crate::Effect;
+use crate::state::tables::TASKS;
+
+impl TestPartition {
+    /// Begins an activity of `a`, and ends the generation in the next turn.
+    fn leave_activity(&mut self, status: OrchestrationStatus, keeps_activities: bool) -> ActionKey {
+        let mail = self.begin_activity("a", 7);
+        self.raise_event("a", "go");
+        let turn = self.next_turn("a").unwrap().id;
+        let last = command::CompleteTurn {
+            turn,
+            actions: end(status),
+            keeps_activities,
+            ..Default::default()
+        };
+        assert!(self.propose(Command::CompleteTurn(last)).is_ok());
+        mail
+    }
+
+    fn open_and_dropped(&self) -> (usize, u64) {
+        (
+            TASKS.with(()).keys(&self.rows).len(),
+            self.record("a").unawaited.map_or(0, |it| it.dropped_count),
+        )
+    }
+}
+
+fn purge(is_retention: bool) -> Command {
+    let targets = vec![command::PurgeTarget { instance: "a".into(), generation: 0 }];
+    Command::Purge(command::Purge {
+        hub: HUB,
+        targets,
+        ended_before: is_retention.then_some(i64::MAX),
+        ..Default::default()
+    })
+}
+
+#[test]
+fn the_command_says_whether_they_run() {
+    for (keeps, expected) in [(true, (2, 0)), (false, (0, 2))] {
+        let mut partition = TestPartition::upgraded();
+        partition.leave_activity(ContinuedAsNew, keeps);
+        partition.leave_activity(Completed, keeps);
+        assert_eq!(partition.open_and_dropped(), expected);
+    }
+}
+
+#[test]
+fn they_outlast_a_new_start_and_retention_waits_for_them() {
+    let mut partition = TestPartition::upgraded();
+    let first = partition.leave_activity(Completed, true);
+    partition.start(start_request("a"));
+    let second = partition.leave_activity(ContinuedAsNew, true);
+    partition.leave_activity(Failed, true);
+    for mail in [second, first] {
+        assert!(!partition.propose(purge(true)).has_changes());
+        assert!(partition.complete_activity(&mail, "").is_ok());
+    }
+    assert!(partition.propose(purge(true)).has_changes());
+}
+
+#[test]
+fn a_cancel_a_termination_and_a_purge_drop_and_count_them() {
+    let cancel = Command::Cancel(Cancel { at: key("a"), reason: None, grace: SECOND });
+    let force =
+        command::ForceTerminate { hub: HUB, instances: vec!["a".into()], ..Default::default() };
+    for (status, command) in [
+        (ContinuedAsNew, cancel.clone()),
+        (ContinuedAsNew, Command::ForceTerminate(force)),
+        (Completed, cancel),
+        (Completed, terminate("a", None, false)),
+        (Completed, purge(false)),
+    ] {
+        let mut partition = TestPartition::upgraded();
+        partition.leave_activity(ContinuedAsNew, true);
+        partition.leave_activity(status, true);
+        let mut effects = partition.propose(command).effects;
+        effects.retain(|it| matches!(it, Effect::ActivitiesDropped { .. }));
+        assert_eq!(
+            effects,
+            [Effect::ActivitiesDropped { at: key("a"), count: 2, exceeds_limit: false }]
+        );
+        assert!(TASKS.with(()).is_empty(&partition.rows));
+    }
+}
+
+#[test]
+fn a_loop_leaves_no_more_than_the_limit_for_open_steps() {
+    let mut partition = TestPartition::upgraded();
+    partition.limits.pending = 2;
+    let mails = [(); 3].map(|()| partition.leave_activity(ContinuedAsNew, true));
+    assert_eq!(partition.open_and_dropped(), (2, 1));
+    partition.complete_activity(&mails[0], "");
+    partition.leave_activity(ContinuedAsNew, true);
+    assert_eq!(partition.open_and_dropped(), (2, 1));
+}
