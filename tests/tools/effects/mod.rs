@@ -2,7 +2,7 @@
 //! what the operator was told.
 //!
 //! `EFFECT_SEEDS=0..2000 EFFECT_NODES=3 tests/run-with-tools effects::` runs other programs, or a cluster. In a cluster, the
-//! tests of cancels also kill nodes.
+//! tests of cancels and of the ledger also kill nodes.
 
 use std::ops::Range;
 use std::path::Path;
@@ -19,7 +19,7 @@ const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
 const TIME_BETWEEN_KILLS: Duration = Duration::from_secs(10);
 
-/// `kind` is `repairs` or `cancels`.
+/// `kind` is `repairs`, `cancels`, `ledger` or `scenes`.
 async fn run_programs(kind: &str, worker: Command, default_seeds: Range<u32>) {
     let seeds = std::env::var("EFFECT_SEEDS").map_or(default_seeds, |text| {
         let (first, end) = text.split_once("..").expect("EFFECT_SEEDS is FIRST..END");
@@ -34,10 +34,12 @@ async fn run_programs(kind: &str, worker: Command, default_seeds: Range<u32>) {
         server = TestServer::start().await;
         vec![&server]
     };
-    let has_kills = kind == "cancels" && nodes.len() > 1;
+    let has_kills = matches!(kind, "cancels" | "ledger") && nodes.len() > 1;
     let mut command = Command::new("python3");
     command.arg(Path::new(ROOT).join("tests/tools/effects/run.py"));
-    command.arg(if has_kills { "cancels-with-kills" } else { kind }).arg(format!("{seeds:?}"));
+    command
+        .arg(if has_kills { format!("{kind}-with-kills") } else { kind.to_owned() })
+        .arg(format!("{seeds:?}"));
     command.args(nodes.iter().map(|it| format!("{},{}", it.addresses.grpc, it.addresses.http)));
     command.arg("--").arg(worker.get_program()).args(worker.get_args());
     command.current_dir(worker.get_current_dir().unwrap_or_else(|| Path::new(ROOT)));
@@ -99,4 +101,14 @@ async fn cancels_provider() {
     if !skipped() {
         run_programs("cancels", provider_worker(), 48..72).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn ledger() {
+    run_with_sdk("ledger", Sdk::python(), "ledger_worker.py", 0..48).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn scenes() {
+    run_with_sdk("scenes", Sdk::python(), "ledger_worker.py", 0..5).await;
 }

@@ -1,6 +1,6 @@
 """Runs random programs with a real worker, and checks their side effects.
 
-    run.py repairs|cancels|cancels-with-kills FIRST..END GRPC,HTTP [GRPC,HTTP]… -- WORKER COMMAND
+    run.py (repairs|cancels|ledger|scenes)[-with-kills] FIRST..END GRPC,HTTP [GRPC,HTTP]… -- WORKER COMMAND
 
 Each seed from FIRST up to END is one case. The worker gets a folder, and then pairs of an endpoint and a task hub.
 """
@@ -19,10 +19,12 @@ from cancels import CancelCase
 from case import Case
 from checker import Violation
 from hub import Hub, HubWithKills
+from ledger import LedgerCase
+from scenes import Scene
 
 # Each case has a task hub of its own, because it changes settings and limits.
 CASES_AT_ONCE = 8
-KINDS = {"repairs": (Case, Hub), "cancels": (CancelCase, Hub), "cancels-with-kills": (CancelCase, HubWithKills)}
+KINDS = {"repairs": Case, "cancels": CancelCase, "ledger": LedgerCase, "scenes": Scene}
 
 
 def copy_lines(output, folder):
@@ -35,7 +37,8 @@ def copy_lines(output, folder):
 
 def main():
     separator = sys.argv.index("--")
-    new_case, new_hub = KINDS[sys.argv[1]]
+    kind, with_kills, _ = sys.argv[1].partition("-with-kills")
+    new_case, new_hub = KINDS[kind], HubWithKills if with_kills else Hub
     seeds = range(*map(int, sys.argv[2].split("..")))
     nodes = [it.split(",") for it in sys.argv[3:separator]]
     hubs, arguments = queue.Queue(), []

@@ -1,0 +1,147 @@
+"""The worker for ledger.py and scenes.py: `ledger_worker.py FOLDER [ENDPOINT HUB]…`. Its handler and its transfer are those of the manual."""
+
+import json
+import logging
+import os
+import random
+import re
+import sys
+import time
+from collections import Counter
+from datetime import timedelta
+from pathlib import Path
+
+from durabletask import task
+from durabletask.azuremanaged.worker import DurableTaskSchedulerWorker
+from durabletask.entities import EntityInstanceId
+
+folder = Path(sys.argv[1])
+checks = Counter()
+RETRIES = task.RetryPolicy(first_retry_interval=timedelta(milliseconds=10), max_number_of_attempts=3)
+
+manual = {}
+for block in re.findall(r"```python\n(.*?)```", (Path(__file__).resolve().parents[3] / "docs/cancel.md").read_text(), re.DOTALL):
+    exec(block, manual)
+
+
+def world_of(case):
+    return json.loads((folder / f"{case}.json").read_text())
+
+
+def record(case, line):
+    with open(folder / f"{case}.log", "a") as log:
+        log.write(line + "\n")
+
+
+def service(name, longest_time):
+    """The services only write their requests down. ledger.py computes their effects."""
+
+    def activity(_, request):
+        case, key = (request if isinstance(request, str) else request["key"]).split(" ", 1)
+        time.sleep(random.random() * longest_time)
+        if name in world_of(case)["broken"]:
+            raise RuntimeError(f"{name} is down")
+        record(case, f"{name} {key}")
+
+    activity.__name__ = name
+    return activity
+
+
+def check(_, step):
+    checks[step["case"], step["name"]] += 1
+    if checks[step["case"], step["name"]] <= step["failures"]:
+        raise RuntimeError("declined")
+
+
+def run_steps(ctx, data):
+    def begin(step):
+        kind = step["kind"]
+        if kind in ("booking", "payment"):
+            return ctx.call_sub_orchestrator(kind, input={**data, **step}, retry_policy=RETRIES if kind == "booking" else None)
+        if kind == "timer":
+            return ctx.create_timer(timedelta(milliseconds=200))
+        key = " ".join([data["case"], data["run"], data["venue"], step["name"], ctx.new_uuid()])
+        return ctx.call_activity(kind, input={**step, "case": data["case"], "key": key, "text": "x" * step.get("size", 0)})
+
+    ctx.set_custom_status(data["run"])
+    for steps in data["stages"]:
+        # Unlike `when_all`, this fails while other steps still run.
+        pending = [begin(step) for step in steps]
+        while pending:
+            first = yield task.when_any(pending)
+            pending.remove(first)
+            first.get_result()
+
+
+def order(ctx, data):
+    run = ctx.new_uuid()[:8]
+    yield from run_steps(ctx, {**data, "run": run})
+    whole = [*data["whole"], run]
+    if len(whole) < data["rounds"]:
+        ctx.continue_as_new({**data, "whole": whole})
+    return whole
+
+
+def booking(ctx, data):
+    yield from run_steps(ctx, data)
+
+
+def payment(ctx, data):
+    yield from run_steps(ctx, data)
+
+
+def payout(ctx, case):
+    """The new code lacks the first step and the last wait."""
+    is_new = world_of(case)["isNew"]
+    if not is_new:
+        yield ctx.call_activity("reserve", input=f"{case} first")
+    ctx.call_activity("charge", input=f"{case} payout")
+    if not is_new:
+        yield ctx.wait_for_external_event("go")
+
+
+def inbox(ctx, case):
+    """The new code lacks the pause."""
+    number = yield ctx.wait_for_external_event("go")
+    yield ctx.call_activity("charge", input=f"{case} {number}")
+    if number == 0 and not world_of(case)["isNew"]:
+        yield ctx.create_timer(timedelta(hours=1))
+    ctx.continue_as_new(case, save_events=True)
+
+
+def wait_while_hanging(case, name):
+    record(case, name)
+    while name in world_of(case)["hanging"]:
+        time.sleep(0.05)
+
+
+def screen(_, request):
+    wait_while_hanging(request["case"], "screen")
+
+
+def account(ctx, amount):
+    if amount < 0:
+        wait_while_hanging(ctx.entity_id.key.split("-")[0], "debit")
+    ctx.set_state(ctx.get_state(int, 50) + amount)
+    return ctx.get_state(int)
+
+
+def audit(ctx, request):
+    accounts = [EntityInstanceId("account", request[it]) for it in ("source", "target")]
+    with (yield ctx.lock_entities(accounts)):
+        return (yield task.when_all([ctx.call_entity(it, "add", 0) for it in accounts]))
+
+
+logging.disable(logging.CRITICAL)
+services = [service("reserve", 0.05), service("charge", 0.15), service("release", 0.25), service("refund", 0.05)]
+for endpoint, hub in zip(sys.argv[2::2], sys.argv[3::2], strict=True):
+    worker = DurableTaskSchedulerWorker(host_address=endpoint, taskhub=hub, token_credential=None, secure_channel=False)
+    for function in [order, booking, payment, payout, inbox, audit, manual["undo_order"], manual["transfer"]]:
+        worker.add_orchestrator(function)
+    for function in [*services, check, screen]:
+        worker.add_activity(function)
+    worker.add_entity(account)
+    worker.start()
+print("started", flush=True)
+sys.stdin.read()
+os._exit(0)
