@@ -64,7 +64,7 @@ impl Machine {
         config.limits.live_worker_grace = Duration::from_secs(10);
         config.limits.max_payload_bytes.0 = live_worker::PAYLOAD_BYTES;
         config.limits.max_entity_state_bytes = Some(config.limits.max_payload_bytes);
-        config.task_hubs.push(live_worker::HUB.into());
+        config.task_hubs.extend([live_worker::HUB.into(), crate::cancels::HUB.into()]);
         match members {
             None => config.join = machines().iter().map(|machine| address(machine.id)).collect(),
             Some(members) if members.start() == members.end() => {}

@@ -12,7 +12,7 @@
 //!
 //! - [`scenario`]: the course of a run; [`faults`], [`load`] and [`checks`] are its parts;
 //! - [`time_bounds`]: the course of a run that measures how long calls and timers take;
-//! - [`limited_work`], [`live_worker`], [`restore`]: further parts of some runs;
+//! - [`cancels`], [`limited_work`], [`live_worker`], [`restore`]: further parts of some runs;
 //! - [`world`], [`process`], [`machine`]: simulated time, processes and their supervisors;
 //! - [`disk`], [`network`], [`peers`], [`clients`]: the simulated disk and connections;
 //! - [`logs`]: finds panics and logged errors.
@@ -22,6 +22,7 @@
 #![cfg(target_os = "linux")]
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
+mod cancels;
 mod checks;
 mod clients;
 mod command_sets;

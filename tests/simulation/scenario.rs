@@ -12,7 +12,7 @@ use crate::faults::{self, Fault};
 use crate::load::Load;
 use crate::process::Process;
 use crate::world::{Millis, between, machines, now, one_in, partitions, random, violation, world};
-use crate::{command_sets, limited_work, live_worker, restore};
+use crate::{cancels, command_sets, limited_work, live_worker, restore};
 use harness::history_checker::checker;
 use harness::history_checker::client_load::{self, LoadOptions};
 use harness::history_checker::pace::Pace;
@@ -108,6 +108,7 @@ pub(crate) async fn run(process: Arc<Process>) {
             violation("the nodes accept no limit or no schedule (L1)".into());
         }
     };
+    let orders = one_in(2).then(|| tokio::spawn(cancels::run(Arc::clone(&load))));
     tokio::join!(biased; faults, limits);
 
     let check = async {
@@ -140,6 +141,12 @@ pub(crate) async fn run(process: Arc<Process>) {
             .map_err(|_| "the clients do not finish (L1)")?
             .unwrap()
             .unwrap();
+        if let Some(orders) = orders {
+            timeout(cancels::TIME, orders)
+                .await
+                .map_err(|_| "an order does not end (L1)")?
+                .unwrap();
+        }
         checks::wait_until_stable().await?;
         report(checker::find_violations(gateways, history, LIMIT).await)?;
         if has_limits {
