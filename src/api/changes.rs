@@ -405,7 +405,13 @@ async fn act(
             api.suspend(hub.id, wire::SuspendRequest { instance_id, reason }, None).await?
         }
         Action::Cancel => {
-            warnings = hub.cancel(&instance_id, payload, grace_milliseconds).boxed().await?
+            warnings = hub.cancel(&instance_id, payload, grace_milliseconds).boxed().await?;
+            if status.has_ended() && ending.has_unawaited_activities {
+                warnings.push(
+                    "the instance has ended, so the cancel only drops its unawaited activities"
+                        .to_owned(),
+                );
+            }
         }
         Action::Resume => {
             warnings

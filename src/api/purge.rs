@@ -101,7 +101,7 @@ impl Api {
         while Instant::now() < until {
             let query = GetHead { at: InstanceKey::new(hub, id), steps: false };
             let record = read_partition(self.0.partitions.of(hub, id), query).await?.record;
-            if !record.is_some_and(|it| it.terminating && !it.is_terminal()) {
+            if !record.is_some_and(|it| it.is_being_terminated()) {
                 break;
             }
             self.pause(TERMINATION_PAUSE).await?;

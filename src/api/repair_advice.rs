@@ -130,6 +130,12 @@ pub(super) fn warnings(preview: &Preview, shifts_timers: bool) -> Vec<String> {
     let steps = preview.steps();
     let has = |effect| steps.iter().any(|it| it.effect() == effect);
     let mut warnings = lasting_effects(preview, &steps);
+    if !preview.hazards.undone_with.is_empty() {
+        warnings.push(format!(
+            "the handler of its ancestor {} may have undone the steps that the reset keeps, such as a charge",
+            preview.hazards.undone_with
+        ));
+    }
     if !preview.hazards.old_keys.is_empty() {
         warnings.push(format!(
             "{} the old input, also a generated idempotency key; if a handler has undone such a step, its service may ignore the new request",

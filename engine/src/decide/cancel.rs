@@ -82,7 +82,8 @@ impl Plan<'_> {
             return;
         }
         if record.cancel.is_none() {
-            self.stop_activities(at, &mut record);
+            self.drop_unawaited(at, &mut record);
+            self.stop_activities(at, record.generation);
         }
         self.await_steps(at, record, request);
     }
@@ -149,9 +150,8 @@ impl Plan<'_> {
         children
     }
 
-    pub(super) fn stop_activities(&mut self, at: &InstanceKey, record: &mut InstanceRecord) {
-        self.drop_unawaited(at, record);
-        let (generation, mut activities) = (record.generation, Vec::new());
+    pub(super) fn stop_activities(&mut self, at: &InstanceKey, generation: u64) {
+        let mut activities = Vec::new();
         for (item, task) in TASKS.with((at, generation)).rows(self.view) {
             activities.push(item.number);
             self.push(Event::TaskOpened {

@@ -8,7 +8,7 @@ use prost::Message as _;
 
 use super::{
     Plan, children, descendants, entity_calls, entity_queue, handlers, legacy, raise_event,
-    receipts, repair, schedules, start, terminate,
+    receipts, repair, repaired_handlers, schedules, start, terminate,
 };
 use crate::apply::Applied;
 use crate::command::{Deliver, TruncateOutbox};
@@ -111,6 +111,10 @@ fn apply_message(plan: &mut Plan<'_>, message: MessageRecord) {
             handlers::receive_handler_status(plan, &at, message)
         }
         Some(MessageBody::ReceiptReturned(it)) => receipts::receive_receipt(plan, &at, &it),
+        Some(MessageBody::HandlerAsks(handler)) => {
+            repaired_handlers::answer_handler(plan, &at, handler)
+        }
+        Some(MessageBody::HandlerMayRun(())) => repaired_handlers::receive_consent(plan, &at),
         None => {}
     }
 }

@@ -213,6 +213,7 @@ fn inherited(old: InstanceRecord, ending: &Ending<'_>) -> InstanceRecord {
         receipts,
         earlier_children,
         mut unawaited,
+        mut waived_handlers,
         // Only continue-as-new keeps these. A repair begins a new span (R6.8) and a new deadline.
         span,
         deadline,
@@ -231,6 +232,7 @@ fn inherited(old: InstanceRecord, ending: &Ending<'_>) -> InstanceRecord {
         // These belong to one generation.
         cancel: _,
         undoing: _,
+        awaits_consent: _,
         undone_with: _,
         keeps_activities: _,
         status: _,
@@ -260,6 +262,9 @@ fn inherited(old: InstanceRecord, ending: &Ending<'_>) -> InstanceRecord {
         keeps_results: _,
         has_deferred_children: _,
     } = old;
+    let waived = handler.as_ref().filter(|it| it.undoes && !it.has_begun_step);
+    waived_handlers.splice(..0, waived.map(|it| it.instance.clone()));
+    waived_handlers.truncate(EARLIER_EXECUTIONS_MAX);
     earlier_handlers.splice(..0, handler.map(|it| it.instance));
     earlier_handlers.truncate(EARLIER_EXECUTIONS_MAX);
     unawaited.iter_mut().for_each(|it| it.dropped.clear());
@@ -312,6 +317,7 @@ fn inherited(old: InstanceRecord, ending: &Ending<'_>) -> InstanceRecord {
         receipts,
         earlier_children,
         unawaited,
+        waived_handlers,
         ..own
     }
 }

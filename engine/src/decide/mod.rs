@@ -36,6 +36,7 @@ mod purge;
 mod raise_event;
 mod receipts;
 mod repair;
+mod repaired_handlers;
 mod request_keys;
 mod schedules;
 mod send_event;

@@ -107,6 +107,7 @@ pub(super) fn apply(
         renewed_timers,
         ..plan.end_generation(at, old, &Ending::Repair)
     };
+    plan.ask_handled_instance(at, &mut record);
     if let Some(StepResult { step, result }) = request.completes.clone()
         && let Some(attempt) = past.steps.get(step as usize).and_then(|it| next_attempt(&past, it))
     {

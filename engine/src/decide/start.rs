@@ -52,7 +52,8 @@ pub(crate) fn start(plan: &mut Plan<'_>, command: Start) -> CommandResult {
         if let Some(old) = existing {
             plan.end_generation(&at, old, &Ending::Replacement);
         }
-        let record = new_record(plan, &at, request, None);
+        let mut record = new_record(plan, &at, request, None);
+        plan.ask_handled_instance(&at, &mut record);
         plan.write(&at, InstanceRecord { start_id, start_hash, ..record });
     });
     Ok(Reply::Started { instance: at.instance })
@@ -159,7 +160,8 @@ pub(crate) fn create(
     if let Some(old) = existing {
         plan.end_generation(at, old.clone(), &Ending::Replacement);
     }
-    let record = new_record(plan, at, request, parent);
+    let mut record = new_record(plan, at, request, parent);
+    plan.ask_handled_instance(at, &mut record);
     plan.write(at, record);
 }
 

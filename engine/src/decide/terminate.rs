@@ -28,18 +28,15 @@ use crate::state::{InstanceKey, InstanceRecord, Receipt, TerminationCascade};
 pub(crate) fn terminate(plan: &mut Plan<'_>, command: Terminate) -> CommandResult {
     let wire::TerminateRequest { instance_id, output, recursive, no_handler } = command.request;
     let at = InstanceKey::new(command.hub, instance_id);
-    terminate_by_message(
-        plan,
-        &at,
-        TerminateMessage { output, recurse: recursive, no_handler, ..Default::default() },
-    );
+    let message = TerminateMessage { output, recurse: recursive, no_handler, ..Default::default() };
+    terminate_or_cancel(plan, &at, message, true);
     Ok(Reply::Done)
 }
 
 /// Terminates all listed orchestrations that are active. The reply lists the instances that were not terminated.
 ///
 /// An orchestration with a critical section is not terminated, because its worker may be using the locked entities. Nor is
-/// one that waits for its undoing.
+/// one that needs an undoing, although this undoing begins.
 pub(crate) fn force_terminate(plan: &mut Plan<'_>, command: ForceTerminate) -> CommandResult {
     let mut not_terminated = Vec::new();
     let mut seen = BTreeSet::new();
@@ -60,8 +57,10 @@ pub(crate) fn force_terminate(plan: &mut Plan<'_>, command: ForceTerminate) -> C
             not_terminated.push(at.instance);
             continue;
         };
-        if record.undoing.is_some() {
+        if record.undoing.is_some() || plan.needs_undoing(&at, &record) {
             not_terminated.push(at.instance.clone());
+        }
+        if record.undoing.is_some() {
             plan.cut_cancel_short(&at, record);
             continue;
         }
@@ -80,6 +79,15 @@ pub(crate) fn terminate_by_message(
     plan: &mut Plan<'_>,
     at: &InstanceKey,
     message: TerminateMessage,
+) -> Option<Receipt> {
+    terminate_or_cancel(plan, at, message, false)
+}
+
+fn terminate_or_cancel(
+    plan: &mut Plan<'_>,
+    at: &InstanceKey,
+    message: TerminateMessage,
+    is_from_client: bool,
 ) -> Option<Receipt> {
     let TerminateMessage { output, recurse, from, cancel, mut receipt, no_handler } = message;
     let is_meant = |record: &InstanceRecord| {
@@ -104,12 +112,20 @@ pub(crate) fn terminate_by_message(
     if record != old {
         plan.write(at, record.clone());
     }
+    if record.is_cancelling() && record.undone_with != old.undone_with {
+        // The earlier cancel has reached the descendants without this mark.
+        let children = read::children(plan.view, at, record.generation);
+        let cascade = TerminationCascade { output: None, cancel: cancel.clone() };
+        plan.terminate_children(at, &record, &children, &cascade, &mut None);
+    }
 
     if let Some(request) = cancel.clone().filter(|_| !record.is_terminal()) {
         plan.begin_cancel(at, record, request);
     } else if record.is_cancelling() {
-        // The handler is still that of the cancel.
-        plan.cut_cancel_short(at, record);
+        // A schedule repeats its termination for each planned time, which must not start an undoing beside a running step.
+        if is_from_client || !plan.needs_undoing(at, &record) {
+            plan.cut_cancel_short(at, record);
+        }
     } else if !record.is_terminal() {
         request_termination(
             plan,

@@ -17,7 +17,7 @@ type Activities = Vec<(ActionKey, TaskRecord)>;
 impl Plan<'_> {
     /// Decides about the open activities of a generation that ends. Returns those that must outlast the deletion of its rows.
     ///
-    /// The activities of the last turn have no rows yet, so they always run (R4.26).
+    /// The activities of the last turn have no rows yet, so no end closes them (R4.26).
     pub(super) fn end_activities(
         &mut self,
         at: &InstanceKey,
@@ -52,7 +52,7 @@ impl Plan<'_> {
     }
 
     /// Deletes the open activities of the current generation.
-    pub(super) fn close_activities(&mut self, at: &InstanceKey, record: &InstanceRecord) {
+    fn close_activities(&mut self, at: &InstanceKey, record: &InstanceRecord) {
         for item in TASKS.with((at, record.generation)).keys(self.view) {
             self.push(Event::TaskClosed { item });
         }
@@ -65,8 +65,12 @@ impl Plan<'_> {
         record: &mut InstanceRecord,
         open: Activities,
     ) -> Activities {
+        let of_last_turn = self.events.iter().filter_map(|event| match event {
+            Event::TaskOpened { item, task } => Some((item.clone(), TaskRecord::clone(task))),
+            _ => None,
+        });
         let (mut carried, mut excess) = (Vec::new(), Vec::new());
-        for (item, task) in open {
+        for (item, task) in open.into_iter().chain(of_last_turn) {
             let unawaited = record.unawaited.get_or_insert_default();
             if InstanceSizes::exceeds(self.limits.pending, u64::from(unawaited.carried) + 1) {
                 excess.push((item, task));
@@ -103,11 +107,19 @@ impl Plan<'_> {
             open.retain(|(_, task)| task.is_carried);
         }
         if has_left_activities(record) {
-            open.extend(TASKS.with((at, record.generation)).rows(self.view));
+            open = TASKS.with(at).rows(self.view);
         }
         let has_any = !open.is_empty();
         self.drop_activities(at, record, open, false);
         has_any
+    }
+
+    /// Closes the activities before an undoing. Those of the last turn should have run, so they count as dropped.
+    pub(super) fn give_up_activities(&mut self, at: &InstanceKey, record: &mut InstanceRecord) {
+        self.close_activities(at, record);
+        let mut of_last_turn = TASKS.with((at, record.generation)).rows(self.view);
+        of_last_turn.retain(|(_, task)| !task.is_cancelled);
+        self.drop_activities(at, record, of_last_turn, false);
     }
 
     fn drop_activities(

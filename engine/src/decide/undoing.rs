@@ -74,7 +74,10 @@ impl TurnCommit {
     fn stop_steps(self, plan: &mut Plan<'_>, status: OrchestrationStatus) {
         let TurnCommit { at, mut record, children, results, to_self, .. } = self;
         // The activities of this turn have no rows yet, so they still run (R4.26).
-        plan.stop_activities(&at, &mut record);
+        plan.stop_activities(&at, record.generation);
+        if status == OrchestrationStatus::Terminated {
+            plan.drop_unawaited(&at, &mut record);
+        }
         for (item, child) in children {
             plan.push(Event::ChildWritten { item, child });
         }
@@ -96,7 +99,7 @@ impl TurnCommit {
         self.close_inbox(plan, end.orchestration_status(), None);
         let (at, mut record) =
             (self.at, InstanceRecord { raised_events: 0, backlog: None, ..self.record });
-        plan.close_activities(&at, &record);
+        plan.give_up_activities(&at, &mut record);
         plan.clear_timers(&at, &record);
         plan.release_locks(&at, &mut record);
         plan.start_handler(&at, &mut record, end);

@@ -83,8 +83,11 @@ pub fn tree_node(
     let generation = record.generation;
     let target = PurgeTarget { instance: at.instance.clone(), generation };
     let ended = record.is_terminal();
-    let terminating =
-        if ended { was_terminated_recursively(view, &at, &record) } else { record.terminating };
+    let terminating = if ended {
+        was_terminated_recursively(view, &at, &record)
+    } else {
+        record.is_being_terminated()
+    };
     let earlier = earlier_generations(view, &at, &record);
     let mut seen = TreeNode {
         target,

@@ -32,6 +32,9 @@ pub struct Hazards {
     /// The steps that a reset after a handler begins again in their old turn. The SDKs derive generated ids from the time of the turn.
     #[prost(message, repeated, tag = "8")]
     pub old_keys: Vec<StepGroup>,
+    /// The ancestor whose undoing has included the repaired child. Empty if there is none.
+    #[prost(string, tag = "9")]
+    pub undone_with: String,
 }
 
 impl Hazards {
@@ -56,6 +59,7 @@ impl Hazards {
             }),
             handlers: last_handler.into_iter().chain(&record.earlier_handlers).cloned().collect(),
             has_deadline: false,
+            undone_with: record.undone_with.clone(),
             kept_events: steps(history, |number, step| {
                 before_reset(number) && step.kind == StepKind::EventReceived
             }),
@@ -85,6 +89,9 @@ impl Hazards {
 
     pub(super) fn include(&mut self, other: Hazards) {
         self.handlers.extend(other.handlers);
+        if self.undone_with.is_empty() {
+            self.undone_with = other.undone_with;
+        }
         self.has_deadline |= other.has_deadline;
         for (own, other) in [
             (&mut self.kept_events, other.kept_events),

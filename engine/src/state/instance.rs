@@ -247,6 +247,14 @@ pub struct InstanceRecord {
     #[doc(hidden)]
     #[prost(message, optional, boxed, tag = "114")]
     pub unawaited: Option<Box<Unawaited>>,
+    /// Instance ids of the last undoing handlers that had begun no step when a repair continued the orchestration.
+    #[doc(hidden)]
+    #[prost(string, repeated, tag = "115")]
+    pub waived_handlers: Vec<String>,
+    /// Whether this repaired handler waits for the answer of its instance.
+    #[doc(hidden)]
+    #[prost(bool, tag = "116")]
+    pub awaits_consent: bool,
 }
 
 /// A termination that also applies to the children. They receive it when their parent has ended.
@@ -299,7 +307,7 @@ impl InstanceRecord {
 
     /// Whether a worker may receive the waiting events. A scheduled start, a suspension or a cancel prevents it (R2.6, R4.64).
     pub fn is_dispatchable(&self) -> bool {
-        let held = self.suspension.is_some() && !self.terminating;
+        let held = (self.suspension.is_some() || self.awaits_consent) && !self.terminating;
         !self.is_terminal() && self.start_timer.is_none() && !held && self.cancel.is_none()
     }
 

@@ -30,7 +30,10 @@ pub struct MessageRecord {
     pub instance: String,
     /// Content of the message. `None` if this version does not know the kind of the message. Such a message is
     /// dropped.
-    #[prost(oneof = "MessageBody", tags = "4, 5, 6, 7, 8, 10, 11, 12, 13, 14, 30, 31, 32, 33, 34")]
+    #[prost(
+        oneof = "MessageBody",
+        tags = "4, 5, 6, 7, 8, 10, 11, 12, 13, 14, 30, 31, 32, 33, 34, 35, 36"
+    )]
     pub body: Option<MessageBody>,
     /// Number of the receiving partition, if the receiver is not one instance. Otherwise 0.
     #[prost(uint32, tag = "40")]
@@ -97,6 +100,14 @@ pub enum MessageBody {
     #[doc(hidden)]
     #[prost(message, tag = "34")]
     ReceiptReturned(Receipt),
+    /// The repaired handler with this id asks its instance whether it may run.
+    #[doc(hidden)]
+    #[prost(string, tag = "35")]
+    HandlerAsks(String),
+    /// The instance agrees.
+    #[doc(hidden)]
+    #[prost(message, tag = "36")]
+    HandlerMayRun(()),
 }
 
 /// Starts an orchestration.

@@ -72,6 +72,14 @@ impl InstanceRecord {
         self.undoing.is_some() && self.handler.is_some()
     }
 
+    /// Whether the orchestration is active, but will end as terminated.
+    #[doc(hidden)]
+    pub fn is_being_terminated(&self) -> bool {
+        let end = self.undoing.as_ref().map(|it| it.end.orchestration_status());
+        (self.terminating && !self.is_terminal())
+            || end == Some(wire::OrchestrationStatus::Terminated)
+    }
+
     /// Whether the own handler may have undone a step of this generation.
     pub(crate) fn is_undone(&self) -> bool {
         self.handler.as_ref().is_some_and(|it| it.undoes && it.has_begun_step)

@@ -255,7 +255,7 @@ impl Target {
     }
 
     async fn ending(&self) -> Ending {
-        read::ending_in(&read::explain(self.connection.clone(), &self.id).await).unwrap_or_default()
+        read::ending_of(self.connection.clone(), &self.id).await
     }
 
     /// Whether the instance needs the action. If not, this is an error, unless `--idempotent` accepts its state.

@@ -93,6 +93,10 @@ pub(super) fn ending_in(notes: &Notes) -> Option<Ending> {
     serde_json::from_str(&notes.ending_json).ok()
 }
 
+pub(in crate::cli) async fn ending_of(connection: Connection, id: &str) -> Ending {
+    ending_in(&explain(connection, id).await).unwrap_or_default()
+}
+
 pub(super) async fn explain(connection: Connection, id: &str) -> Notes {
     let request =
         own::GetWaitingReasonsRequest { instance_id: id.to_owned(), checks_descendants: false };

@@ -25,6 +25,7 @@ use self::verdict::{Replay, Verdict, judge_termination};
 use super::connect::{Connection, HubArg, Output, ServerArgs, durable_task_client};
 use super::failure::{Failure, Reason};
 use super::instance::Repairs;
+use super::instance::ending_of;
 use super::output;
 use super::values::{filter_text, parse_duration};
 use crate::api::model::{StepKind, StepState};
@@ -136,6 +137,10 @@ async fn check(
     let (mut chunks, mut events) = (chunks.map_err(Failure::from)?.into_inner(), Vec::new());
     while let Some(chunk) = chunks.message().await.map_err(Failure::from)? {
         events.extend(chunk.events);
+    }
+    // The history lacks its end, but no worker will replay it.
+    if ending_of(connection.clone(), &instance.instance_id).await.undoing_since.is_some() {
+        return Ok(Verdict::Fits);
     }
     let Some(replay) = Replay::of(events) else { return Ok(Verdict::Fits) };
     let unchecked = |reason: &str| Verdict::Unchecked(reason.to_owned());

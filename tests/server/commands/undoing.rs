@@ -72,6 +72,7 @@ async fn an_instance_is_being_undone_until_its_handler_is_terminated() {
     for event in [event(), event().key("k")] {
         event.send(server.addresses.http).await.is_problem(409, "being undone");
     }
+    assert!(line(&server, "replay name:Order --port 0").await.code(0).out.contains("1 fit"));
     server.advance_time("6m");
     let age = async || server.metric(r#"durahub_longest_undoing_seconds{hub="default"}"#).await;
     until("the gauge shows the wait", async || age().await > 300.0).await;

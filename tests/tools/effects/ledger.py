@@ -63,12 +63,15 @@ class LedgerCase(Case):
         widths = self.random.choices([1, 1, 2], k=self.random.randint(2, 4 - depth))
         return [[self.generate_step(depth) for _ in range(width)] for width in widths]
 
-    def generate_step(self, depth):
+    def generate_step(self, depth, kind=None):
         children = ["booking", "payment"] * (2 - depth)
-        kind = self.random.choice(["reserve", "reserve", "charge", "check", "check", "timer", *children])
+        kind = kind or self.random.choice(["reserve", "reserve", "charge", "check", "check", "timer", *children])
         step = {"kind": kind, "name": f"{kind}{next(self.numbers)}"}
         if kind in children:
             step["stages"] = self.generate(depth + 1)
+            if depth == 0 and self.random.random() < 0.3:
+                # The child can fail while a child of its own still runs.
+                step["stages"].insert(0, [self.generate_step(1, "payment"), {**self.generate_step(1, "check"), "seconds": 0.15}])
         elif kind == "check":
             step["failures"] = self.random.choice([0, 1, 1, 2])
         elif kind != "timer":

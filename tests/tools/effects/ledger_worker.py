@@ -48,6 +48,7 @@ def service(name, longest_time):
 
 
 def check(_, step):
+    time.sleep(step.get("seconds", 0))
     checks[step["case"], step["name"]] += 1
     if checks[step["case"], step["name"]] <= step["failures"]:
         raise RuntimeError("declined")

@@ -97,3 +97,19 @@ fn a_loop_leaves_no_more_than_the_limit_for_open_steps() {
     partition.leave_activity(ContinuedAsNew, true);
     assert_eq!(partition.open_and_dropped(), (2, 1));
 }
+
+#[test]
+fn a_cancel_also_drops_an_activity_of_the_turn_that_has_continued_as_new() {
+    let mut partition = TestPartition::upgraded();
+    let turn = partition.next_turn("a").unwrap().id;
+    let actions = [vec![schedule_activity(1)], end(ContinuedAsNew)].concat();
+    partition.propose(Command::CompleteTurn(command::CompleteTurn {
+        turn,
+        actions,
+        keeps_activities: true,
+        ..Default::default()
+    }));
+    assert_eq!(partition.open_and_dropped(), (1, 0));
+    partition.cancel("a", 60);
+    assert_eq!(partition.open_and_dropped(), (0, 1));
+}

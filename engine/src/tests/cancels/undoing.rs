@@ -151,7 +151,7 @@ fn a_family_is_rewound_only_if_its_handler_has_begun_no_step_in_any_run() {
         partition.answer(&handler, end(Failed));
         partition
             .propose(Command::Restart(command::Restart { hub: HUB, instance: handler.clone() }));
-        partition.answer(&handler, end(Failed));
+        partition.take_turn(&handler, end(Failed));
 
         assert!(!partition.try_rewind("c"), "a child never continues alone");
         assert_eq!(partition.try_repair(None).err(), has_step.then_some(SkipReason::Undone));
@@ -216,4 +216,56 @@ fn a_termination_can_start_no_handler_in_the_whole_family() {
         assert_eq!(partition.instance_names(), ["N", "C"]);
         assert!(partition.record("a").is_terminal() && partition.record("c").is_terminal());
     }
+}
+
+#[test]
+fn an_order_and_its_failed_handler_never_both_continue() {
+    for (is_restart, is_handler_first) in
+        [(false, false), (false, true), (true, false), (true, true)]
+    {
+        let mut partition = with_handler("n", true);
+        partition.answer("a", end(Failed));
+        let handler = partition.handler_of("a");
+        partition.answer(&handler, end(Failed));
+        let restart = Command::Restart(command::Restart { hub: HUB, instance: handler.clone() });
+        assert!(if is_restart {
+            partition.propose(restart).is_ok()
+        } else {
+            partition.try_rewind(&handler)
+        });
+        assert!(partition.next_turn(&handler).is_none());
+        if is_handler_first {
+            partition.settle();
+        }
+        assert_eq!(partition.try_rewind("a"), !is_handler_first);
+        let refunds = !partition.settled(&handler).is_terminal()
+            && !partition.take_turn(&handler, vec![schedule_activity(1)]).is_empty();
+        assert_eq!(refunds, is_handler_first);
+    }
+}
+
+#[test]
+fn only_a_client_ends_the_wait_for_a_step_and_a_step_of_the_last_turn_then_counts_as_dropped() {
+    let mut partition = with_handler("c", true);
+    partition.answer("a", [vec![child(1, "c")], end(Completed)].concat());
+    partition.answer("c", [vec![schedule_activity(1)], end(Failed)].concat());
+    for instance in ["a", "c"] {
+        assert_eq!(partition.settled("c").handler, None);
+        partition.propose(terminate(instance, None, true));
+        partition.settle();
+        partition.wait(1);
+    }
+    assert_eq!(statuses(&partition.handler_input("c")), ["unknown"]);
+    assert_eq!(partition.record("c").unawaited.unwrap().dropped, [1]);
+}
+
+#[test]
+fn an_undoing_reaches_a_failed_descendant_below_an_earlier_cancel() {
+    let mut partition = with_handler("n", true);
+    partition.answer("a", vec![child(1, "c")]);
+    partition.answer("c", vec![child(1, "leaf"), schedule_activity(2)]);
+    partition.answer("leaf", end(Failed));
+    partition.cancel("c", 10);
+    partition.cancel("a", 60);
+    assert!(!partition.try_rewind("leaf"));
 }

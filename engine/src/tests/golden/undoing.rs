@@ -84,13 +84,25 @@ pub(super) fn records() -> Vec<Entry> {
                 earlier_children: set(),
                 keeps_activities: true,
                 unawaited: set(),
+                waived_handlers: texts(),
+                awaits_consent: true,
                 ..Default::default()
             },
-            &["d206020a00 da060161 e20600 e80601 f00601 fa0600 820700 880701 920700"],
+            &[
+                "d206020a00 da060161 e20600 e80601 f00601 fa0600 820700 880701 920700 9a070161 a00701",
+            ],
         ),
         record(
             MessageRecord { body: set().map(MessageBody::ReceiptReturned), ..Default::default() },
             &["920200"],
+        ),
+        record(
+            MessageRecord { body: set().map(MessageBody::HandlerAsks), ..Default::default() },
+            &["9a0200"],
+        ),
+        record(
+            MessageRecord { body: set().map(MessageBody::HandlerMayRun), ..Default::default() },
+            &["a20200"],
         ),
         record(StartMessage { ancestors: set(), ..Default::default() }, &["0a00 2200"]),
         record(
@@ -108,7 +120,14 @@ pub(super) fn records() -> Vec<Entry> {
             CreateHub { settings: [("a".into(), "b".into())].into(), ..Default::default() },
             &["aa01060a0161120162"],
         ),
-        record(Hazards { old_keys: vec![Default::default()], ..Default::default() }, &["4200"]),
+        record(
+            Hazards {
+                old_keys: vec![Default::default()],
+                undone_with: "a".into(),
+                ..Default::default()
+            },
+            &["4200 4a0161"],
+        ),
         record(RepairAnswer { undone: set(), ..Default::default() }, &["7200"]),
     ]
 }

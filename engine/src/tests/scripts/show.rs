@@ -245,6 +245,8 @@ fn show_message(message: &MessageRecord) -> String {
             format!("handler is {}", status_name(it.handler.status()))
         }
         MessageBody::ReceiptReturned(_) => "receipt".into(),
+        MessageBody::HandlerAsks(_) => "handler asks".into(),
+        MessageBody::HandlerMayRun(()) => "handler may run".into(),
         MessageBody::Raise(it) => format!("event {}", it.name),
         MessageBody::Terminate(it) => {
             format!("terminate{}", if it.recurse { " recursively" } else { "" })
