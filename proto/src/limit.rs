@@ -8,6 +8,10 @@ use crate::own::{Limit, WorkKind};
 const DEFAULT_GRACE: Duration = Duration::from_secs(30);
 
 impl Limit {
+    /// This timeout or deadline exempts a name from that of a more general limit.
+    #[doc(hidden)]
+    pub const NEVER: u64 = 0;
+
     /// Whether both limits apply to the same work, so that one replaces the other.
     pub fn has_same_target(&self, other: &Limit) -> bool {
         (self.kind, &self.per_tag) == (other.kind, &other.per_tag)

@@ -51,12 +51,8 @@ impl Api {
         class: AdmissionClass,
     ) -> Result<HubId, Status> {
         let (name, recreate) = (command.name.clone(), command.recreate);
-        let is_allowed = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
-        if name.is_empty() || name.len() > HUB_NAME_LENGTH || !name.chars().all(is_allowed) {
-            return Err(Status::invalid_argument(format!(
-                "taskhub: a name must have 1 to {HUB_NAME_LENGTH} characters: letters, digits, '-' and '_'"
-            )));
-        }
+        check_hub_name(&name)
+            .map_err(|remedy| Status::invalid_argument(format!("taskhub: {remedy}")))?;
         // If the task hub exists, the node proposes no command. Therefore the call succeeds even if the node is short of
         // disk space or memory (R2.97), and the log only contains new task hubs.
         if !recreate && let Some(hub) = self.read_hub(&name).await? {
@@ -229,9 +225,10 @@ impl Api {
             }
         }
         let has_handlers = change.values.keys().any(|name| is_handler(name));
-        let mut warnings = Vec::new();
+        let mut warnings =
+            Box::pin(self.view(name, false).await?.misspelt_entities(&change.values)).await;
         if has_handlers {
-            warnings = self.check_handlers(settings, &mut change.values)?;
+            warnings.extend(self.check_handlers(settings, &mut change.values)?);
             warnings.extend(
                 Box::pin(self.view(name, false).await?.misspelt_handlers(&change.values)).await,
             );
@@ -303,6 +300,16 @@ impl Api {
     pub(crate) async fn hub_deleted(&self, hub: HubId) {
         self.0.dispatch.queues.hub_deleted(hub).await;
     }
+}
+
+pub(super) fn check_hub_name(name: &str) -> Result<(), String> {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
+    if name.is_empty() || name.len() > HUB_NAME_LENGTH || !name.chars().all(is_allowed) {
+        return Err(format!(
+            "a name must have 1 to {HUB_NAME_LENGTH} characters: letters, digits, '-' and '_'"
+        ));
+    }
+    Ok(())
 }
 
 /// Creates the description of a task hub for a response.

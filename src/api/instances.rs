@@ -23,7 +23,7 @@ impl Api {
         if request.instance_id.is_empty() {
             request.instance_id = self.new_id();
         }
-        self.check_start(&request)?;
+        self.check_start(hub, &request)?;
         let instance = request.instance_id.clone();
         let is_repeatable =
             request.execution_id.is_some() && self.0.metadata.supports(Feature::Extensions);
@@ -47,7 +47,12 @@ impl Api {
         Ok(())
     }
 
-    pub(super) fn check_start(&self, request: &wire::CreateInstanceRequest) -> Result<(), Status> {
+    pub(super) fn check_start(
+        &self,
+        hub: HubId,
+        request: &wire::CreateInstanceRequest,
+    ) -> Result<(), Status> {
+        self.0.dispatch.task_queue_tag().check(hub, &request.tags);
         self.check_orchestration_id(&request.instance_id)?;
         if request.name.is_empty() {
             return Err(Status::invalid_argument(

@@ -11,8 +11,7 @@ use tonic::Status;
 use super::{Api, propose, status};
 use crate::dispatch::queue::BATCH_OPERATIONS;
 use crate::engine::command::{Feature, SetLimit};
-use crate::engine::read::TextPattern;
-use crate::engine::state::WorkLimit;
+use crate::engine::state::{NamePattern, WorkLimit};
 use crate::engine::{Command, HubId, read};
 use crate::input::choice::most_similar;
 use crate::partition::state_machine::{EngineView, VersionGate as _};
@@ -65,32 +64,52 @@ impl Api {
         if limit.deadline().is_some() {
             self.check_upgraded(Feature::Cancels, "deadlines")?;
         }
+        if [limit.timeout_milliseconds, limit.deadline_milliseconds]
+            .contains(&Some(own::Limit::NEVER))
+        {
+            self.check_upgraded(
+                Feature::ExemptNames,
+                "timeouts and deadlines with the value never",
+            )?;
+        }
         if limit.is_paused() && limit.resumes_with.is_some() {
             self.check_upgraded(Feature::PausedLimits, "pauses that keep the number of a limit")?;
         }
         let hub = self.view(hub_name, false).await?.id;
         limit.resumes_with = limit.resumes_with.filter(|count| *count > 0 && limit.is_paused());
-        let old_deadline = self.stored_limit(hub, &limit).await?.and_then(|old| old.deadline());
-        let command = SetLimit { hub_name: hub_name.to_owned(), limit: limit.clone() };
-        propose(&self.0.metadata, Command::SetLimit(command)).await?;
-        tracing::info!(
-            hub = hub_name,
-            kind = limit.kind_name(),
-            %limit,
-            lease_ms = limit.lease_milliseconds,
-            timeout_ms = limit.timeout_milliseconds,
-            batch = limit.batch,
-            deadline_ms = limit.deadline_milliseconds,
-            "a limit of the task hub changed"
-        );
+        let command =
+            SetLimit { hub_name: hub_name.to_owned(), limit: limit.clone(), ..Default::default() };
+        self.propose_limits(hub, command).await?;
+        self.describe_limits(hub_name, Some(&limit)).await
+    }
+
+    /// Stores limits that have passed their checks.
+    pub(super) async fn propose_limits(&self, hub: HubId, command: SetLimit) -> Result<(), Status> {
+        let (hub_name, old) = (&command.hub_name, self.stored_limits(hub).await?);
+        propose(&self.0.metadata, Command::SetLimit(command.clone())).await?;
+        let mut changes_deadline = false;
+        for limit in [&command.limit].into_iter().chain(&command.further_limits) {
+            let old = old.iter().find(|it| it.settings.has_same_target(limit));
+            changes_deadline |= limit.deadline() != old.and_then(|it| it.settings.deadline());
+            tracing::info!(
+                hub = hub_name,
+                kind = limit.kind_name(),
+                %limit,
+                lease_ms = limit.lease_milliseconds,
+                timeout_ms = limit.timeout_milliseconds,
+                batch = limit.batch,
+                deadline_ms = limit.deadline_milliseconds,
+                "a limit of the task hub changed"
+            );
+        }
         self.stored_limits(hub).await?;
         // This node obeys the limit before it answers. The other nodes follow when they apply the command.
         self.0.dispatch.dispatcher.limiter.read_limits(&self.0.metadata);
         // Other changes, such as a pause, must also work while a partition has no leader.
-        if limit.deadline() != old_deadline {
+        if changes_deadline {
             self.copy_end_rules(hub).await?;
         }
-        self.describe_limits(hub_name, Some(&limit)).await
+        Ok(())
     }
 
     pub(super) async fn stored_limits(&self, hub: HubId) -> Result<Vec<WorkLimit>, Status> {
@@ -158,8 +177,8 @@ impl Api {
                 .filter(|_| running + waiting == 0);
             let of_deadline = limit
                 .settings
-                .deadline()
-                .filter(|_| is_changed)
+                .deadline_milliseconds
+                .filter(|time| is_changed && *time != own::Limit::NEVER)
                 .and_then(|_| view.missing_handler(&limit.settings.name));
             let warning = Vec::from_iter(warning.into_iter().chain(of_deadline)).join("; also, ");
             limits.push(own::LimitStatus {
@@ -172,9 +191,12 @@ impl Api {
         Ok(own::ListLimitsResponse { limits })
     }
 
-    fn check_limit(&self, limit: &own::Limit) -> Result<(), String> {
+    pub(super) fn check_limit(&self, limit: &own::Limit) -> Result<(), String> {
         self.limits().check_name("name", &limit.name)?;
         self.limits().check_name("perTag", &limit.per_tag)?;
+        let is_outside = |time: Option<u64>, range: RangeInclusive<u64>| {
+            time.is_some_and(|time| time != own::Limit::NEVER && !range.contains(&time))
+        };
         let problem = if own::WorkKind::try_from(limit.kind).is_err() {
             "kind: is unknown; use orchestrator, activity or entity"
         } else if limit.name.is_empty() {
@@ -191,11 +213,13 @@ impl Api {
             "lease: is the same for all values of a tag; set it without perTag"
         } else if limit.lease_milliseconds.is_some_and(|lease| !LEASES.contains(&lease)) {
             "lease: is out of range; use one second to seven days"
+        } else if limit.timeout().is_some() && limit.kind() == own::WorkKind::Orchestrator {
+            "timeout: only activities have one; give an orchestration a deadline (--deadline)"
         } else if limit.timeout().is_some() && limit.kind() != own::WorkKind::Activity {
             "timeout: only activities have one; remove this setting"
         } else if limit.timeout().is_some() && !limit.per_tag.is_empty() {
             "timeout: is the same for all values of a tag; set it without perTag"
-        } else if limit.timeout_milliseconds.is_some_and(|timeout| !LEASES.contains(&timeout)) {
+        } else if is_outside(limit.timeout_milliseconds, LEASES) {
             "timeout: is out of range; use one second to seven days"
         } else if limit.batch.is_some() && limit.kind() != own::WorkKind::Entity {
             "batch: only entities have batches; remove this setting"
@@ -206,7 +230,7 @@ impl Api {
             "deadline: only orchestrations have one; give an activity a timeout"
         } else if limit.deadline().is_some() && !limit.per_tag.is_empty() {
             "deadline: is the same for all values of a tag; set it without perTag"
-        } else if limit.deadline_milliseconds.is_some_and(|time| !DEADLINES.contains(&time)) {
+        } else if is_outside(limit.deadline_milliseconds, DEADLINES) {
             "deadline: is out of range; use one second to ten years"
         } else {
             return Ok(());
@@ -218,9 +242,7 @@ impl Api {
 /// Returns a warning if the name of a limit matches no known name. Rare work can have a limit too, so without a sign of a
 /// mistake, only the user who has changed the limit gets the warning.
 fn unknown_name(name: &str, known: &[String], is_changed: bool) -> Option<String> {
-    let pattern =
-        TextPattern { parts: name.split('*').map(Into::into).collect(), ignores_case: false };
-    if known.iter().any(|it| pattern.matches(&it.to_lowercase())) {
+    if known.iter().any(|it| NamePattern(name).matches(&it.to_lowercase())) {
         return None;
     }
     let advice = match most_similar(name, known.iter().map(String::as_str)) {

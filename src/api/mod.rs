@@ -27,6 +27,7 @@
 //! - [`entity_locks`]: lists locked entities;
 //! - [`lock_owners`]: hides the lock owners that have ended;
 //! - [`hubs`]: creates, deletes and lists task hubs, changes their settings, and counts their work items;
+//! - [`hub_file`]: compares a task hub with its file, applies the file, and exports it;
 //! - [`limits`]: shows and changes the limits of a task hub;
 //! - [`schedules`]: creates, shows and controls the schedules that the server runs;
 //! - [`time`]: moves the clock of a server for tests;
@@ -52,6 +53,7 @@ mod entity_locks;
 pub(crate) mod filter;
 pub(crate) mod force_terminate;
 mod history;
+pub(crate) mod hub_file;
 mod hubs;
 pub(crate) mod instances;
 mod job_runner;
@@ -96,12 +98,12 @@ use crate::partition::state_machine::{Partition, VersionGate as _};
 use crate::policy::{MessageSizes, PolicyHandle};
 use crate::telemetry::spans::SpanRecorder;
 
-pub(crate) use crate::dispatch::SdkHabits;
 pub(crate) use crate::dispatch::outgoing_item::OutgoingItem;
 pub use crate::dispatch::{HubBacklog, NodeStopping, WorkKind, WorkerInfo, WorkerStream};
+pub(crate) use crate::dispatch::{SdkHabits, StreamRequest};
 pub use crate::partition::watch::WaitCondition;
 pub(crate) use crate::policy::message_sizes::{FRAMING_BYTES, TOO_LARGE, UNREADABLE};
-pub(crate) use crate::policy::{handlers, hub_settings, idle_entities};
+pub(crate) use crate::policy::{handlers, hub_settings, idle_entities, limit_options};
 
 /// Maximum size of a page, and default size limit of other messages to a client or worker, in bytes. The SDKs accept
 /// 4 MiB (R1.23).

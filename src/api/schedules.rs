@@ -38,10 +38,8 @@ impl Api {
         let (name, request) =
             (request.name.clone(), own::PutScheduleRequest { spec: Some(spec.clone()), ..request });
         self.check_schedule(&name, &spec).map_err(Status::invalid_argument)?;
-        self.check_id(
-            "name, with the time of a run",
-            &PlannedRun { time: MILLISECOND, is_manual: true }.instance_id(&name),
-        )?;
+        self.check_run_ids(&name)?;
+        self.0.dispatch.task_queue_tag().check(hub, &spec.tags);
         self.change_schedule(
             hub,
             &name,
@@ -52,7 +50,16 @@ impl Api {
         self.get_schedule(hub, &name).await
     }
 
-    fn check_schedule(&self, name: &str, spec: &own::ScheduleSpec) -> Result<(), String> {
+    pub(super) fn check_run_ids(&self, name: &str) -> Result<(), Status> {
+        let longest = PlannedRun { time: MILLISECOND, is_manual: true }.instance_id(name);
+        self.check_id("name, with the time of a run", &longest)
+    }
+
+    pub(super) fn check_schedule(
+        &self,
+        name: &str,
+        spec: &own::ScheduleSpec,
+    ) -> Result<(), String> {
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
         if !name.starts_with(|c: char| c.is_ascii_alphanumeric())
             || name.len() > NAME_LENGTH

@@ -74,7 +74,7 @@ impl StartRequest {
             ));
         }
         let request = self.into_wire(id.to_owned());
-        hub.api.check_start(&request).map(|()| request)
+        hub.api.check_start(hub.id, &request).map(|()| request)
     }
 
     fn into_wire(self, instance_id: String) -> wire::CreateInstanceRequest {

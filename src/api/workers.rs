@@ -8,7 +8,7 @@ use tonic::Status;
 
 use super::{Api, status};
 use crate::admission::throttle::RequestReservation;
-use crate::dispatch::{SdkHabits, StreamRequest, WorkKind, WorkerInfo, WorkerStream};
+use crate::dispatch::{SdkHabits, StreamRequest, WorkKind, WorkerStream};
 use crate::engine::{HubId, read};
 use crate::partition::state_machine::EngineView;
 
@@ -34,14 +34,8 @@ impl Drop for LogOnDrop {
 }
 
 impl Api {
-    pub(crate) fn work_items(
-        &self,
-        hub: HubId,
-        request: wire::GetWorkItemsRequest,
-        worker: WorkerInfo,
-        user_agent: String,
-        forwarded_for: String,
-    ) -> WorkerStream {
+    pub(crate) fn work_items(&self, stream: StreamRequest) -> WorkerStream {
+        let StreamRequest { hub, ref request, ref worker, .. } = stream;
         let name = self.0.dispatch.metrics.hub_name(hub).to_string();
         // A limit of 0 means that the worker has set none. The log line omits such limits.
         let limit = |stated: i32| (stated > 0).then_some(stated);
@@ -70,8 +64,7 @@ impl Api {
                 () = api.wait_until_hub_deleted(hub) => {}
             }
         };
-        let request = StreamRequest { hub, request, worker, user_agent, forwarded_for };
-        self.0.dispatch.streams.open(request, closing)
+        self.0.dispatch.streams.open(stream, closing)
     }
 
     /// Waits until a task hub no longer exists. The function polls the stored task hubs, because a replica that catches

@@ -30,7 +30,7 @@ pub(super) type Connection = InterceptedService<Channel, Headers>;
 /// A client of the Durable Task service.
 pub(super) type Rpc = TaskHubSidecarServiceClient<Connection>;
 
-const HUB_VARIABLE: &str = "DURAHUB_TASK_HUB";
+pub(super) const HUB_VARIABLE: &str = "DURAHUB_TASK_HUB";
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time between two HTTP/2 pings. They detect a lost server even while a call waits for hours.
@@ -166,6 +166,11 @@ pub(super) enum Output {
 impl ServerArgs {
     pub(super) fn task_hub(&self, named: &HubArg) -> Result<String, Failure> {
         select_task_hub(&self.endpoint, named.task_hub.as_deref())
+    }
+
+    /// The task hub of the connection string.
+    pub(super) fn task_hub_of_endpoint(&self) -> Option<String> {
+        self.endpoint.task_hub.clone()
     }
 
     /// Connects a client of the Durable Task service for one task hub.

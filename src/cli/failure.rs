@@ -22,7 +22,8 @@ pub(super) const EXIT_CODES: &str = "Exit codes:
   7  the instance has ended, but its status is not Completed, or the called operation has failed
   8  the awaited state or answer did not come within --timeout
   9  the command changed nothing, for example because the instance has already ended;
-     with --idempotent, the code is 0 if the wanted state exists already";
+     with --idempotent, the code is 0 if the wanted state exists already
+  10  `durahub hub diff` has found a difference";
 
 /// Reason why a command failed. The number is the exit code of the process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,6 +46,8 @@ pub(super) enum Reason {
     TimedOut = 8,
     /// The command changed nothing, for example because the instance has already ended.
     Unchanged = 9,
+    /// A task hub differs from its file. This is a result, so the command prints no error.
+    Differs = 10,
 }
 
 /// An error message with its exit code.
@@ -63,7 +66,11 @@ impl Failure {
             Reason::Refused | Reason::Unchanged => Some(ErrorReason::WrongState),
             Reason::Unreachable => Some(ErrorReason::Unavailable),
             Reason::Denied => Some(ErrorReason::PermissionDenied),
-            Reason::Other | Reason::Usage | Reason::NotCompleted | Reason::TimedOut => None,
+            Reason::Other
+            | Reason::Usage
+            | Reason::NotCompleted
+            | Reason::TimedOut
+            | Reason::Differs => None,
         };
         Failure { reason, error_reason, message: message.into() }
     }
@@ -156,6 +163,7 @@ mod tests {
             NotCompleted,
             TimedOut,
             Unchanged,
+            Differs,
         ] {
             let line = format!("\n  {}  ", reason as u8);
             assert!(EXIT_CODES.contains(&line), "{reason:?}");

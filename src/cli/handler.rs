@@ -1,6 +1,7 @@
 //! `durahub hub handler`: shows and changes the handlers of a task hub.
 
 use clap::builder::BoolishValueParser;
+use clap::error::{ContextKind, ContextValue};
 use clap::{ArgGroup, Args};
 use durahub_proto::own;
 use durahub_proto::own::instance_service_client::InstanceServiceClient;
@@ -9,6 +10,7 @@ use serde_json::json;
 
 use super::connect::{Connection, Output, ServerArgs};
 use super::failure::Failure;
+use super::hub_name::HubFlag;
 use super::{hub, output};
 use crate::api::model::Count;
 use crate::input::words::exactly;
@@ -25,7 +27,7 @@ const EXAMPLES: &str = "Examples:
 #[command(group(ArgGroup::new("change").args(["on_cancel", "on_failure"]).multiple(true).requires("orchestration")))]
 pub(super) struct HandlerArgs {
     /// Name of the task hub.
-    hub: String,
+    hub: Option<String>,
     /// Name of the orchestrations that end. * stands for any text, case does not matter, and the most specific name counts.
     #[arg(long, value_name = "NAME", requires = "change")]
     orchestration: Option<String>,
@@ -43,9 +45,13 @@ pub(super) struct HandlerArgs {
 }
 
 /// Changes handlers if the arguments name some, and prints all handlers.
-pub(super) async fn run(server: &ServerArgs, args: HandlerArgs) -> anyhow::Result<()> {
+pub(super) async fn run(
+    server: &ServerArgs,
+    flag: &HubFlag,
+    args: HandlerArgs,
+) -> anyhow::Result<()> {
     let HandlerArgs { hub, orchestration, on_cancel, on_failure, undoes } = args;
-    let mut hub = hub::find(server, &hub).await?;
+    let mut hub = hub::find(server, &flag.select(server, hub)?).await?;
     if let Some(orchestration) = orchestration {
         let values =
             HandlerChange { orchestration: orchestration.clone(), on_cancel, on_failure, undoes }
@@ -67,6 +73,17 @@ pub(super) async fn run(server: &ServerArgs, args: HandlerArgs) -> anyhow::Resul
     output::print(&output::list(["ORCHESTRATION", "ON CANCEL", "ON FAILURE"], &handlers, |it| {
         it.cells().map(|cell| output::escape_controls(&cell))
     }))
+}
+
+/// clap suggests the flag with the most similar letters, which would set the wrong handler here.
+pub(super) fn with_better_tip(mut error: clap::Error) -> clap::Error {
+    let meant = match error.get(ContextKind::InvalidArg).map(ToString::to_string).as_deref() {
+        Some("--on-deadline" | "--on-timeout") => "--on-cancel",
+        Some("--on-terminate" | "--on-termination" | "--on-error") => "--on-failure",
+        _ => return error,
+    };
+    error.insert(ContextKind::SuggestedArg, ContextValue::String(meant.to_owned()));
+    error
 }
 
 async fn warn_of_unknown_name(connection: Connection, name: &str) {

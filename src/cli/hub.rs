@@ -10,7 +10,9 @@ use serde_json::{Value, json};
 
 use super::connect::{Output, ServerArgs};
 use super::failure::{EXIT_CODES, Failure, Reason};
-use super::{confirm, freeze, handler, limit, output};
+use super::hub_name::HubFlag;
+use super::{confirm, freeze, handler, hub_file, limit, output};
+use crate::api::hub_file::json_schema;
 use crate::input::choice::most_similar;
 use crate::input::duration;
 use crate::policy::hub_settings::{FROZEN, HUB_SETTINGS, retention_values};
@@ -24,16 +26,34 @@ pub(super) struct HubArgs {
     command: HubCommand,
     #[command(flatten)]
     server: ServerArgs,
+    #[command(flatten)]
+    flag: HubFlag,
 }
 
 #[derive(Debug, Subcommand)]
 enum HubCommand {
+    /// Make a task hub match a file, and print each change.
+    ///
+    /// The command checks the whole file first, and creates the task hub if it is missing. An option that an entry omits
+    /// returns to its default. Pauses and a freeze stay. You can repeat an interrupted apply.
+    Apply(hub_file::ApplyArgs),
+    /// Print what an apply would change.
+    ///
+    /// The exit code is 0 if the task hub matches the file, and 10 if it differs. Any other code is an error.
+    Diff(hub_file::FileArgs),
+    /// Print the file of a task hub.
+    Export {
+        /// Name of the task hub.
+        name: Option<String>,
+    },
+    /// Print the JSON Schema of the file, for the completion in an editor.
+    Schema,
     /// Create a task hub.
     ///
     /// If the task hub exists, the exit code is 9. For a setup script that can run several times, add --idempotent.
     Create {
         /// Name of the task hub: 1 to 64 letters, digits, '-' or '_'.
-        name: String,
+        name: Option<String>,
         /// Delete an existing task hub with this name and all its data first. Needs --yes.
         #[arg(long)]
         recreate: bool,
@@ -52,7 +72,7 @@ enum HubCommand {
     /// An entity is deleted only if its name has a time: --entity chat --idle 30d.
     Retention {
         /// Name of the task hub.
-        name: String,
+        name: Option<String>,
         /// Time to keep completed instances, from 1s to 10years. off: forever. default: the setting of the server.
         #[arg(long, value_name = "TIME", value_parser = parse_retention)]
         completed: Option<own::KeepFor>,
@@ -78,7 +98,7 @@ enum HubCommand {
     /// With the value "default", the setting of the server applies.
     Set {
         /// Name of the task hub.
-        name: String,
+        name: Option<String>,
         #[command(flatten)]
         values: SettingArgs,
         /// At a terminal, do not ask before a shorter retention deletes instances.
@@ -102,17 +122,17 @@ enum HubCommand {
     /// frozen. A backup of a frozen task hub is frozen after its restore.
     Freeze {
         /// Name of the task hub.
-        name: String,
+        name: Option<String>,
     },
     /// Let a frozen task hub continue.
     Unfreeze {
         /// Name of the task hub.
-        name: String,
+        name: Option<String>,
     },
     /// Delete a task hub and all its data.
     Delete {
         /// Name of the task hub.
-        name: String,
+        name: Option<String>,
         /// Confirm that the command deletes data.
         #[arg(long)]
         yes: bool,
@@ -147,8 +167,17 @@ impl FromArgMatches for SettingArgs {
 
 /// Runs a command and prints its output.
 pub(super) async fn run(args: HubArgs) -> anyhow::Result<()> {
+    let flag = &args.flag;
     match args.command {
+        HubCommand::Apply(file) => hub_file::apply(&args.server, flag, file).await,
+        HubCommand::Diff(file) => hub_file::diff(&args.server, flag, file).await,
+        HubCommand::Export { name } => {
+            hub_file::export(&args.server, &flag.select(&args.server, name)?).await
+        }
+        HubCommand::Schema => output::print(&format!("{:#}\n", json_schema())),
         HubCommand::Create { name, recreate, yes } => {
+            let name =
+                if recreate { flag.explicit(name) } else { flag.select(&args.server, name) }?;
             require_yes(!recreate || yes, &name)?;
             let hubs = list_hubs(&args.server).await?;
             let existed = hubs.iter().any(|hub| hub.name == name);
@@ -171,6 +200,7 @@ pub(super) async fn run(args: HubArgs) -> anyhow::Result<()> {
             print_done(args.server.output, &name, result)
         }
         HubCommand::Delete { name, yes } => {
+            let name = flag.explicit(name)?;
             require_yes(yes, &name)?;
             let existed = exists(&args.server, &name).await?;
             let mut rpc = args.server.connect_to_hub(&name).await?;
@@ -182,21 +212,26 @@ pub(super) async fn run(args: HubArgs) -> anyhow::Result<()> {
             };
             print_done(args.server.output, &name, result)
         }
-        HubCommand::Limit(limit) => limit::run(&args.server, limit).await,
-        HubCommand::Handler(handler) => handler::run(&args.server, handler).await,
+        HubCommand::Limit(limit) => limit::run(&args.server, flag, limit).await,
+        HubCommand::Handler(handler) => handler::run(&args.server, flag, handler).await,
         HubCommand::Freeze { name } => {
+            let name = flag.select(&args.server, name)?;
             find(&args.server, &name).await?;
             freeze::set(&args.server, &name, true).await?;
             freeze::wait_for_workers(&args.server, &name).await?;
             print_done(args.server.output, &name, "is frozen, and no work runs")
         }
         HubCommand::Unfreeze { name } => {
+            let name = flag.select(&args.server, name)?;
             find(&args.server, &name).await?;
             freeze::set(&args.server, &name, false).await?;
             print_done(args.server.output, &name, "continues")
         }
         HubCommand::List => {
-            let hubs = list_hubs(&args.server).await?;
+            let hubs = match &flag.task_hub {
+                Some(name) => vec![find(&args.server, name.trim()).await?],
+                None => list_hubs(&args.server).await?,
+            };
             let is_frozen = |it: &own::HubSetting| it.name == FROZEN && it.value == "yes";
             for hub in hubs.iter().filter(|hub| hub.settings.iter().any(is_frozen)) {
                 output::note(&format!("task hub {} is frozen", hub.name));
@@ -204,6 +239,7 @@ pub(super) async fn run(args: HubArgs) -> anyhow::Result<()> {
             print_hubs(args.server.output, &hubs)
         }
         HubCommand::Set { name, values: SettingArgs(values), yes } => {
+            let name = flag.select(&args.server, name)?;
             let mut hub = find(&args.server, &name).await?;
             if !values.is_empty() {
                 values
@@ -230,6 +266,7 @@ pub(super) async fn run(args: HubArgs) -> anyhow::Result<()> {
             }
         }
         HubCommand::Retention { name, completed, failed, terminated, entity, idle, yes } => {
+            let name = flag.select(&args.server, name)?;
             let mut hub = find(&args.server, &name).await?;
             let mut values =
                 retention_values([completed, failed, terminated].map(|it| Some(it?.milliseconds)));
@@ -249,6 +286,7 @@ pub(super) async fn run(args: HubArgs) -> anyhow::Result<()> {
                     let answer = rpc.set_retention(request).await.map_err(Failure::from)?;
                     answer.into_inner().task_hub.unwrap_or_default()
                 };
+                hub.warnings.iter().for_each(|warning| output::note(warning));
             }
             match args.server.output {
                 Output::Table => {

@@ -1,9 +1,8 @@
 //! `durahub hub limit`: shows and changes the limits of a task hub.
 
-use std::str::FromStr;
-use std::time::Duration;
+use std::collections::BTreeMap;
 
-use clap::{ArgGroup, Args};
+use clap::{Arg, ArgGroup, ArgMatches, Args, FromArgMatches};
 use durahub_proto::ErrorReason;
 use durahub_proto::own::task_hub_service_client::TaskHubServiceClient;
 use durahub_proto::own::{self, WorkKind};
@@ -11,10 +10,10 @@ use serde_json::json;
 
 use super::connect::{Output, ServerArgs};
 use super::failure::{Failure, Reason};
+use super::hub_name::HubFlag;
 use super::output;
-use super::values::parse_duration;
-use crate::input::choice;
-use crate::input::duration::{self, milliseconds};
+use crate::input::{choice, duration};
+use crate::policy::limit_options::{LIMIT_OPTIONS, NEVER, OFF, time_or_never_text};
 
 const EXAMPLES: &str = "Examples:
   durahub hub limit default --activity charge-card --concurrent 5 --per-second 10
@@ -30,10 +29,10 @@ const EXAMPLES: &str = "Examples:
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
 #[command(group(ArgGroup::new("target").args(["activity", "orchestration", "entity"]).requires("change")))]
-#[command(group(ArgGroup::new("change").args(["concurrent", "per_second", "grace", "lease", "timeout", "deadline", "batch", "lift", "pause", "resume"]).multiple(true).requires("target")))]
+#[command(group(ArgGroup::new("change").args(option_names()).args(["lift", "pause", "resume"]).multiple(true).requires("target")))]
 pub(super) struct LimitArgs {
     /// Name of the task hub.
-    hub: String,
+    hub: Option<String>,
     /// Limit the activities with this name. In a name, * stands for any text, and case does not matter.
     #[arg(long, value_name = "NAME")]
     activity: Option<String>,
@@ -48,34 +47,10 @@ pub(super) struct LimitArgs {
     /// the tag shares one limit.
     #[arg(long, value_name = "TAG", requires = "target")]
     per_tag: Option<String>,
-    /// How many may run at the same time. 0: none starts. off: any number.
-    #[arg(long, value_name = "COUNT")]
-    concurrent: Option<OrOff<u32>>,
-    /// How many may start per second, such as 10 or 0.5. The starts are spread evenly. off: any number.
-    #[arg(long, value_name = "RATE")]
-    per_second: Option<OrOff<f64>>,
-    /// How long an activity or entity batch still counts as running after its worker or its leader is lost. The server
-    /// sends it again only after this time. Use more than its longest run time. off: the default of 30s.
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration_or_off)]
-    grace: Option<OrOff<Duration>>,
-    /// Send an activity again if it has no result after this time, for example because a proxy has lost the result. Also
-    /// applies to running activities. Use more than the longest run time. off: the setting limits.activity_lease applies.
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration_or_off)]
-    lease: Option<OrOff<Duration>>,
-    /// Fail an attempt of an activity with DurahubTimeout if it has run for this time. The orchestrator's retry policy or
-    /// error handler then decides. The run itself is not stopped. A timeout replaces a lease. off: no timeout.
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration_or_off)]
-    timeout: Option<OrOff<Duration>>,
-    /// Cancel an orchestration this long after its planned start. A new or shorter deadline applies only to new instances.
-    /// off: no deadline.
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration_or_off)]
-    deadline: Option<OrOff<Duration>>,
-    /// How many operations of an entity a worker gets at once. Their answers return together, so use 1 for slow
-    /// operations. off: 100.
-    #[arg(long, value_name = "COUNT")]
-    batch: Option<OrOff<u32>>,
+    #[command(flatten)]
+    options: OptionArgs,
     /// Remove the limit.
-    #[arg(long, conflicts_with_all = ["concurrent", "per_second", "grace", "lease", "timeout", "deadline", "batch"])]
+    #[arg(long, conflicts_with_all = option_names())]
     lift: bool,
     /// Start no further work with this name. Running work continues. With --concurrent, that number applies after the
     /// resume. Without --pause, --concurrent ends a pause.
@@ -86,30 +61,53 @@ pub(super) struct LimitArgs {
     resume: bool,
 }
 
-/// A number, or `None` for the word `off`.
-#[derive(Clone, Copy, Debug)]
-struct OrOff<T>(Option<T>);
+/// One flag for each option of a limit. The map has the typed values.
+#[derive(Clone, Debug)]
+struct OptionArgs(BTreeMap<&'static str, String>);
 
-impl<T: FromStr> FromStr for OrOff<T> {
-    type Err = &'static str;
-
-    fn from_str(text: &str) -> Result<OrOff<T>, &'static str> {
-        match text {
-            _ if choice::is(text, "off") => Ok(OrOff(None)),
-            _ => text.parse().map(Some).map(OrOff).map_err(|_| "write a number or off"),
-        }
+impl OptionArgs {
+    fn is_off(&self, flag: &str) -> bool {
+        self.0.get(flag).is_some_and(|text| choice::is(text, OFF))
     }
 }
 
-fn parse_duration_or_off(text: &str) -> Result<OrOff<Duration>, String> {
-    let time = (!choice::is(text, "off")).then(|| parse_duration(text)).transpose();
-    time.map(OrOff).map_err(|_| "write a duration such as 2m, or off".to_owned())
+fn option_names() -> impl Iterator<Item = &'static str> {
+    LIMIT_OPTIONS.iter().map(|it| it.name)
+}
+
+impl Args for OptionArgs {
+    fn augment_args(command: clap::Command) -> clap::Command {
+        command.args(LIMIT_OPTIONS.iter().map(|option| {
+            let check = |text: &str| {
+                duration::warning(text).inspect(|warning| output::note(warning));
+                (option.set)(&mut own::Limit::default(), text).map(|()| text.to_owned())
+            };
+            let flag = Arg::new(option.name).long(option.name).help(option.help);
+            flag.value_name(option.value_name).value_parser(check)
+        }))
+    }
+
+    fn augment_args_for_update(command: clap::Command) -> clap::Command {
+        Self::augment_args(command)
+    }
+}
+
+impl FromArgMatches for OptionArgs {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let value = |name| Some((name, matches.get_one::<String>(name)?.clone()));
+        Ok(Self(option_names().filter_map(value).collect()))
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        Self::from_arg_matches(matches).map(|new| self.0.extend(new.0))
+    }
 }
 
 impl LimitArgs {
     /// Returns the changed limit. `None` if the arguments only ask for the list.
     fn change(
         self,
+        hub: &str,
         stored: &[own::LimitStatus],
         is_idempotent: bool,
     ) -> Result<Option<own::Limit>, Failure> {
@@ -123,31 +121,25 @@ impl LimitArgs {
         let target = own::Limit { kind: kind.into(), name, per_tag, ..Default::default() };
         let old = stored.iter().flat_map(|it| &it.limit).find(|it| it.has_same_target(&target));
         let mut limit = old.filter(|_| !self.lift).unwrap_or(&target).clone();
-        limit.concurrent = self.concurrent.map_or(limit.concurrent, |count| count.0);
-        limit.per_second = self.per_second.map_or(limit.per_second, |rate| rate.0);
-        limit.grace_milliseconds =
-            self.grace.map_or(limit.grace_milliseconds, |it| it.0.map(milliseconds));
-        limit.lease_milliseconds =
-            self.lease.map_or(limit.lease_milliseconds, |it| it.0.map(milliseconds));
-        limit.timeout_milliseconds =
-            self.timeout.map_or(limit.timeout_milliseconds, |it| it.0.map(milliseconds));
-        limit.deadline_milliseconds =
-            self.deadline.map_or(limit.deadline_milliseconds, |it| it.0.map(milliseconds));
-        limit.batch = self.batch.map_or(limit.batch, |size| size.0);
-        if limit.lease().is_some()
-            && limit.timeout().is_some()
-            && self.lease.or(self.timeout).is_some()
-        {
+        for option in LIMIT_OPTIONS {
+            if let Some(text) = self.options.0.get(option.name) {
+                (option.set)(&mut limit, text)
+                    .map_err(|remedy| Failure::new(Reason::Usage, remedy))?;
+            }
+        }
+        let has = |flag| self.options.0.contains_key(flag);
+        let has_timeout = limit.timeout_milliseconds.is_some_and(|it| it != own::Limit::NEVER);
+        if limit.lease().is_some() && has_timeout && (has("lease") || has("timeout")) {
             output::note("the lease has no effect while this name has a timeout");
         }
-        if self.grace.is_some_and(|it| it.0.is_some()) && limit.deadline().is_some() {
+        if has("grace") && !self.options.is_off("grace") && limit.deadline().is_some() {
             output::note("--grace does not apply to a deadline, whose grace is five minutes");
         }
+        note_inherited(&target, &self.options, stored);
         if self.pause || self.resume {
             limit = limit.with_pause(self.pause);
         }
-        if old.is_some_and(own::Limit::is_paused) && self.concurrent.is_some() && !limit.is_paused()
-        {
+        if old.is_some_and(own::Limit::is_paused) && has("concurrent") && !limit.is_paused() {
             let name = &limit.name;
             output::note(&format!(
                 "the pause of {name} ends, so its work starts again; add --pause to keep a pause"
@@ -155,8 +147,7 @@ impl LimitArgs {
         }
         if old.is_none() && !limit.is_set() {
             let text = format!(
-                "task hub {0} has no such limit, so nothing has changed; `durahub hub limit {0}` lists its limits",
-                self.hub
+                "task hub {hub} has no such limit, so nothing has changed; `durahub hub limit {hub}` lists its limits"
             );
             let failure = Failure::new(Reason::Unchanged, text).because(ErrorReason::NotFound);
             return failure.unless(is_idempotent).map(|()| None);
@@ -165,23 +156,40 @@ impl LimitArgs {
     }
 }
 
-/// Returns a flag whose value the server has not stored.
-fn ignored_flag(sent: &own::Limit, stored: &own::Limit) -> Option<&'static str> {
-    let flags = [
-        ("--lease", sent.lease().is_some() && stored.lease().is_none()),
-        ("--timeout", sent.timeout().is_some() && stored.timeout().is_none()),
-        ("--deadline", sent.deadline().is_some() && stored.deadline().is_none()),
-        ("--batch", sent.batch.is_some() && stored.batch.is_none()),
-    ];
-    flags.into_iter().find_map(|(flag, is_ignored)| is_ignored.then_some(flag))
+/// Returns a typed flag whose value the server has not stored. Another user can remove the other options at any time.
+fn ignored_flag(typed: &OptionArgs, stored: &own::Limit) -> Option<&'static str> {
+    let mut sent =
+        LIMIT_OPTIONS.iter().filter(|it| typed.0.contains_key(it.name) && !typed.is_off(it.name));
+    sent.find(|it| (it.get)(stored).is_none()).map(|it| it.name)
+}
+
+/// Says so if a name has lost its own timeout or deadline, but a pattern gives it one.
+fn note_inherited(target: &own::Limit, options: &OptionArgs, stored: &[own::LimitStatus]) {
+    for option in LIMIT_OPTIONS.iter().filter(|it| matches!(it.name, "timeout" | "deadline")) {
+        let inherited = option.inherited(target, stored.iter().flat_map(|it| &it.limit));
+        if let Some((pattern, time)) =
+            inherited.filter(|(_, time)| options.is_off(option.name) && time != NEVER)
+        {
+            let flag = option.name;
+            output::note(&format!(
+                "the {flag} of {pattern} applies, which is {time}; for none at all, use --{flag} never"
+            ));
+        }
+    }
 }
 
 /// Changes a limit if the arguments name one, and prints all limits.
-pub(super) async fn run(server: &ServerArgs, args: LimitArgs) -> anyhow::Result<()> {
-    let mut rpc = TaskHubServiceClient::new(server.connect(Some(&args.hub)).await?);
+pub(super) async fn run(
+    server: &ServerArgs,
+    flag: &HubFlag,
+    args: LimitArgs,
+) -> anyhow::Result<()> {
+    let hub = flag.select(server, args.hub.clone())?;
+    let mut rpc = TaskHubServiceClient::new(server.connect(Some(&hub)).await?);
     let mut answer = rpc.list_limits(own::ListLimitsRequest {}).await.map_err(Failure::from)?;
-    let removes_number = args.pause && args.concurrent.is_some_and(|it| it.0.is_none());
-    if let Some(mut limit) = args.change(&answer.get_ref().limits, server.idempotent)? {
+    let typed = args.options.clone();
+    let removes_number = args.pause && args.options.is_off("concurrent");
+    if let Some(mut limit) = args.change(&hub, &answer.get_ref().limits, server.idempotent)? {
         if removes_number {
             // Without a number, the server would keep the old one.
             limit.resumes_with = Some(0);
@@ -189,9 +197,10 @@ pub(super) async fn run(server: &ServerArgs, args: LimitArgs) -> anyhow::Result<
         answer = rpc.set_limit(limit.clone()).await.map_err(Failure::from)?;
         let mut stored = answer.get_ref().limits.iter().flat_map(|it| &it.limit);
         let stored = stored.find(|it| it.has_same_target(&limit)).cloned().unwrap_or_default();
-        if let Some(flag) = ignored_flag(&limit, &stored) {
-            let text =
-                format!("this server is too old for {flag} and has ignored it; upgrade the server");
+        if let Some(flag) = ignored_flag(&typed, &stored).filter(|_| limit.is_set()) {
+            let text = format!(
+                "this server is too old for --{flag} and has ignored it; upgrade the server"
+            );
             return Err(Failure::new(Reason::Refused, text)
                 .because(ErrorReason::NotSupported)
                 .into());
@@ -203,6 +212,10 @@ pub(super) async fn run(server: &ServerArgs, args: LimitArgs) -> anyhow::Result<
     let limits: Vec<_> =
         limits.map(|it| (it.limit.unwrap_or_default(), it.running, it.waiting)).collect();
     if server.output == Output::Json {
+        let time_or_never = |time: std::time::Duration| match time.is_zero() {
+            true => NEVER.to_owned(),
+            false => humantime::format_duration(time).to_string(),
+        };
         let limits = limits.iter().map(|(limit, running, waiting)| {
             json!({
                 "kind": limit.kind_name(),
@@ -212,8 +225,8 @@ pub(super) async fn run(server: &ServerArgs, args: LimitArgs) -> anyhow::Result<
                 "perSecond": limit.per_second,
                 "grace": humantime::format_duration(limit.grace()).to_string(),
                 "lease": limit.lease().map(|it| humantime::format_duration(it).to_string()),
-                "timeout": limit.timeout().map(|it| humantime::format_duration(it).to_string()),
-                "deadline": limit.deadline().map(|it| humantime::format_duration(it).to_string()),
+                "timeout": limit.timeout().map(time_or_never),
+                "deadline": limit.deadline().map(time_or_never),
                 "batch": limit.batch,
                 "running": limit.concurrent.map(|_| running),
                 "waiting": waiting,
@@ -252,8 +265,8 @@ pub(super) async fn run(server: &ServerArgs, args: LimitArgs) -> anyhow::Result<
             has_grace.then(|| duration::format(limit.grace())),
             limit.concurrent.map(|_| running.to_string()),
             limit.lease().map(duration::format),
-            limit.timeout().map(duration::format),
-            limit.deadline().map(duration::format),
+            limit.timeout_milliseconds.map(time_or_never_text),
+            limit.deadline_milliseconds.map(time_or_never_text),
             limit.batch.map(|size| size.to_string()),
             Some(waiting.to_string()),
         ]

@@ -9,6 +9,7 @@
 //! | 1 | the command failed |
 //! | 2 | the arguments are invalid |
 //! | 3 to 9 | a command for a running server failed; [`failure`] defines the meaning of each code |
+//! | 10 | `hub diff` has found a difference, and prints no error |
 //! | 78 | the data folder of the node is incomplete, damaged or a copy, or the cluster rejected the node |
 //!
 //! The commands in [`hub`], [`instance`], [`job`], [`entity`], [`schedule`], [`worker`], [`cluster`] and [`backup`] are clients
@@ -29,6 +30,8 @@ mod freeze;
 mod handler;
 mod health;
 mod hub;
+mod hub_file;
+mod hub_name;
 mod instance;
 mod job;
 mod json;
@@ -109,7 +112,7 @@ enum Command {
     Health(health::HealthArgs),
     /// Show a cluster, add and remove nodes, and move leaders.
     Cluster(cluster::ClusterArgs),
-    /// Create, list and delete task hubs, and set retention and limits.
+    /// Create and configure task hubs, by command or from a file.
     Hub(hub::HubArgs),
     /// Start, show and control orchestration instances.
     Instance(connect::InHub<instance::InstanceCommand>),
@@ -209,12 +212,20 @@ pub fn main() -> ExitCode {
             let text = "an argument is a secret key; save it in a file, and name this file in --secret-key-file\n";
             clap::Error::raw(error.kind(), text).exit();
         }
-        error.exit()
+        handler::with_better_tip(error).exit()
     });
     match run(Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())) {
         Ok(()) => {
             logs::flush(logs::FLUSH_TIME);
             ExitCode::SUCCESS
+        }
+        Err(error)
+            if error
+                .downcast_ref()
+                .is_some_and(|it: &failure::Failure| it.reason == failure::Reason::Differs) =>
+        {
+            logs::flush(logs::FLUSH_TIME);
+            exit_code(&error)
         }
         Err(error) => {
             let lines: Vec<_> =

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use clap::{Arg, Command};
-use jiff::tz::TimeZone;
 use prost_types::Timestamp;
 
 use super::output::{self, nanos_to_timestamp};
@@ -85,20 +84,10 @@ impl Boundary {
 
     /// Warns if the user probably means another time: one in the schedule's zone, or the end of the last day.
     pub(super) fn warn(&self, flag: &str, is_end: bool, zone_name: &str) {
-        let zone = TimeZone::get(zone_name).unwrap_or(TimeZone::UTC);
-        let Some(period) = (TimeReader { now: clock::now(), zone }).absolute(&self.text) else {
-            return;
-        };
-        let (meant, what) = match (period.is_empty(), is_end) {
-            (false, true) => {
-                (period.end.saturating_sub(1_000_000_000), "to include that whole day")
-            }
-            (false, false) => (period.start, "for the beginning of that day"),
-            (true, _) => (period.start, "for that time"),
-        };
-        let meant = nanos_to_timestamp(meant);
-        if meant != self.time && !self.text.trim().eq_ignore_ascii_case("now") {
-            let (text, time) = (&self.text, self.time);
+        if let Some((meant, what)) =
+            time::meant_boundary(&self.text, is_end, zone_name, clock::now())
+        {
+            let (text, time, meant) = (&self.text, self.time, nanos_to_timestamp(meant));
             output::note(&format!(
                 "{flag} {text} means {time}; {what} in {zone_name}, write {flag} {meant}"
             ));

@@ -145,6 +145,10 @@ pub(super) fn conflicts(config: &Config) -> Vec<(&'static str, &'static str)> {
     let is_for_tests = config.ephemeral && join.is_empty();
     refuse_if(config.skip_time && !is_for_tests, "skip_time", remedy);
     refuse_if(config.skip_time_while_waiting && !is_for_tests, "skip_time_while_waiting", remedy);
+    let is_single = join.is_empty() && initial_cluster.len() <= 1;
+    let remedy =
+        "in a cluster, a node could bring back an old file when it restarts; use durahub hub apply";
+    refuse_if(config.apply.is_some() && !is_single, "apply", remedy);
     if !initial_cluster.is_empty() {
         let is_member = config.node_id.is_some_and(|id| initial_cluster.contains_key(&id));
         refuse_if(!is_member, "initial_cluster", "the list must contain the node_id of this node");

@@ -95,6 +95,14 @@ settings! {
         partitions: u32 = 8, within(1..=128);
         /// Task hubs that the node creates when it starts, comma separated. Other task hubs stay as they are.
         task_hubs: Vec<String> = vec!["default".to_owned()], hub_names(), also: Some("DTS_TASK_HUB_NAMES");
+        /// File of a task hub that a single node applies before it becomes ready. If the file names no task hub, it
+        /// applies to the first of task_hubs. For a cluster, use durahub hub apply.
+        apply: Option<PathBuf> = None, file("TOML file");
+        /// Lets the file of apply remove the entries that it lacks, even schedules that an app has created.
+        apply_prune: bool = false, any();
+        /// Confirms that the file of apply may delete data, for example with a shorter retention. Without this consent,
+        /// such a file stops the start.
+        apply_yes: bool = false, any();
         /// Creates a task hub when a call first uses its name, instead of answering NOT_FOUND. Use it for development
         /// and tests.
         dynamic_task_hubs: bool = false, any(), also: Some("DTS_USE_DYNAMIC_TASK_HUBS");

@@ -87,6 +87,7 @@ use self::lease_transfer::LeaseTransfer;
 use self::limits::Limiter;
 use self::reporting::hub_metrics::HubMetrics;
 use self::reporting::item_spans::ItemSpans;
+use self::reporting::task_queue_tag::TaskQueueTag;
 use self::reporting::unknown_names::UnknownNames;
 use self::requests::client::LeaderClient;
 use self::requests::service::LeaderService;
@@ -101,7 +102,7 @@ use crate::telemetry::spans::SpanRecorder;
 pub use completion::CompletionError;
 pub use queue::{LeaseTimes, WorkKind};
 pub use registry::WorkerInfo;
-pub(crate) use sdk_habits::SdkHabits;
+pub(crate) use sdk_habits::{SdkHabits, filter_advice};
 pub use streams::worker_stream::{NodeStopping, StreamRequest, WorkerStream};
 pub use work_queues::HubBacklog;
 
@@ -195,6 +196,10 @@ impl Dispatch {
         let completions = CompletionHandler {
             dispatcher: dispatcher.clone(),
             policy,
+            task_queue_tag: TaskQueueTag {
+                warned_hubs: Default::default(),
+                metrics: metrics.clone(),
+            },
             unknown_names: UnknownNames {
                 by_hub: Default::default(),
                 clock: clock.clone(),
@@ -245,6 +250,10 @@ impl Dispatch {
     /// Sets the function that describes this node in its reports for operators.
     pub fn set_node_condition(&self, describe: impl Fn() -> NodeCondition + Send + Sync + 'static) {
         let _ = self.leader_service.node_condition.set(Box::new(describe));
+    }
+
+    pub(crate) fn task_queue_tag(&self) -> &TaskQueueTag {
+        &self.leader_service.completions.task_queue_tag
     }
 
     /// The handler for requests and channels from other nodes.

@@ -1,7 +1,7 @@
 //! What the server knows about each SDK, because its workers and clients do not say it.
 //!
 //! The gRPC library sends its name in the header `user-agent`. [`detect`] is the only function that reads this text, and
-//! [`SdkHabits`] is the only place that tells the SDKs apart.
+//! this file is the only place that tells the SDKs apart.
 
 pub(crate) use durahub_proto::peer::WorkerSdk;
 use durahub_proto::wire;
@@ -23,6 +23,25 @@ pub(crate) fn detect(user_agent: &str, request: &wire::GetWorkItemsRequest) -> W
         () if is_dotnet => WorkerSdk::Dotnet,
         () if uses("grpc-python") && states_limits => WorkerSdk::Python,
         () => WorkerSdk::Other,
+    }
+}
+
+/// Says how a worker gets only the names that it knows.
+pub(crate) fn filter_advice(sdk: WorkerSdk) -> &'static str {
+    match sdk {
+        WorkerSdk::Python => "call use_work_item_filters() on each Python worker",
+        WorkerSdk::Javascript => "create each JavaScript worker with workItemFilters: \"auto\"",
+        WorkerSdk::Dotnet => "call UseWorkItemFilters() on the builder of each .NET worker",
+        WorkerSdk::Provider => "register all functions in each host",
+        WorkerSdk::Java | WorkerSdk::JavaWithLimits => {
+            "let each Java worker state its names in the header durahub-names, with an interceptor of its channel"
+        }
+        WorkerSdk::Go | WorkerSdk::GoWithLimits => {
+            "let each Go worker state its names in the header durahub-names, with metadata.AppendToOutgoingContext"
+        }
+        WorkerSdk::Unspecified | WorkerSdk::Other => {
+            "use work item filters or the header durahub-names"
+        }
     }
 }
 

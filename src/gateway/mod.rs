@@ -7,6 +7,7 @@
 //! - [`sidecar`]: the service that the SDKs call;
 //! - [`completions`]: a short path for the most frequent calls of that service;
 //! - [`work_items`]: the stream of that service from which a worker receives its work;
+//! - [`worker_names`]: the header in which a worker states its names;
 //! - [`encoded_streams`], [`joined_frames`]: send long histories with few copies and few writes;
 //! - [`own_services`], [`jobs`]: Durahub's own services for the command line;
 //! - [`operators`]: the requests of `durahub cluster`;
@@ -26,6 +27,7 @@ mod services;
 mod sidecar;
 mod unreadable;
 mod work_items;
+mod worker_names;
 
 use std::time::Duration;
 

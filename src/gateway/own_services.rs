@@ -9,6 +9,7 @@ use durahub_proto::own::entity_service_server::EntityService;
 use durahub_proto::own::instance_control_service_server::InstanceControlService;
 use durahub_proto::own::instance_service_server::InstanceService;
 use durahub_proto::own::schedule_service_server::ScheduleService;
+use durahub_proto::own::task_hub_file_service_server::TaskHubFileService;
 use durahub_proto::own::task_hub_service_server::TaskHubService;
 use durahub_proto::own::time_service_server::TimeService;
 use futures::FutureExt as _;
@@ -145,6 +146,29 @@ impl TaskHubService for OwnServices {
         audit_subject(&request, |it| &it.name);
         let name = hub_name(request.metadata())?.to_owned();
         self.0.set_limit(&name, request.into_inner()).await.map(Response::new)
+    }
+}
+
+#[tonic::async_trait]
+impl TaskHubFileService for OwnServices {
+    async fn diff_file(&self, request: Request<own::TaskHubFile>) -> RpcResult<own::JsonResponse> {
+        let report = self.0.diff_file(hub_name(request.metadata())?, request.get_ref()).boxed();
+        self.respond_with_json(&RequestReservation::of(request.extensions()), report).await
+    }
+
+    async fn apply_file(&self, request: Request<own::TaskHubFile>) -> RpcResult<own::JsonResponse> {
+        let report = self.0.apply_file(hub_name(request.metadata())?, request.get_ref()).boxed();
+        self.respond_with_json(&RequestReservation::of(request.extensions()), report).await
+    }
+
+    async fn export_file(
+        &self,
+        request: Request<own::ExportFileRequest>,
+    ) -> RpcResult<own::TaskHubFile> {
+        let reserved =
+            self.0.reserve_response(&RequestReservation::of(request.extensions())).await?;
+        let text = self.0.export_file(hub_name(request.metadata())?).await?;
+        Ok(reserved.respond(own::TaskHubFile { text, ..Default::default() }))
     }
 }
 

@@ -13,6 +13,7 @@ use durahub_proto::own::instance_control_service_server::InstanceControlServiceS
 use durahub_proto::own::instance_service_server::InstanceServiceServer;
 use durahub_proto::own::job_service_server::JobServiceServer;
 use durahub_proto::own::schedule_service_server::ScheduleServiceServer;
+use durahub_proto::own::task_hub_file_service_server::TaskHubFileServiceServer;
 use durahub_proto::own::task_hub_service_server::TaskHubServiceServer;
 use durahub_proto::own::time_service_server::TimeServiceServer;
 use durahub_proto::scaler::external_scaler_server::ExternalScalerServer;
@@ -105,6 +106,7 @@ pub(crate) fn routes(api: Api) -> Routes {
         .max_encoding_message_size(usize::MAX);
     let own = OwnServices(api.clone());
     let task_hubs = TaskHubServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
+    let files = TaskHubFileServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
     let instances = InstanceServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
     let schedules = ScheduleServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
     let jobs = JobServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
@@ -117,6 +119,7 @@ pub(crate) fn routes(api: Api) -> Routes {
         ExternalScalerServer::new(ScalerService(api.clone())).max_decoding_message_size(usize::MAX);
     let routes = Routes::new(sidecar)
         .add_service(task_hubs)
+        .add_service(files)
         .add_service(instances)
         .add_service(entities)
         .add_service(control)

@@ -11,8 +11,8 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use tonic::{Code, Request, Response, Status};
 
 use super::encoded_streams::Messages;
-use super::{RpcResult, resolve_hub};
-use crate::api::{Api, NodeStopping, OutgoingItem, WorkerInfo};
+use super::{RpcResult, resolve_hub, worker_names};
+use crate::api::{Api, NodeStopping, OutgoingItem, StreamRequest, WorkerInfo};
 use crate::auth::{Identity, StreamAccess};
 use crate::tls::ConnectionInfo;
 
@@ -25,15 +25,24 @@ const PROXY_HEADERS: [&str; 4] = ["forwarded", "via", "x-forwarded-for", "x-forw
 
 pub(super) async fn open(
     api: Api,
-    request: Request<wire::GetWorkItemsRequest>,
+    mut request: Request<wire::GetWorkItemsRequest>,
 ) -> RpcResult<Messages<OutgoingItem>> {
     let hub = match resolve_hub(&api, request.metadata()).await {
         Err(refusal) if refusal.code() == Code::NotFound => {
-            delay_repeated_refusal(&request, &refusal).await;
+            delay_repeated_refusal(&request, &refusal, "its task hub exists").await;
             return Err(refusal);
         }
         resolved => resolved?,
     };
+    let names = worker_names::filters_in(request.metadata());
+    if let Err(refusal) = &names {
+        delay_repeated_refusal(&request, refusal, "its header is corrected").await;
+    }
+    let names = names?;
+    let states_names = names.is_some();
+    if states_names {
+        request.get_mut().work_item_filters = names;
+    }
     let worker = worker_info(&request);
     let header = |name| Some(request.metadata().get(name)?.to_str().ok()?.to_owned());
     let user_agent = header("user-agent").unwrap_or_default();
@@ -44,7 +53,15 @@ pub(super) async fn open(
     let lost = worker_lost(&request, access.clone());
     let connection = request.extensions().get::<ConnectionInfo>();
     let is_refused = connection.map(|it| it.completion_refused.clone()).unwrap_or_default();
-    let mut stream = api.work_items(hub, request.into_inner(), worker, user_agent, forwarded_for);
+    let request = request.into_inner();
+    let mut stream = api.work_items(StreamRequest {
+        hub,
+        request,
+        worker,
+        user_agent,
+        forwarded_for,
+        states_names,
+    });
     lost.into_iter().for_each(|lost| stream.follow_worker(lost));
     if let Some(access) = &access {
         stream.end_after_expiry(access.is_expired.clone(), is_refused);
@@ -60,9 +77,9 @@ pub(super) async fn open(
     Ok(Response::new(poll_fn(move |cx| stream.poll_item(cx).map(Some)).map_err(closing).boxed()))
 }
 
-/// Slows down a worker that keeps opening streams for a missing task hub. Some workers retry without a pause. The first
+/// Slows down a worker that keeps opening streams that the server refuses. Some workers retry without a pause. The first
 /// refusal on a connection is logged, and later refusals are delayed.
-async fn delay_repeated_refusal<T>(request: &Request<T>, refusal: &Status) {
+async fn delay_repeated_refusal<T>(request: &Request<T>, refusal: &Status, remedy: &str) {
     let Some(connection) = request.extensions().get::<ConnectionInfo>() else { return };
     if connection.worker_refused.swap(true, Ordering::Relaxed) {
         return tokio::time::sleep(REFUSAL_DELAY).await;
@@ -70,7 +87,7 @@ async fn delay_repeated_refusal<T>(request: &Request<T>, refusal: &Status) {
     tracing::warn!(
         client = %connection.remote,
         reason = refusal.message(),
-        "refused a worker; it gets no work until its task hub exists"
+        "refused a worker; it gets no work until {remedy}"
     );
 }
 

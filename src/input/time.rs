@@ -93,6 +93,24 @@ pub(crate) fn warning(text: &str) -> Option<String> {
     duration::warning(without_sign(super::bare(text), Direction::Past).1)
 }
 
+/// A boundary of a schedule is read in UTC, and a day means its beginning. If the user probably means another time, returns
+/// that time and words for it.
+pub(crate) fn meant_boundary(
+    text: &str,
+    is_end: bool,
+    zone_name: &str,
+    now: i64,
+) -> Option<(i64, &'static str)> {
+    let zone = TimeZone::get(zone_name).unwrap_or(TimeZone::UTC);
+    let period = TimeReader { now, zone }.absolute(text)?;
+    let (meant, what) = match (period.is_empty(), is_end) {
+        (false, true) => (period.end.saturating_sub(1_000_000_000), "to include that whole day"),
+        (false, false) => (period.start, "for the beginning of that day"),
+        (true, _) => (period.start, "for that time"),
+    };
+    (meant != TimeReader::utc(now).absolute(text)?.start).then_some((meant, what))
+}
+
 /// Splits `-1h`, `1h ago`, `+1h` and `in 1h` into a sign and a duration.
 fn without_sign(text: &str, direction: Direction) -> (i64, &str) {
     let past = text.strip_prefix('-').or_else(|| text.strip_suffix(" ago")).map(|text| (-1, text));

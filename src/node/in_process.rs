@@ -10,7 +10,7 @@ use tonic::service::Routes;
 
 use super::scheduler::{Scheduler, SchedulerInputs};
 use super::settings::configure_pressure;
-use super::{create_hubs, drain, node_settings};
+use super::{TaskHubs, drain, node_settings};
 use crate::admission::pressure::{Capacity, Pressure, ResourceKind};
 use crate::api::PortState;
 use crate::backup::repartition;
@@ -74,7 +74,7 @@ impl InProcessNode {
 
     /// Creates the configured task hubs, and returns the services of the gRPC port. Waits for a quorum.
     pub async fn services(&self) -> anyhow::Result<Routes> {
-        create_hubs(&self.scheduler.api, &self.config.task_hubs).await?;
+        TaskHubs::of(&self.config)?.set_up(&self.scheduler.api).await?;
         Ok(gateway::routes(self.scheduler.api.clone()))
     }
 

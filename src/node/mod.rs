@@ -32,6 +32,7 @@ pub(crate) mod security;
 pub(crate) mod settings;
 pub mod shutdown;
 mod storage_health;
+mod task_hubs;
 
 use std::future::Future;
 use std::io::Write as _;
@@ -49,12 +50,12 @@ use futures::FutureExt as _;
 use metrics::{counter, gauge};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
-use tonic::Code;
 
+use self::task_hubs::TaskHubs;
 use crate::admission::pressure::{Level, Pressure, ResourceKind, ResourceMonitor};
 use crate::admission::throttle::Throttle;
+use crate::api::PortState;
 use crate::api::model::ClusterView;
-use crate::api::{Api, PortState};
 use crate::auth::oidc::OidcClient;
 use crate::backup::{BackupSchedule, Location};
 use crate::clock::Clock;
@@ -130,6 +131,7 @@ impl ConfigSource {
 /// # Errors
 /// The error lists every file that cannot be used, with the reason.
 pub fn check(config: &Config) -> anyhow::Result<Vec<String>> {
+    TaskHubs::of(config)?;
     Ok(certificate_expiry::warnings(&security::check(config)?))
 }
 
@@ -142,6 +144,7 @@ pub async fn run(
     source: ConfigSource,
     shutdown: impl Future<Output = ()> + Send + 'static,
 ) -> anyhow::Result<()> {
+    let task_hubs = TaskHubs::of(&config)?;
     let grpc = bind("grpc-addr", config.grpc_addr)?;
     let http = bind("http-addr", config.http_addr)?;
     let peer = reserve("peer-addr", config.peer_addr)?;
@@ -288,7 +291,7 @@ pub async fn run(
     tasks.spawn(reloader.run()?);
 
     tokio::select! {
-        result = create_hubs(&api, &config.task_hubs) => result?,
+        result = task_hubs.set_up(&api) => result?,
         // Without a quorum, the cluster cannot create task hubs. The operator must be able to stop the node while it
         // waits for a quorum.
         () = &mut shutdown => {
@@ -313,7 +316,7 @@ pub async fn run(
     services.start(api);
     health.pass("task hubs");
 
-    print_banner(&config, addresses, &security);
+    print_banner(&config, &task_hubs.names, addresses, &security);
     panics::abort_on_panic();
 
     node.set_serves_clients(true);
@@ -424,30 +427,6 @@ fn describe_node(
     }
 }
 
-/// Creates the configured task hubs. Tries again until the cluster has a leader that can create them.
-async fn create_hubs(api: &Api, names: &[String]) -> anyhow::Result<()> {
-    for hub in names {
-        loop {
-            match api.create_hub(hub).await {
-                Ok(_) => break,
-                Err(status) if matches!(status.code(), Code::Unavailable | Code::Unknown) => {
-                    tracing::info!(
-                        hub,
-                        reason = status.message(),
-                        "the task hub cannot be created yet; trying again"
-                    );
-                    tokio::time::sleep(CHECK_PAUSE).await;
-                }
-                Err(status) => {
-                    return Err(status)
-                        .with_context(|| format!("cannot create the task hub {hub}"));
-                }
-            }
-        }
-    }
-    Ok(())
-}
-
 /// Returns the settings of the Raft groups, without transport and hooks.
 fn node_settings(
     config: &Config,
@@ -499,6 +478,7 @@ fn start_spans(
 /// Prints the banner for people, and logs the same information if programs read the log.
 fn print_banner(
     config: &Config,
+    hubs: &[String],
     (grpc, http, peer): (SocketAddr, SocketAddr, SocketAddr),
     security: &Security,
 ) {
@@ -508,7 +488,7 @@ fn print_banner(
         http,
         peer,
         dashboard: config.http.dashboard,
-        hubs: &config.task_hubs,
+        hubs,
         data: (!config.ephemeral).then_some(&data),
         security: security.port_security(),
     };

@@ -12,7 +12,7 @@ use crate::input::choice;
 /// Each call reads the settings of its task hub, so they must stay small.
 pub(crate) const HANDLERS_MAX: usize = 100;
 const NAME_BYTES: usize = 200;
-const YES: &str = "yes";
+pub(crate) const YES: &str = "yes";
 
 /// The handlers of one name of orchestrations.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -105,7 +105,7 @@ pub(crate) fn marked_rule(setting: &str) -> Option<&str> {
     setting.strip_prefix(EndRules::UNDOES)
 }
 
-fn mark_of(rule: &str) -> String {
+pub(crate) fn mark_of(rule: &str) -> String {
     format!("{}{rule}", EndRules::UNDOES)
 }
 

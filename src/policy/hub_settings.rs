@@ -120,7 +120,7 @@ pub(crate) fn change_of(
         if let Some(entities) = name.strip_prefix(idle_entities::PREFIX) {
             let with_name = |problem| format!("{name:.64}: {problem}");
             let time = retention_time(value).map_err(with_name)?.milliseconds;
-            let text = time.map(|it| retention_text((it > 0).then(|| Duration::from_millis(it))));
+            let text = time.map(time_text);
             command.values.insert(
                 idle_entities::setting_for(entities).map_err(with_name)?,
                 text.unwrap_or_default(),
@@ -153,6 +153,24 @@ pub(crate) fn change_of(
         }
     }
     Ok(command)
+}
+
+/// Reads one setting, and returns its name and value as a task hub would show them. `None` for the default. The error is
+/// the remedy.
+pub(crate) fn own_value(name: &str, text: &str) -> Result<Option<(String, String)>, String> {
+    let mut change = change_of("", &BTreeMap::from([(name.to_owned(), text.to_owned())]))
+        .map_err(|problem| problem.replacen(&format!("{name:.64}: "), "", 1))?;
+    let times = change.retention;
+    Ok(match times.completed.or(times.failed).or(times.terminated) {
+        Some(time) => time.milliseconds.map(|it| (name.to_owned(), time_text(it))),
+        None if change.values == initial() => None,
+        None => change.values.pop_first().filter(|(_, value)| !value.is_empty()),
+    })
+}
+
+/// 0 means forever.
+fn time_text(milliseconds: u64) -> String {
+    retention_text((milliseconds > 0).then(|| Duration::from_millis(milliseconds)))
 }
 
 fn retention_time(text: &str) -> Result<RetentionTime, String> {

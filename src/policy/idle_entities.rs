@@ -2,13 +2,11 @@
 //!
 //! Each rule is a setting of its own, such as `keep-entity:chat`. So two operators can change different rules at once.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::retention::parse_retention;
-use crate::engine::read::TextPattern;
-use crate::engine::state::entity_name;
+use crate::engine::state::{NamePattern, entity_name};
 
 /// The name of a rule's setting is this text and a name of entities, in which `*` stands for any text.
 pub(crate) const PREFIX: &str = "keep-entity:";
@@ -34,13 +32,13 @@ pub(crate) fn setting_for(name: &str) -> Result<String, String> {
     Ok(format!("{PREFIX}{name}"))
 }
 
-/// The rules of one task hub, the most specific one first.
+/// The rules of one task hub.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(crate) struct IdleRules(Vec<Rule>);
 
 #[derive(Clone, PartialEq, Eq)]
 struct Rule {
-    names: TextPattern,
+    names: String,
     /// `None` keeps the entities forever.
     time: Option<Duration>,
 }
@@ -54,15 +52,10 @@ impl IdleRules {
                 Some((name.strip_prefix(PREFIX)?, parse_retention(value).ok()??))
             })
             .collect();
-        // Of two equally specific rules, the one that keeps a state for longer goes first. 0 means for ever.
-        rules.sort_by_key(|&(name, time)| {
-            (name.contains('*'), Reverse(name.len()), time != 0, Reverse(time))
-        });
+        // Of two equally specific rules, the later one counts, so it must keep a state for longer. 0 means for ever.
+        rules.sort_by_key(|&(_, time)| (time == 0, time));
         let rules = rules.into_iter().map(|(name, milliseconds)| Rule {
-            names: TextPattern {
-                parts: name.split('*').map(str::to_owned).collect(),
-                ignores_case: false,
-            },
+            names: name.to_owned(),
             time: (milliseconds > 0).then(|| Duration::from_millis(milliseconds)),
         });
         IdleRules(rules.collect())
@@ -86,11 +79,12 @@ impl IdleRules {
 
     /// Returns `None` if the entity with this id never expires.
     pub(crate) fn time_of(&self, id: &str) -> Option<Duration> {
-        let name = entity_name(id)?;
-        let applies = |rule: &&Rule| {
-            rule.names.matches(name) && (name != SCHEDULE || rule.names.parts.len() == 1)
-        };
-        self.0.iter().find(applies)?.time
+        self.time_of_name(entity_name(id)?)
+    }
+
+    pub(crate) fn time_of_name(&self, name: &str) -> Option<Duration> {
+        let rules = self.0.iter().filter(|rule| name != SCHEDULE || rule.names == SCHEDULE);
+        NamePattern::choose(rules.map(|rule| (&rule.names, rule.time)), name)?.1
     }
 }
 

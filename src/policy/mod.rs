@@ -4,6 +4,7 @@ mod failures;
 pub(crate) mod handlers;
 pub(crate) mod hub_settings;
 pub(crate) mod idle_entities;
+pub(crate) mod limit_options;
 pub(crate) mod message_sizes;
 pub(crate) mod retention;
 

@@ -13,6 +13,9 @@ use serde_json::{Map, Value, json};
 const OF_THE_CHART: &[&str] = &[
     "data_dir",
     "ephemeral",
+    "apply",
+    "apply_prune",
+    "apply_yes",
     "grpc_addr",
     "http_addr",
     "peer_addr",
@@ -67,6 +70,14 @@ fn reference() -> String {
 #[test]
 fn configuration_reference_is_up_to_date() {
     check("deploy/durahub.toml", &reference());
+}
+
+#[test]
+fn schema_of_a_task_hub_is_up_to_date() {
+    check(
+        "deploy/hub.schema.json",
+        &String::from_utf8(durahub(&["hub", "schema"]).stdout).unwrap(),
+    );
 }
 
 #[test]

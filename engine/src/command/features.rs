@@ -156,4 +156,10 @@ features! {
     /// The fields `CompleteTurn::keeps_activities` and `CreateHub::settings`. A record lists the activities that were dropped.
     #[doc(hidden)]
     UnawaitedActivities = 12;
+    /// The fields `keeps_pause` and `further_limits` of `SetLimit`.
+    #[doc(hidden)]
+    HubFiles = 12;
+    /// A timeout or a deadline of 0 exempts a name.
+    #[doc(hidden)]
+    ExemptNames = 12;
 }

@@ -13,6 +13,14 @@ pub struct SetLimit {
     /// The limit. The command removes a limit without numbers.
     #[prost(message, required, tag = "2")]
     pub limit: own::Limit,
+    /// If an old limit is paused, the new numbers apply after its resume.
+    #[doc(hidden)]
+    #[prost(bool, tag = "3")]
+    pub keeps_pause: bool,
+    /// These limits change at the same moment. Otherwise a name could lose its own timeout, and fail by the old one of `*`.
+    #[doc(hidden)]
+    #[prost(message, repeated, tag = "4")]
+    pub further_limits: Vec<own::Limit>,
 }
 
 /// Releases and acquires permits for the work of one partition.

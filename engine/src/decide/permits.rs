@@ -17,15 +17,28 @@ use crate::{Effect, Event, read};
 
 pub(crate) fn set_limit(plan: &mut Plan<'_>, command: SetLimit) -> CommandResult {
     let hub = read::hub(plan.view, &command.hub_name).ok_or(Rejection::HubDeleted)?.id;
-    let settings = own::Limit { name: command.limit.name.to_lowercase(), ..command.limit };
     let mut all = WORK_LIMITS.get(plan.view, hub).unwrap_or_default();
-    let index = all.limits.iter().position(|it| it.settings.has_same_target(&settings));
-    match (index, settings.is_set()) {
-        (Some(index), true) => all.limits[index].settings = settings,
-        (Some(index), false) => drop(all.limits.remove(index)),
-        (None, true) if all.limits.len() >= LIMITS_MAX => return Err(Rejection::TooManyLimits),
-        (None, true) => all.limits.push(WorkLimit { id: plan.stamp.sequence, settings }),
-        (None, false) => return Ok(Reply::Done),
+    let mut has_effect = false;
+    for (position, limit) in (0..).zip([command.limit].into_iter().chain(command.further_limits)) {
+        let settings = own::Limit { name: limit.name.to_lowercase(), ..limit };
+        let index = all.limits.iter().position(|it| it.settings.has_same_target(&settings));
+        let stays_paused =
+            command.keeps_pause && index.is_some_and(|it| all.limits[it].settings.is_paused());
+        let settings = if stays_paused { settings.with_pause(true) } else { settings };
+        let id = plan.stamp.sequence ^ (position << 56);
+        match (index, settings.is_set()) {
+            (Some(index), true) => all.limits[index].settings = settings,
+            (Some(index), false) => drop(all.limits.remove(index)),
+            (None, true) => all.limits.push(WorkLimit { id, settings }),
+            (None, false) => continue,
+        }
+        has_effect = true;
+    }
+    if all.limits.len() > LIMITS_MAX {
+        return Err(Rejection::TooManyLimits);
+    }
+    if !has_effect {
+        return Ok(Reply::Done);
     }
     // A partition queues at the first limit that refuses its work. If that were a general limit, work that a specific limit
     // stops would reserve the permits of other work.

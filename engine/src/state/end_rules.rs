@@ -5,8 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use super::permit::matches_pattern;
-use super::{Deadline, InstanceRecord};
+use durahub_proto::own::Limit;
+
+use super::{Deadline, InstanceRecord, NamePattern};
 
 /// The keys of each map are names of orchestrations in lower case, in which `*` stands for any text.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
@@ -20,7 +21,7 @@ pub struct EndRules {
     /// Names of the handlers after a failure or a termination.
     #[prost(btree_map = "string, string", tag = "3")]
     pub on_failure: BTreeMap<String, String>,
-    /// Deadlines in milliseconds.
+    /// Deadlines in milliseconds. 0 exempts a name.
     #[prost(btree_map = "string, uint64", tag = "4")]
     pub deadlines: BTreeMap<String, u64>,
     /// The settings whose handlers undo, such as `on-cancel:order`.
@@ -56,7 +57,8 @@ impl EndRules {
             true => (Self::ON_CANCEL, &self.on_cancel),
             false => (Self::ON_FAILURE, &self.on_failure),
         };
-        let (pattern, name) = most_specific(handlers, name).filter(|(_, it)| *it != Self::OFF)?;
+        let (pattern, name) = NamePattern::choose(handlers, &name.to_lowercase())
+            .filter(|(_, it)| *it != Self::OFF)?;
         let undoes = self.undoing.iter().any(|it| it.strip_prefix(prefix) == Some(pattern));
         Some(HandlerRule { name, undoes })
     }
@@ -80,9 +82,10 @@ impl EndRules {
 
     /// Returns the deadline of an orchestration whose time begins at `since`.
     pub(crate) fn deadline_for(&self, record: &InstanceRecord, since: i64) -> Option<Deadline> {
-        let milliseconds = *most_specific(&self.deadlines, &record.name)?.1;
+        let milliseconds = *NamePattern::choose(&self.deadlines, &record.name.to_lowercase())?.1;
         let due = since.saturating_add_unsigned(milliseconds.saturating_mul(1_000_000));
-        record.handler_of.is_none().then_some(Deadline { since, due })
+        (record.handler_of.is_none() && milliseconds != Limit::NEVER)
+            .then_some(Deadline { since, due })
     }
 
     /// A longer or a removed rule also applies to existing orchestrations, so that an operator can correct a mistake.
@@ -91,10 +94,4 @@ impl EndRules {
         let due = self.deadline_for(record, stored.since)?.due.max(stored.due);
         Some(Deadline { due, ..stored })
     }
-}
-
-fn most_specific<'a, T>(rules: &'a BTreeMap<String, T>, name: &str) -> Option<(&'a String, &'a T)> {
-    let name = name.to_lowercase();
-    let matching = rules.iter().filter(|(pattern, _)| matches_pattern(pattern, &name));
-    matching.max_by_key(|(pattern, _)| (!pattern.contains('*'), pattern.len()))
 }

@@ -20,6 +20,7 @@ mod job;
 pub(crate) mod keys;
 pub(crate) mod long_keys;
 pub mod message;
+mod name_pattern;
 mod permit;
 mod repair;
 mod request_key;
@@ -63,6 +64,8 @@ pub use keys::{ActionKey, InstanceKey, ListCursor, is_entity};
 #[doc(hidden)]
 pub use long_keys::excess_id_bytes;
 pub use message::{DeliveredRecord, MessageRecord};
+#[doc(hidden)]
+pub use name_pattern::NamePattern;
 pub use permit::{
     CounterKey, LIMITS_MAX, LimitCounter, PermitKey, PermitRank, PermitRecord, PermitWaiter,
     WorkLimit, WorkLimits,

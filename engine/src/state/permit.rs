@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use durahub_proto::own::{self, WorkKind};
 
+use super::NamePattern;
 use super::keys::WriteKey;
 use super::long_keys::counted_value;
 
@@ -33,7 +34,7 @@ impl WorkLimits {
     ) -> impl Iterator<Item = &'a WorkLimit> {
         let of_kind = self.limits.iter().filter(move |it| it.settings.kind() == kind);
         of_kind.filter(move |it| {
-            it.settings.needs_permits() && matches_pattern(&it.settings.name, name)
+            it.settings.needs_permits() && NamePattern(&it.settings.name).matches(name)
         })
     }
 
@@ -45,9 +46,9 @@ impl WorkLimits {
     /// Returns a setting of the most specific limit that has it, for a name in lower case.
     #[doc(hidden)]
     pub fn setting_of<T>(&self, name: &str, setting: fn(&own::Limit) -> Option<T>) -> Option<T> {
-        let all = self.limits.iter().map(|it| &it.settings).filter(|it| setting(it).is_some());
-        let matching = all.filter(|it| matches_pattern(&it.name, name));
-        setting(matching.max_by_key(|it| (!it.name.contains('*'), it.name.len()))?)
+        let rules =
+            self.limits.iter().filter_map(|it| Some((&it.settings.name, setting(&it.settings)?)));
+        NamePattern::choose(rules, name).map(|(_, value)| value)
     }
 
     /// Returns the limit of a counter. `None` if the limit was removed.
@@ -56,19 +57,11 @@ impl WorkLimits {
     }
 }
 
-/// Whether `name` matches a pattern in which `*` stands for any text.
-pub(super) fn matches_pattern(pattern: &str, name: &str) -> bool {
-    let Some((first, rest)) = pattern.split_once('*') else { return pattern == name };
-    let (middle, last) = rest.rsplit_once('*').unwrap_or(("", rest));
-    let between = name.strip_prefix(first).and_then(|name| name.strip_suffix(last));
-    let skip = |text, part| str::split_once(text, part).map(|(_, after)| after);
-    between.and_then(|between| middle.split('*').try_fold(between, skip)).is_some()
-}
-
 /// One limit.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct WorkLimit {
-    /// Sequence number of the command that has added the limit. New numbers keep the id, and so keep the counters.
+    /// Sequence number of the command that has added the limit. The highest byte is its position in that command.
+    /// New numbers keep the id, and so keep the counters.
     #[prost(uint64, tag = "1")]
     pub id: u64,
     /// The settings. Their name is in lower case.
@@ -190,20 +183,4 @@ pub struct PermitRecord {
     /// The counters that count this permit.
     #[prost(message, repeated, tag = "2")]
     pub counters: Vec<CounterKey>,
-}
-
-#[cfg(test)]
-mod tests {
-    use super::matches_pattern;
-
-    #[test]
-    fn a_star_stands_for_any_text() {
-        for pattern in ["charge-card", "*", "charge-*", "*-card", "c*-*d", "charge-card*", "**a*a*"]
-        {
-            assert!(matches_pattern(pattern, "charge-card"), "{pattern}");
-        }
-        for pattern in ["", "charge", "card*", "*charge", "charge-*-card", "*a*a*a*", "*d*c*"] {
-            assert!(!matches_pattern(pattern, "charge-card"), "{pattern}");
-        }
-    }
 }

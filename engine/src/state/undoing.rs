@@ -2,7 +2,7 @@
 
 use durahub_proto::wire;
 
-use super::permit::matches_pattern;
+use super::NamePattern;
 use super::{CancelRecord, InstanceRecord};
 
 /// Each descendant stores the names of its ancestors. Above this number, they count as unknown.
@@ -55,7 +55,7 @@ impl Ancestors {
     pub fn may_block_undoing(&self, pattern: &str) -> bool {
         self.await_undoing
             && (self.names.is_empty()
-                || self.names.iter().any(|name| matches_pattern(pattern, name)))
+                || self.names.iter().any(|name| NamePattern(pattern).matches(name)))
     }
 }
 

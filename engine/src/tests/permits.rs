@@ -46,7 +46,13 @@ impl Metadata {
     }
 
     fn set(&mut self, limit: Limit) -> CommandResult {
-        self.0.propose(Command::SetLimit(SetLimit { hub_name: "hub".into(), limit })).result
+        self.0
+            .propose(Command::SetLimit(SetLimit {
+                hub_name: "hub".into(),
+                limit,
+                ..Default::default()
+            }))
+            .result
     }
 
     fn update(&mut self, command: UpdatePermits) -> CommandResult {
@@ -281,4 +287,27 @@ fn a_task_hub_has_at_most_100_limits_and_takes_them_along_when_it_is_deleted() {
     assert_eq!(metadata.limits().limits.len(), 99);
     metadata.0.propose(Command::DeleteHub(DeleteHub { name: "hub".into() }));
     assert!(read::work_limits(&metadata.0.rows).is_empty());
+}
+
+#[test]
+fn one_command_changes_all_its_limits_or_none() {
+    let mut metadata =
+        Metadata::with(&[limit("paused", Some(0), None), limit("old", Some(1), None)]);
+    let mut replace_old = |count| {
+        let new = (0..count).map(|number| limit(&format!("new-{number}"), Some(1), None));
+        let command = SetLimit {
+            hub_name: "hub".into(),
+            limit: limit("paused", Some(7), None),
+            keeps_pause: true,
+            further_limits: new.chain([limit("old", None, None)]).collect(),
+        };
+        (metadata.0.propose(Command::SetLimit(command)).result, metadata.limits().limits)
+    };
+    let (result, limits) = replace_old(100);
+    assert_eq!((result, limits.len()), (Err(Rejection::TooManyLimits), 2));
+
+    let (_, limits) = replace_old(99);
+    assert_eq!(limits[0].settings, limit("paused", Some(7), None).with_pause(true));
+    let ids: std::collections::BTreeSet<_> = limits.iter().map(|it| it.id).collect();
+    assert_eq!(ids.len(), 100, "each limit needs its own counters");
 }

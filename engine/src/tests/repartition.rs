@@ -210,7 +210,11 @@ fn a_permit_moves_to_the_partition_of_its_instance_and_still_counts() {
     let mut cluster = Cluster::new(1);
     let limit =
         durahub_proto::own::Limit { name: "*".into(), concurrent: Some(4), ..Default::default() };
-    cluster.0[0].propose(Command::SetLimit(SetLimit { hub_name: "hub".into(), limit }));
+    cluster.0[0].propose(Command::SetLimit(SetLimit {
+        hub_name: "hub".into(),
+        limit,
+        ..Default::default()
+    }));
     let limits = read::work_limits(&cluster.0[0].rows).remove(&HUB).unwrap();
     let request = PermitRequest {
         hub: HUB,

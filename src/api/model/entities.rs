@@ -17,7 +17,12 @@ use crate::api::pages::wrong_token;
 use crate::api::read_partition;
 use crate::engine::read::{EntityListFilter, ListEntities};
 use crate::engine::state::{CLIENT_CALLER, entity_id};
-use crate::policy::idle_entities::IdleRules;
+use crate::input::choice::most_similar;
+use crate::policy::idle_entities::{self, IdleRules};
+
+/// Time limit and page size of the search for a misspelt name.
+const SPELLING_TIME: Duration = Duration::from_secs(1);
+const SPELLING_SAMPLE: usize = 10;
 
 pub(crate) use crate::engine::state::entity_name;
 
@@ -157,6 +162,41 @@ impl HubView {
             answer => answer?.into_inner(),
         };
         Ok(Items { items: answer.entities, next: answer.continuation_token.map(String::from) })
+    }
+
+    /// Warns if new settings give a time to a name without entities, and a similar name has some.
+    pub(crate) async fn misspelt_entities(
+        &self,
+        changes: &BTreeMap<String, String>,
+    ) -> Vec<String> {
+        let names = changes.iter().filter(|(_, time)| !time.is_empty());
+        let names = names.filter_map(|(setting, _)| setting.strip_prefix(idle_entities::PREFIX));
+        let mut warnings = Vec::new();
+        for name in names.filter(|name| !name.contains('*')) {
+            // A partition without a leader must not prevent the change.
+            if let Ok(Some(similar)) =
+                tokio::time::timeout(SPELLING_TIME, self.similar_entity_name(name)).await
+            {
+                warnings.push(format!("no entity has the name {name}; did you mean {similar}?"));
+            }
+        }
+        warnings
+    }
+
+    /// No index lists the names. So this looks at the first entities that share a beginning with `name`, the longest one first.
+    async fn similar_entity_name(&self, name: &str) -> Option<String> {
+        let ends = name.char_indices().map(|(end, _)| end).chain([name.len()]).rev();
+        for prefix in
+            std::iter::once(format!("@{name}@")).chain(ends.map(|end| format!("@{}", &name[..end])))
+        {
+            let found = self.entities_with_states(&prefix, "", SPELLING_SAMPLE).await.ok()?.items;
+            if let Some(similar) =
+                most_similar(name, found.iter().filter_map(|it| entity_name(&it.instance_id)))
+            {
+                return (similar != name).then(|| similar.to_owned());
+            }
+        }
+        None
     }
 
     /// Counts the entities that new settings would delete at once. It includes those that a delayed signal keeps.

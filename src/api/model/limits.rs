@@ -55,11 +55,12 @@ pub(crate) struct LimitSettings {
     pub(crate) grace_milliseconds: Option<u64>,
     /// An activity without a result is sent again after this time.
     pub(crate) lease_milliseconds: Option<u64>,
-    /// An attempt of an activity fails with `DurahubTimeout` after this time. The activity then has no lease.
+    /// An attempt of an activity fails with `DurahubTimeout` after this time. The activity then has no lease. 0 means never,
+    /// even if a pattern has a timeout.
     pub(crate) timeout_milliseconds: Option<u64>,
     /// How many operations of an entity a worker gets at once. Default: 100.
     pub(crate) batch: Option<u32>,
-    /// An orchestration is cancelled this long after its planned start.
+    /// An orchestration is cancelled this long after its planned start. 0 means never, even if a pattern has a deadline.
     pub(crate) deadline_milliseconds: Option<u64>,
 }
 
@@ -69,7 +70,8 @@ impl LimitSettings {
         self.of(own::Limit::default()).is_set()
     }
 
-    fn of(self, target: own::Limit) -> own::Limit {
+    /// Returns the limit `target` with these numbers.
+    pub(crate) fn of(self, target: own::Limit) -> own::Limit {
         own::Limit {
             concurrent: self.concurrent,
             per_second: self.per_second,
@@ -79,6 +81,20 @@ impl LimitSettings {
             batch: self.batch,
             deadline_milliseconds: self.deadline_milliseconds,
             ..target
+        }
+    }
+}
+
+impl From<&own::Limit> for LimitSettings {
+    fn from(limit: &own::Limit) -> LimitSettings {
+        LimitSettings {
+            concurrent: limit.concurrent,
+            per_second: limit.per_second,
+            grace_milliseconds: limit.grace_milliseconds,
+            lease_milliseconds: limit.lease_milliseconds,
+            timeout_milliseconds: limit.timeout_milliseconds,
+            batch: limit.batch,
+            deadline_milliseconds: limit.deadline_milliseconds,
         }
     }
 }
@@ -111,17 +127,9 @@ impl From<own::LimitStatus> for Limit {
         Limit {
             kind: limit.kind_name(),
             is_paused: limit.is_paused(),
+            settings: LimitSettings::from(&limit),
             name: limit.name,
             per_tag: Some(limit.per_tag).filter(|tag| !tag.is_empty()),
-            settings: LimitSettings {
-                concurrent: limit.concurrent,
-                per_second: limit.per_second,
-                grace_milliseconds: limit.grace_milliseconds,
-                lease_milliseconds: limit.lease_milliseconds,
-                timeout_milliseconds: limit.timeout_milliseconds,
-                batch: limit.batch,
-                deadline_milliseconds: limit.deadline_milliseconds,
-            },
             resumes_with: limit.resumes_with,
             running: limit.concurrent.map(|_| running),
             waiting,

@@ -12,6 +12,7 @@ use utoipa::ToSchema;
 
 use super::{HubView, Instance, MINUTE, Point, Time, excerpt, similar_name};
 use crate::api::worker_list::merge;
+use crate::dispatch::filter_advice;
 use crate::dispatch::reporting::unknown_names::is_refusal;
 use crate::dispatch::requests::worker_reports::NAMES_MAX;
 
@@ -125,6 +126,8 @@ pub(crate) struct RefusedName {
     pub(crate) last_at: Time,
     /// Instance of the last refused work item.
     pub(crate) instance_id: String,
+    /// How a worker of this SDK gets only the names that it knows. The text is for people.
+    pub(crate) remedy: &'static str,
 }
 
 /// The reports of all nodes about one task hub.
@@ -150,19 +153,20 @@ pub(crate) struct HubReport {
 }
 
 impl HubReport {
-    /// Returns the refusal that has most likely made an orchestration fail. `failed_step` is the name and the error
-    /// type of its last failed step.
+    /// Returns the refusal that has most likely made an orchestration fail. `failed_step` is the name of its last failed
+    /// step, and whether a worker has refused that step.
     pub(crate) fn refusal_of(
         &self,
         instance: &Instance,
-        failed_step: Option<(&str, &str)>,
+        failed_step: Option<(&str, bool)>,
     ) -> Option<&RefusedName> {
-        let own = instance
-            .failure
-            .as_ref()
-            .map(|failure| (instance.name.as_str(), failure.error_type.as_str()));
-        let (name, _) =
-            failed_step.into_iter().chain(own).find(|(_, error_type)| is_refusal(error_type))?;
+        let own = instance.failure.as_ref().map(|it| {
+            (
+                instance.name.as_str(),
+                is_refusal(&it.error_type, it.error_message.as_deref().unwrap_or_default()),
+            )
+        });
+        let (name, _) = failed_step.into_iter().chain(own).find(|(_, is_refused)| *is_refused)?;
         let same_name =
             self.refused.iter().filter(|it| it.name == name && it.last_at >= instance.created_at);
         same_name.min_by_key(|it| it.instance_id != instance.instance_id)
@@ -298,7 +302,7 @@ fn refused(reports: &[peer::WorkerReport]) -> Vec<RefusedName> {
     let mut parts: Vec<_> = reports.iter().flat_map(|report| report.refused.clone()).collect();
     parts.sort_by_key(|part| Reverse(part.time));
     let mut merged: Vec<RefusedName> = Vec::new();
-    for peer::RefusedName { worker, kind, name, count, time, instance } in parts {
+    for peer::RefusedName { worker, kind, name, count, time, instance, sdk } in parts {
         let kind = ItemKind::from_number(kind);
         match merged.iter_mut().find(|it| (it.kind, &it.name, &it.worker) == (kind, &name, &worker))
         {
@@ -310,6 +314,7 @@ fn refused(reports: &[peer::WorkerReport]) -> Vec<RefusedName> {
                 count,
                 last_at: Time(time),
                 instance_id: instance,
+                remedy: filter_advice(sdk.try_into().unwrap_or_default()),
             }),
         }
     }

@@ -29,6 +29,7 @@ use crate::dispatch::queue::token::{CompletionToken, LeasedWork};
 use crate::dispatch::queue::{
     ClaimResult, LeaseEnd, LeaseId, StoreResult, WorkKey, WorkKind, index_of, is_partial,
 };
+use crate::dispatch::reporting::task_queue_tag::TaskQueueTag;
 use crate::dispatch::reporting::unknown_names::UnknownNames;
 use crate::engine::command::{CompleteActivity, CompleteBatch, CompleteTurn, Feature, TurnId};
 use crate::engine::repair::ends_generation;
@@ -134,6 +135,7 @@ pub(crate) struct CompletionHandler {
     pub(crate) dispatcher: Arc<Dispatcher>,
     pub(crate) policy: PolicyHandle,
     pub(crate) unknown_names: UnknownNames,
+    pub(crate) task_queue_tag: TaskQueueTag,
 }
 
 impl CompletionHandler {
@@ -568,6 +570,7 @@ impl CompletionHandler {
         mut command: Command,
     ) -> impl Future<Output = Result<(), CompletionError>> {
         let CompletionTarget { hub, key, .. } = guard.target;
+        self.task_queue_tag.check_completion(*hub, &command);
         self.unknown_names.check(*hub, key, &command);
         let arrived = self.dispatcher.clock.now();
         let partition = self.of(*hub, key.instance());

@@ -110,7 +110,8 @@ impl LeaseRules {
     }
 
     pub(super) fn timeout_of(&self, activity: &str) -> Option<Duration> {
-        self.limits.as_ref()?.setting_of(activity, Limit::timeout)
+        let timeout = self.limits.as_ref()?.setting_of(activity, |it| it.timeout_milliseconds)?;
+        (timeout != Limit::NEVER).then(|| Duration::from_millis(timeout))
     }
 
     /// Whether the result of an activity can come after the end of its lease, from a worker that may return no token. It could

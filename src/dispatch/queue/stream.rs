@@ -60,7 +60,7 @@ pub(crate) struct ItemFormat {
 pub(crate) struct StreamState {
     pub(super) id: StreamId,
     pub(super) worker: String,
-    pub(super) sdk: WorkerSdk,
+    pub(crate) sdk: WorkerSdk,
     pub(super) habits: SdkHabits,
     pub(super) answers: Answers,
     pub(super) trials: StreamTrials,

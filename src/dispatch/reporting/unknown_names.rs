@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use durahub_proto::peer::RefusedName;
+use durahub_proto::peer::{RefusedName, WorkerSdk};
 use durahub_proto::wire;
 use durahub_proto::wire::operation_result::ResultType;
 use durahub_proto::wire::orchestrator_action::OrchestratorActionType as Action;
@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use super::hub_metrics::HubMetrics;
 use crate::clock::Clock;
 use crate::dispatch::queue::WorkKey;
+use crate::dispatch::sdk_habits::filter_advice;
 use crate::dispatch::work_item::read_name;
 use crate::dispatch::work_queues::WorkQueues;
 use crate::engine::{Command, HubId};
@@ -29,9 +30,21 @@ const KEPT_TIME: i64 = 24 * 60 * WARNING_INTERVAL;
 /// Number of pairs of worker and name that the node keeps for each task hub.
 const KEPT_NAMES: usize = 100;
 
-/// Whether an SDK uses this error type for an unknown name.
-pub(crate) fn is_refusal(error_type: &str) -> bool {
+/// Beginnings of the messages that have no error type of their own.
+const MESSAGES: [&str; 4] = [
+    // Go
+    "orchestrator named '",
+    // Java
+    "No activity task named '",
+    "No orchestration factory registered",
+    // Java 1.5 throws a NullPointerException.
+    "Cannot invoke \"com.microsoft.durabletask.TaskOrchestrationFactory.create()\"",
+];
+
+/// Whether an SDK reports an unknown name with this error.
+pub(crate) fn is_refusal(error_type: &str, message: &str) -> bool {
     ["NotRegistered", "TaskNotFound"].iter().any(|part| error_type.contains(part))
+        || MESSAGES.iter().any(|start| message.starts_with(start))
 }
 
 /// The recent refusals, by task hub.
@@ -54,7 +67,9 @@ pub(crate) struct HubRefusals {
 impl UnknownNames {
     /// Records a refusal if a work item failed because the worker has not registered its name.
     pub(crate) fn check(&self, hub: HubId, key: &WorkKey, completion: &Command) {
-        let Some(failure) = failure_of(completion).filter(|it| is_refusal(&it.error_type)) else {
+        let Some(failure) =
+            failure_of(completion).filter(|it| is_refusal(&it.error_type, &it.error_message))
+        else {
             return;
         };
         // An orchestration can fail with the error of its activity or entity. The worker knows that orchestration.
@@ -74,10 +89,12 @@ impl UnknownNames {
         let Some(name) = read_name(&self.partitions, hub, key) else { return };
         let worker = self.queues.with_hub(hub, |queue| {
             let stream = queue.item_status(key)?.leased_to?;
-            self.queues.stream_registry.lock().label(stream)
+            let sdk = queue.streams.get(stream).map(|it| it.sdk).unwrap_or_default();
+            Some((self.queues.stream_registry.lock().label(stream)?, sdk))
         });
         let (now, instance) = (self.clock.now(), &**key.instance());
-        let worker = worker.unwrap_or_else(|| "(disconnected)".to_owned());
+        let (worker, sdk) =
+            worker.unwrap_or_else(|| ("(disconnected)".to_owned(), WorkerSdk::Unspecified));
         let kind = key.kind() as u32;
 
         let mut hubs = self.by_hub.lock();
@@ -95,6 +112,7 @@ impl UnknownNames {
                 count,
                 time: now,
                 instance: instance.to_owned(),
+                sdk: sdk.into(),
             },
         );
         names.truncate(KEPT_NAMES);
@@ -110,7 +128,7 @@ impl UnknownNames {
             worker,
             name,
             "a worker failed a work item because it does not know the name; give each application its own task hub, or \
-             use work item filters"
+             {}", filter_advice(sdk)
         );
     }
 }

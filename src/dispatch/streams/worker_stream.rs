@@ -53,6 +53,9 @@ pub struct StreamRequest {
     pub worker: WorkerInfo,
     /// The client that a proxy has named. Empty without a proxy.
     pub forwarded_for: String,
+    /// Whether the filters come from a header. An empty list then accepts nothing, whatever the SDK.
+    #[doc(hidden)]
+    pub states_names: bool,
 }
 
 /// Error that ends a worker stream, because the node stops, the task hub was deleted, the token has expired, or the
@@ -103,11 +106,13 @@ impl WorkerStreams {
         options: StreamRequest,
         closing: impl Future<Output = ()> + Send + 'static,
     ) -> WorkerStream {
-        let StreamRequest { hub, request, user_agent, worker, forwarded_for } = options;
+        let StreamRequest { hub, request, user_agent, worker, forwarded_for, states_names } =
+            options;
         let sdk = sdk_habits::detect(&user_agent, &request);
         let habits = SdkHabits::of_worker(sdk, &request);
         let now = self.dispatcher.clock.now();
-        let traits = stream_traits(sdk, &worker, forwarded_for, now);
+        let mut traits = stream_traits(sdk, &worker, forwarded_for, now);
+        traits.empty_filters_accept_all &= !states_names;
         let cancelled = Arc::<Notify>::default();
         let worker = NewWorker {
             info: worker,

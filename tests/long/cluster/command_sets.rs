@@ -145,6 +145,15 @@ fn new_requests() -> [Request; 3] {
     ]
 }
 
+fn apply_file(node: &TestServer) -> tokio::process::Command {
+    let mut command = tokio::process::Command::new(harness::binary());
+    command
+        .args(["hub", "apply", "--task-hub=chat"])
+        .arg(harness::project("examples/chat/hub.toml"));
+    command.arg(format!("--endpoint={}", node.addresses.grpc)).kill_on_drop(true);
+    command
+}
+
 async fn has_handler(node: &TestServer, id: &str) -> bool {
     let list = send(node, &format!("GET /orchestrations?q=name:undo+id:{id}*"), Value::Null).await;
     !list.body["items"].as_array().unwrap().is_empty()
@@ -172,6 +181,13 @@ async fn set_12_waits_for_the_last_node_of_the_previous_version() {
     for request in new_requests() {
         request.send(cluster.node(1).addresses.http).await.is_problem(409, "finish the upgrade");
     }
+    let never =
+        || Request::new("PUT /limits/orchestration/a", json!({ "deadlineMilliseconds": 0 }));
+    never().send(cluster.node(1).addresses.http).await.is_problem(409, "finish the upgrade");
+    let refused = apply_file(cluster.node(1)).output().await.unwrap();
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("finish the upgrade"), "{refused:?}");
+    // As the job of the chart, this command meets the old node, then no node, and then the new one.
+    let mut waiting_apply = apply_file(cluster.node(3)).arg("--wait=5m").spawn().unwrap();
     assert_eq!(send(cluster.node(3), "PUT /api/v1/hubs/old", Value::Null).await.status, 204);
 
     cluster.terminate(3).await;
@@ -188,7 +204,9 @@ async fn set_12_waits_for_the_last_node_of_the_previous_version() {
     }
     send(cluster.node(1), "PATCH /settings", json!({ "undoes:on-failure:*": "no" })).await;
     assert_eq!(leave_work_and_fail(&cluster, "j").await, (true, true));
+    assert_eq!(never().send(cluster.node(1).addresses.http).await.status, 204);
+    assert!(waiting_apply.wait().await.unwrap().success());
     let old_hub = send(cluster.node(3), "GET /api/v1/hubs/old", Value::Null).await.body;
-    assert_eq!(old_hub["settings"]["unawaited-activities"]["value"], "drop");
+    assert_eq!(old_hub["hub"]["settings"]["unawaited-activities"]["value"], "drop");
     assert_eq!(cluster.log_errors(), [""; 0]);
 }

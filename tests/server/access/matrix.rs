@@ -44,6 +44,8 @@ const MAY: &[(&str, &[&str])] = &[
             "/durahub.v1.JobService/PreviewJob",
             "/durahub.v1.ScheduleService/GetSchedule",
             "/durahub.v1.ScheduleService/ListSchedules",
+            "/durahub.v1.TaskHubFileService/DiffFile",
+            "/durahub.v1.TaskHubFileService/ExportFile",
         ],
     ),
     (
@@ -97,6 +99,7 @@ const MAY: &[(&str, &[&str])] = &[
             "/durahub.v1.TaskHubService/SetRetention",
             "/durahub.v1.TaskHubService/SetSettings",
             "/durahub.v1.TaskHubService/SetLimit",
+            "/durahub.v1.TaskHubFileService/ApplyFile",
         ],
     ),
     (

@@ -72,6 +72,7 @@ pub(crate) const RULES: &[ModuleRule] = &[
         except: &[
             "crate::api::effect",
             "crate::api::changes",
+            "crate::api::hub_file",
             "crate::api::model",
             "crate::engine::repair::Pairing",
             "crate::engine::repair::StepChange",

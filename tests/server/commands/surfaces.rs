@@ -16,6 +16,10 @@ hub list                     | list_hubs get_hub get_caller       | /../../hubs
 hub create                   | create_hub                         | /create-hub
 hub delete                   | delete_hub                         | /delete-hub
 hub set                      | set_settings                       | /settings
+hub apply                    | - a file belongs to a deploy       | - a file belongs to a deploy
+hub diff                     | - a file belongs to a deploy       | - a file belongs to a deploy
+hub export                   | - a file belongs to a deploy       | - a file belongs to a deploy
+hub schema                   | - a file belongs to a deploy       | - a file belongs to a deploy
 hub freeze                   | set_settings                       | /settings
 hub unfreeze                 | set_settings                       | /settings
 hub retention                | set_retention                      | /retention

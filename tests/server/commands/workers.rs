@@ -140,3 +140,21 @@ async fn an_instance_names_its_newest_timer_and_an_event_that_no_step_has_follow
     assert!(page.contains("no step has followed it") && page.contains("Raise paid"), "{page}");
     assert!(!page.contains("Raise aproval"), "{page}");
 }
+
+/// R10.16.
+#[tokio::test]
+async fn a_header_gives_a_go_worker_only_the_kinds_that_it_names() {
+    let server = TestServer::start().await;
+    let client = server.client().with_user_agent("grpc-go/1.56.3");
+    let open = async |names: &str| {
+        let mut request = tonic::Request::new(durahub_proto::wire::GetWorkItemsRequest::default());
+        request.metadata_mut().insert("durahub-names", names.parse().unwrap());
+        client.rpc().get_work_items(request).await
+    };
+    assert_eq!(open("activites=charge").await.unwrap_err().code(), tonic::Code::InvalidArgument);
+    server.wait_for_log("did you mean activities?").await;
+    let _stream = open("activities=charge").await.unwrap();
+    let slots = super::rest(&server, "/workers").await["items"][0]["slots"].take();
+    let names = serde_json::json!([slots["orchestrator"]["names"], slots["activity"]["names"]]);
+    assert_eq!(names, serde_json::json!([[], ["charge"]]));
+}

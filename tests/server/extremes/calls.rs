@@ -17,8 +17,8 @@ use harness::{Client, TestServer};
 const WAIT: &str = "50m";
 
 /// Methods that refuse all of these calls: only a failed instance can be rewound, and this server keeps its data. The
-/// others need JSON, or the name of an existing step, job or setting.
-const ALWAYS_REFUSED: [&str; 12] = [
+/// others need JSON, TOML, or the name of an existing step, job or setting.
+const ALWAYS_REFUSED: [&str; 14] = [
     "TaskHubSidecarService.RewindInstance",
     "durahub.v1.InstanceControlService.PreviewStep",
     "durahub.v1.InstanceService.ControlStep",
@@ -28,6 +28,8 @@ const ALWAYS_REFUSED: [&str; 12] = [
     "durahub.v1.JobService.CreateJob",
     "durahub.v1.JobService.GetJob",
     "durahub.v1.JobService.PreviewJob",
+    "durahub.v1.TaskHubFileService.ApplyFile",
+    "durahub.v1.TaskHubFileService.DiffFile",
     "durahub.v1.TaskHubService.PreviewSettings",
     "durahub.v1.TaskHubService.SetSettings",
     "durahub.v1.TimeService.AdvanceTime",

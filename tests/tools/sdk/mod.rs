@@ -11,7 +11,7 @@
 //! To run a single program: `tests/run-with-tools python::one_node::chain`.
 
 mod live_workers;
-mod readme;
+pub(crate) mod readme;
 mod secured;
 mod server_killed;
 mod several_nodes;

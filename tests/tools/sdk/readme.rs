@@ -73,13 +73,13 @@ fn dotnet() {
 }
 
 /// The first code block of a page in a language.
-fn code_block(page: &str, language: &str) -> String {
+pub(crate) fn code_block(page: &str, language: &str) -> String {
     let page = fs::read_to_string(harness::project(page)).unwrap();
     let (_, rest) = page.split_once(&format!("```{language}\n")).expect("a code block");
     rest.split_once("```").expect("the end of the code block").0.to_owned()
 }
 
-fn save_program(program: &str, endpoint: &str, file: &Path) {
+pub(crate) fn save_program(program: &str, endpoint: &str, file: &Path) {
     let (_, port) = endpoint.rsplit_once(':').expect("an address with a port");
     fs::write(file, program.replace("8080", port)).unwrap();
 }

@@ -17,6 +17,7 @@ macro_rules! cases {
 mod bad_items;
 mod faults;
 mod large_inputs;
+mod names;
 mod nginx;
 pub(crate) mod processes;
 mod proxies;

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::api::model::{StepAction, Time, excerpt};
+use crate::dispatch::reporting::unknown_names::is_refusal;
 use crate::engine::EventExtension;
 use crate::engine::repair::{self, Pairing, StepChange};
 
@@ -96,6 +97,9 @@ pub(crate) struct Step {
     #[serde(default)]
     pub(crate) is_dropped: bool,
     pub(crate) error_type: Option<String>,
+    /// Whether the step has failed because its worker did not know the name.
+    #[serde(skip)]
+    pub(crate) is_refused: bool,
     pub(crate) input_bytes: Option<usize>,
     pub(crate) output_bytes: Option<usize>,
     pub(crate) interventions: Vec<Intervention>,
@@ -168,6 +172,7 @@ impl HistorySummary {
                     waits_for_limit: false,
                     is_dropped: false,
                     error_type: None,
+                    is_refused: false,
                     input_bytes: bytes,
                     output_bytes: None,
                     interventions: Vec::new(),
@@ -184,6 +189,9 @@ impl HistorySummary {
                 let step = &mut self.steps[number];
                 step.state =
                     if failure.is_some() { StepState::Failed } else { StepState::Completed };
+                step.is_refused = failure
+                    .as_ref()
+                    .is_some_and(|it| is_refusal(&it.error_type, &it.error_message));
                 step.error_type = failure.map(|failure| excerpt(&failure.error_type).to_owned());
                 (step.ended_at, step.output_bytes) = (Some(time), bytes);
                 step.last_event = Some(index);

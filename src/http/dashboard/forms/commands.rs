@@ -6,6 +6,7 @@ use maud::{Markup, html};
 use serde_json::{Map, Value, json};
 
 use crate::api::changes::{ActionOptions, Change};
+use crate::api::limit_options::LIMIT_OPTIONS;
 use crate::api::model::{
     Action, ClusterChange, JobState, LimitChange, RepairOptions, ScheduleChange,
     ServerScheduleChange,
@@ -216,15 +217,13 @@ fn durahub(page: &Page, hub: &str, change: &Change) -> Option<String> {
             match change {
                 // The form refuses this, but the command would lift the limit.
                 LimitChange::Set(it) if !it.is_set() => return None,
-                LimitChange::Set(it) | LimitChange::SetPaused(it) => line
-                    .flag("pause", matches!(change, LimitChange::SetPaused(_)))
-                    .option("concurrent", or_off(it.concurrent.map(|it| it.to_string())))
-                    .option("per-second", or_off(it.per_second.map(|it| it.to_string())))
-                    .option("grace", or_off(it.grace_milliseconds.map(time)))
-                    .option("lease", or_off(it.lease_milliseconds.map(time)))
-                    .option("timeout", or_off(it.timeout_milliseconds.map(time)))
-                    .option("deadline", or_off(it.deadline_milliseconds.map(time)))
-                    .option("batch", or_off(it.batch.map(|it| it.to_string()))),
+                LimitChange::Set(it) | LimitChange::SetPaused(it) => {
+                    let limit = it.of(Default::default());
+                    let line = line.flag("pause", matches!(change, LimitChange::SetPaused(_)));
+                    LIMIT_OPTIONS
+                        .iter()
+                        .fold(line, |line, it| line.option(it.name, or_off((it.get)(&limit))))
+                }
                 LimitChange::Pause => line.flag("pause", true),
                 LimitChange::Resume => line.flag("resume", true),
                 LimitChange::Lift => line.flag("lift", true),

@@ -1,18 +1,17 @@
 //! The forms for the limits of a task hub.
 
-use std::time::Duration;
-
+use durahub_proto::own;
 use maud::{Markup, html};
 use tonic::Status;
 
 use super::edits;
 use super::fields::{choice, optional, required};
 use crate::api::changes::Change;
+use crate::api::limit_options::{LIMIT_OPTIONS, OFF};
 use crate::api::model::{HubView, Limit, LimitChange, LimitSettings, LimitTarget};
 use crate::http::dashboard::pages::limits::describe;
 use crate::http::dashboard::parts::text::{count, name};
 use crate::http::parameters::Parameters;
-use crate::input::duration;
 
 /// Returns the change of the form `limit-{verb}`.
 pub(super) fn change_of(verb: &str, values: &Parameters) -> Result<Change, Status> {
@@ -31,36 +30,22 @@ pub(super) fn change_of(verb: &str, values: &Parameters) -> Result<Change, Statu
 }
 
 fn settings_in(values: &Parameters) -> Result<LimitSettings, Status> {
-    let milliseconds = |field| super::milliseconds(values, field);
-    let count = |field| values.has(field).then(|| values.number(field)).transpose();
-    Ok(LimitSettings {
-        concurrent: count("concurrent")?,
-        per_second: (values.optional("per-second").map(str::parse).transpose()).map_err(|_| {
-            Status::invalid_argument("per-second: write a number such as 10 or 0.5")
-        })?,
-        grace_milliseconds: milliseconds("grace")?,
-        lease_milliseconds: milliseconds("lease")?,
-        timeout_milliseconds: milliseconds("timeout")?,
-        deadline_milliseconds: milliseconds("deadline")?,
-        batch: count("batch")?,
-    })
+    let mut limit = own::Limit::default();
+    for option in LIMIT_OPTIONS {
+        (option.set)(&mut limit, values.optional(option.name).unwrap_or(OFF))
+            .map_err(|remedy| Status::invalid_argument(format!("{}: {remedy}", option.name)))?;
+    }
+    Ok(LimitSettings::from(&limit))
 }
 
 /// Returns the text of each field. A paused limit shows the number for its resume.
 fn fields_of(limit: &Limit) -> Vec<(String, String)> {
-    let settings = limit.settings;
-    let concurrent = if limit.is_paused { limit.resumes_with } else { settings.concurrent };
-    let time = |time: Option<u64>| time.map(|it| duration::format(Duration::from_millis(it)));
-    let fields = [
-        ("concurrent", concurrent.map(|it| it.to_string())),
-        ("per-second", settings.per_second.map(|it| it.to_string())),
-        ("grace", time(settings.grace_milliseconds)),
-        ("lease", time(settings.lease_milliseconds)),
-        ("timeout", time(settings.timeout_milliseconds)),
-        ("deadline", time(settings.deadline_milliseconds)),
-        ("batch", settings.batch.map(|it| it.to_string())),
-    ];
-    fields.map(|(field, text)| (field.to_owned(), text.unwrap_or_default())).into()
+    let target = own::Limit { resumes_with: limit.resumes_with, ..Default::default() };
+    let resumed = limit.settings.of(target).with_pause(false);
+    LIMIT_OPTIONS
+        .iter()
+        .map(|it| (it.name.to_owned(), (it.get)(&resumed).unwrap_or_default()))
+        .collect()
 }
 
 /// Applies the edited fields to a limit, and keeps its pause.
@@ -120,10 +105,10 @@ pub(super) async fn form(
                     (optional(values, "lease", "Send an activity again after", "the server's setting"))
                 }
                 div.columns {
-                    (optional(values, "timeout", "An activity times out after", "never"))
+                    (optional(values, "timeout", "An activity times out after", "that of a pattern, or never"))
                     (optional(values, "batch", "Operations in an entity batch", "100"))
                 }
-                (optional(values, "deadline", "An orchestration is cancelled after", "never"))
+                (optional(values, "deadline", "An orchestration is cancelled after", "that of a pattern, or never"))
             };
             (if is_new { "Add" } else { "Change" }, body)
         }

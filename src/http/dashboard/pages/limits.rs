@@ -6,6 +6,7 @@ use std::time::Duration;
 use maud::{Markup, html};
 
 use crate::api::handlers::Handlers;
+use crate::api::limit_options::time_or_never_text;
 use crate::api::model::{HubView, Limit};
 use crate::http::dashboard::page::{Page, PageResult};
 use crate::http::dashboard::parts::text::{name, number};
@@ -106,8 +107,11 @@ pub(crate) fn describe(limit: &Limit) -> String {
         concurrent.map(|count| format!("{} at a time", number(count))),
         limit.settings.per_second.map(|rate| format!("{rate} per second")),
         limit.settings.lease_milliseconds.map(|it| format!("lease {}", time(it))),
-        limit.settings.timeout_milliseconds.map(|it| format!("timeout {}", time(it))),
-        limit.settings.deadline_milliseconds.map(|it| format!("deadline {}", time(it))),
+        limit.settings.timeout_milliseconds.map(|it| format!("timeout {}", time_or_never_text(it))),
+        limit
+            .settings
+            .deadline_milliseconds
+            .map(|it| format!("deadline {}", time_or_never_text(it))),
         limit.settings.batch.map(|size| format!("batches of {size}")),
     ];
     let mut parts: Vec<_> = parts.into_iter().flatten().collect();

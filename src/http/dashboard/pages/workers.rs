@@ -87,7 +87,7 @@ fn refused(links: &Links, report: &HubReport) -> Markup {
     let Some(newest) = report.refused.first() else { return html! {} };
     html! {
         h2 { "Refused names" }
-        p { (refusal(newest)) " Use one task hub per application, or turn on work item filters in the SDK." }
+        p { (refusal(newest)) " Use one task hub per application, or " (newest.remedy) "." }
         (table("Refused names", &["Name", "Kind", "#Refused", "Last", "Instance", "Worker"], html! {
             @for it in report.refused.iter().take(PAGE_ROWS) {
                 tr {

@@ -164,9 +164,9 @@ async fn headline(
                 .flat_map(causes)
                 .find(|it| !wraps_step_error(&it.error_type));
             let step =
-                run.steps().iter().rfind(|step| step.state == StepState::Failed).and_then(|step| {
+                run.steps().iter().rfind(|step| step.state == StepState::Failed).map(|step| {
                     let entity = step.instance_id.as_deref().and_then(entity_name);
-                    Some((entity.unwrap_or(&step.name), step.error_type.as_deref()?))
+                    (entity.unwrap_or(&step.name), step.is_refused)
                 });
             let is_misfit = instance.failure.as_ref().is_some_and(|it| {
                 let (error_type, error_message) =

@@ -1,0 +1,19 @@
+//! The file that describes a task hub: its settings, its rules for names, and its schedules.
+//!
+//! A file and a stored task hub both become a set of [`entries`]. A [`plan`] is the difference of two such sets, and an
+//! export prints one of them. The server does all of this, so a file gets the same checks as the single commands.
+
+mod apply;
+mod deletions;
+mod entries;
+mod hints;
+mod options;
+mod plan;
+mod read;
+mod schedule_options;
+mod schema;
+mod values;
+
+pub(crate) use plan::Report;
+pub(crate) use read::task_hub_in;
+pub(crate) use schema::json_schema;

@@ -1,0 +1,201 @@
+//! The options of each section. The reader, the difference, the export and the JSON Schema all follow this table.
+
+use std::sync::LazyLock;
+
+use durahub_proto::own::{self, WorkKind};
+use toml::Value;
+
+use super::entries::{Entry, EntryName, Section};
+use super::schedule_options::{SCHEDULE_OPTIONS, ScheduleOption};
+use super::values::{Shape, is_same_key, text_of};
+use crate::engine::state::EndRules;
+use crate::input::choice;
+use crate::policy::hub_settings::{self, FROZEN, HUB_SETTINGS};
+use crate::policy::limit_options::{COUNT, LIMIT_OPTIONS, LimitOption, RATE};
+use crate::policy::{handlers, idle_entities};
+
+pub(super) const TASK_HUB: &str = "task_hub";
+pub(super) const PER_TAG: &str = "per_tag";
+/// The settings of the table `retention` begin with this text.
+pub(super) const RETENTION_PREFIX: &str = "keep-";
+/// The key of each handler, and the beginning of its setting.
+pub(super) const HANDLERS: [(&str, &str); 2] =
+    [("on_cancel", EndRules::ON_CANCEL), ("on_failure", EndRules::ON_FAILURE)];
+
+pub(super) struct FileOption {
+    pub(super) section: Section,
+    pub(super) key: String,
+    pub(super) help: &'static str,
+    pub(super) shape: Shape,
+    place: Place,
+}
+
+/// Where the value of an option is stored.
+#[derive(Clone, Copy)]
+enum Place {
+    /// In the setting whose name is this text and the name of the entry.
+    Setting(&'static str),
+    /// In the settings that mark the handlers of the entry.
+    Undoes,
+    Limit(&'static LimitOption),
+    Schedule(&'static ScheduleOption),
+}
+
+pub(super) static OPTIONS: LazyLock<Vec<FileOption>> = LazyLock::new(|| {
+    let mut all = Vec::new();
+    let mut add = |section, name: &str, shape, place, help| {
+        all.push(FileOption { section, key: name.replace('-', "_"), help, shape, place });
+    };
+    for setting in HUB_SETTINGS.iter().filter(|it| it.name != FROZEN) {
+        let (section, name, shape) = match setting.name.strip_prefix(RETENTION_PREFIX) {
+            Some(status) => (Section::Retention, status, Shape::Duration),
+            None => (Section::Top, setting.name, Shape::Choice(setting.choices)),
+        };
+        add(section, name, shape, Place::Setting(setting.name), setting.help);
+    }
+    for option in LIMIT_OPTIONS {
+        let shape = match option.value_name {
+            COUNT | RATE => Shape::Number,
+            _ => Shape::Duration,
+        };
+        for kind in option.kinds {
+            add(Section::Rules(*kind), option.name, shape, Place::Limit(option), option.help);
+        }
+    }
+    let orchestrations = Section::Rules(WorkKind::Orchestrator);
+    let helps = [
+        "The orchestration that starts after a cancel or a deadline. off: none, even if a pattern has one",
+        "The orchestration that starts after a failure or a termination. off: none, even if a pattern has one",
+    ];
+    for ((key, prefix), help) in HANDLERS.into_iter().zip(helps) {
+        add(orchestrations, key, Shape::Text, Place::Setting(prefix), help);
+    }
+    add(
+        orchestrations,
+        "undoes",
+        Shape::Undoes,
+        Place::Undoes,
+        "true: the handlers undo steps, so an instance ends only after them. on_cancel or on_failure: only this one does",
+    );
+    add(
+        Section::Rules(WorkKind::Entity),
+        "idle",
+        Shape::Duration,
+        Place::Setting(idle_entities::PREFIX),
+        "Time from the last operation of an entity to its deletion. off: never, even if a pattern has a time",
+    );
+    for option in SCHEDULE_OPTIONS {
+        add(Section::Schedules, option.key, option.shape, Place::Schedule(option), option.help);
+    }
+    all
+});
+
+pub(super) fn of(section: Section) -> impl Iterator<Item = &'static FileOption> {
+    OPTIONS.iter().filter(move |it| it.section == section)
+}
+
+impl FileOption {
+    /// Returns the tag to which the option applies in a table with `per_tag`. A timeout, for example, applies to all values.
+    pub(super) fn tag<'a>(&self, per_tag: &'a str) -> &'a str {
+        if matches!(self.place, Place::Limit(it) if it.is_per_tag) { per_tag } else { "" }
+    }
+
+    /// Returns the value in the form of an export. `None` for the default.
+    pub(super) fn get(&self, entry: &Entry, at: &EntryName, tag: &str) -> Option<Value> {
+        match self.place {
+            Place::Limit(option) => {
+                let text = (option.get)(entry.limits.get(tag)?)?;
+                let number =
+                    text.parse().map(Value::Integer).or_else(|_| text.parse().map(Value::Float));
+                Some(number.unwrap_or(Value::String(text)))
+            }
+            _ if !tag.is_empty() => None,
+            Place::Setting(prefix) => {
+                entry.settings.get(&format!("{prefix}{}", at.name)).cloned().map(Value::String)
+            }
+            Place::Undoes => {
+                let (marked, others): (Vec<_>, Vec<_>) = marks(entry, at)
+                    .into_iter()
+                    .partition(|(_, mark)| entry.settings.contains_key(mark));
+                let (key, _) = *marked.first()?;
+                Some(if others.is_empty() { true.into() } else { key.into() })
+            }
+            Place::Schedule(option) => (option.get)(entry.schedule.as_ref()?),
+        }
+    }
+
+    /// Reads a value. The error is the remedy.
+    pub(super) fn set(
+        &self,
+        entry: &mut Entry,
+        at: &EntryName,
+        tag: &str,
+        value: &Value,
+    ) -> Result<(), String> {
+        match self.place {
+            Place::Setting(_) if value.is_bool() => {
+                Err("write a text in quotes, or omit the option".to_owned())
+            }
+            Place::Setting(prefix) => set_setting(entry, prefix, &at.name, &text_of(value)?),
+            Place::Undoes => set_undoes(entry, at, &text_of(value)?),
+            Place::Limit(option) => {
+                let limit = entry.limits.entry(tag.to_owned()).or_insert_with(|| target(at, tag));
+                (option.set)(limit, &text_of(value)?)?;
+                match limit.is_paused() {
+                    true => {
+                        Err("0 is a pause, and a file has none; use `durahub hub limit --pause`"
+                            .to_owned())
+                    }
+                    false => Ok(()),
+                }
+            }
+            Place::Schedule(option) => (option.set)(entry.schedule.get_or_insert_default(), value),
+        }
+    }
+}
+
+/// Returns a limit without options.
+pub(super) fn target(at: &EntryName, tag: &str) -> own::Limit {
+    let mut limit =
+        own::Limit { name: at.name.clone(), per_tag: tag.to_owned(), ..Default::default() };
+    if let Section::Rules(kind) = at.section {
+        limit.set_kind(kind);
+    }
+    limit
+}
+
+fn set_setting(entry: &mut Entry, prefix: &str, name: &str, text: &str) -> Result<(), String> {
+    let setting = format!("{prefix}{name}");
+    let Some((stored, value)) = hub_settings::own_value(&setting, text)? else { return Ok(()) };
+    if stored != setting {
+        return Err(format!("write the name of its table as {}", &stored[prefix.len()..]));
+    }
+    entry.settings.insert(stored, value);
+    Ok(())
+}
+
+/// Returns the key of each handler that an entry names, and the setting that would mark it.
+fn marks(entry: &Entry, at: &EntryName) -> Vec<(&'static str, String)> {
+    let rules = HANDLERS.into_iter().map(|(key, prefix)| (key, format!("{prefix}{}", at.name)));
+    rules
+        .filter(|(_, rule)| entry.settings.get(rule).is_some_and(|it| handlers::names_handler(it)))
+        .map(|(key, rule)| (key, handlers::mark_of(&rule)))
+        .collect()
+}
+
+fn set_undoes(entry: &mut Entry, at: &EntryName, text: &str) -> Result<(), String> {
+    let mut marks = marks(entry, at);
+    match choice::switch(text) {
+        Ok(false) => return Ok(()),
+        Ok(true) => {}
+        _ if HANDLERS.iter().any(|(key, _)| is_same_key(key, text)) => {
+            marks.retain(|(key, _)| is_same_key(key, text));
+        }
+        _ => return Err(r#"write true, false, "on_cancel" or "on_failure""#.to_owned()),
+    }
+    if marks.is_empty() {
+        return Err("there is no handler to mark; name it in the same table".to_owned());
+    }
+    entry.settings.extend(marks.into_iter().map(|(_, mark)| (mark, handlers::YES.to_owned())));
+    Ok(())
+}

@@ -1,0 +1,120 @@
+//! The difference between a task hub and its file: as a report for people, and as the changes that remove it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use durahub_proto::own;
+use serde::{Deserialize, Serialize};
+
+use super::entries::{Entries, Entry, EntryName};
+use super::options;
+use super::values::Shape;
+use crate::policy::hub_settings::DEFAULT;
+
+/// What an apply changes.
+#[derive(Debug, Default, Deserialize, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Report {
+    pub(crate) task_hub: String,
+    /// Whether the apply creates the task hub.
+    pub(crate) is_new: bool,
+    pub(crate) changes: Vec<OptionChange>,
+    /// The entries that stay, although the file lacks them.
+    pub(crate) not_in_file: Vec<String>,
+    /// One sentence for each change that can delete data.
+    pub(crate) deletions: Vec<String>,
+    pub(crate) warnings: Vec<String>,
+}
+
+impl Report {
+    pub(crate) fn has_changes(&self) -> bool {
+        self.is_new || !self.changes.is_empty()
+    }
+}
+
+#[derive(Debug, Deserialize, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct OptionChange {
+    /// The header of the table. Empty for an option before all tables.
+    entry: String,
+    per_tag: Option<String>,
+    option: String,
+    /// The values are in TOML. `None` means the default.
+    old: Option<String>,
+    new: Option<String>,
+}
+
+/// Writes a line such as `~ activities.charge.concurrent = 8 (was 5)`.
+impl fmt::Display for OptionChange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let path = format!("{}.{}", self.entry, self.option);
+        let path = path.trim_start_matches('.');
+        let tag = self.per_tag.as_ref().map(|it| format!(" for each {it}")).unwrap_or_default();
+        match (&self.old, &self.new) {
+            (Some(old), Some(new)) if old != new => write!(f, "~ {path} = {new}{tag} (was {old})"),
+            (None, Some(new)) => write!(f, "+ {path} = {new}{tag}"),
+            (Some(old), None) => write!(f, "- {path} = {old}{tag}"),
+            _ => write!(f, "~ {path}"),
+        }
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Plan {
+    pub(super) report: Report,
+    pub(super) settings: BTreeMap<String, String>,
+    /// A limit without options is removed.
+    pub(super) limits: Vec<own::Limit>,
+    /// `None` deletes the schedule.
+    pub(super) schedules: Vec<(String, Option<own::ScheduleSpec>)>,
+}
+
+impl Plan {
+    pub(super) fn between(old: &Entries, new: &Entries) -> Plan {
+        let (mut plan, empty) = (Plan::default(), Entry::default());
+        for at in old.keys().chain(new.keys()).collect::<BTreeSet<_>>() {
+            plan.add(at, old.get(at).unwrap_or(&empty), new.get(at).unwrap_or(&empty));
+        }
+        plan
+    }
+
+    fn add(&mut self, at: &EntryName, old: &Entry, new: &Entry) {
+        if old.settings != new.settings {
+            self.settings.extend(old.settings.keys().map(|it| (it.clone(), DEFAULT.to_owned())));
+            self.settings.extend(new.settings.clone());
+        }
+        if old.schedule != new.schedule {
+            self.schedules.push((at.name.clone(), new.schedule.clone()));
+        }
+        for tag in old.tags().chain(new.tags()).collect::<BTreeSet<_>>() {
+            if old.limits.get(tag) != new.limits.get(tag) {
+                self.limits
+                    .push(new.limits.get(tag).cloned().unwrap_or_else(|| options::target(at, tag)));
+            }
+            for option in options::of(at.section) {
+                let (old, new) = (option.get(old, at, tag), option.get(new, at, tag));
+                let text = |value: toml::Value| match option.shape {
+                    Shape::Payload => "(not shown)".to_owned(),
+                    _ => value.to_string(),
+                };
+                self.report.changes.extend((old != new).then(|| OptionChange {
+                    entry: at.to_string(),
+                    per_tag: (!tag.is_empty()).then(|| tag.to_owned()),
+                    option: option.key.clone(),
+                    old: old.map(text),
+                    new: new.map(text),
+                }));
+            }
+        }
+    }
+
+    /// Returns how many limits the task hub has afterwards. The pause of a removed limit keeps its place.
+    pub(super) fn limits_after(&self, stored: &[own::Limit]) -> usize {
+        let stays = |old: &&own::Limit| match self.limits.iter().find(|it| it.has_same_target(old))
+        {
+            Some(new) => old.is_paused() && !new.is_set(),
+            None => true,
+        };
+        stored.iter().filter(stays).count() + self.limits.iter().filter(|it| it.is_set()).count()
+    }
+}

@@ -1,0 +1,152 @@
+//! The options of a limit. The command line, the dashboard's form and the file of a task hub all follow this table.
+
+use std::str::FromStr;
+use std::time::Duration;
+
+use durahub_proto::own::{Limit, WorkKind};
+
+use crate::engine::state::NamePattern;
+use crate::input::{choice, duration};
+
+/// The value that removes an option.
+pub(crate) const OFF: &str = "off";
+/// The value that exempts a name from the timeout or the deadline of a pattern.
+pub(crate) const NEVER: &str = "never";
+
+pub(crate) const COUNT: &str = "COUNT";
+pub(crate) const RATE: &str = "RATE";
+const DURATION: &str = "DURATION";
+const ALL_KINDS: &[WorkKind] = &[WorkKind::Orchestrator, WorkKind::Activity, WorkKind::Entity];
+
+pub(crate) struct LimitOption {
+    /// Also the name of the flag.
+    pub(crate) name: &'static str,
+    pub(crate) value_name: &'static str,
+    pub(crate) help: &'static str,
+    pub(crate) kinds: &'static [WorkKind],
+    /// Whether the option can apply to each value of a tag.
+    pub(crate) is_per_tag: bool,
+    /// Returns a text that `set` reads.
+    pub(crate) get: fn(&Limit) -> Option<String>,
+    /// Reads a value as people type it. The server checks its range.
+    pub(crate) set: fn(&mut Limit, &str) -> Result<(), &'static str>,
+}
+
+impl LimitOption {
+    /// Returns the pattern and the value that apply to `target` if it has no value of its own.
+    pub(crate) fn inherited<'a>(
+        &self,
+        target: &Limit,
+        limits: impl Iterator<Item = &'a Limit>,
+    ) -> Option<(&'a String, String)> {
+        let others = limits.filter(|it| it.kind == target.kind && !it.has_same_target(target));
+        let rules = others.filter_map(|it| Some((&it.name, (self.get)(it)?)));
+        NamePattern::choose(rules, &target.name.to_lowercase())
+    }
+}
+
+pub(crate) const LIMIT_OPTIONS: &[LimitOption] = &[
+    LimitOption {
+        name: "concurrent",
+        value_name: COUNT,
+        help: "How many may run at the same time. 0: none starts. off: any number",
+        kinds: ALL_KINDS,
+        is_per_tag: true,
+        get: |limit| limit.concurrent.map(|it| it.to_string()),
+        set: |limit, text| count(text).map(|it| limit.concurrent = it),
+    },
+    LimitOption {
+        name: "per-second",
+        value_name: RATE,
+        help: "How many may start per second, such as 10 or 0.5. The starts are spread evenly. off: any number",
+        kinds: ALL_KINDS,
+        is_per_tag: true,
+        get: |limit| limit.per_second.map(|it| it.to_string()),
+        set: |limit, text| number(text).map(|it| limit.per_second = it),
+    },
+    LimitOption {
+        name: "grace",
+        value_name: DURATION,
+        help: "How long an activity or entity batch still counts as running after its worker or its leader is lost. \
+               The server sends it again only after this time. Use more than its longest run time. \
+               off: the default of 30s",
+        kinds: ALL_KINDS,
+        is_per_tag: true,
+        get: |limit| limit.grace_milliseconds.map(time_text),
+        set: |limit, text| time(text).map(|it| limit.grace_milliseconds = it),
+    },
+    LimitOption {
+        name: "lease",
+        value_name: DURATION,
+        help: "Send an activity again if it has no result after this time, for example because a proxy has lost the \
+               result. Also applies to running activities. Use more than the longest run time. \
+               off: the lease of a pattern applies, or else the setting limits.activity_lease",
+        kinds: &[WorkKind::Activity],
+        is_per_tag: false,
+        get: |limit| limit.lease_milliseconds.map(time_text),
+        set: |limit, text| time(text).map(|it| limit.lease_milliseconds = it),
+    },
+    LimitOption {
+        name: "timeout",
+        value_name: DURATION,
+        help: "Fail an attempt of an activity with DurahubTimeout if it has run for this time. The orchestrator's retry \
+               policy or error handler then decides. The run itself is not stopped. A timeout replaces a lease. \
+               off: only the timeout of a pattern such as * applies. never: not even that one",
+        kinds: &[WorkKind::Activity],
+        is_per_tag: false,
+        get: |limit| limit.timeout_milliseconds.map(time_or_never_text),
+        set: |limit, text| time_or_never(text).map(|it| limit.timeout_milliseconds = it),
+    },
+    LimitOption {
+        name: "deadline",
+        value_name: DURATION,
+        help: "Cancel an orchestration this long after its planned start. A new or shorter deadline applies only to new \
+               instances. off: only the deadline of a pattern such as * applies. never: not even that one",
+        kinds: &[WorkKind::Orchestrator],
+        is_per_tag: false,
+        get: |limit| limit.deadline_milliseconds.map(time_or_never_text),
+        set: |limit, text| time_or_never(text).map(|it| limit.deadline_milliseconds = it),
+    },
+    LimitOption {
+        name: "batch",
+        value_name: COUNT,
+        help: "How many operations of an entity a worker gets at once. Their answers return together, so use 1 for slow \
+               operations. off: the number of a pattern applies, or else 100",
+        kinds: &[WorkKind::Entity],
+        is_per_tag: false,
+        get: |limit| limit.batch.map(|it| it.to_string()),
+        set: |limit, text| count(text).map(|it| limit.batch = it),
+    },
+];
+
+fn number<T: FromStr>(text: &str) -> Result<Option<T>, &'static str> {
+    let number = (!choice::is(text, OFF)).then(|| text.trim().parse());
+    number.transpose().map_err(|_| "write a number or off")
+}
+
+fn count(text: &str) -> Result<Option<u32>, &'static str> {
+    number(text).map_err(|_| "write a number or off; a count is a whole number from 0")
+}
+
+fn time(text: &str) -> Result<Option<u64>, &'static str> {
+    let time = (!choice::is(text, OFF)).then(|| duration::parse(text).map(duration::milliseconds));
+    time.transpose().map_err(|_| "write a duration such as 2m, or off")
+}
+
+fn time_or_never(text: &str) -> Result<Option<u64>, &'static str> {
+    if choice::is(text, NEVER) {
+        return Ok(Some(Limit::NEVER));
+    }
+    // `0s` must not mean never. One millisecond is out of range, so the server refuses it.
+    let time = time(text).map_err(|_| "write a duration such as 2m, or off, or never")?;
+    Ok(time.map(|time| time.max(1)))
+}
+
+fn time_text(milliseconds: u64) -> String {
+    duration::format(Duration::from_millis(milliseconds))
+}
+
+/// Formats a timeout or a deadline.
+pub(crate) fn time_or_never_text(milliseconds: u64) -> String {
+    if milliseconds == Limit::NEVER { NEVER.to_owned() } else { time_text(milliseconds) }
+}
