@@ -39,6 +39,17 @@ cluster:
   # DNS domain of the Kubernetes cluster.
   domain: cluster.local
 
+# Jobs apply these files after each installation and upgrade. See docs/hub-file.md#with-helm.
+hubFiles:
+  # The text of each file, by the name of its task hub: --set-file hubFiles.files.shop=hub.toml
+  files: {}
+  # Removes the entries that a file lacks, even schedules that an app has created.
+  prune: false
+  # Confirms changes that can delete data, such as a shorter retention.
+  allowDeletion: false
+  # How long a job waits for nodes that are starting or being upgraded. Keep it below Helm's --timeout.
+  wait: 4m
+
 # Runs a job that refuses an upgrade with invalid settings, before a node restarts. Turn it off for an upgrade that
 # creates a secret for extraEnv, because the job runs before this secret exists.
 configCheck:
@@ -102,7 +113,7 @@ auth:
   jwksCA: {secret: "", key: ca.crt}
 # Secret with the secret key of an encrypted backup, for config.backup.restore_from. You can delete it after the restore.
 backupKey: {secret: "", key: key.txt}
-# Credentials for `helm test`, for scaleInGuard, and for commands that you run with `kubectl exec`.
+# Credentials for `helm test`, for scaleInGuard, for hubFiles, and for commands that you run with `kubectl exec`.
 client:
   # Secret with a token that has the grant admin@*. The pods need the token if config.auth.mode is set.
   token: {secret: "", key: token}

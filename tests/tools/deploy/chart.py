@@ -33,7 +33,7 @@ OPEN = {
     "grpcRoute.annotations", "serviceAccount.annotations", "serviceMonitor.labels", "prometheusRule.labels",
     "dashboard.labels", "resources.requests", "resources.limits", "global",
     "affinity.nodeAffinity", "affinity.podAffinity", "affinity.podAntiAffinity",
-    "persistence.labels", "persistence.annotations",
+    "persistence.labels", "persistence.annotations", "hubFiles.files",
     "extraVolumes.items", "extraVolumeMounts.items", "initContainers.items", "sidecars.items",
 }  # fmt: skip
 
@@ -595,7 +595,7 @@ def cert_manager_writes_the_mounted_secrets():
 
 
 def commands_in_a_secured_pod_need_no_flags():
-    """Starts a node with the files and variables of its pod, and runs the commands of the notes."""
+    """Starts a node with the files and variables of its pod, and runs the commands of the notes and a job."""
     values = from_file("secured") | from_file("single") | {"certificates": {"provider": "helm"}, "tls": {}, "peerTls": {}}
     values["config"]["task_hubs"] = ["orders"]
     objects, notes = render(values)
@@ -631,6 +631,40 @@ def commands_in_a_secured_pod_need_no_flags():
             time.sleep(0.1)
         results = [run(command.split(), env) for command in re.findall(r" -- durahub (.*)", notes)]
         assert results and not any(result.returncode for result in results), results
+        job_applies_a_changed_file(values, sources, port)
+
+
+def job_applies_a_changed_file(values, sources, port):
+    for text, options, code, printed in [
+        ("retention.failed = '9d'\nactivities.a.timeout = '1m'", {}, 0, "+ task hub My_Shop"),
+        ("retention.failed = '1d'", {}, 2, "--yes"),
+        ("retention.failed = '1d'", {"allowDeletion": True}, 0, "? activities.a"),
+        ("retention.failed = '1d'", {"prune": True}, 0, "- activities.a"),
+    ]:
+        objects, _ = render(values | {"hubFiles": {"files": {"My_Shop": text}, **options}})
+        job, files = one(objects, "Job", "durahub-apply-0"), one(objects, "ConfigMap", "durahub-hub-files")
+        valid([job, files])
+        restricted("apply", pod_of(job))
+        assert hooks(job) == {"post-install", "post-upgrade"}
+        sources["durahub-hub-files"] = files["data"]
+        result = run_job(pod_of(job), sources, port)
+        assert result.returncode == code and printed in result.stdout + result.stderr, result
+
+
+def run_job(pod, sources, port):
+    (container,) = pod["containers"]
+    with tempfile.TemporaryDirectory() as root:
+
+        def local(text):
+            return re.sub("://.*", f"://localhost:{port}", text.replace("/etc/durahub", root))
+
+        mounts = {mount["name"]: pathlib.Path(local(mount["mountPath"])) for mount in container["volumeMounts"]}
+        for volume in (it for it in pod["volumes"] if "emptyDir" not in it):
+            mounts[volume["name"]].mkdir()
+            source = volume["secret"]["secretName"] if "secret" in volume else volume["configMap"]["name"]
+            for name, text in sources[source].items():
+                (mounts[volume["name"]] / name).write_text(text)
+        return run(map(local, container["args"]), {it["name"]: local(it["value"]) for it in container["env"]})
 
 
 def extra_values_reach_their_objects():

@@ -287,6 +287,27 @@ securityContext: {{- include "durahub.podSecurity" . | nindent 2 }}
 {{- end }}{{- end }}
 {{- end -}}
 
+{{/* The same for a pod that connects through the service, and so also needs the CA of its certificate. */}}
+{{- define "durahub.serviceClientEnv" -}}
+{{- include "durahub.clientEnv" . }}
+{{- with include "durahub.clientCA" . | fromJson }}{{- if .secret }}
+- {name: DURAHUB_CA_FILE, value: /etc/durahub/ca/{{ .key }}}
+{{- end }}{{- end }}
+{{- end -}}
+{{- define "durahub.serviceClientMounts" -}}
+{{- include "durahub.clientMounts" . }}
+{{- if (include "durahub.clientCA" . | fromJson).secret }}
+- {name: ca, mountPath: /etc/durahub/ca, readOnly: true}
+{{- end }}
+{{- end -}}
+{{- define "durahub.serviceClientVolumes" -}}
+{{- include "durahub.clientVolumes" . }}
+{{- with (include "durahub.clientCA" . | fromJson).secret }}
+- name: ca
+  secret: {secretName: {{ . | quote }}}
+{{- end }}
+{{- end -}}
+
 {{/* Checks the values of the chart. values.schema.json cannot express these checks. */}}
 {{- define "durahub.check" -}}
 {{- $replicas := int .Values.replicas -}}

@@ -10,7 +10,7 @@ spec:
   policyTypes: [Ingress]
   ingress:
     # All pods of this release may connect to all ports. These pods are the nodes, the pod of `helm test`, and the jobs
-    # that run before upgrades.
+    # that run before and after upgrades.
     - from:
         - podSelector:
             matchLabels: {{- include "durahub.selector" . | nindent 14 }}

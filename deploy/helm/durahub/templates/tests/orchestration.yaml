@@ -1,4 +1,3 @@
-{{- $ca := include "durahub.clientCA" . | fromJson }}
 # `helm test` runs this pod. The pod starts one orchestration with five activities, and executes it with its own worker.
 apiVersion: v1
 kind: Pod
@@ -25,26 +24,12 @@ spec:
         - --timeout=60
         - --endpoint={{ include "durahub.endpoint" . }}
         - --task-hub={{ first (.Values.config.task_hubs | default (list "default")) }}
-      {{- $env := include "durahub.clientEnv" . }}
-      {{- if or $env $ca.secret }}
-      env:
-        {{- with $env }}{{ . | trim | nindent 8 }}{{ end }}
-        {{- with $ca }}{{- if .secret }}
-        - {name: DURAHUB_CA_FILE, value: /etc/durahub/ca/{{ .key }}}
-        {{- end }}{{- end }}
+      {{- with include "durahub.serviceClientEnv" . }}
+      env: {{- . | trim | nindent 8 }}
       {{- end }}
       securityContext: {{- include "durahub.containerSecurity" . | nindent 8 }}
       resources:
         requests: {cpu: 50m, memory: 64Mi}
         limits: {memory: 256Mi}
-      volumeMounts:
-        {{- include "durahub.clientMounts" . | nindent 8 }}
-        {{- if $ca.secret }}
-        - {name: ca, mountPath: /etc/durahub/ca, readOnly: true}
-        {{- end }}
-  volumes:
-    {{- include "durahub.clientVolumes" . | nindent 4 }}
-    {{- with $ca }}{{- if .secret }}
-    - name: ca
-      secret: {secretName: {{ .secret | quote }}}
-    {{- end }}{{- end }}
+      volumeMounts: {{- include "durahub.serviceClientMounts" . | nindent 8 }}
+  volumes: {{- include "durahub.serviceClientVolumes" . | nindent 4 }}
