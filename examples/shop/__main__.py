@@ -21,9 +21,6 @@ def cancel_order(order: str) -> ResponseReturnValue:
     entity = f"@order@{checked_id(order)}"
     status = hub.call(entity, "cancel")
     if status == "paid" and (payment := hub.call(entity, "accepted_payment")):
-        # A real shop sets its handler once, with `durahub hub handler --undoes`.
-        rule = {"on-cancel:handle_payment": "undo_payment", "undoes:on-cancel:handle_payment": "yes"}
-        hub.send("PATCH", "/settings", rule)
         cancel = {"reason": "The customer has cancelled.", "graceMilliseconds": 120_000}
         try:
             hub.send("POST", f"/orchestrations/payment-{payment}/cancel", cancel)

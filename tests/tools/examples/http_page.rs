@@ -23,6 +23,10 @@ pub(super) async fn start_app(
     server: &TestServer,
 ) -> (tokio::process::Child, String) {
     assert!(PAGE.contains(&format!("`python -m {module}`")));
+    let file = harness::project(&format!("{}/hub.toml", module.replace('.', "/")));
+    let mut apply = Command::new(harness::binary());
+    apply.args(["hub", "apply"]).arg(file).arg(format!("--endpoint={}", server.addresses.grpc));
+    assert!(harness::wait::output(&mut apply).status.success());
     let address = harness::ports::free();
     let mut command = tokio::process::Command::from(python(module));
     command.env("GRPC_URL", format!("http://{}", server.addresses.grpc));
@@ -37,7 +41,7 @@ pub(super) async fn start_app(
 /// The first line of an excerpt is a comment with the path of its file.
 #[test]
 fn the_excerpts_equal_the_files() {
-    let excerpts = [blocks("python"), blocks("javascript")].concat();
+    let excerpts = [blocks("python"), blocks("javascript"), blocks("toml")].concat();
     assert!(!excerpts.is_empty());
     for excerpt in excerpts {
         let (comment, code) = excerpt.split_once('\n').unwrap();

@@ -9,7 +9,8 @@ export const AWKWARD_TEXT = `<img src=x onerror=alert(1)> "é" ${"w".repeat(50)}
 
 /** Calls `body` with the page and the process of the app. Each of the `variables` has the form `NAME=value`. */
 export async function withApp(module, variables, body) {
-  const server = await Server.start();
+  const example = module.endsWith("chat") ? "chat" : "shop";
+  const server = await Server.start(`--apply=${path.join(SOURCES, "../../../examples", example, "hub.toml")}`);
   const app = startProcess("env", [
     `PYTHONPATH=${path.join(SOURCES, "../../..")}`, `GRPC_URL=http://${server.grpc}`, `REST_URL=${server.url}`,
     "TASK_HUB=default", "PORT=0", ...variables, path.join(TOOLS, "python/bin/python"), "-B", "-m", module,

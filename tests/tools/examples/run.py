@@ -173,6 +173,7 @@ def main() -> None:
                 cleanup.callback(process.kill)
             for process in processes:
                 process.wait_until_ready()
+        run.hub.run("hub", "apply", "examples/shop/hub.toml", "--wait=1m")
         run.play()
         problems = run.check()
     if problems:
