@@ -23,6 +23,17 @@ public sealed class TestKitTests
     }
 
     [Fact]
+    public async Task A_server_applies_the_file_of_its_task_hub()
+    {
+        string file = Path.GetTempFileName();
+        await File.WriteAllTextAsync(file, "task_hub = 'shop'\nactivities.charge.timeout = '2m'");
+        await using DurahubServer server = await StartAsync(new() { Settings = { ["apply"] = file } });
+        File.Delete(file);
+        Assert.Equal("shop", server.TaskHub);
+        Assert.Contains("charge", await server.RunAsync("hub", "limit"));
+    }
+
+    [Fact]
     public async Task A_Functions_app_follows_the_clock()
     {
         await using DurahubServer server = await StartAsync(new());

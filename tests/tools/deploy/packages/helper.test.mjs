@@ -2,6 +2,7 @@
 
 import { spawn, spawnSync } from "node:child_process";
 import { once } from "node:events";
+import { writeFileSync } from "node:fs";
 import { connect } from "node:net";
 import { resolve } from "node:path";
 import { createInterface } from "node:readline";
@@ -83,6 +84,13 @@ test("settings have an effect, and variables have none", async () => {
   const server = await started({ settings: { task_hubs: ["default", "orders"], "http.dashboard": false } });
   expect(await server.run("hub", "list")).toContain("orders");
   expect(() => server.dashboard).toThrow("does not offer");
+});
+
+test("a server applies the file of its task hub", async () => {
+  writeFileSync("hub.toml", "task_hub = 'shop'\nactivities.charge.timeout = '2m'");
+  const server = await started({ settings: { apply: "hub.toml" } });
+  expect(server.taskHub).toBe("shop");
+  expect(await server.run("hub", "limit")).toContain("charge");
 });
 
 test("a map names mocks, in the task hub of the settings", async () => {

@@ -69,6 +69,16 @@ class TestMarkers:
         assert urlopen(durahub.dashboard).status == 200
 
 
+def test_a_server_applies_the_file_of_its_task_hub(tmp_path):
+    file = tmp_path / "my hub.toml"
+    file.write_text("task_hub = 'shop'\norchestrations.approval.deadline = '1h'")
+    with Server(settings={"apply": file}, skip_time="while_waiting") as server:
+        server.worker(orchestrators=[approval])
+        client = server.client()
+        state = client.wait_for_orchestration_completion(client.schedule_new_orchestration(approval), timeout=30)
+        assert (server.task_hub, state.runtime_status.name) == ("shop", "TERMINATED")
+
+
 def approval(ctx, _):
     approved = ctx.wait_for_external_event("approved")
     first = yield task.when_any([approved, ctx.create_timer(timedelta(days=3))])
