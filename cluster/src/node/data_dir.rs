@@ -479,7 +479,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("node"), r#"{"format": 7, "name": "x"}"#).unwrap();
         let error = open(dir.path()).unwrap_err();
-        assert!(matches!(error, StartError::NewerFormat { found: 7, known: 5, .. }), "{error}");
+        assert!(matches!(error, StartError::NewerFormat { found: 7, known: 6, .. }), "{error}");
     }
 
     #[test]

@@ -56,21 +56,17 @@ pub(crate) fn commands() -> Vec<Entry> {
     vec![
         command(
             Command::SetLimit,
-            SetLimit { hub_name: "h".into(), limit: settings(), ..Default::default() },
-            &[
-                "0801d2051a 0a0168 1215080112016e1a0174200229000000000000e03f3003",
-                "0801d2051c 0a0168 1217080112016e1a0174200229000000000000e03f30033809",
-            ],
-        ),
-        command(
-            Command::SetLimit,
             SetLimit {
                 hub_name: "h".into(),
                 limit: settings(),
                 keeps_pause: true,
                 further_limits: vec![Default::default()],
             },
-            &["0801d20520 0a0168 1217080112016e1a0174200229000000000000e03f30033809 1801 2200"],
+            &[
+                "0801d2051a 0a0168 1215080112016e1a0174200229000000000000e03f3003",
+                "0801d2051c 0a0168 1217080112016e1a0174200229000000000000e03f30033809",
+                "0801d20520 0a0168 1217080112016e1a0174200229000000000000e03f30033809 1801 2200",
+            ],
         ),
         command(
             Command::UpdatePermits,
