@@ -101,13 +101,13 @@ pub struct RepairAnswer {
     #[doc(hidden)]
     #[prost(bool, tag = "13")]
     pub keeps_failure: bool,
-    /// For a refusal: who has undone the orchestration.
+    /// Set if the repair is refused because a handler has undone the orchestration.
     #[doc(hidden)]
     #[prost(message, optional, tag = "14")]
     pub undone: Option<UndoneBy>,
 }
 
-/// Says who has undone an orchestration, so that a refusal can give the right advice.
+/// The handler or the ancestor that has undone an orchestration. The error of a refused repair names it.
 #[doc(hidden)]
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct UndoneBy {

@@ -1,4 +1,4 @@
-//! Handlers that undo (S21), and what users are told about handlers.
+//! Tests the handlers with `--undoes` (S21), and the warnings and previews for all handlers.
 
 use durahub_proto::wire::OrchestrationStatus::{Failed, Pending, Running, Terminated};
 use harness::actions::{complete, fail, failure, schedule_task, start_child, terminated};
