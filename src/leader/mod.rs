@@ -198,6 +198,11 @@ impl PartitionLeader {
                         Leadership::Leader { term } => Some(term),
                         Leadership::Follower { .. } => None,
                     };
+                    // A start applies the log again. As the leader, this node would count those instances a second time, and
+                    // queue work that is done.
+                    if let Ok(batch) = effects.try_recv() {
+                        self.handle_effects(batch, &mut effects);
+                    }
                     self.change_term(term).await;
                 }
                 // The time limit for a leader transfer is over. If this node still leads the partition, the transfer
