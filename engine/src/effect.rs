@@ -155,6 +155,14 @@ pub enum Effect {
         /// The handler.
         at: InstanceKey,
     },
+    /// An entity has sent a signal or a start to an invalid id. Only the log uses this effect.
+    #[doc(hidden)]
+    EntityActionDropped {
+        /// The entity.
+        at: InstanceKey,
+        /// The problem and its remedy.
+        reason: String,
+    },
     /// Activities that their orchestration has not awaited will not be sent. Only metrics and the log use this effect.
     #[doc(hidden)]
     ActivitiesDropped {
@@ -164,14 +172,6 @@ pub enum Effect {
         count: u64,
         /// Whether they should have run, but the orchestration has too many.
         exceeds_limit: bool,
-    },
-    /// An entity has sent a signal or a start to an invalid id. Only the log uses this effect.
-    #[doc(hidden)]
-    EntityActionDropped {
-        /// The entity.
-        at: InstanceKey,
-        /// The problem and its remedy.
-        reason: String,
     },
 }
 
