@@ -15,6 +15,7 @@ mod pairing;
 mod preview;
 mod renewal;
 mod reset;
+mod retries;
 mod retry_timers;
 mod rewind;
 mod steps;
@@ -38,6 +39,8 @@ pub use pairing::{Pairing, StepChange, StepKind};
 #[doc(hidden)]
 pub use preview::UndoneBy;
 pub use preview::{ChildCheck, Compensation, GetRepair, RepairAnswer, StepGroup, StepRef};
+#[doc(hidden)]
+pub use retries::{Retry, StepOutline, find_retries, waiting_retries};
 pub(crate) use steps::{History, Step};
 
 /// The tag of `executionRewound` that marks a reset. Its value is the number of the step.

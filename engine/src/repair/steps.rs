@@ -1,6 +1,6 @@
 //! A history with its steps, their children and their retries. The numbers of the steps are those that users see.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use durahub_proto::Text;
@@ -8,7 +8,7 @@ use durahub_proto::wire::history_event::EventType;
 use durahub_proto::wire::{self, HistoryEvent};
 use prost::Message as _;
 
-use super::{Pairing, StepChange, StepKind};
+use super::{Pairing, Retry, StepChange, StepKind, StepOutline, find_retries, waiting_retries};
 use crate::event::SenderExtension;
 use crate::read;
 use crate::state::{ActionKey, ChildRecord, InstanceKey, InstanceRecord};
@@ -42,6 +42,7 @@ pub(crate) struct History {
     /// Number of the events that are in the history.
     pub(crate) stored: usize,
     pub(crate) steps: Vec<Step>,
+    retries: Vec<Retry>,
 }
 
 impl History {
@@ -68,7 +69,8 @@ impl History {
         });
         let steps = pair_events(&events, children);
         let (instance, turns) = (at.instance.clone(), turns.collect());
-        let mut history = History { instance, encoded, events, turns, stored, steps };
+        let mut history =
+            History { instance, encoded, events, turns, stored, steps, retries: Vec::new() };
         history.link_retries();
         history
     }
@@ -116,34 +118,8 @@ impl History {
     }
 
     /// Returns the failed steps that wait for their next attempt, each with its timer.
-    ///
-    /// The history does not mark such a timer. It counts as one if its turn has begun a timer for each failure, and no new
-    /// step. Jobs replicate the result, so it must never change.
     pub(crate) fn waiting_retries(&self) -> BTreeMap<usize, usize> {
-        let mut failures: BTreeMap<u32, BTreeSet<(usize, usize)>> = BTreeMap::new();
-        let mut timers: BTreeMap<u32, Vec<usize>> = BTreeMap::new();
-        let mut turns_with_new_steps = BTreeSet::new();
-        for (number, step) in self.steps.iter().enumerate() {
-            if let Some(last) = step.last.filter(|_| self.failure(step).is_some()) {
-                failures.entry(self.turns[last]).or_default().insert((last, number));
-            }
-            if step.kind == StepKind::Timer {
-                timers.entry(self.turns[step.first]).or_default().push(number);
-            } else if step.kind.is_request() && step.retries.is_none() {
-                turns_with_new_steps.insert(self.turns[step.first]);
-            }
-        }
-        let mut waiting = BTreeMap::new();
-        for (turn, failures) in failures {
-            let timers = timers.remove(&turn).unwrap_or_default();
-            if failures.len() == timers.len() && !turns_with_new_steps.contains(&turn) {
-                waiting.extend(failures.into_iter().map(|(_, step)| step).zip(timers));
-            }
-        }
-        waiting.retain(|step, timer| {
-            !self.steps[*step].is_retried && self.steps[*timer].last.is_none()
-        });
-        waiting
+        waiting_retries(&self.outlines(), &self.retries)
     }
 
     /// Returns what all attempts of a step have in common. The ids of children can differ between attempts.
@@ -160,50 +136,26 @@ impl History {
         Some((step.kind, self.name(step), text(input), target))
     }
 
-    /// Finds the steps that are retries.
-    ///
-    /// Python gives a retry the id of the failed step. The other SDKs repeat the name and the input, either in the turn
-    /// of the failure, or when a timer of that turn fires.
+    fn outlines(&self) -> Vec<StepOutline<impl Copy + Ord>> {
+        let outline = |step: &Step| StepOutline {
+            kind: step.kind,
+            event_id: self.events[step.first].event_id,
+            turn: self.turns[step.first],
+            result: step.last.map(|last| (self.turns[last], last)),
+            has_failed: self.failure(step).is_some(),
+            call: self.call(step),
+        };
+        self.steps.iter().map(outline).collect()
+    }
+
     fn link_retries(&mut self) {
-        let turn_of = |event: usize| self.turns[event];
-        // The fired timers by the turns of their end and their beginning.
-        let mut timers: BTreeMap<(u32, u32), Vec<usize>> = BTreeMap::new();
-        // The failed steps by their call and the turn of their failure, each with its number of attempts.
-        let mut failed: BTreeMap<_, BTreeSet<(u32, usize)>> = BTreeMap::new();
-        let mut failed_ids = BTreeMap::new();
-        let mut links = Vec::new();
-        for (number, step) in self.steps.iter().enumerate() {
-            let (turn, id) = (turn_of(step.first), (step.kind, self.events[step.first].event_id));
-            if let (StepKind::Timer, Some(last)) = (step.kind, step.last) {
-                timers.entry((turn_of(last), turn)).or_default().push(number);
-            }
-            let Some(call) = self.call(step) else { continue };
-            let with_same_call = || {
-                let fired = timers.range((turn, 0)..=(turn, u32::MAX));
-                let turns =
-                    fired.filter(|(_, left)| !left.is_empty()).map(|((_, began), _)| *began);
-                turns.chain([turn]).find_map(|failed_in| {
-                    Some((call, failed_in, *failed.get(&(call, failed_in))?.first()?))
-                })
-            };
-            let mut attempts = 1;
-            if let Some((call, failed_in, key)) = failed_ids.remove(&id).or_else(with_same_call)
-                && failed.get_mut(&(call, failed_in)).is_some_and(|it| it.remove(&key))
-            {
-                attempts += key.0;
-                links.push((number, key.1, timers.get_mut(&(turn, failed_in)).and_then(Vec::pop)));
-            }
-            if let Some(last) = step.last.filter(|_| self.failure(step).is_some()) {
-                // Of several equal calls, the one with the fewest attempts is the most likely to be retried.
-                failed.entry((call, turn_of(last))).or_default().insert((attempts, number));
-                failed_ids.insert(id, (call, turn_of(last), (attempts, number)));
-            }
-        }
-        for (retry, earlier, timer) in links {
-            self.steps[retry].retries = Some(earlier);
-            self.steps[earlier].is_retried = true;
+        let retries = find_retries(&self.outlines());
+        for &Retry { step, failed, timer } in &retries {
+            self.steps[step].retries = Some(failed);
+            self.steps[failed].is_retried = true;
             timer.into_iter().for_each(|timer| self.steps[timer].is_retry_timer = true);
         }
+        self.retries = retries;
     }
 }
 
