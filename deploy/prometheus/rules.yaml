@@ -201,6 +201,15 @@ groups:
         annotations:
           summary: "An instance of the task hub {{ $labels.hub }} has waited for its undoing for more than five minutes."
           runbook: "docs/alerts.md#durahubundoingslow"
+      - alert: DurahubActivityFails
+        expr: |
+          (sum by (namespace, job, hub, name) (increase(durahub_runs_failed_total{kind="activity"}[5m])) >= 10)
+            / sum by (namespace, job, hub, name) (increase(durahub_runs_total{kind="activity"}[5m])) > 0.5
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The activity {{ $labels.name }} of the task hub {{ $labels.hub }} fails in {{ $value | humanizePercentage }} of its attempts."
+          runbook: "docs/alerts.md#durahubactivityfails"
       - alert: DurahubInstancesFail
         expr: |
           sum by (namespace, job, hub) (rate(durahub_instances_finished_total{status="failed"}[15m]))

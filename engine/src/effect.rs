@@ -173,6 +173,9 @@ pub enum Effect {
         /// Whether they should have run, but the orchestration has too many.
         exceeds_limit: bool,
     },
+    /// Work has ended. Only the figures of each name use this effect.
+    #[doc(hidden)]
+    RunsEnded(Box<super::EndedRuns>),
 }
 
 impl Effect {

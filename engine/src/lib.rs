@@ -83,6 +83,7 @@ pub mod repartition;
 mod reply;
 #[doc(hidden)]
 pub mod report;
+mod runs;
 mod sizes;
 pub mod state;
 pub mod time;
@@ -100,6 +101,8 @@ pub use effect::Effect;
 pub use event::{Event, EventExtension};
 pub use ledger::{PermitLedger, PermitRefusal};
 pub use reply::{CommandResult, Rejection, Reply, decode as decode_answer};
+#[doc(hidden)]
+pub use runs::{EndedRuns, RunKind};
 pub use sizes::{InstanceSizes, InstanceSizes as InstanceLimits};
 pub use state::{ActionKey, HubId, InstanceKey, InstanceRecord, ListCursor, TaskRecord, is_entity};
 pub use view::{Changes, View};

@@ -20,6 +20,7 @@ impl From<wire::OrchestrationState> for own::Instance {
             output: state.output.map(Text::into),
             custom_status: state.custom_status.map(Text::into),
             failure: state.failure_details.map(own::Failure::from),
+            ..Default::default()
         }
     }
 }

@@ -11,7 +11,9 @@ use super::pages::{PAGE_MAX, Page, PageToken, Slice, SliceQuery, own_page_size, 
 use super::{Api, read_partition};
 use crate::admission::throttle::RequestReservation;
 use crate::clock;
-use crate::engine::read::{GetListedStates, ListFilter, ListInstances, ListOrder, ListSlice};
+use crate::engine::read::{
+    GetListedStates, ListFilter, ListInstances, ListNotes, ListOrder, ListSlice,
+};
 use crate::engine::time::nanos;
 use crate::engine::{HubId, ListCursor};
 
@@ -24,7 +26,7 @@ const NEWEST_FILTER_FIELD: u32 = 12;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum StateDetail {
     NoPayloads,
-    /// The beginnings of the custom status and of the error.
+    /// The beginnings of the custom status and of the error, and the notes.
     Excerpts,
     /// Input, output, custom status and failure details.
     Payloads,
@@ -33,6 +35,36 @@ pub(super) enum StateDetail {
 impl StateDetail {
     fn requested(payloads: bool) -> StateDetail {
         if payloads { StateDetail::Payloads } else { StateDetail::NoPayloads }
+    }
+}
+
+/// An orchestration in a list. It is a message, because a page is limited by the size of its entries.
+#[derive(Clone, prost::Message)]
+pub(super) struct ListRow {
+    #[prost(message, required, tag = "1")]
+    pub(super) state: wire::OrchestrationState,
+    /// Only with [`StateDetail::Excerpts`].
+    #[prost(message, optional, boxed, tag = "2")]
+    pub(super) notes: Option<Box<ListNotes>>,
+}
+
+impl From<ListRow> for wire::OrchestrationState {
+    fn from(row: ListRow) -> Self {
+        row.state
+    }
+}
+
+impl From<ListRow> for own::Instance {
+    fn from(row: ListRow) -> Self {
+        let ListNotes { cause, reason, retry } = *row.notes.unwrap_or_default();
+        let (retried_step, retried_failure) = retry.map(|it| (it.name, it.failure.into())).unzip();
+        own::Instance {
+            end_cause: cause,
+            end_reason: reason,
+            retried_step,
+            retried_failure,
+            ..row.state.into()
+        }
     }
 }
 
@@ -168,7 +200,7 @@ impl Api {
     }
 
     /// Reads a page of orchestrations with their states.
-    pub(super) async fn read_states<T: Message + From<wire::OrchestrationState>>(
+    pub(super) async fn read_states<T: Message + From<ListRow>>(
         &self,
         list: ListFilter,
         newest_first: bool,
@@ -199,13 +231,15 @@ impl Api {
                     }
                     // A partition returns no state for an instance that has changed and no longer belongs to the list.
                     let read = cursors.drain(..answer.len().min(cursors.len())).zip(answer);
-                    let read = read.filter_map(|(cursor, it)| Some((cursor, it.state?)));
+                    let read = read.filter_map(|(cursor, it)| {
+                        Some((cursor, ListRow { state: it.state?, notes: it.notes }))
+                    });
                     states.extend(read.map(|(at, state)| (merge_key(at, newest_first), state)));
                 }
             }
             // A partition leader with an older version does not filter by name, tags, parent or time of the last
             // update. So this node applies these filters again.
-            states.retain(|(_, state)| {
+            states.retain(|(_, ListRow { state, .. })| {
                 list.includes_name_and_tags(&state.name, &state.tags)
                     && list.includes_parent(state.parent_instance_id.as_ref().map(Text::as_str))
                     && list.includes_update(state.last_updated_timestamp.as_ref().map_or(0, nanos))

@@ -201,6 +201,7 @@ const SERVED: &[CallRule] = &[
     call("/durahub.v1.TaskHubFileService/DiffFile", Requirement::Read),
     action("/durahub.v1.TaskHubFileService/ApplyFile", Requirement::Administer),
     call("/durahub.v1.TaskHubFileService/ExportFile", Requirement::Read),
+    call("/durahub.v1.TaskHubHealthService/GetHealth", Requirement::Read),
     call("/durahub.v1.InstanceService/ListInstances", Requirement::Read),
     call("/durahub.v1.InstanceService/CountInstances", Requirement::Read),
     call("/durahub.v1.InstanceService/GroupFailures", Requirement::Read),

@@ -11,7 +11,7 @@ use crate::input::file;
 use crate::tls::{ClientFiles, ClientTls, Dialer, HTTP1, HTTP2};
 
 /// Arguments for TLS and authentication.
-#[derive(Args, Clone, Debug)]
+#[derive(Args, Clone, Debug, Default)]
 #[command(next_help_heading = "Server")]
 pub(super) struct ClientArgs {
     /// Token for authentication. If other users of this machine must not see the token, use --token-file or the

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::connect::{Output, ServerArgs};
 use super::failure::{EXIT_CODES, Failure, Reason};
 use super::hub_name::HubFlag;
-use super::{confirm, freeze, handler, hub_file, limit, output};
+use super::{confirm, freeze, handler, hub_file, hub_health, limit, output};
 use crate::api::hub_file::json_schema;
 use crate::input::choice::most_similar;
 use crate::input::duration;
@@ -66,6 +66,11 @@ enum HubCommand {
     /// If a task hub has no retention of its own, the setting of the server applies. The list marks such times with
     /// "(default)".
     List,
+    /// Show the runs, failures and durations of each activity, orchestration and entity in the last hour.
+    ///
+    /// A run is an attempt of an activity, an ended orchestration, or an operation of an entity. Names that fail or have
+    /// become slow come first.
+    Health(hub_health::HealthArgs),
     /// Show how long a task hub keeps ended instances and idle entities, or change these times.
     ///
     /// The time begins when an instance ends. An instance is not deleted while one of its child orchestrations runs.
@@ -174,6 +179,7 @@ pub(super) async fn run(args: HubArgs) -> anyhow::Result<()> {
         HubCommand::Export { name } => {
             hub_file::export(&args.server, &flag.select(&args.server, name)?).await
         }
+        HubCommand::Health(health) => hub_health::run(&args.server, flag, health).await,
         HubCommand::Schema => output::print(&format!("{:#}\n", json_schema())),
         HubCommand::Create { name, recreate, yes } => {
             let name =

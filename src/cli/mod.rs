@@ -24,6 +24,7 @@ mod cluster;
 mod compact;
 mod confirm;
 mod connect;
+mod demo;
 mod entity;
 mod failure;
 mod freeze;
@@ -31,6 +32,7 @@ mod handler;
 mod health;
 mod hub;
 mod hub_file;
+mod hub_health;
 mod hub_name;
 mod instance;
 mod job;
@@ -86,6 +88,8 @@ const EVENT_INTERVAL: u32 = 300;
     args_conflicts_with_subcommands = true,
     // The short help must fit into 24 lines.
     help_template = "{about-with-newline}{usage-heading} {usage}\nCommands:\n{subcommands}\n{options}",
+    disable_version_flag = true,
+    arg = clap::arg!(-V --version "Print version").action(clap::ArgAction::Version).hide_short_help(true),
     max_term_width = 120
 )]
 struct Cli {
@@ -102,6 +106,11 @@ enum Command {
     /// The node runs until SIGTERM or Ctrl-C. A flag overrides a DURAHUB_* variable, and a variable overrides the TOML
     /// file.
     Serve(Flags),
+    /// Run a temporary server with a small shop, to look around.
+    ///
+    /// The shop needs no SDK. It has orders to approve, to cancel and to repair after an outage. The command touches no data
+    /// folder, reads no settings, and can run beside a real server.
+    Demo(demo::DemoArgs),
     /// Check the configuration, or print all settings.
     #[command(subcommand)]
     Config(ConfigCommand),
@@ -284,6 +293,7 @@ fn run(cli: Cli) -> anyhow::Result<()> {
             print(&(settings + &warnings.chain(unused).collect::<String>()))
         }
         Command::Config(ConfigCommand::Reference) => print(&Config::default().to_toml()),
+        Command::Demo(args) => runtime()?.block_on(demo::run(args)),
         Command::Health(args) => print(&runtime()?.block_on(health::run(&args))?),
         Command::Cluster(args) => runtime()?.block_on(cluster::run(args)),
         Command::Hub(args) => runtime()?.block_on(hub::run(args)),

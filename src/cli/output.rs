@@ -141,21 +141,29 @@ pub(crate) fn instances(instances: &[Instance]) -> String {
             time(instance.last_updated.as_ref()),
         ]
     }));
-    if instances.iter().any(|instance| instance.failure.is_some()) {
-        let error = |instance: &Instance| {
-            let text = instance.failure.as_ref().map(failure_text).unwrap_or_default();
-            let line = text.lines().next().unwrap_or_default();
-            escape_controls(
-                &line
-                    .char_indices()
-                    .nth(ERROR_LENGTH)
-                    .map_or_else(|| line.to_owned(), |(end, _)| format!("{}…", &line[..end])),
-            )
-        };
-        let cells = std::iter::once("ERROR".to_owned()).chain(instances.iter().map(error));
-        rows.iter_mut().zip(cells).for_each(|(row, cell)| row.push(cell));
-    }
+    let mut add_column = |heading: &str, text: fn(&Instance) -> Option<String>| {
+        if instances.iter().any(|instance| text(instance).is_some()) {
+            let cells = instances.iter().map(|it| first_line(&text(it).unwrap_or_default()));
+            let cells = std::iter::once(heading.to_owned()).chain(cells);
+            rows.iter_mut().zip(cells).for_each(|(row, cell)| row.push(cell));
+        }
+    };
+    add_column("CAUSE", |it| match (it.end_cause.clone()?, &it.end_reason) {
+        (cause, Some(reason)) => Some(format!("{cause}: {reason}")),
+        (cause, None) => Some(cause),
+    });
+    add_column("RETRYING", |it| it.retried_step.clone());
+    add_column("ERROR", |it| it.retried_failure.as_ref().or(it.failure.as_ref()).map(failure_text));
     table(&rows)
+}
+
+/// Formats the beginning of a long text as the cell of a table.
+pub(crate) fn first_line(text: &str) -> String {
+    let line = text.lines().next().unwrap_or_default();
+    match line.char_indices().nth(ERROR_LENGTH) {
+        Some((end, _)) => escape_controls(&line[..end]) + "…",
+        None => escape_controls(line),
+    }
 }
 
 /// Formats all data of one instance for people. `waiting` contains what the instance waits for.
@@ -267,6 +275,8 @@ pub(crate) fn instance_json(instance: &Instance) -> Value {
         ("input", &instance.input),
         ("customStatus", &instance.custom_status),
         ("output", &instance.output),
+        ("endCause", &instance.end_cause),
+        ("endReason", &instance.end_reason),
     ];
     for (name, text) in texts {
         if let Some(text) = text {
@@ -286,6 +296,9 @@ pub(crate) fn instance_json(instance: &Instance) -> Value {
     }
     if let Some(failure) = &instance.failure {
         json["failure"] = failure_json(failure);
+    }
+    if let (Some(step), Some(failure)) = (&instance.retried_step, &instance.retried_failure) {
+        json["retrying"] = json!({ "step": step, "failure": failure_json(failure) });
     }
     if !instance.tags.is_empty() {
         json["tags"] = json!(instance.tags);

@@ -149,8 +149,8 @@ pub(super) fn parse_tag(text: &str) -> Result<(String, String), String> {
 /// Joins the arguments of a filter. A shell turns `name:"a b"` into one argument without quotes, which gets them back.
 pub(super) fn filter_text(arguments: &[String]) -> String {
     let with_quotes = |argument: &String| {
-        let (key, value) =
-            key_and_value(argument).filter(|(_, value)| !value.contains(['"', '\'']))?;
+        let (key, value) = key_and_value(argument)
+            .filter(|(_, value)| !value.contains(['"', '\'', '‘', '“', '„']))?;
         let later = words(argument).split_off(1);
         (!later.is_empty() && later.iter().all(|word| key_and_value(word).is_none()))
             .then(|| format!("{key}:{}", quote(value)))

@@ -123,11 +123,12 @@ impl Dispatcher {
     }
 
     /// Records the numbers of waiting and leased work items at a fixed interval, for the dashboard. Also frees
-    /// the histories of idle orchestrations.
+    /// the histories of idle orchestrations, and old figures.
     pub(crate) async fn run_load_sampling(self: Arc<Self>) {
         loop {
             tokio::time::sleep(LOAD_INTERVAL).await;
             self.histories.remove_unused();
+            self.metrics.names.lock().expire(self.clock.now());
             for (hub, load) in
                 self.queues.loads(self.clock.now()).iter().filter(|(_, load)| load.has_any())
             {
@@ -225,6 +226,7 @@ impl Dispatcher {
                 self.metrics.forget(hub);
                 self.watchers.notify_hub_deleted(hub);
             }
+            Effect::RunsEnded(runs) => self.metrics.record_runs(&runs, since),
             Effect::InstanceStarted { hub } => self.metrics.for_hub(hub).started.increment(1),
             Effect::InstanceEnded { hub, status, nanos } => {
                 self.metrics.for_hub(hub).record_end(status, nanos, since);

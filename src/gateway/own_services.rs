@@ -10,6 +10,7 @@ use durahub_proto::own::instance_control_service_server::InstanceControlService;
 use durahub_proto::own::instance_service_server::InstanceService;
 use durahub_proto::own::schedule_service_server::ScheduleService;
 use durahub_proto::own::task_hub_file_service_server::TaskHubFileService;
+use durahub_proto::own::task_hub_health_service_server::TaskHubHealthService;
 use durahub_proto::own::task_hub_service_server::TaskHubService;
 use durahub_proto::own::time_service_server::TimeService;
 use futures::FutureExt as _;
@@ -169,6 +170,17 @@ impl TaskHubFileService for OwnServices {
             self.0.reserve_response(&RequestReservation::of(request.extensions())).await?;
         let text = self.0.export_file(hub_name(request.metadata())?).await?;
         Ok(reserved.respond(own::TaskHubFile { text, ..Default::default() }))
+    }
+}
+
+#[tonic::async_trait]
+impl TaskHubHealthService for OwnServices {
+    async fn get_health(
+        &self,
+        request: Request<own::GetHealthRequest>,
+    ) -> RpcResult<own::JsonResponse> {
+        let (hub, request, reservation) = self.view(request).await?;
+        self.respond_with_json(&reservation, hub.health(request.only.as_deref())).await
     }
 }
 

@@ -14,6 +14,7 @@ use durahub_proto::own::instance_service_server::InstanceServiceServer;
 use durahub_proto::own::job_service_server::JobServiceServer;
 use durahub_proto::own::schedule_service_server::ScheduleServiceServer;
 use durahub_proto::own::task_hub_file_service_server::TaskHubFileServiceServer;
+use durahub_proto::own::task_hub_health_service_server::TaskHubHealthServiceServer;
 use durahub_proto::own::task_hub_service_server::TaskHubServiceServer;
 use durahub_proto::own::time_service_server::TimeServiceServer;
 use durahub_proto::scaler::external_scaler_server::ExternalScalerServer;
@@ -107,6 +108,7 @@ pub(crate) fn routes(api: Api) -> Routes {
     let own = OwnServices(api.clone());
     let task_hubs = TaskHubServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
     let files = TaskHubFileServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
+    let health = TaskHubHealthServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
     let instances = InstanceServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
     let schedules = ScheduleServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
     let jobs = JobServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
@@ -120,6 +122,7 @@ pub(crate) fn routes(api: Api) -> Routes {
     let routes = Routes::new(sidecar)
         .add_service(task_hubs)
         .add_service(files)
+        .add_service(health)
         .add_service(instances)
         .add_service(entities)
         .add_service(control)

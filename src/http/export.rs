@@ -13,7 +13,7 @@ use crate::input::choice::one_of;
 const PAGE_ROWS: usize = 500;
 
 /// Excel reads a file as UTF-8 only if it begins with a byte order mark.
-const CSV_HEAD: &str = "\u{feff}instanceId,name,version,status,createdAt,completedAt,parentInstanceId,errorType,errorMessage,customStatus,tags\r\n";
+const CSV_HEAD: &str = "\u{feff}instanceId,name,version,status,createdAt,completedAt,parentInstanceId,errorType,errorMessage,customStatus,tags,endCause,endReason,retryingStep,retryingErrorType,retryingErrorMessage\r\n";
 
 /// If a later page cannot be read, the connection breaks, so that an incomplete file does not look complete.
 pub(super) async fn respond(hub: HubView, query: &str, format: &str) -> Result<Response, Status> {
@@ -51,6 +51,7 @@ fn csv_row(instance: &Instance) -> String {
     let optional = |text: Option<&String>| text.map(|text| cell(text)).unwrap_or_default();
     let time = |time: Option<Time>| time.map(|time| time.to_string()).unwrap_or_default();
     let (failure, tags) = (instance.failure.as_ref(), &instance.tags);
+    let retrying = instance.retrying.as_ref();
     let cells = [
         cell(&instance.instance_id),
         cell(&instance.name),
@@ -63,6 +64,11 @@ fn csv_row(instance: &Instance) -> String {
         optional(failure.and_then(|it| it.error_message.as_ref())),
         optional(instance.custom_status.as_ref()),
         if tags.is_empty() { String::new() } else { cell(&json!(tags).to_string()) },
+        instance.end_cause.clone().unwrap_or_default(),
+        optional(instance.end_reason.as_ref()),
+        optional(retrying.map(|it| &it.step)),
+        optional(retrying.map(|it| &it.failure.error_type)),
+        optional(retrying.and_then(|it| it.failure.error_message.as_ref())),
     ];
     cells.join(",") + "\r\n"
 }

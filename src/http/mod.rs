@@ -92,6 +92,7 @@ impl HttpSettings {
 /// Everything that the handlers of this port use.
 pub(crate) struct HttpState {
     pub(crate) settings: HttpSettings,
+    pub(crate) is_demo: bool,
     pub(crate) health: Health,
     pub(crate) metrics: Metrics,
     pub(crate) authorizer: Authorizer,
@@ -310,6 +311,7 @@ mod tests {
             health: health.clone(),
             metrics: metrics.clone(),
             settings: HttpSettings::default(),
+            is_demo: false,
             oidc: None,
             throttle: Throttle::new(Default::default(), Clock::system()),
             backend: OnceLock::new(),

@@ -2,6 +2,8 @@
 //!
 //! A value with spaces or special characters stands in double quotes, with the escapes of JSON.
 
+use serde::de::{DeserializeOwned, IgnoredAny};
+
 /// Splits a filter into its words.
 pub(crate) fn words(text: &str) -> Vec<&str> {
     let all = split_outside_quotes(text, char::is_whitespace);
@@ -53,9 +55,11 @@ pub(crate) fn key_and_value(word: &str) -> Option<(&str, &str)> {
     word.split_once(':').filter(|(key, _)| key.chars().all(|c| c.is_ascii_alphabetic()))
 }
 
-/// Replaces single and typographic quotes around a value with double quotes, and joins a time of day with its date.
+/// Replaces single and typographic quotes around a value with double quotes, quotes copied JSON, and joins a time of day
+/// with its date.
 pub(crate) fn clean(text: &str) -> String {
-    let (mut clean, mut rest) = (String::new(), text);
+    let text = quote_copied_json(text).unwrap_or_else(|| text.to_owned());
+    let (mut clean, mut rest) = (String::new(), text.as_str());
     // Each round handles the text up to the next quote outside of double quotes.
     while let [before, _, ..] = split_outside_quotes(rest, |c| "'‘“„".contains(c))[..] {
         let mut after = rest[before.len()..].chars();
@@ -85,6 +89,39 @@ pub(crate) fn clean(text: &str) -> String {
         joined += word;
     }
     joined
+}
+
+/// In `custom:{"stage": "paid", "items": 2}`, the quotes, spaces and commas belong to the value. Returns the filter with
+/// this value in quotes, or `None` if it has no such word.
+fn quote_copied_json(text: &str) -> Option<String> {
+    let (_, value) = words(text)
+        .into_iter()
+        .filter_map(key_and_value)
+        .find(|(key, _)| key.eq_ignore_ascii_case("custom"))?;
+    let (before, from_value) = text.split_at(value.as_ptr().addr() - text.as_ptr().addr());
+    let after = match value.starts_with('[') {
+        true => skip_json::<IgnoredAny>(from_value)?,
+        false => skip_fields(from_value)?,
+    };
+    let json = &from_value[..from_value.len() - after.len()];
+    Some(format!("{before}{}{after}", exactly(json)))
+}
+
+/// Skips at least one field of a JSON object, with or without the braces.
+fn skip_fields(text: &str) -> Option<&str> {
+    let skip_field = |text| skip_json::<IgnoredAny>(skip_json::<String>(text)?.strip_prefix(':')?);
+    let mut rest = skip_field(text.strip_prefix('{').unwrap_or(text))?;
+    while let Some(after) = rest.strip_prefix(',').and_then(skip_field) {
+        rest = after;
+    }
+    Some(rest.trim_start().strip_prefix('}').unwrap_or(rest))
+}
+
+/// Returns the text after its first JSON value.
+fn skip_json<T: DeserializeOwned>(text: &str) -> Option<&str> {
+    let mut values = serde_json::Deserializer::from_str(text).into_iter::<T>();
+    values.next()?.ok()?;
+    Some(&text[values.byte_offset()..])
 }
 
 fn split_outside_quotes(text: &str, is_separator: impl Fn(char) -> bool) -> Vec<&str> {

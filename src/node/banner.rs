@@ -76,7 +76,8 @@ impl Banner<'_> {
         };
         let ca = if self.security.grpc_tls { " [--ca-file CA_FILE]" } else { "" };
         let token = if self.security.auth { " --token-file TOKEN_FILE" } else { "" };
-        text += &format!("  Try         {program} bench sequence{endpoint}{ca}{token}\n");
+        text += &format!("  Explore     {program} demo\n");
+        text += &format!("  Measure     {program} bench sequence{endpoint}{ca}{token}\n");
         text += "  Learn       README.md has a first program for this server\n\n";
         let warnings = self.warning().into_iter();
         for warning in warnings.chain(self.security.certificate_warning().map(str::to_owned)) {
@@ -182,7 +183,8 @@ mod tests {
             "  Connect     Endpoint=http://localhost:8080;TaskHub=default;Authentication=None",
             "  Dashboard   http://localhost:8082",
             "  Data        ./durahub-data",
-            "  Try         durahub bench sequence",
+            "  Explore     durahub demo",
+            "  Measure     durahub bench sequence",
             "  Learn       README.md has a first program for this server",
             "",
             "",

@@ -144,6 +144,21 @@ pub async fn run(
     source: ConfigSource,
     shutdown: impl Future<Output = ()> + Send + 'static,
 ) -> anyhow::Result<()> {
+    run_for(Purpose::Server, config, source, shutdown).await
+}
+
+pub(crate) enum Purpose {
+    Server,
+    /// The node sends its gRPC and HTTP addresses instead of printing a banner, and its dashboard says that it is a demo.
+    Demo(oneshot::Sender<(SocketAddr, SocketAddr)>),
+}
+
+pub(crate) async fn run_for(
+    purpose: Purpose,
+    config: Config,
+    source: ConfigSource,
+    shutdown: impl Future<Output = ()> + Send + 'static,
+) -> anyhow::Result<()> {
     let task_hubs = TaskHubs::of(&config)?;
     let grpc = bind("grpc-addr", config.grpc_addr)?;
     let http = bind("http-addr", config.http_addr)?;
@@ -167,6 +182,7 @@ pub async fn run(
     let throttle = Throttle::new(throttle_settings(&config), clock.clone());
     let http_state = Arc::new(http::HttpState {
         settings: http_settings(&config, addresses.0),
+        is_demo: matches!(purpose, Purpose::Demo(_)),
         health: health.clone(),
         metrics: metrics.clone(),
         authorizer: security.authorizer.clone(),
@@ -316,7 +332,10 @@ pub async fn run(
     services.start(api);
     health.pass("task hubs");
 
-    print_banner(&config, &task_hubs.names, addresses, &security);
+    match purpose {
+        Purpose::Server => print_banner(&config, &task_hubs.names, addresses, &security),
+        Purpose::Demo(ready) => ready.send((addresses.0, addresses.1)).unwrap_or_default(),
+    }
     panics::abort_on_panic();
 
     node.set_serves_clients(true);

@@ -5,8 +5,8 @@
 //! `gateway/layers/call_metrics.rs` for each gRPC method. Some gauges, such as the number of open connections, are
 //! computed only when the metrics are exported. The function of [`Metrics::set_collect_hook`] sets these gauges.
 //!
-//! Every label has a limited number of values. Values are kinds, codes, statuses and the names of up to 200 task hubs,
-//! but never instance ids.
+//! Every label has a limited number of values. Values are kinds, codes, statuses, the names of up to 200 task hubs, and
+//! up to 1,000 names of their work, but never instance ids.
 
 use std::sync::{Arc, OnceLock};
 
@@ -71,6 +71,12 @@ table! {
         "Time from the creation of an instance to its terminal status.";
     INSTANCES_REMOVED = "durahub_instances_removed_total", Counter, ["hub"],
         "Ended instances that retention removed from partitions that this node leads.";
+    RUNS = "durahub_runs_total", Counter, ["hub", "kind", "name"],
+        "Attempts of activities, orchestrations, and operations of entities that have ended in partitions that this node leads.";
+    RUNS_FAILED = "durahub_runs_failed_total", Counter, ["hub", "kind", "name"],
+        "Runs that have failed, also if a retry follows. A cancel and a termination are no failures.";
+    RUN_SECONDS = "durahub_run_duration_seconds", Histogram, ["hub", "kind", "name"],
+        "Duration of successful runs: for an activity or an entity batch from its delivery, for an orchestration from its creation.";
     READY_ITEMS = "durahub_ready_items", Gauge, ["hub", "kind"],
         "Work items that wait for a worker in partitions that this node leads. A turn is work of an orchestrator.";
     LIMITED_ITEMS = "durahub_limited_items", Gauge, ["hub", "kind"],
@@ -160,6 +166,9 @@ const BUCKETS: &[f64] = &[
 /// Further buckets for instances and for waits, from 15 minutes to 90 days.
 const LONG_BUCKETS: &[f64] =
     &[900.0, 3600.0, 21_600.0, 86_400.0, 604_800.0, 2_592_000.0, 7_776_000.0];
+/// Each name has its own series, so runs get fewer buckets.
+const RUN_BUCKETS: &[f64] =
+    &[0.01, 0.03, 0.1, 0.3, 1.0, 3.0, 10.0, 30.0, 100.0, 300.0, 1000.0, 3600.0, 86_400.0];
 
 /// Reason why the metrics could not be started.
 #[derive(Debug, thiserror::Error)]
@@ -240,6 +249,7 @@ fn builder() -> Result<PrometheusBuilder, BuildError> {
     PrometheusBuilder::new()
         .set_buckets_for_metric(Matcher::Full(INSTANCE_SECONDS.to_owned()), &long)?
         .set_buckets_for_metric(Matcher::Full(WORK_ITEM_WAIT.to_owned()), &long)?
+        .set_buckets_for_metric(Matcher::Full(RUN_SECONDS.to_owned()), RUN_BUCKETS)?
         .set_buckets_for_metric(Matcher::Suffix("_seconds".to_owned()), BUCKETS)
 }
 

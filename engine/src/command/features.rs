@@ -162,4 +162,7 @@ features! {
     /// A timeout or a deadline of 0 exempts a name.
     #[doc(hidden)]
     ExemptNames = 12;
+    /// The fields `tests_inner_errors`, `causes` and `steps` of a filter.
+    #[doc(hidden)]
+    CauseFilters = 12;
 }

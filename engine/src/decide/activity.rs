@@ -10,7 +10,7 @@ use crate::command::{CompleteActivity, RecordLostDelivery, TaskId};
 use crate::event::{EventExtension, activity_result};
 use crate::reply::{CommandResult, Rejection, Reply};
 use crate::state::{ActionKey, InstanceKey, TaskRecord};
-use crate::{Event, read};
+use crate::{EndedRuns, Event, read};
 
 pub(crate) fn complete_activity(plan: &mut Plan<'_>, command: CompleteActivity) -> CommandResult {
     let item = command.task.key();
@@ -25,6 +25,7 @@ pub(crate) fn complete_activity(plan: &mut Plan<'_>, command: CompleteActivity) 
     if let Some(record) = read::head(plan.view, &at).filter(|it| it.generation == generation) {
         plan.receive_result(&at, record, command.event(task.task_id, plan.stamp.now));
     }
+    plan.emit(EndedRuns::of_activity(at, task.name, command.run_micros, command.failure.as_ref()));
     Ok(Reply::Done)
 }
 

@@ -19,6 +19,7 @@ use super::start::new_execution_id;
 use crate::command::{BatchId, CompleteBatch, FailBatch};
 use crate::event::{event_type, failure};
 use crate::reply::{CommandResult, Rejection, Reply};
+use crate::runs::{EndedRuns, error_of};
 use crate::state::message::{MessageBody, OperationMessage, OperationResultMessage, StartMessage};
 use crate::state::{FailedSignals, InstanceKey, Operation, QueuePosition, entity_id, is_entity};
 use crate::time::nanos;
@@ -36,16 +37,25 @@ pub(crate) fn complete_batch(plan: &mut Plan<'_>, command: CompleteBatch) -> Com
     let records_signals = command.records_failed_signals;
     let done = results.len().min(operations.len());
     if done == 0 {
+        let error = problem.as_ref().map(error_of).unwrap_or_default();
+        plan.emit(EndedRuns::of_entity(
+            &entity.at,
+            operations.len(),
+            vec![error; operations.len()],
+        ));
         return Ok(keep_for_retry(plan, entity, operations, problem, records_signals));
     }
+    let mut errors = Vec::new();
     for ((queue_position, operation), result) in operations.into_iter().zip(results) {
         entity.remove_operation(plan, queue_position);
         let (output, failure) = operation_result(result);
         if let Some(failure) = &failure {
             count_failed_signal(plan, &mut entity, &operation, failure, records_signals);
+            errors.push(error_of(failure));
         }
         plan.send_result_to_caller(&entity.at, operation, output, failure);
     }
+    plan.emit(EndedRuns::of_entity(&entity.at, done, errors));
     entity.record.version = plan.stamp.sequence;
     entity.record.modified = plan.stamp.now;
     entity.record.failures = u32::from(problem.is_some());
@@ -67,6 +77,8 @@ pub(crate) fn complete_batch(plan: &mut Plan<'_>, command: CompleteBatch) -> Com
 pub(crate) fn fail_batch(plan: &mut Plan<'_>, command: FailBatch) -> CommandResult {
     let (entity, operations) = load_batch(plan, &command.batch)?;
     let details = failure("DurahubEntityFailure", command.reason);
+    let errors = vec![error_of(&details); operations.len()];
+    plan.emit(EndedRuns::of_entity(&entity.at, errors.len(), errors));
     fail_operations(plan, entity, operations, &details, command.records_failed_signals);
     Ok(Reply::Done)
 }

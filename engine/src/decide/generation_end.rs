@@ -7,6 +7,7 @@ use durahub_proto::wire::{self, OrchestrationStatus};
 use super::Plan;
 use crate::command::Feature;
 use crate::event::failure;
+use crate::runs::EndedRuns;
 use crate::state::tables::TIMERS;
 use crate::state::{
     ActionKey, ChildRecord, EARLIER_EXECUTIONS_MAX, FORMAT, InstanceKey, InstanceRecord,
@@ -133,11 +134,9 @@ impl Plan<'_> {
                 self.send_result_to_parent(at, record, end.clone(), report);
                 self.report_run_end(at.hub, record.run.as_deref(), Some(status));
                 self.report_handler_status(at, record, status);
-                self.emit(Effect::InstanceEnded {
-                    hub: at.hub,
-                    status,
-                    nanos: time.saturating_sub(record.created),
-                });
+                let nanos = time.saturating_sub(record.created);
+                self.emit(Effect::InstanceEnded { hub: at.hub, status, nanos });
+                self.emit(EndedRuns::of_orchestration(at, &record.name, nanos, end));
             }
             // The new orchestration has no parent, so the parent would wait for ever (R4.44).
             Ending::Replacement if !record.is_terminal() => {

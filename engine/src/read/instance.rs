@@ -130,6 +130,7 @@ pub(super) fn failure_chain(
     view: &dyn View,
     at: &InstanceKey,
     record: &InstanceRecord,
+    has_inner_errors: bool,
 ) -> Vec<wire::TaskFailureDetails> {
     if record.status() != wire::OrchestrationStatus::Failed {
         return Vec::new();
@@ -146,25 +147,40 @@ pub(super) fn failure_chain(
             EventType::EntityOperationFailed(it) => it.failure_details,
             _ => None,
         });
-    cause_chain(failures)
+    cause_chain(failures, has_inner_errors)
 }
 
 /// Returns the beginnings of the first failure, and of its causes. The further failures stand in for a missing cause.
+/// Without `has_inner_errors`, the chain ends at the first error that is no wrapper of an SDK.
 pub(super) fn cause_chain(
     mut failures: impl Iterator<Item = wire::TaskFailureDetails>,
+    has_inner_errors: bool,
 ) -> Vec<wire::TaskFailureDetails> {
     let (mut chain, mut next) = (Vec::new(), failures.next());
     while let Some(failure) = next {
-        chain.push(wire::TaskFailureDetails {
-            error_type: excerpt(&failure.error_type).to_owned(),
-            error_message: excerpt(&failure.error_message).to_owned(),
-            is_non_retriable: failure.is_non_retriable,
-            ..Default::default()
-        });
+        chain.push(beginning_of(&failure));
+        let inner = failure.inner_failure.map(|inner| *inner);
         next = match wraps_step_error(&failure.error_type) {
-            true => failure.inner_failure.map(|inner| *inner).or_else(|| failures.next()),
-            false => None,
+            true => inner.or_else(|| failures.next()),
+            false => inner.filter(|_| has_inner_errors),
         };
     }
     chain
+}
+
+/// Returns the beginning of the innermost error. `fetch failed` says little, but its cause `ECONNREFUSED` names the problem.
+pub(crate) fn root_cause(mut failure: &wire::TaskFailureDetails) -> wire::TaskFailureDetails {
+    while let Some(inner) = &failure.inner_failure {
+        failure = inner;
+    }
+    beginning_of(failure)
+}
+
+fn beginning_of(failure: &wire::TaskFailureDetails) -> wire::TaskFailureDetails {
+    wire::TaskFailureDetails {
+        error_type: excerpt(&failure.error_type).to_owned(),
+        error_message: excerpt(&failure.error_message).to_owned(),
+        is_non_retriable: failure.is_non_retriable,
+        ..Default::default()
+    }
 }

@@ -62,12 +62,12 @@ pub use idle_entities::{Idleness, entities_changed_before, idleness};
 pub(crate) use inbox::{
     first_event, first_position, inbox, inbox_one_by_one, inbox_positions, unprocessed_events,
 };
-pub(crate) use instance::{active, completion, input};
+pub(crate) use instance::{active, completion, input, root_cause};
 pub use instance::{excerpt, head, short_error_type, state, wraps_step_error};
 pub use jobs::{GetJobs, JobsAnswer, running_jobs};
 pub(crate) use list::listed_record;
 #[doc(hidden)]
-pub use list::search_index_percent;
+pub use list::{END_CAUSES, ListNotes, search_index_percent};
 pub use list::{
     ListFilter, ListOrder, ListSlice, TextCondition, TextField, TextPattern, TimeRange, list,
     listed_state, newest_first,
@@ -82,6 +82,8 @@ pub use query::{
     ListEntities, ListInstances, ListLocks, LocksAnswer, Query, StateAnswer, TreeNodesAnswer,
     answer,
 };
+#[doc(hidden)]
+pub use retrying::RetriedStep;
 #[doc(hidden)]
 pub use schedules::schedules_after;
 pub use schedules::{GetSchedules, due_schedules, next_schedule_due};

@@ -11,6 +11,7 @@ use durahub_proto::wire::{self};
 use prost::Message as _;
 
 use super::inbox::first_event;
+use super::{retrying::retried_step, root_cause};
 use crate::event::{event_type, time_of};
 use crate::state::tables::{CHILDREN, TASKS, TIMERS};
 use crate::state::{HistoryRows, InstanceKey, InstanceRecord, TimerKind};
@@ -54,7 +55,7 @@ pub struct OpenSteps {
     /// Beginning of the text that the client has sent as the reason of the suspension.
     #[prost(string, tag = "7")]
     pub suspension_reason: String,
-    /// Set if the newest result of an activity is a failure.
+    /// Set if the newest result of an activity is a failure, or if the activity that has failed last is being retried.
     #[prost(message, optional, tag = "8")]
     pub failures: Option<RepeatedFailure>,
     /// Due time of the open timer that was created last, or 0. The orchestrator may no longer wait for the others.
@@ -151,10 +152,15 @@ pub(super) fn open_steps(view: &dyn View, at: &InstanceKey, record: &InstanceRec
             steps.suspension_reason = beginning(event.input.as_ref().map_or("", Text::as_str));
         }
     }
-    let mut names = BTreeMap::new();
+    let (mut names, mut last_failures) = (BTreeMap::new(), None);
     for event in last_events(view, at, record) {
         steps.add_event(&mut names, event);
+        last_failures = steps.failures.clone().or(last_failures);
     }
+    // The result of a parallel step does not end the retries.
+    steps.failures = last_failures.filter(|it| {
+        steps.failures.is_some() || retried_step(view, at, record, |name| name == it.name).is_some()
+    });
     steps.calls.truncate(STEPS_MAX);
     steps
 }
@@ -188,8 +194,13 @@ impl OpenSteps {
             Some(EventType::TaskFailed(failed)) => {
                 let name = names.get(&failed.task_scheduled_id).cloned().unwrap_or_default();
                 let earlier = self.failures.take().filter(|earlier| earlier.name == name);
-                let wire::TaskFailureDetails { error_type, error_message, .. } =
-                    failed.failure_details.unwrap_or_default();
+                let wire::TaskFailureDetails {
+                    error_type, mut error_message, inner_failure, ..
+                } = failed.failure_details.unwrap_or_default();
+                if let Some(cause) = inner_failure.as_deref().map(root_cause) {
+                    error_message +=
+                        &format!(" (caused by {}: {})", cause.error_type, cause.error_message);
+                }
                 self.failures = Some(RepeatedFailure {
                     name,
                     count: earlier.map_or(0, |earlier| earlier.count) + 1,

@@ -3,6 +3,8 @@
 //! A filter is one line of words, such as `status:failed ended:-1h name:"Order flow"`. An orchestration must match all
 //! words. Commas separate alternatives, `*` stands for any text, and a text in quotes means exactly this text.
 
+mod custom;
+
 use std::collections::BTreeSet;
 
 use tonic::Status;
@@ -10,7 +12,7 @@ use tonic::Status;
 use super::model::{InstanceStatus, SECOND, Time};
 use crate::engine::command::Feature;
 use crate::engine::read::{
-    ListFilter, ListOrder, TextCondition, TextField, TextPattern, TimeRange, excerpt,
+    END_CAUSES, ListFilter, ListOrder, TextCondition, TextField, TextPattern, TimeRange, excerpt,
 };
 use crate::input::time::{Direction, TimeReader};
 use crate::input::words::{alternatives, clean, key_and_value, pattern_parts, unquote, words};
@@ -26,22 +28,24 @@ const ALTERNATIVES_MAX: usize = 250;
 const DAY: i64 = 86_400 * SECOND;
 
 /// Each kind of word, with an example value and its meaning.
-pub(crate) const KEYS: [(&str, &str, &str); 16] = [
+pub(crate) const KEYS: [(&str, &str, &str); 18] = [
     ("status", "failed,terminated", "pending, running, suspended, completed, failed or terminated"),
+    ("cause", "deadline", "why an instance was terminated: cancelled, deadline or terminated"),
     ("name", "Order*", "name of the orchestrator, in any case"),
-    ("error", "TimeoutError", "type of the instance's error or of its cause, in any case"),
+    ("error", "TimeoutError", "type of the instance's error or of any inner error, in any case"),
     ("message", "\"no credit\"", "text in the first 200 characters of such an error's message"),
     ("created", "-1h", "created in the last hour; also today, a day, or a range FROM..TO"),
     ("ended", "2026-01-31..2026-02-02", "ended on one of these days; sorts by the time of the end"),
     ("id", "order-*", "id of the instance; sorts by id"),
     ("tag", "tenant=acme", "tag with this value; can be repeated"),
-    ("custom", "approval", "text in the custom status"),
+    ("custom", "approval", "text in the custom status, or a field such as stage=approved"),
     ("version", "2", "version of the orchestrator"),
     ("root", "yes", "yes hides child orchestrations, no shows only them"),
     ("parent", "order-7", "children of this instance"),
     ("idle", "10m", "has not run for this time; without status:, only active instances"),
     ("held", "yes", "waits for a worker whose code fits its history"),
     ("retrying", "yes", "a failed step is being retried; error: and message: then test its error"),
+    ("step", "charge", "waits for a step with this name, is retrying it, or has failed with it"),
     ("job", "3", "this job was the last one that has changed the instance"),
 ];
 
@@ -93,7 +97,15 @@ impl super::Api {
         base: ListFilter,
         now: i64,
     ) -> Result<ListFilter, Status> {
-        let list = parse(field, text, base, now, self.knows_patterns())?;
+        let mut list = parse(field, text, base, now, self.knows_patterns())?;
+        let is_about_errors = |it: &TextCondition| {
+            matches!(it.field(), TextField::ErrorType | TextField::ErrorMessage)
+        };
+        list.tests_inner_errors = list.texts.iter().any(is_about_errors)
+            && self.0.metadata.supports(Feature::CauseFilters);
+        if !list.causes.is_empty() || !list.steps.is_empty() {
+            self.check_upgraded(Feature::CauseFilters, "filters with cause: or step:")?;
+        }
         if list.is_held.is_some() {
             self.check_upgraded(Feature::Hold, "filters with held:")?;
         }
@@ -156,6 +168,13 @@ pub(crate) fn parse(
     if (has(TextField::ErrorType) || has(TextField::ErrorMessage)) && list.statuses.is_empty() {
         list.statuses = vec![InstanceStatus::Failed.wire().into()];
     }
+    if !list.causes.is_empty() && list.statuses.is_empty() {
+        list.statuses = vec![InstanceStatus::Terminated.wire().into()];
+    }
+    if !list.steps.is_empty() && list.statuses.is_empty() {
+        let at_steps = [InstanceStatus::Running, InstanceStatus::Suspended, InstanceStatus::Failed];
+        list.statuses = at_steps.map(|status| status.wire().into()).into();
+    }
     // A job includes children only if the filter asks for them by `parent` or `is_root`.
     if has(TextField::Parent) && list.parent.is_empty() {
         list.is_root.get_or_insert(false);
@@ -185,11 +204,24 @@ pub(super) fn text_condition(key: &str, raw: &str) -> Result<Option<TextConditio
         "tag" => return tag_condition(raw).map(Some),
         _ => return Ok(None),
     };
-    Ok(Some(TextCondition {
-        field: field.into(),
-        tag: String::new(),
-        patterns: patterns(field, raw)?,
-    }))
+    let mut patterns = patterns(field, raw)?;
+    if field == TextField::CustomStatus {
+        if raw.starts_with('{') && patterns.len() > 1 {
+            return Err("is JSON without its quotes, so its commas would mean \"or\"; in a shell, put the word in single quotes".to_owned());
+        }
+        patterns = patterns.into_iter().flat_map(custom::spellings).collect();
+    }
+    Ok(Some(TextCondition { field: field.into(), tag: String::new(), patterns }))
+}
+
+/// Reads one value of `cause:`.
+fn end_cause(typed: &str) -> Option<&'static str> {
+    let typed = if choice::is(typed, "canceled") || choice::is(typed, "cancel") {
+        "cancelled"
+    } else {
+        typed
+    };
+    END_CAUSES.into_iter().find(|cause| choice::is(typed, cause))
 }
 
 fn tag_condition(raw: &str) -> Result<TextCondition, String> {
@@ -268,12 +300,24 @@ impl Conditions {
                     let named =
                         InstanceStatus::ALL.into_iter().filter(|it| pattern.matches(it.name()));
                     if named.clone().next().is_none() {
-                        return Err(format!("has an unknown status; use {}", KEYS[0].2));
+                        return Err(match end_cause(&pattern.parts.concat()) {
+                            Some(cause) => format!(
+                                "has an unknown status; such an instance ends as terminated, so write cause:{cause}"
+                            ),
+                            None => format!("has an unknown status; use {}", KEYS[0].2),
+                        });
                     }
                     statuses.extend(named.map(|status| i32::from(status.wire())));
                 }
                 set_once(&mut list.statuses, statuses)
             }
+            "cause" => {
+                let causes =
+                    alternatives(&value).into_iter().map(|it| end_cause(it).map(str::to_owned));
+                let remedy = "needs cancelled, deadline or terminated; for the cause of a failure, use error: or message:";
+                set_once(&mut list.causes, causes.collect::<Option<_>>().ok_or(remedy)?)
+            }
+            "step" => set_once(&mut list.steps, patterns(TextField::Name, raw)?),
             "root" => set_once(&mut list.is_root, switch()?),
             "held" => {
                 self.only_active |= switch()? == Some(true);

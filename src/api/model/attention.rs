@@ -4,13 +4,12 @@ use std::time::Duration;
 
 use durahub_proto::peer::{HarmfulItems, OverdueActivities};
 
+use super::health::is_paused;
 use super::{
-    Backlog, HubReport, HubView, Lock, MINUTE, RefusedName, SECOND, Time, UnclaimedName,
-    similar_name,
+    Backlog, HubReport, HubView, Lock, MINUTE, NameHealth, RefusedName, SECOND, Time,
+    UnclaimedName, similar_name,
 };
-use crate::engine::read;
 use crate::engine::state::WorkLimit;
-use crate::partition::state_machine::EngineView;
 
 /// Work without a worker is a problem after this time. A restart of a worker is usually faster.
 const UNCLAIMED_AGE: i64 = 10 * SECOND;
@@ -35,11 +34,16 @@ const HELD_INTERVAL: Duration = Duration::from_secs(2);
 const ENDED_MIN: u64 = 20;
 const FAILED_PERCENT: u64 = 10;
 
+/// One outage can affect many names. They must leave room for the other problems.
+const NAMES_MAX: usize = 5;
+
 /// A problem that needs the attention of a user.
 #[derive(Clone, Debug)]
 pub(crate) enum HubProblem {
     /// An operator has frozen the task hub.
     Frozen,
+    /// A name fails, or has become slow.
+    Troubled(Box<NameHealth>),
     /// This node has sent no report, so workers and charts are incomplete.
     MissingNode(u64),
     /// Work waits, and no worker is connected.
@@ -85,7 +89,8 @@ impl HubView {
         if self.api.is_frozen(self.id) {
             return vec![HubProblem::Frozen];
         }
-        let Ok(report) = self.report().await else { return Vec::new() };
+        let (report, troubled) = tokio::join!(self.report(), self.troubled_names());
+        let Ok(report) = report else { return Vec::new() };
         let mut problems = work_problems(&report, Time::now());
         // Each held orchestration has a turn that waits or runs, so other task hubs need no read.
         let turns = &report.backlog[0];
@@ -102,22 +107,23 @@ impl HubView {
         {
             problems.insert(0, HubProblem::FailedHandlers(found.count, filter));
         }
-        if !report.limited.is_empty() {
-            let limits = self
-                .api
-                .0
-                .metadata
-                .read_stale(|rows| read::work_limits(&EngineView(rows)).remove(&self.id));
-            let paused =
-                limits.unwrap_or_default().limits.into_iter().filter(|it| it.settings.is_paused());
-            let waiting = |it: WorkLimit| {
-                Some(HubProblem::Paused {
-                    waiting: *report.limited.get(&it.id)?,
-                    name: it.settings.name,
-                })
-            };
-            problems.splice(0..0, paused.filter_map(waiting));
-        }
+        let troubled = troubled.unwrap_or_default();
+        let needs_limits = !troubled.is_empty() || !report.limited.is_empty();
+        let paused = if needs_limits { self.paused_limits() } else { Vec::new() };
+        let waiting = |it: &WorkLimit| {
+            Some(HubProblem::Paused {
+                waiting: *report.limited.get(&it.id)?,
+                name: it.settings.name.clone(),
+            })
+        };
+        problems.splice(0..0, paused.iter().filter_map(waiting));
+        // A pause must show at once, although the names come from a cache.
+        let current =
+            |it: &NameHealth| NameHealth { is_paused: is_paused(it, &paused), ..it.clone() };
+        problems.splice(
+            0..0,
+            troubled.iter().take(NAMES_MAX).map(|it| HubProblem::Troubled(Box::new(current(it)))),
+        );
         let read_locks = async {
             let locks =
                 self.locks("", "", LOCKS_CHECKED).await.map(|page| page.items).unwrap_or_default();

@@ -45,3 +45,43 @@ impl<K: Hash + Eq, T> Cache<K, T> {
         Ok(slot.insert((Arc::new(value), Instant::now() + lifetime)).0.clone())
     }
 }
+
+/// A value that has expired longer ago would mislead.
+const STALE_MAX: Duration = Duration::from_secs(30);
+
+/// A cache for reads that can take seconds. No caller waits for them.
+pub(super) struct BackgroundCache<K, T>(Arc<Mutex<HashMap<K, BackgroundSlot<T>>>>);
+
+struct BackgroundSlot<T> {
+    value: Option<Arc<T>>,
+    /// `None` during a read.
+    expires: Option<Instant>,
+}
+
+impl<K, T> Default for BackgroundCache<K, T> {
+    fn default() -> Self {
+        BackgroundCache(Arc::default())
+    }
+}
+
+impl<K: Hash + Eq + Copy + Send + 'static, T: Send + Sync + 'static> BackgroundCache<K, T> {
+    /// Returns the last value. If it is missing or has expired, a new task runs `read` for later callers.
+    pub(super) fn get(
+        &self,
+        key: K,
+        read: impl Future<Output = Result<(T, Duration), Status>> + Send + 'static,
+    ) -> Option<Arc<T>> {
+        let (mut slots, now) = (self.0.lock(), Instant::now());
+        slots.retain(|_, it| it.expires.is_none_or(|expires| now < expires + STALE_MAX));
+        let slot = slots.entry(key).or_insert(BackgroundSlot { value: None, expires: Some(now) });
+        if slot.expires.take_if(|expires| *expires <= now).is_some() {
+            let slots = self.0.clone();
+            tokio::spawn(async move {
+                let (value, lifetime) = read.await.ok().unzip();
+                let expires = Some(Instant::now() + lifetime.unwrap_or_default());
+                slots.lock().insert(key, BackgroundSlot { value: value.map(Arc::new), expires });
+            });
+        }
+        slot.value.clone()
+    }
+}

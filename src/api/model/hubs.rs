@@ -16,12 +16,15 @@ use crate::api::hubs::hub_response;
 use crate::api::list::StateDetail;
 use crate::api::pages::PAGE_MAX;
 use crate::api::{Api, read_partition};
-use crate::engine::read::{self, COUNTED_NAMES_MAX, GetCounts};
+use crate::engine::read::{self, COUNTED_NAMES_MAX, GetCounts, ListFilter};
 use crate::engine::state::CountsRecord;
 use crate::partition::state_machine::EngineView;
 
 /// Maximum number of pages that the node reads to group failures.
 const FAILURE_PAGES: usize = 10;
+
+/// The overview waits for this many failures.
+const NEWEST_FAILURES: usize = 200;
 
 /// Each grouped failure extends the time for which the node reuses the result. So the cost per second is constant.
 const LIFETIME_PER_FAILURE: Duration = Duration::from_millis(3);
@@ -193,14 +196,27 @@ impl HubView {
         Ok(counts)
     }
 
-    /// Groups the failures of the last hour. With many failures, the result can be up to 30 seconds old.
+    /// Groups the failed instances of the last hour. Reading thousands takes seconds, so a first call then gets only the
+    /// newest ones, and later calls get a result that can be a minute old.
     pub(crate) async fn recent_failures(&self) -> Result<Arc<Failures>, Status> {
-        let read = async {
-            let failures = self.failures("ended:-1h", None).await?;
-            let count: u64 = failures.groups.iter().map(|group| group.count).sum();
-            Ok((failures, LIFETIME_PER_FAILURE * count as u32))
-        };
-        self.shared().failures.get(self.id, read).await
+        let newest = self.clone().read_recent_failures(1, NEWEST_FAILURES);
+        let newest = self.shared().newest_failures.get(self.id, newest).await?;
+        if newest.is_complete {
+            return Ok(newest);
+        }
+        let all = self.clone().read_recent_failures(FAILURE_PAGES, PAGE_MAX);
+        Ok(self.shared().all_failures.get(self.id, Box::pin(all)).unwrap_or(newest))
+    }
+
+    async fn read_recent_failures(
+        self,
+        pages: usize,
+        page_size: usize,
+    ) -> Result<(Failures, Duration), Status> {
+        let list = self.parse_filter("status:failed ended:-1h", Time::now())?;
+        let failures = self.group_failures(&list, pages, page_size).await?;
+        let count: u64 = failures.groups.iter().map(|group| group.count).sum();
+        Ok((failures, LIFETIME_PER_FAILURE * count as u32))
     }
 
     /// Groups the failed and terminated instances that match a filter, and have ended after `since`.
@@ -222,10 +238,19 @@ impl HubView {
         if list.statuses.is_empty() {
             return Ok(Failures { groups: Vec::new(), is_complete: true });
         }
+        self.group_failures(&list, FAILURE_PAGES, PAGE_MAX).await
+    }
+
+    async fn group_failures(
+        &self,
+        list: &ListFilter,
+        pages: usize,
+        page_size: usize,
+    ) -> Result<Failures, Status> {
         let (mut groups, mut after) = (BTreeMap::new(), None);
-        for _ in 0..FAILURE_PAGES {
-            let page = self.scan(&list, after, PAGE_MAX, StateDetail::Excerpts).await?;
-            for instance in page.entries.into_iter().map(|state| self.instance_of(state)) {
+        for _ in 0..pages {
+            let page = self.scan(list, after, page_size, StateDetail::Excerpts).await?;
+            for instance in page.entries.into_iter().map(|row| self.listed_instance(row)) {
                 let key = (
                     instance.status,
                     instance.failure.map(|failure| failure.error_type),

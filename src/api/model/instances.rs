@@ -14,7 +14,7 @@ use tonic::Status;
 use utoipa::ToSchema;
 
 use super::{Ending, HubView, StepKind, Time, excerpt};
-use crate::api::list::StateDetail;
+use crate::api::list::{ListRow, StateDetail};
 use crate::api::pages::{Page, PageToken};
 use crate::api::read_partition;
 use crate::engine::read::{GetState, ListFilter, ListInstances, ListOrder, StateAnswer, TextField};
@@ -115,9 +115,27 @@ pub(crate) struct Instance {
     /// Missing in a list, and for an orchestration without a cancel, a deadline and a handler.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) ending: Option<Box<Ending>>,
+    /// Only in a list: `cancelled`, `deadline` or `terminated`. A cancel counts from its request on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) end_cause: Option<String>,
+    /// Only in a list: the reason of the cancel, or the output of the termination.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) end_reason: Option<String>,
+    /// Only in a list.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) retrying: Option<Box<Retrying>>,
     /// Sizes of the input, the output and the custom status in bytes, also if they are hidden.
     #[serde(skip)]
     pub(crate) sizes: [Option<usize>; 3],
+}
+
+/// A failed step that waits for its next attempt, or whose next attempt is running.
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
+pub(crate) struct Retrying {
+    /// Name of the activity, orchestrator or operation.
+    pub(crate) step: String,
+    /// The innermost error of the last failed attempt.
+    pub(crate) failure: Failure,
 }
 
 /// An error of an orchestration or of a step. The role viewer sees only the types.
@@ -202,7 +220,7 @@ impl HubView {
         if is_busy && is_continued && page.entries.is_empty() && page.next.is_some() {
             tokio::time::sleep(BUSY_PAUSE_PER_ROW * page.rows as u32).await;
         }
-        let items: Vec<_> = page.entries.into_iter().map(|state| self.instance_of(state)).collect();
+        let items: Vec<_> = page.entries.into_iter().map(|row| self.listed_instance(row)).collect();
         Ok(InstancePage {
             newest: items.first().and_then(|first| match order {
                 ListOrder::Created => Some(first.created_at),
@@ -267,7 +285,7 @@ impl HubView {
         after: Option<ListCursor>,
         limit: usize,
         detail: StateDetail,
-    ) -> Result<Page<wire::OrchestrationState>, Status> {
+    ) -> Result<Page<ListRow>, Status> {
         let search = self.shared().searches.acquire().await;
         let (began, newest_first) = (Instant::now(), list.order() != ListOrder::Id);
         let page =
@@ -338,7 +356,7 @@ impl HubView {
             let page = self.scan(&list, None, EXAMPLE_INSTANCES, StateDetail::NoPayloads).await?;
             let mut names = Vec::new();
             for other in &page.entries {
-                names.extend(self.received_events(&other.instance_id).await);
+                names.extend(self.received_events(&other.state.instance_id).await);
             }
             Ok((names, Duration::from_millis(5 * page.rows)))
         };
@@ -358,7 +376,19 @@ impl HubView {
         events.take(EVENT_NAMES_MAX).map(|step| step.name.clone()).collect()
     }
 
-    pub(super) fn instance_of(&self, state: wire::OrchestrationState) -> Instance {
+    pub(super) fn listed_instance(&self, row: ListRow) -> Instance {
+        let notes = *row.notes.unwrap_or_default();
+        let retrying =
+            notes.retry.map(|it| Retrying { step: it.name, failure: self.failure_of(it.failure) });
+        Instance {
+            end_cause: notes.cause,
+            end_reason: self.visible(notes.reason),
+            retrying: retrying.map(Box::new),
+            ..self.instance_of(row.state)
+        }
+    }
+
+    fn instance_of(&self, state: wire::OrchestrationState) -> Instance {
         Instance {
             status: state.orchestration_status().into(),
             sizes: [&state.input, &state.output, &state.custom_status]
@@ -370,6 +400,9 @@ impl HubView {
             parent_instance_id: state.parent_instance_id.map(String::from),
             tags: state.tags,
             ending: None,
+            end_cause: None,
+            end_reason: None,
+            retrying: None,
             scheduled_start_at: state.scheduled_start_timestamp.map(Time::from),
             created_at: state.created_timestamp.unwrap_or_default().into(),
             last_updated_at: state.last_updated_timestamp.unwrap_or_default().into(),

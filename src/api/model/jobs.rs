@@ -305,7 +305,7 @@ impl HubView {
                 StateDetail::NoPayloads
             };
             let page = self.scan(&list, after, PAGE_MAX, detail).await?;
-            for state in &page.entries {
+            for state in page.entries.iter().map(|row| &row.state) {
                 let status = state.orchestration_status().into();
                 matches.add(status, 1);
                 match action.applies_to(status) {
@@ -329,7 +329,7 @@ impl HubView {
                 page.entries
                     .into_iter()
                     .take(EXAMPLES - examples.len())
-                    .map(|it| self.instance_of(it)),
+                    .map(|it| self.listed_instance(it)),
             );
             after = page.next;
             if after.is_none() {

@@ -194,7 +194,7 @@ impl HubView {
         let page = self
             .scan(&self.parse_filter(query, Time::now())?, None, SAMPLE, StateDetail::Excerpts)
             .await?;
-        Ok(page.entries.into_iter().map(|state| self.instance_of(state)).collect())
+        Ok(page.entries.into_iter().map(|row| self.listed_instance(row)).collect())
     }
 }
 

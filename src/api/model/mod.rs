@@ -10,6 +10,7 @@ mod cluster;
 mod endings;
 mod entities;
 mod handlers;
+mod health;
 mod hubs;
 mod instances;
 mod jobs;
@@ -40,7 +41,7 @@ use crate::engine::time::{nanos, timestamp};
 use crate::engine::{HubId, InstanceKey, read};
 use crate::input::time::TimeReader;
 use crate::partition::state_machine::EngineView;
-use cache::Cache;
+use cache::{BackgroundCache, Cache};
 
 pub(crate) use crate::engine::read::{excerpt, short_error_type, wraps_step_error};
 pub(crate) use crate::engine::repair::is_nondeterminism;
@@ -50,6 +51,7 @@ pub(crate) use attention::*;
 pub(crate) use cluster::*;
 pub(crate) use endings::*;
 pub(crate) use entities::*;
+pub(crate) use health::*;
 pub(crate) use hubs::*;
 pub(crate) use instances::*;
 pub(crate) use jobs::*;
@@ -90,7 +92,9 @@ pub(super) struct SharedReads {
     searches: Semaphore,
     steps: StepCache,
     reports: Cache<HubId, HubReport>,
-    failures: Cache<HubId, Failures>,
+    troubled_names: Cache<HubId, Vec<NameHealth>>,
+    newest_failures: Cache<HubId, Failures>,
+    all_failures: BackgroundCache<HubId, Failures>,
     old_locks: Cache<HubId, Vec<Lock>>,
     held: Cache<HubId, u64>,
     event_names: Cache<(HubId, String), Vec<String>>,
@@ -101,19 +105,18 @@ pub(super) struct SharedReads {
 
 impl Default for SharedReads {
     fn default() -> SharedReads {
-        let (steps, reports, failures, old_locks, held, event_names, match_counts, hasher) =
-            Default::default();
-        let searches = Semaphore::new(super::pages::PAGES_AT_ONCE / 2);
         SharedReads {
-            searches,
-            steps,
-            reports,
-            failures,
-            old_locks,
-            held,
-            event_names,
-            match_counts,
-            hasher,
+            searches: Semaphore::new(super::pages::PAGES_AT_ONCE / 2),
+            steps: StepCache::default(),
+            reports: Cache::default(),
+            troubled_names: Cache::default(),
+            newest_failures: Cache::default(),
+            all_failures: BackgroundCache::default(),
+            old_locks: Cache::default(),
+            held: Cache::default(),
+            event_names: Cache::default(),
+            match_counts: Cache::default(),
+            hasher: RandomState::new(),
         }
     }
 }

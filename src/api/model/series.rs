@@ -1,7 +1,7 @@
 //! The data of the charts: recent measurements of a task hub, added up over all nodes.
 
 use durahub_proto::peer::{Sample, WorkersOf};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::{HubView, SECOND, Time};
@@ -48,11 +48,20 @@ pub(crate) struct Point {
 }
 
 /// The median and the 95th percentile of a duration.
-#[derive(Clone, Debug, Serialize, ToSchema, Copy)]
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema, Copy)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Percentiles {
     pub(crate) p50_nanos: i64,
     pub(crate) p95_nanos: i64,
+}
+
+impl Percentiles {
+    pub(super) fn of(histogram: &[u64]) -> Option<Percentiles> {
+        Some(Percentiles {
+            p50_nanos: percentile(histogram, 50)?,
+            p95_nanos: percentile(histogram, 95)?,
+        })
+    }
 }
 
 impl Point {
@@ -64,16 +73,13 @@ impl Point {
         let mut sum = Sample::default();
         samples.for_each(|sample| add_sample(&mut sum, sample));
         let at = |counts: &[u64], index: usize| counts.get(index).copied().unwrap_or(0);
-        let percentiles = |it| {
-            Some(Percentiles { p50_nanos: percentile(it, 50)?, p95_nanos: percentile(it, 95)? })
-        };
         Point {
             start: Time(start),
             completed: at(&sum.ended, 0),
             failed: at(&sum.ended, 1),
             terminated: at(&sum.ended, 2),
-            wait: percentiles(&sum.waits),
-            duration: percentiles(&sum.durations),
+            wait: Percentiles::of(&sum.waits),
+            duration: Percentiles::of(&sum.durations),
             waiting_orchestrators: at(&sum.waiting, 0),
             waiting_activities: at(&sum.waiting, 1),
             waiting_entities: at(&sum.waiting, 2),

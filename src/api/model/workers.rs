@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use durahub_proto::{own, peer};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use tonic::Status;
 use utoipa::ToSchema;
 
@@ -23,7 +23,7 @@ const LIFETIME: Duration = Duration::from_millis(250);
 const SUGGESTIONS_MAX: usize = 10;
 
 /// Kind of a work item.
-#[derive(Clone, Debug, Serialize, ToSchema, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[serde(rename_all = "camelCase")]
 pub(crate) enum ItemKind {
     Orchestrator,
@@ -37,6 +37,11 @@ impl ItemKind {
 
     pub(crate) fn name(self) -> &'static str {
         ["orchestrator", "activity", "entity"][self as usize]
+    }
+
+    /// The name of this kind in a limit.
+    pub(crate) fn limit_name(self) -> &'static str {
+        ["orchestration", "activity", "entity"][self as usize]
     }
 
     pub(crate) fn from_number(number: u32) -> ItemKind {

@@ -23,7 +23,7 @@ const MAX_CONNECTIONS: u32 = 32;
 
 /// Counters of all calls and worker streams of a run.
 #[derive(Debug, Default)]
-pub(super) struct Counters {
+pub(in crate::cli) struct Counters {
     /// Number of calls that were repeated after a transient error.
     pub(super) retries: AtomicU64,
     /// Number of worker streams that were opened again.
@@ -123,9 +123,9 @@ impl Target {
 
 /// A client of the measured server. Clones share one connection.
 #[derive(Clone)]
-pub(super) struct Client {
-    pub(super) rpc: Rpc,
-    pub(super) counters: Arc<Counters>,
+pub(in crate::cli) struct Client {
+    pub(in crate::cli) rpc: Rpc,
+    pub(in crate::cli) counters: Arc<Counters>,
 }
 
 impl Client {

@@ -8,7 +8,7 @@
 //! - [`workload`] defines what an instance does and which result is correct. It also contains the orchestrators.
 //! - [`entities`] measures entity signals, calls and locks.
 //! - [`orders`] creates data like that of an application.
-//! - [`worker`] receives work items and completes them.
+//! - [`worker`] receives work items and completes them with the code of [`program`].
 //! - [`load`] keeps instances in flight, waits for their end and measures the latency.
 //! - [`client`] opens the connections and repeats calls after transient errors.
 //! - [`disk`] measures the duration of `fdatasync`, so that results of different machines can be compared.
@@ -21,13 +21,14 @@
 //! The benchmark uses only the public protocol of the server. Its modules may import `durahub_proto`, external crates
 //! and the connection code of the command line, but no server code. The workloads contain no child orchestrations.
 
-mod client;
+pub(super) mod client;
 mod disk;
 mod entities;
 mod load;
 mod orders;
+mod program;
 mod report;
-mod worker;
+pub(super) mod worker;
 mod workload;
 
 use std::path::PathBuf;
@@ -174,7 +175,7 @@ async fn measure_in(task_hub: &str, args: &BenchArgs) -> anyhow::Result<()> {
     // Dropping this set ends the worker streams.
     let mut workers = JoinSet::new();
     for number in 0..if args.no_worker { 0 } else { args.workers } {
-        workers.spawn(worker::run(target.worker(number)?, args.concurrency));
+        workers.spawn(worker::run(target.worker(number)?, program::Benchmark, args.concurrency));
     }
     if args.workload == Workload::Entities {
         let parts = entities::run(&target, args).await?;

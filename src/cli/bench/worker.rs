@@ -1,14 +1,14 @@
-//! The built-in worker of the benchmark. It receives work items on one worker stream and completes them.
+//! The built-in worker of the benchmark and the demo. It receives work items on one worker stream and completes them.
 //!
 //! The worker behaves like a worker of an SDK:
 //!
-//! - It calls `Hello` and then opens `GetWorkItems`. Filters select the orchestrators, the activity and the entity of
-//!   the benchmark, so the worker receives no work items of other applications in the same task hub.
+//! - It calls `Hello` and then opens `GetWorkItems`. Filters select the orchestrators, the activities and the entity of
+//!   its program, so the worker receives no work items of other applications in the same task hub.
 //! - It returns the completion token of each work item unchanged.
 //! - It repeats a completion after a transient error.
 //! - It opens a new stream when the stream ends, or when no message arrives for two minutes.
 //!
-//! Each work item has its own async task. The work itself takes only microseconds.
+//! Each work item has its own async task.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -21,24 +21,50 @@ use wire::history_event::EventType;
 use wire::work_item::Request as Work;
 
 use super::client::{Client, backoff};
-use super::entities;
-use super::orders::{self, Order};
-use super::workload::{self, ACTIVITY, Workload};
+use super::{entities, workload};
 use crate::cli::connect::Rpc;
 
 /// Time without messages after which the worker opens a new stream. The SDKs use the same time (R1.28).
 const STREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
+/// The code that a worker runs. Its functions return `None` for work that they do not understand.
+pub(in crate::cli) trait Program: Copy + Send + Sync + 'static {
+    fn names(self) -> Names;
+
+    /// Returns the actions and the custom status of a turn.
+    fn run_turn(
+        self,
+        id: &str,
+        started: &wire::ExecutionStartedEvent,
+        events: &[EventType],
+    ) -> Option<(Vec<wire::OrchestratorAction>, Option<Text>)>;
+
+    fn run_activity(
+        self,
+        id: &str,
+        request: &wire::ActivityRequest,
+    ) -> impl Future<Output = Option<ActivityResult>> + Send;
+}
+
+pub(in crate::cli) type ActivityResult = Result<Text, wire::TaskFailureDetails>;
+
+pub(in crate::cli) struct Names {
+    pub(in crate::cli) orchestrations: Vec<&'static str>,
+    pub(in crate::cli) activities: Vec<&'static str>,
+    /// The entities with this name count their operations.
+    pub(in crate::cli) entity: &'static str,
+}
+
 /// Runs the worker until its task is aborted or dropped.
 ///
 /// `concurrency` is the number of instances in flight. The more instances are in flight, the more work items the worker
 /// accepts at the same time.
-pub(super) async fn run(client: Client, concurrency: u32) {
-    let request = request(concurrency);
+pub(in crate::cli) async fn run(client: Client, program: impl Program, concurrency: u32) {
+    let request = request(program.names(), concurrency);
     let mut failures = 0;
     loop {
         // The reason why a stream ended does not matter, because the worker opens a new stream in any case.
-        let _ = serve(&client, &request, &mut failures).await;
+        let _ = serve(&client, program, &request, &mut failures).await;
         failures += 1;
         client.counters.reconnects.fetch_add(1, Relaxed);
         // Half of the pause is random, so that many workers do not connect again at the same moment.
@@ -50,6 +76,7 @@ pub(super) async fn run(client: Client, concurrency: u32) {
 /// The function sets `failures` to 0 when a work item arrives.
 async fn serve(
     client: &Client,
+    program: impl Program,
     request: &wire::GetWorkItemsRequest,
     failures: &mut u32,
 ) -> Result<(), Status> {
@@ -59,16 +86,15 @@ async fn serve(
     while let Ok(item) = tokio::time::timeout(STREAM_IDLE_TIMEOUT, stream.message()).await {
         let Some(item) = item? else { break };
         *failures = 0;
-        tokio::spawn(run_item(client.clone(), item));
+        tokio::spawn(run_item(client.clone(), program, item));
     }
     Ok(())
 }
 
-fn request(concurrency: u32) -> wire::GetWorkItemsRequest {
-    let names = Workload::ALL.map(Workload::orchestration);
-    let orchestrations =
-        names.into_iter().chain([entities::CALLS, entities::LOCKS]).chain(orders::NAMES);
-    let orchestrations = orchestrations
+fn request(names: Names, concurrency: u32) -> wire::GetWorkItemsRequest {
+    let orchestrations = names
+        .orchestrations
+        .into_iter()
         .map(|name| wire::OrchestrationFilter { name: name.into(), ..Default::default() });
     let activity = |name: &str| wire::ActivityFilter { name: name.into(), ..Default::default() };
     let limit = concurrency.saturating_mul(2).clamp(100, 20_000) as i32;
@@ -81,8 +107,8 @@ fn request(concurrency: u32) -> wire::GetWorkItemsRequest {
         capabilities: vec![wire::WorkerCapability::HistoryStreaming.into()],
         work_item_filters: Some(wire::WorkItemFilters {
             orchestrations: orchestrations.collect(),
-            activities: [ACTIVITY, orders::ACTIVITY].map(activity).into(),
-            entities: vec![wire::EntityFilter { name: entities::ENTITY.into() }],
+            activities: names.activities.into_iter().map(activity).collect(),
+            entities: vec![wire::EntityFilter { name: names.entity.into() }],
         }),
         ..Default::default()
     }
@@ -90,11 +116,15 @@ fn request(concurrency: u32) -> wire::GetWorkItemsRequest {
 
 /// Executes a work item and sends its result. If this is not possible, the worker abandons the work item, and the
 /// server sends it again.
-async fn run_item(client: Client, item: wire::WorkItem) {
+async fn run_item(client: Client, program: impl Program, item: wire::WorkItem) {
     let token = item.completion_token;
     let completed = match &item.request {
-        Some(Work::OrchestratorRequest(request)) => complete_turn(&client, request, &token).await,
-        Some(Work::ActivityRequest(request)) => complete_activity(&client, request, &token).await,
+        Some(Work::OrchestratorRequest(request)) => {
+            complete_turn(&client, program, request, &token).await
+        }
+        Some(Work::ActivityRequest(request)) => {
+            complete_activity(&client, program, request, &token).await
+        }
         Some(Work::EntityRequestV2(request)) => {
             let response = entities::run_batch(request, &token);
             let complete = |mut rpc: Rpc, _| {
@@ -128,10 +158,11 @@ async fn run_item(client: Client, item: wire::WorkItem) {
     };
 }
 
-/// Runs an orchestrator of the benchmark and completes the turn. Returns `None` if the benchmark does not have the
+/// Runs an orchestrator and completes the turn. Returns `None` if the program does not have the
 /// orchestrator, or if the server refuses a call.
 async fn complete_turn(
     client: &Client,
+    program: impl Program,
     request: &wire::OrchestratorRequest,
     token: &str,
 ) -> Option<wire::CompleteTaskResponse> {
@@ -140,7 +171,7 @@ async fn complete_turn(
         history = long_history(client, request).await.ok()?;
     }
     history.extend(request.new_events.iter().cloned());
-    let (actions, custom_status) = run_turn(&request.instance_id, history)?;
+    let (actions, custom_status) = run_turn(program, &request.instance_id, history)?;
     let response = wire::OrchestratorResponse {
         instance_id: request.instance_id.clone(),
         actions,
@@ -159,6 +190,7 @@ async fn complete_turn(
 /// Runs one orchestrator turn and returns its actions and its custom status. If the history is invalid, the only action
 /// fails the instance.
 fn run_turn(
+    program: impl Program,
     id: &str,
     history: Vec<Bytes>,
 ) -> Option<(Vec<wire::OrchestratorAction>, Option<Text>)> {
@@ -172,17 +204,7 @@ fn run_turn(
         EventType::ExecutionStarted(started) => Some(started),
         _ => None,
     })?;
-    if orders::NAMES.contains(&started.name.as_str()) {
-        let (actions, status) = Order::parse(id)?.run_turn(&events);
-        return Some((actions, Some(status)));
-    }
-    let input = started.input.as_ref()?.as_str();
-    let kind = Workload::ALL.into_iter().find(|kind| kind.orchestration() == started.name);
-    let actions = match kind {
-        Some(kind) => workload::run_turn(kind, serde_json::from_str(input).ok()?, &events),
-        None => entities::run_turn(&started.name, input, &events),
-    };
-    Some((actions.unwrap_or_else(|reason| vec![workload::fail(reason)]), None))
+    program.run_turn(id, started, &events)
 }
 
 /// Requests the history of a turn with a separate call. This is necessary if the history is too long for the work item
@@ -205,24 +227,24 @@ async fn long_history(
     Ok(events)
 }
 
-/// Runs the activity of the benchmark and completes it. Returns `None` if the benchmark does not have the activity, or
+/// Runs an activity and completes it. Returns `None` if the program does not have the activity, or
 /// if the server refuses the call.
 async fn complete_activity(
     client: &Client,
+    program: impl Program,
     request: &wire::ActivityRequest,
     token: &str,
 ) -> Option<wire::CompleteTaskResponse> {
     let instance_id = request.orchestration_instance.clone()?.instance_id;
-    let result = match request.name.as_str() {
-        ACTIVITY => workload::run_activity(&request.input)?,
-        orders::ACTIVITY => Order::parse(&instance_id)?.run_activity(&request.input)?,
-        _ => return None,
+    let (result, failure_details) = match program.run_activity(&instance_id, request).await? {
+        Ok(result) => (Some(result), None),
+        Err(failure) => (None, Some(failure)),
     };
     let response = wire::ActivityResponse {
         instance_id,
         task_id: request.task_id,
-        result: Some(result),
-        failure_details: None,
+        result,
+        failure_details,
         completion_token: token.to_owned(),
     };
     client.counters.activities.fetch_add(1, Relaxed);

@@ -23,6 +23,7 @@ use bytes::Bytes;
 use durahub_cluster::Error;
 use durahub_proto::wire;
 use durahub_proto::wire::operation_action::OperationActionType;
+use durahub_proto::wire::operation_result::ResultType;
 
 use crate::dispatch::dispatcher::Dispatcher;
 use crate::dispatch::queue::token::{CompletionToken, LeasedWork};
@@ -33,7 +34,9 @@ use crate::dispatch::reporting::task_queue_tag::TaskQueueTag;
 use crate::dispatch::reporting::unknown_names::UnknownNames;
 use crate::engine::command::{CompleteActivity, CompleteBatch, CompleteTurn, Feature, TurnId};
 use crate::engine::repair::ends_generation;
-use crate::engine::{Command, CommandResult, HubId, Rejection, Reply, decode_answer};
+use crate::engine::{
+    Command, CommandResult, EndedRuns, HubId, InstanceKey, Rejection, Reply, decode_answer,
+};
 use crate::partition::leads;
 use crate::partition::state_machine::{Partition, VersionGate as _};
 use crate::policy::PolicyHandle;
@@ -264,7 +267,7 @@ impl CompletionHandler {
         Ok(())
     }
 
-    /// Returns the time for which a worker has had an activity, in microseconds. With this time, the dashboard can tell
+    /// Returns the time for which a worker has had an item, in microseconds. With this time, the dashboard can tell
     /// a slow activity from a long wait for a worker.
     fn run_micros(&self, target: &CompletionTarget) -> Option<u64> {
         let Dispatcher { queues, clock, .. } = &*self.dispatcher;
@@ -315,6 +318,14 @@ impl CompletionHandler {
         }
         if let Err(reason) = limits.limit_batch(&mut result, self.dispatcher.item_bytes) {
             return Box::pin(self.fail_item(guard, reason)).await;
+        }
+        // The engine counts the operations, but only the leader knows how long the batch has taken.
+        let has_success =
+            result.results.iter().any(|it| matches!(it.result_type, Some(ResultType::Success(_))));
+        if let Some(micros) = self.run_micros(&target).filter(|_| has_success) {
+            let time =
+                EndedRuns::time_of_batch(InstanceKey::new(hub, &**target.key.instance()), micros);
+            self.dispatcher.metrics.record_runs(&time, self.dispatcher.clock.now());
         }
         let command = Command::CompleteBatch(CompleteBatch {
             batch,

@@ -6,10 +6,12 @@ use std::sync::Arc;
 use durahub_proto::peer::{HarmfulItems, Isolation};
 
 use super::item::ItemState;
+use super::ready::ReadyKey;
 use super::stream::StreamState;
 use super::suspects::Suspicion;
 use super::trials::Trial;
 use super::{HubQueue, LeaseId, Phase, StreamId, WorkKey, WorkKind};
+use crate::collections::HashSet;
 use crate::engine::WorkClass;
 
 /// State of a work item.
@@ -49,7 +51,42 @@ pub(crate) struct UnclaimedGroup {
     pub(crate) since: i64,
 }
 
+/// The open work items with one name.
+pub(crate) struct NameLoad {
+    pub(crate) key: Arc<ReadyKey>,
+    pub(crate) example: WorkKey,
+    pub(crate) running: u64,
+    pub(crate) waiting: u64,
+}
+
 impl HubQueue {
+    /// Counts the activities or the entity batches by name. It does not visit each ready item, because there may be millions.
+    pub(crate) fn load_by_name(&self, kind: WorkKind) -> Vec<NameLoad> {
+        let limited =
+            self.limit_queues.iter().filter(|(key, _)| key.kind == kind).map(|(_, queue)| queue);
+        let ready = limited.chain([&self.queues[kind as usize]]).flat_map(|queue| queue.groups());
+        let ready = ready.map(|(_, count, (_, oldest))| (oldest, 0, count as u64));
+        // Every other item belongs to a stream, or has a deadline.
+        let leased = self.streams.all().flat_map(StreamState::work_with_side_effects);
+        let others = leased.chain(self.deadlines.iter().map(|(_, key)| key));
+        let others: HashSet<_> = others.filter(|key| key.kind() == kind).collect();
+        let others = others.into_iter().filter_map(|key| match self.items.get(key)? {
+            ItemState::Leased(_) => Some((key, 1, 0)),
+            ItemState::Delayed(_) => Some((key, 0, 1)),
+            ItemState::Ready(_) => None,
+        });
+        let mut loads = BTreeMap::new();
+        for (example, running, waiting) in ready.chain(others) {
+            let Some(key) = self.item(example).map(|it| &it.ready_key) else { continue };
+            let new =
+                || NameLoad { key: key.clone(), example: example.clone(), running: 0, waiting: 0 };
+            let load = loads.entry(&key.class.name).or_insert_with(new);
+            load.running += running;
+            load.waiting += waiting;
+        }
+        loads.into_values().collect()
+    }
+
     /// Returns the state of a work item. `None` if the queue does not contain it.
     pub(crate) fn item_status(&self, key: &WorkKey) -> Option<ItemStatus> {
         let (item, since, lease) = match self.items.get(key)? {

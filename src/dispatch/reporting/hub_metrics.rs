@@ -17,10 +17,11 @@ use parking_lot::{Mutex, RwLock};
 
 use crate::collections::HashMap;
 use crate::dispatch::queue::WorkKind;
+use crate::dispatch::reporting::names::{NameTables, OTHER_NAMES};
 use crate::dispatch::reporting::time_series::TimeSeries;
 use crate::dispatch::work_queues::HubLoad;
-use crate::engine::HubId;
 use crate::engine::read::excerpt;
+use crate::engine::{EndedRuns, HubId};
 use crate::telemetry::metrics as names;
 
 /// Maximum number of task hubs with time series of their own. All other task hubs share one series. Otherwise a client
@@ -30,7 +31,6 @@ const NAMED_HUBS: usize = 200;
 const OTHER_HUBS: &str = "(other)";
 /// In each task hub, this many names of harmful items get their own series. All further names share one.
 const HARMFUL_NAMES: usize = 20;
-const OTHER_NAMES: &str = "(other)";
 /// Label values for the kinds of work, in the order of [`WorkKind`].
 const KINDS: [&str; WorkKind::COUNT] = ["turn", "activity", "entity"];
 
@@ -196,6 +196,7 @@ impl HubMeter {
 pub(crate) struct HubMetrics {
     name_of: OnceLock<HubNameLookup>,
     series: RwLock<MeterTable>,
+    pub(crate) names: Mutex<NameTables>,
 }
 
 type HubNameLookup = Box<dyn Fn(HubId) -> Option<String> + Send + Sync>;
@@ -246,6 +247,11 @@ impl HubMetrics {
         }
     }
 
+    pub(crate) fn record_runs(&self, runs: &EndedRuns, now: i64) {
+        let meter = self.for_hub(runs.at.hub);
+        self.names.lock().record(runs, now, &meter.name);
+    }
+
     /// Returns recent measurements of a task hub. A task hub that shares its metrics with others has none.
     pub(crate) fn samples(&self, hub: HubId, period: i64, from: i64) -> Vec<Sample> {
         let meter = self.series.read().by_hub.get(&hub).cloned();
@@ -268,6 +274,7 @@ impl HubMetrics {
 
     /// Removes the metric handles of a deleted task hub. Then another task hub can have its own time series.
     pub(crate) fn forget(&self, hub: HubId) {
+        self.names.lock().forget(hub);
         if let Some(meter) = self.series.write().by_hub.remove(&hub) {
             meter.set(&HubLoad::default(), 0);
         }

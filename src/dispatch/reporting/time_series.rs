@@ -9,7 +9,7 @@ use durahub_proto::peer::Sample;
 
 use crate::dispatch::work_queues::HubLoad;
 
-const MINUTE: i64 = 60_000_000_000;
+pub(super) const MINUTE: i64 = 60_000_000_000;
 
 /// Number of samples in a series.
 pub(crate) const SAMPLES: usize = 60;
@@ -88,7 +88,7 @@ pub(crate) fn add_sample(sum: &mut Sample, sample: &Sample) {
         (&mut sum.durations, &sample.durations),
         (&mut sum.waiting, &sample.waiting),
     ] {
-        counts.iter().enumerate().for_each(|(index, count)| *grow_to(sums, index) += count);
+        add_counts(sums, counts);
     }
     sum.leased += sample.leased;
 }
@@ -103,11 +103,16 @@ pub(crate) fn percentile(histogram: &[u64], percent: u64) -> Option<i64> {
     Some((UNIT * (bucket as f64 / BUCKETS_PER_DOUBLING).exp2()) as i64)
 }
 
-fn bucket_of(nanos: i64) -> usize {
+pub(crate) fn bucket_of(nanos: i64) -> usize {
     ((nanos as f64 / UNIT).max(1.0).log2() * BUCKETS_PER_DOUBLING + 0.5) as usize
 }
 
-fn grow_to(counts: &mut Vec<u64>, index: usize) -> &mut u64 {
+pub(super) fn add_counts(sums: &mut Vec<u64>, counts: &[u64]) {
+    sums.resize(sums.len().max(counts.len()), 0);
+    sums.iter_mut().zip(counts).for_each(|(sum, count)| *sum += count);
+}
+
+pub(super) fn grow_to(counts: &mut Vec<u64>, index: usize) -> &mut u64 {
     if counts.len() <= index {
         counts.resize(index + 1, 0);
     }

@@ -3,11 +3,13 @@
 //! - [`client`] sends a [`request`] about an instance to its leader, and [`service`] answers it;
 //! - [`kept_results`]: the results of workers that wait for a leader;
 //! - [`backlog`]: the number of open work items, for autoscalers;
+//! - [`name_reports`]: the figures of each name;
 //! - [`worker_reports`]: connected workers and the state of work items, for operators.
 
 mod backlog;
 pub(crate) mod client;
 pub(crate) mod kept_results;
+mod name_reports;
 mod request;
 pub(crate) mod service;
 pub(crate) mod worker_reports;

@@ -56,6 +56,7 @@ impl LeaderRequest {
             | About::TakeOver(_)
             | About::StoppingNode(_)
             | About::ItemsOf(_)
+            | About::NamesOf(_)
             | About::WorkersOf(_) => {
                 return None;
             }

@@ -62,6 +62,9 @@ impl LeaderService {
             About::WorkersOf(request) => {
                 return Ok(Outcome::WorkerReport(self.worker_report(hub, request)));
             }
+            About::NamesOf(request) => {
+                return Ok(Outcome::NameReport(self.name_report(hub, &request)));
+            }
             about => {
                 let Some(request) = LeaderRequest::decode(about) else { return Ok(DONE) };
                 let Some(instance) = request.instance() else { return Ok(DONE) };

@@ -96,7 +96,7 @@ impl LeaderClient {
         let _ = tokio::time::timeout(ANNOUNCE_TIMEOUT, requests).await;
     }
 
-    async fn ask(&self, node: u64, hub: HubId, about: About) -> Option<Outcome> {
+    pub(super) async fn ask(&self, node: u64, hub: HubId, about: About) -> Option<Outcome> {
         let request = encoded(&Ask { hub, about: Some(about) });
         let response = self.peers.request(node, request, REQUEST_TIMEOUT).await.ok()?;
         AskOutcome::decode(response).ok()?.outcome
@@ -195,10 +195,13 @@ impl LeaderService {
             waiting: group.waiting as u64,
             since: group.since,
         });
-        let (mut overdue, limited, recent_names) = queues.with_hub(hub, |it| {
-            let names = it.recent_names().into_iter().take(RECENT_NAMES_MAX).cloned().collect();
+        let (mut overdue, limited, mut recent_names) = queues.with_hub(hub, |it| {
+            let names: Vec<_> =
+                it.recent_names().into_iter().take(RECENT_NAMES_MAX).cloned().collect();
             (it.overdue_activities(self.dispatcher.clock.now()), it.count_by_limit(), names)
         });
+        // The queue forgets a name whose attempts have all failed.
+        recent_names.extend(self.dispatcher.metrics.names.lock().names(hub));
         overdue.sort_by_key(|it| it.since);
         overdue.truncate(OVERDUE_MAX);
         let mut harmful = queues.with_hub(hub, |it| it.harmful_items());

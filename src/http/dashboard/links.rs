@@ -6,7 +6,7 @@ use maud::Render;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use super::assets;
-use crate::api::model::entity_name;
+use crate::api::model::{ItemKind, entity_name};
 use crate::http::parameters::{ID_IN_QUERY, Parameters};
 
 /// The characters that a URL must encode. `@` and `:` stay readable, because most ids and filters contain them.
@@ -17,6 +17,7 @@ const ENCODED: &AsciiSet =
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Section {
     Overview,
+    Health,
     Orchestrations,
     Entities,
     Schedules,
@@ -128,6 +129,7 @@ impl Links {
         match section {
             Section::Overview => self.overview(),
             Section::Orchestrations => self.list("root:yes"),
+            Section::Health => self.page("health"),
             Section::Entities => self.page("entities"),
             Section::Schedules => self.page("schedules"),
             Section::Workers => self.page("workers"),
@@ -135,6 +137,11 @@ impl Links {
             Section::Jobs => self.page("jobs"),
             Section::Cluster => self.root("/cluster").with("taskhub", &self.hub),
         }
+    }
+
+    /// The page of one name.
+    pub(super) fn health_of(&self, kind: ItemKind, name: &str) -> Link {
+        self.page("health").join(kind.limit_name()).with("name", name)
     }
 
     /// The orchestrations that match a filter.

@@ -28,12 +28,16 @@ use page::{hub_route, route};
 const EMULATOR: &str = "/subscriptions/{subscription}/schedulers/{scheduler}/taskhubs/{taskhub}";
 
 pub(super) fn router() -> Router<Arc<HttpState>> {
-    use Section::{Cluster, Entities, Jobs, Limits, Orchestrations, Overview, Schedules, Workers};
+    use Section::{
+        Cluster, Entities, Health, Jobs, Limits, Orchestrations, Overview, Schedules, Workers,
+    };
     let (read, submit) = (MethodFilter::GET, MethodFilter::GET.or(MethodFilter::POST));
     Router::new()
         .route("/", route(read, None, pages::hubs::landing))
         .route("/hubs", route(read, None, pages::hubs::list))
         .route("/hubs/{hub}", hub_route(Overview, pages::overview::show))
+        .route("/hubs/{hub}/health", hub_route(Health, pages::health::show))
+        .route("/hubs/{hub}/health/{kind}", hub_route(Health, pages::health::name::show))
         .route("/hubs/{hub}/search", hub_route(Orchestrations, pages::list::search))
         .route("/hubs/{hub}/orchestrations", hub_route(Orchestrations, pages::list::show))
         .route("/hubs/{hub}/orchestrations/{id}", hub_route(Orchestrations, pages::instance::show))

@@ -11,8 +11,8 @@ use super::{Answer, Problem, Routes};
 use crate::api::changes::Change;
 use crate::api::hub_settings::retention_values;
 use crate::api::model::{
-    Backlog, Failures, HubCounts, Items, RefusedName, Series, SeriesRange, TaskHub, Time,
-    UnclaimedName, Worker,
+    Backlog, Failures, HubCounts, HubHealth, Items, RefusedName, Series, SeriesRange, TaskHub,
+    Time, UnclaimedName, Worker,
 };
 use crate::input::time::{Direction, TimeReader};
 
@@ -26,6 +26,7 @@ pub(super) fn routes() -> Routes {
         .routes(routes!(list_unclaimed_names))
         .routes(routes!(list_refused_names))
         .routes(routes!(get_failures))
+        .routes(routes!(get_health))
         .routes(routes!(get_series))
 }
 
@@ -142,6 +143,13 @@ async fn get_failures(request: ApiRequest) -> Answer<Failures> {
         since.map(|text| TimeReader::utc(Time::now().0).time(text, Direction::Past).map(Time));
     let since = since.transpose().map_err(|remedy| invalid("since", remedy))?;
     Ok(Json(hub.failures(query.unwrap_or_default(), since).await?))
+}
+
+/// Returns the runs, failures and durations of each activity, orchestration and entity in the last hour.
+#[utoipa::path(get, path = "/hubs/{hub}/health", tag = "Task hubs",
+    params(("only", Query)), responses((status = 200, body = HubHealth)))]
+async fn get_health(request: ApiRequest) -> Answer<HubHealth> {
+    Ok(Json(request.hub().await?.health(request.query.optional("only")).await?))
 }
 
 /// Returns the data of the charts.

@@ -119,7 +119,9 @@ async fn leave_work_and_fail(cluster: &Cluster, id: &str) -> (bool, bool) {
     let turn = worker.next_turn_of(id).await;
     worker.complete_turn(&turn, work).await;
     client.raise(id, "go", "").await;
-    for end in [continue_as_new(3, "", Vec::new()), fail(1, failure("KeyError", ""))] {
+    let mut error = failure("KeyError", "");
+    error.inner_failure = Some(Box::new(failure("Refused", "")));
+    for end in [continue_as_new(3, "", Vec::new()), fail(1, error)] {
         let turn = worker.next_turn_of(id).await;
         worker.complete_turn(&turn, vec![end]).await;
     }
@@ -184,6 +186,15 @@ async fn set_12_waits_for_the_last_node_of_the_previous_version() {
     let never =
         || Request::new("PUT /limits/orchestration/a", json!({ "deadlineMilliseconds": 0 }));
     never().send(cluster.node(1).addresses.http).await.is_problem(409, "finish the upgrade");
+    let by_cause = Request::get("/count?q=cause:deadline");
+    by_cause.send(cluster.node(1).addresses.http).await.is_problem(409, "finish the upgrade");
+    // A job with this filter must mean the same on all replicas.
+    let inner_errors = Request::get("/count?q=error:Refused");
+    assert_eq!(inner_errors.send(cluster.node(1).addresses.http).await.body["count"], 0);
+    assert_eq!(
+        send(cluster.node(1), "GET /health", Value::Null).await.body["missingNodes"],
+        json!([3])
+    );
     let refused = apply_file(cluster.node(1)).output().await.unwrap();
     assert!(String::from_utf8_lossy(&refused.stderr).contains("finish the upgrade"), "{refused:?}");
     // As the job of the chart, this command meets the old node, then no node, and then the new one.
@@ -197,6 +208,8 @@ async fn set_12_waits_for_the_last_node_of_the_previous_version() {
         wait_for_confirmed_set(&cluster, id, "12").await;
     }
     cluster.wait_until_balanced(3).await;
+    assert_eq!(by_cause.send(cluster.node(1).addresses.http).await.status, 200);
+    assert_eq!(inner_errors.send(cluster.node(1).addresses.http).await.body["count"], 4);
     run_and_replace(&cluster, "e", true).await;
     until_time(CLUSTER_LIMIT, "the handler starts", || has_handler(cluster.node(3), "e")).await;
     for request in new_requests() {

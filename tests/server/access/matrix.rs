@@ -46,6 +46,7 @@ const MAY: &[(&str, &[&str])] = &[
             "/durahub.v1.ScheduleService/ListSchedules",
             "/durahub.v1.TaskHubFileService/DiffFile",
             "/durahub.v1.TaskHubFileService/ExportFile",
+            "/durahub.v1.TaskHubHealthService/GetHealth",
         ],
     ),
     (

@@ -89,6 +89,15 @@ pub(crate) const RULES: &[ModuleRule] = &[
         services: true,
         ..DEFAULT
     },
+    // The demo starts a node, but its shop is an ordinary client with random orders.
+    ModuleRule {
+        name: "cli::demo",
+        paths: &["src/cli/demo/"],
+        modules: Some(&["cli", "node", "config", "telemetry", "clock"]),
+        forbidden: &["durahub_cluster", "openraft", "sled", "bincode"],
+        services: true,
+        ..DEFAULT
+    },
     ModuleRule {
         name: "node",
         paths: &["src/node/"],

@@ -20,6 +20,8 @@ hub apply                    | - a file belongs to a deploy       | - a file bel
 hub diff                     | - a file belongs to a deploy       | - a file belongs to a deploy
 hub export                   | - a file belongs to a deploy       | - a file belongs to a deploy
 hub schema                   | - a file belongs to a deploy       | - a file belongs to a deploy
+hub health                   | get_health                         | /health
+hub health --only            | get_health                         | /health/activity?name=pay
 hub freeze                   | set_settings                       | /settings
 hub unfreeze                 | set_settings                       | /settings
 hub retention                | set_retention                      | /retention

@@ -59,8 +59,8 @@ async fn bench(server: &TestServer, workload: &str, instances: u32) {
     assert!(output.status.success(), "{workload}: {}", String::from_utf8_lossy(&output.stderr));
 }
 
-/// Causes events that do not happen in `durahub bench`: a timer, an abandoned item, a repeated completion, and an
-/// item that waits for a limit.
+/// Causes events that do not happen in `durahub bench`: a timer, an abandoned item, a repeated completion, a failed
+/// activity, and an item that waits for a limit.
 async fn cause_rare_events(server: &TestServer) {
     let client = server.client_in("mishaps");
     let mut worker = Worker::connect(&client, WorkerOptions::default()).await;
@@ -74,7 +74,7 @@ async fn cause_rare_events(server: &TestServer) {
     let activity = worker.next_activity().await;
     worker.abandon_activity(&activity).await;
     let activity = worker.next_activity().await;
-    worker.complete_activity(&activity, "done").await;
+    worker.fail_activity(&activity, Default::default()).await;
     let turn = worker.next_turn().await;
     worker.complete_turn(&turn, vec![complete(3, "done")]).await;
     client.wait("one").await;

@@ -263,10 +263,10 @@ async fn new_hub_does_not_share_series_with_a_deleted_one() {
 }
 
 /// Names that clients choose do not create new series: names of instances, orchestrations, tags, entities, task hubs
-/// and calls.
+/// and calls. Only the metrics of runs have the first 200 names, and `(other)`.
 #[tokio::test(flavor = "multi_thread")]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
-async fn names_chosen_by_clients_create_no_series() {
+async fn names_chosen_by_clients_create_a_bounded_number_of_series() {
     let server = TestServer::start_with_args(&["--cache-mb=16"]).await;
     let client = server.client();
     let one = async |name: u32| {
@@ -297,9 +297,14 @@ async fn names_chosen_by_clients_create_no_series() {
     for names in (1..=10_000).collect::<Vec<u32>>().chunks(100) {
         futures::future::join_all(names.iter().map(|name| one(*name))).await;
     }
+    client.wait("i10000").await;
     let after = scrape(&server).await;
-    assert_eq!(before.values.keys().collect::<Vec<_>>(), after.values.keys().collect::<Vec<_>>());
-    for name in ["i50", "N50", "t50", "v50", "e50", "k50", "o50", "h50"] {
+    let other_series = |scrape: &Scrape| {
+        Vec::from_iter(scrape.values.keys().filter(|it| !it.starts_with("durahub_run")).cloned())
+    };
+    assert_eq!(other_series(&before), other_series(&after));
+    assert_eq!(after.values.len() - other_series(&after).len(), 201 * 18);
+    for name in ["i50", "N5000", "t50", "v50", "e50", "k50", "o50", "h50"] {
         assert!(!after.text.contains(name), "{name}");
     }
     let started = r#"durahub_instances_started_total{hub="default"}"#;

@@ -2,22 +2,11 @@
 // scrolls sideways.
 
 import assert from "node:assert/strict";
-import fs from "node:fs";
 import { after, before, test } from "node:test";
+import { findings } from "./axe.mjs";
 import { startWithTokens } from "./credentials.mjs";
 import { buildScene } from "./scene.mjs";
-import { cleanUp, launchBrowser, require, until, withPage } from "./support.mjs";
-
-const AXE = fs.readFileSync(require.resolve("axe-core/axe.min.js"), "utf8");
-const ALL_RULES = { rules: { "target-size": { enabled: true } } };
-// Only these rules depend on the combination of theme and width.
-const VISUAL_RULES = { runOnly: ["color-contrast", "link-in-text-block", "target-size"] };
-const LOOKS = [
-  ["light", 1440, ALL_RULES],
-  ["dark", 1440, VISUAL_RULES],
-  ["dark", 390, ALL_RULES],
-  ["light", 390, VISUAL_RULES],
-];
+import { cleanUp, launchBrowser, until, withPage } from "./support.mjs";
 
 let server, browser;
 
@@ -34,26 +23,6 @@ before(async () => {
   await hub.api("POST", "/entities/@account@42/signals/add", { input: "1" });
 });
 after(cleanUp);
-
-/** Returns the findings for the current state of a page. */
-async function findings(page) {
-  const found = [];
-  await page.evaluate(AXE);
-  for (const [colorScheme, width, rules] of LOOKS) {
-    await page.emulateMedia({ colorScheme });
-    await page.setViewportSize({ width, height: 900 });
-    const lines = await page.evaluate(async (rules) => {
-      const { violations } = await axe.run({ ...rules, resultTypes: ["violations"], preload: false });
-      const boxes = [...document.querySelectorAll("html, dialog[open]")];
-      return [
-        ...violations.map(({ id, nodes: [first] }) => `${id} at ${first.target}: ${first.failureSummary}`),
-        ...boxes.filter((box) => box.scrollWidth > box.clientWidth).map((box) => `${box.localName} scrolls sideways`),
-      ];
-    }, rules);
-    found.push(...lines.map((line) => `${colorScheme}, ${width} px: ${line}`));
-  }
-  return found;
-}
 
 const checks = new Map();
 
@@ -124,6 +93,7 @@ check("the overview with an attention line", HUB, {
 check("the table of the charts", `${HUB}?table=1`);
 check("the cluster", "/cluster");
 check("the reference of the API", "/api", clicks("main summary", "details[open]"));
+check("the types of the API", "/api?types=1");
 check("a form on its own page", `${HUB}/settings`);
 check("the start dialog", HUB, clicks("text=Start…", "#action summary", "#commands pre"));
 check("the dialog of a dry run", `${LIST}?q=name:Invoice`, clicks("text=Purge…", "#action"));

@@ -1,37 +1,15 @@
 // Tests the dashboard on a cluster of three processes. Each test continues with the cluster of the previous one.
 
 import assert from "node:assert/strict";
-import { once } from "node:events";
-import net from "node:net";
 import { after, before, test } from "node:test";
 import { assertCountsEqualLists, assertOneEventEach, startMany, untilReaches } from "./bulk.mjs";
 import { runCommand } from "./forms.mjs";
+import { reserveAddresses } from "./ports.mjs";
 import { Hub, Server, cleanUp, launchBrowser, temporaryFolder, until, withPage } from "./support.mjs";
 
 const IDS = [1, 2, 3];
 const [nodes, flags] = [{}, {}];
 let browser;
-
-async function listen(port) {
-  const listener = net.createServer().listen(port, "127.0.0.1").unref();
-  return once(listener, "listening").then(() => listener, () => null);
-}
-
-/** Returns addresses that stay free while a node is down. `tests/harness/ports.rs` explains the blocks of ports. */
-async function reserveAddresses(count) {
-  const [FIRST, BLOCK, BLOCKS, addresses] = [15_000, 64, 277, []];
-  for (let block = 0; block < BLOCKS; block++) {
-    const first = FIRST + ((process.pid + block) % BLOCKS) * BLOCK;
-    if (!(await listen(first))) continue;
-    for (let port = first + 1; port < first + BLOCK; port++) {
-      const probe = await listen(port);
-      if (!probe) continue;
-      await once(probe.close(), "close");
-      if (addresses.push(`127.0.0.1:${port}`) === count) return addresses;
-    }
-  }
-  assert.fail("every block of ports is in use");
-}
 
 before(async () => {
   browser = await launchBrowser();

@@ -28,7 +28,7 @@ export async function crawl(start, visit) {
     for (const [, href] of (await visit(route)).matchAll(/<a [^>]*href="([^"]*)"/g)) {
       const { pathname, search, searchParams } = new URL(href.replaceAll("&amp;", "&"), "http://localhost");
       // Without this, the crawler would visit each combination of a step, a tab and the open rows.
-      for (const name of searchParams.has("step") ? ["open", "tab"] : ["open"]) searchParams.delete(name);
+      for (const name of searchParams.has("step") ? ["open", "tab", "only"] : ["open", "sort"]) searchParams.delete(name);
       const key = `${pathname}?${searchParams}`;
       if (pathname.startsWith(start) && !routes.has(key)) routes.set(key, pathname + search);
     }

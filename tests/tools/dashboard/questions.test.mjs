@@ -72,15 +72,16 @@ pageTest("A worker that names a missing task hub causes a line that offers to cr
   await Promise.all([worker.kill(), own.process.kill()]);
 });
 
-for (const [command, file, program] of [
-  ["python", "worker.py", path.join(TOOLS, "python/bin/python")],
-  ["node", "worker.mjs", process.execPath],
+for (const [language, command, file, program] of [
+  ["Python", "python", "worker.py", path.join(TOOLS, "python/bin/python")],
+  ["JavaScript", "node", "worker.mjs", process.execPath],
 ]) {
   pageTest(`The program ${file} on the page of an empty task hub runs the first orchestration.`, async (page) => {
     const [hub, folder] = [await server.hub(command), temporaryFolder()];
     const code = (label) => page.locator(".block", { hasText: label }).locator("pre").innerText();
     await page.goto(hub.url);
-    await shows(page, "main", /0 workers are connected.*has no orchestrations yet/);
+    await shows(page, "main", /0 workers are connected.*has no orchestrations yet.*run durahub demo/);
+    await follow(link(page, language));
     const connection = `Endpoint=http://${server.grpc};TaskHub=${command};Authentication=None`;
     assert.equal(await code("Connection string"), connection);
     fs.symlinkSync(path.join(TOOLS, "javascript/node_modules"), path.join(folder, "node_modules"));
@@ -167,9 +168,9 @@ pageTest("Pages, style and script stay within their limits of size and requests.
   assertSize(first.filter((it) => /\.(css|js)$/.test(it.name)), 50_000, 16_000);
   const instances = ["order-failed", "gallery?open=.g0:0", "gallery?tab=history", "gallery?tab=events"];
   for (const url of [
-    ...["", "?range=24h", "?table=1", "/entities", "/schedules", "/workers", "/start"].map((it) => shop.url + it),
+    ...["", "?range=24h", "?table=1", "/health", "/entities", "/schedules", "/workers", "/start"].map((it) => shop.url + it),
     ...instances.map((it) => `${shop.url}/orchestrations/${it}`),
-    ...["/hubs", "/hubs/long/orchestrations", "/cluster", "/api"].map((it) => server.url + it),
+    ...["/hubs", "/hubs/long/orchestrations", "/cluster", "/api", "/api?types=1"].map((it) => server.url + it),
   ]) {
     await page.goto(url);
     const sent = (await loads()).filter((it) => it.transferSize > 0);

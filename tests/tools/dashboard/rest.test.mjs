@@ -277,6 +277,8 @@ test("every filter word selects the same instances in the API and on the command
     'message:"DID NOT answer"': ["order-failed", "order-failed:ship"],
     'custom:"IS reserved" status:running': ["order-slow", "order-stuck"],
     "job:99": [],
+    "cause:deadline": [],
+    "step:ChargeCard*,BookCarrier": ["order-failed:ship", "order-slow", "order-stuck"],
   };
   for (const [q, expected] of Object.entries(cases)) {
     const ids = idsOf(await search(scene, q, 2));
@@ -337,6 +339,7 @@ test("a task hub reports its failures, its charts, and names that are unclaimed 
   assert.deepEqual(rows((await scene.api("GET", "/failures")).groups, "name", "errorType", "count").sort(),
     ["Invoice builtins.KeyError 3", "OrderFlow builtins.TimeoutError 1", "ShipFlow builtins.TimeoutError 1"]);
   assert.deepEqual((await scene.api("GET", `/failures?since=${new Date().toISOString()}`)).groups, []);
+  assert.deepEqual(rows((await scene.api("GET", "/health?only=bookcarrier")).names, "name", "runs", "failed"), ["BookCarrier 2 1"]);
   await until("the chart has five failures", async () =>
     (await scene.api("GET", "/series?range=1h")).points.reduce((sum, point) => sum + point.failed, 0) === 5);
   assert.deepEqual(rows(await items(scene, "/unclaimed"), "name", "similarName"), ["ChargeCard2 ChargeCard"]);

@@ -129,7 +129,7 @@ test("each operation of the REST API requires its role", async () => {
   await (await server.hub("rest")).start("a", "Flow");
   const expected = new Map([
     ...each(LOGGED_IN, "get_caller list_hubs"),
-    ...each(VIEW, `get_hub list_workers list_unclaimed_names list_refused_names get_failures get_series
+    ...each(VIEW, `get_hub list_workers list_unclaimed_names list_refused_names get_failures get_health get_series
       list_orchestrations get_orchestration list_waiting_reasons list_steps get_step list_children list_entities
       get_entity get_entity_answer list_locks list_schedules list_server_schedules get_server_schedule list_jobs get_job
       preview_repair list_executions count_orchestrations export_orchestrations list_limits`),
@@ -182,7 +182,7 @@ test("no answer to a viewer contains a payload", async () => {
   }
   await compare("/api/v1/hubs/shop/jobs", { body: JSON.stringify({ action: "purge", q: "", dryRun: true }) });
   const parts = "?q= =history =events step= =error like= entities/ /a/waiting /resumed/waiting /steps/ /answers/ /schedules";
-  for (const part of [...parts.split(" "), "/schedules/yearly", "/server-schedules/yearly"]) {
+  for (const part of [...parts.split(" "), "/schedules/yearly", "/server-schedules/yearly", "/health/", "v1/hubs/shop/health"]) {
     assert.ok(marked.some((it) => it.includes(part)), `${part} has a payload`);
   }
   assert.match((await server.page("viewer", "/hubs/shop/orchestrations/a")).text, /Hidden\. Requires role reader\./);

@@ -43,8 +43,8 @@ export async function until(description, check) {
 }
 
 /** Starts a process, and collects the lines of its output in `lines`. */
-export function startProcess(program, args) {
-  const child = spawn(program, args);
+export function startProcess(program, args, options) {
+  const child = spawn(program, args, options);
   const ended = once(child, "exit");
   const lines = [];
   for (const input of [child.stdout, child.stderr]) readline.createInterface({ input })

@@ -136,6 +136,15 @@ def alert_fires_before_the_data_outgrows_the_memory():
     alerts.expect(rules, [alerts.node("engine", 0), memory], {60: [], 70: [("DurahubDataOutgrowsMemory", "engine")]})
 
 
+def alert_fires_for_an_outage_and_not_for_retries():
+    rules = yaml.safe_load((deploy / "prometheus/rules.yaml").read_text())
+    series = []
+    for name, runs, failed in [("busy", "0+100x60", "0+20x60"), ("rare", "0+1x60", "0+1x60"), ("down", "0+20x60", "0x29 0+20x30")]:
+        labels = f'{{namespace="work", job="engine", hub="shop", kind="activity", name="{name}"}}'
+        series += [{"series": f"durahub_runs_total{labels}", "values": runs}, {"series": f"durahub_runs_failed_total{labels}", "values": failed}]
+    alerts.expect(rules, [alerts.node("engine", 0), series], {30: [], 35: [("DurahubActivityFails", "engine")]})
+
+
 def samples():
     """Tests that the checks above can fail."""
     for bad in ["sum(durahub_ready", "durahub_raedy", 'durahub_ready{hub="x"}', "sum by (hub) (durahub_ready)", "1"]:
@@ -150,5 +159,6 @@ samples()
 scaler()
 alerts_fire_for_nodes_that_are_gone()
 alert_fires_before_the_data_outgrows_the_memory()
+alert_fires_for_an_outage_and_not_for_retries()
 counts = rules(), board()
 print(f"{counts[0]} rules, {counts[1]} expressions of the board: ok")

@@ -16,3 +16,5 @@ mod secured;
 mod server_killed;
 mod several_nodes;
 mod suite;
+#[cfg(unix)]
+mod welcome;

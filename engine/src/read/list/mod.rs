@@ -6,9 +6,11 @@
 //!
 //! - [`time_scan`] reads the indexes by time, also with the newest orchestrations first;
 //! - [`term_search`] finds names and tags in the search index;
-//! - [`patterns`] and [`custom_status`] compare texts.
+//! - [`patterns`] and [`custom_status`] compare texts;
+//! - [`notes`] reads what a row shows to people.
 
 mod custom_status;
+mod notes;
 mod patterns;
 mod term_search;
 mod time_scan;
@@ -20,12 +22,14 @@ use durahub_proto::wire::{self, OrchestrationStatus};
 use self::term_search::{IndexedCondition, SORTED_MAX, sorted_by_id, sparsest};
 use self::time_scan::{Candidates, Search};
 use super::instance::{cause_chain, excerpt, failure_chain, head, short_error_type, state_of};
-use super::retrying::retried_failure;
+use super::retrying::{RetriedStep, is_at_step, retried_step};
 use crate::state::keys::{Rows, TextPrefix};
 use crate::state::tables::{INSTANCES, INSTANCES_BY_CREATION, INSTANCES_BY_END, ListIndex};
 use crate::state::{InstanceKey, InstanceRecord, ListCursor, is_terminal};
 use crate::view::{MeteredView, View, continue_if};
 
+pub(super) use notes::listed_excerpt;
+pub use notes::{END_CAUSES, ListNotes};
 pub use patterns::{TextCondition, TextField, TextPattern};
 pub use term_search::search_index_percent;
 
@@ -115,6 +119,18 @@ pub struct ListFilter {
     /// test the error of this step.
     #[prost(bool, optional, tag = "20")]
     pub is_retrying: Option<bool>,
+    /// Whether the conditions about errors also test all inner errors.
+    #[doc(hidden)]
+    #[prost(bool, tag = "21")]
+    pub tests_inner_errors: bool,
+    /// Lists only orchestrations with one of these `END_CAUSES`.
+    #[doc(hidden)]
+    #[prost(string, repeated, tag = "22")]
+    pub causes: Vec<String>,
+    /// Lists only orchestrations that are at a step with such a name. `is_retrying` then tests only these steps.
+    #[doc(hidden)]
+    #[prost(message, repeated, tag = "23")]
+    pub steps: Vec<TextPattern>,
 }
 
 /// A range of times in nanoseconds since the Unix epoch. An unset field is no limit.
@@ -183,6 +199,8 @@ impl ListFilter {
             || !self.texts.is_empty()
             || !self.jobs.is_empty()
             || self.is_retrying.is_some()
+            || !self.causes.is_empty()
+            || !self.steps.is_empty()
     }
 
     /// Whether an orchestration currently meets the conditions. Jobs replicate the result, so the meaning of a
@@ -193,7 +211,7 @@ impl ListFilter {
             ListOrder::Created | ListOrder::Id => (Some(record.created), record.completed),
         };
         let has_error = |wanted: &String| {
-            self.errors(view, at, record).pop().is_some_and(|it| {
+            self.errors(view, at, record, false).pop().is_some_and(|it| {
                 it.error_type == excerpt(wanted) || short_error_type(&it.error_type) == wanted
             })
         };
@@ -211,12 +229,30 @@ impl ListFilter {
             && self.is_root.is_none_or(|is_root| is_root == record.parent.is_none())
             && self.is_held.is_none_or(|is_held| is_held == record.hold.is_some())
             && (self.jobs.is_empty() || self.jobs.contains(&record.last_job))
+            && self.includes_cause(notes::end_cause(record))
             && self.error_type.as_ref().is_none_or(has_error)
-            && self
-                .texts
-                .iter()
-                .all(|text| text.matches(at, record, || self.errors(view, at, record)))
-            && self.is_retrying.is_none_or(|it| it == retried_failure(view, at, record).is_some())
+            && self.texts.iter().all(|text| {
+                text.matches(at, record, || self.errors(view, at, record, self.tests_inner_errors))
+            })
+            && self.is_retrying.is_none_or(|it| it == self.retried_step(view, at, record).is_some())
+            && (self.steps.is_empty() || is_at_step(view, at, record, |it| self.includes_step(it)))
+    }
+
+    fn includes_cause(&self, cause: Option<&str>) -> bool {
+        self.causes.is_empty() || self.causes.iter().any(|it| Some(it.as_str()) == cause)
+    }
+
+    fn includes_step(&self, name: &str) -> bool {
+        self.steps.is_empty() || self.steps.iter().any(|it| it.matches(name))
+    }
+
+    fn retried_step(
+        &self,
+        view: &dyn View,
+        at: &InstanceKey,
+        record: &InstanceRecord,
+    ) -> Option<RetriedStep> {
+        retried_step(view, at, record, |name| self.includes_step(name))
     }
 
     /// Returns the beginnings of the error that the conditions test, and of the errors that it wraps.
@@ -225,11 +261,13 @@ impl ListFilter {
         view: &dyn View,
         at: &InstanceKey,
         record: &InstanceRecord,
+        has_inner_errors: bool,
     ) -> Vec<wire::TaskFailureDetails> {
-        match self.is_retrying {
-            Some(true) => cause_chain(retried_failure(view, at, record).into_iter()),
-            _ => failure_chain(view, at, record),
+        if self.is_retrying != Some(true) {
+            return failure_chain(view, at, record, has_inner_errors);
         }
+        let failure = self.retried_step(view, at, record).map(|it| it.failure);
+        cause_chain(failure.into_iter(), has_inner_errors)
     }
 
     /// Whether `name` and `tags` match the filter.
@@ -299,20 +337,6 @@ pub fn listed_state(
 ) -> Option<wire::OrchestrationState> {
     let (at, record) = listed_record(view, list, cursor)?;
     Some(state_of(view, &at, record, payloads))
-}
-
-/// Like [`listed_state`], but the only payloads are the beginnings of the custom status and of the error.
-pub(super) fn listed_excerpt(
-    view: &dyn View,
-    list: &ListFilter,
-    cursor: &ListCursor,
-) -> Option<wire::OrchestrationState> {
-    let (at, record) = listed_record(view, list, cursor)?;
-    Some(wire::OrchestrationState {
-        custom_status: record.custom_status.as_ref().map(|status| excerpt(status.as_str()).into()),
-        failure_details: list.errors(view, &at, &record).pop(),
-        ..state_of(view, &at, record, false)
-    })
 }
 
 /// Returns the record of an orchestration if it meets the conditions of the list and has this position in the list.

@@ -181,6 +181,10 @@ pub struct StateAnswer {
     #[doc(hidden)]
     #[prost(message, optional, boxed, tag = "3")]
     pub end: Option<Box<EndState>>,
+    /// Only [`GetListedStates`] sets this field, together with the excerpts.
+    #[doc(hidden)]
+    #[prost(message, optional, boxed, tag = "4")]
+    pub notes: Option<Box<super::ListNotes>>,
 }
 
 impl StateAnswer {
@@ -264,12 +268,17 @@ impl GetListedStates {
             if bytes >= STATES_BYTES || metered.is_exhausted() {
                 break;
             }
-            let state = match self.excerpts {
-                true => super::list::listed_excerpt(&metered, &self.list, cursor),
-                false => super::listed_state(view, &self.list, cursor, self.payloads),
+            let answer = match self.excerpts {
+                true => {
+                    super::list::listed_excerpt(&metered, &self.list, cursor).unwrap_or_default()
+                }
+                false => StateAnswer::within(
+                    super::listed_state(view, &self.list, cursor, self.payloads),
+                    0,
+                ),
             };
-            bytes += state.as_ref().map_or(0, prost::Message::encoded_len);
-            states.push(StateAnswer { state, ..Default::default() });
+            bytes += prost::Message::encoded_len(&answer);
+            states.push(answer);
         }
         ListedStates { states }
     }

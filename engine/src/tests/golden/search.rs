@@ -3,7 +3,9 @@
 use super::commands::{HUB, command};
 use super::{Entry, bytes, record};
 use crate::command::IndexTerms;
-use crate::read::{CountByName, CountByNameAnswer};
+use crate::read::{
+    CountByName, CountByNameAnswer, ListFilter, ListNotes, RetriedStep, StateAnswer,
+};
 use crate::state::history::KEYED_BY_GENERATION;
 use crate::state::keys::Value as _;
 use crate::state::terms::term_rows;
@@ -21,6 +23,25 @@ pub(super) fn records() -> Vec<Entry> {
         record(TermIndex { through, scanned: 3 }, &["0a06080712026f31 1003"]),
         record(CountByName::default(), &["0a021001"]),
         record(CountByNameAnswer { count: Some(0) }, &["0800"]),
+        record(
+            ListFilter {
+                tests_inner_errors: true,
+                causes: vec!["a".into()],
+                steps: vec![Default::default()],
+                ..Default::default()
+            },
+            &["1001 a80101 b2010161 ba0100"],
+        ),
+        record(StateAnswer { notes: Some(Box::default()), ..Default::default() }, &["2200"]),
+        record(
+            ListNotes {
+                cause: Some("a".into()),
+                reason: Some("b".into()),
+                retry: Some(Default::default()),
+            },
+            &["0a0161 120162 1a021200"],
+        ),
+        record(RetriedStep { name: "a".into(), failure: Default::default() }, &["0a0161 1200"]),
     ]
 }
 

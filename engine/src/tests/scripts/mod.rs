@@ -309,8 +309,10 @@ impl ScriptPartition {
             outcome.effects.into_iter().partition(is_for_counting);
         self.counted.extend(counted);
         let events = outcome.events.iter().filter_map(show_event);
-        // The line with the new state says the same.
-        let effects = effects.iter().filter(|it| !matches!(it, Effect::EntityChanged { .. }));
+        // The lines with the new state and the results say the same.
+        let effects = effects
+            .iter()
+            .filter(|it| !matches!(it, Effect::EntityChanged { .. } | Effect::RunsEnded(_)));
         let effects = effects.map(|effect| format!("⇒ {}", show_effect(effect)));
         let out = lines(events.chain(effects));
         match outcome.result {

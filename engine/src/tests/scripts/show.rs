@@ -321,6 +321,7 @@ pub(crate) fn show_effect(effect: &Effect) -> String {
             format!("changed: {} {}", at.instance, status_name(*status))
         }
         Effect::InstanceStarted { .. } => "started".into(),
+        Effect::RunsEnded(runs) => format!("runs ended: {}", runs.name),
         Effect::InstanceEnded { status, nanos, .. } => {
             format!("ended: {} after {}", status_name(*status), seconds(*nanos))
         }

@@ -3,6 +3,7 @@
 //! The node reads a history in parts and keeps only a summary without payloads ([`summary`]). A history only grows, so
 //! the next read of the same generation needs only the new events.
 
+mod attempts;
 mod summary;
 
 use std::collections::HashMap;
@@ -24,12 +25,13 @@ use crate::engine::read::{GetHistoryPart, HistoryPart};
 use crate::engine::{InstanceKey, InstanceRecord};
 use summary::{HistorySummary, Intervention, contents};
 
+pub(crate) use attempts::JoinedStep;
 pub(crate) use summary::{Step, StepKind, StepState};
 
 /// A read takes no further history rows after this number of bytes.
 const PART_BYTES: u32 = 128 << 10;
 
-/// The cache is emptied when it contains this many steps, which take about 32 MiB.
+/// The cache is emptied when it contains this many steps, which take about 40 MiB.
 const CACHED_STEPS_MAX: usize = 120_000;
 
 /// Number of attempts to read a history. An attempt fails if a new generation begins during the read.

@@ -1,5 +1,7 @@
 //! Turns history events into steps. A step joins the event that begins some work with the event that ends it.
 
+use std::hash::BuildHasher as _;
+
 use bytes::Bytes;
 use durahub_proto::Text;
 use durahub_proto::wire::history_event::EventType;
@@ -11,7 +13,7 @@ use utoipa::ToSchema;
 use crate::api::model::{StepAction, Time, excerpt};
 use crate::dispatch::reporting::unknown_names::is_refusal;
 use crate::engine::EventExtension;
-use crate::engine::repair::{self, Pairing, StepChange};
+use crate::engine::repair::{self, Pairing, StepChange, StepOutline};
 
 /// Kind of a step.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema, Copy, PartialEq, Eq, Hash)]
@@ -115,6 +117,8 @@ pub(crate) struct Step {
 #[derive(Clone, Default)]
 pub(super) struct HistorySummary {
     pub(super) steps: Vec<Step>,
+    /// One for each step. A hash stands for the call, because its input can be large.
+    pub(super) outlines: Vec<StepOutline<u64>>,
     pub(super) event_count: u32,
     pub(super) began_at: Time,
     /// Index of the first event of each part. A read of the history can begin only at such an index.
@@ -156,6 +160,15 @@ impl HistorySummary {
             Some(StepChange::Begins { kind, is_open }) => {
                 let name = repair::StepKind::of(&event).map_or("", |(_, name)| name);
                 let (target, due) = target_and_due_time(&event);
+                let call = hash_of_call(kind.into(), name, payload.as_ref(), target);
+                self.outlines.push(StepOutline {
+                    kind,
+                    event_id,
+                    turn: self.turn,
+                    result: None,
+                    has_failed: false,
+                    call,
+                });
                 self.steps.push(Step {
                     number: self.steps.len(),
                     kind: kind.into(),
@@ -186,7 +199,9 @@ impl HistorySummary {
                 self.steps[number].started_at = Some(time);
             }
             Some(StepChange::Answers(number) | StepChange::Unlocks(number)) => {
-                let step = &mut self.steps[number];
+                let (step, outline) = (&mut self.steps[number], &mut self.outlines[number]);
+                outline.result = Some((self.turn, index as usize));
+                outline.has_failed = failure.is_some();
                 step.state =
                     if failure.is_some() { StepState::Failed } else { StepState::Completed };
                 step.is_refused = failure
@@ -233,6 +248,26 @@ impl HistorySummary {
             step.is_dropped = ids.binary_search(&step.event_id).is_ok();
         }
     }
+}
+
+/// The ids of children can differ between attempts, but not the entity of a call.
+fn hash_of_call(
+    kind: StepKind,
+    name: &str,
+    input: Option<&Text>,
+    target: Option<&str>,
+) -> Option<u64> {
+    let entity = match kind {
+        StepKind::Activity | StepKind::Child => None,
+        StepKind::EntityCall => target,
+        _ => return None,
+    };
+    Some(foldhash::quality::FixedState::default().hash_one((
+        kind,
+        name,
+        input.map(Text::as_str),
+        entity,
+    )))
 }
 
 /// Returns the instance to which the first event of a step goes, and the time at which the step is due.

@@ -503,6 +503,9 @@ document.addEventListener("DOMContentLoaded", () => {
   showTimes(document);
   hideDismissed(document);
   showViews();
+  // On a phone, the current tab can be beyond the edge. `scrollIntoView` would also move the page and the focus.
+  const tab = one(".bar nav [aria-current]");
+  tab?.parentElement?.scrollTo(tab.offsetLeft + (tab.offsetWidth - innerWidth) / 2, 0);
   shownQuery = location.search;
   if (history.state) selectRows((id) => history.state.includes(id));
   showSelection();

@@ -15,8 +15,6 @@ use crate::input::duration;
 
 pub(crate) async fn show(page: Arc<Page>, hub: HubView) -> PageResult {
     let (limits, may_change) = (hub.limits().await?, page.may("SetLimit"));
-    let mut headings = vec!["State", "Name", "#Waiting", "#Running", "Limit", "Kind"];
-    headings.extend(may_change.then_some("Actions"));
     let handlers =
         Handlers::list(hub.settings()?.settings.into_iter().map(|(name, it)| (name, it.value)));
     page.live("Limits", html! {
@@ -37,14 +35,22 @@ pub(crate) async fn show(page: Arc<Page>, hub: HubView) -> PageResult {
                     "may start per second. A pause lets none start."
                 }
             } @else {
-                div.limits { (table("Limits", &headings, html! { @for limit in &limits { (row(&page, limit, may_change)) } })) }
+                (limit_table(&page, &limits))
             }
         }
-        section #handlers { (handler_table(&page, &handlers)) }
+        section #handlers { (handler_section(&page, &handlers)) }
     })
 }
 
-fn handler_table(page: &Page, handlers: &[Handlers]) -> Markup {
+pub(super) fn limit_table(page: &Page, limits: &[Limit]) -> Markup {
+    let may_change = page.may("SetLimit");
+    let mut headings = vec!["State", "Name", "#Waiting", "#Running", "Limit", "Kind"];
+    headings.extend(may_change.then_some("Actions"));
+    let rows = html! { @for limit in limits { (row(page, limit, may_change)) } };
+    html! { div.limits { (table("Limits", &headings, rows)) } }
+}
+
+pub(super) fn handler_table(page: &Page, handlers: &[Handlers]) -> Markup {
     let form = page.may("SetSettings").then(|| page.links.page("handler"));
     let mut headings = vec!["Orchestrator", "After a cancel", "After a failure"];
     headings.extend(form.is_some().then_some("Actions"));
@@ -59,15 +65,19 @@ fn handler_table(page: &Page, handlers: &[Handlers]) -> Markup {
             }
         }
     };
+    table("Handlers", &headings, rows)
+}
+
+fn handler_section(page: &Page, handlers: &[Handlers]) -> Markup {
     html! {
         div.title {
             h2 { "Handlers" }
-            @if let Some(form) = &form { div.actions { (form_button(form, "Add handlers…")) } }
+            @if page.may("SetSettings") { div.actions { (form_button(&page.links.page("handler"), "Add handlers…")) } }
         }
         @if handlers.is_empty() {
             p.muted { "No orchestration starts after a cancel or a failure." }
         } @else {
-            (table("Handlers", &headings, rows))
+            (handler_table(page, handlers))
         }
     }
 }

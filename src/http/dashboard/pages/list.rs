@@ -7,13 +7,13 @@ use tonic::Code;
 
 use crate::api::filter::{self, KEYS, with_fixed_times, with_utc_times};
 use crate::api::model::{
-    Action, HubView, Instance, InstancePage, InstanceStatus, Time, entity_name,
+    Action, Failure, HubView, Instance, InstancePage, InstanceStatus, Time, entity_name,
 };
 use crate::http::dashboard::forms::label_of;
 use crate::http::dashboard::links::{Links, Section};
 use crate::http::dashboard::page::{Content, Page, PageResult, Reply, redirect};
 use crate::http::dashboard::parts::text::{
-    duration, error_name, exact_time, instances, name, relative_time, sentence, shorten,
+    capitalize, duration, error_name, exact_time, instances, name, relative_time, sentence, shorten,
 };
 use crate::http::dashboard::parts::{
     PAGE_ROWS, form_button, instance_link, pager, status_badge, tab, warnings,
@@ -174,7 +174,9 @@ fn controls(page: &Page, filter: &str) -> Markup {
         ("Roots", "root:yes"),
         ("All", ""),
         ("Running", "status:pending,running"),
+        ("Retrying", "retrying:yes"),
         ("Failed today", "status:failed ended:today"),
+        ("Cancelled", "cause:cancelled,deadline"),
     ];
     html! {
         div.title data-share=(links.list(&with_fixed_times(filter, now.0))) {
@@ -200,7 +202,7 @@ fn controls(page: &Page, filter: &str) -> Markup {
                         input name="value" aria-label="Value" list="condition-values" required;
                         datalist #condition-values {
                             @for status in InstanceStatus::ALL { option value=(status.name()) {} }
-                            @for value in ["yes", "no", "today", "-1h"] { option value=(value) {} }
+                            @for value in ["cancelled", "deadline", "yes", "no", "today", "-1h"] { option value=(value) {} }
                         }
                         button { "Add" }
                     }
@@ -277,14 +279,31 @@ fn row(links: &Links, instance: &Instance, can_select: bool) -> Markup {
             td.instance { (instance_link(links, &instance.instance_id)) }
             td.created { (relative_time(instance.created_at)) }
             td.number { (duration(instance.completed_at.unwrap_or_else(Time::now).since(instance.created_at))) }
-            td.details {
-                @if let Some(failure) = &instance.failure {
-                    span.bad { (error_name(&failure.error_type)) }
-                    @if let Some(message) = &failure.error_message { ": " (message) }
-                } @else if let Some(status) = &instance.custom_status {
-                    span.muted { @if instance.status.has_ended() { "Last status: " } (status) }
-                }
-            }
+            td.details { (details(instance)) }
+        }
+    }
+}
+
+fn details(instance: &Instance) -> Markup {
+    let error = |failure: &Failure| {
+        html! {
+            span.bad { (error_name(&failure.error_type)) }
+            @if let Some(message) = &failure.error_message { ": " (message) }
+        }
+    };
+    html! {
+        @if let Some(cause) = &instance.end_cause {
+            @if cause == "deadline" { "The deadline has passed" } @else { (capitalize(cause)) }
+            @if let Some(reason) = &instance.end_reason { ": " (reason) }
+            @if instance.custom_status.is_some() { " · " }
+        }
+        @if let Some(retrying) = &instance.retrying {
+            "Retrying " b { (name(&retrying.step)) } " after " (error(&retrying.failure))
+            @if let Some(status) = &instance.custom_status { span.muted { " · " (status) } }
+        } @else if let Some(failure) = &instance.failure {
+            (error(failure))
+        } @else if let Some(status) = &instance.custom_status {
+            span.muted { @if instance.status.has_ended() { "Last status: " } (status) }
         }
     }
 }

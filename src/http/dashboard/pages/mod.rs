@@ -2,6 +2,7 @@
 
 pub(super) mod cluster;
 pub(super) mod entities;
+pub(super) mod health;
 pub(super) mod hubs;
 pub(super) mod instance;
 pub(super) mod jobs;
@@ -12,4 +13,5 @@ pub(super) mod payload;
 pub(super) mod reference;
 pub(super) mod schedules;
 pub(super) mod server_schedules;
+mod welcome;
 pub(super) mod workers;

@@ -5,15 +5,15 @@ use std::sync::Arc;
 
 use maud::{Markup, html};
 
-use super::workers::how_to_connect;
+use super::welcome::how_to_connect;
 use crate::api::idle_entities;
 use crate::api::model::{
-    Failures, HubCounts, HubReport, HubView, InstanceStatus, ItemKind, Percentiles, Point, SECOND,
-    Series, SeriesRange, TaskHub, Time,
+    Failures, HubCounts, HubReport, HubView, InstanceStatus, ItemKind, Point, SECOND, Series,
+    SeriesRange, TaskHub, Time,
 };
 use crate::http::dashboard::links::{Link, Links, Section};
 use crate::http::dashboard::page::{Page, PageResult};
-use crate::http::dashboard::parts::chart::Chart;
+use crate::http::dashboard::parts::chart::{Chart, percentiles};
 use crate::http::dashboard::parts::text::{
     count, duration, error_name, minute, name, number, relative_time, rough_duration,
 };
@@ -41,6 +41,7 @@ pub(crate) async fn show(page: Arc<Page>, hub: HubView) -> PageResult {
         @if is_empty {
             section #welcome {
                 p.lead { "This task hub has no orchestrations yet. Connect a worker, and start one." }
+                p { "To look around first, run " code { "durahub demo" } ". It starts a second, temporary server with a small shop." }
                 (how_to_connect(&page))
             }
         } @else {
@@ -108,20 +109,12 @@ fn ended_in(links: &Links, series: &Series, point: &Point) -> Link {
     ))
 }
 
-fn percentiles(values: Option<Percentiles>) -> Markup {
-    html! {
-        @if let Some(it) = values {
-            "p50 " b { (duration(it.p50_nanos)) } " · p95 " b { (duration(it.p95_nanos)) }
-        } @else { "–" }
-    }
-}
-
 fn charts(links: &Links, series: &Series, report: &HubReport) -> Markup {
     let (whole, backlog) = (&series.whole, &report.backlog);
     let link = |point: &Point| ended_in(links, series, point);
     let ended_title =
         format!("Ended per {}", if series.period_seconds == 60 { "minute" } else { "24 min" });
-    let of_counts = |title, summary, layers| Chart {
+    let of_counts = |title, summary, layers| Chart::<Point> {
         title,
         summary,
         layers,
@@ -191,7 +184,7 @@ fn charts(links: &Links, series: &Series, report: &HubReport) -> Markup {
             &[("slots", "pale", |it| it.slots_used)],
         ),
     ];
-    html! { div.charts { @for chart in charts { (chart.render(series)) } } }
+    html! { div.charts { @for chart in charts { (chart.render(&series.points, |it| it.start)) } } }
 }
 
 fn chart_table(links: &Links, series: &Series) -> Markup {

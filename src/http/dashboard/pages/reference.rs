@@ -6,6 +6,7 @@ use maud::{Markup, html};
 use serde_json::Value;
 
 use crate::api::filter::KEYS;
+use crate::http::dashboard::links::Link;
 use crate::http::dashboard::page::{Content, Page, PageResult};
 use crate::http::dashboard::parts::table;
 use crate::http::rest::{DOCUMENT, PROBLEM_TYPES};
@@ -23,11 +24,16 @@ const TAGS: [&str; 8] = [
 ];
 
 pub(crate) async fn show(page: Arc<Page>) -> PageResult {
+    let types =
+        &page.links.root("/api").with("taskhub", page.query.get("taskhub")).with("types", 1);
+    if page.query.has("types") {
+        return Ok(Content::new("Types of the REST API", all_types(types)).into());
+    }
     Ok(Content::new("REST API", html! {
         div.reference {
             div.title {
                 h1 { "REST API" }
-                div.actions { a.button href=(page.links.root("/api/openapi.json")) { "OpenAPI document" } }
+                div.actions { a.button href=(types) { "Types" } a.button href=(page.links.root("/api/openapi.json")) { "OpenAPI document" } }
             }
             p {
                 (prose(&DOCUMENT["info"]["description"])) " If the server requires credentials, send the header "
@@ -38,7 +44,7 @@ pub(crate) async fn show(page: Arc<Page>) -> PageResult {
                 h2 { (tag) }
                 @for (path, methods) in entries(&DOCUMENT["paths"]) {
                     @for (method, it) in entries(methods).filter(|(_, it)| it["tags"][0] == tag) {
-                        (operation(method, path, it))
+                        (operation(types, method, path, it))
                     }
                 }
             }
@@ -46,7 +52,7 @@ pub(crate) async fn show(page: Arc<Page>) -> PageResult {
             p { "An instance must match all words. A value with spaces stands in double quotes." }
             dl.facts { @for (key, value, text) in KEYS { dt { code { (key) ":" (value) } } dd { (text) } } }
             h2 { "Errors" }
-            p { "Each error is a " a href="#Problem" { "Problem" } "." }
+            p { "Each error is a " a href={ (types) "#Problem" } { "Problem" } "." }
             (table("Errors", &["Status", "Code", "Meaning"], html! {
                 @for it in PROBLEM_TYPES {
                     tr id=(it.anchor()) {
@@ -55,10 +61,19 @@ pub(crate) async fn show(page: Arc<Page>) -> PageResult {
                     }
                 }
             }))
-            h2 { "Types" }
-            @for (name, it) in entries(&DOCUMENT["components"]["schemas"]) { h3 id=(name) { (name) } (definition(it)) }
         }
     }).into())
+}
+
+/// The types have their own page, because they are longer than all operations. `types` is its URL.
+fn all_types(types: &Link) -> Markup {
+    html! {
+        div.reference {
+            nav.ancestors aria-label="Parents" { a href=(types.clone().with("types", "")) { "REST API" } }
+            h1 { "Types" }
+            @for (name, it) in entries(&DOCUMENT["components"]["schemas"]) { h2 id=(name) { (name) } (definition(types, it)) }
+        }
+    }
 }
 
 fn entries(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
@@ -75,8 +90,8 @@ fn prose(text: &Value) -> Markup {
     html! { @for (index, part) in parts { @if index % 2 == 1 { code { (part) } } @else { (part) } } }
 }
 
-fn operation(method: &str, path: &str, operation: &Value) -> Markup {
-    let body = |it: &Value| html! { @for (_, it) in entries(&it["content"]) { (type_name(&it["schema"])) " " } };
+fn operation(types: &Link, method: &str, path: &str, operation: &Value) -> Markup {
+    let body = |it: &Value| html! { @for (_, it) in entries(&it["content"]) { (type_name(types, &it["schema"])) " " } };
     html! {
         details id=[operation["operationId"].as_str()] {
             summary { code { b { (method.to_uppercase()) } " " (path) } " " span { (prose(&operation["summary"])) } }
@@ -95,7 +110,7 @@ fn operation(method: &str, path: &str, operation: &Value) -> Markup {
     }
 }
 
-fn definition(schema: &Value) -> Markup {
+fn definition(types: &Link, schema: &Value) -> Markup {
     html! {
         p { (prose(&schema["description"])) }
         @if schema["properties"].is_object() {
@@ -103,32 +118,32 @@ fn definition(schema: &Value) -> Markup {
                 @for (field, it) in entries(&schema["properties"]) {
                     dt { code { (field) } }
                     dd {
-                        (type_name(it)) @if !items(&schema["required"]).any(|it| it == field) { ", optional" } ". "
+                        (type_name(types, it)) @if !items(&schema["required"]).any(|it| it == field) { ", optional" } ". "
                         @for part in items(&it["oneOf"]).chain([it]) { (prose(&part["description"])) }
-                        @if it["items"]["properties"].is_object() { (definition(&it["items"])) }
+                        @if it["items"]["properties"].is_object() { (definition(types, &it["items"])) }
                     }
                 }
             }
         } @else {
-            p { (type_name(schema)) }
+            p { (type_name(types, schema)) }
         }
     }
 }
 
-fn type_name(schema: &Value) -> Markup {
+fn type_name(types: &Link, schema: &Value) -> Markup {
     // The type of an optional field is a list that ends with "null".
     let plain = schema["type"].as_str().or_else(|| schema["type"][0].as_str());
     html! {
         @if let Some(name) = schema["$ref"].as_str().and_then(|path| path.rsplit('/').next()) {
-            a href={ "#" (name) } { (name) }
+            a href={ (types) "#" (name) } { (name) }
         } @else if let Some(inner) = items(&schema["oneOf"]).find(|it| it["type"] != "null") {
-            (type_name(inner))
+            (type_name(types, inner))
         } @else if schema["enum"].is_array() {
             "One of" @for value in items(&schema["enum"]) { " " code { (value) } }
         } @else if plain == Some("array") {
-            "list of " (type_name(&schema["items"]))
+            "list of " (type_name(types, &schema["items"]))
         } @else if schema["additionalProperties"].is_object() {
-            "map to " (type_name(&schema["additionalProperties"]))
+            "map to " (type_name(types, &schema["additionalProperties"]))
         } @else {
             (plain.unwrap_or("object"))
         }

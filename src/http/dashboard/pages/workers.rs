@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use maud::{Markup, html};
 
+use super::welcome::how_to_connect;
 use crate::api::model::{HubReport, HubView, ItemKind, Time, Worker};
 use crate::http::dashboard::links::Links;
 use crate::http::dashboard::page::{Page, PageResult};
@@ -12,9 +13,7 @@ use crate::http::dashboard::parts::attention::refusal;
 use crate::http::dashboard::parts::text::{
     count, name, number, relative_time, rough_duration, sentence,
 };
-use crate::http::dashboard::parts::{
-    PAGE_ROWS, badge, code_block, instance_link, meter, pager, table,
-};
+use crate::http::dashboard::parts::{PAGE_ROWS, badge, instance_link, meter, pager, table};
 
 /// Maximum number of rows in the table of names, and of workers in each row.
 const NAMES_MAX: usize = 150;
@@ -204,56 +203,4 @@ fn names(workers: &[Worker]) -> Markup {
 
 fn omitted(total: usize, shown: usize) -> Markup {
     html! { @if total > shown { p.muted { (number(total - shown)) " more." } } }
-}
-
-/// The connection string, and a small worker in two languages.
-pub(super) fn how_to_connect(page: &Page) -> Markup {
-    let (endpoint, hub, is_open) =
-        (page.grpc_endpoint(), &page.links.hub, page.caller.port.authorizer.is_open());
-    let (scheme, address) = endpoint.split_once("://").unwrap_or_default();
-    let has_tls = scheme == "https";
-    let python = format!(
-        r#"# pip install durabletask durabletask-azuremanaged
-import threading
-from durabletask.azuremanaged.worker import DurableTaskSchedulerWorker
-
-def greet(ctx, name):
-    return f"Hello, {{name}}!"
-
-worker = DurableTaskSchedulerWorker(
-    host_address="{endpoint}", taskhub="{hub}",
-    token_credential=None, secure_channel={})
-worker.add_orchestrator(greet)
-worker.start()
-threading.Event().wait()"#,
-        if has_tls { "True" } else { "False" }
-    );
-    let javascript = format!(
-        r#"// npm install @microsoft/durabletask-js @grpc/grpc-js
-import {{ Metadata }} from "@grpc/grpc-js";
-import {{ TaskHubGrpcWorker }} from "@microsoft/durabletask-js";
-
-const greet = async (ctx, name) => `Hello, ${{name}}!`;
-
-const worker = new TaskHubGrpcWorker({{
-  hostAddress: "{address}",
-  useTLS: {has_tls},
-  metadataGenerator: async () => Metadata.fromHttp2Headers({{ taskhub: "{hub}" }}),
-}});
-worker.addOrchestrator(greet);
-await worker.start();"#
-    );
-    let connection = format!(
-        "Endpoint={endpoint};TaskHub={hub}{}",
-        if is_open { ";Authentication=None" } else { "" }
-    );
-    html! {
-        (code_block("Connection string", &connection))
-        div.halves { (code_block("python worker.py", &python)) (code_block("node worker.mjs", &javascript)) }
-        @if !is_open { p { "This server requires credentials. Give the worker a token with the role worker." } }
-        @if page.may("StartInstance") {
-            @let start = page.links.page("start").with("name", "greet").with("payload", "\"Tokyo\"");
-            p { a.button.primary href=(start) data-dialog { "Start greet…" } }
-        }
-    }
 }

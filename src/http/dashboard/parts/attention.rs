@@ -4,7 +4,7 @@ use durahub_proto::peer::{HarmfulItems, Isolation};
 use maud::{Markup, html};
 
 use super::text::{bytes, count, name, number, rough_duration};
-use crate::api::model::{Cluster, HubProblem, ItemKind, RefusedName, Time};
+use crate::api::model::{Cluster, HubProblem, ItemKind, NameHealth, RefusedName, Time};
 use crate::http::caller::VIEW;
 use crate::http::dashboard::links::{Link, Section};
 use crate::http::dashboard::page::Page;
@@ -17,8 +17,13 @@ const LINES_MAX: usize = 20;
 /// A replica is far behind with this many missing log entries.
 const FAR_BEHIND: u64 = 10_000;
 
-/// The text of a line, and the label and target of its link.
-type Line = (String, Option<(String, Link)>);
+struct Line {
+    text: String,
+    /// The label and the target.
+    link: Option<(String, Link)>,
+    /// The form that pauses the work.
+    pause: Option<Link>,
+}
 
 /// Returns the lines, the worst first. `stale` contains the partitions that the page has read without a quorum.
 pub(crate) async fn lines(page: &Page, stale: &[u32]) -> Markup {
@@ -38,18 +43,23 @@ pub(crate) async fn lines(page: &Page, stale: &[u32]) -> Markup {
     {
         of_cluster.extend(cluster_problems(&cluster, stale));
     }
-    lines.extend(of_cluster.into_iter().map(|text| (text, to_cluster.clone())));
+    lines.extend(of_cluster.into_iter().map(|text| Line {
+        text,
+        link: to_cluster.clone(),
+        pause: None,
+    }));
     if page.may(VIEW)
         && let Some(hub) = caller.backend.api.known_view(&page.links.hub)
     {
         let problems = hub.problems(|name| caller.may(VIEW, name)).await;
         lines.extend(problems.iter().take(LINES_MAX).map(|problem| describe(page, problem)));
     }
-    let show = |(text, link): &Line| {
+    let show = |Line { text, link, pause }: &Line| {
         html! {
             p data-key=(identity(&page.links.hub, text)) {
                 i.symbol.warning {} span { (text) }
                 @if let Some((label, link)) = link { a href=(link) { (label) " ›" } }
+                @if let Some(form) = pause { a href=(form) data-dialog { "Pause…" } }
                 button.quiet.script-only data-dismiss title="Hide for an hour" aria-label="Hide for an hour" { "×" }
             }
         }
@@ -63,11 +73,12 @@ pub(crate) async fn lines(page: &Page, stale: &[u32]) -> Markup {
 
 /// Identifies a problem for the browser of a user who hides it. The result stays while the numbers of a line change.
 fn identity(hub: &str, text: &str) -> String {
-    const CHANGING: [&str; 13] =
-        ["s", "min", "h", "days", "has", "have", "is", "are", "B", "KiB", "MiB", "GiB", "TiB"];
+    const CHANGING: [&str; 14] = [
+        "ms", "s", "min", "h", "days", "has", "have", "is", "are", "B", "KiB", "MiB", "GiB", "TiB",
+    ];
     let (mut kept, mut previous) = (vec![hub], "");
     for word in text.split(' ').map(|word| word.trim_end_matches(['.', ','])) {
-        let is_amount = word.chars().all(|c| c.is_ascii_digit() || ".,".contains(c))
+        let is_amount = word.chars().all(|c| c.is_ascii_digit() || ".,:".contains(c))
             && !["node", "partition"].contains(&previous.to_lowercase().as_str());
         if !is_amount && !CHANGING.contains(&word) {
             kept.push(
@@ -132,6 +143,26 @@ pub(crate) fn refusal(refused: &RefusedName) -> String {
     )
 }
 
+/// The sentence about a name that fails or has become slow.
+pub(crate) fn trouble(page: &Page, health: &NameHealth) -> Option<String> {
+    let (text, since) = health.trouble()?;
+    let since = jiff::Timestamp::from_nanosecond(since.0.into())
+        .ok()?
+        .to_zoned_datetime(page.times.zone.clone());
+    let paused = if health.is_paused { " It is paused." } else { "" };
+    Some(format!("{} {text} since {}.{paused}", name(&health.name), since.strftime("%H:%M %Z")))
+}
+
+/// `None` if the user cannot pause exactly this name.
+pub(crate) fn pause_link(page: &Page, health: &NameHealth) -> Option<Link> {
+    let form = page
+        .links
+        .page("limit-pause")
+        .with("kind", health.kind.limit_name())
+        .with("name", &health.name);
+    (page.may("SetLimit") && health.can_have_own_rule() && !health.is_paused).then_some(form)
+}
+
 fn harm(items: &HarmfulItems) -> String {
     let harm = match items.isolation() {
         Isolation::TooManyCopies => "hangs in all workers",
@@ -151,7 +182,13 @@ fn harm(items: &HarmfulItems) -> String {
 fn describe(page: &Page, problem: &HubProblem) -> Line {
     let links = &page.links;
     let mut link = Some(("Workers".to_owned(), links.section(Section::Workers)));
+    let mut pause = None;
     let text = match problem {
+        HubProblem::Troubled(it) => {
+            link = Some(("Details".to_owned(), links.health_of(it.kind, &it.name)));
+            pause = pause_link(page, it);
+            trouble(page, it).unwrap_or_default()
+        }
         HubProblem::Frozen => {
             link = None;
             format!(
@@ -257,7 +294,7 @@ fn describe(page: &Page, problem: &HubProblem) -> Line {
             format!("A {client} asked for task hub {}, which does not exist.{similar}", name(hub))
         }
     };
-    (text, link)
+    Line { text, link, pause }
 }
 
 #[cfg(test)]

@@ -16,8 +16,9 @@ use crate::http::rest::ProblemType;
 use crate::input::words::quote;
 
 /// The entries of the navigation bar, each with the key that opens it after `g`.
-const SECTIONS: [(Section, &str, char); 8] = [
+const SECTIONS: [(Section, &str, char); 9] = [
     (Section::Overview, "Overview", 'o'),
+    (Section::Health, "Health", 'h'),
     (Section::Orchestrations, "Orchestrations", 'i'),
     (Section::Entities, "Entities", 'e'),
     (Section::Schedules, "Schedules", 's'),
@@ -30,8 +31,8 @@ const SECTIONS: [(Section, &str, char); 8] = [
 const KEYS: [(&str, &str); 10] = [
     ("/", "Search"),
     (
-        "g, then o i e s w l j c",
-        "Go to Overview, Orchestrations, Entities, Schedules, Workers, Limits, Jobs, Cluster",
+        "g, then o h i e s w l j c",
+        "Go to Overview, Health, Orchestrations, Entities, Schedules, Workers, Limits, Jobs, Cluster",
     ),
     ("j k", "Move to the next or the previous row"),
     ("Enter", "Open the row"),
@@ -61,6 +62,9 @@ pub(crate) fn render(
 ) -> Response {
     let body = html! {
         (navigation(page, content.refresh.is_some()))
+        @if page.caller.port.is_demo {
+            aside #demo aria-label="Demo" { "This is a demo. Its orders are made up, and all data is lost when it ends." }
+        }
         aside aria-label="Problems" {
             p #connection .problem role="alert" hidden {
                 span {} " " a href=(page.links.root("/login")) target="_blank" { "Log in again" }

@@ -2,11 +2,13 @@
 
 mod axis;
 mod ending;
+mod entries;
 mod history;
 mod repairs;
 mod rows;
 mod timeline;
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 
 use durahub_proto::own::WaitingFor;
@@ -76,6 +78,7 @@ pub(crate) async fn show(page: Arc<Page>, hub: HubView) -> PageResult {
                         (tab(&page.links.instance(id).with("execution", execution).with("tab", key), label, key == current))
                     }
                 }
+                @if current.is_empty() && !run.steps().is_empty() { (entries::filter_controls(&page)) }
                 (part("steps", steps.map(|steps| html! { (repairs::executions(&page, &run)) (missing_steps(&instance, &run)) (steps) })))
             }
             (part("panel", panel))
@@ -195,6 +198,12 @@ async fn headline(
                             }
                         }
                     }
+                    @if let Some(step) = failed_step(run).filter(|_| !is_misfit) {
+                        p {
+                            "The last failed step is number " (step.number) ", "
+                            a href=(page.here().with("step", step.number).with("of", "")) data-swap { (name(&step.name)) " ›" }
+                        }
+                    }
                     @if is_misfit { (repairs::nondeterminism_advice(page, instance, false)) }
                 },
             )
@@ -237,6 +246,13 @@ async fn headline(
             @if let Some(note) = retention { p { (shorten(&note, TEXT_LENGTH)) } }
         }
     })
+}
+
+/// The step that most likely explains the failure of an instance. A failure that a retry has followed does not.
+fn failed_step(run: &Execution) -> Option<&Step> {
+    let last_attempts = run.joined_steps().into_iter().map(|it| &run.steps()[it.whole.number]);
+    let failed = last_attempts.filter(|step| step.state == StepState::Failed);
+    failed.min_by_key(|step| (Reverse(step.turn), step.ended_at))
 }
 
 fn waiting_reason(page: &Page, reason: &WaitingReason) -> Markup {

@@ -4,19 +4,21 @@
 //! `3.0`. The parameter `open=KEY:N` opens a row at its entry N, and `open=KEY:` closes the row.
 
 use std::cmp::Reverse;
-use std::collections::HashMap;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 
-use super::{state_class, state_name};
-use crate::api::model::{Execution, HubView, InstanceStatus, Step, StepKind, StepState, Time};
+use super::entries::{Entry, first_shown, group, has_filter, matches_filter};
+use super::{failed_step, state_class, state_name};
+use crate::api::model::{
+    Execution, HubView, InstanceStatus, JoinedStep, Step, StepKind, StepState, Time,
+};
 use crate::http::dashboard::links::Link;
 use crate::http::dashboard::page::Page;
-use crate::http::dashboard::parts::text::{duration, number};
+use crate::http::dashboard::parts::text::{count, duration, error_name, number, rough_duration};
 
-/// More steps with the same name in one turn share a row.
-const UNGROUPED_MAX: usize = 20;
+/// The row of a retried step draws at most this many attempts and timers.
+const BARS_MAX: usize = 20;
 
 /// Number of entries that the instance of the page shows at once, and that a child or a group shows at once.
 const TOP_ENTRIES: usize = 100;
@@ -58,8 +60,10 @@ pub(super) struct StepRow {
     pub(super) is_selected: bool,
     /// Whether the row is open, and the link that changes this. `None` if the row cannot open.
     pub(super) toggle: Option<(bool, Link)>,
-    /// Statistics of a group.
+    /// Statistics of a group, or of the attempts of a step.
     pub(super) summary: Option<String>,
+    /// The last attempts and timers of a retried step.
+    pub(super) parts: Vec<Step>,
 }
 
 pub(super) async fn collect(page: &Page, hub: &HubView, run: &Execution) -> Vec<Row> {
@@ -89,33 +93,22 @@ impl Tree<'_> {
     fn add_execution(&mut self, run: Execution, key: String, depth: usize) -> BoxFuture<'_, ()> {
         async move {
             let steps = run.steps();
-            // Earlier turns can contain failures that a retry has repaired.
-            let failed = || steps.iter().filter(|step| step.state == StepState::Failed);
-            let failed_step = failed()
-                .min_by_key(|step| (Reverse(step.turn), step.ended_at))
-                .map(|step| step.number);
+            let failed_step = failed_step(&run).map(|step| step.number);
             let has_few_children = steps.iter().filter(|step| step.kind == StepKind::Child).count()
                 <= OPEN_CHILDREN_MAX;
             let owner = Owner { run: &run, key: &key, failed_step, has_few_children };
-            let entries = group(steps);
+            let is_filtered = depth == 0 && has_filter(self.page);
+            let mut steps = run.joined_steps();
+            steps.retain(|step| !is_filtered || matches_filter(self.page, step));
+            let entries = group(&steps);
             let size = if depth == 0 { TOP_ENTRIES } else { NESTED_ENTRIES };
-            // At first, the timeline shows the entries around the failure, or the newest entries of an active instance.
-            let focus = match run.status {
-                InstanceStatus::Completed => Some(0),
-                InstanceStatus::Failed => entries
-                    .iter()
-                    .position(|it| it.iter().any(|step| Some(step.number) == failed_step)),
-                _ => None,
-            };
-            let first = focus
-                .unwrap_or(entries.len())
-                .saturating_sub(3)
-                .min(entries.len().saturating_sub(size));
+            let first =
+                if is_filtered { 0 } else { first_shown(&entries, run.status, failed_step) };
             let first = self.requested(&key).flatten().unwrap_or(first).min(entries.len());
             self.add_more(&key, depth, first, "earlier", first.saturating_sub(size));
             for entry in entries.iter().skip(first).take(size) {
                 match entry.as_slice() {
-                    [step] => self.add_step(&owner, step, depth).await,
+                    [step] => self.add_attempts(&owner, step, depth).await,
                     _ => self.add_group(&owner, entry.clone(), depth).await,
                 }
             }
@@ -130,10 +123,10 @@ impl Tree<'_> {
         .boxed()
     }
 
-    async fn add_step(&mut self, owner: &Owner<'_>, step: &Step, depth: usize) {
-        let (key, query) = (format!("{}.{}", owner.key, step.number), &self.page.query);
+    fn row(&self, owner: &Owner<'_>, step: &Step) -> StepRow {
+        let query = &self.page.query;
         let of = if owner.key.is_empty() { "" } else { owner.run.instance_id() };
-        let mut row = StepRow {
+        StepRow {
             step: step.clone(),
             class: state_class(step),
             owner: owner.run.instance_id().to_owned(),
@@ -141,7 +134,52 @@ impl Tree<'_> {
             is_selected: query.get("of") == of && query.get("step") == step.number.to_string(),
             toggle: None,
             summary: None,
+            parts: Vec::new(),
+        }
+    }
+
+    /// Adds one row for all attempts of a step. It opens to a row for each attempt and timer.
+    async fn add_attempts(&mut self, owner: &Owner<'_>, step: &JoinedStep<'_>, depth: usize) {
+        let (whole, parts) = (&*step.whole, &step.parts);
+        if parts.len() == 1 {
+            return self.add_step(owner, whole, depth).await;
+        }
+        let key = format!("{}.a{}", owner.key, parts[0].number);
+        // The reason for the failure of a child is inside it.
+        let opens_at_first =
+            whole.kind == StepKind::Child && owner.failed_step == Some(whole.number);
+        let newest = parts.len().saturating_sub(NESTED_ENTRIES);
+        let first = self.first_entry(&key, opens_at_first.then_some(newest));
+        let mut summary = count(step.attempts(), "attempt", "attempts");
+        if let Some(error) = step.last_failure().and_then(|it| it.error_type.as_ref()) {
+            summary += &format!(", {}", error_name(error));
+        }
+        if let Some(due) = whole.due_at.filter(|_| whole.state == StepState::Open) {
+            summary += &format!(", the next in {}", rough_duration(due.since(self.now)));
+        }
+        let row = StepRow {
+            toggle: Some((first.is_some(), self.link(&key, first.xor(Some(newest))))),
+            summary: Some(summary),
+            parts: parts[parts.len().saturating_sub(BARS_MAX)..].iter().copied().cloned().collect(),
+            ..self.row(owner, whole)
         };
+        self.push(depth, row);
+        let Some(first) = first.map(|first| first.min(parts.len())) else { return };
+        self.add_more(&key, depth + 1, first, "earlier", first.saturating_sub(NESTED_ENTRIES));
+        for part in parts.iter().skip(first).take(NESTED_ENTRIES) {
+            self.add_step(owner, part, depth + 1).await;
+        }
+        self.add_more(
+            &key,
+            depth + 1,
+            newest.saturating_sub(first),
+            "later",
+            first + NESTED_ENTRIES,
+        );
+    }
+
+    async fn add_step(&mut self, owner: &Owner<'_>, step: &Step, depth: usize) {
+        let (key, mut row) = (format!("{}.{}", owner.key, step.number), self.row(owner, step));
         let Some(id) = step.instance_id.as_deref().filter(|_| step.kind == StepKind::Child) else {
             return self.push(depth, row);
         };
@@ -186,8 +224,10 @@ impl Tree<'_> {
         });
     }
 
-    async fn add_group(&mut self, owner: &Owner<'_>, mut steps: Vec<&Step>, depth: usize) {
-        let (key, now) = (format!("{}.g{}", owner.key, steps[0].number), self.now);
+    async fn add_group(&mut self, owner: &Owner<'_>, mut group: Entry<'_>, depth: usize) {
+        let (key, now) = (format!("{}.g{}", owner.key, group[0].parts[0].number), self.now);
+        let mut steps: Vec<&Step> = group.iter().map(|it| &*it.whole).collect();
+        let retried = group.iter().filter(|it| it.parts.len() > 1).count();
         let time = |step: &Step| step.ended_at.unwrap_or(now).since(step.scheduled_at);
         let with_state = |state| steps.iter().filter(|step| step.state == state).count();
         let (failed, open) = (with_state(StepState::Failed), with_state(StepState::Open));
@@ -212,9 +252,10 @@ impl Tree<'_> {
             .iter()
             .find(|step| step.state == StepState::Unneeded)
             .map_or("", |step| state_name(step));
-        let counts = [(failed, "failed"), (open, "open"), (unneeded, unneeded_name)]
-            .into_iter()
-            .filter(|(count, _)| *count > 0);
+        let counts =
+            [(failed, "failed"), (open, "open"), (retried, "retried"), (unneeded, unneeded_name)]
+                .into_iter()
+                .filter(|(count, _)| *count > 0);
         let mut summary: String =
             counts.map(|(count, state)| format!("{} {state}, ", number(count))).collect();
         summary += &format!(
@@ -222,16 +263,17 @@ impl Tree<'_> {
             duration(time(steps[steps.len() / 2])),
             duration(time(steps[0]))
         );
-        steps.sort_by_key(|step| {
-            (Some(step.number) != owner.failed_step, step.state != StepState::Failed)
+        group.sort_by_key(|JoinedStep { whole, .. }| {
+            (
+                Some(whole.number) != owner.failed_step,
+                whole.state != StepState::Failed,
+                Reverse(time(whole)),
+            )
         });
 
-        let explains_failure = Some(steps[0].number) == owner.failed_step
+        let explains_failure = Some(group[0].whole.number) == owner.failed_step
             && owner.run.status == InstanceStatus::Failed;
-        let first = self
-            .requested(&key)
-            .unwrap_or_else(|| explains_failure.then_some(0))
-            .filter(|_| self.rows.len() < ROWS_MAX);
+        let first = self.first_entry(&key, explains_failure.then_some(0));
         let link = self.link(&key, first.xor(Some(0)));
         let toggle = Some((first.is_some(), link.clone()));
         self.push(
@@ -244,12 +286,13 @@ impl Tree<'_> {
                 is_selected: false,
                 toggle,
                 summary: Some(summary),
+                parts: Vec::new(),
             },
         );
         let Some(first) = first.map(|first| first.min(steps.len())) else { return };
         self.add_more(&key, depth + 1, first, "slower", first.saturating_sub(NESTED_ENTRIES));
-        for step in steps.iter().skip(first).take(NESTED_ENTRIES) {
-            self.add_step(owner, step, depth + 1).await;
+        for step in group.iter().skip(first).take(NESTED_ENTRIES) {
+            self.add_attempts(owner, step, depth + 1).await;
         }
         self.add_more(
             &key,
@@ -273,6 +316,11 @@ impl Tree<'_> {
         }
     }
 
+    /// Returns the first entry of an open row, or `None` for a closed one.
+    fn first_entry(&self, key: &str, at_first: Option<usize>) -> Option<usize> {
+        self.requested(key).unwrap_or(at_first).filter(|_| self.rows.len() < ROWS_MAX)
+    }
+
     /// Returns the state of a row in the URL: `Some(None)` if the row is closed, otherwise its first entry.
     fn requested(&self, key: &str) -> Option<Option<usize>> {
         self.page
@@ -287,17 +335,4 @@ impl Tree<'_> {
         let others = self.page.query.all("open").filter(|other| !other.starts_with(&prefix));
         self.page.here().with_all("open", [own.as_str()].into_iter().chain(others.take(READS_MAX)))
     }
-}
-
-/// Returns the entries of an instance in their order. An entry is one step, or all steps of a group.
-fn group(steps: &[Step]) -> Vec<Vec<&Step>> {
-    let mut groups: HashMap<_, Vec<_>> = HashMap::new();
-    steps
-        .iter()
-        .for_each(|step| groups.entry((step.turn, step.kind, &step.name)).or_default().push(step));
-    let (mut entries, small): (Vec<_>, Vec<_>) =
-        groups.into_values().partition(|group| group.len() > UNGROUPED_MAX);
-    entries.extend(small.into_iter().flatten().map(|step| vec![step]));
-    entries.sort_unstable_by_key(|entry| entry[0].number);
-    entries
 }

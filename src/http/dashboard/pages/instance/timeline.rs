@@ -5,7 +5,7 @@ use tonic::Status;
 
 use super::axis::Axis;
 use super::rows::{self, RowContent, StepRow};
-use super::{kind_name, repairs, state_name};
+use super::{entries, kind_name, repairs, state_class, state_name};
 use crate::api::model::{Execution, HubView, Step, StepKind, StepState, Time};
 use crate::http::dashboard::page::Page;
 use crate::http::dashboard::parts::symbol;
@@ -21,6 +21,11 @@ const NOTABLE_WAIT: i64 = 100_000_000;
 
 pub(super) async fn show(page: &Page, hub: &HubView, run: &Execution) -> Result<Markup, Status> {
     let rows = rows::collect(page, hub, run).await;
+    if rows.is_empty() && entries::has_filter(page) {
+        return Ok(
+            html! { p.empty { "No step of this instance matches. The filter does not look into its children." } },
+        );
+    }
     if rows.is_empty() {
         return Ok(
             html! { p.empty { "This execution has no steps" @if run.ended_at.is_none() { " yet" } "." } },
@@ -33,7 +38,12 @@ pub(super) async fn show(page: &Page, hub: &HubView, run: &Execution) -> Result<
         })
     };
     let mut busy = Vec::new();
-    for StepRow { step, toggle, .. } in steps() {
+    // The pause between two attempts is idle time.
+    let drawn = steps().flat_map(|row| {
+        let steps = if row.parts.is_empty() { std::slice::from_ref(&row.step) } else { &row.parts };
+        steps.iter().map(|step| (step, &row.toggle))
+    });
+    for (step, toggle) in drawn {
         let end = step.ended_at.unwrap_or(now);
         let is_work = match step.kind {
             StepKind::Activity | StepKind::EntityCall => {
@@ -51,7 +61,9 @@ pub(super) async fn show(page: &Page, hub: &HubView, run: &Execution) -> Result<
         ]);
     }
     // With all steps on one page, the axis covers the whole execution.
-    if !rows.iter().any(|row| row.depth == 0 && matches!(row.content, RowContent::More(..))) {
+    if !entries::has_filter(page)
+        && !rows.iter().any(|row| row.depth == 0 && matches!(row.content, RowContent::More(..)))
+    {
         busy.extend([run.began_at(), run.ended_at.unwrap_or(now)].map(|time| (time, time)));
     }
     let is_own_suspension =
@@ -136,7 +148,12 @@ fn step_row(page: &Page, row: &StepRow, indent: &Markup, axis: &Axis, now: Time)
             }
             td {
                 svg.thin[step.kind == StepKind::Timer] aria-hidden="true" {
-                    @if is_moment {
+                    @if !row.parts.is_empty() {
+                        (bar("waited", step.scheduled_at, end))
+                        @for attempt in row.parts.iter().filter(|it| it.kind == step.kind) {
+                            (bar(state_class(attempt), attempt.started_at.unwrap_or(attempt.scheduled_at), attempt.ended_at.unwrap_or(now)))
+                        }
+                    } @else if is_moment {
                         circle class=(row.class) cx=(percent(axis.position(end))) cy="50%" r="4" {}
                     } @else if let Some(started) = step.started_at {
                         (bar("waited", step.scheduled_at, started)) (bar(row.class, started, end))
@@ -147,7 +164,7 @@ fn step_row(page: &Page, row: &StepRow, indent: &Markup, axis: &Axis, now: Time)
             }
             td.number {
                 @if !is_moment { (duration(end.since(step.scheduled_at))) }
-                @if row.summary.is_none() { span.repairs { (repairs::step_buttons(page, &row.owner, step, false)) } }
+                @if row.summary.is_none() || !row.parts.is_empty() { span.repairs { (repairs::step_buttons(page, &row.owner, step, false)) } }
             }
         }
     }

@@ -1,0 +1,57 @@
+// Follows the three suggestions of `durahub demo`.
+
+import assert from "node:assert/strict";
+import { execFile } from "node:child_process";
+import fs from "node:fs";
+import { after, test } from "node:test";
+import { promisify } from "node:util";
+import { findings } from "./axe.mjs";
+import { button, follow, link, listedIds, shows } from "./reading.mjs";
+import { DURAHUB, cleanUp, launchBrowser, startProcess, temporaryFolder, until, withPage } from "./support.mjs";
+
+after(cleanUp);
+const [browser, folder] = [await launchBrowser(), temporaryFolder()];
+const settingsOfRealServer = { DURAHUB_DATA_DIR: folder, DURAHUB_AUTH_MODE: "token", DURAHUB_TOKEN_FILE: "missing" };
+const demo = startProcess(DURAHUB, ["demo"], { cwd: folder, env: settingsOfRealServer });
+
+const printedUrl = async (text, program = demo) => (await program.lineWith(text)).split(" ").at(-1);
+const pageTest = (name, body) => test(name, () => withPage(browser, {}, body));
+
+pageTest("An approval ships an order.", async (page) => {
+  await page.goto(await printedUrl("/order-1"));
+  await shows(page, "#demo", /^This is a demo/);
+  await link(page, "Raise approval…").click();
+  await follow(page.locator("#action .primary"));
+  await shows(page, "#headline", /^Completed/);
+  assert.deepEqual(await findings(page), []);
+});
+
+pageTest("A cancel refunds an order.", async (page) => {
+  await page.goto(await printedUrl("/order-2"));
+  await link(page, "Cancel…").click();
+  await follow(page.locator("#action .primary"));
+  await shows(page, "#headline", /^Terminated.*Handler: .* completed/);
+  await follow(page.locator("#headline a.id"));
+  await shows(page, "#panel", /"refunded": \d+/);
+});
+
+pageTest("A rewind repairs the orders of the outage.", async (page) => {
+  await page.goto(await printedUrl("Dashboard"));
+  await shows(page, "#attention p", /^book_carrier fails/);
+  await demo.lineWith("The carrier is back");
+  await page.goto(await printedUrl("status:failed"));
+  const ids = await listedIds(page);
+  assert.ok(ids.length > 10, `${ids}`);
+  await button(page, "Rewind…").click();
+  await follow(page.locator("#action .primary"));
+  const count = ["instance", "list", "--count", "--task-hub=demo", `--endpoint=${await printedUrl("Commands")}`];
+  const completed = async (filter) => Number((await promisify(execFile)(DURAHUB, [...count, "status:completed", filter])).stdout);
+  await until("all these orders complete", async () => (await completed(`id:${ids}`)) === ids.length);
+  assert.ok((await completed("name:stock_report")) > 0);
+});
+
+test("A second demo finds free ports, and Ctrl-C leaves no file.", async () => {
+  assert.notEqual(await printedUrl("Dashboard", startProcess(DURAHUB, ["demo"])), await printedUrl("Dashboard"));
+  await demo.kill("SIGINT");
+  assert.deepEqual([demo.child.exitCode, fs.readdirSync(folder)], [0, []]);
+});
