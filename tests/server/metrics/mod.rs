@@ -297,7 +297,9 @@ async fn names_chosen_by_clients_create_a_bounded_number_of_series() {
     for names in (1..=10_000).collect::<Vec<u32>>().chunks(100) {
         futures::future::join_all(names.iter().map(|name| one(*name))).await;
     }
-    client.wait("i10000").await;
+    let rest = r#"durahub_runs_total{hub="default",kind="orchestration",name="(other)"}"#;
+    let have_ended = async || scrape(&server).await.values.get(rest) == Some(&9801.0);
+    until("all instances have ended", have_ended).await;
     let after = scrape(&server).await;
     let other_series = |scrape: &Scrape| {
         Vec::from_iter(scrape.values.keys().filter(|it| !it.starts_with("durahub_run")).cloned())
