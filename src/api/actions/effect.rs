@@ -55,9 +55,8 @@ pub(crate) fn no_effect(action: Action, status: InstanceStatus) -> Option<NoEffe
             (format!("has already ended with status {name}"), action == Action::Terminate)
         }
         Action::Suspend => ("is already suspended".to_owned(), true),
-        Action::Resume | Action::Raise | Action::Terminate | Action::Cancel => {
-            ("is not suspended".to_owned(), true)
-        }
+        Action::Resume => ("is not suspended".to_owned(), true),
+        Action::Raise | Action::Terminate | Action::Cancel => return None,
     };
     let error_reason = match action {
         Action::Purge => ErrorReason::InstanceNotEnded,
