@@ -9,7 +9,7 @@ use tonic::Status;
 use super::actions::CancelOptions;
 use super::model::{HubView, excerpt};
 use super::{Api, propose, read_partition, status};
-use crate::engine::command::{Cancel, CopyEndRules, Feature};
+use crate::engine::command::{Cancel, CopyEndRules};
 use crate::engine::read::{self, GetHead};
 use crate::engine::state::{DEFAULT_GRACE, EndRules};
 use crate::engine::{Command, HubId, InstanceKey, InstanceRecord};
@@ -42,16 +42,9 @@ impl Api {
 
     /// Checks and completes a change of the handlers in the `settings` of a task hub. Returns warnings.
     pub(super) fn check_handlers(
-        &self,
         mut settings: BTreeMap<String, String>,
         changes: &mut BTreeMap<String, String>,
     ) -> Result<Vec<String>, Status> {
-        if changes
-            .iter()
-            .any(|(name, value)| handlers::marked_rule(name).is_some() && !value.is_empty())
-        {
-            self.check_upgraded(Feature::Undoing, "handlers that undo")?;
-        }
         let warnings =
             handlers::update_marks(&settings, changes).map_err(Status::invalid_argument)?;
         settings.extend(changes.clone());
@@ -66,14 +59,6 @@ impl Api {
             )));
         }
         Ok(warnings)
-    }
-
-    /// Checks the option of a termination that starts no handler.
-    pub(super) fn check_no_handler(&self, is_set: bool) -> Result<(), Status> {
-        match is_set {
-            true => self.check_upgraded(Feature::Undoing, "terminations without a handler"),
-            false => Ok(()),
-        }
     }
 
     /// Returns when all partitions follow the current handlers and deadlines of a task hub.

@@ -13,14 +13,14 @@ use super::admission::admission_class;
 use super::pages::{PAGE_MAX, own_page_size};
 use super::{Api, HubBacklog, propose, propose_admitted, status, stopping_status};
 use crate::admission::throttle::RequestReservation;
-use crate::engine::command::{ClearHub, CreateHub, DeleteHub, Feature, SetFrozen};
+use crate::engine::command::{ClearHub, CreateHub, DeleteHub, SetFrozen};
 use crate::engine::state::HubRecord;
 use crate::engine::{Command, HubId, Reply, read};
 use crate::partition::run_blocking;
-use crate::partition::state_machine::{EngineView, VersionGate as _};
+use crate::partition::state_machine::EngineView;
 use crate::policy::InstancePolicy;
 use crate::policy::handlers::is_handler;
-use crate::policy::hub_settings::{self, FROZEN, HUB_SETTINGS, HubSetting, UNAWAITED};
+use crate::policy::hub_settings::{self, FROZEN, HUB_SETTINGS, HubSetting};
 use crate::policy::idle_entities::{self, IdleRules, RULES_MAX};
 
 /// Maximum length of a task hub's name, in characters.
@@ -58,22 +58,10 @@ impl Api {
         if !recreate && let Some(hub) = self.read_hub(&name).await? {
             return Ok(hub.id);
         }
-        // A new cluster creates its first task hubs before all nodes have reported their versions.
-        let takes_settings = self.0.metadata.supports(Feature::UnawaitedActivities);
-        let settings = if takes_settings { hub_settings::initial() } else { BTreeMap::new() };
-        let command = Command::CreateHub(CreateHub { settings, ..command }).into_bytes();
+        let command = CreateHub { settings: hub_settings::initial(), ..command };
+        let command = Command::CreateHub(command).into_bytes();
         match propose_admitted(&self.0.metadata, command, class).await? {
             Reply::Hub { id } => {
-                if !takes_settings {
-                    let change = hub_settings::change_of(&name, &hub_settings::initial())
-                        .map_err(Status::internal)?;
-                    propose_admitted(
-                        &self.0.metadata,
-                        Command::SetHubSettings(change).into_bytes(),
-                        AdmissionClass::Always,
-                    )
-                    .await?;
-                }
                 if recreate {
                     self.close_deleted_hub(&name).await;
                 }
@@ -226,13 +214,10 @@ impl Api {
         let mut warnings =
             Box::pin(self.view(name, false).await?.misspelt_entities(&change.values)).await;
         if has_handlers {
-            warnings.extend(self.check_handlers(settings, &mut change.values)?);
+            warnings.extend(Api::check_handlers(settings, &mut change.values)?);
             warnings.extend(
                 Box::pin(self.view(name, false).await?.misspelt_handlers(&change.values)).await,
             );
-        }
-        if change.values.contains_key(UNAWAITED) {
-            self.check_upgraded(Feature::UnawaitedActivities, "rules for unawaited activities")?;
         }
         let is_frozen = change.values.get(FROZEN).map(|value| !value.is_empty());
         let command = match change.values.is_empty() {

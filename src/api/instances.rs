@@ -113,7 +113,6 @@ impl Api {
         key: Option<RequestKey>,
     ) -> Result<(), Status> {
         self.check_payload("output", request.output.as_ref())?;
-        self.check_no_handler(request.no_handler)?;
         let instance = request.instance_id.clone();
         let command = Command::Terminate(Terminate { hub, request });
         let command = with_key(hub, &instance, command, key);

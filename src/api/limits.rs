@@ -8,7 +8,7 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::{Api, propose, status};
-use crate::engine::command::{Feature, SetLimit};
+use crate::engine::command::SetLimit;
 use crate::engine::state::{NamePattern, WorkLimit};
 use crate::engine::{Command, HubId, read};
 use crate::input::choice::most_similar;
@@ -41,14 +41,6 @@ impl Api {
         mut limit: own::Limit,
     ) -> Result<own::ListLimitsResponse, Status> {
         self.check_limit(&limit).map_err(Status::invalid_argument)?;
-        if [limit.timeout_milliseconds, limit.deadline_milliseconds]
-            .contains(&Some(own::Limit::NEVER))
-        {
-            self.check_upgraded(
-                Feature::ExemptNames,
-                "timeouts and deadlines with the value never",
-            )?;
-        }
         let hub = self.view(hub_name, false).await?.id;
         limit.resumes_with = limit.resumes_with.filter(|count| *count > 0 && limit.is_paused());
         let command =

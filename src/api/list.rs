@@ -8,7 +8,7 @@ use tonic::{Response, Status};
 
 use super::model::HubView;
 use super::pages::{PAGE_MAX, Page, PageToken, Slice, SliceQuery, own_page_size, page_size};
-use super::{Api, read_partition};
+use super::{Api, filter, read_partition};
 use crate::admission::throttle::RequestReservation;
 use crate::clock;
 use crate::engine::read::{
@@ -112,8 +112,7 @@ impl Api {
         let count = own_page_size(request.page_size, PAGE_MAX)?;
         let filter = request.filter.unwrap_or_default();
         let list = conditions_in_fields(hub, &filter)?;
-        let list =
-            self.parse_filter("filter.query", &filter.query, list, clock::scheduler_now())?;
+        let list = filter::parse("filter.query", &filter.query, list, clock::scheduler_now())?;
         let newest_first = filter.newest_first && list.order() != ListOrder::Id;
         // A page token is valid for one direction only.
         let token_order = if newest_first { -list.order } else { list.order };

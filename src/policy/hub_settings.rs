@@ -20,7 +20,7 @@ pub(crate) const FROZEN: &str = HubRecord::FROZEN;
 /// Name of the setting for the activities that an orchestration has not awaited.
 ///
 /// A task hub of an older version has no value, and drops them. So a task hub must store the default too.
-pub(crate) const UNAWAITED: &str = "unawaited-activities";
+const UNAWAITED: &str = "unawaited-activities";
 const RUN: &str = "run";
 const DROP: &str = "drop";
 

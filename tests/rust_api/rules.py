@@ -28,10 +28,7 @@ GROWING_MODULES = (
 # These structs may gain public fields. No other program can build them, because it cannot import the type of `policy`.
 NOT_CONSTRUCTIBLE = {"durahub::api::ApiSettings", "durahub::dispatch::DispatchSettings"}
 # Items that are public although the baseline lacks them. Empty this set when the baseline moves.
-ADDED: set[str] = {
-    # prost generates this getter for a hidden field.
-    "durahub_engine::state::EarlierExecution::start_id",
-}
+ADDED: set[str] = set()
 
 
 class Api:

@@ -95,8 +95,8 @@ impl Plan<'_> {
         mut record: InstanceRecord,
         request: CancelRequest,
     ) {
-        let mut receipt =
-            (record.cancel.is_none() && self.has(Feature::AllDescendants)).then(|| Receipt {
+        let mut receipt = (record.cancel.is_none() && !self.predates(Feature::AllDescendants))
+            .then(|| Receipt {
                 instance: at.instance.clone(),
                 generation: record.generation,
                 ..Default::default()

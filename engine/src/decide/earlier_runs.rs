@@ -37,7 +37,7 @@ impl Plan<'_> {
                 && earlier.status() == OrchestrationStatus::Completed;
         }
         let start_id =
-            if self.has(Feature::StartIdsOfRuns) { record.start_id.clone() } else { None };
+            if self.predates(Feature::StartIdsOfRuns) { None } else { record.start_id.clone() };
         record.remember_execution(EarlierExecution { is_run: true, start_id, ..execution });
     }
 }

@@ -33,7 +33,7 @@ impl Plan<'_> {
         let (on_cancel, on_failure) =
             (with_prefix(EndRules::ON_CANCEL), with_prefix(EndRules::ON_FAILURE));
         let undoing = with_prefix(EndRules::UNDOES).into_keys().collect();
-        let remembers = self.has(Feature::Undoing);
+        let remembers = !self.predates(Feature::Undoing);
         self.change_end_rules(hub.id, |old| {
             let mut rules = EndRules { on_cancel, on_failure, undoing, ..old.clone() };
             for name in old.handlers() {

@@ -85,7 +85,7 @@ impl Plan<'_> {
 
     fn report(&self, history: &History, record: &InstanceRecord) -> Report {
         let mut report = report::collect(history, record);
-        if self.has(Feature::AllDescendants) || record.undoing.is_some() {
+        if !self.predates(Feature::AllDescendants) || record.undoing.is_some() {
             report.count_unreported(history, record);
         }
         report
@@ -147,7 +147,7 @@ impl Plan<'_> {
 
     /// Sets [`InstanceRecord::has_begun_step`] for an action of a turn.
     pub(super) fn note_step_of_handler(&self, record: &mut InstanceRecord, action: &Action) {
-        let is_known = self.has(Feature::Undoing) || record.ancestors.is_some();
+        let is_known = !self.predates(Feature::Undoing) || record.ancestors.is_some();
         if is_known && record.handler_of.is_some() && !matches!(action, Action::CreateTimer(_)) {
             record.has_begun_step = true;
         }

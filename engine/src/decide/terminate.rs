@@ -43,7 +43,8 @@ pub(crate) fn force_terminate(plan: &mut Plan<'_>, command: ForceTerminate) -> C
     for instance in command.instances {
         // A repeated id would start a second handler, and return its receipts twice.
         if !seen.insert(instance.clone())
-            && (plan.has(Feature::AllDescendants) || END_RULES.contains(plan.view, command.hub))
+            && (!plan.predates(Feature::AllDescendants)
+                || END_RULES.contains(plan.view, command.hub))
         {
             continue;
         }
@@ -197,7 +198,7 @@ impl Plan<'_> {
         match existing {
             Some(old)
                 if old.terminating
-                    && self.has(Feature::TerminationBeforeReplacement)
+                    && !self.predates(Feature::TerminationBeforeReplacement)
                     && !self.needs_undoing(at, &old) =>
             {
                 let mut inbox = read::inbox_one_by_one(self.view, at, None);

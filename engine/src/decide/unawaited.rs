@@ -136,7 +136,7 @@ impl Plan<'_> {
             exceeds_limit,
         }));
         for (item, task) in activities {
-            if self.has(Feature::UnawaitedActivities) {
+            if !self.predates(Feature::UnawaitedActivities) {
                 let unawaited = record.unawaited.get_or_insert_default();
                 unawaited.dropped_count += 1;
                 unawaited

@@ -10,14 +10,12 @@ use std::collections::BTreeSet;
 use tonic::Status;
 
 use super::model::{InstanceStatus, SECOND, Time};
-use crate::engine::command::Feature;
 use crate::engine::read::{
     END_CAUSES, ListFilter, ListOrder, TextCondition, TextField, TextPattern, TimeRange, excerpt,
 };
 use crate::input::time::{Direction, TimeReader};
 use crate::input::words::{alternatives, clean, key_and_value, pattern_parts, unquote, words};
 use crate::input::{choice, duration, time};
-use crate::partition::state_machine::VersionGate as _;
 
 /// Maximum size of a filter in bytes. A job stores its filter and sends it with each command.
 const FILTER_BYTES: usize = 16 << 10;
@@ -89,28 +87,6 @@ pub(crate) fn warnings(text: &str) -> Vec<String> {
     times.flat_map(|(_, value)| value.split("..")).filter_map(time::warning).collect()
 }
 
-impl super::Api {
-    /// Like [`parse`], but refuses words that a node of the cluster would ignore.
-    pub(super) fn parse_filter(
-        &self,
-        field: &str,
-        text: &str,
-        base: ListFilter,
-        now: i64,
-    ) -> Result<ListFilter, Status> {
-        let mut list = parse(field, text, base, now)?;
-        let is_about_errors = |it: &TextCondition| {
-            matches!(it.field(), TextField::ErrorType | TextField::ErrorMessage)
-        };
-        list.tests_inner_errors = list.texts.iter().any(is_about_errors)
-            && self.0.metadata.supports(Feature::CauseFilters);
-        if !list.causes.is_empty() || !list.steps.is_empty() {
-            self.check_upgraded(Feature::CauseFilters, "filters with cause: or step:")?;
-        }
-        Ok(list)
-    }
-}
-
 /// Returns the conditions of `base` together with those of `text`, and chooses the order of the list. Relative times
 /// refer to `now`. An error names the request field `field`.
 ///
@@ -151,6 +127,10 @@ pub(crate) fn parse(
     }
     let Conditions { list, created, ended, .. } = conditions;
     let has_id_pattern = list.texts.iter().any(|text| text.field() == TextField::Id);
+    let is_about_errors = |text: &TextCondition| {
+        matches!(text.field(), TextField::ErrorType | TextField::ErrorMessage)
+    };
+    let tests_inner_errors = list.texts.iter().any(is_about_errors);
     let selects_ids = has_id_pattern || !list.prefix.is_empty() || !list.ids.is_empty();
     let (order, time, other_time) = match ended {
         _ if selects_ids => (ListOrder::Id, created, ended),
@@ -158,7 +138,7 @@ pub(crate) fn parse(
         None => (ListOrder::Created, created, None),
     };
     let TimeRange { from, before } = time.unwrap_or_default();
-    Ok(ListFilter { order: order.into(), from, before, other_time, ..list })
+    Ok(ListFilter { order: order.into(), from, before, other_time, tests_inner_errors, ..list })
 }
 
 /// Reads the value of `status:`, such as `running,susp*`.

@@ -8,7 +8,7 @@ use super::plan::{Plan, Report};
 use super::{deletions, read};
 use crate::api::hubs::{check_hub_name, hub_response};
 use crate::api::{Api, stopping_status};
-use crate::engine::command::{Feature, SetLimit};
+use crate::engine::command::SetLimit;
 use crate::engine::state::{HubRecord, LIMITS_MAX};
 use crate::input::cron;
 use crate::partition::run_blocking;
@@ -34,7 +34,6 @@ impl Api {
         if !plan.report.has_changes() {
             return Ok(plan.report);
         }
-        self.check_upgraded(Feature::HubFiles, "files of task hubs")?;
         if !plan.report.deletions.is_empty() && !file.allows_deletion {
             return Err(Status::failed_precondition(format!(
                 "nothing has changed, because the file needs your consent: {}",

@@ -16,7 +16,7 @@ use utoipa::ToSchema;
 use super::{Ending, HubView, StepKind, Time, excerpt};
 use crate::api::list::{ListRow, StateDetail};
 use crate::api::pages::{Page, PageToken};
-use crate::api::read_partition;
+use crate::api::{filter, read_partition};
 use crate::engine::read::{GetState, ListFilter, ListInstances, ListOrder, StateAnswer, TextField};
 use crate::engine::{InstanceKey, ListCursor};
 use crate::input::choice::deserialize_by_name;
@@ -258,12 +258,8 @@ impl HubView {
     }
 
     pub(super) fn parse_filter(&self, query: &str, now: Time) -> Result<ListFilter, Status> {
-        let list = self.api.parse_filter(
-            "q",
-            query,
-            ListFilter { hub: self.id, ..Default::default() },
-            now.0,
-        )?;
+        let list =
+            filter::parse("q", query, ListFilter { hub: self.id, ..Default::default() }, now.0)?;
         // The matches of a search would reveal these texts.
         for (field, word) in
             [(TextField::ErrorMessage, "message"), (TextField::CustomStatus, "custom")]

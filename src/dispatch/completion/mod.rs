@@ -31,7 +31,7 @@ use crate::dispatch::queue::{
 };
 use crate::dispatch::reporting::task_queue_tag::TaskQueueTag;
 use crate::dispatch::reporting::unknown_names::UnknownNames;
-use crate::engine::command::{CompleteActivity, CompleteBatch, CompleteTurn, Feature};
+use crate::engine::command::{CompleteActivity, CompleteBatch, CompleteTurn};
 use crate::engine::repair::ends_generation;
 use crate::engine::{
     Command, CommandResult, EndedRuns, HubId, InstanceKey, Rejection, Reply, decode_answer,
@@ -161,7 +161,6 @@ impl CompletionHandler {
         let Some(target) = target.await? else { return Ok(()) };
         let LeasedWork::Turn(turn) = &target.work else { return Ok(()) };
         let turn = turn.clone();
-        let partition = self.of(hub, &turn.instance);
         if is_partial(&response) {
             return Box::pin(self.store_turn_part(&target, *response)).await;
         }
@@ -196,8 +195,7 @@ impl CompletionHandler {
                 return self.commit(guard, hold).await;
             }
             // A task hub that this node does not know yet is a new one.
-            keeps_activities = partition.supports(Feature::UnawaitedActivities)
-                && record.as_ref().is_none_or(runs_unawaited_activities);
+            keeps_activities = record.as_ref().is_none_or(runs_unawaited_activities);
         } else if response.session_milliseconds > 0 && response.num_events_processed.is_none() {
             // The leader changes only turns that end a generation, so this one is committed as the worker has run it.
             guard.session = Some(Box::new(KeptTurn {

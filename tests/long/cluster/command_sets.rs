@@ -2,6 +2,7 @@
 
 use std::process::Command;
 
+use durahub::engine::command::{BASELINE_COMMAND_SET, COMMAND_SET};
 use harness::actions::{complete, continue_as_new, fail, failure, schedule_task, start_child};
 use harness::nodes::{CLUSTER_LIMIT, Cluster, ClusterOptions};
 use harness::rest::{Answer, Request};
@@ -14,8 +15,10 @@ async fn send(node: &TestServer, route: &str, body: Value) -> Answer {
     Request::new(route, body).send(node.addresses.http).await
 }
 
-/// Cancels, and the keys of starts, need command set 11.
+/// Cancels, and the keys of starts, need command set 11. A rule for unawaited activities needs set 12.
 async fn assert_has_baseline(node: &TestServer) {
+    let rule = send(node, "PATCH /settings", json!({ "unawaited-activities": "run" })).await;
+    assert_eq!(rule.status, 204, "{rule:?}");
     let start = Request::new("PUT /orchestrations/order", json!({ "name": "Order" })).key("k");
     assert_eq!(start.send(node.addresses.http).await.status, 201);
     let cancel = send(node, "POST /orchestrations/order/cancel", json!({})).await;
@@ -25,13 +28,14 @@ async fn assert_has_baseline(node: &TestServer) {
     start.send(node.addresses.http).await.warns(200, "an earlier request");
 }
 
-async fn wait_for_confirmed_set(cluster: &Cluster, id: u64, set: &str) {
+pub(super) async fn wait_for_confirmed_set(cluster: &Cluster, id: u64, set: u32) {
+    let set = set.to_string();
     let stored = || std::fs::read_to_string(cluster.data(id).join("commands")).unwrap_or_default();
     until_time(CLUSTER_LIMIT, format!("node {id} has set {set}"), async || stored() == set).await;
 }
 
 /// Node 3 dies, and node 4 joins.
-async fn replace_a_machine(cluster: &mut Cluster, confirmed_set: &str) {
+async fn replace_a_machine(cluster: &mut Cluster, confirmed_set: u32) {
     cluster.start_members_balanced().await;
     wait_for_confirmed_set(cluster, 1, confirmed_set).await;
     cluster.kill9(3);
@@ -42,8 +46,8 @@ async fn replace_a_machine(cluster: &mut Cluster, confirmed_set: &str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn node_that_joins_while_a_member_is_down_has_the_set_of_its_cluster() {
     let mut cluster = Cluster::prepare(ClusterOptions::default()).await;
-    replace_a_machine(&mut cluster, "12").await;
-    wait_for_confirmed_set(&cluster, 4, "12").await;
+    replace_a_machine(&mut cluster, COMMAND_SET).await;
+    wait_for_confirmed_set(&cluster, 4, COMMAND_SET).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -51,9 +55,9 @@ async fn node_that_joins_while_a_member_is_down_has_the_set_of_its_cluster() {
 async fn node_joins_nodes_of_the_previous_version_while_one_is_down() {
     let mut cluster = Cluster::prepare(ClusterOptions::default()).await;
     (1..=3).for_each(|id| cluster.options_mut(id).program = Some(previous_binary()));
-    replace_a_machine(&mut cluster, "11").await;
+    replace_a_machine(&mut cluster, BASELINE_COMMAND_SET).await;
     cluster.restart(3).await;
-    wait_for_confirmed_set(&cluster, 4, "11").await;
+    wait_for_confirmed_set(&cluster, 4, BASELINE_COMMAND_SET).await;
     assert_eq!(cluster.log_errors(), [""; 0]);
 }
 
@@ -70,7 +74,7 @@ async fn restored_cluster_has_the_baseline_without_its_third_node() {
         Cluster::prepare(ClusterOptions { partitions: 3, ..Default::default() }).await;
     for id in 1..=2 {
         let node = cluster.node(id);
-        node.unpack("tests/server/data_folder/formats/backup-242eb065.tar.gz");
+        node.unpack("tests/server/data_folder/formats/backup-288e626b.tar.gz");
         let backups = node.data_dir().with_file_name("backups");
         let backup = backups.read_dir().unwrap().next().unwrap().unwrap().path();
         let mut restore = Command::new(harness::binary());
@@ -86,17 +90,15 @@ async fn restored_cluster_has_the_baseline_without_its_third_node() {
 }
 
 /// Makes two changes of command set 12 through node 1: a next run after a waiting start, and a replacement after a termination.
-async fn run_and_replace(cluster: &Cluster, id: &str, continues_as_new: bool) {
+async fn run_and_replace(cluster: &Cluster, id: &str) {
     let (node, client) = (cluster.node(1), cluster.client(1));
     let mut worker = Worker::connect(&client, WorkerOptions::default().serving(&[id], &[])).await;
     let route = format!("PUT /orchestrations/{id}");
     let start = Request::new(&route, json!({ "name": id })).wait(600);
     let waiting = start.begin(node.addresses.http).await.unwrap();
-    let mut turn = worker.next_turn_of(id).await;
-    if continues_as_new {
-        worker.complete_turn(&turn, vec![continue_as_new(1, "", Vec::new())]).await;
-        turn = worker.next_turn_of(id).await;
-    }
+    let turn = worker.next_turn_of(id).await;
+    worker.complete_turn(&turn, vec![continue_as_new(1, "", Vec::new())]).await;
+    let turn = worker.next_turn_of(id).await;
     let event = json!({ "start": { "name": id } });
     send(node, &format!("POST /orchestrations/{id}/events/e"), event).await;
     worker.complete_turn(&turn, vec![complete(1, "first")]).await;
@@ -138,24 +140,6 @@ async fn leave_work_and_fail(cluster: &Cluster, id: &str) -> (bool, bool) {
     (ending["hasUnawaitedActivities"] == true, input["omittedSteps"] == 1)
 }
 
-/// The requests that need command set 12.
-fn new_requests() -> [Request; 3] {
-    [
-        Request::new("PATCH /settings", json!({ "undoes:on-failure:*": "yes" })),
-        Request::new("PATCH /settings", json!({ "unawaited-activities": "run" })),
-        Request::new("POST /orchestrations/a/terminate", json!({ "noHandler": true })),
-    ]
-}
-
-fn apply_file(node: &TestServer) -> tokio::process::Command {
-    let mut command = tokio::process::Command::new(harness::binary());
-    command
-        .args(["hub", "apply", "--task-hub=chat"])
-        .arg(harness::project("examples/chat/hub.toml"));
-    command.arg(format!("--endpoint={}", node.addresses.grpc)).kill_on_drop(true);
-    command
-}
-
 async fn has_handler(node: &TestServer, id: &str) -> bool {
     let list = send(node, &format!("GET /orchestrations?q=name:undo+id:{id}*"), Value::Null).await;
     !list.body["items"].as_array().unwrap().is_empty()
@@ -163,63 +147,39 @@ async fn has_handler(node: &TestServer, id: &str) -> bool {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "run it with: tests/run-with-tools previous_version"]
-async fn set_12_waits_for_the_last_node_of_the_previous_version() {
+async fn set_12_works_beside_the_previous_version() {
     let mut cluster = Cluster::prepare(ClusterOptions::default()).await;
     cluster.options_mut(3).program = Some(previous_binary());
     cluster.start_members_balanced().await;
-    send(cluster.node(1), "PATCH /settings", json!({ "on-failure:*": "undo" })).await;
+    let (new, old) = (cluster.node(1), cluster.node(3));
+    send(new, "PATCH /settings", json!({ "on-failure:*": "undo" })).await;
     // These instances have leaders of both versions.
     for id in ["a", "b", "c", "d"] {
-        run_and_replace(&cluster, id, false).await;
+        run_and_replace(&cluster, id).await;
+        until_time(CLUSTER_LIMIT, "the handler starts", || has_handler(old, id)).await;
     }
-    wait_for_confirmed_set(&cluster, 1, "11").await;
-    // A busy machine can be so slow that the leader commits a termination before the replacement.
-    let logs: String = (1..=3).map(|id| cluster.log_text(id)).collect();
-    let is_slow = logs.contains("instance terminated without a worker");
-    assert!(is_slow || !has_handler(cluster.node(3), "").await, "set 11 drops the termination");
     for id in ["f", "g", "h", "i"] {
-        assert_eq!(leave_work_and_fail(&cluster, id).await, (false, false));
+        assert_eq!(leave_work_and_fail(&cluster, id).await, (true, true));
     }
-    for request in new_requests() {
-        request.send(cluster.node(1).addresses.http).await.is_problem(409, "finish the upgrade");
+    for (route, body) in [
+        ("PATCH /settings", json!({ "undoes:on-failure:*": "yes" })),
+        ("POST /orchestrations/a/terminate", json!({ "noHandler": true })),
+        ("PUT /limits/orchestration/a", json!({ "deadlineMilliseconds": 0 })),
+    ] {
+        assert_eq!(send(new, route, body).await.status, 204, "{route}");
     }
-    let never =
-        || Request::new("PUT /limits/orchestration/a", json!({ "deadlineMilliseconds": 0 }));
-    never().send(cluster.node(1).addresses.http).await.is_problem(409, "finish the upgrade");
-    let by_cause = Request::get("/count?q=cause:deadline");
-    by_cause.send(cluster.node(1).addresses.http).await.is_problem(409, "finish the upgrade");
-    // A job with this filter must mean the same on all replicas.
-    let inner_errors = Request::get("/count?q=error:Refused");
-    assert_eq!(inner_errors.send(cluster.node(1).addresses.http).await.body["count"], 0);
-    assert_eq!(
-        send(cluster.node(1), "GET /health", Value::Null).await.body["missingNodes"],
-        json!([3])
-    );
-    let refused = apply_file(cluster.node(1)).output().await.unwrap();
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("finish the upgrade"), "{refused:?}");
-    // As the job of the chart, this command meets the old node, then no node, and then the new one.
-    let mut waiting_apply = apply_file(cluster.node(3)).arg("--wait=5m").spawn().unwrap();
-    assert_eq!(send(cluster.node(3), "PUT /api/v1/hubs/old", Value::Null).await.status, 204);
+    for node in [new, old] {
+        assert_eq!(send(node, "GET /count?q=cause:deadline", Value::Null).await.body["count"], 0);
+        assert_eq!(send(node, "GET /count?q=error:Refused", Value::Null).await.body["count"], 4);
+    }
+    assert_eq!(send(new, "GET /health", Value::Null).await.body["missingNodes"], json!([]));
 
-    cluster.terminate(3).await;
-    cluster.options_mut(3).program = None;
-    cluster.restart(3).await;
-    for id in 1..=3 {
-        wait_for_confirmed_set(&cluster, id, "12").await;
-    }
-    cluster.wait_until_balanced(3).await;
-    assert_eq!(by_cause.send(cluster.node(1).addresses.http).await.status, 200);
-    assert_eq!(inner_errors.send(cluster.node(1).addresses.http).await.body["count"], 4);
-    run_and_replace(&cluster, "e", true).await;
-    until_time(CLUSTER_LIMIT, "the handler starts", || has_handler(cluster.node(3), "e")).await;
-    for request in new_requests() {
-        assert_eq!(request.send(cluster.node(1).addresses.http).await.status, 204);
-    }
-    send(cluster.node(1), "PATCH /settings", json!({ "undoes:on-failure:*": "no" })).await;
-    assert_eq!(leave_work_and_fail(&cluster, "j").await, (true, true));
-    assert_eq!(never().send(cluster.node(1).addresses.http).await.status, 204);
-    assert!(waiting_apply.wait().await.unwrap().success());
-    let old_hub = send(cluster.node(3), "GET /api/v1/hubs/old", Value::Null).await.body;
-    assert_eq!(old_hub["hub"]["settings"]["unawaited-activities"]["value"], "drop");
+    let mut apply = Command::new(harness::binary());
+    apply.args(["hub", "apply", "--task-hub=chat"]).arg(harness::project("examples/chat/hub.toml"));
+    let applied = output(apply.arg(format!("--endpoint={}", new.addresses.grpc)));
+    assert!(applied.status.success(), "{applied:?}");
+    let chat = send(old, "GET /api/v1/hubs/chat", Value::Null).await.body;
+    assert_eq!(chat["hub"]["settings"]["unawaited-activities"]["value"], "run");
+    wait_for_confirmed_set(&cluster, 1, BASELINE_COMMAND_SET).await;
     assert_eq!(cluster.log_errors(), [""; 0]);
 }

@@ -306,30 +306,27 @@ async fn long_outage_ends_in_a_gap_and_not_in_a_full_disk() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "run it with: tests/run-with-tools previous_version"]
-async fn archive_begins_when_no_node_has_the_previous_version() {
+async fn archive_goes_on_beside_the_previous_version() {
     let location = Location::new();
-    let mut cluster = Cluster::prepare(ClusterOptions::default()).await;
-    (1..=2).for_each(|id| cluster.options_mut(id).args.extend(location.args()));
+    let mut cluster = prepare(&location, 3).await;
     cluster.options_mut(3).program = Some(previous_binary());
     cluster.start_members_balanced().await;
-    printed(&cluster.run_command(1, &["drain", "3"]), 0);
-    let has_logged = |text| (1..=2).any(|id| cluster.log_text(id).contains(text));
-    until_time(CLUSTER_LIMIT, "full backups go on", async || {
-        has_logged("stored a scheduled backup")
-    })
-    .await;
-    assert!(has_logged("needs this version on all nodes"));
-    assert_eq!(location.periods(), []);
-
-    cluster.terminate(3).await;
-    cluster.options_mut(3).program = None;
-    cluster.options_mut(3).args.extend(location.args());
-    cluster.restart(3).await;
-    location.next_moment(&cluster).await;
-    assert_eq!(cluster.log_errors(), [""; 0]);
-
-    // A base has the format of all full backups.
+    cluster.client(1).start("mixed", "Order", "").await;
+    let mixed = location.next_moment(&cluster).await;
+    // After a rollback, the previous version must read these files.
     let mut command = Command::new(previous_binary());
     command.args(["backup", "verify", "--from"]).arg(location.path());
     printed(&output_time(CLUSTER_LIMIT, &mut command).unwrap(), 0);
+
+    cluster.terminate(3).await;
+    cluster.options_mut(3).program = None;
+    cluster.restart(3).await;
+    cluster.client(1).start("upgraded", "Order", "").await;
+    location.next_moment(&cluster).await;
+    assert_eq!(cluster.log_errors(), [""; 0]);
+
+    let (earlier, _) = restore(&location, Some(mixed)).await;
+    assert!(earlier.client(1).get("mixed").await.is_some());
+    assert!(earlier.client(1).get("upgraded").await.is_none());
+    assert!(restore(&location, None).await.0.client(1).get("upgraded").await.is_some());
 }

@@ -4,22 +4,29 @@
 //! `expected` with that version's answers. After a release, add its files:
 //!
 //! ```text
-//! DURAHUB_TEST_BINARY=PROGRAM DURAHUB_FORMAT=format-5-COMMIT cargo test --test server data_folder::formats::write_files -- --ignored
+//! DURAHUB_TEST_BINARY=PROGRAM DURAHUB_FORMAT=format-6-COMMIT cargo test --test server data_folder::formats::write_files -- --ignored
 //! ```
 //!
-//! A name that begins with `backup` stores a backup instead of the data folder.
+//! A name that begins with `backup` stores a backup instead of the data folder. One that begins with `continuous` stores the
+//! location of a continuous backup, whose restore applies all commands again and compares the state hashes. Let
+//! `use_operator_commands` use the new commands of the release first. Never replace a file.
 
+use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, SystemTime};
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use durahub_proto::wire;
-use durahub_proto::wire::OrchestrationStatus::{Failed, Suspended, Terminated};
+use durahub_proto::wire::OrchestrationStatus::{Completed, Failed, Suspended, Terminated};
 use durahub_proto::wire::operation_result::ResultType;
 use prost::Message;
+use serde_json::{Value, json};
 
 use harness::actions::{complete, create_timer, fail, failure, schedule_task, start_child};
+use harness::rest::Request;
 use harness::server::ServerOptions;
 use harness::wait::{output, until};
 use harness::{Client, Program, TestServer, Worker, WorkerOptions};
@@ -118,6 +125,91 @@ async fn create_instances(client: &Client, set: &str) {
     client.start(&id("pending"), "Later", "").await;
 }
 
+/// Sends a request that must succeed to the task hub `operated`, and returns the body of the answer.
+async fn operate(server: &TestServer, method: &str, path: &str, body: Value) -> Value {
+    let request = Request::new(&format!("{method} /api/v1/hubs/operated{path}"), body);
+    let answer = request.send(server.addresses.http).await;
+    assert!(answer.status < 300, "{method} {path}: {answer:?}");
+    answer.body
+}
+
+/// Runs a schedule, a cancel with a handler that undoes, a termination without it, and a rewind.
+async fn use_operator_commands(server: &TestServer) {
+    operate(server, "PUT", "", Value::Null).await;
+    let client = server.client_in("operated");
+    let is_mended = Arc::new(AtomicBool::new(false));
+    let mended = Arc::clone(&is_mended);
+    let worker = program()
+        .orchestrator("Undo", |_| vec![complete(1, "undone")])
+        .orchestrator("Pay", |history| match history.result(1) {
+            None => vec![schedule_task(1, "Charge", "")],
+            Some(Ok(result)) => vec![complete(2, &result)],
+            Some(Err(error)) => vec![fail(2, error)],
+        })
+        .activity("Charge", move |_| match mended.load(Ordering::Relaxed) {
+            true => Ok("charged".to_owned()),
+            false => Err(failure("Refused", "on purpose")),
+        })
+        .run(&client, WorkerOptions::default());
+
+    let schedule = json!({ "orchestration": "Pay", "everySeconds": [1] });
+    operate(server, "PUT", "/limits/orchestration/Pay", json!({ "deadlineMilliseconds": 0 })).await;
+    client.start("rewound", "Pay", "").await;
+    client.wait_status("rewound", Failed).await;
+    is_mended.store(true, Ordering::Relaxed);
+    operate(server, "POST", "/orchestrations/rewound/rewind", json!({})).await;
+    client.wait_status("rewound", Completed).await;
+
+    operate(server, "PUT", "/server-schedules/often", schedule).await;
+    until("the schedule has run twice", async || {
+        count(server, "id:often*+status:completed").await >= 2
+    })
+    .await;
+    operate(server, "POST", "/server-schedules/often/pause", Value::Null).await;
+
+    let rules = json!({ "on-cancel:Step": "Undo", "undoes:on-cancel:Step": "yes" });
+    operate(server, "PATCH", "/settings", rules).await;
+    for (id, action, options) in
+        [("cancelled", "cancel", json!({})), ("stopped", "terminate", json!({ "noHandler": true }))]
+    {
+        client.start(id, "Step", &format!("child {id}-child")).await;
+        until("the child exists", async || client.get(&format!("{id}-child")).await).await;
+        operate(server, "POST", &format!("/orchestrations/{id}/{action}"), options).await;
+        client.wait_status(id, Terminated).await;
+    }
+    worker.stop().await;
+    assert_has_operator_results(server).await;
+}
+
+async fn count(server: &TestServer, filter: &str) -> u64 {
+    let answer = operate(server, "GET", &format!("/count?q={filter}"), Value::Null).await;
+    answer["count"].as_u64().unwrap()
+}
+
+async fn assert_has_operator_results(server: &TestServer) {
+    assert_eq!(server.client_in("operated").output("rewound").await, "charged");
+    assert!(count(server, "id:often*+status:completed").await >= 2);
+    assert_eq!(count(server, "id:cancelled+cause:cancelled").await, 1);
+    assert_eq!(count(server, "id:stopped+cause:terminated").await, 1);
+    assert_eq!(count(server, "id:cancelled*+name:Undo+status:completed").await, 2);
+    assert_eq!(count(server, "id:stopped*+name:Undo").await, 0);
+}
+
+/// Waits until the continuous backup in the folder `backups` has all changes so far.
+async fn wait_for_moment(server: &TestServer, folder: &Path) {
+    let now = SystemTime::now();
+    until("a later moment is stored", async || {
+        // An idle node stores no moment.
+        signal(&server.client_in("operated"), "@noise@key").await;
+        let mut list = Command::new(server.command().get_program());
+        list.args(["backup", "list", "--from=backups", "--output=json"]).current_dir(folder);
+        let backups: Vec<Value> = serde_json::from_slice(&output(&mut list).stdout).unwrap();
+        let mut ends = backups.iter().filter_map(|it| it["restorable"]["until"].as_str());
+        ends.any(|end| humantime::parse_rfc3339(end).unwrap() > now)
+    })
+    .await;
+}
+
 /// Everything that a client can read, as encoded messages, one per line.
 async fn read_everything(server: &TestServer) -> Vec<(String, Vec<u8>)> {
     let mut lines = Vec::new();
@@ -162,7 +254,17 @@ fn prepare() -> TestServer {
 #[ignore = "needs DURAHUB_FORMAT and DURAHUB_TEST_BINARY"]
 async fn write_files() {
     let (name, mut server) = (std::env::var("DURAHUB_FORMAT").unwrap(), prepare());
+    let folder = server.data_dir().parent().unwrap().to_owned();
+    let is_continuous = name.starts_with("continuous");
+    if is_continuous {
+        let location = format!("--backup-to={}", folder.join("backups").display());
+        server.options_mut().args.extend([location, "--backup-continuous=1s".into()]);
+    }
     server.restart().await;
+    if is_continuous {
+        server.wait_for_log("stored a scheduled backup").await;
+        use_operator_commands(&server).await;
+    }
     for set in SETS {
         server.terminate().await;
         server.restart().await;
@@ -170,7 +272,9 @@ async fn write_files() {
             create_instances(&server.client_in(hub), set).await;
         }
     }
-    let folder = server.data_dir().parent().unwrap().to_owned();
+    if is_continuous {
+        wait_for_moment(&server, &folder).await;
+    }
     let lines = read_everything(&server).await.into_iter();
     let lines = lines.map(|(name, bytes)| format!("{name} {}\n", BASE64_STANDARD.encode(bytes)));
     std::fs::write(folder.join("expected"), lines.collect::<String>()).unwrap();
@@ -185,14 +289,14 @@ async fn write_files() {
     server.kill9();
     let mut tar = Command::new("tar");
     tar.arg("-czSf").arg(harness::project(&archive(&name))).args(["--exclude=reserve", "expected"]);
-    run(tar.arg(if is_backup { "backups" } else { "data" }).current_dir(folder));
+    run(tar.arg(if is_backup || is_continuous { "backups" } else { "data" }).current_dir(folder));
 }
 
-async fn assert_opens_whole(name: &str) {
+async fn assert_opens_whole(name: &str) -> TestServer {
     let mut server = prepare();
     let (data, folder) = (server.data_dir(), server.data_dir().parent().unwrap().to_owned());
     server.unpack(&archive(name));
-    if name.starts_with("backup") {
+    if folder.join("backups").exists() {
         let mut restore = Command::new(harness::binary());
         run(restore
             .args(["restore", "--from", "backups", "--data-dir", "data"])
@@ -214,6 +318,7 @@ async fn assert_opens_whole(name: &str) {
     for hub in HUBS {
         finish_instances(&server.client_in(hub)).await;
     }
+    server
 }
 
 async fn finish_instances(client: &Client) {
@@ -272,6 +377,11 @@ async fn folder_of_format_5_opens_whole() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn folder_of_format_6_opens_whole() {
+    assert_opens_whole("format-6-288e626b").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn backup_of_4f2e7ca_is_restored_whole() {
     assert_opens_whole("backup-4f2e7ca").await;
 }
@@ -289,4 +399,15 @@ async fn backup_of_5aba2fea_is_restored_whole() {
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_of_242eb065_is_restored_whole() {
     assert_opens_whole("backup-242eb065").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_of_288e626b_is_restored_whole() {
+    assert_opens_whole("backup-288e626b").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn continuous_backup_of_288e626b_is_restored_whole() {
+    let server = assert_opens_whole("continuous-288e626b").await;
+    assert_has_operator_results(&server).await;
 }
