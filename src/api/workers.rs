@@ -87,6 +87,7 @@ impl Api {
         reservation: RequestReservation,
     ) -> impl Future<Output = Result<(), Status>> {
         habits.mark_possible_repetitions(&mut response);
+        response.resends_events = habits.resends_events;
         let done = self.0.dispatch.leader_client.complete_turn(hub, response, reservation);
         done.map_err(status::from_completion_error)
     }

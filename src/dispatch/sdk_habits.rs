@@ -89,6 +89,8 @@ pub(crate) struct SdkHabits {
 
     /// It stops its replay at continue-as-new. After a change of the code, it can then repeat requests of the history.
     pub(crate) stops_at_continue_as_new: bool,
+    /// At continue-as-new, it sends its unread events to its own instance, and carries over only later ones (R4.58).
+    pub(crate) resends_events: bool,
     /// Its client cannot handle the response to a wait that has no state (R2.36).
     pub(crate) needs_error_for_missing_instance: bool,
 }
@@ -98,6 +100,7 @@ impl SdkHabits {
         let known = SdkHabits { returns_tokens: true, answers_probes: true, ..Default::default() };
         let dotnet = SdkHabits {
             starts_out_of_order: true,
+            resends_events: true,
             needs_error_for_missing_instance: true,
             ..known
         };

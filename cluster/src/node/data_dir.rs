@@ -477,9 +477,9 @@ mod tests {
     #[test]
     fn a_newer_format_is_refused_whatever_its_other_fields_are() {
         let dir = tempfile::tempdir().unwrap();
-        fs::write(dir.path().join("node"), r#"{"format": 7, "name": "x"}"#).unwrap();
+        fs::write(dir.path().join("node"), r#"{"format": 8, "name": "x"}"#).unwrap();
         let error = open(dir.path()).unwrap_err();
-        assert!(matches!(error, StartError::NewerFormat { found: 7, known: 6, .. }), "{error}");
+        assert!(matches!(error, StartError::NewerFormat { found: 8, known: 7, .. }), "{error}");
     }
 
     #[test]

@@ -16,8 +16,8 @@ use crate::transport::PROTOCOL;
 
 /// Newest format of the data folder that this version can read. A folder gets it when all nodes of the cluster know it.
 ///
-/// Formats 5 and 6 have the files of format 4. But an older version would misread their rows and their log, and must refuse them.
-pub const FORMAT: u32 = 6;
+/// Formats 5 to 7 have the files of format 4. But an older version would misread their rows and their log, and must refuse them.
+pub const FORMAT: u32 = 7;
 
 /// First format with one database per shard. A new node of a cluster begins with it, so that it can still be rolled back.
 pub(super) const SHARDS_FORMAT: u32 = 4;

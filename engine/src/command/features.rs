@@ -165,4 +165,7 @@ features! {
     /// The fields `tests_inner_errors`, `causes` and `steps` of a filter.
     #[doc(hidden)]
     CauseFilters = 12;
+    /// Continue-as-new restores the order of the unread events. Also the field `CompleteTurn::resends_events`.
+    #[doc(hidden)]
+    EventOrder = 13;
 }

@@ -353,6 +353,10 @@ pub struct CompleteTurn {
     #[doc(hidden)]
     #[prost(bool, tag = "17")]
     pub keeps_activities: bool,
+    /// If the turn continues as new, its SDK may have sent the unread events to the instance itself (R4.58).
+    #[doc(hidden)]
+    #[prost(bool, tag = "18")]
+    pub resends_events: bool,
 }
 
 /// Fails an instance because its turn cannot be sent to a worker (R1.27).

@@ -15,10 +15,10 @@ use crate::{Event, read};
 
 impl TurnCommit {
     /// Starts a new generation with an empty history (contract section 4.8). Its inbox contains `executionStarted`,
-    /// the carried-over events, the events that arrived during the turn, and the backlog. Results that belong to the old
-    /// generation are dropped.
+    /// the events that the turn passes on, the events that arrived during the turn, and the backlog. Results that belong to
+    /// the old generation are dropped.
     pub(super) fn continue_as_new(
-        self,
+        mut self,
         plan: &mut Plan<'_>,
         mut action: wire::CompleteOrchestrationAction,
         carried: Vec<Bytes>,
@@ -26,7 +26,8 @@ impl TurnCommit {
         if self.inherits_tags && !action.tags.is_empty() {
             inherit_tags(&mut action.tags, &self.record.tags);
         }
-        let TurnCommit { at, record: mut old, processed, to_self, terminates_self, now, .. } = self;
+        let passed_on = self.events_to_pass_on(plan, carried);
+        let TurnCommit { at, record: mut old, processed, terminates_self, now, .. } = self;
         plan.carry_children(&at, &mut old, self.children.len());
         let remaining = read::inbox(plan.view, &at, processed);
         for (position, _) in &remaining {
@@ -48,11 +49,8 @@ impl TurnCommit {
             record.status = OrchestrationStatus::Suspended.into();
         }
         add_execution_started(plan, &at, &mut record, now, action.result);
-        for event in carried {
-            plan.add_before_backlog(&at, &mut record, event);
-        }
         record.terminating |= terminates_self;
-        for event in to_self {
+        for event in passed_on {
             plan.add_before_backlog(&at, &mut record, event);
         }
         carry_over(plan, &at, &mut record, remaining);

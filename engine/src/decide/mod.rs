@@ -51,6 +51,7 @@ mod timers;
 mod turn;
 mod unawaited;
 mod undoing;
+mod unread_events;
 
 pub(super) use deliver::deliver;
 pub(super) use plan::Plan;

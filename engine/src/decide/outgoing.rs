@@ -1,7 +1,7 @@
 //! Actions of a turn that affect other instances: start a child, send an event, terminate (contract section 4.3).
 //!
-//! Messages of an instance to itself do not use the outbox. The command that commits the turn puts them at the end of
-//! the inbox (R4.56).
+//! Messages of an instance to itself do not use the outbox. The command that commits the turn puts them into the inbox
+//! (R4.24, R4.56).
 
 use durahub_proto::wire::history_event::EventType;
 use durahub_proto::wire::{self};

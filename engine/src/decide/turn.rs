@@ -40,6 +40,7 @@ pub(crate) fn complete_turn(plan: &mut Plan<'_>, command: CompleteTurn) -> Comma
     turn.merges_history = command.merges_history;
     turn.record.keeps_activities = command.keeps_activities;
     turn.inherits_tags = command.inherits_tags;
+    turn.resends_events = command.resends_events;
     turn.next_custom_status = command.next_custom_status;
     let inherited = turn.record.next_custom_status.take();
     let custom_status = command.custom_status.or(inherited).filter(|text| !text.is_empty());
@@ -112,6 +113,7 @@ pub(super) struct TurnCommit {
     /// See [`TimerRecord::limited_steps`].
     limited_steps: u64,
     pub(super) inherits_tags: bool,
+    pub(super) resends_events: bool,
     pub(super) next_custom_status: Option<Text>,
     pub(super) now: i64,
 }

@@ -6,6 +6,7 @@
 //! - [`copies`]: copied data folders, and nodes at new addresses;
 //! - [`changes`]: rolling restarts, nodes that join, leave and are replaced;
 //! - [`command_sets`]: the behaviour of a cluster while a member is missing, or has the previous version;
+//! - [`event_order`]: unread events at continue-as-new, during an upgrade;
 //! - [`kept_results`]: results that arrive while the cluster has no majority;
 //! - [`feeds`]: work of all leaders at any gateway;
 //! - [`moves`]: planned changes of leaders while workers hold work items;
@@ -40,6 +41,7 @@ mod continuous_backups;
 mod copies;
 mod cuts;
 mod deploys;
+mod event_order;
 mod extensions;
 mod feeds;
 mod idle;

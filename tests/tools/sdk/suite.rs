@@ -56,7 +56,7 @@ macro_rules! programs {
 programs! {
     python {
         chain fan_out retry falsy large_payload oversize_history
-        event_or_timer timers continue_as_new scheduled_start
+        event_or_timer timers continue_as_new inbox scheduled_start
         suspend_resume terminate custom_status id_reuse tags_and_version
         concurrent_workers worker_killed
         queries purges task_hubs
@@ -66,7 +66,7 @@ programs! {
     }
     javascript {
         chain fan_out retry falsy large_payload
-        event_or_timer timers continue_as_new scheduled_start
+        event_or_timer timers continue_as_new inbox scheduled_start
         suspend_resume terminate custom_status id_reuse tags_and_version
         concurrent_workers worker_killed
         queries purges
@@ -76,14 +76,14 @@ programs! {
     }
     java {
         chain fan_out retry event_or_timer sub_orchestrations terminate
-        busy_worker late_worker worker_killed
+        inbox busy_worker late_worker worker_killed
     }
     go {
         chain fan_out retry event_or_timer sub_orchestrations terminate
-        continue_as_new suspend_resume worker_killed
+        continue_as_new inbox suspend_resume worker_killed
     }
     dotnet {
-        chain retry event_or_timer sub_orchestrations terminate continue_as_new entity_locks
+        chain retry event_or_timer sub_orchestrations terminate continue_as_new inbox entity_locks
         split_completion streamed_history rejected_version worker_killed
     }
 }

@@ -1,5 +1,6 @@
 //! An orchestrator handles one event with a random step, and continues as new. Meanwhile come bursts of events, failures,
-//! suspensions, long pauses and restores. It must handle each event once and in order, and each turn must fit into 4 MiB.
+//! suspensions, long pauses and restores. It must handle each event once and in order, in whichever way its SDK returns the
+//! unread ones (R4.56, R4.58). Each turn must fit into 4 MiB.
 
 use std::collections::VecDeque;
 
@@ -12,8 +13,18 @@ use crate::tests::seeds::{Counts, Random, run_cases};
 const EVENTS: usize = 40;
 const RETRY_TIMER: i32 = 2;
 
+/// How an SDK returns its unread events.
+#[derive(Clone, Copy, Default, PartialEq)]
+enum Sdk {
+    #[default]
+    Python,
+    Java,
+    Dotnet,
+}
+
 #[derive(Default)]
 struct Orchestrator {
+    sdk: Sdk,
     unread: VecDeque<Bytes>,
     handled: Vec<String>,
     is_busy: bool,
@@ -28,7 +39,9 @@ impl Orchestrator {
         now: i64,
         random: &mut Random,
     ) -> Vec<wire::OrchestratorAction> {
-        let (mut actions, mut is_done) = (Vec::new(), false);
+        let mut actions = Vec::new();
+        // The number of unread events when the step has ended.
+        let mut unread_at_result = None;
         for event in events {
             match event_type(event) {
                 EventType::ExecutionStarted(_) => {
@@ -43,18 +56,15 @@ impl Orchestrator {
                 EventType::TimerFired(it) => assert_eq!(it.timer_id, self.idle_timer),
                 EventType::TaskCompleted(_)
                 | EventType::SubOrchestrationInstanceCompleted(_)
-                | EventType::EntityOperationCompleted(_) => is_done = true,
+                | EventType::EntityOperationCompleted(_) => {
+                    unread_at_result = Some(self.unread.len())
+                }
                 _ => {}
             }
         }
-        if is_done {
+        if let Some(older) = unread_at_result {
             self.is_busy = false;
-            let carryover_events = self.unread.drain(..).collect();
-            let end = wire::CompleteOrchestrationAction {
-                carryover_events,
-                ..completion(ContinuedAsNew, None)
-            };
-            actions.push(action(3, Action::CompleteOrchestration(end)));
+            actions.extend(self.continue_as_new(older, random));
         } else if !self.is_busy
             && let Some(event) = self.unread.pop_front()
         {
@@ -64,6 +74,35 @@ impl Orchestrator {
         }
         actions
     }
+
+    /// The first `older` unread events have arrived before the call.
+    fn continue_as_new(
+        &mut self,
+        older: usize,
+        random: &mut Random,
+    ) -> Vec<wire::OrchestratorAction> {
+        let mut carryover_events: Vec<_> = self.unread.drain(..).collect();
+        let mut actions = Vec::new();
+        match self.sdk {
+            Sdk::Python => {}
+            Sdk::Java => carryover_events.sort_by_cached_key(|_| random.below(1000)),
+            Sdk::Dotnet => actions.extend(carryover_events.drain(..older).map(|it| resend(&it))),
+        }
+        let end = wire::CompleteOrchestrationAction {
+            carryover_events,
+            ..completion(ContinuedAsNew, None)
+        };
+        actions.push(action(3, Action::CompleteOrchestration(end)));
+        actions
+    }
+}
+
+fn resend(event: &Bytes) -> wire::OrchestratorAction {
+    let EventType::EventRaised(raised) = event_type(event) else { panic!("no external event") };
+    let instance = wire::OrchestrationInstance { instance_id: "o".into(), execution_id: None };
+    let send =
+        wire::SendEventAction { instance: Some(instance), name: raised.name, data: raised.input };
+    action(2, Action::SendEvent(send))
 }
 
 /// Lets the open step make progress, whichever kind it has.
@@ -93,7 +132,9 @@ fn case(seed: u64) -> Counts {
     let (mut random, mut counts) = (Random(seed), Counts::default());
     let mut partition = TestPartition::default();
     partition.start(start_request("o"));
-    let (mut orchestrator, mut sent, mut open_turn) = (Orchestrator::default(), Vec::new(), None);
+    let sdk = [Sdk::Python, Sdk::Java, Sdk::Dotnet][seed as usize % 3];
+    let mut orchestrator = Orchestrator { sdk, ..Default::default() };
+    let (mut sent, mut open_turn) = (Vec::new(), None);
     for round in 0.. {
         assert!(round < 20_000, "the orchestration is stuck");
         match random.below(40) {
@@ -123,7 +164,13 @@ fn case(seed: u64) -> Counts {
                 None => open_turn = partition.next_turn("o"),
                 Some(turn) => {
                     let actions = orchestrator.run(&turn.new_events, partition.now, &mut random);
-                    assert!(partition.complete_turn(&turn.id, actions).is_ok());
+                    let completion = command::CompleteTurn {
+                        turn: turn.id,
+                        actions,
+                        resends_events: sdk == Sdk::Dotnet,
+                        ..Default::default()
+                    };
+                    assert!(partition.propose(Command::CompleteTurn(completion)).is_ok());
                     index_checks::check_index(&partition.rows);
                     let backlog =
                         read::head(&partition.rows, &key("o")).unwrap().backlog.unwrap_or_default();

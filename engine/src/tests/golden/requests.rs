@@ -139,6 +139,7 @@ pub(super) fn records() -> Vec<Entry> {
             CompleteTurn { next_custom_status: Some("s".into()), ..Default::default() },
             &["0a00 8201030a0173"],
         ),
+        record(CompleteTurn { resends_events: true, ..Default::default() }, &["0a00 900101"]),
         record(
             InstanceRecord { next_custom_status: Some("s".into()), ..Default::default() },
             &["f205030a0173"],

@@ -107,9 +107,9 @@ pub(crate) fn parse_statuses(list: &str) -> wire::OrchestrationIdReusePolicy {
 /// complete=6/result  failed=6/message  terminated=6/result  continue-as-new=6/input
 /// ```
 ///
-/// `carry=event` adds an external event for the next generation. `status=text` sets the custom status. `processed=1`
+/// `carry=event/input` adds an external event for the next generation. `status=text` sets the custom status. `processed=1`
 /// sets the number of new events that the worker has processed. `tags="a=1"` sets the tags of the following actions.
-/// `inherit=no` commits the turn as in a cluster with an older node.
+/// `inherit=no` commits the turn as in a cluster with an older node. `resends=yes` says that the SDK is that of .NET.
 pub(crate) fn parse_response(values: &[(String, String)]) -> ScriptResult<CompleteTurn> {
     let mut response = CompleteTurn { inherits_tags: true, ..Default::default() };
     let (mut carried, mut tags) = (Vec::new(), BTreeMap::new());
@@ -122,7 +122,8 @@ pub(crate) fn parse_response(values: &[(String, String)]) -> ScriptResult<Comple
                 continue;
             }
             "carry" => {
-                let raised = wire::EventRaisedEvent { name: value.clone(), input: None };
+                let name = next().ok_or("no event name")?;
+                let raised = wire::EventRaisedEvent { name, input: next().map(Into::into) };
                 carried.push(event::history(-1, 0, EventType::EventRaised(raised)));
                 continue;
             }
@@ -132,6 +133,10 @@ pub(crate) fn parse_response(values: &[(String, String)]) -> ScriptResult<Comple
             }
             "inherit" => {
                 response.inherits_tags = value != "no";
+                continue;
+            }
+            "resends" => {
+                response.resends_events = value == "yes";
                 continue;
             }
             "processed" => {

@@ -5,6 +5,7 @@
 // runs one program and prints `ok NAME`, or exits with an error code and a message. `--list` prints the names of all
 // programs. tests/tools/sdk/mod.rs builds and runs them. The numbers of rules are those of proto/CONTRACT.md.
 using System.Diagnostics;
+using System.Threading.Channels;
 using Microsoft.DurableTask;
 using Microsoft.DurableTask.Client;
 using Microsoft.DurableTask.Entities;
@@ -19,6 +20,7 @@ var programs = new Dictionary<string, Func<Hub, Task>>
     ["retry"] = RetryAsync,
     ["sub_orchestrations"] = SubOrchestrationsAsync,
     ["continue_as_new"] = ContinueAsNewAsync,
+    ["inbox"] = InboxAsync,
     ["terminate"] = TerminateAsync,
     ["entity_locks"] = EntityLocksAsync,
     ["rejected_version"] = RejectedVersionAsync,
@@ -152,6 +154,50 @@ static async Task ContinueAsNewAsync(Hub hub)
         return word;
     }));
     Equal(await hub.OutputAsync(id), "\"abc\"", "the events in order");
+}
+
+// The manual's `inbox` handles a stream of events in order (R4.58).
+static async Task InboxAsync(Hub hub)
+{
+    // In one turn, the SDK sends the unread event to its own instance, and carries over the late one.
+    string mixed = await hub.StartAsync("skip", true);
+    foreach ((string name, string word) in new[] { ("hook", "unread"), ("go", ""), ("hook", "late") })
+    {
+        await hub.Client.RaiseEventAsync(mixed, name, word);
+    }
+
+    var handled = Channel.CreateUnbounded<int>();
+    await hub.StartWorkerAsync(tasks => tasks
+        .AddActivityFunc<int, bool>("handle", (_, number) => handled.Writer.TryWrite(number))
+        .AddOrchestratorFunc("inbox", async context =>
+        {
+            await context.CallActivityAsync("handle", await context.WaitForExternalEvent<int>("hook"));
+            context.ContinueAsNew(null, preserveUnprocessedEvents: true);
+        })
+        .AddOrchestratorFunc<bool, string[]>("skip", async (context, isFirst) =>
+        {
+            if (!isFirst)
+            {
+                return [await context.WaitForExternalEvent<string>("hook"), await context.WaitForExternalEvent<string>("hook")];
+            }
+
+            await context.WaitForExternalEvent<string>("go");
+            context.ContinueAsNew(false, preserveUnprocessedEvents: true);
+            return [];
+        }));
+    Equal(await hub.OutputAsync(mixed), """["unread","late"]""", "the events around the call");
+
+    const int Count = 100;
+    string id = await hub.StartAsync("inbox");
+    for (int number = 0; number < Count; number++)
+    {
+        await hub.Client.RaiseEventAsync(id, "hook", number);
+    }
+
+    for (int number = 0; number < Count; number++)
+    {
+        Equal(await handled.Reader.ReadAsync(Patience), number, "handled event");
+    }
 }
 
 static async Task TerminateAsync(Hub hub)

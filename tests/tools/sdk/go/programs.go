@@ -27,6 +27,7 @@ var programs = map[string]func(*taskHub){
 	"retry":              retry,
 	"sub_orchestrations": subOrchestrations,
 	"continue_as_new":    continueAsNew,
+	"inbox":              inbox,
 	"suspend_resume":     suspendResume,
 	"terminate":          terminate,
 	"worker_killed":      workerKilled,
@@ -69,6 +70,13 @@ var orchestrators = map[string]task.Orchestrator{
 		}
 		answers = append(answers, result(ctx.WaitForSingleEvent("answer", -1)))
 		ctx.ContinueAsNew(answers, task.WithKeepUnprocessedEvents())
+		return nil, nil
+	},
+	"inbox": func(ctx *task.OrchestrationContext) (any, error) {
+		var number int
+		check(ctx.WaitForSingleEvent("hook", -1).Await(&number))
+		result(callStep(ctx, number))
+		ctx.ContinueAsNew(nil, task.WithKeepUnprocessedEvents())
 		return nil, nil
 	},
 	"ask": func(ctx *task.OrchestrationContext) (answer any, err error) {
@@ -153,6 +161,24 @@ func continueAsNew(hub *taskHub) {
 	}
 	hub.startWorker(square)
 	equal(hub.output(instance), `["a","b","c"]`, "payloads of the events")
+}
+
+// The manual's `inbox` handles a stream of events in order (R4.56).
+func inbox(hub *taskHub) {
+	const count = 100
+	handled := make(chan int, count)
+	hub.startWorker(func(number int) (any, error) {
+		handled <- number
+		return number, nil
+	})
+	instance := hub.start("inbox", nil)
+	for number := 0; number < count; number++ {
+		check(hub.client.RaiseEvent(hub.ctx, instance, "hook", api.WithEventPayload(number)))
+	}
+	until("all events are handled", func() bool { return len(handled) == count })
+	for number := 0; number < count; number++ {
+		equal(<-handled, number, "handled event")
+	}
 }
 
 // The worker returns no token for a suspended orchestration (R3.44).

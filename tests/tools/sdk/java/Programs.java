@@ -24,17 +24,18 @@ final class Programs {
         void run(Hub hub) throws Exception;
     }
 
-    static final Map<String, Program> PROGRAMS = Map.of(
-        "chain", Programs::chain,
-        "fan_out", Programs::fanOut,
-        "event_or_timer", Programs::eventOrTimer,
-        "retry", Programs::retry,
-        "sub_orchestrations", Programs::subOrchestrations,
-        "terminate", Programs::terminate,
-        "busy_worker", Programs::busyWorker,
-        "late_worker", Programs::lateWorker,
-        "worker_killed", Programs::workerKilled,
-        "server_killed", Programs::serverKilled);
+    static final Map<String, Program> PROGRAMS = Map.ofEntries(
+        Map.entry("chain", Programs::chain),
+        Map.entry("fan_out", Programs::fanOut),
+        Map.entry("event_or_timer", Programs::eventOrTimer),
+        Map.entry("retry", Programs::retry),
+        Map.entry("sub_orchestrations", Programs::subOrchestrations),
+        Map.entry("terminate", Programs::terminate),
+        Map.entry("inbox", Programs::inbox),
+        Map.entry("busy_worker", Programs::busyWorker),
+        Map.entry("late_worker", Programs::lateWorker),
+        Map.entry("worker_killed", Programs::workerKilled),
+        Map.entry("server_killed", Programs::serverKilled));
 
     /** Calls the activity `step` for each number below the input, in sequence. Returns the results. */
     static final TaskOrchestration SEQUENCE = ctx -> ctx.complete(
@@ -115,6 +116,37 @@ final class Programs {
         hub.client.terminate(instance, "enough");
         var state = hub.finish(instance, OrchestrationRuntimeStatus.TERMINATED);
         equal(state.readOutputAs(String.class), "enough", "output");
+    }
+
+    /** The manual's `inbox` handles a stream of events in order. An event to the own instance follows the unread ones (R4.56). */
+    static void inbox(Hub hub) throws Exception {
+        var handled = new CopyOnWriteArrayList<Integer>();
+        TaskOrchestration inbox = ctx -> {
+            step(ctx, ctx.waitForExternalEvent("hook", int.class).await()).await();
+            ctx.continueAsNew(null, true);
+        };
+        TaskOrchestration postpone = ctx -> {
+            var event = ctx.waitForExternalEvent("hook", String.class).await();
+            if (!ctx.getInput(boolean.class)) {
+                ctx.complete(List.of(event, ctx.waitForExternalEvent("hook", String.class).await()));
+                return;
+            }
+            // Without a step in between, this SDK would also carry over the event that it has read.
+            ctx.createTimer(Duration.ofMillis(1)).await();
+            ctx.sendEvent(ctx.getInstanceId(), "hook", event);
+            ctx.continueAsNew(false, true);
+        };
+        var postponing = hub.start("postpone", true);
+        hub.client.raiseEvent(postponing, "hook", "postponed");
+        hub.client.raiseEvent(postponing, "hook", "unread");
+        hub.startWorker(Map.of("inbox", inbox, "postpone", postpone), Map.of("step", ctx -> handled.add(ctx.getInput(int.class))));
+        equal(hub.output(postponing), List.of("unread", "postponed"), "the own event is the last");
+
+        var numbers = IntStream.range(0, 100).boxed().toList();
+        var instance = hub.start("inbox", null);
+        numbers.forEach(number -> hub.client.raiseEvent(instance, "hook", number));
+        until("all events are handled", () -> handled.size() >= numbers.size());
+        equal(handled, numbers, "handled events");
     }
 
     /** An activity that blocks its worker until the program releases it. */

@@ -363,6 +363,37 @@ programs.continue_as_new = async (hub) => {
   });
 };
 
+/** The manual's `inbox` handles a stream of events in order. An event to the own instance follows the unread ones (R4.56). */
+programs.inbox = async (hub) => {
+  const count = 100;
+  const handled = [];
+  const handle = function handle(_, number) {
+    handled.push(number);
+  };
+  const inbox = async function* inbox(ctx) {
+    const event = yield ctx.waitForExternalEvent("hook");
+    yield ctx.callActivity(handle, event);
+    ctx.continueAsNew(null, true);
+  };
+  const postpone = async function* postpone(ctx, round) {
+    const event = yield ctx.waitForExternalEvent("hook");
+    if (round === "second") return [event, yield ctx.waitForExternalEvent("hook")];
+    ctx.sendEvent(ctx.instanceId, "hook", event);
+    ctx.continueAsNew("second", true);
+  };
+
+  const client = hub.client();
+  const postponing = await client.scheduleNewOrchestration(postpone, "first");
+  for (const word of ["postponed", "unread"]) await client.raiseOrchestrationEvent(postponing, "hook", word);
+  await hub.withWorker({ orchestrators: [inbox, postpone], activities: [handle] }, async () => {
+    equal(output(await finish(client, postponing)), ["unread", "postponed"], "the own event is the last");
+    const instance = await client.scheduleNewOrchestration(inbox);
+    for (const number of range(count, 1)) await client.raiseOrchestrationEvent(instance, "hook", number);
+    await until("all events are handled", () => handled.length >= count);
+    equal(handled, range(count, 1), "handled events");
+  });
+};
+
 /** An instance with a start time in the future waits. With a start time in the past it starts at once (R2.5, R2.6). */
 programs.scheduled_start = async (hub) => {
   if (hub.reference) return;

@@ -430,6 +430,40 @@ def continue_as_new(hub: Hub):
 
 
 @program
+def inbox(hub: Hub):
+    """The manual's `inbox` handles a stream of events in order. An event to the own instance follows the unread ones (R4.56)."""
+    count = 100
+    handled = []
+
+    def handle(_, number):
+        handled.append(number)
+
+    def inbox(ctx, _):
+        event = yield ctx.wait_for_external_event("hook")
+        yield ctx.call_activity(handle, input=event)
+        ctx.continue_as_new(None, save_events=True)
+
+    def postpone(ctx, is_first):
+        event = yield ctx.wait_for_external_event("hook")
+        if not is_first:
+            return [event, (yield ctx.wait_for_external_event("hook"))]
+        ctx.send_event(ctx.instance_id, "hook", data=event)
+        ctx.continue_as_new(False, save_events=True)
+
+    with hub.client() as client:
+        postponing = client.schedule_new_orchestration(postpone, input=True)
+        for word in ("postponed", "unread"):
+            client.raise_orchestration_event(postponing, "hook", data=word)
+        with hub.worker([inbox, postpone], [handle]):
+            equal(finish(client, postponing).get_output(), ["unread", "postponed"], "the own event is the last")
+            instance = client.schedule_new_orchestration(inbox)
+            for number in range(count):
+                client.raise_orchestration_event(instance, "hook", data=number)
+            until("all events are handled", lambda: len(handled) >= count)
+            equal(handled, list(range(count)), "handled events")
+
+
+@program
 def scheduled_start(hub: Hub):
     """An instance with a start time in the future waits. With a start time in the past it starts at once (R2.5,
     R2.6)."""
