@@ -1,5 +1,6 @@
 using System.Globalization;
 using Microsoft.Azure.WebJobs.Extensions.DurableTask;
+using Microsoft.Extensions.Configuration;
 using Microsoft.Extensions.Logging;
 
 namespace Durahub.DurableTask.AzureFunctions;
@@ -12,14 +13,6 @@ internal static class HostSettings
 
     private static readonly string[] KnownKeys =
         ["type", "connectionStringName", "connectionName", "drainTimeout", "retryTimeout", "workItemFilteringEnabled"];
-
-    /// <summary>Whether the functions run outside the host's process.</summary>
-    public static bool HasLanguageWorker =>
-        Environment.GetEnvironmentVariable("FUNCTIONS_WORKER_RUNTIME") is { } runtime && !runtime.Equals("dotnet", StringComparison.OrdinalIgnoreCase);
-
-    /// <summary>Each process would keep its own state of an orchestrator, and the host gives a turn to any of them.</summary>
-    private static bool HasSeveralWorkerProcesses =>
-        int.TryParse(Environment.GetEnvironmentVariable("FUNCTIONS_WORKER_PROCESS_COUNT"), out int count) && count > 1;
 
     /// <summary>Returns a value of <c>storageProvider</c>. Like the host, it ignores the case of the key.</summary>
     public static string? Setting(this DurableTaskOptions host, string key) =>
@@ -44,14 +37,15 @@ internal static class HostSettings
     }
 
     /// <summary>Copies the limits and the timeouts. The limits have the same defaults as with Azure Storage.</summary>
-    public static void CopyTo(this DurableTaskOptions host, DurahubOptions options)
+    public static void CopyTo(this DurableTaskOptions host, DurahubOptions options, IConfiguration? settings)
     {
         int limit = 10 * Environment.ProcessorCount;
         options.MaxConcurrentOrchestrations = host.MaxConcurrentOrchestratorFunctions ?? limit;
         options.MaxConcurrentActivities = host.MaxConcurrentActivityFunctions ?? limit;
         options.MaxConcurrentEntities = host.MaxConcurrentEntityFunctions ?? limit;
         options.MaxEntityOperationBatchSize = host.MaxEntityOperationBatchSize;
-        options.ExtendedSessionsEnabled = host is { ExtendedSessionsEnabled: true, ExtendedSessionIdleTimeoutInSeconds: > 0 } && !HasSeveralWorkerProcesses;
+        options.ExtendedSessionsEnabled = host is { ExtendedSessionsEnabled: true, ExtendedSessionIdleTimeoutInSeconds: > 0 }
+            && !LanguageWorker.HasSeveralProcesses(settings);
         options.ExtendedSessionIdleTimeout = TimeSpan.FromSeconds(Math.Clamp(host.ExtendedSessionIdleTimeoutInSeconds, 0, 24 * 3600));
         options.DrainTimeout = host.Time("drainTimeout") ?? options.DrainTimeout;
         options.RetryTimeout = host.Time("retryTimeout") ?? options.RetryTimeout;
@@ -66,9 +60,9 @@ internal static class HostSettings
     };
 
     /// <summary>An app that comes from another provider may rely on settings that only this other one has.</summary>
-    public static void WarnOfUnusedSettings(this DurableTaskOptions host, ILogger logger)
+    public static void WarnOfUnusedSettings(this DurableTaskOptions host, IConfiguration? settings, ILogger logger)
     {
-        if (host.ExtendedSessionsEnabled && HasSeveralWorkerProcesses)
+        if (host.ExtendedSessionsEnabled && LanguageWorker.HasSeveralProcesses(settings))
         {
             logger.NoExtendedSessions();
         }

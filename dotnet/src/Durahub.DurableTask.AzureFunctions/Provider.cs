@@ -21,7 +21,11 @@ internal sealed class Provider(DurahubOrchestrationService service, DurahubOptio
 
     public override bool GuaranteesOrderedDelivery => true;
 
-    public override bool SupportsImplicitEntityDeletion => true;
+    /// <summary>
+    /// The server deletes an entity without a state anyway. With true, the extension forgets that it has suspended such an
+    /// entity, and a stopping host continues it as new without end.
+    /// </summary>
+    public override bool SupportsImplicitEntityDeletion => false;
 
     public override bool SupportsPollFreeWait => true;
 

@@ -1,5 +1,6 @@
 using Durahub.DurableTask.Conversion;
 using Microsoft.Azure.WebJobs.Extensions.DurableTask;
+using Microsoft.Extensions.Configuration;
 using Microsoft.Extensions.DependencyInjection;
 using Microsoft.Extensions.Logging;
 using Microsoft.Extensions.Options;
@@ -34,6 +35,9 @@ internal sealed class ProviderFactory(
 
     public string Name => ProviderName;
 
+    /// <summary>Null in a program that has only clients and no configuration.</summary>
+    private IConfiguration? Settings => services.GetService<IConfiguration>();
+
     public DurabilityProvider GetDurabilityProvider() => GetOwn();
 
     public DurabilityProvider GetDurabilityProvider(DurableClientAttribute attribute) =>
@@ -65,7 +69,7 @@ internal sealed class ProviderFactory(
         });
 
         // The functions of in-process .NET go on after their host has begun to stop.
-        if (HostSettings.HasLanguageWorker)
+        if (LanguageWorker.Exists)
         {
             service.LanguageWorkerEnds = services.GetService<IApplicationLifetimeWrapper>()?.OnStopping ?? CancellationToken.None;
         }
@@ -89,7 +93,7 @@ internal sealed class ProviderFactory(
         {
             if (ownProvider is null)
             {
-                hostOptions.Value.WarnOfUnusedSettings(logger);
+                hostOptions.Value.WarnOfUnusedSettings(Settings, logger);
                 ownProvider = Get(connectionName: null, taskHub: null);
 
                 // The extension creates the task hub only for a trigger, and an app may have only clients.
@@ -126,7 +130,8 @@ internal sealed class ProviderFactory(
         IsClassic = isClassic,
         AppVersion = hostOptions.Value.DefaultVersion,
         AppFormat = FindAppFormat(),
-        FailedStartLifetime = TimeSpan.FromSeconds(2),
+        StartsDuringOutage = true,
+        HasLanguageWorker = LanguageWorker.Exists,
     };
 
     private AppFormat? FindAppFormat()
@@ -156,7 +161,7 @@ internal sealed class ProviderFactory(
             + "Endpoint=http://localhost:8080;TaskHub=default, in local.settings.json or as an environment variable.");
         var options = DurahubOptions.FromConnectionString(connectionString);
         options.TaskHub = hostOptions.Value.TaskHub(taskHub, options.TaskHub);
-        hostOptions.Value.CopyTo(options);
+        hostOptions.Value.CopyTo(options, Settings);
         foreach (IConfigureOptions<DurahubOptions> change in appChanges)
         {
             change.Configure(options);

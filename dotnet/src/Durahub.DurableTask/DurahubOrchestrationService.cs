@@ -1,4 +1,3 @@
-using System.Diagnostics;
 using DurableTask.Core;
 using DurableTask.Core.Entities;
 using Durahub.DurableTask.Connection;
@@ -20,7 +19,6 @@ public sealed partial class DurahubOrchestrationService : IEntityOrchestrationSe
     private readonly ILogger logger;
     private DurahubNames? names;
     private Worker? worker;
-    private (long Timestamp, DurahubException? Error) failedStart;
 
     /// <summary>Creates a service with default options.</summary>
     /// <param name="connectionString">See <see cref="DurahubOptions.FromConnectionString"/>.</param>
@@ -100,20 +98,36 @@ public sealed partial class DurahubOrchestrationService : IEntityOrchestrationSe
     internal AppFormat? AppFormat { get; init; }
 
     /// <summary>
-    /// How long a failed start is the answer to further starts. A Functions host starts the worker once for each function,
-    /// and each start would wait for the whole <see cref="DurahubOptions.RetryTimeout"/>.
+    /// Whether the start of the worker succeeds during an outage, after <see cref="DurahubOptions.RetryTimeout"/>. A Functions
+    /// host would repeat a failed start with pauses of up to two minutes, and the server does not wait so long for its names.
     /// </summary>
-    internal TimeSpan FailedStartLifetime { get; init; }
+    internal bool StartsDuringOutage { get; init; }
+
+    /// <summary>Whether a Functions host runs the functions in another process.</summary>
+    internal bool HasLanguageWorker { get; init; }
 
     /// <summary>See <see cref="Worker.LanguageWorkerEnds"/>.</summary>
     internal CancellationToken LanguageWorkerEnds { get; set; }
+
+    /// <summary>In its gRPC mode, the extension itself abandons the work that finds no language worker.</summary>
+    private bool ReportsMissingWorkerAsFailure => HasLanguageWorker && IsClassic;
 
     private Worker RunningWorker => worker ?? throw new InvalidOperationException("The worker has not been started.");
 
     /// <summary>Creates the task hub unless it exists. Does nothing if only an administrator may create it.</summary>
     /// <inheritdoc/>
-    public Task CreateIfNotExistsAsync() => RunStartStepAsync(() => server.CallAsync(
-        Repeat.Always, server.TryCreateHubAsync, CancellationToken.None, problem => logger.StartWaits(options.RetryTimeout, problem)));
+    public Task CreateIfNotExistsAsync()
+    {
+        if (StartsDuringOutage)
+        {
+            // The start of the worker follows, and its stream creates the task hub.
+            CreateHubAtFirstCall();
+            return Task.CompletedTask;
+        }
+
+        return server.CallAsync(
+            Repeat.Always, server.TryCreateHubAsync, CancellationToken.None, problem => logger.StartWaits(options.RetryTimeout, problem));
+    }
 
     /// <summary>Creates the task hub unless it exists. Unlike in some other providers, this call deletes nothing.</summary>
     /// <inheritdoc/>
@@ -147,12 +161,12 @@ public sealed partial class DurahubOrchestrationService : IEntityOrchestrationSe
         server.Dispose();
     }
 
-    Task IOrchestrationService.StartAsync() => RunStartStepAsync(() =>
+    Task IOrchestrationService.StartAsync()
     {
         worker?.Dispose();
         worker = new Worker(server, options, logger, IsClassic) { Names = names, LanguageWorkerEnds = LanguageWorkerEnds };
-        return worker.StartAsync();
-    });
+        return worker.StartAsync(StartsDuringOutage);
+    }
 
     Task IOrchestrationService.StopAsync() => worker?.StopAsync() ?? Task.CompletedTask;
 
@@ -195,14 +209,27 @@ public sealed partial class DurahubOrchestrationService : IEntityOrchestrationSe
         IList<TaskMessage> orchestratorMessages,
         IList<TaskMessage> timerMessages,
         TaskMessage continuedAsNewMessage,
-        OrchestrationState orchestrationState) =>
-        ((InstanceItem)workItem).CompleteAsync(new TurnOutcome(
-            workItem.OrchestrationRuntimeState, newOrchestrationRuntimeState, outboundMessages, orchestratorMessages));
+        OrchestrationState orchestrationState)
+    {
+        var item = (InstanceItem)workItem;
+        if (ReportsMissingWorkerAsFailure && MissingLanguageWorker.IsCauseOf(DtfxExecutor.ErrorOf(item)))
+        {
+            return AbandonForMissingWorkerAsync(item.Lease);
+        }
+
+        return item.CompleteAsync(new TurnOutcome(
+            item.OrchestrationRuntimeState, newOrchestrationRuntimeState, outboundMessages, orchestratorMessages));
+    }
 
     Task IOrchestrationService.CompleteTaskActivityWorkItemAsync(TaskActivityWorkItem workItem, TaskMessage responseMessage)
     {
         var item = (ActivityItem)workItem;
         P.ActivityResponse response = item.ToResponse(responseMessage.Event, server.Limits.PayloadBytes);
+        if (ReportsMissingWorkerAsFailure && MissingLanguageWorker.IsCauseOf(response.FailureDetails))
+        {
+            return AbandonForMissingWorkerAsync(item.Lease);
+        }
+
         return item.Lease.Worker.CompleteAsync(item.Lease, (rpc, call) => rpc.CompleteActivityTaskAsync(response, call).ResponseAsync);
     }
 
@@ -223,22 +250,10 @@ public sealed partial class DurahubOrchestrationService : IEntityOrchestrationSe
 
     private static Task AbandonAsync(Lease lease) => lease.Worker.AbandonAsync(lease);
 
-    private async Task RunStartStepAsync(Func<Task> step)
+    private Task AbandonForMissingWorkerAsync(Lease lease)
     {
-        if (failedStart is (var timestamp, { } earlier) && Stopwatch.GetElapsedTime(timestamp) < FailedStartLifetime)
-        {
-            throw new DurahubException(earlier.Message, earlier.InnerException);
-        }
-
-        try
-        {
-            await step().ConfigureAwait(false);
-        }
-        catch (DurahubException error)
-        {
-            failedStart = (Stopwatch.GetTimestamp(), error);
-            throw;
-        }
+        logger.NoLanguageWorker(lease.InstanceId);
+        return AbandonAsync(lease);
     }
 
     private Task<TaskOrchestrationWorkItem> TakeInstanceItemAsync(LeaseQueue queue, TimeSpan timeout, CancellationToken stopping) =>

@@ -38,7 +38,7 @@ internal static partial class Log
     [LoggerMessage(11, LogLevel.Warning, "The history of {InstanceId} cannot be loaded, so its turn runs later. {Problem}")]
     public static partial void CannotLoadHistory(this ILogger logger, string instanceId, string problem);
 
-    [LoggerMessage(12, LogLevel.Warning, "extendedSessionsEnabled has no effect with several worker processes, because one could continue from an outdated state. Set FUNCTIONS_WORKER_PROCESS_COUNT to 1.")]
+    [LoggerMessage(12, LogLevel.Warning, "extendedSessionsEnabled has no effect with several worker processes, because one could continue from an outdated state. Set FUNCTIONS_WORKER_PROCESS_COUNT to 1, which also overrides processOptions in worker.config.json.")]
     public static partial void NoExtendedSessions(this ILogger logger);
 
     [LoggerMessage(13, LogLevel.Warning, "The start waits up to {Timeout} for the server. {Problem}")]
@@ -52,4 +52,7 @@ internal static partial class Log
 
     [LoggerMessage(16, LogLevel.Warning, "storageProvider.{Key} has no effect, because Durahub stores all payloads itself. The server's limit is 1 MiB by default (limits.max_payload_bytes). Raise it with --max-payload-bytes.")]
     public static partial void UnusedPayloadSetting(this ILogger logger, string key);
+
+    [LoggerMessage(17, LogLevel.Warning, "The host has no language worker for a work item of {InstanceId}. The item has not failed, and will run again.")]
+    public static partial void NoLanguageWorker(this ILogger logger, string instanceId);
 }

@@ -18,7 +18,7 @@ public sealed class Bridge : IDisposable
         new Thread(ReadAnswers) { IsBackground = true }.Start();
     }
 
-    public Task<string> CallAsync(string name, string payload)
+    public Task<string> CallAsync(string name, string payload) => LanguageWorker.CallAsync(() =>
     {
         int id = Interlocked.Increment(ref lastId);
         TaskCompletionSource<string> answer = open[id] = new(TaskCreationOptions.RunContinuationsAsynchronously);
@@ -28,7 +28,7 @@ public sealed class Bridge : IDisposable
         }
 
         return answer.Task;
-    }
+    });
 
     public void Dispose()
     {

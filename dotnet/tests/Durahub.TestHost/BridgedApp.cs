@@ -35,6 +35,10 @@ public static class BridgedApp
         return CallAsync(nameof(Flaky), input);
     }
 
+    /// <summary>Only the Node app has this activity.</summary>
+    [FunctionName(nameof(Refuse))]
+    public static Task<JToken> Refuse([ActivityTrigger] string input) => CallAsync(nameof(Refuse), input);
+
     private static async Task<JToken> CallAsync(string name, string? input)
     {
         using var reader = new JsonTextReader(new StringReader(await Bridge.CallAsync(name, input ?? "null")));

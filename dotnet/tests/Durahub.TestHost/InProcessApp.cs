@@ -104,6 +104,10 @@ public static class InProcessApp
                 await App.WorkAsync(context.GetInput<string>());
                 context.SetState(context.GetState<int>() + 1);
                 break;
+            case "work-and-delete":
+                await App.WorkAsync(context.GetInput<string>());
+                context.DeleteState();
+                break;
             case "forward":
                 var other = new EntityId(nameof(Counter), context.GetInput<string>());
                 context.SignalEntity(other, "add", 1);

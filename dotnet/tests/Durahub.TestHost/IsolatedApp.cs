@@ -67,24 +67,28 @@ public static class IsolatedApp
     }
 
     [FunctionName(nameof(Scenario))]
-    public static string Scenario([OrchestrationTrigger] string request) =>
-        GrpcOrchestrationRunner.LoadAndRun(request, new Orchestrator(), Sessions, Services);
+    public static Task<string> Scenario([OrchestrationTrigger] string request) =>
+        LanguageWorker.RunAsync(() => GrpcOrchestrationRunner.LoadAndRun(request, new Orchestrator(), Sessions, Services));
 
     [FunctionName(nameof(Interpret))]
-    public static string Interpret([OrchestrationTrigger] string request) =>
-        GrpcOrchestrationRunner.LoadAndRun(request, new Interpreter(), Sessions, Services);
+    public static Task<string> Interpret([OrchestrationTrigger] string request) =>
+        LanguageWorker.RunAsync(() => GrpcOrchestrationRunner.LoadAndRun(request, new Interpreter(), Sessions, Services));
 
     [FunctionName(nameof(Counter))]
-    public static Task<string> Counter([EntityTrigger] string request) => GrpcEntityRunner.LoadAndRunAsync(request, new CounterEntity());
+    public static Task<string> Counter([EntityTrigger] string request) =>
+        LanguageWorker.CallAsync(() => GrpcEntityRunner.LoadAndRunAsync(request, new CounterEntity()));
 
     [FunctionName(nameof(Echo))]
-    public static string? Echo([ActivityTrigger] string? json) => JsonSerializer.Deserialize<string>(json ?? "null");
+    public static Task<string?> Echo([ActivityTrigger] string? json) =>
+        LanguageWorker.RunAsync(() => JsonSerializer.Deserialize<string>(json ?? "null"));
 
     [FunctionName(nameof(Flaky))]
-    public static int Flaky([ActivityTrigger] string json) => App.Flaky(JsonSerializer.Deserialize<Input>(json, Json)!);
+    public static Task<int> Flaky([ActivityTrigger] string json) =>
+        LanguageWorker.RunAsync(() => App.Flaky(JsonSerializer.Deserialize<Input>(json, Json)!));
 
     [FunctionName(nameof(Work))]
-    public static Task<string> Work([ActivityTrigger] string json) => App.WorkAsync(JsonSerializer.Deserialize<string>(json)!);
+    public static Task<string> Work([ActivityTrigger] string json) =>
+        LanguageWorker.CallAsync(() => App.WorkAsync(JsonSerializer.Deserialize<string>(json)!));
 
     private sealed class CounterEntity : TaskEntity<int>
     {

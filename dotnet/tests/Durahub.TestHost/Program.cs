@@ -7,7 +7,8 @@
 // - Without a host name, the extension gets no webhook address. `--hostName` sets the name as an image does. The default is
 //   the host's own address, as with `func start`.
 // - A stop takes at most ten seconds. Only a drain before the stop lets longer work end.
-// - A restart inside the process stops the old job host without a time limit. Another process stands in for the new one.
+// - A restart inside the process first ends the language worker. After `--restartSeconds`, it stops the old job host without
+//   a time limit. Another process stands in for the new one.
 //
 // `--functions newer` adds the activity of a later deploy, and `--functions none` leaves only the clients.
 using System.Collections.Concurrent;
@@ -75,7 +76,7 @@ web.MapGet("/factory/{hub}/{id}", async (string hub, string id) =>
     IDurableClient client = host.Services.GetRequiredService<IDurableClientFactory>().CreateClient(new DurableClientOptions { TaskHub = hub });
     return (await client.GetStatusAsync(id)).RuntimeStatus.ToString();
 });
-web.MapPost("/admin/host/restart", () => { _ = host.StopAsync(); });
+web.MapPost("/admin/host/restart", () => { _ = RestartAsync(); });
 web.MapDrain(settings["masterKey"], () => host.Services);
 web.Map("/runtime/{**path}", ForwardToExtensionAsync);
 await web.StartAsync();
@@ -125,6 +126,14 @@ using (host)
         Console.WriteLine("the host has not stopped in time");
         Environment.Exit(0);
     }
+}
+
+async Task RestartAsync()
+{
+    LanguageWorker.End();
+    await Task.Delay(TimeSpan.FromSeconds(settings.GetValue("restartSeconds", 1)));
+    await host.StopAsync();
+    Console.WriteLine("the old job host has stopped");
 }
 
 async Task ForwardToExtensionAsync(HttpContext http)

@@ -24,6 +24,12 @@ df.app.activity("Flaky", {
   },
 });
 
+df.app.activity("Refuse", {
+  handler: (message) => {
+    throw new Error(message);
+  },
+});
+
 df.app.entity("Counter", ({ df: entity }) => {
   const count = entity.getState(() => 0);
   switch (entity.operationName) {
@@ -83,6 +89,9 @@ const scenarios = {
   *throws(context) {
     yield context.callActivity("Echo", "before");
     throw new Error("out of stock");
+  },
+  *refuses(context, message) {
+    yield context.callActivity("Refuse", message);
   },
   *flaky(context, key) {
     const first = yield context.callActivity("Flaky", { key: `${key}-first`, number: 0 });

@@ -54,7 +54,7 @@ internal sealed class Server : IDisposable
 
     public string Name { get; }
 
-    /// <summary>Whether a call creates the task hub if it is missing. The first success ends this, so a later deletion lasts.</summary>
+    /// <summary>Whether a call or a stream creates a missing task hub. The first success ends this, so a later deletion lasts.</summary>
     public bool CreatesMissingHub { get; set; }
 
     /// <summary>The limits of the last greeting. A worker has greeted the server before it gets work.</summary>
@@ -64,6 +64,12 @@ internal sealed class Server : IDisposable
     public static bool IsTransient(RpcException error) => error.StatusCode
         is StatusCode.Unavailable or StatusCode.Unknown or StatusCode.DeadlineExceeded or StatusCode.Cancelled
         || (error.StatusCode == StatusCode.Internal && error.Status.DebugException is not null);
+
+    /// <summary>The pause that a busy server asks for. It has not executed the call.</summary>
+    public static TimeSpan? Pushback(RpcException error) => error.StatusCode == StatusCode.ResourceExhausted
+        && uint.TryParse(error.Trailers.GetValue("grpc-retry-pushback-ms"), CultureInfo.InvariantCulture, out uint pause)
+            ? TimeSpan.FromMilliseconds(pause)
+            : null;
 
     /// <summary>The options of one attempt. Its deadline frees the caller from a node that hangs.</summary>
     public static CallOptions Attempt(CancellationToken cancellation) =>
@@ -241,10 +247,4 @@ internal sealed class Server : IDisposable
         { header, Guid.NewGuid().ToString("N") },
         { "durahub-key-seconds", ((long)retryTimeout.TotalSeconds + 300).ToString(CultureInfo.InvariantCulture) },
     };
-
-    /// <summary>The pause that a busy server asks for. It has not executed the call.</summary>
-    private static TimeSpan? Pushback(RpcException error) => error.StatusCode == StatusCode.ResourceExhausted
-        && uint.TryParse(error.Trailers.GetValue("grpc-retry-pushback-ms"), CultureInfo.InvariantCulture, out uint pause)
-            ? TimeSpan.FromMilliseconds(pause)
-            : null;
 }

@@ -1,4 +1,3 @@
-using System.Reflection;
 using DurableTask.Core;
 using DurableTask.Core.History;
 using Durahub.DurableTask.Conversion;
@@ -8,13 +7,6 @@ namespace Durahub.DurableTask.Work;
 /// <summary>The turns of an extended session. For DTFx, they are one work item that gets further messages.</summary>
 internal sealed class SessionItem : TurnItem, IOrchestrationSession
 {
-    private const BindingFlags AnyMember = BindingFlags.Instance | BindingFlags.Public | BindingFlags.NonPublic;
-
-    private static readonly FieldInfo? CursorField = typeof(TaskOrchestrationWorkItem).GetField("Cursor", AnyMember);
-    private static readonly PropertyInfo? ExecutorProperty = CursorField?.FieldType.GetProperty("OrchestrationExecutor", AnyMember);
-    private static readonly FieldInfo? ContextField = ExecutorProperty?.PropertyType.GetField("context", AnyMember);
-    private static readonly PropertyInfo? ContinuesProperty = ContextField?.FieldType.GetProperty("HasContinueAsNew", AnyMember);
-
     private readonly Sessions sessions;
     private readonly CancellationToken stopping;
 
@@ -42,7 +34,8 @@ internal sealed class SessionItem : TurnItem, IOrchestrationSession
         P.OrchestratorResponse response = ToResponse(outcome);
         if (session is not null)
         {
-            bool canGoOn = IsExtendedSession && response.Actions.All(it => it.CompleteOrchestration is null) && !MayContinueAsNew();
+            bool canGoOn = IsExtendedSession && response.Actions.All(it => it.CompleteOrchestration is null)
+                && !DtfxExecutor.MayContinueAsNew(this);
             if (canGoOn && sessions.TryKeep(session, Lease.Token, outcome.First.Events.Count))
             {
                 response.SessionMilliseconds = (uint)sessions.IdleTimeout.TotalMilliseconds;
@@ -108,20 +101,5 @@ internal sealed class SessionItem : TurnItem, IOrchestrationSession
         }
 
         await base.ReleaseAsync().ConfigureAwait(false);
-    }
-
-    /// <summary>
-    /// An orchestrator calls <c>ContinueAsNew</c> while a timer is still open. DTFx forgets this call at the next turn of a
-    /// session, so the orchestration would complete instead. Only a replay repeats the call.
-    /// </summary>
-    private bool MayContinueAsNew()
-    {
-        if (ContinuesProperty is null || CursorField!.GetValue(this) is not { } cursor)
-        {
-            return true;
-        }
-
-        // With isolated .NET, the executor is in another process.
-        return ExecutorProperty!.GetValue(cursor) is { } executor && ContinuesProperty.GetValue(ContextField!.GetValue(executor)) is not false;
     }
 }

@@ -34,8 +34,9 @@ internal sealed class WorkStream(
     /// <summary>Receives items until the cancellation. It can be called again after that.</summary>
     /// <param name="opened">Completes when the first stream is open. It fails with the reason if none can be opened.</param>
     /// <param name="openTimeout">How long the first stream is tried while the server is unavailable.</param>
+    /// <param name="outlastsOutage">Whether <paramref name="opened"/> completes after this time, and the attempts go on.</param>
     /// <param name="cancellation">Ends the stream.</param>
-    public async Task RunAsync(TaskCompletionSource? opened, TimeSpan openTimeout, CancellationToken cancellation)
+    public async Task RunAsync(TaskCompletionSource? opened, TimeSpan openTimeout, bool outlastsOutage, CancellationToken cancellation)
     {
         long start = Stopwatch.GetTimestamp();
         (var backoff, string? reported) = (new Backoff(), null);
@@ -51,13 +52,20 @@ internal sealed class WorkStream(
             string problem = server.Describe(error);
             if (opened is { Task.IsCompleted: false })
             {
-                if (!Server.IsTransient(error) || Stopwatch.GetElapsedTime(start) >= openTimeout)
+                bool isOutage = Server.IsTransient(error) || Server.Pushback(error) is not null;
+                bool isLate = Stopwatch.GetElapsedTime(start) >= openTimeout;
+                if (!isOutage || (isLate && !outlastsOutage))
                 {
                     opened.SetException(new DurahubException(problem, error));
                     return;
                 }
 
-                if (reported is null)
+                if (isLate)
+                {
+                    logger.CannotConnect(reported = problem);
+                    opened.SetResult();
+                }
+                else if (reported is null)
                 {
                     logger.StartWaits(openTimeout, reported = problem);
                 }
@@ -94,6 +102,11 @@ internal sealed class WorkStream(
         try
         {
             await server.GreetAsync(cancellation).ConfigureAwait(false);
+            if (server.CreatesMissingHub)
+            {
+                await server.TryCreateHubAsync(Server.Attempt(cancellation)).ConfigureAwait(false);
+            }
+
             P.GetWorkItemsRequest request = createRequest();
             request.StreamNumber = ++streamNumber;
             using AsyncServerStreamingCall<P.WorkItem> call = server.Rpc.GetWorkItems(
@@ -108,6 +121,7 @@ internal sealed class WorkStream(
 
                 if (isFirst)
                 {
+                    server.CreatesMissingHub = false;
                     onOpen();
                 }
 

@@ -69,14 +69,15 @@ internal sealed class Worker : IDisposable
     public Sessions Sessions { get; }
 
     /// <summary>Returns when the first stream is open.</summary>
-    public async Task StartAsync()
+    /// <param name="startsDuringOutage">Whether it also returns after <see cref="DurahubOptions.RetryTimeout"/>, and does not throw.</param>
+    public async Task StartAsync(bool startsDuringOutage)
     {
         var opened = new TaskCompletionSource(TaskCreationOptions.RunContinuationsAsynchronously);
 
         // The stream outlives the caller, so it must not continue the caller's trace.
         using (ExecutionContext.SuppressFlow())
         {
-            receiving = Task.Run(() => stream.RunAsync(opened, options.RetryTimeout, draining.Token));
+            receiving = Task.Run(() => stream.RunAsync(opened, options.RetryTimeout, startsDuringOutage, draining.Token));
         }
 
         await opened.Task.ConfigureAwait(false);
@@ -213,9 +214,9 @@ internal sealed class Worker : IDisposable
     private async Task KeepLeasesAsync(TaskCompletionSource opened)
     {
         // If the first attempt fails, the stop need not wait for it. But running items still need a stream.
-        await stream.RunAsync(opened, TimeSpan.Zero, stopped.Token).ConfigureAwait(false);
+        await stream.RunAsync(opened, TimeSpan.Zero, outlastsOutage: false, stopped.Token).ConfigureAwait(false);
         await opened.Task.ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
-        await stream.RunAsync(null, TimeSpan.Zero, stopped.Token).ConfigureAwait(false);
+        await stream.RunAsync(null, TimeSpan.Zero, outlastsOutage: false, stopped.Token).ConfigureAwait(false);
     }
 
     private P.GetWorkItemsRequest CreateRequest() => new()

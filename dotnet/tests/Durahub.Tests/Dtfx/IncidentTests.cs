@@ -77,18 +77,14 @@ public sealed class IncidentTests : IAsyncLifetime
     }
 
     [Fact]
-    public async Task The_starts_of_a_host_share_one_wait_for_the_server()
+    public async Task A_start_without_a_server_says_once_why_it_waits_and_then_fails()
     {
         var logs = new Logs();
         DurahubOptions options = DurahubOptions.FromConnectionString(node.ConnectionString());
         options.RetryTimeout = TimeSpan.FromSeconds(5);
-        using var service = new DurahubOrchestrationService(options, logs) { FailedStartLifetime = Wait.Limit };
+        using var service = new DurahubOrchestrationService(options, logs);
         node.Kill();
-        for (int function = 0; function < 5; function++)
-        {
-            await Assert.ThrowsAsync<DurahubException>(service.CreateIfNotExistsAsync);
-        }
-
+        await Assert.ThrowsAsync<DurahubException>(service.CreateIfNotExistsAsync);
         Assert.Matches("The start waits up to 00:00:05 .* Check that the server runs", Assert.Single(logs.Lines));
     }
 

@@ -32,9 +32,13 @@ public sealed class SessionTests : IDisposable
     {
         await using DtfxApp app = await StartAsync();
         await RunUntilEventAsync(app, "reset", steps: 3);
-        await node.AskAsync("instance", "reset", "reset", "--to", "Echo", "--yes");
-        Assert.Equal("3", await FinishAsync(app, "reset"));
 
+        // The repeated last step does not count, while the old orchestrator has counted all three.
+        app.Activity("Echo", (string? _) => Task.FromResult("another answer"));
+        await node.AskAsync("instance", "reset", "reset", "--to", "Echo", "--yes");
+        Assert.Equal("2", await FinishAsync(app, "reset"));
+
+        app.Activity("Echo", (string? text) => Task.FromResult(text));
         await RunUntilEventAsync(app, "replaced", steps: 3);
         await node.AskAsync("instance", "start", "Sequence", "--id", "replaced", "--input", "5", "--replace", "running");
         Assert.Equal("5", await FinishAsync(app, "replaced"));

@@ -139,17 +139,26 @@ public sealed class OperationTests(OperationTests.Fixture shared) : IClassFixtur
     }
 
     [Theory]
-    [InlineData(1, 1)]
-    [InlineData(2, 11)]
-    public async Task An_isolated_app_keeps_its_orchestrator_unless_it_has_several_processes(int processes, int beginnings)
+    [InlineData("", """{}""", false)]
+    [InlineData("2", """{}""", true)]
+    [InlineData("", """{"processOptions": {"processCount": 2}}""", true)]
+    [InlineData("1", """{"processOptions": {"processCount": 2}}""", false)]
+    public async Task An_isolated_app_keeps_its_orchestrator_unless_it_has_several_processes(string variable, string file, bool hasSeveral)
     {
+        DirectoryInfo app = Directory.CreateDirectory(Path.Combine(Node.Folder, $"app{Guid.NewGuid():N}"));
+        await File.WriteAllTextAsync(Path.Combine(app.FullName, "worker.config.json"), file);
         using FunctionsHost host = await FunctionsHost.StartAsync(
-            "isolated", Node.ConnectionString($"processes{processes}"), $"workerProcesses={processes}", ":extendedSessionsEnabled=true");
+            "isolated", Node.ConnectionString(app.Name), ":extendedSessionsEnabled=true",
+            $"workerProcesses={variable}", $"languageWorkers:dotnet-isolated:workerDirectory={app.FullName}");
         await host.BeginAsync("sequence", "order", number: 10);
         Assert.Equal("Completed", (await host.EndAsync("order")).Status);
-        Assert.Equal(beginnings, (int?)(await host.GetAsync("/attempts")).Body!["order"]);
-        Assert.Equal(processes > 1, host.Process.Log.Contains("Set FUNCTIONS_WORKER_PROCESS_COUNT to 1"));
+        Assert.Equal(hasSeveral ? 11 : 1, (int?)(await host.GetAsync("/attempts")).Body!["order"]);
+        Assert.Equal(hasSeveral, host.Process.Log.Contains("Set FUNCTIONS_WORKER_PROCESS_COUNT to 1"));
     }
+
+    [Fact]
+    public Task One_process_for_each_core_counts_as_several() => An_isolated_app_keeps_its_orchestrator_unless_it_has_several_processes(
+        "", """{"processOptions": {"processCount": 1, "setProcessCountToNumberOfCpuCores": true}}""", Environment.ProcessorCount > 1);
 
     [Fact]
     public void Each_key_without_an_effect_gets_one_warning()

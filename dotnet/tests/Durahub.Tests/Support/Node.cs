@@ -90,10 +90,10 @@ public sealed class Node : IDisposable
     public async Task<JsonNode> RestAsync(string path) =>
         JsonNode.Parse(await Http.GetStringAsync($"http://127.0.0.1:{ports.Http}/api/v1/{path}"))!;
 
-    /// <summary>Returns the sum of all series of a metric.</summary>
-    public async Task<double> MetricAsync(string name) => (await Http.GetStringAsync($"http://127.0.0.1:{ports.Http}/metrics"))
+    /// <summary>Returns the sum of the series of a metric that have this label, such as <c>kind="entity"</c>.</summary>
+    public async Task<double> MetricAsync(string name, string label = "") => (await Http.GetStringAsync($"http://127.0.0.1:{ports.Http}/metrics"))
         .Split('\n')
-        .Where(line => line.StartsWith(name + "{", StringComparison.Ordinal))
+        .Where(line => line.StartsWith(name + "{", StringComparison.Ordinal) && line.Contains(label, StringComparison.Ordinal))
         .Sum(line => double.Parse(line.Split(' ')[^1], CultureInfo.InvariantCulture));
 
     /// <summary>The command runs the work of all timers on its way, and warns if it has not waited for some.</summary>
