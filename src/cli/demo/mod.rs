@@ -138,7 +138,7 @@ async fn place_order(rpc: &mut Rpc, number: u64) -> Result<(), tonic::Status> {
         rpc.raise_event(wire::RaiseEventRequest {
             instance_id,
             name: "approval".to_owned(),
-            input: None,
+            input: context::payload(&json!(true)),
         })
         .await?;
     }
@@ -156,7 +156,7 @@ This is a demo: a shop with made-up orders. Its data is in memory, and Ctrl-C en
 
 Three things to try:
 
-  1. Approve an order. Choose "Raise approval", and watch it ship.
+  1. Approve an order. Choose "Raise approval", enter true as its data, and watch it ship.
      {orders}/order-1
   2. Cancel a paid order. Choose "Cancel", and open its handler to see the refund.
      {orders}/order-2

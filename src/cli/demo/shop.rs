@@ -67,21 +67,32 @@ fn order(context: &mut Context<'_>, order: &Value) -> Outcome {
     ship(context, order, "carrier")
 }
 
-/// It needs no carrier, so that a visitor's approval also succeeds during the outage.
+/// It needs no carrier, so that a visitor's approval also succeeds during the outage. As in the tutorial, only
+/// `true` approves.
 fn large_order(context: &mut Context<'_>, order: &Value) -> Outcome {
     pay(context, order)?;
     context.custom_status = Some(json!({ "stage": "awaiting approval" }));
-    context.wait_for_event("approval")?;
+    if context.wait_for_event("approval")? != true {
+        return reject(context, order);
+    }
     ship(context, order, "van")
 }
 
 fn pay(context: &mut Context<'_>, order: &Value) -> Outcome {
     context.custom_status = Some(json!({ "stage": "paying" }));
     context.call_all("reserve_item", list(&order["items"]))?;
-    context.call_with_retries(
-        "charge_card",
-        &json!({ "order": context.instance, "amount": order["amount"] }),
-    )
+    context.call_with_retries("charge_card", &payment(context, order))
+}
+
+fn reject(context: &mut Context<'_>, order: &Value) -> Outcome {
+    context.custom_status = Some(json!({ "stage": "rejected" }));
+    context.call_with_retries("refund", &payment(context, order))?;
+    context.call_all("release_item", list(&order["items"]))?;
+    Ok(json!({ "refunded": order["amount"], "reason": "the data of the approval was not true" }))
+}
+
+fn payment(context: &Context<'_>, order: &Value) -> Value {
+    json!({ "order": context.instance, "amount": order["amount"] })
 }
 
 fn ship(context: &mut Context<'_>, order: &Value, by: &str) -> Outcome {

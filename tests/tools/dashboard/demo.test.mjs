@@ -21,9 +21,21 @@ pageTest("An approval ships an order.", async (page) => {
   await page.goto(await printedUrl("/order-1"));
   await shows(page, "#demo", /^This is a demo/);
   await link(page, "Raise approval…").click();
+  await page.locator("#action [name=payload]").fill("true");
   await follow(page.locator("#action .primary"));
   await shows(page, "#headline", /^Completed/);
+  await shows(page, "#panel", /"stage": "shipped"/);
   assert.deepEqual(await findings(page), []);
+});
+
+test("As in the tutorial, only true approves an order.", async () => {
+  const server = ["--task-hub=demo", `--endpoint=${await printedUrl("Commands")}`];
+  const instance = async (...words) => (await promisify(execFile)(DURAHUB, ["instance", ...words, ...server])).stdout;
+  await instance("start", "large_order", "--id=mine", '--input={"amount": 900, "items": ["rug"]}');
+  await instance("raise", "mine", "approval");
+  assert.match(await instance("get", "mine", "--watch"), /"refunded":900/);
+  // The demo approves this order itself.
+  assert.match(await instance("get", "order-3", "--watch"), /"reference"/);
 });
 
 pageTest("A cancel refunds an order.", async (page) => {
