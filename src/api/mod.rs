@@ -12,6 +12,7 @@
 //! - [`waits`]: waits for an orchestration, for a change, or for the answer of an entity;
 //! - [`keyed_requests`]: events, calls of entities and changes that count once;
 //! - [`starts`]: the starts of the REST API, also those by an event, and their repetitions;
+//! - [`started_run`]: tells the orchestration of one start from later ones with the same id;
 //! - [`delivered_answers`]: tells the partitions which answers they may evict;
 //! - [`changes`]: the changes that the dashboard, the REST API and Durahub's own gRPC services share;
 //! - [`list`]: lists orchestrations and the ids of ended ones;
@@ -29,6 +30,7 @@
 //! - [`hubs`]: creates, deletes and lists task hubs, changes their settings, and counts their work items;
 //! - [`hub_file`]: compares a task hub with its file, applies the file, and exports it;
 //! - [`limits`]: shows and changes the limits of a task hub;
+//! - [`limit_checks`]: the allowed values of a limit;
 //! - [`schedules`]: creates, shows and controls the schedules that the server runs;
 //! - [`time`]: moves the clock of a server for tests;
 //! - [`workers`]: opens worker streams and accepts results of work items;

@@ -7,7 +7,7 @@
 //! 3. [`HubQueue::claim`] keeps the lease from expiring while the worker's result is being committed.
 //! 4. [`HubQueue::end_attempt`] ends the lease. Its [`Cause`] decides whether and when the item is sent again.
 //!
-//! Five types own the state:
+//! These types own the state:
 //!
 //! | Type | Knows |
 //! | --- | --- |
@@ -16,6 +16,9 @@
 //! | [`StreamTable`] | the workers: what they accept, their credit, and what they have begun |
 //! | [`Suspects`] | the items that may crash their worker |
 //! | [`Sessions`] | the workers that keep an orchestrator in memory |
+//! | [`LeaseRules`] | what the length of a lease depends on: the settings, the limits, and the run times of each name |
+//! | [`SingleOperations`] | the entities that get one operation per batch |
+//! | [`UnfinishedCompletions`] | the parts of completions whose last part has not arrived |
 //!
 //! [`HubQueue`] has the operations that concern several of them: [`assign`], [`completion`], [`attempt`], [`run_checks`]
 //! for timeouts, [`connections`] for workers that come and go, and [`lease_transfer`] for a new leader.
