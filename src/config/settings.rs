@@ -101,6 +101,9 @@ settings! {
         /// File of a task hub that a single node applies before it becomes ready. If the file names no task hub, it
         /// applies to the first of task_hubs. For a cluster, use durahub hub apply.
         apply: Option<PathBuf> = None, file("TOML file");
+        /// Creates the schedules of the file of apply as paused, so that they start no run. Use it for tests. A
+        /// schedule that exists already is not paused.
+        apply_pause_schedules: bool = false, any();
         /// Lets the file of apply remove the entries that it lacks, even schedules that an app has created.
         apply_prune: bool = false, any();
         /// Confirms that the file of apply may delete data, for example with a shorter retention. Without this consent,

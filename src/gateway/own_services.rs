@@ -27,6 +27,7 @@ use crate::api::changes::{
     Actor, CallEntity, CallRequest, ControlStep, DeleteEntity, Done, InstanceAction, Operation,
     SendEvent, step_subject,
 };
+use crate::api::hub_file::NewSchedules;
 use crate::api::hub_settings::retention_values;
 use crate::api::keyed_requests::IdempotencyKey;
 use crate::api::model::{EntityDetails, HubView, Items, StepAction, StepRequest, excerpt};
@@ -161,7 +162,8 @@ impl TaskHubFileService for OwnServices {
     }
 
     async fn apply_file(&self, request: Request<own::TaskHubFile>) -> RpcResult<own::JsonResponse> {
-        let report = self.0.apply_file(hub_name(request.metadata())?, request.get_ref()).boxed();
+        let hub = hub_name(request.metadata())?;
+        let report = self.0.apply_file(hub, request.get_ref(), NewSchedules::Active).boxed();
         self.respond_with_json(&RequestReservation::of(request.extensions()), report).await
     }
 

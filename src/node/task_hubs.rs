@@ -8,7 +8,7 @@ use tonic::{Code, Status};
 
 use super::CHECK_PAUSE;
 use crate::api::Api;
-use crate::api::hub_file::task_hub_in;
+use crate::api::hub_file::{NewSchedules, task_hub_in};
 use crate::config::Config;
 use crate::input::file;
 
@@ -16,12 +16,17 @@ pub(super) struct TaskHubs {
     /// The task hub of the file comes first, because test kits take the first one of the banner.
     pub(super) names: Vec<String>,
     file: Option<(PathBuf, own::TaskHubFile)>,
+    new_schedules: NewSchedules,
 }
 
 impl TaskHubs {
     pub(super) fn of(config: &Config) -> anyhow::Result<TaskHubs> {
         let mut names = config.task_hubs.clone();
-        let Some(path) = &config.apply else { return Ok(TaskHubs { names, file: None }) };
+        let new_schedules =
+            if config.apply_pause_schedules { NewSchedules::Paused } else { NewSchedules::Active };
+        let Some(path) = &config.apply else {
+            return Ok(TaskHubs { names, file: None, new_schedules });
+        };
         let text =
             file::read(path).map_err(|problem| invalid(path, &format!("the file {problem}")))?;
         if let Some(name) = task_hub_in(&text).map_err(|problem| invalid(path, &problem))? {
@@ -33,12 +38,12 @@ impl TaskHubs {
             prunes: config.apply_prune,
             allows_deletion: config.apply_yes,
         };
-        Ok(TaskHubs { names, file: Some((path.clone(), file)) })
+        Ok(TaskHubs { names, file: Some((path.clone(), file)), new_schedules })
     }
 
     pub(super) async fn set_up(&self, api: &Api) -> anyhow::Result<()> {
         if let (Some((path, file)), Some(hub)) = (&self.file, self.names.first()) {
-            Box::pin(apply(api, hub, path, file)).await?;
+            Box::pin(apply(api, hub, path, file, self.new_schedules)).await?;
         }
         for hub in &self.names {
             create(api, hub).await?;
@@ -52,7 +57,13 @@ async fn create(api: &Api, hub: &str) -> anyhow::Result<()> {
     created.map(drop).with_context(|| format!("cannot create the task hub {hub}"))
 }
 
-async fn apply(api: &Api, hub: &str, path: &Path, file: &own::TaskHubFile) -> anyhow::Result<()> {
+async fn apply(
+    api: &Api,
+    hub: &str,
+    path: &Path,
+    file: &own::TaskHubFile,
+    new_schedules: NewSchedules,
+) -> anyhow::Result<()> {
     let refused = |status: Status| invalid(path, status.message());
     let deletions =
         when_available(hub, || api.diff_file(hub, file)).await.map_err(refused)?.deletions;
@@ -65,7 +76,8 @@ async fn apply(api: &Api, hub: &str, path: &Path, file: &own::TaskHubFile) -> an
     }
     // The apply itself would obey task_hub_calls, which concerns only clients.
     create(api, hub).await?;
-    let report = when_available(hub, || api.apply_file(hub, file)).await.map_err(refused)?;
+    let report =
+        when_available(hub, || api.apply_file(hub, file, new_schedules)).await.map_err(refused)?;
     for warning in &report.warnings {
         tracing::warn!(hub, "{}: {warning}", path.display());
     }

@@ -15,6 +15,7 @@ const OF_THE_CHART: &[&str] = &[
     "data_dir",
     "ephemeral",
     "apply",
+    "apply_pause_schedules",
     "apply_prune",
     "apply_yes",
     "grpc_addr",

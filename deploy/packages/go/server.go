@@ -8,12 +8,12 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"os"
 	"strconv"
 	"strings"
 	"testing"
 	"time"
 
-	"github.com/microsoft/durabletask-go/backend"
 	"github.com/microsoft/durabletask-go/client"
 	"github.com/microsoft/durabletask-go/task"
 	"google.golang.org/grpc"
@@ -37,6 +37,8 @@ type Options struct {
 	SkipTime TimeSkipping
 	// Apply is the file of a task hub. Workers and clients then use this task hub.
 	Apply string
+	// PauseSchedules lets the schedules of this file begin paused.
+	PauseSchedules bool
 	// Settings has further settings of the server, such as "max_payload_bytes": "4MiB".
 	Settings map[string]string
 }
@@ -55,6 +57,9 @@ func (o Options) flags() (flags []string) {
 	if o.Apply != "" {
 		settings["apply"] = o.Apply
 	}
+	if o.PauseSchedules {
+		settings["apply-pause-schedules"] = "true"
+	}
 	for name, value := range o.Settings {
 		settings[strings.NewReplacer("_", "-", ".", "-").Replace(name)] = value
 	}
@@ -62,6 +67,15 @@ func (o Options) flags() (flags []string) {
 		flags = append(flags, "--"+name+"="+value)
 	}
 	return flags
+}
+
+// trackFiles lets `go test` repeat a cached test after a file of the server has changed. Go notices only the files that the
+// test process itself looks at. Any setting may name a file, and the server reports a missing one.
+func (o Options) trackFiles() {
+	_, _ = os.Stat(o.Apply)
+	for _, value := range o.Settings {
+		_, _ = os.Stat(value)
+	}
 }
 
 // Server belongs to one test, and stops with it.
@@ -83,6 +97,7 @@ type Server struct {
 // Start starts a server, and waits until it is ready. A failed test shows the instances and the log of the server.
 func Start(t testing.TB, options Options) *Server {
 	t.Helper()
+	options.trackFiles()
 	process, err := serve(options.flags())
 	if err != nil {
 		t.Fatal(err)
@@ -120,7 +135,7 @@ func (s *Server) Worker(tasks *task.TaskRegistry) {
 // Client returns a new client of the SDK.
 func (s *Server) Client() *client.TaskHubGrpcClient {
 	s.t.Helper()
-	return client.NewTaskHubGrpcClient(s.Connection(), backend.DefaultLogger())
+	return client.NewTaskHubGrpcClient(s.Connection(), logger{})
 }
 
 // Connection opens a connection to the task hub, for a client that you create yourself. It closes with the server.

@@ -45,14 +45,42 @@ func expect(t *testing.T, text, wanted string) {
 	}
 }
 
-func TestSkipsTimeInTheTaskHubOfTheFile(t *testing.T) {
-	t.Parallel()
+func save(t *testing.T, text string) string {
 	file := filepath.Join(t.TempDir(), "my hub.toml")
-	if err := os.WriteFile(file, []byte(`task_hub = "shop"`), 0o600); err != nil {
+	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}
+	return file
+}
+
+func TestSkipsTimeInTheTaskHubOfTheFile(t *testing.T) {
+	t.Parallel()
+	file := save(t, `task_hub = "shop"`)
 	server := startTrial(t, Options{SkipTime: Always, Apply: file})
 	expect(t, server.Run("instance", "get", "t", "--task-hub=shop", "--watch", "--timeout=1m"), "after 30 days")
+}
+
+func TestAPausedScheduleStartsNoRunInSkippedTime(t *testing.T) {
+	t.Parallel()
+	file := save(t, `schedules.hourly = { every = "1h", start = "trial" }`)
+	server := startTrial(t, Options{SkipTime: Always, Apply: file, PauseSchedules: true})
+	expect(t, server.Run("schedule", "list"), "paused")
+	expect(t, server.Run("instance", "get", "t", "--watch", "--timeout=1m"), "after 30 days")
+	if count := server.Run("instance", "list", "--count"); count != "1\n" {
+		t.Fatalf("the number of instances is %s", count)
+	}
+}
+
+// The cache of `go test` depends on the files that a test process lists in its -test.testlogfile.
+func TestTheCacheOfGoKnowsTheFilesOfTheServer(t *testing.T) {
+	list := filepath.Join(t.TempDir(), "list")
+	makeMistake(t, "files", "-test.testlogfile="+list)
+	files, err := os.ReadFile(list)
+	if err != nil {
+		t.Fatal(err)
+	}
+	expect(t, string(files), "stat missing-hub.toml\n")
+	expect(t, string(files), "stat missing-settings.toml\n")
 }
 
 func TestAdvanceFiresOnlyDueTimers(t *testing.T) {
@@ -75,6 +103,8 @@ func TestMistake(t *testing.T) {
 		Start(t, Options{})
 	case "setting":
 		Start(t, Options{Settings: map[string]string{"max_payload_bytes": "plenty"}})
+	case "files":
+		Start(t, Options{Apply: "missing-hub.toml", Settings: map[string]string{"config": "missing-settings.toml"}})
 	case "command":
 		Start(t, Options{}).Run("instance", "get", "missing")
 	case "duration":
@@ -91,8 +121,8 @@ func TestMistake(t *testing.T) {
 	}
 }
 
-func makeMistake(t *testing.T, mistake string) string {
-	command := exec.Command(os.Args[0], "-test.run=^TestMistake$")
+func makeMistake(t *testing.T, mistake string, flags ...string) string {
+	command := exec.Command(os.Args[0], append(flags, "-test.run=^TestMistake$")...)
 	command.Env = append(os.Environ(), "MISTAKE="+mistake)
 	output, err := command.Output()
 	if err == nil {

@@ -6,6 +6,9 @@ public sealed class DurahubServerOptions
     /// <summary>When the clock moves to the next timer by itself. By default, it never does.</summary>
     public TimeSkipping SkipTime { get; set; }
 
+    /// <summary>Whether the schedules of the file in the setting <c>apply</c> begin paused.</summary>
+    public bool PauseSchedules { get; set; }
+
     /// <summary>Keys of the configuration file with their values, such as <c>["max_payload_bytes"] = "4MiB"</c>.</summary>
     public IDictionary<string, string> Settings { get; } = new Dictionary<string, string>();
 
@@ -31,6 +34,11 @@ public sealed class DurahubServerOptions
             ["skip-time"] = SkipTime == TimeSkipping.Always ? "true" : "false",
             ["skip-time-while-waiting"] = SkipTime == TimeSkipping.WhileWaiting ? "true" : "false",
         };
+        if (PauseSchedules)
+        {
+            flags["apply-pause-schedules"] = "true";
+        }
+
         foreach ((string name, string value) in Settings)
         {
             flags[name.Replace('_', '-').Replace('.', '-')] = value;

@@ -33,6 +33,18 @@ public sealed class TestKitTests
         Assert.Contains("charge", await server.RunAsync("hub", "limit"));
     }
 
+    [Theory]
+    [InlineData(true, "paused")]
+    [InlineData(false, "active")]
+    public async Task The_schedules_of_a_file_can_begin_paused(bool pauses, string state)
+    {
+        string file = Path.GetTempFileName();
+        await File.WriteAllTextAsync(file, "schedules.hourly = { every = '1h', start = 'report' }");
+        await using DurahubServer server = await StartAsync(new() { PauseSchedules = pauses, Settings = { ["apply"] = file } });
+        File.Delete(file);
+        Assert.Contains(state, await server.RunAsync("schedule", "list"));
+    }
+
     [Fact]
     public async Task A_Functions_app_follows_the_clock()
     {

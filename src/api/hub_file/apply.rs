@@ -15,6 +15,13 @@ use crate::partition::run_blocking;
 use crate::policy::handlers::{self, HANDLERS_MAX};
 use crate::policy::idle_entities::{IdleRules, RULES_MAX};
 
+/// The state in which an apply creates a schedule. An existing schedule keeps its state.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum NewSchedules {
+    Active,
+    Paused,
+}
+
 impl Api {
     pub(crate) async fn diff_file(
         &self,
@@ -29,6 +36,7 @@ impl Api {
         &self,
         name: &str,
         file: &own::TaskHubFile,
+        new_schedules: NewSchedules,
     ) -> Result<Report, Status> {
         let mut plan = self.plan(name, file).await?;
         if !plan.report.has_changes() {
@@ -50,7 +58,8 @@ impl Api {
         if plan.report.is_new {
             self.create_task_hub(name, &wire::CreateTaskHubRequest::default()).await?;
         }
-        let warnings = Box::pin(self.execute(name, &plan)).await.map_err(|status| {
+        let executed = Box::pin(self.execute(name, &plan, new_schedules)).await;
+        let warnings = executed.map_err(|status| {
             let text =
                 format!("the file may be applied in part; apply it again: {}", status.message());
             ErrorReason::of(&status).error(text)
@@ -157,7 +166,12 @@ impl Api {
     }
 
     /// Returns warnings. A deadline must find its handler, and a run of a schedule all rules, which gives the order.
-    async fn execute(&self, name: &str, plan: &Plan) -> Result<Vec<String>, Status> {
+    async fn execute(
+        &self,
+        name: &str,
+        plan: &Plan,
+        new_schedules: NewSchedules,
+    ) -> Result<Vec<String>, Status> {
         let (hub, mut warnings) = (self.view(name, false).await?, Vec::new());
         if !plan.settings.is_empty() {
             warnings = self.set_settings(name, &plan.settings).await?.warnings;
@@ -178,9 +192,10 @@ impl Api {
         }
         for (name, spec) in plan.schedules.iter().cloned() {
             if spec.is_some() {
+                let is_paused = new_schedules == NewSchedules::Paused;
                 self.put_schedule(
                     hub.id,
-                    own::PutScheduleRequest { name, spec, ..Default::default() },
+                    own::PutScheduleRequest { name, spec, is_paused, ..Default::default() },
                 )
                 .await?;
             } else if let Some(old) = unless_missing(self.get_schedule(hub.id, &name).await)? {

@@ -14,6 +14,8 @@ export type Setting = string | number | boolean | readonly string[];
 export interface ServerOptions {
   /** Moves the clock to the next timer whenever no work can run. With "whileWaiting", a client must also wait for an end. */
   skipTime?: boolean | "whileWaiting";
+  /** The schedules of the file in the setting `apply` begin paused. */
+  pauseSchedules?: boolean;
   /** Keys of the configuration file, such as `{ max_payload_bytes: "4MiB" }`. */
   settings?: Readonly<Record<string, Setting>>;
 }
@@ -75,13 +77,14 @@ export class Server implements AsyncDisposable {
   private current?: Run;
   private logText = "";
 
-  constructor({ skipTime = false, settings, ...unknown }: ServerOptions = {}) {
+  constructor({ skipTime = false, pauseSchedules = false, settings, ...unknown }: ServerOptions = {}) {
     const [name] = Object.keys(unknown);
     if (name !== undefined) {
-      throw new TypeError(`Server has no option "${name}". Its options are skipTime and settings.`);
+      throw new TypeError(`Server has no option "${name}". Its options are skipTime, pauseSchedules and settings.`);
     }
     const clock: Record<string, Setting> = skipTime === "whileWaiting" ? { skip_time_while_waiting: true } : { skip_time: skipTime };
     this.settings = { ...DEFAULTS, ...clock, ...settings };
+    if (pauseSchedules) this.settings["apply_pause_schedules"] = true;
   }
 
   /** Starts the server, and waits until it is ready. After `stop`, it starts again without data. */

@@ -50,17 +50,24 @@ class Server:
     """A server in memory on free ports, with its own clock and an empty task hub. Use it in a `with` statement.
 
     With `skip_time`, the clock moves to the next timer whenever no work can run. With `skip_time="while_waiting"`, it moves
-    only while a client waits for the end of an orchestration. `settings` has the keys of the
-    configuration file, such as `{"max_payload_bytes": "4MiB"}`. `DURAHUB_*` variables have no effect on this server.
+    only while a client waits for the end of an orchestration. With `pause_schedules`, the schedules of the file in the
+    setting `apply` begin paused. `settings` has the keys of the configuration file, such as
+    `{"max_payload_bytes": "4MiB"}`. `DURAHUB_*` variables have no effect on this server.
     """
 
     def __init__(
-        self, *, skip_time: bool | Literal["while_waiting"] = False, settings: Mapping[str, Setting] | None = None
+        self,
+        *,
+        skip_time: bool | Literal["while_waiting"] = False,
+        pause_schedules: bool = False,
+        settings: Mapping[str, Setting] | None = None,
     ) -> None:
         clock: dict[str, Setting] = {"skip_time": skip_time}
         if skip_time == "while_waiting":
             clock = {"skip_time_while_waiting": True}
         self._settings = {**_DEFAULTS, **clock, **(settings or {})}
+        if pause_schedules:
+            self._settings["apply_pause_schedules"] = True
         self._cleanup = contextlib.ExitStack()
         self._banner: str | None = None
         self._log_parts: list[bytes] = []

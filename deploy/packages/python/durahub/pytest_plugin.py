@@ -14,8 +14,9 @@ _SERVER = pytest.StashKey[Server]()
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line(
         "markers",
-        "durahub(skip_time=False, **settings): options of the fixture durahub. skip_time moves the clock to the next "
-        "timer whenever no work can run, or with 'while_waiting' only while a client waits for an end. "
+        "durahub(skip_time=False, pause_schedules=False, **settings): options of the fixture durahub. skip_time moves the "
+        "clock to the next timer whenever no work can run, or with 'while_waiting' only while a client waits for an end. "
+        "With pause_schedules, the schedules of the file in the setting apply begin paused. "
         "All other names are settings of the server.",
     )
 
@@ -33,7 +34,9 @@ def durahub(request: pytest.FixtureRequest) -> Iterator[Server]:
             if marker.args:
                 pytest.fail("the marker durahub takes only named arguments, such as skip_time=True", pytrace=False)
             settings.update(marker.kwargs)
-    with Server(skip_time=settings.pop("skip_time", False), settings=settings) as server:
+    skip_time = settings.pop("skip_time", False)
+    pause_schedules = settings.pop("pause_schedules", False)
+    with Server(skip_time=skip_time, pause_schedules=pause_schedules, settings=settings) as server:
         request.node.stash[_SERVER] = server
         yield server
 

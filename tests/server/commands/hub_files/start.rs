@@ -1,6 +1,7 @@
 //! `serve --apply`.
 
 use harness::TestServer;
+use serde_json::json;
 
 use super::{SHOP, export, finish, line, read, save};
 
@@ -32,4 +33,37 @@ async fn a_node_starts_only_with_its_file() {
     server.restart().await;
     assert_eq!(export(&server, "shop").await, shorter);
     assert_eq!(read(&server, "hub limit").await["limits"][0]["isPaused"], true);
+}
+
+/// With skipped time, an active schedule would start its first run at once.
+#[tokio::test]
+async fn schedules_of_the_file_can_begin_paused() {
+    let file = save(SHOP);
+    let flag = format!("--apply={}", file.display());
+    let server =
+        TestServer::start_with_args(&[&flag, "--apply-pause-schedules", "--skip-time"]).await;
+    line(&server, "time advance 3d").await.code(0);
+    let schedule = read(&server, "schedule get nightly").await;
+    assert_eq!(schedule["state"], "paused");
+    assert_eq!(schedule["runs"], json!([]));
+    assert_eq!(export(&server, "shop").await, SHOP);
+
+    read(&server, "schedule resume nightly").await;
+    line(&server, "time advance 1d").await.code(0);
+    assert_ne!(read(&server, "schedule get nightly").await["runs"], json!([]));
+}
+
+#[tokio::test]
+async fn a_restart_does_not_pause_a_resumed_schedule() {
+    let file = save(SHOP);
+    let flag = format!("--apply={}", file.display());
+    let mut server = TestServer::start_with_args(&[&flag, "--apply-pause-schedules"]).await;
+    read(&server, "schedule resume nightly").await;
+    server.terminate().await;
+
+    let changed = SHOP.replace("0 3 * * *", "0 4 * * *");
+    std::fs::write(&file, &changed).unwrap();
+    server.restart().await;
+    assert_eq!(export(&server, "shop").await, changed);
+    assert_eq!(read(&server, "schedule get nightly").await["state"], "active");
 }

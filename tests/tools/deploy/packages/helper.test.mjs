@@ -93,6 +93,12 @@ test("a server applies the file of its task hub", async () => {
   expect(await server.run("hub", "limit")).toContain("charge");
 });
 
+test.each([[true, "paused"], [false, "active"]])("with pauseSchedules: %s, a schedule is %s", async (pauseSchedules, state) => {
+  writeFileSync("schedule.toml", "schedules.hourly = { every = '1h', start = 'report' }");
+  const server = await started({ pauseSchedules, settings: { apply: "schedule.toml" } });
+  expect(await server.run("schedule", "list")).toContain(state);
+});
+
 test("a map names mocks, in the task hub of the settings", async () => {
   const server = await started({ skipTime: "whileWaiting", settings: { task_hubs: ["shop"] } });
   await expect(server.worker({ activities: [vi.fn()] })).rejects.toThrow("Pass a map");

@@ -79,6 +79,22 @@ def test_a_server_applies_the_file_of_its_task_hub(tmp_path):
         assert (server.task_hub, state.runtime_status.name) == ("shop", "TERMINATED")
 
 
+@pytest.fixture
+def file_with_a_schedule(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "hub.toml").write_text("schedules.hourly = { every = '1h', start = 'report' }")
+
+
+@pytest.mark.durahub(apply="hub.toml", pause_schedules=True)
+def test_a_paused_schedule_runs_only_after_a_resume(file_with_a_schedule, durahub):
+    durahub.advance("2h")
+    assert "hourly-" not in durahub.run("instance", "list")
+    durahub.run("schedule", "resume", "hourly")
+    durahub.worker(orchestrators={"report": lambda ctx, _: None})
+    durahub.advance("2h")
+    assert "hourly-" in durahub.run("instance", "list")
+
+
 def approval(ctx, _):
     approved = ctx.wait_for_external_event("approved")
     first = yield task.when_any([approved, ctx.create_timer(timedelta(days=3))])

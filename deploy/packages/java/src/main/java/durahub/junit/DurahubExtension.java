@@ -51,6 +51,11 @@ public final class DurahubExtension implements BeforeEachCallback, AfterEachCall
         return setting("apply", file);
     }
 
+    /** Lets the schedules of the applied file begin paused. */
+    public DurahubExtension pauseSchedules() {
+        return setting("apply_pause_schedules", "true");
+    }
+
     /** Moves the clock to the next timer whenever no work can run. */
     public DurahubExtension skipTime() {
         return setting("skip_time", "true");

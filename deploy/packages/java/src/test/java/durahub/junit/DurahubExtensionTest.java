@@ -72,6 +72,16 @@ class DurahubExtensionTest {
     }
 
     @Test
+    void aPausedScheduleStartsNoRunInSkippedTime(@TempDir Path folder) throws Exception {
+        Path file = Files.writeString(folder.resolve("hub.toml"), "schedules.hourly = { every = '1h', start = 'trial' }");
+        durahub.apply(file.toString()).pauseSchedules().skipTime();
+        startTrial();
+        assertEquals(2, daysOfTrial());
+        assertTrue(durahub.run("schedule", "list").contains("paused"));
+        assertEquals("1", durahub.run("instance", "list", "--count").strip());
+    }
+
+    @Test
     void advanceFiresOnlyDueTimers() throws Exception {
         startTrial();
         var began = durahub.now();
