@@ -11,7 +11,6 @@ import (
 	"syscall"
 
 	"github.com/microsoft/durabletask-go/client"
-	"github.com/microsoft/durabletask-go/task"
 )
 
 func main() {
@@ -31,7 +30,7 @@ func main() {
 }
 
 func work(ctx context.Context, hub *client.TaskHubGrpcClient) error {
-	tasks := task.NewTaskRegistry()
+	tasks := newRegistry()
 	err := errors.Join(
 		tasks.AddOrchestratorN("order", order),
 		tasks.AddOrchestratorN("undo_order", undoOrder),
@@ -43,7 +42,7 @@ func work(ctx context.Context, hub *client.TaskHubGrpcClient) error {
 	if err != nil {
 		return err
 	}
-	if err := hub.StartWorkItemListener(ctx, tasks); err != nil {
+	if err := tasks.startWorker(ctx, hub); err != nil {
 		return err
 	}
 	fmt.Println("The worker is running.")

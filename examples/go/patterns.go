@@ -5,6 +5,7 @@ package main
 import (
 	"errors"
 	"fmt"
+	"regexp"
 	"strings"
 	"time"
 
@@ -130,6 +131,16 @@ func trackParcel(ctx *task.OrchestrationContext) (any, error) {
 	return nil, nil
 }
 
+func dailyReport(ctx *task.OrchestrationContext) (any, error) {
+	found := regexp.MustCompile(`\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d`).FindString(string(ctx.ID))
+	planned, err := time.Parse(time.RFC3339, found+"Z")
+	if err != nil {
+		return nil, errors.New("the id has no planned time; start this with a schedule")
+	}
+	text := "Report for " + planned.Format(time.DateOnly)
+	return nil, ctx.CallActivity("send_mail", task.WithActivityInput(text)).Await(nil)
+}
+
 // withInput makes an activity of a function with a typed input.
 func withInput[Input any](run func(Input) (any, error)) task.Activity {
 	return func(ctx task.ActivityContext) (any, error) {
@@ -172,7 +183,7 @@ func isDelivered(check int) (any, error) {
 	return check >= 3, nil
 }
 
-func addPatterns(tasks *task.TaskRegistry) error {
+func addPatterns(tasks *registry) error {
 	return errors.Join(
 		tasks.AddOrchestratorN("total_price", totalPrice),
 		tasks.AddOrchestratorN("quote", quote),
@@ -180,6 +191,7 @@ func addPatterns(tasks *task.TaskRegistry) error {
 		tasks.AddOrchestratorN("review", review),
 		tasks.AddOrchestratorN("trip", trip),
 		tasks.AddOrchestratorN("track_parcel", trackParcel),
+		tasks.AddOrchestratorN("daily_report", dailyReport),
 		tasks.AddActivityN("get_price", withInput(getPrice)),
 		tasks.AddActivityN("send_sms", withInput(sendSMS)),
 		tasks.AddActivityN("send_mail", withInput(sendMail)),

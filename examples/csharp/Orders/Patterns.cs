@@ -1,3 +1,5 @@
+using System.Globalization;
+using System.Text.RegularExpressions;
 using Microsoft.DurableTask;
 using Microsoft.DurableTask.Entities;
 
@@ -118,6 +120,18 @@ public static class Patterns
         return taken ? "reserved" : "sold out";
     }
 
+    static async Task DailyReportAsync(TaskOrchestrationContext context)
+    {
+        Match found = Regex.Match(context.InstanceId, @"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d");
+        if (!found.Success)
+        {
+            throw new InvalidOperationException("the id has no planned time; start this with a schedule");
+        }
+
+        var planned = DateTimeOffset.Parse($"{found.Value}Z", CultureInfo.InvariantCulture);
+        await context.CallActivityAsync("send_mail", $"Report for {planned:yyyy-MM-dd}");
+    }
+
     static void SendSms(TaskActivityContext context, string text)
     {
         Console.WriteLine("The SMS gateway is down.");
@@ -143,6 +157,7 @@ public static class Patterns
         tasks.AddOrchestratorFunc<string[], string>("trip", TripAsync);
         tasks.AddOrchestratorFunc<int, string?>("track_parcel", TrackParcelAsync);
         tasks.AddOrchestratorFunc<string, string>("reserve", ReserveAsync);
+        tasks.AddOrchestratorFunc("daily_report", DailyReportAsync);
         tasks.AddEntity<Stock>("stock");
 
         tasks.AddActivityFunc<string, int>("get_price", (_, item) => 10 * item.Length);

@@ -1,6 +1,7 @@
 """The patterns of the manual. Their activities stand in for real services."""
 
-from datetime import timedelta
+import re
+from datetime import datetime, timedelta
 
 from durabletask.entities import DurableEntity, EntityInstanceId
 from durabletask.task import ActivityContext, OrchestrationContext, RetryPolicy, TaskFailedError, when_all, when_any
@@ -82,6 +83,14 @@ class Stock(DurableEntity):
 def reserve(ctx: OrchestrationContext, item: str) -> Steps:
     taken = yield ctx.call_entity(EntityInstanceId("stock", item), "take", 1)
     return "reserved" if taken else "sold out"
+
+
+def daily_report(ctx: OrchestrationContext, _: None) -> Steps:
+    found = re.search(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d", ctx.instance_id)
+    if found is None:
+        raise ValueError("the id has no planned time; start this with a schedule")
+    planned = datetime.fromisoformat(found[0] + "+00:00")
+    yield ctx.call_activity("send_mail", input=f"Report for {planned:%Y-%m-%d}")
 
 
 def get_price(ctx: ActivityContext, item: str) -> int:

@@ -20,6 +20,7 @@ def add_patterns(worker: DurableTaskSchedulerWorker) -> None:
     worker.add_orchestrator(patterns.trip)
     worker.add_orchestrator(patterns.track_parcel)
     worker.add_orchestrator(patterns.reserve)
+    worker.add_orchestrator(patterns.daily_report)
     worker.add_entity(patterns.Stock)
     worker.add_activity(patterns.get_price)
     worker.add_activity(patterns.send_sms)

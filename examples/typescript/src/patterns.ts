@@ -98,6 +98,13 @@ async function* reserve(ctx: OrchestrationContext, item: string): Steps<string> 
   return taken ? "reserved" : "sold out";
 }
 
+async function* dailyReport(ctx: OrchestrationContext): Steps<void> {
+  const found = /\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d/.exec(ctx.instanceId);
+  if (!found) throw new Error("the id has no planned time; start this with a schedule");
+  const planned = new Date(`${found[0]}Z`);
+  yield ctx.callActivity("send_mail", `Report for ${planned.toISOString().slice(0, 10)}`);
+}
+
 export function addPatterns(worker: TaskHubGrpcWorker): void {
   worker.addNamedOrchestrator("total_price", totalPrice);
   worker.addNamedOrchestrator("quote", quote);
@@ -106,6 +113,7 @@ export function addPatterns(worker: TaskHubGrpcWorker): void {
   worker.addNamedOrchestrator("trip", trip);
   worker.addNamedOrchestrator("track_parcel", trackParcel);
   worker.addNamedOrchestrator("reserve", reserve);
+  worker.addNamedOrchestrator("daily_report", dailyReport);
   worker.addNamedEntity("stock", () => new Stock());
 
   worker.addNamedActivity("get_price", (ctx, item: string) => 10 * item.length);

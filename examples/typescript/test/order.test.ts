@@ -13,7 +13,15 @@ beforeEach(async () => {
   await durahub.start();
   await durahub.worker({ orchestrators: { order, undo_order: undoOrder }, activities });
 });
-afterEach(() => durahub.stop());
+afterEach(async ({ task }) => {
+  try {
+    if (task.result?.state === "fail") {
+      console.log(`Instances of Durahub:\n${await durahub.report()}\nLog of Durahub:\n${durahub.log}`);
+    }
+  } finally {
+    await durahub.stop();
+  }
+});
 
 test("an order without approval is refunded", async () => {
   const client = durahub.client();

@@ -1,4 +1,4 @@
-"""Follows the tutorial, the patterns and the page on clients: `reader.py LANGUAGE PROGRAM CA CERTIFICATE KEY`.
+"""Follows the tutorial and the other pages with examples: `reader.py LANGUAGE PROGRAM CA CERTIFICATE KEY`.
 
 It runs each `sh` block in a copy of the language's project. A `text` block is the output of the commands before it, or of the
 worker if its paragraph says "worker prints". In such a block, "…" stands for any text.
@@ -22,10 +22,12 @@ FOLDER = f"examples/{LANGUAGE.lower().replace('#', 'sharp')}"
 PATIENCE = 300  # A first build downloads and compiles its libraries.
 
 
-def blocks(page):
+def blocks(page, section=None):
     """Each code block outside the tabs of the other languages, as the prose before it, its kind and its content."""
     other_tab = rf"<details[^>]*><summary>(?!{LANGUAGE}<).*?</details>"
     text = re.sub(other_tab, "", (PROJECT / "docs" / page).read_text(), flags=re.S)
+    if section:
+        text = text.split(f"\n## {section}\n")[1].split("\n## ")[0]
     return re.findall(r"(.*?)```(\w+)\n(.*?)```", text, re.S)
 
 
@@ -150,6 +152,20 @@ class Reader:
         run(f"durahub instance start undo_order --id shipped --input '{order}'")
         wait_for("… Failed … the item may have shipped …", lambda: run("durahub instance get shipped"))
 
+    def leave_an_unknown_name_to_other_workers(self):
+        run("durahub instance start of_another_service --id foreign")
+        wait_for("… Pending … No connected worker handles this name …", lambda: run("durahub instance get foreign"))
+
+
+def break_a_typescript_test():
+    """The kit cannot know that a test of Vitest has failed, so the project itself must print the report and the log."""
+    file = Path("src/order.ts")
+    original = file.read_text()
+    file.write_text(original.replace("3 * DAY_IN_SECONDS", "DAY_IN_SECONDS"))
+    printed = run("! npm test")
+    file.write_text(original)
+    assert matches("… Instances of Durahub: … order … Log of Durahub: … the clock has moved …", printed), printed
+
 
 def enter_copy_of_project(work):
     built = shutil.ignore_patterns(*(PROJECT / FOLDER / ".gitignore").read_text().replace("/", "").split())
@@ -179,13 +195,18 @@ def main():
         run("\n".join(set_up))
         reader.restart()
         reader.follow(tutorial)
+        if LANGUAGE == "TypeScript":
+            break_a_typescript_test()
 
         reader.restart_secured()
         for pattern in ("fan-out", "child", "retry", "approval", "saga", "monitor", "entity"):
             if (pattern, LANGUAGE) not in (("entity", "Java"), ("entity", "Go")):
                 reader.follow(blocks(f"patterns/{pattern}.md"))
         reader.decide_after_a_reminder()
+        reader.follow(blocks("schedules.md", "Read the planned time"))
         reader.undo_a_shipped_order()
+        if LANGUAGE in ("Java", "Go"):
+            reader.leave_an_unknown_name_to_other_workers()
         reader.follow(blocks("clients.md"))
 
 

@@ -7,10 +7,12 @@ import com.microsoft.durabletask.TaskFailedException;
 import com.microsoft.durabletask.TaskOptions;
 import com.microsoft.durabletask.TaskOrchestrationContext;
 import java.time.Duration;
+import java.time.OffsetDateTime;
 import java.time.ZoneOffset;
 import java.util.ArrayDeque;
 import java.util.Arrays;
 import java.util.List;
+import java.util.regex.Pattern;
 
 /** The patterns of the manual. Their activities stand in for real services. */
 final class Patterns {
@@ -84,6 +86,15 @@ final class Patterns {
         ctx.continueAsNew(check + 1, true); // true keeps unread events
     }
 
+    static void dailyReport(TaskOrchestrationContext ctx) {
+        var found = Pattern.compile("\\d{4}-\\d\\d-\\d\\dT\\d\\d:\\d\\d:\\d\\d").matcher(ctx.getInstanceId());
+        if (!found.find()) {
+            throw new IllegalStateException("the id has no planned time; start this with a schedule");
+        }
+        var planned = OffsetDateTime.parse(found.group() + "Z");
+        ctx.callActivity("send_mail", "Report for " + planned.toLocalDate()).await();
+    }
+
     static Void sendSms(TaskActivityContext ctx) {
         System.out.println("The SMS gateway is down.");
         throw new IllegalStateException("the SMS gateway is down");
@@ -115,6 +126,7 @@ final class Patterns {
         worker.addOrchestration("review", Patterns::review);
         worker.addOrchestration("trip", Patterns::trip);
         worker.addOrchestration("track_parcel", Patterns::trackParcel);
+        worker.addOrchestration("daily_report", Patterns::dailyReport);
         worker.addActivity("get_price", ctx -> 10 * ctx.getInput(String.class).length());
         worker.addActivity("send_sms", Patterns::sendSms);
         worker.addActivity("send_mail", Patterns::sendMail);
