@@ -7,6 +7,7 @@ use futures::FutureExt as _;
 use tokio::time::timeout;
 use tonic::Status;
 
+use super::model::UncountedWork;
 use super::{Api, propose, status};
 use crate::engine::command::SetLimit;
 use crate::engine::state::{NamePattern, WorkLimit};
@@ -15,7 +16,7 @@ use crate::input::choice::most_similar;
 use crate::partition::state_machine::EngineView;
 
 /// Maximum time that a list of limits waits for a read of other nodes.
-const REPORT_TIME: Duration = Duration::from_secs(3);
+pub(super) const REPORT_TIME: Duration = Duration::from_secs(3);
 /// Number of counters that one read adds up. The metadata group applies no commands during a read.
 const COUNTERS_AT_ONCE: usize = 1000;
 
@@ -41,12 +42,13 @@ impl Api {
         mut limit: own::Limit,
     ) -> Result<own::ListLimitsResponse, Status> {
         self.check_limit(&limit).map_err(Status::invalid_argument)?;
-        let hub = self.view(hub_name, false).await?.id;
+        let hub = self.view(hub_name, false).await?;
         limit.resumes_with = limit.resumes_with.filter(|count| *count > 0 && limit.is_paused());
         let command =
             SetLimit { hub_name: hub_name.to_owned(), limit: limit.clone(), ..Default::default() };
-        self.propose_limits(hub, command).await?;
-        self.describe_limits(hub_name, Some(&limit)).await
+        let uncounted = hub.uncounted_work(std::slice::from_ref(&limit)).boxed().await?;
+        self.propose_limits(hub.id, command).await?;
+        self.describe_limits(hub_name, Some(&limit), uncounted.first()).await
     }
 
     /// Stores limits that have passed their checks.
@@ -98,11 +100,11 @@ impl Api {
         &self,
         hub_name: &str,
     ) -> Result<own::ListLimitsResponse, Status> {
-        self.describe_limits(hub_name, None).await
+        self.describe_limits(hub_name, None, None).await
     }
 
     /// Counts the permits of a limit. One with `per_tag` has a counter for each value, so they are read in parts.
-    async fn count_running(&self, hub: HubId, limit: &WorkLimit) -> u64 {
+    pub(super) async fn count_running(&self, hub: HubId, limit: &WorkLimit) -> u64 {
         let (mut running, mut last) = (0, None::<String>);
         loop {
             let mut counts = self.0.metadata.read_stale(|rows| {
@@ -121,11 +123,12 @@ impl Api {
     }
 
     /// Lists the limits with their running and waiting items, and warns of probable mistakes, such as a limit for `chrage`.
-    /// `changed` is the limit that the caller has just set.
+    /// `changed` is the limit that the caller has just set, and `uncounted` is the work that was running then.
     async fn describe_limits(
         &self,
         hub_name: &str,
         changed: Option<&own::Limit>,
+        uncounted: Option<&UncountedWork>,
     ) -> Result<own::ListLimitsResponse, Status> {
         let view = self.view(hub_name, false).await?;
         let mut stored = self.stored_limits(view.id).await?;
@@ -154,6 +157,7 @@ impl Api {
             if running + waiting == 0 {
                 warnings.extend(unknown_name(&limit.settings.name, known, is_changed));
             }
+            warnings.extend(uncounted.filter(|_| is_changed).map(UncountedWork::to_string));
             // Without a handler, a deadline ends an order and undoes nothing.
             let deadline = limit.settings.deadline_milliseconds;
             if is_changed && deadline.is_some_and(|time| time != own::Limit::NEVER) {

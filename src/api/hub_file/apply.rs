@@ -183,8 +183,14 @@ impl Api {
                 keeps_pause: true,
                 further_limits: further.to_vec(),
             };
+            let mut uncounted = Box::pin(hub.uncounted_work(&plan.limits)).await?;
             self.propose_limits(hub.id, command).await?;
             let limits = self.list_limits(name).await?.limits;
+            // A paused limit stays paused, and gets its warning when it resumes.
+            for paused in limits.iter().flat_map(|it| &it.limit).filter(|it| it.is_paused()) {
+                uncounted.retain(|it| !it.limit.has_same_target(paused));
+            }
+            warnings.extend(uncounted.iter().map(ToString::to_string));
             warnings.extend(limits.into_iter().map(|it| it.warning).filter(|it| !it.is_empty()));
             let deadlines =
                 plan.limits.iter().filter(|it| it.deadline_milliseconds > Some(own::Limit::NEVER));

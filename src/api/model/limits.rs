@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use tonic::Status;
 use utoipa::ToSchema;
 
-use super::{HubView, excerpt};
+use super::{HubView, UncountedWork, excerpt};
 use crate::input::choice;
 
 /// The work to which a limit applies.
@@ -161,15 +161,14 @@ impl HubView {
         Ok(all.find(|it| it.limit.iter().any(|it| it.has_same_target(&target.0))).map(Limit::from))
     }
 
-    /// Returns warnings about effects that the user may not expect.
-    pub(crate) async fn change_limit(
+    /// Returns the limit that a change makes of `old`.
+    fn changed_limit(
         &self,
-        LimitTarget(target): LimitTarget,
+        target: own::Limit,
         change: LimitChange,
-    ) -> Result<Vec<String>, Status> {
-        let old = self.api.stored_limit(self.id, &target).await?;
-        let was_paused = old.as_ref().is_some_and(own::Limit::is_paused);
-        let limit = match (change, old) {
+        old: Option<own::Limit>,
+    ) -> Result<own::Limit, Status> {
+        Ok(match (change, old) {
             (LimitChange::SetPaused(settings), _) => settings.of(target).with_pause(true),
             (LimitChange::Set(settings), _) => {
                 let limit = settings.of(target);
@@ -188,7 +187,29 @@ impl HubView {
                     self.name
                 )));
             }
-        };
+        })
+    }
+
+    /// Returns the running work that the limit would not count after this change.
+    pub(crate) async fn preview_limit(
+        &self,
+        LimitTarget(target): &LimitTarget,
+        change: LimitChange,
+    ) -> Result<Option<UncountedWork>, Status> {
+        let old = self.api.stored_limit(self.id, target).await?;
+        let limit = self.changed_limit(target.clone(), change, old)?;
+        Ok(self.uncounted_work(&[limit]).await?.pop())
+    }
+
+    /// Returns warnings about effects that the user may not expect.
+    pub(crate) async fn change_limit(
+        &self,
+        LimitTarget(target): LimitTarget,
+        change: LimitChange,
+    ) -> Result<Vec<String>, Status> {
+        let old = self.api.stored_limit(self.id, &target).await?;
+        let was_paused = old.as_ref().is_some_and(own::Limit::is_paused);
+        let limit = self.changed_limit(target, change, old)?;
         let ends_pause = was_paused && !limit.is_paused() && matches!(change, LimitChange::Set(_));
         let mut warnings = Vec::from_iter(ends_pause.then(|| {
             format!(

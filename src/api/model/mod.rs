@@ -24,6 +24,7 @@ mod series;
 mod server_schedules;
 mod step_control;
 mod steps;
+mod uncounted;
 mod workers;
 
 use std::fmt;
@@ -67,6 +68,7 @@ pub(crate) use series::*;
 pub(crate) use server_schedules::*;
 pub(crate) use step_control::*;
 pub(crate) use steps::*;
+pub(crate) use uncounted::*;
 pub(crate) use workers::*;
 
 /// Nanoseconds in a second.

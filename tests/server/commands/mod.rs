@@ -150,6 +150,17 @@ async fn request(
     path: &str,
     body: impl Into<Vec<u8>>,
 ) -> (u16, String, String) {
+    request_with_header(server, method, path, body, "durahub-warning: ").await
+}
+
+/// Like [`request`], but returns the rest of the header lines that begin with `prefix`.
+async fn request_with_header(
+    server: &TestServer,
+    method: &str,
+    path: &str,
+    body: impl Into<Vec<u8>>,
+    prefix: &str,
+) -> (u16, String, String) {
     let (address, body) = (server.addresses.http, body.into());
     let mut socket = tokio::net::TcpStream::connect(address).await.unwrap();
     let head = format!(
@@ -160,8 +171,8 @@ async fn request(
     let mut answer = String::new();
     within(format!("{path} is answered"), socket.read_to_string(&mut answer)).await.unwrap();
     let (head, body) = answer.split_once("\r\n\r\n").unwrap();
-    let warning = head.lines().filter_map(|line| line.strip_prefix("durahub-warning: ")).collect();
-    (head[9..12].parse().unwrap(), warning, body.to_owned())
+    let header = head.lines().filter_map(|line| line.strip_prefix(prefix)).collect();
+    (head[9..12].parse().unwrap(), header, body.to_owned())
 }
 
 /// Reads from the REST API of the task hub `default`.

@@ -66,6 +66,11 @@ async fn meaning(page: &Page, change: &Change, warnings: &mut Vec<String>) -> Op
                 .extend(hub().await?.misspelt_handlers(&handlers.clone().into_settings()).await);
             None
         }
+        Change::Limit { target, change } => {
+            let uncounted = Box::pin(hub().await?.preview_limit(target, *change)).await;
+            warnings.push(uncounted.ok()??.to_string());
+            None
+        }
         Change::Settings { values, .. } => {
             warnings.extend(change.warnings());
             let expiring =

@@ -193,6 +193,17 @@ async fn apply(page: &Page, hub: &str, change: Change) -> Result<Option<Link>, S
                 _ => return Ok(None),
             }
         }
+        Change::Limit { target, change } => {
+            let preview =
+                async { caller.open(VIEW, hub).await?.preview_limit(&target, change).await };
+            // The change itself reports each error.
+            let uncounted = Box::pin(preview).await.unwrap_or_default();
+            caller.apply(Change::Limit { target, change }, hub).await?;
+            match uncounted.filter(|it| it.count > 0) {
+                Some(work) => links.section(Section::Limits).with("uncounted", work.count),
+                None => return Ok(None),
+            }
+        }
         change => {
             caller.apply(change.clone(), hub).await?;
             match change {

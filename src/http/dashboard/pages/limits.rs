@@ -9,7 +9,7 @@ use crate::api::handlers::Handlers;
 use crate::api::limit_options::time_or_never_text;
 use crate::api::model::{HubView, Limit};
 use crate::http::dashboard::page::{Page, PageResult};
-use crate::http::dashboard::parts::text::{name, number};
+use crate::http::dashboard::parts::text::{count, name, number};
 use crate::http::dashboard::parts::{badge, form_button, table, warnings};
 use crate::input::duration;
 
@@ -17,6 +17,12 @@ pub(crate) async fn show(page: Arc<Page>, hub: HubView) -> PageResult {
     let (limits, may_change) = (hub.limits().await?, page.may("SetLimit"));
     let handlers =
         Handlers::list(hub.settings()?.settings.into_iter().map(|(name, it)| (name, it.value)));
+    let mut notes: Vec<_> = limits.iter().filter_map(|it| it.warning.clone()).collect();
+    // The form of a limit leads here.
+    if let uncounted @ 1.. = page.query.number::<u64>("uncounted")? {
+        let work = count(uncounted, "piece of work that was", "pieces of work that were");
+        notes.push(format!("the limit that you have set does not count {work} already running"));
+    }
     page.live("Limits", html! {
         div.title {
             h1 { "Limits" }
@@ -28,7 +34,7 @@ pub(crate) async fn show(page: Arc<Page>, hub: HubView) -> PageResult {
             }
         }
         section #limits {
-            (warnings(&limits.iter().filter_map(|it| it.warning.clone()).collect::<Vec<_>>()))
+            (warnings(&notes))
             @if limits.is_empty() {
                 p.empty {
                     "This task hub has no limits. A limit says how much work with a name may run at the same time, or "
