@@ -40,7 +40,6 @@ pub fn apply_with_clock(view: &dyn View, stamp: Stamp, clock: i64, command: &Byt
     }
     let uses_clock = rules.command_set >= Feature::LeaderClock.command_set();
     let clock = if uses_clock { clock } else { stamp.now };
-    let is_result = matches!(command, Command::CompleteActivity(_));
     let mut applied = match command {
         Command::Deliver(command) => deliver(view, stamp, clock, rules.command_set, command),
         command => {
@@ -50,12 +49,11 @@ pub fn apply_with_clock(view: &dyn View, stamp: Stamp, clock: i64, command: &Byt
             finish(plan, &answer)
         }
     };
-    // Many events delete activities. The changed rows show all of them. An activity with a result ends with its lease.
-    if !is_result {
-        let deleted = applied.changes.iter().filter(|(_, row)| row.is_none());
-        let items = deleted.filter_map(|(key, _)| TASKS.parse(key));
-        applied.effects.extend(items.map(|item| Effect::ActivityGone { item }));
-    }
+    // Many events delete activities. The changed rows show all of them. A result counts too, because another copy of its
+    // activity may still wait or run.
+    let deleted = applied.changes.iter().filter(|(_, row)| row.is_none());
+    let items = deleted.filter_map(|(key, _)| TASKS.parse(key));
+    applied.effects.extend(items.map(|item| Effect::ActivityGone { item }));
     applied.effects.extend(applied.events.iter().filter_map(|event| match event {
         Event::EntityStateWritten { at, .. } => Some(Effect::EntityChanged { at: at.clone() }),
         _ => None,

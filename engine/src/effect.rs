@@ -32,7 +32,7 @@ pub enum Effect {
         /// Decides which workers accept the activity, and its position in the queue.
         class: WorkClass,
     },
-    /// An activity no longer needs a result, because its generation has ended or its instance was deleted.
+    /// An activity no longer needs a result, because it has one, its generation has ended, or its instance was deleted.
     ActivityGone {
         /// The activity.
         item: ActionKey,

@@ -31,7 +31,7 @@
 //!
 //! - [`sdk_habits`], [`probe`]: what the server knows about each SDK; a turn that only asks for an answer;
 //! - [`queue`]: the items, leases and worker streams of one task hub;
-//! - [`hidden_tokens`]: tokens for SDKs that return none;
+//! - [`hidden_tokens`], [`gathering`]: tokens for SDKs that return none; the wait of a turn for more results;
 //! - [`outgoing_item`], [`history_cache`]: the encoding of a work item; the encoded histories of running orchestrations;
 //! - [`work_item`], [`leader_terms`]: the message for a worker; the term and the leader transfer of each partition;
 //! - [`registry`], [`work_queues`]: how to reach each worker stream; the queues of all task hubs;
@@ -50,6 +50,7 @@
 pub(crate) mod completion;
 pub(crate) mod deadlines;
 pub(crate) mod dispatcher;
+mod gathering;
 mod hidden_tokens;
 pub(crate) mod history_cache;
 pub(crate) mod idle;

@@ -8,9 +8,9 @@ use durahub_proto::wire;
 use durahub_proto::wire::work_item::Request;
 use prost::Message as _;
 
+use crate::dispatch::gathering::Gathering;
 use crate::dispatch::history_cache::HistoryCache;
 use crate::dispatch::outgoing_item::OutgoingItem;
-use crate::dispatch::queue::time::duration;
 use crate::dispatch::queue::token::{LeasedActivity, LeasedWork};
 use crate::dispatch::queue::{KeptTurn, WorkKey};
 use crate::engine::command::{CompleteActivity, FailBatch, FailTurn, TaskId};
@@ -30,12 +30,8 @@ const BATCH_BYTES: usize = 1 << 20;
 const LARGER_MESSAGES: &str = "to allow larger messages, raise limits.worker_message_bytes and the gRPC option \
                                max_receive_message_length of all workers";
 
-/// While at least this many results are missing, a turn waits for more of them.
-const GATHERED_RESULTS: u32 = 16;
-/// The turn waits at most this many nanoseconds for each byte of its history.
-const GATHERING_PER_BYTE: i64 = 64;
-/// The shortest and the longest wait, in nanoseconds.
-const GATHERING_TIMES: (i64, i64) = (4_000_000, 250_000_000);
+/// Durable Functions runs `callHttp` as this activity, so each app has its name (R10.19).
+const HTTP_ACTIVITY: &str = "BuiltIn::HttpActivity";
 
 /// The activity of a cancelled orchestration stays in the queue, which knows whether it was sent. The dispatcher reads it
 /// again after this time.
@@ -77,6 +73,8 @@ pub(crate) struct ItemOptions<'a> {
     pub(crate) histories: &'a HistoryCache,
     /// The last turn of the orchestration that the worker has in memory.
     pub(crate) session: Option<&'a KeptTurn>,
+    /// The value of `limits.max_history_events`.
+    pub(crate) history_limit: u32,
     /// Maximum number of operations in an entity batch.
     pub(crate) operations: usize,
     /// Whether an activity comes with the tags of its orchestration (R10.4).
@@ -107,10 +105,19 @@ fn read_turn(view: &EngineView<'_>, at: InstanceKey, options: ItemOptions<'_>) -
         let budget = read::TurnBudget { bytes, history_bytes };
         read::turn_without_history(view, &at, options.now, budget, options.turn)
     };
+    // A repeated or speculative turn cannot take further results.
+    let gathering = matches!(options.turn, read::TurnEvents::Inbox).then(|| Gathering {
+        waited: options.now.saturating_sub(options.since),
+        history_limit: options.history_limit,
+        message_bytes: limit,
+    });
     if let Some(session) = options.session
         && let Ok((turn, record)) = read_with(Some(0))?
         && session.is_last_of(&record)
     {
+        if let Some(pause) = gathering.and_then(|it| it.pause_in_session(&turn, &record, session)) {
+            return Some(ReadItem::Postponed(pause));
+        }
         return Some(ready_turn(
             at,
             turn,
@@ -142,7 +149,7 @@ fn read_turn(view: &EngineView<'_>, at: InstanceKey, options: ItemOptions<'_>) -
             }));
         }
     };
-    if let Some(pause) = gathering_pause(&turn, &record, options) {
+    if let Some(pause) = gathering.and_then(|it| it.pause(&turn, &record)) {
         return Some(ReadItem::Postponed(pause));
     }
     let mut past = PastEvents::default();
@@ -183,28 +190,6 @@ fn outgoing(request: Request) -> OutgoingItem {
     wire::WorkItem { request: Some(request), ..Default::default() }.into()
 }
 
-/// Returns when a turn that waits for further results is read again. Each turn costs its whole history, so a wide fan-out
-/// should need few of them. Another event, such as a termination, ends the wait after the current pause.
-fn gathering_pause(
-    turn: &read::Turn,
-    record: &InstanceRecord,
-    options: ItemOptions<'_>,
-) -> Option<Duration> {
-    // An event or a timer must not wait, and a repeated or speculative turn cannot take further results.
-    if !turn.has_only_results || !matches!(options.turn, read::TurnEvents::Inbox) {
-        return None;
-    }
-    let (shortest, longest) = GATHERING_TIMES;
-    let missing = record.pending.saturating_sub(turn.id.inbox_events);
-    let time = (record.history_bytes as i64).saturating_mul(GATHERING_PER_BYTE).min(longest);
-    if missing < GATHERED_RESULTS || time < shortest {
-        return None;
-    }
-    let waited = options.now.saturating_sub(options.since);
-    // The pauses double, so that the turn does not wait long after the last result has arrived.
-    (0..time).contains(&waited).then(|| duration(waited.max(shortest).min(time - waited)))
-}
-
 fn read_activity(
     view: &EngineView<'_>,
     item: ActionKey,
@@ -216,10 +201,8 @@ fn read_activity(
         return Some(ReadItem::Postponed(CANCELLED_PAUSE));
     }
     let ActionKey { at, generation, number } = item;
-    // An activity can outlive its orchestration, and another orchestration can have its id by now.
-    let orchestration = options.has_orchestration_tags.then(|| read::head(view, &at)).flatten();
     let orchestration =
-        orchestration.filter(|it| it.first_generation.unwrap_or(it.generation) <= generation);
+        options.has_orchestration_tags.then(|| read_caller(view, &at, generation)).flatten();
     let id = TaskId { hub: at.hub, instance: at.instance.clone(), generation, number };
     let request = wire::ActivityRequest {
         name: task.name,
@@ -253,6 +236,22 @@ fn read_activity(
     }
     let work = LeasedWork::Activity(LeasedActivity { task: id, task_id: request.task_id });
     Some(ReadItem::Ready(work, outgoing(Request::ActivityRequest(request))))
+}
+
+/// An activity can outlive its orchestration, and another orchestration can have its id by now.
+fn read_caller(view: &EngineView<'_>, at: &InstanceKey, generation: u64) -> Option<InstanceRecord> {
+    read::head(view, at).filter(|it| it.first_generation.unwrap_or(it.generation) <= generation)
+}
+
+/// Returns the name of the orchestrator, if the item is an HTTP call of Durable Functions.
+pub(crate) fn read_http_caller(rows: &dyn Rows, item: &ReadItem) -> Option<String> {
+    let ReadItem::Ready(LeasedWork::Activity(activity), item) = item else { return None };
+    let Some(Request::ActivityRequest(request)) = &item.message.request else { return None };
+    if !request.name.eq_ignore_ascii_case(HTTP_ACTIVITY) {
+        return None;
+    }
+    let at = InstanceKey::new(activity.task.hub, activity.task.instance.clone());
+    Some(read_caller(&EngineView(rows), &at, activity.task.generation)?.name)
 }
 
 fn read_batch(

@@ -11,7 +11,9 @@ use tokio::time::Instant;
 use crate::clock::Clock;
 use crate::collections::HashMap;
 use crate::dispatch::queue::time::duration;
-use crate::dispatch::queue::{HubQueue, LeaseTimes, Moment, Uptime, WallTime, WorkKind};
+use crate::dispatch::queue::{
+    HubQueue, LeaseTimes, Moment, RESTART_TIME, Uptime, WallTime, WorkKind,
+};
 use crate::dispatch::registry::StreamRegistry;
 use crate::engine::HubId;
 
@@ -34,6 +36,8 @@ pub(crate) struct WorkQueues {
     pub(crate) stream_registry: Mutex<StreamRegistry>,
     /// Task hubs that were deleted since the node started. Their worker streams end.
     deleted_hubs: watch::Sender<BTreeSet<HubId>>,
+    /// The end of [`WorkQueues::wait_for_names`], as an [`Uptime`]. A task hub may get its queue only later.
+    names_awaited_until: AtomicI64,
     /// The last result of [`WorkQueues::next_deadline`]. The value changes only under the lock of the queues.
     awaited_deadline: AtomicI64,
     /// Notified when a queue has a deadline before `awaited_deadline`.
@@ -54,6 +58,7 @@ impl WorkQueues {
             hubs: Mutex::default(),
             stream_registry: Mutex::new(StreamRegistry::new(run)),
             deleted_hubs: watch::Sender::default(),
+            names_awaited_until: AtomicI64::new(0),
             earlier_deadline: Notify::new(),
             awaited_deadline: AtomicI64::new(i64::MAX),
         }
@@ -91,7 +96,7 @@ impl WorkQueues {
     pub(crate) fn with_hub<T>(&self, hub: HubId, f: impl FnOnce(&mut HubQueue) -> T) -> T {
         let (result, deadline_moved) = {
             let mut hubs = self.hubs.lock();
-            let tables = hubs.entry(hub).or_insert_with(|| HubQueue::new(self.lease_times));
+            let tables = hubs.entry(hub).or_insert_with(|| self.new_queue());
             tables.now = self.now();
             let result = f(tables);
             if cfg!(any(debug_assertions, feature = "testing")) {
@@ -111,6 +116,25 @@ impl WorkQueues {
             self.earlier_deadline.notify_one();
         }
         result
+    }
+
+    fn new_queue(&self) -> HubQueue {
+        let mut queue = HubQueue::new(self.lease_times);
+        let until = Uptime(self.names_awaited_until.load(Ordering::Relaxed));
+        if self.uptime() < until {
+            queue.wait_for_names(until);
+        }
+        queue
+    }
+
+    /// Gives the workers of all task hubs time to return and to state their names. The names are only in memory, so this
+    /// node may lack those of a healthy worker (R10.17).
+    pub(crate) fn wait_for_names(&self) {
+        let until = self.uptime() + RESTART_TIME;
+        self.names_awaited_until.fetch_max(until.0, Ordering::Relaxed);
+        for hub in self.hub_ids() {
+            self.with_hub(hub, |queue| queue.wait_for_names(until));
+        }
     }
 
     /// Numbers of the task hubs that have a queue.

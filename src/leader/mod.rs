@@ -54,6 +54,9 @@ use crate::partition::run_blocking;
 use crate::partition::state_machine::{EffectListener, EngineView, Partition, VersionGate as _};
 use crate::telemetry::metrics as names;
 
+/// The leader of this term has no predecessor.
+const FIRST_TERM: u64 = 1;
+
 /// A new leader sends all work without a lease again. The gateways first get this time to deliver the results that they keep.
 const KEPT_RESULTS_WAIT: Duration = Duration::from_millis(500);
 
@@ -282,6 +285,9 @@ impl PartitionLeader {
                 "this node now leads the partition and distributes its work"
             );
             metrics::gauge!(names::PARTITIONS_LED).increment(1.0);
+            if new_term > FIRST_TERM {
+                self.dispatcher.queues.wait_for_names();
+            }
             let (sender, terminated) = mpsc::unbounded_channel();
             let (partition, clock) = (self.partition.clone(), self.dispatcher.clock.clone());
             let mut task = JoinSet::new();

@@ -56,6 +56,9 @@ impl Scheduler {
             node.peers(),
         );
         let metadata = node.group(GroupId::METADATA).clone();
+        if has_task_hubs(&metadata) {
+            dispatch.queues.wait_for_names();
+        }
         let hub_names = metadata.clone();
         let find_hub_name = move |hub| hub_name(&hub_names, hub);
         dispatch.metrics.set_name_lookup(find_hub_name.clone());
@@ -110,6 +113,12 @@ async fn halt_while_critical(dispatcher: Arc<Dispatcher>, mut level: watch::Rece
             return;
         }
     }
+}
+
+/// A node without stored data creates its task hubs only after the start of its scheduler.
+fn has_task_hubs(metadata: &Partition) -> bool {
+    let hubs = metadata.try_read_stale(|rows| engine::read::hubs(&EngineView(rows)));
+    hubs.is_some_and(|hubs| !hubs.is_empty())
 }
 
 /// Returns the name of a task hub. `None` if this node does not know the hub, for example because its copy of the

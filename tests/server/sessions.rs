@@ -1,5 +1,7 @@
 //! A turn names the previous one only if the history ends with exactly that turn (R10.18).
 
+use std::time::{Duration, SystemTime};
+
 use durahub_proto::wire::{self, OrchestrationStatus};
 use harness::actions::{complete, continue_as_new, fail, failure, schedule_task};
 use harness::worker::Turn;
@@ -143,4 +145,28 @@ async fn a_rewind_and_a_new_start_of_the_id_have_no_session() {
     let turn = order.turn_with_history().await;
     order.answer(&turn, vec![complete(1, "second")]).await;
     assert_eq!(order.client.output("a").await, "second");
+}
+
+/// Starts a fan-out in a session, and returns for how long the turn of its first result has waited.
+async fn wait_of_first_result(args: &[&str], activities: i32, input: &str) -> Duration {
+    let (mut order, turn) = Order::after_first_step(args).await;
+    let fan_out = (0..activities).map(|it| schedule_task(2 + it, "import", input));
+    order.answer(&turn, fan_out.collect()).await;
+    order.run_activity().await;
+    let turn = order.turn_after(&turn).await;
+    let [sent, result] =
+        [0, 1].map(|it| SystemTime::try_from(turn.history.new[it].timestamp.unwrap()).unwrap());
+    sent.duration_since(result).unwrap()
+}
+
+#[tokio::test]
+async fn results_of_a_fan_out_gather_as_they_do_without_a_session() {
+    let waited = wait_of_first_result(&[], 20, &"x".repeat(100_000)).await;
+    assert!(waited >= Duration::from_millis(128), "{waited:?} for a history of 2 MB");
+}
+
+#[tokio::test]
+async fn results_gather_for_longer_if_their_turns_could_overflow_the_history() {
+    let waited = wait_of_first_result(&["--max-history-events=10000"], 4000, "").await;
+    assert!(waited >= Duration::from_millis(400), "{waited:?} for 4,000 events");
 }

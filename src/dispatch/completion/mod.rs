@@ -25,6 +25,7 @@ use durahub_proto::wire;
 use durahub_proto::wire::operation_result::ResultType;
 
 use crate::dispatch::dispatcher::Dispatcher;
+use crate::dispatch::gathering;
 use crate::dispatch::queue::token::{CompletionToken, LeasedWork};
 use crate::dispatch::queue::{
     Cause, ClaimResult, KeptTurn, LeaseId, StoreResult, WorkKey, WorkKind, index_of, is_partial,
@@ -128,9 +129,6 @@ impl Drop for LeaseGuard<'_> {
                 if key.kind() == WorkKind::Activity {
                     hub.streams.release_retained_credit(|_, item| item == key);
                 }
-                if end == Cause::Done && key.kind() == WorkKind::Activity {
-                    hub.waiting.remove(key);
-                }
             }
             (false, None) => {}
         });
@@ -202,6 +200,7 @@ impl CompletionHandler {
                 id: turn.clone(),
                 token: std::mem::take(&mut response.completion_token),
                 timeout: Duration::from_millis(response.session_milliseconds.into()),
+                steps: gathering::steps_of_sequence(&response.actions),
             }));
         }
         let policy = self.policy.get();

@@ -15,13 +15,15 @@ use crate::dispatch::queue::token::{CompletionToken, LeasedWork};
 use crate::dispatch::queue::{Assignment, Cause, HubQueue, StreamId};
 use crate::dispatch::registry::{DispatchedItem, ItemSource, StreamTarget};
 use crate::dispatch::reporting::hub_metrics::seconds;
-use crate::dispatch::work_item::{ItemOptions, ReadItem, TooLargeItem, read_work_item};
+use crate::dispatch::work_item::{
+    ItemOptions, ReadItem, TooLargeItem, read_http_caller, read_work_item,
+};
 use crate::engine::read::{ExpectedEvent, TurnEvents};
 use crate::engine::{HubId, InstanceSizes, read};
 use crate::partition::state_machine::{EngineView, VersionGate as _};
 use crate::policy::message_sizes::FRAMING_BYTES;
 
-/// The reason why an item was not sent: it has no permit, or its task hub is frozen.
+/// The reason why an item was not sent: it has no permit, it belongs to another app, or its task hub is frozen.
 pub(crate) struct HeldBack;
 
 impl Dispatcher {
@@ -48,9 +50,17 @@ impl Dispatcher {
             }
             let limited =
                 limits.and_then(|it| LimitedWork::read(&EngineView(rows), hub, &to.key, &it));
-            Ok((read_work_item(rows, hub, &to.key, options), limited))
+            let item = read_work_item(rows, hub, &to.key, options);
+            let caller = item.as_ref().and_then(|item| read_http_caller(rows, item));
+            Ok((item, limited, caller))
         });
-        let (item, limited) = found.inspect_err(|_| self.end_attempt(hub, &to, Cause::DEFERRED))?;
+        let (item, limited, caller) =
+            found.inspect_err(|_| self.end_attempt(hub, &to, Cause::DEFERRED))?;
+        if let Some(caller) = caller
+            && !self.queues.with_hub(hub, |queue| queue.require_orchestrator(&to, &caller))
+        {
+            return Err(HeldBack);
+        }
         match item {
             None => self.end_attempt(hub, &to, Cause::Done),
             Some(ReadItem::Postponed(time)) => self.end_attempt(hub, &to, Cause::Postponed(time)),
@@ -70,9 +80,11 @@ impl Dispatcher {
         to: &'a Assignment,
         expected: Option<&'a ExpectedEvent>,
     ) -> ItemOptions<'a> {
+        let limits = self.policy.get().limits;
         ItemOptions {
             now: self.clock.now(),
-            limit: self.policy.get().limits.send_limit(to.format.receive_bytes, self.item_bytes),
+            limit: limits.send_limit(to.format.receive_bytes, self.item_bytes),
+            history_limit: limits.engine.history_events,
             has_orchestration_tags: to.format.has_orchestration_tags,
             operations: to.operations,
             since: to.since.0,

@@ -218,6 +218,20 @@ impl HubQueue {
         self.require(to, |ready_key| ready_key.needed_bytes = needed)
     }
 
+    /// Lets an activity go only to workers that have this orchestrator (R10.19). If the worker that leased the activity is
+    /// not one of them, ends the attempt and returns false.
+    pub(crate) fn require_orchestrator(&mut self, to: &Assignment, name: &str) -> bool {
+        let Some(lease) = self.leases.find_mut(&to.key, to.lease) else { return false };
+        let name = name.to_lowercase();
+        let has_it =
+            self.streams.get(to.stream).is_some_and(|it| it.filter.has_orchestrator(&name));
+        Arc::make_mut(&mut lease.item.ready_key).needed_orchestrator = Some(name.into());
+        if !has_it {
+            self.end_attempt(&to.key, to.lease, Cause::Retry);
+        }
+        has_it
+    }
+
     fn require(&mut self, to: &Assignment, need: impl FnOnce(&mut ReadyKey)) -> bool {
         let Some(lease) = self.leases.find_mut(&to.key, to.lease) else { return false };
         let mut ready_key = ReadyKey::clone(&lease.item.ready_key);

@@ -213,7 +213,11 @@ impl HubQueue {
             // With its old age, the new work would overtake items that have waited longer.
             NextDelivery::ForNewWork => lease.item.reset(self.waiting.new_age(self.now.wall)),
             NextDelivery::AtOnce => {}
-            NextDelivery::After(time) => lease.item.pause(self.now.uptime + time, ALL_STREAMS),
+            NextDelivery::After(time) => {
+                // The worker of a session may lose its credit during the pause.
+                lease.item.history_mut().has_asked_for_credit = false;
+                lease.item.pause(self.now.uptime + time, ALL_STREAMS);
+            }
             NextDelivery::ToEachWorker => {
                 let had_all_workers = self.streams.mark_tried(key.kind(), &mut lease);
                 self.pause_returned_item(&mut lease, had_all_workers);

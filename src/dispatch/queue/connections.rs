@@ -12,7 +12,7 @@ use std::time::Duration;
 use super::leases::{Afterwards, Delivery, Lease, Phase};
 use super::streams::{Listing, Takeover};
 use super::suspects::Exit;
-use super::{Event, HubQueue, StreamEnd, StreamId, StreamOffer, WorkKey, WorkKind};
+use super::{Event, HubQueue, StreamEnd, StreamId, StreamOffer, Uptime, WorkKey, WorkKind};
 
 /// An item counts as on its way to the worker's code for this time.
 const TRANSIT_TIME: Duration = Duration::from_secs(5);
@@ -38,6 +38,11 @@ impl HubQueue {
         }
         self.take_over_leases();
         self.restore_listed_items(id);
+    }
+
+    /// Assumes until this time that each name has a worker (R10.17).
+    pub(crate) fn wait_for_names(&mut self, until: Uptime) {
+        self.streams.stated_names.wait_for_returning_workers(until);
     }
 
     /// Removes a worker stream whose gateway is lost. Results may be lost too, so its leases are in doubt.

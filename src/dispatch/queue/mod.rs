@@ -52,8 +52,8 @@ pub(crate) use self::leases::LeaseId;
 pub use self::leases::LeaseTimes;
 pub(crate) use self::sessions::KeptTurn;
 pub(crate) use self::streams::{
-    CreditChange, CreditNotice, HeldItems, ItemFormat, StreamEnd, StreamId, StreamOffer,
-    StreamOrigin, WorkItemFilter,
+    CreditChange, CreditNotice, HeldItems, ItemFormat, RESTART_TIME, StreamEnd, StreamId,
+    StreamOffer, StreamOrigin, WorkItemFilter,
 };
 pub(crate) use self::suspects::{FEW_SUSPECTS, SOON};
 pub(crate) use self::time::{Moment, Uptime, WallTime};

@@ -24,6 +24,8 @@ pub(crate) struct KeptTurn {
     pub(crate) token: String,
     /// How long the worker waits for the next turn.
     pub(crate) timeout: Duration,
+    /// The ids of the turn's actions, unless they are a fan-out.
+    pub(crate) steps: Vec<i32>,
 }
 
 impl KeptTurn {

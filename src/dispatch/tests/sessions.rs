@@ -5,7 +5,12 @@ use super::*;
 use crate::dispatch::queue::{ItemFormat, KeptTurn};
 
 fn kept_turn(lease: u64) -> KeptTurn {
-    KeptTurn { id: Default::default(), token: lease.to_string(), timeout: Duration::from_secs(30) }
+    KeptTurn {
+        id: Default::default(),
+        token: lease.to_string(),
+        timeout: Duration::from_secs(30),
+        steps: Vec::new(),
+    }
 }
 
 /// Stream 1 has the session of `a`, but its only place is taken by `b`. Stream 2 is free.

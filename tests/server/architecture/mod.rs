@@ -262,8 +262,8 @@ fn violations_have_the_line_of_the_file() {
 }
 
 /// The modules of `dispatch`, in the order of its module comment.
-const DISPATCH_LAYERS: &str = "sdk_habits probe queue hidden_tokens outgoing_item history_cache work_item leader_terms registry \
-                               work_queues reporting limits dispatcher deadlines timeouts idle completion lease_transfer \
+const DISPATCH_LAYERS: &str = "sdk_habits probe queue hidden_tokens gathering outgoing_item history_cache work_item leader_terms \
+                               registry work_queues reporting limits dispatcher deadlines timeouts idle completion lease_transfer \
                                lease_copies streams requests";
 
 #[test]

@@ -216,3 +216,33 @@ async fn timeouts_and_batches_are_checked_and_listed() {
     line(&server, "hub limit default --activity a --timeout off").await.code(0);
     assert_eq!(rest(&server, "/limits").await["items"][0]["settings"]["batch"], 5);
 }
+
+#[tokio::test]
+async fn result_of_the_first_copy_ends_an_activity_whose_last_copy_still_runs() {
+    for does_last_copy_answer in [true, false] {
+        let server = TestServer::start_with_args(&["--ephemeral", "--activity-lease=10m"]).await;
+        let (_, mut worker) = server.client_and_worker().await;
+        schedule(&server, &mut worker, "order", "Export").await;
+        let first = worker.next_activity().await;
+        server.advance_time("11m");
+        worker.next_activity().await;
+        server.advance_time("20m");
+        let third = worker.next_activity().await;
+
+        worker.complete_activity(&first, "").await;
+        let turn = worker.next_turn_of("order").await;
+        worker.complete_turn(&turn, vec![complete(2, "")]).await;
+        match does_last_copy_answer {
+            true => worker.complete_activity(&third, "").await,
+            false => server.advance_time("1h"),
+        }
+        until("no copy runs or waits", async || {
+            let names = rest(&server, "/health").await["names"].take();
+            let mut names = names.as_array().unwrap().iter();
+            names.all(|it| it["running"] == 0 && it["waiting"] == 0)
+        })
+        .await;
+        let (_, metrics) = server.http_get("/metrics").await.unwrap();
+        assert!(!metrics.contains(r#"reason="hangs"} 1"#), "{metrics}");
+    }
+}

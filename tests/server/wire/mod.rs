@@ -8,6 +8,7 @@ mod live_workers;
 mod long_histories;
 mod lost_items;
 mod overdue;
+mod stated_names;
 
 use std::time::{Duration, Instant};
 

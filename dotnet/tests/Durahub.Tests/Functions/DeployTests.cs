@@ -49,8 +49,6 @@ public sealed class DeployTests
         using (FunctionsHost newer = await StartHostAsync("newer", "2.0"))
         {
             await Task.WhenAll(ids[..20].Select(id => newer.BeginAsync("newer", id)));
-            node.Kill();
-            await node.RestartAsync();
             await Task.WhenAll(ids[..20].Select(newer.EndAsync));
 
             // The pause keeps these activities until only the old host runs.
@@ -67,6 +65,8 @@ public sealed class DeployTests
         await old.BeginAsync("http", "http", old.Address + "/hello");
         Assert.Equal("Completed", (await old.EndAsync("http")).Status);
 
+        node.Kill();
+        await node.RestartAsync();
         using FunctionsHost restarted = await StartHostAsync("newer", "2.0");
         FunctionsHost.Answer[] ends = await Task.WhenAll(ids.Select(old.EndAsync));
         Assert.Equal(ids.Select(id => $"insured {id}"), ends.Select(it => $"{it.Output}"));

@@ -302,6 +302,8 @@ impl ScriptPartition {
     /// Applies a command one millisecond after the previous command. Returns its events, effects and result as text.
     fn apply(&mut self, command: Bytes) -> String {
         self.partition.now += SECOND / 1000;
+        let is_result =
+            matches!(Command::from_bytes(&command), Some((Command::CompleteActivity(_), _)));
         let outcome = self.partition.apply(command, None);
         check_index(&self.partition.rows);
 
@@ -310,9 +312,11 @@ impl ScriptPartition {
         self.counted.extend(counted);
         let events = outcome.events.iter().filter_map(show_event);
         // The lines with the new state and the results say the same.
-        let effects = effects
-            .iter()
-            .filter(|it| !matches!(it, Effect::EntityChanged { .. } | Effect::RunsEnded(_)));
+        let effects = effects.iter().filter(|it| match it {
+            Effect::EntityChanged { .. } | Effect::RunsEnded(_) => false,
+            Effect::ActivityGone { .. } => !is_result,
+            _ => true,
+        });
         let effects = effects.map(|effect| format!("⇒ {}", show_effect(effect)));
         let out = lines(events.chain(effects));
         match outcome.result {

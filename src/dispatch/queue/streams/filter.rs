@@ -77,6 +77,12 @@ impl WorkItemFilter {
         lists.into_iter().flatten().any(|names| names.contains_key(&class.name))
     }
 
+    /// Whether no list of the worker lacks this orchestrator. The name is in lower case, and its version does not matter.
+    pub(crate) fn has_orchestrator(&self, name: &str) -> bool {
+        let lists = [&self.kinds, &self.known].map(|it| &it[WorkKind::Turn as usize]);
+        lists.into_iter().flatten().all(|names| names.contains_key(name))
+    }
+
     pub(super) fn has_known_names(&self) -> bool {
         self.known.iter().any(Option::is_some)
     }

@@ -22,6 +22,7 @@ pub(crate) use self::credit::{CreditChange, CreditNotice};
 pub(crate) use self::ended::{StreamEnd, Takeover};
 pub(crate) use self::filter::WorkItemFilter;
 pub(crate) use self::held_items::{HeldItems, ListWait, Listing};
+pub(crate) use self::stated_names::RESTART_TIME;
 pub(super) use self::trials::Trial;
 pub(super) use self::worker::{Run, Start, Worker};
 

@@ -23,6 +23,7 @@ impl StreamTable {
         (stream.format.streams_history || !item.needs_history_streaming)
             && stream.format.receive_bytes >= item.needed_bytes
             && stream.filter.accepts(kind, &item.class)
+            && item.needed_orchestrator.as_ref().is_none_or(|it| stream.filter.has_orchestrator(it))
     }
 
     /// Whether an item may go to a stream as soon as the stream has credit.

@@ -12,9 +12,10 @@ use super::WorkItemFilter;
 use crate::dispatch::queue::{Uptime, WorkKind};
 use crate::engine::WorkClass;
 
-/// The names of a stream count for this time after its end, because the worker may only be restarting.
-const RESTART_TIME: Duration = Duration::from_secs(60);
-/// After the start of a node or an outage, the other workers have this time to follow the first one.
+/// A worker has this time to return after its own restart, or after that of a node. The SDKs pause for up to 30 seconds
+/// between their attempts to connect.
+pub(crate) const RESTART_TIME: Duration = Duration::from_secs(60);
+/// When the first worker with known names connects, the other workers have this time to follow.
 const CONNECT_TIME: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
@@ -23,14 +24,20 @@ pub(crate) struct StatedNames {
     filters: Vec<(Arc<WorkItemFilter>, usize)>,
     /// The filters of the ended streams, by the time at which they stop counting.
     ended: VecDeque<(Uptime, Arc<WorkItemFilter>)>,
-    /// Until this time, a worker for any name may still connect.
-    incomplete_until: Option<Uptime>,
+    /// Until this time, a worker for any name may still follow the first one.
+    connecting_until: Option<Uptime>,
+    /// Until this time, a worker may still return whose names this node has forgotten, or has never seen.
+    returning_until: Option<Uptime>,
 }
 
 impl StatedNames {
     /// A worker that reconnects in a loop does not prolong the wait.
     pub(super) fn wait_for_other_workers(&mut self, now: Uptime) {
-        self.incomplete_until.get_or_insert(now + CONNECT_TIME);
+        self.connecting_until.get_or_insert(now + CONNECT_TIME);
+    }
+
+    pub(crate) fn wait_for_returning_workers(&mut self, until: Uptime) {
+        self.returning_until = Some(until);
     }
 
     pub(super) fn stream_opened(&mut self, filter: &Arc<WorkItemFilter>) {
@@ -53,12 +60,14 @@ impl StatedNames {
 
     /// Whether an item should wait for a worker that knows its name.
     pub(super) fn may_have_worker(&self, kind: WorkKind, class: &WorkClass) -> bool {
-        self.incomplete_until.is_some()
+        self.connecting_until.is_some()
+            || self.returning_until.is_some()
             || self.filters.iter().any(|(filter, _)| filter.states(kind, class))
     }
 
     pub(crate) fn expire(&mut self, now: Uptime) {
-        self.incomplete_until.take_if(|until| *until <= now);
+        self.connecting_until.take_if(|until| *until <= now);
+        self.returning_until.take_if(|until| *until <= now);
         while let Some((_, ended)) = self.ended.pop_front_if(|(until, _)| *until <= now) {
             self.filters.retain_mut(|(filter, streams)| {
                 if Arc::ptr_eq(filter, &ended) {
@@ -70,6 +79,7 @@ impl StatedNames {
     }
 
     pub(super) fn next_deadline(&self) -> Option<Uptime> {
-        self.ended.front().map(|(until, _)| *until).into_iter().chain(self.incomplete_until).min()
+        let first_ended = self.ended.front().map(|(until, _)| *until);
+        [first_ended, self.connecting_until, self.returning_until].into_iter().flatten().min()
     }
 }

@@ -34,6 +34,8 @@ pub(crate) struct ReadyKey {
     pub(crate) needs_history_streaming: bool,
     /// The worker must have stated that it accepts messages of this size (R10.3). 0 for most items.
     pub(crate) needed_bytes: usize,
+    /// The worker must have this orchestrator, whose name is in lower case (R10.19). The first assignment finds it out.
+    pub(crate) needed_orchestrator: Option<Arc<str>>,
     /// Streams with ids up to this one cannot receive the item during its pause. 0 if it has none.
     pub(crate) paused_up_to: StreamId,
     /// The one stream to which the pause does not apply.
@@ -57,6 +59,7 @@ impl ReadyKey {
             class,
             needs_history_streaming: false,
             needed_bytes: 0,
+            needed_orchestrator: None,
             paused_up_to: 0,
             reserved_for: None,
             may_be_listed: false,
@@ -78,7 +81,7 @@ struct GroupKey(Arc<ReadyKey>);
 impl GroupKey {
     fn fields(&self) -> impl Eq + Hash {
         let (key, class) = (&*self.0, &self.0.class);
-        let needs = (key.needs_history_streaming, key.needed_bytes);
+        let needs = (key.needs_history_streaming, key.needed_bytes, &key.needed_orchestrator);
         let pause = (key.paused_up_to, key.reserved_for);
         let past = (key.may_be_listed, key.suspicion, &key.excluded_streams);
         (&class.name, &class.version, class.priority, needs, pause, past)

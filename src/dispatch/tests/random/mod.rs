@@ -217,6 +217,28 @@ fn an_activity_that_hangs_takes_three_threads_of_each_worker() {
     });
 }
 
+/// Each step checks that no finished activity waits.
+#[test]
+fn activities_that_are_slower_than_their_leases_leave_the_queue_with_their_first_result() {
+    run_cases(20, |world| {
+        world.set_limit(own::Limit { lease_milliseconds: Some(1000), ..Default::default() });
+        let workers = world.start_workers(1..=2);
+        (0..10).for_each(|_| _ = world.add_activity("limited", 30 * SECOND));
+        let time = world.random.i64(0..30 * SECOND);
+        world.run_for(time);
+        if world.random.bool() {
+            world.kill_worker(workers[0]);
+            world.start_worker();
+        }
+        world.run_until("all have a result", 10 * MINUTE, World::are_healthy_jobs_done);
+        assert!(world.jobs.iter().any(|it| it.deliveries.len() > 1));
+        let are_empty =
+            |it: &World| it.nodes.iter().all(|node| node.counts(WorkKind::Activity) == (0, 0));
+        world.run_until("the last copies end", 10 * MINUTE, are_empty);
+        assert_eq!(world.harmful_instances(), [0; 0]);
+    });
+}
+
 const TIMEOUT: i64 = 2 * SECOND;
 
 #[test]

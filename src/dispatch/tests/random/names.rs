@@ -49,6 +49,11 @@ fn an_old_worker_never_gets_the_new_name_during_restarts() {
             world.kill_worker(new);
             if world.random.bool() {
                 world.run_for_less_than(MINUTE);
+            } else if world.random.bool() {
+                world.kill_worker(*old.last().unwrap());
+                world.restart_nodes();
+                old.push(world.start_old_worker());
+                world.run_for_less_than(MINUTE);
             } else {
                 world.kill_worker(*old.last().unwrap());
                 if world.random.bool() {
@@ -83,6 +88,10 @@ fn a_name_that_nobody_states_waits_only_for_a_while() {
         assert_eq!(waiting_time(world, "insrue"), STEP);
         world.kill_worker(new);
         assert_eq!(waiting_time(world, "insure"), MINUTE);
+
+        world.restart_nodes();
+        world.start_old_worker();
+        assert_eq!(waiting_time(world, "insrue"), MINUTE);
 
         let new = world.start_new_worker();
         world.kill_worker(new);

@@ -8,7 +8,7 @@ use durahub_proto::peer::{AnsweredProbe, WorkerExit, WorkerSdk};
 
 use super::super::workers::work;
 use super::super::*;
-use crate::dispatch::queue::{LeaseId, StreamEnd, StreamId, WorkItemFilter};
+use crate::dispatch::queue::{LeaseId, RESTART_TIME, StreamEnd, StreamId, WorkItemFilter};
 use crate::dispatch::registry::trial_pool::TrialPool;
 use crate::engine::state::{WorkLimit, WorkLimits};
 
@@ -57,6 +57,8 @@ pub(super) struct World {
     pub(super) threads: Option<usize>,
     pub(super) restart_time: i64,
     restarts: Vec<i64>,
+    /// The activities whose end the engine reports in the next step.
+    gone: Vec<usize>,
     last_id: u64,
 }
 
@@ -78,6 +80,7 @@ impl World {
             workers: BTreeMap::new(),
             jobs: Vec::new(),
             restarts: Vec::new(),
+            gone: Vec::new(),
             last_id: 0,
         }
     }
@@ -155,6 +158,7 @@ impl World {
         for node in &mut self.nodes {
             let old = std::mem::replace(node, new_node());
             node.at(self.now).rules.limits = old.rules.limits;
+            node.wait_for_names(Uptime(self.now) + RESTART_TIME);
         }
         for job in self.jobs.iter().filter(|it| it.done.or(it.timed_out).is_none()) {
             self.nodes[job.node].mark_found(&job.key, job.class.clone(), WallTime(0));
@@ -186,13 +190,23 @@ impl World {
         for _ in 0..self.restarts.extract_if(.., |it| *it <= self.now).count() {
             self.start_worker();
         }
+        for job in self.gone.drain(..).map(|it| &self.jobs[it]) {
+            self.nodes[job.node].remove_obsolete(&job.key);
+        }
         for node in 0..self.nodes.len() {
             self.share_answers(node);
             self.check(node);
         }
+        self.check_that_no_finished_job_waits();
         while (0..self.nodes.len()).any(|node| self.dispatch(node)) {}
         for id in Vec::from_iter(self.workers.keys().copied()) {
             self.work(id);
+        }
+    }
+
+    fn check_that_no_finished_job_waits(&self) {
+        for job in self.jobs.iter().filter(|it| it.done.or(it.timed_out).is_some()) {
+            assert!(self.nodes[job.node].waiting.get(&job.key).is_none(), "{job:?} still waits");
         }
     }
 
@@ -284,12 +298,24 @@ impl World {
                 self.restarts.push(self.now + self.restart_time);
             }
             Item::Job(job, lease) => {
-                let Job { key, node, done, .. } = &mut self.jobs[job];
-                if self.nodes[*node].claim(key, lease) == ClaimResult::Current {
-                    self.nodes[*node].end_attempt(key, lease, Cause::Done);
-                    *done = Some(self.now);
-                }
+                self.commit(job, lease);
             }
+        }
+    }
+
+    /// The engine accepts the first result of an activity, whichever copy has it, and rejects the others.
+    fn commit(&mut self, job: usize, lease: LeaseId) {
+        let Job { key, node, done, timed_out, .. } = &mut self.jobs[job];
+        let is_current = self.nodes[*node].claim(key, lease) == ClaimResult::Current;
+        let is_activity = key.kind() == WorkKind::Activity;
+        let is_accepted = done.or(*timed_out).is_none() && (is_current || is_activity);
+        if is_current {
+            let cause = if is_accepted { Cause::Done } else { Cause::Retry };
+            self.nodes[*node].end_attempt(key, lease, cause);
+        }
+        if is_accepted {
+            *done = Some(self.now);
+            self.gone.extend(is_activity.then_some(job));
         }
     }
 }

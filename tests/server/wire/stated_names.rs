@@ -1,0 +1,120 @@
+//! Workers that state the names which they know.
+
+use std::time::Duration;
+
+use durahub_proto::wire;
+use harness::actions::schedule_task;
+use harness::nodes::{CLUSTER_LIMIT, Cluster, ClusterOptions};
+use harness::rest::Request;
+use harness::wait::{until, until_time};
+use harness::{Client, TestServer, Worker, WorkerOptions};
+
+const HTTP: &str = "BuiltIn::HttpActivity";
+
+/// A Functions host that filters its work.
+fn filtering(orchestrator: &str) -> WorkerOptions {
+    WorkerOptions::default().serving(&[orchestrator], &[HTTP])
+}
+
+/// A Functions host with default settings, which also accepts the names that no worker has stated.
+fn knowing(orchestrator: &str) -> WorkerOptions {
+    let known_names = filtering(orchestrator).filters;
+    let extensions = wire::GetWorkItemsRequest { known_names, ..Default::default() };
+    WorkerOptions { extensions, ..Default::default() }
+}
+
+async fn expect_that_the_order_waits_for_its_worker(
+    client: &Client,
+    other: &mut Worker,
+    time: Duration,
+) {
+    other.expect_nothing(time).await;
+    let mut own = Worker::connect(client, filtering("Order")).await;
+    own.next_turn_of("order").await;
+}
+
+/// R10.17
+#[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
+async fn after_a_restart_a_name_waits_for_more_than_ten_seconds() {
+    let mut server = TestServer::start().await;
+    server.kill9();
+    server.restart().await;
+    let client = server.client();
+    let mut other = Worker::connect(&client, knowing("Report")).await;
+    client.start("order", "Order", "").await;
+    expect_that_the_order_waits_for_its_worker(&client, &mut other, Duration::from_secs(12)).await;
+}
+
+/// R10.17
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
+async fn under_a_new_leader_a_name_waits_again() {
+    let options = ClusterOptions { partitions: 1, ..Default::default() };
+    let cluster = Cluster::start_with_options(options).await;
+    let client = cluster.client(1);
+    let mut other = Worker::connect(&client, knowing("Report")).await;
+    client.start("misspelt", "Reprot", "").await;
+    // The first election can take several terms, and then the wait lasts a minute.
+    let item = other.next_within(Duration::from_secs(60) + CLUSTER_LIMIT).await.unwrap().unwrap();
+    let response = wire::OrchestratorResponse {
+        instance_id: "misspelt".into(),
+        completion_token: item.completion_token,
+        ..Default::default()
+    };
+    client.rpc().complete_orchestrator_task(response).await.unwrap();
+
+    let next = cluster.leader(1, 1).unwrap() % 3 + 1;
+    let moved = cluster.run_command(1, &["transfer-leader", "1", &next.to_string()]);
+    assert!(moved.status.success(), "{moved:?}");
+    until_time(CLUSTER_LIMIT, "the leader moves", async || cluster.leader(1, 1) == Some(next))
+        .await;
+    client.start("order", "Order", "").await;
+    expect_that_the_order_waits_for_its_worker(&client, &mut other, Duration::from_secs(2)).await;
+}
+
+async fn call_http(client: &Client, host: &mut Worker, calls: i32) {
+    client.start("pay", "Pay", "").await;
+    let turn = host.next_turn().await;
+    host.complete_turn(&turn, (1..=calls).map(|id| schedule_task(id, HTTP, "")).collect()).await;
+}
+
+/// R10.19
+#[tokio::test]
+async fn http_calls_run_only_in_the_hosts_that_have_their_orchestrator() {
+    let server = TestServer::start_with_args(&["--ephemeral"]).await;
+    let client = server.client();
+    let _filtering = Worker::connect(&client, filtering("Report")).await;
+    let _knowing = Worker::connect(&client, knowing("Report")).await;
+    // This host is full most of the time, so the others are the first choice.
+    let options = WorkerOptions { activities: 1, ..knowing("pay") };
+    let mut payments = Worker::connect(&client, options).await;
+    call_http(&client, &mut payments, 10).await;
+    for _ in 0..10 {
+        let call = payments.next_activity().await;
+        payments.complete_activity(&call, "").await;
+    }
+}
+
+/// R10.19
+#[tokio::test]
+async fn after_a_restart_an_http_call_waits_for_its_app_or_a_host_without_names() {
+    let mut server = TestServer::start().await;
+    let options = WorkerOptions::default().serving(&["Pay"], &[]);
+    let mut payments = Worker::connect(&server.client(), options).await;
+    call_http(&server.client(), &mut payments, 1).await;
+    server.kill9();
+    server.restart().await;
+
+    let client = server.client();
+    let mut reports = Worker::connect(&client, knowing("Report")).await;
+    until("both the worker and the waiting call are listed", async || {
+        let read = async |path| Request::get(path).send(server.addresses.http).await.body;
+        let has_worker = read("/workers").await["items"][0].is_object();
+        has_worker && read("/unclaimed").await["items"][0]["name"] == HTTP
+    })
+    .await;
+    reports.expect_nothing(Duration::from_millis(300)).await;
+    let mut without_names = Worker::connect(&client, WorkerOptions::default()).await;
+    assert_eq!(without_names.next_activity().await.request.name, HTTP);
+}
