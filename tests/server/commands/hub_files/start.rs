@@ -41,7 +41,7 @@ async fn schedules_of_the_file_can_begin_paused() {
     let file = save(SHOP);
     let flag = format!("--apply={}", file.display());
     let server =
-        TestServer::start_with_args(&[&flag, "--apply-pause-schedules", "--skip-time"]).await;
+        TestServer::start_with_args(&[&flag, "--apply-pause-schedules", "--ephemeral"]).await;
     line(&server, "time advance 3d").await.code(0);
     let schedule = read(&server, "schedule get nightly").await;
     assert_eq!(schedule["state"], "paused");
