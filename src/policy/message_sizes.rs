@@ -283,8 +283,9 @@ fn check_event_target(event: &wire::SendEventAction) -> Result<(), String> {
         return Ok(());
     }
     Err(format!(
-        "sendEvent to the entity {target}: this worker sends entity operations in an older form, which this server \
-         does not support; in .NET, configure the worker with UseDurableTaskScheduler of the package \
+        "sendEvent to the entity {target}: an id of the form @name@key belongs to an entity, which accepts no events, so \
+         give an orchestration another id; if the code calls an entity, its worker uses an older form that this server \
+         does not support; with the portable .NET SDK, configure the worker with UseDurableTaskScheduler of the package \
          Microsoft.DurableTask.Worker.AzureManaged instead of UseGrpc"
     ))
 }
