@@ -13,6 +13,7 @@
 //! - [`clock_skew`]: compares the clocks of the nodes;
 //! - [`command_sets`]: determines which commands all nodes know; [`checked_transport`]: refuses nodes that are too old;
 //! - [`slow_nodes`]: finds a node that is far slower than its peers;
+//! - [`links`]: finds a bad link between two healthy nodes;
 //! - [`plan`]: chooses the next step;
 //! - [`replica_changes`]: requests and executes changes of members, replicas and leaders;
 //! - [`divergence`]: compares the state of the replicas.
@@ -21,6 +22,7 @@ pub(crate) mod checked_transport;
 pub(crate) mod clock_skew;
 pub(crate) mod command_sets;
 pub(crate) mod divergence;
+mod links;
 pub(crate) mod metadata_client;
 pub(crate) mod plan;
 pub(crate) mod replica_changes;
@@ -44,7 +46,10 @@ use crate::metadata::{MemberState, Metadata, NodeRecord, SettingsRecord};
 use crate::peer::Method;
 use crate::raft::leadership::Leadership;
 use metadata_client::MetadataClient;
-use plan::{ClusterView, GroupView, LocalReplica, NodeView, Step, leave_slow_node, next_step};
+use plan::{
+    ClusterView, GroupView, LocalReplica, NodeView, Step, leave_bad_link, leave_slow_node,
+    next_step,
+};
 use replica_changes::ReplicaChanges;
 use reports::{ReportCollector, leader_report};
 
@@ -58,6 +63,8 @@ const BALANCE_INTERVAL: Duration = Duration::from_millis(1500);
 /// Time during which the planner does not repeat a step that failed or may have failed. Meanwhile, the planner can
 /// choose other steps.
 const RETRY_STEP_AFTER: Duration = Duration::from_secs(5);
+/// The nodes notice at different moments that a peer has started or stopped. So a link must look bad for this time.
+const BAD_LINK_TIME: Duration = Duration::from_secs(3);
 
 /// Plans where replicas and leaders run, and starts the changes. The controller is only active on the node that leads
 /// the metadata group.
@@ -65,6 +72,8 @@ pub(crate) struct Controller {
     /// Command that writes the first settings and nodes of a new cluster.
     bootstrap: Bootstrap,
     avoids_slow_nodes: bool,
+    /// Only an archive of the logs needs a leader of the metadata group that reaches all nodes.
+    avoids_bad_links: bool,
     metadata: Arc<MetadataClient>,
     reports: Arc<ReportCollector>,
     replica_changes: Arc<ReplicaChanges>,
@@ -75,6 +84,8 @@ struct ControllerState {
     /// Recent steps of the controller that failed or may have failed, with their times. For a few seconds, the planner
     /// does not choose them again.
     tried: Vec<(Step, Instant)>,
+    /// Since when this node has a bad link.
+    bad_link_since: Option<Instant>,
 }
 
 impl Controller {
@@ -91,6 +102,7 @@ impl Controller {
         Self {
             bootstrap,
             avoids_slow_nodes: options.avoids_slow_nodes,
+            avoids_bad_links: options.archives_logs,
             metadata,
             reports,
             replica_changes,
@@ -106,7 +118,11 @@ impl Controller {
                 return;
             }
             tracing::debug!("this node runs the controller of the cluster");
-            let mut state = ControllerState { last_transfer: Instant::now(), tried: Vec::new() };
+            let mut state = ControllerState {
+                last_transfer: Instant::now(),
+                tried: Vec::new(),
+                bad_link_since: None,
+            };
             while is_leader(&leadership.borrow()) {
                 let pause = match self.run_step(&mut state).await {
                     Ok(true) => BUSY_PAUSE,
@@ -140,6 +156,15 @@ impl Controller {
                 return self.execute_steps(transfers, &view, state).await.map(|()| true);
             }
         }
+        if self.avoids_bad_links {
+            view.bad_links = links::nodes_with_bad_links(&reports);
+        }
+        if let Some(step) = self.step_for_bad_link(&view, state) {
+            tracing::warn!(
+                "this node has a broken or slow link to another one, so a third node continues the continuous backup"
+            );
+            return self.execute_steps(vec![step], &view, state).await.map(|()| true);
+        }
         let Some(step) = next_step(&view) else { return Ok(false) };
         if let Step::HandOver { .. } = step {
             let leader = step_leader(&step, &view);
@@ -150,6 +175,15 @@ impl Controller {
             state.last_transfer = Instant::now();
         }
         self.execute_steps(vec![step], &view, state).await.map(|()| true)
+    }
+
+    fn step_for_bad_link(&self, view: &ClusterView, state: &mut ControllerState) -> Option<Step> {
+        if !view.bad_links.contains(&self.metadata.node_id) {
+            state.bad_link_since = None;
+            return None;
+        }
+        let since = state.bad_link_since.get_or_insert_with(Instant::now);
+        if since.elapsed() < BAD_LINK_TIME { None } else { leave_bad_link(view) }
     }
 
     fn find_slow_node(&self, reports: &BTreeMap<u64, NodeReport>) -> Option<u64> {
@@ -288,7 +322,7 @@ fn cluster_view(metadata: &Metadata, reports: &BTreeMap<u64, NodeReport>) -> Clu
         replication_factor: settings.replication_factor.max(1) as usize,
         nodes: nodes.collect(),
         groups,
-        tried: Vec::new(),
+        ..ClusterView::default()
     }
 }
 

@@ -22,6 +22,7 @@ use crate::admission::{AdmissionCheck, AdmissionClass};
 use crate::config::Options;
 use crate::controller::clock_skew::{ClockSkew, clock_lead};
 use crate::controller::command_sets::CommandSets;
+use crate::controller::links::PromptAnswers;
 use crate::controller::metadata_client::MetadataClient;
 use crate::controller::slow_nodes::Verdict;
 use crate::machine::GroupId;
@@ -68,6 +69,7 @@ pub(crate) struct ReportCollector {
     pub(crate) clock_skew: ClockSkew,
     /// How long this node has waited for the reports of each other node.
     answer_times: Mutex<BTreeMap<u64, RecentTimes>>,
+    prompt_answers: Mutex<PromptAnswers>,
     pub(super) slow_verdict: Mutex<Verdict>,
 }
 
@@ -97,6 +99,7 @@ impl ReportCollector {
             command_sets,
             clock_skew: ClockSkew::default(),
             answer_times: Mutex::default(),
+            prompt_answers: Mutex::default(),
             slow_verdict: Mutex::default(),
         }
     }
@@ -140,6 +143,7 @@ impl ReportCollector {
             continuous_backup: *self.continuous_backup.lock(),
             sync_time: self.groups[0].inner.context.flusher.sync_time().map(in_micros),
             answer_times: self.answer_quartiles(),
+            prompt_nodes: self.prompt_answers.lock().for_report(self.metadata.node_id),
             slow_node: self.slow_verdict.lock().for_report(),
             // A node that does not learn of its removal would never close its port.
             serves_clients: self.serves_clients.load(Ordering::Acquire)
@@ -209,6 +213,7 @@ impl ReportCollector {
                         .record(began, Instant::now());
                 }
                 let report = NodeReport::decode(answer.ok()?).ok()?;
+                self.prompt_answers.lock().record(peer.id, began);
                 // Nodes of older versions do not report their time.
                 let has_clock = report.clock != 0;
                 let lead = has_clock.then(|| clock_lead(sent, report.clock, received));

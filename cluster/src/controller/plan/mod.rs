@@ -46,6 +46,8 @@ pub(crate) struct ClusterView {
     /// Steps of the controller that failed or may have failed in the last seconds. The planner does not choose these
     /// steps.
     pub(crate) tried: Vec<Step>,
+    /// The nodes with a bad link. See [`super::links`].
+    pub(crate) bad_links: BTreeSet<u64>,
 }
 
 #[derive(Clone, Debug)]
@@ -190,6 +192,13 @@ impl ClusterView {
         self.nodes.get(&node).map_or("", |node| &node.zone)
     }
 
+    /// Whether the balance must not move a leader to the node `to`. The metadata would have to leave that node again, and a
+    /// transfer between the two ends of a bad link would fail.
+    fn has_bad_link_for(&self, (id, group): (u32, &GroupView), to: u64) -> bool {
+        let leader_has_one = group.leader.is_some_and(|leader| self.bad_links.contains(&leader));
+        self.bad_links.contains(&to) && (id == METADATA || leader_has_one)
+    }
+
     fn is_untried(&self, step: &Step) -> bool {
         !self.tried.contains(step)
     }
@@ -260,6 +269,13 @@ pub(crate) fn leave_slow_node(view: &ClusterView, slow: u64) -> Vec<Step> {
         }
     }
     steps
+}
+
+/// Moves the leader of the metadata group to a node without a bad link, if one can lead it.
+pub(crate) fn leave_bad_link(view: &ClusterView) -> Option<Step> {
+    let mut voters = suitable_voters(view, (METADATA, view.groups.get(&METADATA)?));
+    let to = voters.find(|voter| !view.bad_links.contains(voter))?;
+    Some(Step::HandOver { group: METADATA, to })
 }
 
 fn finish_voter_change(_: &ClusterView, id: u32, group: &GroupView) -> Option<Step> {
@@ -583,6 +599,7 @@ fn balance_leaders(view: &ClusterView) -> Option<Step> {
             let next: Vec<(u64, u32)> = led
                 .flat_map(|(id, group)| suitable_voters(view, (*id, group)).map(|to| (to, *id)))
                 .filter(|(to, _)| !visited.contains(to))
+                .filter(|(to, id)| !view.has_bad_link_for((*id, &view.groups[id]), *to))
                 .collect();
             let with_fewer =
                 next.iter().filter_map(|(to, id)| Some((leader_counts.get(to)?, to, id)));

@@ -39,7 +39,7 @@ fn view(nodes: &[(u64, &str, MemberState)], groups: u32, voters: &[u64]) -> Clus
         replication_factor: 3,
         nodes: nodes.collect(),
         groups: (0..groups).map(group).collect(),
-        tried: Vec::new(),
+        ..ClusterView::default()
     }
 }
 
@@ -588,4 +588,17 @@ fn a_new_cluster_keeps_its_quorums_while_two_of_five_nodes_are_late() {
     view.nodes.values_mut().for_each(|node| node.is_reachable = true);
     run(&mut view);
     assert!(view.groups.values().all(|group| group.voters.len() == 3));
+}
+
+#[test]
+fn the_metadata_leaves_a_bad_link_and_the_balance_does_not_bring_it_back() {
+    let nodes = [1, 2, 3].map(|node| (node, "", MemberState::Active));
+    let mut view = view(&nodes, 9, &[1, 2, 3]);
+    view.bad_links = BTreeSet::from([1, 2]);
+    assert_eq!(leave_bad_link(&view), Some(Step::HandOver { group: 0, to: 3 }));
+    view.groups.get_mut(&0).unwrap().leader = Some(3);
+    assert_eq!(run(&mut view), [Step::HandOver { group: 2, to: 1 }]);
+
+    view.bad_links.insert(3);
+    assert_eq!(leave_bad_link(&view), None);
 }
