@@ -16,7 +16,15 @@ const PART_BYTES: usize = 10 << 20;
 const REQUEST_TIMEOUT: &str = "24h";
 
 /// A part of an error of a bucket, and its remedy.
-const HINTS: [(&str, &str); 6] = [
+const HINTS: [(&str, &str); 8] = [
+    (
+        "BlobArchived",
+        "; the file is in the archive tier, so rehydrate the backup and its chain first",
+    ),
+    (
+        "InvalidObjectState",
+        "; the file is in an archive storage class, so restore the backup and its chain in the bucket first",
+    ),
     ("Object Lock", "; for a bucket with Object Lock, set AWS_CHECKSUM_ALGORITHM=sha256"),
     (
         "/latest/api/token",
@@ -84,6 +92,12 @@ fn azure_from_env() -> MicrosoftAzureBuilder {
         Some(host) => builder.with_authority_host(host.trim_end_matches('/')),
         None => builder,
     }
+}
+
+/// Whether a read has failed because the bucket has moved the file to an archive tier.
+pub(super) fn is_archived(error: &anyhow::Error) -> bool {
+    let text = format!("{error:#}");
+    text.contains("BlobArchived") || text.contains("InvalidObjectState")
 }
 
 /// Returns the end of a sentence with the remedy for an error. Empty if none is known.

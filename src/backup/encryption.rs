@@ -10,7 +10,9 @@ use age::{Decryptor, Encryptor, Identity, Recipient};
 use anyhow::{Context as _, anyhow, ensure};
 use bytes::Bytes;
 use parking_lot::Mutex;
+use ring::digest::{SHA256, digest};
 
+use super::manifest::hex;
 use crate::input::age_key;
 
 /// The keys for which a backup is encrypted. Without a key, it is not encrypted.
@@ -29,6 +31,11 @@ impl PublicKeys {
 
     pub(super) fn texts(&self) -> &[String] {
         &self.0
+    }
+
+    /// A short text that differs for other keys. A post-quantum key has 2,000 characters.
+    pub(super) fn fingerprint(&self) -> String {
+        hex(digest(&SHA256, self.0.join(",").as_bytes()))
     }
 
     /// Each file gets a random key of its own.

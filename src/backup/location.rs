@@ -12,6 +12,7 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{GetOptions, ListResult, ObjectStore, ObjectStoreExt as _, PutMode};
+use tokio::task::spawn_blocking;
 
 use super::buckets;
 use crate::input::file;
@@ -99,6 +100,11 @@ impl Location {
         self.prefix.filename().unwrap_or_default()
     }
 
+    /// A text that is the same for all ways to write the path of a folder.
+    pub(super) fn full_name(&self) -> String {
+        self.folder.as_ref().map_or_else(|| self.text.clone(), |it| it.display().to_string())
+    }
+
     pub(super) fn file(&self, name: &str) -> Path {
         self.prefix.clone().join(name)
     }
@@ -119,6 +125,15 @@ impl Location {
     async fn list(&self) -> anyhow::Result<ListResult> {
         let listing = self.store.list_with_delimiter(Some(&self.prefix)).await;
         listing.map_err(flatten).with_context(|| format!("cannot list {self}"))
+    }
+
+    pub(crate) async fn has_files(&self) -> anyhow::Result<bool> {
+        Ok(!self.files().await?.is_empty())
+    }
+
+    /// Unlike [`Location::contains`], this also finds a file that the store refuses to read.
+    pub(super) async fn lists(&self, name: &str) -> anyhow::Result<bool> {
+        Ok(self.files().await?.iter().any(|(listed, _)| listed == name))
     }
 
     pub(super) async fn contains(&self, name: &str) -> anyhow::Result<bool> {
@@ -168,7 +183,7 @@ impl Location {
             if let Some(folder) = self.folder.clone()
                 && cfg!(windows)
             {
-                tokio::task::spawn_blocking(move || open_for_sync(&folder)?.sync_all()).await??;
+                spawn_blocking(move || open_for_sync(&folder)?.sync_all()).await??;
             }
             anyhow::Ok(())
         };
@@ -185,10 +200,7 @@ impl Location {
     /// Deletes this location with all its files. The file `first` is deleted before the others.
     pub(super) async fn delete(&self, first: &str) -> anyhow::Result<()> {
         let delete = async {
-            match self.store.delete(&self.file(first)).await {
-                Ok(()) | Err(object_store::Error::NotFound { .. }) => {}
-                Err(error) => bail!(error),
-            }
+            self.delete_if_present(&self.file(first)).await?;
             match &self.folder {
                 // The store does not list the temporary files of a killed writer.
                 Some(folder) if folder.exists() => tokio::fs::remove_dir_all(folder).await?,
@@ -200,11 +212,39 @@ impl Location {
                         .map_ok(drop)
                         .try_collect::<()>()
                         .await?;
+                    self.delete_directory_of_bucket().await?;
                 }
             }
-            Ok(())
+            anyhow::Ok(())
         };
         delete.await.map_err(flatten).with_context(|| format!("cannot delete {self}"))
+    }
+
+    /// Deletes a folder whose listing is empty. If that listing was wrong, the files stay.
+    pub(super) async fn delete_if_empty(&self) -> anyhow::Result<()> {
+        let deleted = match self.folder.clone() {
+            Some(folder) => {
+                spawn_blocking(move || delete_leftover(&folder)).await?.map_err(flatten)
+            }
+            None => self.delete_directory_of_bucket().await.map_err(flatten),
+        };
+        deleted.with_context(|| format!("cannot delete {self}"))
+    }
+
+    /// In an Azure account with a hierarchical namespace, a directory outlasts its files. Azure deletes only an empty one.
+    async fn delete_directory_of_bucket(&self) -> object_store::Result<()> {
+        if self.text.starts_with("az://") {
+            self.delete_if_present(&self.prefix).await
+        } else {
+            Ok(())
+        }
+    }
+
+    async fn delete_if_present(&self, path: &Path) -> object_store::Result<()> {
+        match self.store.delete(path).await {
+            Err(object_store::Error::NotFound { .. }) => Ok(()),
+            result => result,
+        }
     }
 }
 
@@ -220,6 +260,17 @@ pub(super) fn flatten(error: impl Into<anyhow::Error>) -> anyhow::Error {
     let (text, cause) = (error.to_string(), error.root_cause().to_string());
     let text = if text.contains(&cause) { text } else { format!("{text}: {cause}") };
     anyhow!("{text}{}", buckets::hint_for(&text))
+}
+
+/// Deletes a folder that has only the temporary files of a killed writer, such as `partition-0.snapshot.gz#1`.
+fn delete_leftover(folder: &std::path::Path) -> std::io::Result<()> {
+    for file in std::fs::read_dir(folder)? {
+        let file = file?;
+        if file.file_name().to_string_lossy().contains('#') {
+            std::fs::remove_file(file.path())?;
+        }
+    }
+    std::fs::remove_dir(folder)
 }
 
 /// Returns an absolute path without `..`, which the store refuses. The end of the path need not exist.

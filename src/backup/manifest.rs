@@ -14,6 +14,8 @@ pub(super) const MANIFEST: &str = "manifest.json";
 pub(super) const CHECKSUMS: &str = "SHA256SUMS";
 
 pub(super) const NANOS_PER_MILLI: i64 = 1_000_000;
+/// The clocks of two nodes may differ by this much, and neither counts as wrong.
+pub(super) const CLOCK_TOLERANCE_MILLIS: i64 = 60_000;
 
 /// Newest format of a backup that this version can read. Only encrypted backups have this format, so that older
 /// versions can read the others.
@@ -96,6 +98,13 @@ pub(crate) struct Manifest {
     /// Only set with continuous backups. Older versions ignore it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) log: Option<ChainLink>,
+    /// What the clock showed, in nanoseconds. After a clock was ahead, `time` is later. Versions up to 0.1.1 do not write it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    moment: Option<i64>,
+    /// The sum of the log indexes of all groups, which orders the states of one cluster without a clock. It is missing in a
+    /// backup without a quorum, and up to version 0.1.1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) entries: Option<u64>,
 }
 
 /// Says where the log after a backup is.
@@ -111,6 +120,55 @@ pub(crate) struct ChainLink {
     pub(super) millis: i64,
     /// The index of each group's last entry in the backup.
     pub(super) indexes: Vec<u64>,
+    /// The ends of the chains that the cluster wrote before this one, the oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) earlier_chains: Vec<LastFile>,
+    /// The latest time of the run before that of this backup. If the cluster was idle, it is later than the last moment.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) time_before_run: Option<i64>,
+}
+
+/// The file with which a chain ended, as far as its cluster knew.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct LastFile {
+    pub(super) chain: String,
+    pub(super) number: u64,
+    pub(super) id: u64,
+}
+
+/// The part of a [`ChainLink`] that retention needs. It is the name of an empty file in the backup, such as
+/// `base.chain_9f3a01bc_5e0c77d2.17`, so it is known even if the store refuses to read the backup.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct BaseMark {
+    pub(super) chain: String,
+    pub(super) after_file: u64,
+    pub(super) is_extra: bool,
+}
+
+impl ChainLink {
+    pub(super) fn mark(&self) -> BaseMark {
+        BaseMark { chain: self.chain.clone(), after_file: self.after_file, is_extra: self.extra }
+    }
+}
+
+impl BaseMark {
+    pub(super) fn parse(name: &str) -> Option<BaseMark> {
+        let (kind, rest) = name.split_once('.')?;
+        let (chain, number) = rest.split_once('.')?;
+        let is_extra = match kind {
+            "base" => false,
+            "extra-base" => true,
+            _ => return None,
+        };
+        Some(BaseMark { chain: chain.to_owned(), after_file: number.parse().ok()?, is_extra })
+    }
+}
+
+impl fmt::Display for BaseMark {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let kind = if self.is_extra { "extra-base" } else { "base" };
+        write!(f, "{kind}.{}.{}", self.chain, self.after_file)
+    }
 }
 
 impl Manifest {
@@ -120,11 +178,12 @@ impl Manifest {
         link: Option<ChainLink>,
     ) -> Manifest {
         let positions = header.sources.iter().filter_map(|source| source.position);
-        let log = link.map(|link| ChainLink {
-            millis: header.moment / NANOS_PER_MILLI,
-            indexes: positions.map(|position| position.index).collect(),
-            ..link
-        });
+        let indexes: Vec<_> = positions.map(|position| position.index).collect();
+        let has_all_groups = indexes.len() > header.partitions as usize;
+        let has_quorum = has_all_groups && header.sources.iter().all(|source| source.has_quorum);
+        let entries = has_quorum.then(|| indexes.iter().sum());
+        let log =
+            link.map(|link| ChainLink { millis: header.moment / NANOS_PER_MILLI, indexes, ..link });
         Manifest {
             format: if encrypted_for.is_empty() { PLAIN_FORMAT } else { FORMAT },
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -137,7 +196,16 @@ impl Manifest {
             bytes: 0,
             encrypted_for: encrypted_for.to_vec(),
             log,
+            entries,
+            // An older node may send none.
+            moment: Some(header.moment).filter(|moment| *moment != 0),
         }
+    }
+
+    /// The time of the state by the clock of the node, in milliseconds since the Unix epoch.
+    pub(super) fn millis(&self) -> i64 {
+        let of_link = self.log.as_ref().map(|link| link.millis);
+        of_link.unwrap_or_else(|| self.moment.unwrap_or(self.time) / NANOS_PER_MILLI)
     }
 
     pub(crate) fn is_encrypted(&self) -> bool {
@@ -212,6 +280,10 @@ mod tests {
         assert_eq!(name.to_string(), "2026-12-25T18-30-00.007Z_0f3a01bc_scheduled");
         assert_eq!(BackupName::parse(&name.to_string()), Some(name));
         assert_eq!(BackupName::parse("lost+found"), None);
+        for name in ["base.chain_9f3a01bc_5e0c77d2.17", "extra-base.chain_9f3a01bc_5e0c77d2.1"] {
+            assert_eq!(BaseMark::parse(name).unwrap().to_string(), name);
+        }
+        assert_eq!(BaseMark::parse("partition-0.snapshot.gz"), None);
         // A user can rename a backup to keep it.
         assert_eq!(BackupName::parse(&format!("{name}_keep")).unwrap().kind, BackupKind::Manual);
     }

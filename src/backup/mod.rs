@@ -5,6 +5,7 @@
 //!     partition-0.snapshot.gz …                     the rows of each group; group 0 contains the task hubs
 //!     partition-0.snapshot.gz.age …                 instead, if the backup is encrypted
 //!     manifest.json                                 describes the backup
+//!     base.chain_9f3a01bc_5e0c77d2.17               empty; says which chain leads on from this backup, and after which file
 //!     SHA256SUMS                                    written last; a backup without this file is incomplete
 //! <location>/chain_9f3a01bc_5e0c77d2/               random numbers of the cluster and of the chain
 //!     0000000001.log …                              the log of all groups, if continuous backups are on
@@ -15,32 +16,42 @@
 //! - [`write`](mod@write): stores a backup;
 //! - [`encryption`]: encrypts and decrypts its snapshots;
 //! - [`read`]: lists and verifies backups;
-//! - [`choice`]: finds the backup and the moment for a restore;
+//! - [`choice`]: finds the backup and the moment for a restore, and [`timeline`] notices a wrong clock;
 //! - [`restore`]: creates a data folder, and reports its [`progress`];
 //! - [`repartition`]: restores into other partitions;
+//! - [`freeze`]: restores with frozen task hubs;
 //! - [`replay`]: applies the log up to the moment;
-//! - [`schedule`]: stores backups at an interval, and [`retention`] deletes the old ones;
+//! - [`leader`]: runs the following parts on the leader of the metadata group;
+//! - [`record`]: what the cluster remembers, and [`origin`]: how it knows its own backups;
+//! - [`schedule`]: stores backups at an interval, [`pace`] bounds their rate, and [`retention`] deletes the old ones;
 //! - [`continuous`]: stores the log between the backups.
 
 mod buckets;
 mod choice;
 mod continuous;
 mod encryption;
+mod freeze;
+mod leader;
 mod location;
 mod manifest;
+mod origin;
+mod pace;
 mod progress;
 mod read;
+mod record;
 pub(crate) mod repartition;
 mod replay;
 mod restore;
 mod retention;
 mod schedule;
+mod timeline;
 mod write;
 
 pub(crate) use choice::Choice;
 pub(crate) use continuous::archiver::Archiver;
 pub(crate) use continuous::periods::{Period, periods};
 pub(crate) use encryption::PublicKeys;
+pub(crate) use leader::run_as_leader;
 pub(crate) use location::Location;
 pub(crate) use manifest::{BackupKind, format_millis, format_time};
 pub(crate) use read::{Inventory, StoredBackup};

@@ -3,7 +3,7 @@
 use std::io::{self, Read};
 use std::path::Path;
 
-use anyhow::{Context as _, anyhow};
+use anyhow::{Context as _, anyhow, ensure};
 use flate2::read::MultiGzDecoder;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use object_store::ObjectStoreExt as _;
@@ -16,8 +16,7 @@ use super::continuous::chain::chain_origin;
 use super::encryption::{SecretKeys, describe};
 use super::location::{Location, flatten};
 use super::manifest::{
-    BackupKind, BackupName, CHECKSUMS, ChainLink, Checksums, FORMAT, MANIFEST, Manifest,
-    NANOS_PER_MILLI, id_of,
+    BackupKind, BackupName, CHECKSUMS, ChainLink, Checksums, FORMAT, MANIFEST, Manifest, id_of,
 };
 
 /// Number of manifests that are read at the same time.
@@ -26,6 +25,7 @@ const PARALLEL_READS: usize = 16;
 const PIPE_BYTES: usize = 1 << 20;
 
 /// A complete backup with an intact manifest. Its snapshots are not verified yet.
+#[derive(Clone)]
 pub(crate) struct StoredBackup {
     pub(crate) folder: Location,
     pub(crate) manifest: Manifest,
@@ -60,31 +60,45 @@ impl Inventory {
         let location = if origin.is_some() { from.parent() } else { from.clone() };
         let (mut chains, mut folders): (Vec<_>, Vec<_>) =
             location.children().await?.into_iter().partition(|it| chain_origin(it).is_some());
-        let is_wanted = |name: BackupName| origin.is_none_or(|origin| origin == name.origin);
-        folders.retain(|folder| BackupName::parse(folder.name()).is_some_and(is_wanted));
+        folders.retain(|folder| BackupName::parse(folder.name()).is_some());
 
         let open = |folder: Location| async move { StoredBackup::open(&folder).await };
         let opened: Vec<_> =
             stream::iter(folders.clone()).map(open).buffered(PARALLEL_READS).collect().await;
-        let (mut backups, mut unreadable) = (Vec::<StoredBackup>::new(), Vec::new());
+        let mut backups = Vec::<StoredBackup>::new();
+        let mut failures = Vec::new();
         for (folder, result) in folders.iter().zip(opened) {
             match result {
                 Ok(backup) => backups.extend(backup),
-                Err(error) => unreadable.push((time_in_name(folder), error)),
+                Err(error) => failures.push((folder.clone(), error)),
             }
         }
-        if origin.is_some() {
+        if let Some(origin) = origin {
             backups.retain(|backup| backup.is_base_of(from));
+            // Up to version 0.1.1, a base can have another number than its chain.
+            let mut numbers =
+                Vec::from_iter(backups.iter().filter_map(|it| origin_in_name(&it.folder)));
+            numbers.push(origin);
+            let is_own =
+                |folder: &Location| origin_in_name(folder).is_some_and(|it| numbers.contains(&it));
+            folders.retain(is_own);
+            failures.retain(|(folder, _)| is_own(folder));
             chains.clear();
         }
-        let has_chain_without_base =
-            chains.iter().any(|chain| !backups.iter().any(|backup| backup.is_base_of(chain)));
+        let unreadable =
+            failures.into_iter().map(|(folder, error)| (time_in_name(&folder), error)).collect();
+        let is_known = |chain| backups.iter().any(|it| it.is_base_of(chain) || it.succeeds(chain));
+        let has_chain_without_base = !chains.iter().all(is_known);
         Ok(Inventory { location, folders, backups, unreadable, has_chain_without_base })
     }
 }
 
 fn time_in_name(folder: &Location) -> i64 {
     BackupName::parse(folder.name()).map_or(0, |name| name.millis)
+}
+
+fn origin_in_name(folder: &Location) -> Option<u32> {
+    BackupName::parse(folder.name()).map(|name| name.origin)
 }
 
 pub(super) fn no_backup(location: &Location) -> anyhow::Error {
@@ -95,16 +109,6 @@ pub(super) fn no_backup(location: &Location) -> anyhow::Error {
         ),
         None => anyhow!("{location} contains no complete backup; check the location"),
     }
-}
-
-pub(super) fn warn_of_other_clusters(chosen: &Location, backups: &[Location]) -> Option<String> {
-    let cluster_of = |folder: &Location| BackupName::parse(folder.name()).map(|it| it.origin);
-    let other = backups.iter().rfind(|it| cluster_of(it) != cluster_of(chosen))?;
-    Some(format!(
-        "this location has backups of several clusters; {} was chosen because it is the newest that fits; if you mean \
-         another cluster, name its backup, such as {other}",
-        chosen.name()
-    ))
 }
 
 impl StoredBackup {
@@ -123,7 +127,7 @@ impl StoredBackup {
         for folder in std::iter::once(location).chain(backups.iter().rev()) {
             if let Some(backup) = StoredBackup::open(folder).await? {
                 return Ok(StoredBackup {
-                    warning: warn_of_other_clusters(folder, &backups),
+                    warning: backup.warn_of_other_clusters(&backups),
                     ..backup
                 });
             }
@@ -140,13 +144,30 @@ impl StoredBackup {
         BackupName::parse(self.folder.name()).is_some_and(|name| name.kind == BackupKind::Scheduled)
     }
 
+    pub(super) fn has_cluster_of(&self, other: &StoredBackup) -> bool {
+        origin_in_name(&self.folder) == origin_in_name(&other.folder)
+    }
+
+    /// Whether the chain of this backup comes after that one.
+    fn succeeds(&self, chain: &Location) -> bool {
+        self.link()
+            .is_some_and(|link| link.earlier_chains.iter().any(|it| it.chain == chain.name()))
+    }
+
     fn is_base_of(&self, chain: &Location) -> bool {
         self.link().is_some_and(|link| link.chain == chain.name())
     }
 
-    /// The time of the state, in milliseconds since the Unix epoch.
-    pub(super) fn millis(&self) -> i64 {
-        self.manifest.log.as_ref().map_or(self.manifest.time / NANOS_PER_MILLI, |link| link.millis)
+    pub(super) fn warn_of_other_clusters(&self, backups: &[Location]) -> Option<String> {
+        let of_chain =
+            self.link().and_then(|it| chain_origin(&self.folder.parent().child(&it.chain)));
+        let own = [origin_in_name(&self.folder), of_chain];
+        let other = backups.iter().rfind(|folder| !own.contains(&origin_in_name(folder)))?;
+        Some(format!(
+            "this location has backups of several clusters; {} was chosen because it is the newest that fits; if you mean \
+             another cluster, name its backup, such as {other}",
+            self.folder.name()
+        ))
     }
 
     /// A time that is higher for a newer state, even after a clock was ahead.
@@ -156,7 +177,16 @@ impl StoredBackup {
 
     /// Reads the manifest of a backup. Returns `None` if the backup is incomplete.
     pub(crate) async fn open(folder: &Location) -> anyhow::Result<Option<StoredBackup>> {
-        let Some(text) = folder.read(CHECKSUMS).await? else { return Ok(None) };
+        let Some(text) = folder.read(CHECKSUMS).await? else {
+            // Otherwise a wrong answer of the store would make a restore take an older backup.
+            let is_listed = origin_in_name(folder).is_some() && folder.lists(CHECKSUMS).await?;
+            // The backup may have been completed just now.
+            ensure!(
+                !is_listed || folder.contains(CHECKSUMS).await?,
+                "the store lists {folder}/{CHECKSUMS}, but does not return it; try again later"
+            );
+            return Ok(None);
+        };
         let checksums = Checksums::parse(&String::from_utf8_lossy(&text));
         let id = id_of(digest::digest(&SHA256, &text));
         let text = folder.read(MANIFEST).await?;

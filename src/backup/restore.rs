@@ -16,7 +16,7 @@ use super::encryption::SecretKeys;
 use super::manifest::Manifest;
 use super::progress::Progress;
 use super::read::{StoredBackup, decode};
-use super::repartition;
+use super::{freeze, repartition};
 use crate::engine::command::COMMAND_SET;
 use crate::engine::repartition::Layout;
 use crate::partition::state_machine::EngineStateMachine;
@@ -28,6 +28,8 @@ pub(crate) struct RestoreOptions {
     pub(crate) repartition: Option<u32>,
     /// Empty means all task hubs.
     pub(crate) only_hubs: Vec<String>,
+    /// Whether all task hubs begin frozen.
+    pub(crate) is_frozen: bool,
     /// The file with the secret key of an encrypted backup.
     pub(crate) key_file: Option<PathBuf>,
     /// Receives lines about the progress.
@@ -36,7 +38,13 @@ pub(crate) struct RestoreOptions {
 
 impl Default for RestoreOptions {
     fn default() -> RestoreOptions {
-        RestoreOptions { repartition: None, only_hubs: Vec::new(), key_file: None, report: |_| () }
+        RestoreOptions {
+            repartition: None,
+            only_hubs: Vec::new(),
+            is_frozen: false,
+            key_file: None,
+            report: |_| (),
+        }
     }
 }
 
@@ -171,6 +179,10 @@ impl Choice {
             let new = repartition::layout(partitions, options.repartition, &options.only_hubs);
             point = repartition::new_point(point, layout.insert(new));
         }
+        let is_frozen = options.is_frozen;
+        if is_frozen {
+            point = freeze::new_point(point);
+        }
         let path = data_dir.to_owned();
         let restore = spawn_blocking(move || Restore::begin(&path, &config, point)).await??;
 
@@ -185,6 +197,12 @@ impl Choice {
             (None, Some(layout)) => loader.load_rearranged(restore, layout).await?,
             (None, None) => loader.load(restore).await?,
         };
-        loader.write(move || Ok(restore.finish()?)).await
+        let finish = move || {
+            if is_frozen {
+                freeze::freeze_all(&restore, point)?;
+            }
+            Ok(restore.finish()?)
+        };
+        loader.write(finish).await
     }
 }

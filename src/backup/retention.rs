@@ -2,76 +2,225 @@
 //!
 //! Only the scheduled backups and the chains of one cluster count. So an empty cluster that replaces a lost one cannot delete
 //! the backups of the lost cluster.
+//!
+//! A deletion is for good, but a store can refuse a read, as for an archived file, or wrongly say that a file is missing. So
+//! retention decides from listings where it can, keeps whatever it is unsure of, and only warns of a folder that fails.
+
+use std::collections::BTreeSet;
 
 use metrics::counter;
 
 use super::continuous::chain::{Chain, chain_origin};
 use super::location::Location;
-use super::manifest::{BackupKind, BackupName, CHECKSUMS, ChainLink, MANIFEST, Manifest};
+use super::manifest::{BackupKind, BackupName, BaseMark, CHECKSUMS, MANIFEST, Manifest};
+use super::origin::Origin;
 use crate::telemetry::metrics::BACKUP_DELETE_FAILURES;
 
-/// A complete scheduled backup that remains.
+/// A complete scheduled backup.
 pub(super) struct KeptBackup {
     pub(super) folder: Location,
     /// The time in its name.
     pub(super) millis: i64,
-    /// Only read if the cluster has a chain in the location. `None` also if it is damaged.
-    pub(super) manifest: Option<Manifest>,
+    needs: Needs,
+}
+
+/// The files of a chain that must stay as long as a backup does.
+#[derive(Clone)]
+enum Needs {
+    Nothing,
+    Files(BaseMark),
+    Unknown,
+}
+
+/// What the folder of a backup contains.
+enum Content {
+    Complete(Needs),
+    Incomplete,
+    /// Either a leftover, or the location has gone away since its listing.
+    Empty,
+    /// The listing has failed. The backup may be incomplete, so it must not take the place of a good one.
+    Unknown,
+}
+
+impl Content {
+    fn needs(&self) -> Needs {
+        match self {
+            Content::Complete(needs) => needs.clone(),
+            Content::Incomplete => Needs::Nothing,
+            Content::Empty | Content::Unknown => Needs::Unknown,
+        }
+    }
 }
 
 impl KeptBackup {
-    pub(super) fn link(&self) -> Option<&ChainLink> {
-        self.manifest.as_ref()?.log.as_ref()
+    /// Set if the backup is known to be a base.
+    pub(super) fn mark(&self) -> Option<&BaseMark> {
+        match &self.needs {
+            Needs::Files(mark) => Some(mark),
+            Needs::Nothing | Needs::Unknown => None,
+        }
     }
 
     pub(super) fn is_extra(&self) -> bool {
-        self.link().is_some_and(|link| link.extra)
+        self.mark().is_some_and(|mark| mark.is_extra)
     }
 }
 
-/// Keeps the newest `keep` regular backups, and the extra ones among them. Returns them, the newest first. A chain without
-/// such a backup is deleted, unless `may_be_current` accepts its name.
-pub(super) async fn apply(
-    location: &Location,
-    origin: u32,
+/// The retention of one leader.
+pub(super) struct Retention<'a> {
+    location: &'a Location,
+    origin: &'a Origin,
     keep: usize,
+    /// The names of deleted backups. A store may go on listing their folders, and each look at one would cost calls.
+    deleted: BTreeSet<String>,
+}
+
+impl<'a> Retention<'a> {
+    pub(super) fn new(location: &'a Location, origin: &'a Origin, keep: usize) -> Retention<'a> {
+        Retention { location, origin, keep, deleted: BTreeSet::new() }
+    }
+
+    /// Keeps the newest `keep` regular backups, and the extra ones among them. Returns them, the newest first. A chain without
+    /// such a backup is deleted, unless `may_be_current` accepts its name.
+    pub(super) async fn apply(
+        &mut self,
+        may_be_current: impl Fn(&str) -> bool,
+    ) -> anyhow::Result<Vec<KeptBackup>> {
+        let mut folders = self.location.children().await?;
+        let listed = BTreeSet::from_iter(folders.iter().map(Location::name));
+        self.deleted.retain(|name| listed.contains(name.as_str()));
+        folders.retain(|folder| !self.deleted.contains(folder.name()));
+
+        let is_own =
+            |folder: &&Location| chain_origin(folder).is_some_and(|it| self.origin.owns(it));
+        let chains: Vec<_> = folders.iter().filter(is_own).collect();
+        let (kept, needs) = self.apply_to_backups(&folders, !chains.is_empty()).await;
+        if !needs.iter().any(|it| matches!(it, Needs::Unknown)) {
+            for folder in chains {
+                succeeds(shorten(folder, &needs, &may_be_current).await);
+            }
+        }
+        Ok(kept)
+    }
+
+    /// Also returns the needs of all backups that remain in the location, whether they are wanted or not.
+    async fn apply_to_backups(
+        &mut self,
+        folders: &[Location],
+        has_chains: bool,
+    ) -> (Vec<KeptBackup>, Vec<Needs>) {
+        let mut kept: Vec<KeptBackup> = Vec::new();
+        let mut regular = 0;
+        let mut all_needs = Vec::new();
+        for folder in folders.iter().rev() {
+            let Some(name) = BackupName::parse(folder.name()) else { continue };
+            if !self.origin.owns(name.origin) || name.kind != BackupKind::Scheduled {
+                continue;
+            }
+            let content = inspect(folder, has_chains).await.unwrap_or_else(|error| {
+                tracing::warn!(
+                    error = format!("{error:#}"),
+                    "a backup does not count for backup.keep"
+                );
+                Content::Unknown
+            });
+            let needs = content.needs();
+            if regular >= self.keep {
+                // An old leftover that cannot be deleted must not hold the chains for ever.
+                if self.delete(folder, &content).await || matches!(content, Content::Empty) {
+                    continue;
+                }
+            } else if let Content::Complete(needs) = content {
+                let backup = KeptBackup { folder: folder.clone(), millis: name.millis, needs };
+                regular += usize::from(!backup.is_extra());
+                kept.push(backup);
+            } else if !kept.is_empty() {
+                // Only the newest backup may still be on its way, from a former leader.
+                match content {
+                    Content::Incomplete => _ = self.delete(folder, &content).await,
+                    Content::Empty => _ = succeeds(folder.delete_if_empty().await),
+                    Content::Complete(_) | Content::Unknown => {}
+                }
+            }
+            all_needs.push(needs);
+        }
+        (kept, all_needs)
+    }
+
+    async fn delete(&mut self, folder: &Location, content: &Content) -> bool {
+        let is_deleted = succeeds(match content {
+            Content::Empty => folder.delete_if_empty().await,
+            _ => folder.delete(CHECKSUMS).await,
+        });
+        if is_deleted {
+            self.deleted.insert(folder.name().to_owned());
+        }
+        is_deleted
+    }
+}
+
+async fn inspect(folder: &Location, has_chains: bool) -> anyhow::Result<Content> {
+    let names: Vec<_> = folder.files().await?.into_iter().map(|(name, _)| name).collect();
+    if names.is_empty() {
+        return Ok(Content::Empty);
+    }
+    // A backup is incomplete only if the listing and a read agree.
+    if !names.iter().any(|name| name == CHECKSUMS) && !folder.contains(CHECKSUMS).await? {
+        return Ok(Content::Incomplete);
+    }
+    Ok(Content::Complete(match names.iter().find_map(|name| BaseMark::parse(name)) {
+        Some(mark) => Needs::Files(mark),
+        None if has_chains => needs_by_manifest(folder).await,
+        None => Needs::Nothing,
+    }))
+}
+
+/// The bases of version 0.1.1 have no mark.
+async fn needs_by_manifest(folder: &Location) -> Needs {
+    match read_manifest(folder).await {
+        Some(Manifest { log: Some(link), .. }) => Needs::Files(link.mark()),
+        Some(_) => Needs::Nothing,
+        None => Needs::Unknown,
+    }
+}
+
+/// Warns and returns `None` if the manifest cannot be read.
+pub(super) async fn read_manifest(folder: &Location) -> Option<Manifest> {
+    let read = async {
+        let text = folder.read(MANIFEST).await?;
+        let text = text.ok_or_else(|| anyhow::anyhow!("the store does not return {MANIFEST}"))?;
+        anyhow::Ok(serde_json::from_slice(&text)?)
+    };
+    let warn = |error: &anyhow::Error| {
+        let error = format!("{error:#}");
+        tracing::warn!(backup = %folder, error, "a backup cannot be read; it stays until newer ones replace it");
+    };
+    read.await.inspect_err(warn).ok()
+}
+
+/// Deletes the files of a chain that no backup needs.
+async fn shorten(
+    folder: &Location,
+    needs: &[Needs],
     may_be_current: impl Fn(&str) -> bool,
-) -> anyhow::Result<Vec<KeptBackup>> {
-    let folders = location.children().await?;
-    let chains: Vec<_> = folders.iter().filter(|it| chain_origin(it) == Some(origin)).collect();
-    let is_own = |name: &BackupName| name.origin == origin && name.kind == BackupKind::Scheduled;
-    let mut kept = Vec::new();
-    let mut regular = 0;
-    for folder in folders.iter().rev() {
-        let Some(name) = BackupName::parse(folder.name()).filter(is_own) else { continue };
-        if regular < keep && folder.read(CHECKSUMS).await?.is_some() {
-            let text = if chains.is_empty() { None } else { folder.read(MANIFEST).await? };
-            let manifest = text.and_then(|text| serde_json::from_slice(&text).ok());
-            let backup = KeptBackup { folder: folder.clone(), millis: name.millis, manifest };
-            regular += usize::from(!backup.is_extra());
-            kept.push(backup);
-        } else if !kept.is_empty() {
-            warn_if_failed(folder.delete(CHECKSUMS).await);
-        }
+) -> anyhow::Result<()> {
+    let first_file = |needs: &Needs| match needs {
+        Needs::Files(mark) if mark.chain == folder.name() => Some(mark.after_file),
+        _ => None,
+    };
+    let chain = Chain::open(folder.clone()).await?;
+    match needs.iter().filter_map(first_file).min() {
+        Some(first) => chain.delete_before(first).await,
+        None if may_be_current(folder.name()) => Ok(()),
+        None => chain.delete().await,
     }
-    for folder in chains {
-        let chain = Chain::open(folder.clone()).await?;
-        let links = kept.iter().filter_map(KeptBackup::link);
-        let first =
-            links.filter(|link| link.chain == folder.name()).map(|link| link.after_file).min();
-        match first {
-            Some(first) => warn_if_failed(chain.delete_before(first).await),
-            None if may_be_current(folder.name()) => {}
-            None => warn_if_failed(chain.delete().await),
-        }
-    }
-    Ok(kept)
 }
 
 /// A bucket may forbid deletions. New backups matter more than the free space.
-fn warn_if_failed(deletion: anyhow::Result<()>) {
-    if let Err(error) = deletion {
+fn succeeds(deletion: anyhow::Result<()>) -> bool {
+    if let Err(error) = &deletion {
         counter!(BACKUP_DELETE_FAILURES).increment(1);
         tracing::warn!(error = format!("{error:#}"), "an old backup remains");
     }
+    deletion.is_ok()
 }

@@ -1,35 +1,36 @@
-//! Stores backups at an interval, and deletes the old ones. The leader of the metadata group runs this task.
+//! Stores backups at an interval, and deletes the old ones.
 //!
-//! The task keeps no state. The newest backup in the location says when the next one is due, so a restart or a new
-//! leader does not change the interval. If the archiver has no base, the task stores an *extra* backup before that time.
+//! The newest backup in the location says when the next one is due, so a restart or a new leader does not change the interval.
+//! If the archiver has no base, the schedule stores an *extra* backup before that time.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use durahub_cluster::Leadership;
 use durahub_cluster::admin::AdminService;
 use metrics::{counter, gauge};
 use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::continuous::archiver::Archiver;
 use super::continuous::chain::Chain;
 use super::continuous::coverage::{Coverage, Run};
 use super::location::Location;
-use super::manifest::{BackupKind, CHECKSUMS, ChainLink, NANOS_PER_MILLI, short_origin};
-use super::retention::{self, KeptBackup};
+use super::manifest::{BackupKind, BaseMark, CHECKSUMS, CLOCK_TOLERANCE_MILLIS, ChainLink};
+use super::origin::Origin;
+use super::pace::{Pace, doubling_pause};
+use super::retention::{KeptBackup, Retention, read_manifest};
 use super::write::{WriteOptions, write_with_retries};
 use crate::clock::Clock;
 use crate::telemetry::metrics::{BACKUP_FAILURES, BACKUP_GAPS, BACKUP_TIMESTAMP};
 
-/// The pause before an extra backup doubles at most this often.
-const MAX_DOUBLINGS: usize = 16;
 /// After this many intervals of the archiver, the node checks again that the newest moments have all their files.
 const BASE_CHECK_INTERVALS: u32 = 10;
 /// Listing a long chain is costly, so the pause is also this many times as long as the check.
 const BASE_CHECK_IDLE_FACTOR: u32 = 100;
 /// Longest pause after a failed backup.
-const RETRY_PAUSE: Duration = Duration::from_secs(60);
+pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(60);
+/// A waiting schedule reads the clock this often.
+const CLOCK_PAUSE_MILLIS: i64 = 1000;
 
 /// The scheduled backups of a cluster.
 pub(crate) struct BackupSchedule {
@@ -44,48 +45,55 @@ pub(crate) struct BackupSchedule {
 }
 
 impl BackupSchedule {
-    /// Runs until the future is dropped. `leadership` belongs to the metadata group.
-    pub(crate) async fn run(self, mut leadership: watch::Receiver<Leadership>) {
-        let leads = |now: &Leadership| matches!(now, Leadership::Leader { .. });
-        while leadership.wait_for(leads).await.is_ok() {
-            tokio::select! {
-                () = self.run_as_leader() => {}
-                _ = leadership.wait_for(|now| !leads(now)) => {}
-            }
-        }
+    pub(super) fn pace(&self) -> Pace {
+        Pace::new(self.interval, self.shortest_pause())
     }
 
-    async fn run_as_leader(&self) {
+    /// Without a base, no moment can be restored. So with an archiver, the first pauses are short.
+    fn shortest_pause(&self) -> Duration {
+        let of_archiver = self.archiver.as_ref().map_or(RETRY_PAUSE, |it| it.interval);
+        of_archiver.min(self.interval).min(RETRY_PAUSE)
+    }
+
+    /// Runs until the future is dropped.
+    pub(super) async fn run(&self, origin: &Origin, pace: &mut Pace) {
         let coverage = watch::Sender::new(Coverage::new(self.archiver.is_some()));
         let archive = async {
             if let Some(archiver) = &self.archiver {
-                Box::pin(archiver.run(self, &coverage)).await;
+                Box::pin(archiver.run(self, origin.number, &coverage)).await;
             }
         };
-        tokio::join!(archive, self.write_regularly(&coverage));
+        tokio::join!(archive, self.write_regularly(origin, pace, &coverage));
     }
 
-    async fn write_regularly(&self, coverage: &watch::Sender<Coverage>) {
-        // Without a base, no moment can be restored. So with an archiver, the first pauses are short.
-        let longest_pause = self.interval.min(RETRY_PAUSE);
-        let first_pause =
-            self.archiver.as_ref().map_or(longest_pause, |it| it.interval.min(longest_pause));
-        let mut pause = first_pause;
+    async fn write_regularly(
+        &self,
+        origin: &Origin,
+        pace: &mut Pace,
+        coverage: &watch::Sender<Coverage>,
+    ) {
+        let mut retention = Retention::new(&self.location, origin, self.keep);
+        let mut pause = self.shortest_pause();
         loop {
-            let Err(error) = self.write_next(coverage).await else {
-                pause = first_pause;
+            let Err(error) = self.write_next(&mut retention, pace, coverage).await else {
+                pause = self.shortest_pause();
                 continue;
             };
             counter!(BACKUP_FAILURES).increment(1);
             let error = format!("{error:#}");
             tracing::warn!(error, "a scheduled backup has failed; the node will try again");
-            tokio::time::sleep(pause).await;
-            pause = longest_pause.min(pause * 2);
+            sleep(pause).await;
+            pause = self.interval.min(RETRY_PAUSE).min(pause * 2);
         }
     }
 
-    /// Waits until the next backup is due, and stores it. Returns early if the archiver needs a new base.
-    async fn write_next(&self, coverage: &watch::Sender<Coverage>) -> anyhow::Result<()> {
+    /// Waits until the next backup is due, and stores it. Returns early if that time must be computed again.
+    async fn write_next(
+        &self,
+        retention: &mut Retention<'_>,
+        pace: &mut Pace,
+        coverage: &watch::Sender<Coverage>,
+    ) -> anyhow::Result<()> {
         // Only a backup that begins after a run can be its base.
         let mut changes = coverage.subscribe();
         let run = changes.wait_for(|coverage| !coverage.is_starting).await?.run.clone();
@@ -93,37 +101,60 @@ impl BackupSchedule {
             self.archiver.is_some()
                 && coverage.borrow().run.as_ref().is_none_or(|run| run.chain == chain)
         };
-        let origin = short_origin(self.cluster.origin());
-        let kept = retention::apply(&self.location, origin, self.keep, may_be_current).await?;
-        if let Some(newest) = kept.first() {
-            gauge!(BACKUP_TIMESTAMP).set(newest.millis as f64 / 1e3);
+        let kept = retention.apply(may_be_current).await?;
+
+        // Without a backup, the times are long past.
+        let newest = self.time_of_newest(kept.iter().collect()).await;
+        let newest_regular = match kept.first() {
+            Some(backup) if backup.is_extra() || newest.is_none() => {
+                self.time_of_newest(kept.iter().filter(|it| !it.is_extra()).collect()).await
+            }
+            _ => newest,
+        };
+        let regular_time = newest_regular.map_or(0, |time| time + millis(self.interval));
+        if let Some(newest) = newest {
+            gauge!(BACKUP_TIMESTAMP).set(newest as f64 / 1e3);
         }
 
-        let regular_time = self.time_after(kept.iter().find(|it| !it.is_extra()), self.interval);
         let mut due = regular_time;
         let mut base = None;
         if let (Some(archiver), Some(run)) = (&self.archiver, &run) {
-            base = self.find_base(archiver, run, &kept).await?;
+            base = self.find_base(archiver, run, &kept).await;
             if base.is_none() {
+                // A location that is too slow for the log loses run after run, and full backups make it slower still.
                 let extras = kept.iter().take_while(|backup| backup.is_extra()).count();
-                due =
-                    due.min(self.time_after(kept.first(), extra_pause(archiver.interval, extras)));
+                let pause = millis(doubling_pause(archiver.interval, extras));
+                due = due.min(newest.map_or(0, |time| time + pause));
             }
             coverage.send_modify(|coverage| {
-                coverage.set_base(base.and_then(KeptBackup::link).cloned())
+                coverage.set_base(base.and_then(KeptBackup::mark).cloned())
             });
         }
-        tokio::select! {
-            () = self.clock.sleep_until(due) => {}
-            _ = changes.wait_for(|coverage| coverage.run != run) => return Ok(()),
+        let is_due = tokio::select! {
+            is_due = self.wait_until(due, pace) => is_due,
+            _ = changes.wait_for(|coverage| coverage.run != run) => false,
             lost = self.wait_for_loss(base) => return lost,
+        };
+        if is_due {
+            let began = Instant::now();
+            self.write(coverage, self.clock.now_millis() < regular_time).await?;
+            pace.add(began);
         }
+        Ok(())
+    }
 
+    async fn write(
+        &self,
+        coverage: &watch::Sender<Coverage>,
+        is_extra: bool,
+    ) -> anyhow::Result<()> {
         let Coverage { run, last_file, .. } = coverage.borrow().clone();
         let link = run.map(|run| ChainLink {
             chain: run.chain,
             after_file: last_file,
-            extra: due < regular_time,
+            extra: is_extra,
+            earlier_chains: run.earlier_chains,
+            time_before_run: run.time_before,
             ..ChainLink::default()
         });
         let options = WriteOptions { kind: BackupKind::Scheduled, keys: None, link };
@@ -136,39 +167,75 @@ impl BackupSchedule {
         Ok(())
     }
 
-    /// The end of a pause after a backup, in nanoseconds since the Unix epoch. Without a backup, it is long past.
-    fn time_after(&self, backup: Option<&KeptBackup>, pause: Duration) -> i64 {
-        let Some(backup) = backup else { return 0 };
-        // The time of a backup can come from a clock that is ahead. Such a time must not stop all backups.
-        let last = backup.millis.saturating_mul(NANOS_PER_MILLI).min(self.clock.now());
-        last.saturating_add(pause.as_nanos() as i64)
+    /// The time of the first of these backups that is not in the future.
+    ///
+    /// Say that the clock was a day ahead. Then one backup has a time of tomorrow, and so have the names of all backups until
+    /// then. If the schedule counted from such a time, it would store nothing for a day.
+    async fn time_of_newest(&self, backups: Vec<&KeptBackup>) -> Option<i64> {
+        let now = self.clock.now_millis();
+        let latest = now + CLOCK_TOLERANCE_MILLIS.min(millis(self.interval));
+        for backup in backups {
+            let time = match read_manifest(&backup.folder).await {
+                Some(manifest) => manifest.millis(),
+                None => backup.millis.min(now),
+            };
+            if time <= latest {
+                return Some(time.min(now));
+            }
+        }
+        None
     }
 
-    /// Returns the newest base of a run, unless files after it are missing or the keys have changed since.
+    /// Waits for a time, and for the pause that the recent backups need. Returns false if the clock has jumped meanwhile.
+    async fn wait_until(&self, due: i64, pace: &Pace) -> bool {
+        let pause = pace.remaining_pause();
+        if !pause.is_zero() && self.clock.now_millis() + millis(pause) > due + CLOCK_PAUSE_MILLIS {
+            tracing::warn!(
+                backups = pace.count(),
+                pause_seconds = pause.as_secs(),
+                "the node stores more full backups than backup.every asks for, so it delays the next one; look for \
+                 earlier warnings, and check that the location keeps its files"
+            );
+        }
+        loop {
+            let before = self.clock.now_millis();
+            let remaining = (due - before).max(millis(pace.remaining_pause()));
+            if remaining <= 0 {
+                return true;
+            }
+            sleep(Duration::from_millis(remaining.min(CLOCK_PAUSE_MILLIS) as u64)).await;
+            if (self.clock.now_millis() - before).abs() > CLOCK_TOLERANCE_MILLIS {
+                return false;
+            }
+        }
+    }
+
+    /// Returns the newest base of a run, if it can be read, has the keys of the settings, and lacks no later file.
     async fn find_base<'a>(
         &self,
         archiver: &Archiver,
         run: &Run,
         kept: &'a [KeptBackup],
-    ) -> anyhow::Result<Option<&'a KeptBackup>> {
-        let base = kept.iter().find(|backup| backup.link().is_some_and(|link| run.continues(link)));
-        let Some(base) = base else { return Ok(None) };
+    ) -> Option<&'a KeptBackup> {
+        let base = kept.iter().find(|backup| backup.mark().is_some_and(|it| run.continues(it)))?;
         let has_same_keys =
-            base.manifest.as_ref().is_some_and(|it| it.encrypted_for == archiver.keys.texts());
-        Ok((has_same_keys && self.has_all_files(base).await?).then_some(base))
+            read_manifest(&base.folder).await?.encrypted_for == archiver.keys.texts();
+        let lacks_file = self.lacks_file(&base.folder, base.mark()?).await.unwrap_or(true);
+        (has_same_keys && !lacks_file).then_some(base)
     }
 
     /// Returns when someone has deleted the base or a file after it, as a lifecycle rule of a bucket may do.
     async fn wait_for_loss(&self, base: Option<&KeptBackup>) -> anyhow::Result<()> {
-        let (Some(archiver), Some(base)) = (&self.archiver, base) else {
+        let mark = base.and_then(KeptBackup::mark);
+        let (Some(archiver), Some(base), Some(mark)) = (&self.archiver, base, mark) else {
             return std::future::pending().await;
         };
         let shortest_pause = archiver.interval * BASE_CHECK_INTERVALS;
         let mut pause = shortest_pause;
         loop {
-            tokio::time::sleep(pause).await;
+            sleep(pause).await;
             let began = Instant::now();
-            if !self.has_all_files(base).await? {
+            if self.lacks_file(&base.folder, mark).await? {
                 counter!(BACKUP_GAPS).increment(1);
                 tracing::warn!(backup = %base.folder, "this backup or a later file of its chain has disappeared");
                 return Ok(());
@@ -177,26 +244,14 @@ impl BackupSchedule {
         }
     }
 
-    async fn has_all_files(&self, base: &KeptBackup) -> anyhow::Result<bool> {
-        let Some(link) = base.link() else { return Ok(false) };
-        let chain = Chain::open(self.location.child(&link.chain)).await?;
-        Ok(chain.first_missing(link).is_none() && base.folder.read(CHECKSUMS).await?.is_some())
+    /// If the whole chain is missing, the location may only be away. The archiver deals with that.
+    async fn lacks_file(&self, base: &Location, mark: &BaseMark) -> anyhow::Result<bool> {
+        let is_complete = base.lists(CHECKSUMS).await?;
+        let chain = Chain::open(self.location.child(&mark.chain)).await?;
+        Ok(chain.last() > 0 && (!is_complete || chain.first_missing(mark.after_file).is_some()))
     }
 }
 
-/// A location that is too slow for the log loses run after run, and full backups make it slower still. So the pause doubles
-/// with each extra backup since the last regular one.
-fn extra_pause(interval: Duration, extras: usize) -> Duration {
-    interval * ((1 << extras.min(MAX_DOUBLINGS)) - 1)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn extra_backups_back_off() {
-        let pause = |extras| extra_pause(Duration::from_secs(60), extras).as_secs() / 60;
-        assert_eq!([0, 1, 2, 3, 1000].map(pause), [0, 1, 3, 7, 65_535]);
-    }
+fn millis(time: Duration) -> i64 {
+    time.as_millis() as i64
 }

@@ -130,6 +130,9 @@ async fn write_files(
         file.shutdown().await.map_err(flatten).with_context(cannot_write)?;
         checksums.add(&name, hash.finish());
     }
+    if let Some(link) = &manifest.log {
+        folder.write(&link.mark().to_string(), Vec::new()).await?;
+    }
     let text = serde_json::to_vec_pretty(manifest)?;
     checksums.add(MANIFEST, digest::digest(&SHA256, &text));
     folder.write(MANIFEST, text).await?;

@@ -100,6 +100,10 @@ pub(super) struct RestoreArgs {
     /// Restore only this task hub. Repeat the flag for more task hubs.
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     only_task_hub: Vec<String>,
+    /// Freeze all task hubs, so that you can read their instances before a retention or a deadline acts. durahub hub unfreeze
+    /// lets a task hub continue.
+    #[arg(long)]
+    frozen: bool,
     /// File with the secret key of an encrypted backup, as age-keygen writes it.
     #[arg(long, value_name = "FILE")]
     secret_key_file: Option<PathBuf>,
@@ -167,6 +171,7 @@ pub(super) async fn restore(args: &RestoreArgs, mut config: Config) -> anyhow::R
     }
     let settings = &mut config.backup;
     settings.restore_repartition = args.repartition.unwrap_or(settings.restore_repartition);
+    settings.restore_frozen |= args.frozen;
     settings.secret_key_file =
         args.secret_key_file.clone().or_else(|| settings.secret_key_file.take());
     if !args.only_task_hub.is_empty() {
@@ -200,6 +205,9 @@ pub(super) async fn restore(args: &RestoreArgs, mut config: Config) -> anyhow::R
         text += &format!("With the changes after this backup, the restore has reached {time}.\n");
     } else {
         text += &format!("The restore has reached {time}.\n");
+    }
+    if config.backup.restore_frozen {
+        text += "All task hubs are frozen until `durahub hub unfreeze`.\n";
     }
     if config.initial_cluster.len() > 1 && at.is_some() {
         text += &format!(

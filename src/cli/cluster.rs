@@ -208,7 +208,8 @@ fn set_new_id(folders: &[PathBuf], id: Option<u128>) -> anyhow::Result<String> {
     let id = changed.first().map_or("", |identity| &identity.cluster);
     Ok(format!(
         "{}If other nodes belong to this copy, run the command for their folders with --id {id}. Then start the nodes \
-         with their own addresses in --initial-cluster.\n",
+         with their own addresses in --initial-cluster. The copy stores no backups in the location of the original, so give \
+         it another backup.to, or none.\n",
         lines.collect::<String>()
     ))
 }

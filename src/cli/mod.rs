@@ -194,7 +194,7 @@ enum ConfigCommand {
     /// Check all settings, and print them as TOML or list the problems.
     ///
     /// The command accepts all flags of durahub serve. The check includes the files that the settings name, such as
-    /// certificates, keys and tokens. The exit code is 1 if there is a problem.
+    /// certificates, keys and tokens, and the variables that a bucket for backups needs. The exit code is 1 if there is a problem.
     Check {
         /// The TOML file, instead of --config.
         #[arg(conflicts_with = "config")]
@@ -288,7 +288,12 @@ fn run(cli: Cli) -> anyhow::Result<()> {
         }) => {
             flags.config = flags.config.or(file);
             let config = load(&flags)?;
-            let warnings = if without_files { Vec::new() } else { node::check(&config)? };
+            let warnings = if without_files {
+                node::check_without_files(&config)?;
+                Vec::new()
+            } else {
+                node::check(&config)?
+            };
             let warnings =
                 warnings.iter().chain(&config.warnings).map(|it| format!("\n# Warning: {it}\n"));
             let unused = config.unused.iter().map(|it| format!("\n# Not used: {it}\n"));

@@ -55,6 +55,8 @@ pub(super) async fn list(location: &Location, format: Output) -> anyhow::Result<
     for folder in inventory.folders {
         backups.push(match StoredBackup::open(&folder).await {
             Ok(Some(backup)) => with_period(&backup, &periods),
+            // Some stores keep the folder of a deleted backup.
+            Ok(None) if !folder.has_files().await? => continue,
             Ok(None) => json!({"backup": folder.to_string(), "state": "incomplete"}),
             Err(error) => {
                 json!({"backup": folder.to_string(), "state": "unreadable", "error": format!("{error:#}")})
@@ -99,8 +101,7 @@ pub(super) async fn list(location: &Location, format: Output) -> anyhow::Result<
 /// Describes a backup, and the period of the continuous backup in which it lies.
 fn with_period(backup: &StoredBackup, periods: &[Period]) -> Value {
     let mut value = as_json(backup);
-    let has_backup = |period: &&Period| period.backups.iter().any(|it| it == backup.folder.name());
-    if let Some(period) = periods.iter().find(has_backup) {
+    if let Some(period) = periods.iter().find(|period| period.has_base(backup)) {
         value["restorable"] = json!({
             "chain": period.chain.folder.to_string(),
             "from": format_millis(period.first_millis),

@@ -136,6 +136,11 @@ impl Clock {
         clock.base.borrow().saturating_add(clock.source.passed())
     }
 
+    /// Milliseconds since the Unix epoch.
+    pub(crate) fn now_millis(&self) -> i64 {
+        self.now().div_euclid(1_000_000)
+    }
+
     /// Returns 64 bits of entropy, different for every call.
     #[must_use]
     pub fn entropy(&self) -> u64 {

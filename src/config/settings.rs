@@ -329,6 +329,8 @@ settings! {
         restore_repartition: u32 = 0, within(0..=128), has_variable: false;
         /// Task hubs that the restore includes, as with durahub restore --only-task-hub. Empty: all task hubs.
         restore_only_task_hubs: Vec<String> = Vec::new(), hub_names_or_empty(), has_variable: false;
+        /// Freezes all task hubs during the restore, as with durahub restore --frozen. Use the same value on all nodes.
+        restore_frozen: bool = false, any(), has_variable: false;
         /// Secret key of an encrypted backup, as age-keygen writes it. Only a restore reads this file.
         secret_key_file: Option<PathBuf> = None, file("key file");
     }

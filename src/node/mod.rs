@@ -57,7 +57,7 @@ use crate::admission::throttle::Throttle;
 use crate::api::PortState;
 use crate::api::model::ClusterView;
 use crate::auth::oidc::OidcClient;
-use crate::backup::{Archiver, BackupSchedule, Location, PublicKeys};
+use crate::backup::{self, Archiver, BackupSchedule, Location, PublicKeys};
 use crate::clock::Clock;
 use crate::config::{Config, ConfigErrors};
 use crate::dispatch::Dispatch;
@@ -132,7 +132,22 @@ impl ConfigSource {
 /// The error lists every file that cannot be used, with the reason.
 pub fn check(config: &Config) -> anyhow::Result<Vec<String>> {
     TaskHubs::of(config)?;
+    open_backup_location(config)?;
     Ok(certificate_expiry::warnings(&security::check(config)?))
+}
+
+/// The part of [`check`] that reads no file. A bucket of Google needs a key file, and a folder is on the node's machine.
+pub(crate) fn check_without_files(config: &Config) -> anyhow::Result<()> {
+    let to = config.backup.to.as_deref().unwrap_or_default();
+    if to.starts_with("s3://") || to.starts_with("az://") {
+        open_backup_location(config)?;
+    }
+    Ok(())
+}
+
+/// Makes no call to a bucket, and creates no folder.
+fn open_backup_location(config: &Config) -> anyhow::Result<Option<Location>> {
+    config.backup.to.as_deref().map(Location::parse).transpose().context("backup.to")
 }
 
 /// Runs a node. When the future `shutdown` ends, the node drains and stops.
@@ -169,8 +184,7 @@ pub(crate) async fn run_for(
     // Tokens, request limits and backups always use the real time.
     let is_for_tests = config.ephemeral && config.join.is_empty();
     let scheduler_clock = if is_for_tests { Clock::movable() } else { clock.clone() };
-    let backup_location = config.backup.to.as_deref().map(Location::parse).transpose();
-    let backup_location = backup_location.context("backup.to")?;
+    let backup_location = open_backup_location(&config)?;
     let backup_keys = match config.backup.continuous {
         Some(_) => PublicKeys::parse(&config.backup.encrypt_to).context("backup.encrypt_to")?,
         None => PublicKeys::default(),
@@ -321,22 +335,20 @@ pub(crate) async fn run_for(
             return Ok(());
         }
     }
-    if let Some(location) = backup_location {
-        let archiver = config.backup.continuous.map(|interval| Archiver {
+    let schedule = backup_location.map(|location| BackupSchedule {
+        archiver: config.backup.continuous.map(|interval| Archiver {
             source: node.log_source(),
             interval,
             keys: backup_keys,
-        });
-        let schedule = BackupSchedule {
-            archiver,
-            location,
-            interval: config.backup.every,
-            keep: config.backup.keep as usize,
-            cluster: node.admin(),
-            clock,
-        };
-        tasks.spawn(schedule.run(node.group(GroupId::METADATA).leadership()));
-    }
+        }),
+        location,
+        interval: config.backup.every,
+        keep: config.backup.keep as usize,
+        cluster: node.admin(),
+        clock,
+    });
+    let leadership = node.group(GroupId::METADATA).leadership();
+    tasks.spawn(backup::run_as_leader(leadership, node.log_source(), node.admin(), schedule));
     let cluster = ClusterView::new(api.clone(), node.admin(), changes);
     http_state.backend.get_or_init(|| Arc::new(http::Backend { api: api.clone(), cluster }));
     services.start(api);

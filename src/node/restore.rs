@@ -50,6 +50,7 @@ pub(crate) async fn restore(
     let options = RestoreOptions {
         repartition: Some(config.backup.restore_repartition).filter(|count| *count > 0),
         only_hubs: config.backup.restore_only_task_hubs.clone(),
+        is_frozen: config.backup.restore_frozen,
         key_file: config.backup.secret_key_file.clone(),
         report,
     };

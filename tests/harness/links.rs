@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::RwLock;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -23,6 +24,8 @@ pub struct Links(Arc<Shared>);
 struct Shared {
     /// The links that deliver nothing.
     cut: watch::Sender<BTreeSet<(u64, u64)>>,
+    /// The links that are slow.
+    delays: RwLock<BTreeMap<(u64, u64), Duration>>,
     /// The node of each process id.
     pids: RwLock<BTreeMap<u32, u64>>,
 }
@@ -52,6 +55,11 @@ impl Links {
     /// Cuts these links, and restores all others.
     pub fn cut(&self, links: impl IntoIterator<Item = (u64, u64)>) {
         self.0.cut.send_replace(links.into_iter().collect());
+    }
+
+    /// Delays the bytes on these links by one to two times this duration.
+    pub fn delay(&self, links: impl IntoIterator<Item = (u64, u64)>, delay: Duration) {
+        self.0.delays.write().extend(links.into_iter().map(|link| (link, delay)));
     }
 
     pub fn heal(&self) {
@@ -96,6 +104,10 @@ impl Links {
         loop {
             // A broken connection counts as ended. The other side learns of neither while the link is cut.
             let count = read.read(&mut bytes).await.unwrap_or(0);
+            let delay = self.0.delays.read().get(&(from, to)).copied();
+            if let Some(delay) = delay {
+                tokio::time::sleep(delay).await;
+            }
             self.delivers(from, to).await;
             if count == 0 || write.write_all(&bytes[..count]).await.is_err() {
                 let _ = write.shutdown().await;

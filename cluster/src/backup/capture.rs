@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::BackupStream;
-use super::export::{self, LEASE};
+use super::export::{self, LEASE, LONG_PAUSE, SHORT_PAUSE};
 use crate::admin::AdminError;
 use crate::controller::reports::leader_report;
 use crate::error::Error;
@@ -25,7 +25,7 @@ use crate::peer::Method;
 
 /// A capture is repeated for this time, for example while leaders change.
 const RETRY_TIME: Duration = Duration::from_secs(20);
-/// The groups accept commands for this time between two attempts.
+/// The groups accept commands for at least this time between two attempts, and for twice as long as the attempt took.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// The backup fails if its receiver reads nothing for this time. A slow bucket can take long for one large part.
 const RECEIVER_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -50,18 +50,43 @@ pub struct Cut {
     pub sources: Vec<BackupSource>,
 }
 
+/// How long the groups may pause for a cut. They continue as soon as the cut is made, so the limit matters only if a disk or a
+/// link is slow, or if the capturing node is lost.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PauseLimit {
+    /// Enough for a healthy cluster.
+    Short,
+    /// Enough for syncs or round trips of about a second.
+    Long,
+}
+
+impl PauseLimit {
+    /// The limit for the next cut, after one that has succeeded in this time.
+    pub fn after_success(time: Duration) -> PauseLimit {
+        if time < SHORT_PAUSE / 2 { PauseLimit::Short } else { PauseLimit::Long }
+    }
+
+    fn millis(self) -> u32 {
+        match self {
+            PauseLimit::Short => SHORT_PAUSE.as_millis() as u32,
+            PauseLimit::Long => LONG_PAUSE.as_millis() as u32,
+        }
+    }
+}
+
 /// The exports of one backup. They end when this value is dropped.
 pub(crate) struct Capture {
     groups: Arc<[Partition]>,
     id: u64,
+    pause_limit: PauseLimit,
     /// Group and node of each export that may have begun.
     begun: Mutex<Vec<(u32, u64)>>,
 }
 
 impl Capture {
-    pub(super) fn new(groups: &Arc<[Partition]>) -> Self {
+    pub(super) fn new(groups: &Arc<[Partition]>, pause_limit: PauseLimit) -> Self {
         let (_, id) = (groups[0].inner.context.stamp)();
-        Self { groups: Arc::clone(groups), id, begun: Mutex::default() }
+        Self { groups: Arc::clone(groups), id, pause_limit, begun: Mutex::default() }
     }
 
     /// Begins a backup that contains the state of all groups at one moment.
@@ -69,9 +94,11 @@ impl Capture {
         groups: &Arc<[Partition]>,
     ) -> Result<BackupStream, AdminError> {
         let deadline = Instant::now() + RETRY_TIME;
+        let mut pause_limit = PauseLimit::Short;
         loop {
             let leaders = try_join_all(groups.iter().map(find_leader)).await?;
-            let capture = Self::new(groups);
+            let capture = Self::new(groups, pause_limit);
+            let began = Instant::now();
             let error = match capture.begin_at_leaders(&leaders).await {
                 Ok(cut) => return Ok(capture.into_stream(cut, 0)),
                 Err(error) if Instant::now() >= deadline => return Err(error),
@@ -79,7 +106,8 @@ impl Capture {
             };
             drop(capture);
             tracing::debug!(%error, "the backup could not begin; the node will try again");
-            sleep(RETRY_PAUSE).await;
+            sleep(RETRY_PAUSE.max(began.elapsed() * 2)).await;
+            pause_limit = PauseLimit::Long;
         }
     }
 
@@ -88,24 +116,53 @@ impl Capture {
     }
 
     pub(super) async fn begin_at_leaders(&self, leaders: &[u64]) -> Result<Cut, AdminError> {
-        let begins = (0..).zip(leaders).map(|(group, node)| self.begin_at_leader(group, *node));
+        let began = Instant::now();
+        let last_answer = &Mutex::new((0, Duration::ZERO));
+        let begins = (0..).zip(leaders).map(|(group, node)| async move {
+            let source = self.begin_at_leader(group, *node).await;
+            *last_answer.lock() = (*node, began.elapsed());
+            source
+        });
         // `join_all` waits for every answer. Otherwise an export could begin after its end was requested.
         let sources: Vec<_> = join_all(begins).await.into_iter().collect::<Result<_, _>>()?;
         // Every export has begun by now. If no group has committed anything since its export began, all exports show
         // this moment. The pause makes that likely, but only this check makes it certain.
         let time = self.now();
+        let last_answer = *last_answer.lock();
         let checks = sources.iter().map(|source| async move {
             let partition = &self.groups[source.group as usize];
             let committed = partition.committed_index().await;
             self.call(source.group, source.node, ExportStep::Renew).await?;
             match committed {
                 Ok((_, index)) if index == source.position.unwrap_or_default().index => Ok(()),
-                Ok(_) => Err(failure(source.group, "its leader has changed, or answers slowly")),
-                Err(error) => Err(failure(source.group, error)),
+                Ok(_) => Err(self.pause_has_ended(source, last_answer)),
+                Err(error) => Err(failure(source.group, format!("node {}: {error}", source.node))),
             }
         });
         try_join_all(checks).await?;
         Ok(Cut { time, sources })
+    }
+
+    /// The error for a group that has committed during a cut. Its pause may have ended while the cut waited for another node.
+    fn pause_has_ended(
+        &self,
+        source: &BackupSource,
+        (slowest, time): (u64, Duration),
+    ) -> AdminError {
+        let own = self.groups[0].inner.context.node;
+        let reason = match PauseLimit::after_success(time) {
+            PauseLimit::Short => {
+                format!("its leader has changed, or node {} answers slowly", source.node)
+            }
+            PauseLimit::Long if slowest == own => {
+                format!("node {own} needed {} ms to pause; check its disk", time.as_millis())
+            }
+            PauseLimit::Long => format!(
+                "node {slowest} needed {} ms to pause; check its disk, and its link to node {own}",
+                time.as_millis()
+            ),
+        };
+        failure(source.group, reason)
     }
 
     async fn begin_at_leader(&self, group: u32, node: u64) -> Result<BackupSource, AdminError> {
@@ -123,7 +180,7 @@ impl Capture {
             let text = "every partition has a quorum, so nothing is lost: use `durahub backup`";
             return Err(AdminError::Refused(text.to_owned()));
         }
-        let capture = Self::new(groups);
+        let capture = Self::new(groups, PauseLimit::Short);
         let mut sources = Vec::new();
         for group in 0..groups.len() as u32 {
             if let Some((node, _)) = leader(group) {
@@ -170,6 +227,7 @@ impl Capture {
             step: step.into(),
             memory_limit,
             accepts_empty: true,
+            pause_millis: self.pause_limit.millis(),
             ..ExportRequest::default()
         }
     }
@@ -269,10 +327,8 @@ pub(super) async fn send(
 }
 
 pub(super) async fn find_leader(partition: &Partition) -> Result<u64, AdminError> {
-    let (leader, _) = partition.committed_index().await.map_err(|error| {
-        let remedy = "start the missing nodes, or see `durahub cluster recover --help`";
-        failure(partition.id().0, format!("{error}; {remedy}"))
-    })?;
+    let committed = partition.committed_index().await;
+    let (leader, _) = committed.map_err(|error| failure(partition.id().0, error))?;
     Ok(leader)
 }
 

@@ -19,7 +19,9 @@ use crate::partition::Partition;
 use crate::store::state::snapshot::SnapshotStream;
 
 /// A group accepts commands again after this time, even if the caller has sent no further request.
-const PAUSE_LIMIT: Duration = Duration::from_millis(500);
+pub(super) const SHORT_PAUSE: Duration = Duration::from_millis(500);
+/// A caller can ask for a pause up to this time. It is well below the time limit of a forwarded proposal.
+pub(super) const LONG_PAUSE: Duration = Duration::from_secs(3);
 /// An export ends after this time without a request.
 pub(super) const LEASE: Duration = Duration::from_secs(60);
 /// Size of the data in one response.
@@ -78,10 +80,16 @@ pub(crate) async fn answer(
 async fn begin(partition: &Partition, request: ExportRequest) -> Result<ExportResponse, Error> {
     let (id, is_leader) = (request.export, request.step() == ExportStep::BeginPaused);
     let replica = partition.active_replica()?;
+    let pause_limit =
+        Duration::from_millis(request.pause_millis.into()).clamp(SHORT_PAUSE, LONG_PAUSE);
     let mut pause = None;
     if is_leader {
-        let paused = timeout(PAUSE_LIMIT, Arc::clone(&replica.pause).write_owned()).await;
-        pause = Some(paused.map_err(|_| Error::unavailable("a commit takes too long"))?);
+        let paused = timeout(pause_limit, Arc::clone(&replica.pause).write_owned()).await;
+        pause = Some(paused.map_err(|_| {
+            Error::unavailable(
+                "a commit takes too long; check the disks and the links of this node",
+            )
+        })?);
     }
     let context = Arc::clone(&partition.inner.context);
     let (group, cluster) = (partition.id().0, context.cluster);
@@ -93,7 +101,7 @@ async fn begin(partition: &Partition, request: ExportRequest) -> Result<ExportRe
     let state = Arc::clone(&partition.inner);
     state.exports.0.lock().insert(id, Arc::clone(&export));
     tokio::spawn(async move {
-        let _ = timeout(PAUSE_LIMIT, export.requested.notified()).await;
+        let _ = timeout(pause_limit, export.requested.notified()).await;
         drop(pause);
         let is_open = || state.exports.0.lock().contains_key(&id);
         while is_open() && timeout(LEASE, export.requested.notified()).await.is_ok() {}

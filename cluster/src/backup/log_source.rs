@@ -7,8 +7,9 @@ use std::time::Duration;
 use durahub_proto::peer::{CommittedEntry, ContinuousBackup, ExportRequest, ExportStep};
 use futures::future::try_join_all;
 
-pub use super::capture::Cut;
 use super::capture::{Capture, failure, find_leader, send};
+pub use super::capture::{Cut, PauseLimit};
+use super::silent_nodes;
 use crate::admin::AdminError;
 use crate::controller::metadata_client::MetadataClient;
 use crate::controller::reports::ReportCollector;
@@ -21,18 +22,27 @@ use crate::raft::batch::Batch;
 /// A node learns within this time that it may purge archived entries.
 const HOLD_PAUSE: Duration = Duration::from_secs(1);
 
-/// The logs of a cluster. Older versions know none of its calls, so the program must first ask
-/// [`LogSource::all_nodes_know`].
+/// The logs of a cluster.
+#[derive(Clone)]
 pub struct LogSource {
     pub(crate) groups: Arc<[Partition]>,
     pub(crate) metadata: Arc<MetadataClient>,
     pub(crate) reports: Arc<ReportCollector>,
+    /// The cluster id.
+    pub cluster: String,
+    /// Whether `durahub cluster new-id` has ever changed the data folder of this node.
+    pub is_copy: bool,
 }
 
 impl LogSource {
     /// See [`Partition::all_nodes_know`].
     pub fn all_nodes_know(&self, command_set: u32) -> bool {
         self.groups[0].all_nodes_know(command_set)
+    }
+
+    /// The incarnations of all nodes that have ever registered, also of removed ones.
+    pub fn incarnations(&self) -> Vec<u64> {
+        self.metadata.read_stale().incarnations().collect()
     }
 
     /// Reads the newest record.
@@ -48,23 +58,32 @@ impl LogSource {
 
     /// Returns the index of each group after which an archive can begin. From there on, the groups compute state hashes,
     /// which a single node otherwise saves itself.
-    pub async fn begin(&self) -> Result<Vec<u64>, Error> {
+    pub async fn begin(&self) -> Result<Vec<u64>, AdminError> {
         let hash_point = &CommandRecord::encode(MetadataCommand::HashPoint(HashPoint {}));
         let indexes = self.groups.iter().map(|group| async move {
-            group.propose_system(hash_point.clone()).await?;
-            Ok(group.committed_index().await?.1)
+            let failed = |error| failure(group.id().0, error);
+            group.propose_system(hash_point.clone()).await.map_err(failed)?;
+            Ok(group.committed_index().await.map_err(failed)?.1)
         });
-        try_join_all(indexes).await
+        self.explained(try_join_all(indexes).await).await
     }
 
     /// Waits for the leader of each group.
     pub async fn leaders(&self) -> Result<Vec<u64>, AdminError> {
-        try_join_all(self.groups.iter().map(find_leader)).await
+        self.explained(try_join_all(self.groups.iter().map(find_leader)).await).await
     }
 
     /// Makes one attempt to find the positions of all groups at one moment. The groups pause meanwhile.
-    pub async fn cut(&self, leaders: &[u64]) -> Result<Cut, AdminError> {
-        Capture::new(&self.groups).begin_at_leaders(leaders).await
+    pub async fn cut(&self, leaders: &[u64], limit: PauseLimit) -> Result<Cut, AdminError> {
+        let cut = Capture::new(&self.groups, limit).begin_at_leaders(leaders).await;
+        self.explained(cut).await
+    }
+
+    async fn explained<T>(&self, result: Result<T, AdminError>) -> Result<T, AdminError> {
+        match result {
+            Ok(value) => Ok(value),
+            Err(error) => Err(silent_nodes::explain(error, &self.metadata, &self.reports).await),
+        }
     }
 
     /// Returns the next committed entries of a group, about `max_bytes` at most. Returns `None` if the nodes have purged
@@ -79,7 +98,7 @@ impl LogSource {
         let step = ExportStep::ReadLog.into();
         let request = ExportRequest { step, after, max_bytes, ..ExportRequest::default() };
         let response = partition.read_from_leader(|node| send(partition, node, request)).await;
-        let response = response.map_err(|error| failure(group, error))?;
+        let response = self.explained(response.map_err(|error| failure(group, error))).await?;
         if !response.is_purged {
             return Ok(Some(response.entries));
         }

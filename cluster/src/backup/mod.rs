@@ -3,6 +3,7 @@
 //! - [`capture`]: makes all groups begin an export at the same moment, and sends their snapshots as one stream;
 //! - [`export`]: the snapshot of one replica, which the capturing node reads piece by piece;
 //! - [`log_source`]: supplies the committed entries and the cuts for an archive of the logs;
+//! - [`silent_nodes`]: names the node or the link that stops a backup;
 //! - [`replay`]: applies such an archive during a restore;
 //! - [`restore`]: creates a data folder from the snapshots;
 //! - [`rearrange`]: lets the program move the rows into other groups during a restore.
@@ -17,6 +18,7 @@ pub mod rearrange;
 #[doc(hidden)]
 pub mod replay;
 pub mod restore;
+pub(crate) mod silent_nodes;
 
 use durahub_proto::peer::{BackupData, BackupHeader};
 use futures::stream::BoxStream;

@@ -14,6 +14,7 @@ use super::SnapshotBody;
 use crate::config::{NodeConfig, validate};
 use crate::error::StartError;
 use crate::hash::mix;
+use crate::machine::{Changes, Rows};
 use crate::metadata::RESERVED;
 use crate::node::data_dir::{FORMAT, NodeIdentity, RestoredDir};
 use crate::node::join::{check_members, cluster_of_members};
@@ -102,6 +103,20 @@ impl Restore {
         let rows = StateRows::new(Arc::clone(&self.engine), group, FaultHook::default());
         rows.replace(applied, next_row)?;
         self.engine.write(KeySpace::Log, log)
+    }
+
+    /// Changes the rows of a loaded group. `changes` must return the same on all nodes.
+    #[doc(hidden)]
+    pub fn change_group(
+        &self,
+        group: u32,
+        changes: impl FnOnce(&dyn Rows) -> Changes,
+    ) -> io::Result<()> {
+        let rows = StateRows::new(Arc::clone(&self.engine), group, FaultHook::default());
+        rows.verify(true)?;
+        let applied = rows.applied()?.ok_or_else(|| io::Error::other("the group is not loaded"))?;
+        rows.write(rows.read(changes), applied.into());
+        rows.flush_buffer()
     }
 
     /// Syncs all data, and then stores the identity of the node. From then on, the node can start.

@@ -4,6 +4,7 @@
 
 use bytes::Bytes;
 use prost::Message;
+use serde::Deserialize;
 
 use super::{RESERVED, decode};
 use crate::machine::{Changes, Rows};
@@ -19,7 +20,7 @@ pub struct ArchiveRecord {
     /// For each group, the index of the last entry that the archive no longer needs.
     #[prost(uint64, repeated, tag = "2")]
     pub indexes: Vec<u64>,
-    /// Only the program knows the meaning of these bytes.
+    /// A JSON object of the program. The cluster reads only its field `origin`.
     #[prost(bytes = "bytes", tag = "3")]
     pub state: Bytes,
 }
@@ -27,6 +28,18 @@ pub struct ArchiveRecord {
 impl ArchiveRecord {
     pub(crate) fn read(rows: &dyn Rows) -> Self {
         rows.get(&KEY).and_then(decode).unwrap_or_default()
+    }
+
+    /// The number that the program has chosen for the backups of this cluster.
+    ///
+    /// It is no field of the record, because a new cluster needs it before it knows the versions of all nodes. An older replica
+    /// would drop such a field, and so differ from the others.
+    pub(crate) fn origin(&self) -> Option<u64> {
+        #[derive(Deserialize)]
+        struct State {
+            origin: u64,
+        }
+        serde_json::from_slice::<State>(&self.state).ok().map(|state| state.origin)
     }
 
     pub(super) fn store(&self, rows: &dyn Rows, changes: &mut Changes) -> Result<(), String> {

@@ -114,6 +114,11 @@ impl Metadata {
         self.nodes.values().filter(move |node| node.is_member() && node.node != own)
     }
 
+    /// The incarnations of the registered nodes, in the order of their ids. Removed nodes keep their records.
+    pub(crate) fn incarnations(&self) -> impl Iterator<Item = u64> {
+        self.nodes.values().map(|node| node.incarnation).filter(|number| *number != 0)
+    }
+
     pub(crate) fn read(rows: &dyn Rows) -> Self {
         let settings = rows.get(&settings_key()).and_then(decode);
         let mut nodes = BTreeMap::new();

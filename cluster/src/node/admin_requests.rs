@@ -12,11 +12,12 @@ use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use crate::admin::{AdminError, AdminService};
-use crate::backup::BackupStream;
 use crate::backup::capture::Capture;
+use crate::backup::{BackupStream, silent_nodes};
 use crate::controller::reports::leader_report;
 use crate::error::Error;
 use crate::machine::GroupId;
+use crate::metadata::archive::ArchiveRecord;
 use crate::metadata::command::{MetadataCommand, MetadataReply, SetState};
 use crate::metadata::{MemberState, Metadata, NodeRecord};
 use crate::node::NodeServices;
@@ -116,7 +117,12 @@ impl NodeServices {
             silent_nodes.extend(others.map(|it| it.node).filter(|id| !reports.contains_key(id)));
             Capture::from_remaining_replicas(&self.groups, &reports).await?
         } else {
-            Capture::at_one_moment(&self.groups).await?
+            match Capture::at_one_moment(&self.groups).await {
+                Ok(backup) => backup,
+                Err(error) => {
+                    return Err(silent_nodes::explain(error, &self.metadata, &self.reports).await);
+                }
+            }
         };
         let (cluster, origin) = (self.identity.cluster.clone(), self.origin());
         let public_keys = self.backup_keys.clone();
@@ -237,10 +243,11 @@ impl AdminService for NodeServices {
     }
 
     fn origin(&self) -> u64 {
-        // The metadata keeps the records of removed nodes, so the first incarnation does not change.
-        let metadata = self.metadata.read_stale();
-        let mut incarnations = metadata.nodes.values().map(|node| node.incarnation);
-        incarnations.find(|number| *number != 0).unwrap_or(self.identity.incarnation)
+        // Until the program has recorded a number, this rule of older versions applies. Its result changes when a node with a
+        // lower id registers.
+        let of_first_node = || self.metadata.read_stale().incarnations().next();
+        let recorded = self.groups[0].read_stale(ArchiveRecord::read).origin();
+        recorded.or_else(of_first_node).unwrap_or(self.identity.incarnation)
     }
 }
 

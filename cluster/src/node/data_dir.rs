@@ -99,7 +99,7 @@ impl DataDir {
                     let reason = "the folder has a database but no identity".to_owned();
                     return Err(StartError::Identity { path: path.join(IDENTITY), reason });
                 }
-                Record { identity: wanted, has_database: false }
+                Record { identity: wanted, has_database: false, is_copy: false }
             }
         };
         // A killed process may have replaced the record without a sync. If a power failure brought back the older record,
@@ -131,7 +131,7 @@ impl DataDir {
     /// From now on, versions that do not know this format refuse the folder.
     pub(crate) fn set_format(&mut self, format: u32) -> io::Result<()> {
         let identity = NodeIdentity { format, ..self.identity().clone() };
-        let record = Record { identity, has_database: true };
+        let record = Record { identity, has_database: true, ..self.record };
         store_record(&self.path, &record)?;
         self.record = record;
         Ok(())
@@ -167,6 +167,11 @@ impl DataDir {
 
     pub(crate) fn identity(&self) -> &NodeIdentity {
         &self.record.identity
+    }
+
+    /// Whether the folder has ever got a new cluster id.
+    pub(crate) fn is_copy(&self) -> bool {
+        self.record.is_copy
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -220,7 +225,7 @@ impl RestoredDir {
 
     /// Stores the identity. The database and the log must be synced.
     pub(crate) fn finish(&mut self, identity: NodeIdentity) -> io::Result<()> {
-        store_record(&self.path, &Record { identity, has_database: true })?;
+        store_record(&self.path, &Record { identity, has_database: true, is_copy: false })?;
         self.is_finished = true;
         self.remove(&[RESTORE_FOLDER])
     }
@@ -283,6 +288,7 @@ pub fn set_cluster_id(folders: &[PathBuf], cluster: u128) -> Result<Vec<NodeIden
     }
     for DataDir { path, record, .. } in &mut opened {
         record.identity.cluster = format!("{cluster:032x}");
+        record.is_copy = true;
         store_record(path, record)
             .map_err(|cause| StartError::Folder { path: path.clone(), cause })?;
     }

@@ -62,6 +62,9 @@ pub(super) struct Record {
     /// true.
     #[serde(default = "default_has_database")]
     pub(super) has_database: bool,
+    /// True if the folder has got a new cluster id. An older version drops this field.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_copy: bool,
 }
 
 impl Record {

@@ -445,6 +445,8 @@ impl<M: 'static> Node<M> {
             groups: Arc::clone(&self.services.groups),
             metadata: Arc::clone(&self.services.metadata),
             reports: Arc::clone(&self.services.reports),
+            cluster: self.services.identity.cluster.clone(),
+            is_copy: self.data_dir.lock().as_ref().is_some_and(DataDir::is_copy),
         }
     }
 

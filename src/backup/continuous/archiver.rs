@@ -3,8 +3,7 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use anyhow::ensure;
-use durahub_cluster::backup::log_source::{Cut, LogSource};
+use durahub_cluster::backup::log_source::{Cut, LogSource, PauseLimit};
 use metrics::{counter, gauge, histogram};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -13,11 +12,9 @@ use super::coverage::{self, Coverage};
 use super::writer::Writer;
 use crate::backup::encryption::PublicKeys;
 use crate::backup::schedule::BackupSchedule;
-use crate::engine::command::COMMAND_SET;
+use crate::engine::command::{BASELINE_COMMAND_SET, COMMAND_SET};
 use crate::telemetry::metrics::{BACKUP_CUT_SECONDS, BACKUP_LOG_FAILURES, BACKUP_MOMENT_INTERVAL};
 
-/// The nodes with this command set can supply their logs.
-const FIRST_COMMAND_SET: u32 = 12;
 /// Pause between two reads of the logs. A busy log would outgrow its bound within one interval.
 const READ_PAUSE: Duration = Duration::from_secs(1);
 /// Longest pause after an error.
@@ -36,10 +33,15 @@ pub(crate) struct Archiver {
 
 impl Archiver {
     /// Runs until the future is dropped.
-    pub(crate) async fn run(&self, schedule: &BackupSchedule, coverage: &watch::Sender<Coverage>) {
+    pub(crate) async fn run(
+        &self,
+        schedule: &BackupSchedule,
+        origin: u32,
+        coverage: &watch::Sender<Coverage>,
+    ) {
         gauge!(BACKUP_MOMENT_INTERVAL).set(self.interval);
         tokio::join!(
-            self.archive_with_retries(schedule, coverage),
+            self.archive_with_retries(schedule, origin, coverage),
             coverage::report(coverage, &self.source, &schedule.clock)
         );
     }
@@ -47,12 +49,13 @@ impl Archiver {
     async fn archive_with_retries(
         &self,
         schedule: &BackupSchedule,
+        origin: u32,
         coverage: &watch::Sender<Coverage>,
     ) {
         let mut cuts = CutTimes::new(self.interval);
         let mut warned: Option<Instant> = None;
         loop {
-            let Err(error) = self.archive(schedule, coverage, &mut cuts).await;
+            let Err(error) = self.archive(schedule, origin, coverage, &mut cuts).await;
             coverage.send_modify(|coverage| coverage.is_starting = false);
             counter!(BACKUP_LOG_FAILURES).increment(1);
             if warned.is_none_or(|time| time.elapsed() >= WARNING_PAUSE) {
@@ -67,11 +70,11 @@ impl Archiver {
     async fn archive(
         &self,
         schedule: &BackupSchedule,
+        origin: u32,
         coverage: &watch::Sender<Coverage>,
         cuts: &mut CutTimes,
     ) -> anyhow::Result<Infallible> {
-        self.wait_for_versions().await?;
-        let mut writer = Writer::resume(self, schedule, coverage).await?;
+        let mut writer = Writer::resume(self, schedule, origin, coverage).await?;
         loop {
             if Instant::now() >= cuts.next
                 && let Some(cut) = self.cut(cuts).await?
@@ -84,34 +87,27 @@ impl Archiver {
         }
     }
 
-    /// The newest command set that all nodes know, if they all can supply their logs.
-    pub(super) fn command_set(&self) -> Option<u32> {
-        (FIRST_COMMAND_SET..=COMMAND_SET).rfind(|set| self.source.all_nodes_know(*set))
-    }
-
-    /// The nodes of a new cluster need a moment to learn each other's versions.
-    async fn wait_for_versions(&self) -> anyhow::Result<()> {
-        let began = Instant::now();
-        while self.command_set().is_none() {
-            ensure!(
-                began.elapsed() < RETRY_PAUSE,
-                "backup.continuous needs this version on all nodes; upgrade or start the others"
-            );
-            sleep(READ_PAUSE / 10).await;
-        }
-        Ok(())
+    /// The newest command set that all nodes know.
+    pub(super) fn command_set(&self) -> u32 {
+        let common =
+            (BASELINE_COMMAND_SET..=COMMAND_SET).rfind(|set| self.source.all_nodes_know(*set));
+        common.unwrap_or(BASELINE_COMMAND_SET)
     }
 
     async fn cut(&self, cuts: &mut CutTimes) -> anyhow::Result<Option<Cut>> {
         let leaders = self.source.leaders().await?;
         let began = Instant::now();
-        let cut = self.source.cut(&leaders).await;
+        let cut = self.source.cut(&leaders, cuts.pause_limit).await;
         histogram!(BACKUP_CUT_SECONDS).record(began.elapsed());
-        cuts.plan_next(began, cut.is_ok());
         if let Err(error) = &cut {
             counter!(BACKUP_LOG_FAILURES).increment(1);
-            tracing::info!(%error, "the continuous backup has skipped a moment");
+            // A single failure is normal when a leader changes.
+            match cuts.intervals_after_failure {
+                1 => tracing::info!(%error, "the continuous backup has skipped a moment"),
+                _ => tracing::warn!(%error, "the continuous backup has skipped another moment"),
+            }
         }
+        cuts.plan_next(began, cut.is_ok());
         Ok(cut.ok())
     }
 }
@@ -121,20 +117,29 @@ struct CutTimes {
     interval: Duration,
     next: Instant,
     intervals_after_failure: u32,
+    /// A slow disk or link needs a longer pause.
+    pause_limit: PauseLimit,
 }
 
 impl CutTimes {
     fn new(interval: Duration) -> CutTimes {
-        CutTimes { interval, next: Instant::now(), intervals_after_failure: 1 }
+        CutTimes {
+            interval,
+            next: Instant::now(),
+            intervals_after_failure: 1,
+            pause_limit: PauseLimit::Short,
+        }
     }
 
     fn plan_next(&mut self, last: Instant, has_succeeded: bool) {
         if has_succeeded {
             self.next = last + self.interval;
             self.intervals_after_failure = 1;
+            self.pause_limit = PauseLimit::after_success(last.elapsed());
         } else {
             self.next = last + self.interval * self.intervals_after_failure;
             self.intervals_after_failure = MAX_CUT_INTERVALS.min(self.intervals_after_failure * 2);
+            self.pause_limit = PauseLimit::Long;
         }
     }
 }

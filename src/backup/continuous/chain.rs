@@ -9,8 +9,9 @@ use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
 
 use super::file::{Defect, HEADER_BYTES, LogFile, Moment, Span};
+use crate::backup::buckets::is_archived;
 use crate::backup::location::Location;
-use crate::backup::manifest::{ChainLink, format_millis};
+use crate::backup::manifest::{ChainLink, LastFile, format_millis};
 
 /// A quiet cluster writes many small files, so the latency of a bucket would decide the time of a restore.
 const PARALLEL_DOWNLOADS: usize = 8;
@@ -72,21 +73,41 @@ impl Chain {
     }
 
     /// The first file that a base needs and that does not exist.
-    pub(crate) fn first_missing(&self, base: &ChainLink) -> Option<u64> {
-        if self.last() < base.after_file {
-            return Some(base.after_file);
+    pub(crate) fn first_missing(&self, after_file: u64) -> Option<u64> {
+        if self.last() < after_file {
+            return Some(after_file);
         }
-        (base.after_file + 1..self.last()).find(|number| !self.sizes.contains_key(number))
+        (after_file + 1..self.last()).find(|number| !self.sizes.contains_key(number))
     }
 
     /// Reads only the header of a file.
     pub(super) async fn span(&self, number: u64) -> anyhow::Result<Result<Span, Defect>> {
-        let content = match self.sizes.get(&number) {
-            None => None,
-            Some(..=HEADER_BYTES) => self.folder.read(&file_name(number)).await?,
-            Some(_) => self.folder.read_range(&file_name(number), Some(0..HEADER_BYTES)).await?,
+        let read = match self.sizes.get(&number) {
+            None => Ok(None),
+            Some(..=HEADER_BYTES) => self.folder.read(&file_name(number)).await,
+            Some(_) => self.folder.read_range(&file_name(number), Some(0..HEADER_BYTES)).await,
+        };
+        let content = match read {
+            Err(error) if is_archived(&error) => return Ok(Err(Defect::Archived)),
+            read => read?,
         };
         Ok(self.parse(number, content).map(|file| file.span().clone()))
+    }
+
+    /// The time of a base in the order of this chain. A clock that is behind must not put a base before the moments that it contains.
+    pub(crate) async fn millis_of(&self, base: &ChainLink) -> i64 {
+        // A restore does not need this file, so it may be missing or unreadable.
+        let span = self.span(base.after_file).await.ok().and_then(Result::ok);
+        span.and_then(|span| span.moment).map_or(base.millis, |it| it.millis.max(base.millis))
+    }
+
+    /// Whether this is the last file of the chain. Of an archived file, only the number is known.
+    pub(super) async fn ends_with(&self, file: &LastFile) -> anyhow::Result<bool> {
+        Ok(match self.span(self.last()).await? {
+            Ok(span) => span.as_last_file() == *file,
+            Err(Defect::Archived) => self.last() == file.number,
+            Err(_) => false,
+        })
     }
 
     /// Downloads files, and returns them in order, each with its number.
@@ -115,7 +136,7 @@ impl Chain {
     pub(crate) async fn reach(&self, base: &ChainLink, millis: i64) -> anyhow::Result<Reach> {
         let mut reached = base.after_file;
         let mut moment = None;
-        let (mut beyond, mut end) = match self.first_missing(base) {
+        let (mut beyond, mut end) = match self.first_missing(base.after_file) {
             Some(number) => (number, End::Defect(number, Defect::Missing)),
             None => (self.last() + 1, End::NoFurtherMoment),
         };

@@ -8,7 +8,7 @@ use metrics::gauge;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::backup::manifest::{ChainLink, NANOS_PER_MILLI};
+use crate::backup::manifest::{BaseMark, LastFile};
 use crate::clock::Clock;
 use crate::telemetry::metrics::BACKUP_MOMENT_AGE;
 
@@ -18,13 +18,17 @@ const REPORT_PAUSE: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Run {
     pub(crate) chain: String,
+    /// A base must contain this file. The run begins with it, or the keys have changed after it.
     pub(crate) first_file: u64,
+    pub(crate) earlier_chains: Vec<LastFile>,
+    /// The latest time of the run before this one.
+    pub(crate) time_before: Option<i64>,
 }
 
 impl Run {
     /// Whether a backup is a base of this run, which must be the last one of its chain.
-    pub(crate) fn continues(&self, link: &ChainLink) -> bool {
-        link.chain == self.chain && link.after_file >= self.first_file
+    pub(crate) fn continues(&self, base: &BaseMark) -> bool {
+        base.chain == self.chain && base.after_file >= self.first_file
     }
 }
 
@@ -33,11 +37,11 @@ impl Run {
 pub(crate) struct Coverage {
     /// True during the first attempt of the archiver to continue its chain, and while it begins another.
     pub(crate) is_starting: bool,
-    /// `None` until the archiver has checked that the log of the cluster continues this run.
+    /// `None` until the archiver has checked that the log of the cluster continues this run, and while the chain is missing.
     pub(crate) run: Option<Run>,
     pub(crate) last_file: u64,
     /// The newest complete base.
-    base: Option<ChainLink>,
+    base: Option<BaseMark>,
     /// The run has all changes up to this time.
     archived_until: Option<i64>,
     /// The newest state that can be restored was still current at this time.
@@ -49,7 +53,7 @@ impl Coverage {
         Coverage { is_starting: has_archiver, ..Coverage::default() }
     }
 
-    pub(crate) fn set_base(&mut self, base: Option<ChainLink>) {
+    pub(crate) fn set_base(&mut self, base: Option<BaseMark>) {
         self.base = base;
         self.update();
     }
@@ -73,7 +77,7 @@ pub(super) async fn report(coverage: &watch::Sender<Coverage>, source: &LogSourc
     let _end = EndOfReports(source);
     let began = Instant::now();
     loop {
-        let age = |millis: i64| (clock.now() / NANOS_PER_MILLI - millis).max(0) as u64 / 1000;
+        let age = |millis: i64| (clock.now_millis() - millis).max(0) as u64 / 1000;
         let moment_age = coverage.borrow().newest_moment.map(age);
         source.report(Some(ContinuousBackup { moment_age }));
         // The alert must also fire if there never was a moment.

@@ -15,7 +15,7 @@ use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
 use crate::backup::encryption::{PublicKeys, SecretKeys};
-use crate::backup::manifest::hex;
+use crate::backup::manifest::{LastFile, hex};
 use crate::backup::read::decode;
 use crate::backup::write::compress;
 use crate::engine::command::COMMAND_SET;
@@ -63,6 +63,10 @@ impl Span {
     pub(crate) fn own_moment(&self) -> Option<&Moment> {
         self.moment.as_ref().filter(|moment| moment.file == self.number)
     }
+
+    pub(super) fn as_last_file(&self) -> LastFile {
+        LastFile { chain: self.chain.clone(), number: self.number, id: self.id }
+    }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -91,6 +95,8 @@ struct GroupEntries {
 pub(crate) enum Defect {
     #[error("is missing")]
     Missing,
+    #[error("is in an archive tier of the bucket, and must be brought back online")]
+    Archived,
     #[error("is damaged: it has a wrong checksum")]
     WrongChecksum,
     #[error("is damaged: it has the content of another file")]
@@ -113,7 +119,6 @@ pub(super) fn encode(span: Span, entries: Entries, keys: &PublicKeys) -> anyhow:
     let body = [encryption.add(compressed)?, encryption.finish()?].concat();
     let line = serde_json::to_vec(&Header {
         format: FORMAT,
-
         span,
         encrypted: !keys.texts().is_empty(),
         sha256: sha256(&body),

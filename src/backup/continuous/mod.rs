@@ -5,7 +5,8 @@
 //! - A *run* is a part of a chain that lacks no entry. After an outage beyond the bound of the log, a new run begins.
 //! - A *base* is a scheduled backup from which a run leads on. Its manifest has a link to the chain.
 //!
-//! [`file`](mod@file) has the format, [`chain`] reads and deletes files, and [`periods`] lists and verifies whole chains. The
+//! [`file`](mod@file) has the format, [`chain`] reads and deletes files, [`periods`] lists and verifies whole chains, and
+//! [`lineage`] finds the chains that continue each other. The
 //! [`archiver`] decides when to cut, its [`writer`] stores the files, and [`coverage`] says what can be restored by now.
 //!
 //! docs/internals/continuous-backups.md has the reasons.
@@ -14,5 +15,6 @@ pub(super) mod archiver;
 pub(super) mod chain;
 pub(super) mod coverage;
 pub(super) mod file;
+pub(super) mod lineage;
 pub(super) mod periods;
 mod writer;

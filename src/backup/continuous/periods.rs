@@ -1,86 +1,102 @@
 //! Lists the times that the chains of a location can restore, and verifies their files.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 
 use futures::TryStreamExt as _;
 use tokio::task::spawn_blocking;
 
 use super::chain::{Chain, End};
-use super::file::Defect;
+use super::file::{Defect, Moment};
+use super::lineage::{self, Base, BasedChain};
 use crate::backup::encryption::SecretKeys;
 use crate::backup::manifest::ChainLink;
-use crate::backup::read::Inventory;
+use crate::backup::read::{Inventory, StoredBackup};
 
 /// A time without a gap in which the moments of one chain can be restored.
 pub(crate) struct Period {
     pub(crate) chain: Chain,
-    /// The names of its bases, the oldest first.
-    pub(crate) backups: Vec<String>,
+    /// In the order of the log. There is at least one.
+    pub(crate) bases: Vec<Base>,
     pub(crate) first_millis: i64,
     pub(crate) last_millis: i64,
     /// Set if the period ends at a missing or damaged file.
     pub(crate) problem: Option<anyhow::Error>,
-    first_base: ChainLink,
-    last_file: u64,
+    last_moment: Option<Moment>,
 }
 
-/// Returns the periods that begin at the backups of an inventory, the oldest first.
+/// Returns the periods that begin at the backups of an inventory. Those of each chain are in the order of its log.
 pub(crate) async fn periods(inventory: &Inventory) -> anyhow::Result<Vec<Period>> {
-    let mut by_chain = BTreeMap::<&str, Vec<_>>::new();
-    for backup in &inventory.backups {
-        if let Some(link) = backup.link() {
-            by_chain.entry(&link.chain).or_default().push((backup.folder.name(), link));
-        }
-    }
+    let mut chains = lineage::chains(inventory).await?;
+    chains.sort_by_key(|chain| chain.bases.first().map(|base| base.backup.order()));
     let mut periods = Vec::new();
-    for (name, bases) in by_chain {
-        let chain = Chain::open(inventory.location.child(name)).await?;
-        let mut bases = bases.into_iter().peekable();
-        while let Some((name, base)) = bases.next() {
-            let mut period = Period::from_base(&chain, name, base).await?;
-            while let Some((name, base)) =
-                bases.next_if(|(_, base)| base.after_file <= period.last_file)
-            {
-                period.backups.push(name.to_owned());
-                period.last_millis = period.last_millis.max(base.millis);
-            }
-            periods.push(period);
-        }
+    for chain in &chains {
+        periods.extend(chain.periods().await?);
     }
-    periods.sort_by_key(|period| period.first_millis);
     Ok(periods)
 }
 
+impl BasedChain {
+    pub(crate) async fn periods(&self) -> anyhow::Result<Vec<Period>> {
+        let mut periods: Vec<Period> = Vec::new();
+        for base in &self.bases {
+            match periods.last_mut() {
+                Some(period) if base.link.after_file <= period.last_file() => period.add(base),
+                _ => periods.push(Period::from_base(&self.chain, base).await?),
+            }
+        }
+        Ok(periods)
+    }
+}
+
 impl Period {
-    async fn from_base(chain: &Chain, name: &str, base: &ChainLink) -> anyhow::Result<Period> {
-        let reach = chain.reach(base, i64::MAX).await?;
-        let last_millis = reach.moment.as_ref().map_or(base.millis, |moment| moment.millis);
+    async fn from_base(chain: &Chain, base: &Base) -> anyhow::Result<Period> {
+        let base_millis = chain.millis_of(&base.link).await;
+        let reach = chain.reach(&base.link, i64::MAX).await?;
+        let last_millis = reach.moment.as_ref().map_or(base_millis, |moment| moment.millis);
         let problem = match &reach.end {
             End::Defect(number, defect) => Some(chain.broken(*number, defect, last_millis)),
             _ => None,
         };
         Ok(Period {
             chain: chain.clone(),
-            backups: vec![name.to_owned()],
-            first_millis: base.millis,
+            bases: vec![base.clone()],
+            // The clock of the base may have been ahead.
+            first_millis: base_millis.min(last_millis),
             last_millis,
             problem,
-            first_base: base.clone(),
-            last_file: reach.moment.map_or(base.after_file, |moment| moment.file),
+            last_moment: reach.moment,
         })
+    }
+
+    fn add(&mut self, base: &Base) {
+        if !self.last_moment.as_ref().is_some_and(|moment| moment.follows(&base.link)) {
+            self.last_millis = self.last_millis.max(base.link.millis);
+        }
+        self.bases.push(base.clone());
+    }
+
+    pub(crate) fn has_base(&self, backup: &StoredBackup) -> bool {
+        self.bases.iter().any(|base| base.backup.folder.name() == backup.folder.name())
+    }
+
+    fn first_base(&self) -> &ChainLink {
+        &self.bases[0].link
+    }
+
+    fn last_file(&self) -> u64 {
+        self.last_moment.as_ref().map_or(self.first_base().after_file, |moment| moment.file)
     }
 
     /// Size of the files of the chain in this period.
     pub(crate) fn bytes(&self) -> u64 {
-        self.chain.bytes(self.first_base.after_file + 1..=self.last_file)
+        self.chain.bytes(self.first_base().after_file + 1..=self.last_file())
     }
 
     /// Reads all files, and compares them with their checksums. With a key file, it also decrypts them.
     pub(crate) async fn verify(&mut self, key_file: Option<&Path>) -> anyhow::Result<()> {
         let keys = key_file.map(|path| SecretKeys::read(path, &[])).transpose()?;
         let mut reached = self.first_millis;
-        let mut files = self.chain.download(self.first_base.after_file + 1..=self.last_file);
+        let mut files = self.chain.download(self.first_base().after_file + 1..=self.last_file());
         while let Some((number, file)) = files.try_next().await? {
             let keys = keys.clone();
             let check = spawn_blocking(move || {
@@ -92,7 +108,7 @@ impl Period {
             });
             let moment =
                 check.await?.map_err(|defect| self.chain.broken(number, &defect, reached))?;
-            if let Some(moment) = moment.filter(|moment| moment.follows(&self.first_base)) {
+            if let Some(moment) = moment.filter(|moment| moment.follows(self.first_base())) {
                 reached = moment.millis;
             }
         }

@@ -2,24 +2,27 @@
 //!
 //! A file takes three steps: the cluster records its [`Span`], the node uploads it, and the cluster records it as stored. So
 //! after an error or a change of the leader, the last file of the location is one of the two in the record. If it is
-//! another, a different data folder has written it, and this cluster begins a chain of its own.
+//! another, a different data folder has written it, and this cluster begins a chain of its own. If there is none, the
+//! location may only be away, and the node waits for it.
 
 use std::time::Duration;
 
-use anyhow::ensure;
-use durahub_cluster::backup::log_source::{ArchiveRecord, Cut, has_program_commands};
+use anyhow::{bail, ensure};
+use durahub_cluster::backup::log_source::{Cut, has_program_commands};
 use futures::future::try_join_all;
 use metrics::counter;
 use prost::Message as _;
-use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
 use super::archiver::Archiver;
 use super::chain::{Chain, chain_name, file_name};
 use super::coverage::{Coverage, Run};
-use super::file::{self, Entries, Moment, Span};
-use crate::backup::manifest::{NANOS_PER_MILLI, short_origin};
+use super::file::{self, Defect, Entries, Moment, Span};
+use crate::backup::buckets::is_archived;
+use crate::backup::encryption::PublicKeys;
+use crate::backup::manifest::{CLOCK_TOLERANCE_MILLIS, NANOS_PER_MILLI};
+use crate::backup::record::Record;
 use crate::backup::schedule::BackupSchedule;
 use crate::telemetry::metrics::{BACKUP_GAPS, BACKUP_LOG_BYTES};
 
@@ -31,29 +34,23 @@ const READ_BYTES: u64 = 16 << 20;
 const SMALL_READ_BYTES: usize = 64 << 10;
 /// Pause for a replica that has not applied a committed entry yet.
 const APPLY_PAUSE: Duration = Duration::from_millis(20);
-/// The clocks of two leaders may differ by this much without a new run.
-const CLOCK_TOLERANCE_MILLIS: i64 = 60_000;
+/// The node waits this long for a chain that has disappeared from its location.
+const MISSING_CHAIN_MILLIS: i64 = 3_600_000;
+/// An idle cluster records the time this often.
+const IDLE_NOTE_MILLIS: i64 = 300_000;
+/// A chain names at most this many last files of earlier chains.
+const EARLIER_CHAINS: usize = 32;
 
 const PURGED: &str = "the nodes have purged log entries before they were stored";
-
-/// The state in the [`ArchiveRecord`]. Every later version must be able to read it.
-#[derive(Default, Serialize, Deserialize)]
-struct State {
-    /// The last file that is surely stored.
-    stored: Span,
-    /// The file that may be on its way.
-    next: Option<Span>,
-    /// See [`Coverage::newest_moment`]. A new leader reports it until it reaches the location.
-    newest_moment: Option<i64>,
-}
 
 /// Writes a chain. After an error, it must be dropped.
 pub(super) struct Writer<'a> {
     archiver: &'a Archiver,
     schedule: &'a BackupSchedule,
+    /// The number of the cluster.
+    origin: u32,
     coverage: &'a watch::Sender<Coverage>,
-    revision: u64,
-    stored: Span,
+    record: Record,
     /// The entries after the stored file that were read so far, and their size.
     entries: Entries,
     bytes: usize,
@@ -66,44 +63,116 @@ impl<'a> Writer<'a> {
     pub(super) async fn resume(
         archiver: &'a Archiver,
         schedule: &'a BackupSchedule,
+        origin: u32,
         coverage: &'a watch::Sender<Coverage>,
     ) -> anyhow::Result<Writer<'a>> {
-        let record = archiver.source.record().await?;
-        let state = match record.revision {
-            0 => State::default(),
-            _ => serde_json::from_slice(&record.state)?,
-        };
-        coverage.send_modify(|it| it.newest_moment = it.newest_moment.or(state.newest_moment));
+        let record = Record::read(&archiver.source).await?;
+        coverage.send_modify(|it| it.newest_moment = it.newest_moment.or(record.newest_moment));
         let mut writer = Writer {
             archiver,
             schedule,
+            origin,
             coverage,
-            revision: record.revision,
-            entries: vec![Vec::new(); state.stored.indexes.len()],
+            entries: vec![Vec::new(); record.stored.indexes.len()],
             bytes: 0,
-            has_changes: state.stored.own_moment().is_none(),
-            stored: state.stored,
+            has_changes: record.stored.own_moment().is_none(),
+            record,
         };
-        match record.revision {
+        match writer.record.stored.number {
             0 => writer.begin_chain().await?,
-            _ => writer.continue_chain(state.next).await?,
+            _ => writer.continue_chain().await?,
         }
-        tracing::info!(chain = writer.stored.chain, "the continuous backup runs");
+        tracing::info!(chain = writer.record.stored.chain, "the continuous backup runs");
         Ok(writer)
     }
 
-    async fn continue_chain(&mut self, next: Option<Span>) -> anyhow::Result<()> {
-        let chain = Chain::open(self.schedule.location.child(&self.stored.chain)).await?;
-        let last = chain.span(chain.last()).await?.ok();
+    async fn continue_chain(&mut self) -> anyhow::Result<()> {
+        let Record { stored, next, .. } = self.record.clone();
+        let chain = Chain::open(self.schedule.location.child(&stored.chain)).await?;
+        let last = match chain.span(chain.last()).await? {
+            Ok(last) if last == stored || Some(&last) == next.as_ref() => last,
+            // The last file of an idle cluster can be old enough for a lifecycle rule.
+            Err(Defect::Archived) if chain.last() == stored.number => stored,
+            Err(Defect::Missing) => return self.wait_for_chain(&chain).await,
+            _ => {
+                let name = file_name(stored.number);
+                let is_unlisted =
+                    chain.last() < stored.number && chain.folder.contains(&name).await?;
+                ensure!(!is_unlisted, "the listing of {} lacks its file {name}", chain.folder);
+                return self.succeed_chain().await;
+            }
+        };
+        let before = self.record.clone();
+        self.note_settings();
+        if self.record != before {
+            self.write_record().await?;
+        }
         match next {
-            Some(next) if last.as_ref() == Some(&next) => self.confirm(next).await,
-            _ if last.as_ref() != Some(&self.stored) => self.leave_chain().await,
+            Some(next) if last == next => self.confirm(next).await,
             Some(next) => self.repeat(next).await,
             None => {
                 self.publish();
                 Ok(())
             }
         }
+    }
+
+    /// Notes the location and the keys of this node, before it stores a file with them.
+    fn note_settings(&mut self) {
+        let record = &mut self.record;
+        record.location = Some(self.schedule.location.full_name());
+        record.missing_since = None;
+        let keys = self.archiver.keys.fingerprint();
+        // Version 0.1.1 records no keys. A cluster that encrypts cannot tell whether it always had the present ones.
+        let earlier = record.keys.clone().unwrap_or_else(|| PublicKeys::default().fingerprint());
+        if earlier != keys {
+            record.keys_after_file = record.next.as_ref().unwrap_or(&record.stored).number;
+        }
+        record.keys = Some(keys);
+    }
+
+    /// A drive that is not mounted looks like an empty folder. Meanwhile the logs keep the changes, as in any outage.
+    async fn wait_for_chain(&mut self, chain: &Chain) -> anyhow::Result<()> {
+        let is_same_location = self.record.location == Some(self.schedule.location.full_name());
+        if !is_same_location || self.has_only_earlier_chains().await? {
+            return self.succeed_chain().await;
+        }
+        self.coverage.send_modify(|coverage| coverage.run = None);
+        let problem = format!(
+            "the chain {} has disappeared; the node keeps the changes, and waits an hour for it; to begin a new chain at \
+             once, set another location in backup.to",
+            chain.folder
+        );
+        let now = self.schedule.clock.now_millis();
+        match self.record.missing_since {
+            Some(since) if (now - since).abs() >= MISSING_CHAIN_MILLIS => {
+                return self.succeed_chain().await;
+            }
+            Some(_) => {}
+            None => {
+                self.record.missing_since = Some(now);
+                self.write_record().await?;
+                tracing::warn!("{problem}");
+            }
+        }
+        bail!(problem)
+    }
+
+    /// Whether the drive has returned after the node had begun a chain in its empty mount point.
+    async fn has_only_earlier_chains(&self) -> anyhow::Result<bool> {
+        let folders = self.schedule.location.children().await?;
+        let is_listed = |chain: &str| folders.iter().any(|folder| folder.name() == chain);
+        let Record { stored, earlier_chains, .. } = &self.record;
+        Ok(!is_listed(&stored.chain) && earlier_chains.iter().any(|it| is_listed(&it.chain)))
+    }
+
+    /// Begins a chain that names the end of the present one. If that chain really ends there, a restore needs no choice.
+    async fn succeed_chain(&mut self) -> anyhow::Result<()> {
+        let Record { stored, next, earlier_chains, .. } = &mut self.record;
+        earlier_chains.push(stored.as_last_file());
+        earlier_chains.extend(next.as_ref().map(Span::as_last_file));
+        earlier_chains.drain(..earlier_chains.len().saturating_sub(EARLIER_CHAINS));
+        self.leave_chain().await
     }
 
     /// Stores a file that an earlier attempt has recorded. That upload may still arrive, so the content must be the same.
@@ -118,7 +187,7 @@ impl<'a> Writer<'a> {
     }
 
     async fn leave_chain(&mut self) -> anyhow::Result<()> {
-        let chain = self.stored.chain.clone();
+        let chain = self.record.stored.chain.clone();
         self.begin_chain().await?;
         counter!(BACKUP_GAPS).increment(1);
         tracing::warn!(
@@ -135,9 +204,11 @@ impl<'a> Writer<'a> {
             coverage.is_starting = true;
             coverage.run = None;
         });
-        let origin = short_origin(self.schedule.cluster.origin());
-        let chain = chain_name(origin, self.schedule.clock.entropy() as u32);
-        self.stored = Span { chain, ..Span::default() };
+        let chain = chain_name(self.origin, self.schedule.clock.entropy() as u32);
+        self.record.stored = Span { chain, ..Span::default() };
+        self.record.next = None;
+        self.record.keys_after_file = 0;
+        self.note_settings();
         let span = self.first_span_of_run().await?;
         self.upload(span).await
     }
@@ -154,6 +225,8 @@ impl<'a> Writer<'a> {
 
     async fn first_span_of_run(&mut self) -> anyhow::Result<Span> {
         self.entries.clear();
+        self.record.time_before_run = self.latest_time();
+        self.record.idle_until = None;
         let indexes = self.archiver.source.begin().await?;
         let span = self.next_span();
         Ok(Span { run: span.number, indexes, moment: None, ..span })
@@ -186,20 +259,16 @@ impl<'a> Writer<'a> {
             }
         }
         let millis = cut.time / NANOS_PER_MILLI;
-        // A restore searches a run by time, so its moments must be in order.
-        if self
-            .stored
-            .moment
-            .as_ref()
-            .is_some_and(|last| last.millis > millis + CLOCK_TOLERANCE_MILLIS)
-        {
+        // A restore searches a run by time, so its moments must be in order, also if the clocks of two leaders differ a little.
+        let last_millis = self.record.stored.moment.as_ref().map(|last| last.millis);
+        if self.latest_time().is_some_and(|latest| latest > millis + CLOCK_TOLERANCE_MILLIS) {
             return self.give_up_run("the clock has gone back").await;
         }
         if self.has_changes {
             let span = self.next_span();
             let moment = Moment {
                 file: span.number,
-                millis,
+                millis: last_millis.map_or(millis, |last| millis.max(last + 1)),
                 command_time: positions.iter().map(|it| it.time).fold(cut.time, i64::max),
                 indexes,
                 state_hashes: positions.iter().map(|it| it.state_hash).collect(),
@@ -207,14 +276,30 @@ impl<'a> Writer<'a> {
             self.store(Span { moment: Some(moment), ..span }).await?;
         } else {
             self.check_last_file().await?;
+            self.note_idle_time(millis).await?;
         }
         self.coverage.send_modify(|coverage| coverage.set_archived_until(millis));
         Ok(())
     }
 
+    /// The latest time that a clock has shown at a cut of this run.
+    fn latest_time(&self) -> Option<i64> {
+        let of_moment = self.record.stored.moment.as_ref().map(|moment| moment.millis);
+        of_moment.into_iter().chain(self.record.idle_until).max()
+    }
+
+    /// An idle cluster stores no moments. Without this time, it could not tell that its clock has gone back.
+    async fn note_idle_time(&mut self, millis: i64) -> anyhow::Result<()> {
+        if self.latest_time().is_none_or(|latest| millis >= latest + IDLE_NOTE_MILLIS) {
+            self.record.idle_until = Some(millis);
+            self.write_record().await?;
+        }
+        Ok(())
+    }
+
     /// The index of the last entry that was read from each group.
     fn indexes(&self) -> Vec<u64> {
-        let groups = self.stored.indexes.iter().zip(&self.entries);
+        let groups = self.record.stored.indexes.iter().zip(&self.entries);
         groups.map(|(stored, entries)| stored + entries.len() as u64).collect()
     }
 
@@ -248,11 +333,11 @@ impl<'a> Writer<'a> {
 
     fn next_span(&self) -> Span {
         Span {
-            number: self.stored.number + 1,
+            number: self.record.stored.number + 1,
             id: self.schedule.clock.entropy(),
-            command_set: self.archiver.command_set().unwrap_or(self.stored.command_set),
+            command_set: self.archiver.command_set(),
             indexes: self.indexes(),
-            ..self.stored.clone()
+            ..self.record.stored.clone()
         }
     }
 
@@ -261,15 +346,20 @@ impl<'a> Writer<'a> {
     }
 
     async fn store(&mut self, span: Span) -> anyhow::Result<()> {
-        self.record(Some(span.clone())).await?;
+        self.record.next = Some(span.clone());
+        self.write_record().await?;
         self.upload(span).await
     }
 
     /// A write creates its folder. Without this check, an emptied location would get moments that nobody can restore.
     async fn check_last_file(&self) -> anyhow::Result<()> {
-        let folder = self.schedule.location.child(&self.stored.chain);
-        let name = file_name(self.stored.number);
-        ensure!(folder.contains(&name).await?, "the file {folder}/{name} has disappeared");
+        let folder = self.schedule.location.child(&self.record.stored.chain);
+        let name = file_name(self.record.stored.number);
+        let exists = match folder.contains(&name).await {
+            Err(error) if is_archived(&error) => true,
+            exists => exists?,
+        };
+        ensure!(exists, "the file {folder}/{name} has disappeared");
         Ok(())
     }
 
@@ -291,33 +381,32 @@ impl<'a> Writer<'a> {
         self.entries = vec![Vec::new(); span.indexes.len()];
         self.bytes = 0;
         self.has_changes = span.own_moment().is_none();
-        self.stored = span;
-        self.record(None).await?;
+        self.record.stored = span;
+        self.record.next = None;
+        self.write_record().await?;
         self.publish();
         Ok(())
     }
 
     fn publish(&self) {
-        let Span { chain, number, run, .. } = &self.stored;
+        let Span { chain, number, run, .. } = &self.record.stored;
         self.coverage.send_modify(|coverage| {
             coverage.is_starting = false;
-            coverage.run = Some(Run { chain: chain.clone(), first_file: *run });
+            coverage.run = Some(Run {
+                chain: chain.clone(),
+                first_file: self.record.keys_after_file.max(*run),
+                earlier_chains: self.record.earlier_chains.clone(),
+                time_before: self.record.time_before_run,
+            });
             coverage.last_file = *number;
-            if let Some(moment) = self.stored.own_moment() {
+            if let Some(moment) = self.record.stored.own_moment() {
                 coverage.set_archived_until(moment.millis);
             }
         });
     }
 
-    async fn record(&mut self, next: Option<Span>) -> anyhow::Result<()> {
-        let newest_moment = self.coverage.borrow().newest_moment;
-        let state = State { stored: self.stored.clone(), next, newest_moment };
-        self.revision += 1;
-        let record = ArchiveRecord {
-            revision: self.revision,
-            indexes: self.stored.indexes.clone(),
-            state: serde_json::to_vec(&state)?.into(),
-        };
-        Ok(self.archiver.source.set_record(record).await?)
+    async fn write_record(&mut self) -> anyhow::Result<()> {
+        self.record.newest_moment = self.coverage.borrow().newest_moment;
+        self.record.write(&self.archiver.source).await
     }
 }

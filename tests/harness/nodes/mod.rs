@@ -157,11 +157,16 @@ impl Cluster {
 
     /// Starts a node that joins the cluster through a running node and gets this id.
     pub async fn join(&mut self, id: u64) {
+        self.prepare_join(id).await;
+        self.restart(id).await;
+    }
+
+    /// Like [`Cluster::join`], but does not start the node.
+    pub async fn prepare_join(&mut self, id: u64) {
         self.add_node(id).await;
         let (through, own) = (&self.advertised[&self.running()[0]], &self.advertised[&id]);
         let args = ["--join", through, "--advertise-peer", own].map(str::to_owned);
         self.options_mut(id).args = args.into();
-        self.restart(id).await;
     }
 
     pub fn node(&self, id: u64) -> &TestServer {

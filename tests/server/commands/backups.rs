@@ -175,3 +175,23 @@ async fn a_choice_among_the_backups_of_several_clusters_gets_a_warning() {
     let with_key = ["backup", "verify", "--from", text(&of_main), "--secret-key-file", "key.txt"];
     run(&main, &with_key).await.code(0).says("is not encrypted");
 }
+
+#[test]
+fn config_check_refuses_a_bucket_with_which_the_node_cannot_start() {
+    let check = |args: &[&str], variable: (&str, &str)| {
+        let mut command = Command::new(harness::binary());
+        command.env_remove("AZURE_STORAGE_ACCOUNT_NAME").env(variable.0, variable.1);
+        let checked = output(command.args(["config", "check"]).args(args));
+        (checked.status.code().unwrap(), String::from_utf8(checked.stderr).unwrap())
+    };
+    let missing_key = ("GOOGLE_SERVICE_ACCOUNT", "missing.json");
+    for args in
+        [&["--backup-to=az://backups"][..], &["--backup-to=az://backups", "--without-files"]]
+    {
+        let (code, error) = check(args, missing_key);
+        assert!(code == 1 && error.contains("set AZURE_STORAGE_ACCOUNT_NAME"), "{error}");
+        assert_eq!(check(args, ("AZURE_STORAGE_ACCOUNT_NAME", "shop")).0, 0);
+    }
+    assert_eq!(check(&["--backup-to=gs://backups"], missing_key).0, 1);
+    assert_eq!(check(&["--backup-to=gs://backups", "--without-files"], missing_key).0, 0);
+}

@@ -1,4 +1,4 @@
-//! Continuous backups of one node. `tests/long/cluster/continuous_backups.rs` has clusters and outages of the location.
+//! Continuous backups of one node. `tests/long/cluster/continuous_backups/` has clusters and outages of the location.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -288,6 +288,11 @@ async fn retention_deletes_the_files_that_no_kept_backup_needs() {
     server.options_mut().args.retain(|arg| !arg.contains("continuous"));
     server.restart().await;
     until("the chain is deleted with its last base", async || !chain.exists()).await;
+
+    // The node does not wait for a chain that it has deleted itself.
+    server.options_mut().args.push("--backup-continuous=1s".into());
+    server.restart().await;
+    add_moment(&server, location, "c").await;
 }
 
 /// Never replace this archive. A release that changes the format or the engine adds its own.

@@ -312,7 +312,10 @@ def settings(objects, container, values):
         with tempfile.NamedTemporaryFile("w", suffix=".toml") as file:
             file.write(text)
             file.flush()
-            judged = subprocess.run([binary, "config", "check", "--without-files", "--config", file.name], capture_output=True, text=True)
+            # Like the chart's job, the check needs the variables of a bucket.
+            of_bucket = {it["name"]: it.get("value", "x") for it in values["extraEnv"] if it["name"].startswith("AZURE_")}
+            check = [binary, "config", "check", "--without-files", "--config", file.name]
+            judged = subprocess.run(check, env=os.environ | of_bucket, capture_output=True, text=True)
         assert judged.returncode == 0, f"{judged.stderr}\n{text}"
         effective.append(read_toml(judged.stdout))
         # Every file that the settings name must be mounted.

@@ -1,0 +1,50 @@
+//! Freezes all task hubs during a restore.
+//!
+//! Say that an operator restores last week's state to read an order that the retention has deleted since. The restored node
+//! would delete this order again within its first second. A frozen task hub deletes nothing, and hands out no work.
+
+use std::collections::BTreeMap;
+
+use durahub_cluster::backup::restore::{Restore, RestorePoint};
+use ring::digest::{SHA256, digest};
+
+use super::manifest::id_of;
+use crate::engine::command::{COMMAND_SET, SetFrozen, SetHubSettings, SetRetention};
+use crate::engine::state::HubRecord;
+use crate::engine::{self, Command, Stamp, read};
+use crate::partition::state_machine::EngineView;
+
+/// Returns the point at which the new cluster begins. It has another id, so nodes that disagree about the freeze refuse each
+/// other.
+pub(super) fn new_point(point: RestorePoint) -> RestorePoint {
+    let text = format!("{} frozen {COMMAND_SET}", point.backup_id);
+    RestorePoint { backup_id: id_of(digest(&SHA256, text.as_bytes())), ..point }
+}
+
+/// Applies the commands of `durahub hub freeze` to the loaded groups. Blocks the calling thread.
+pub(super) fn freeze_all(restore: &Restore, point: RestorePoint) -> std::io::Result<()> {
+    let stamp = Stamp { now: point.time, seed: 0, sequence: 0 };
+    let mut hubs = BTreeMap::new();
+    for group in 0..=point.partitions {
+        restore.change_group(group, |rows| {
+            let view = EngineView(rows);
+            if group == 0 {
+                hubs = read::hubs(&view);
+            }
+            // The commands for different task hubs change different rows.
+            let commands = hubs.iter().map(|(name, hub)| command(group, name, hub).into_bytes());
+            commands.flat_map(|command| engine::apply(&view, stamp, &command).changes).collect()
+        })?;
+    }
+    Ok(())
+}
+
+fn command(group: u32, name: &str, hub: &HubRecord) -> Command {
+    if group > 0 {
+        return Command::SetFrozen(SetFrozen { hub: hub.id, is_frozen: true });
+    }
+    Command::SetHubSettings(SetHubSettings {
+        retention: SetRetention { name: name.to_owned(), ..SetRetention::default() },
+        values: BTreeMap::from([(HubRecord::FROZEN.to_owned(), "yes".to_owned())]),
+    })
+}

@@ -1,0 +1,70 @@
+//! What the cluster remembers about its backups. It is one JSON object in the metadata group.
+//!
+//! Every later version must be able to read it. Version 0.1.1 keeps only the first three fields when it writes the record.
+
+use durahub_cluster::backup::log_source::{ArchiveRecord, LogSource};
+use serde::{Deserialize, Serialize};
+
+use super::continuous::file::Span;
+use super::manifest::LastFile;
+
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Record {
+    /// The last file that is surely stored. Its number is 0 before the first chain.
+    pub(super) stored: Span,
+    /// The file that may be on its way.
+    pub(super) next: Option<Span>,
+    /// See `Coverage::newest_moment`. A new leader reports it until it reaches the location.
+    pub(super) newest_moment: Option<i64>,
+
+    /// The random number of the cluster. The package `cluster` reads this field too.
+    pub(super) origin: Option<u64>,
+    /// The id of the cluster that has chosen the number. A copy has another id.
+    pub(super) cluster: Option<String>,
+    /// The numbers of the clusters of which this one is a copy, as they appear in names.
+    pub(super) originals: Vec<u32>,
+
+    /// The location of the chain.
+    pub(super) location: Option<String>,
+    /// Since when the chain is missing there, in milliseconds since the Unix epoch.
+    pub(super) missing_since: Option<i64>,
+    /// The ends of the chains before this one, the oldest first.
+    pub(super) earlier_chains: Vec<LastFile>,
+    /// The cluster was still idle at this time, after the last moment of its run. In milliseconds, like the next field.
+    pub(super) idle_until: Option<i64>,
+    /// The latest time of the run before this one.
+    pub(super) time_before_run: Option<i64>,
+    /// The fingerprint of the keys for which the files after `keys_after_file` are encrypted.
+    pub(super) keys: Option<String>,
+    pub(super) keys_after_file: u64,
+
+    #[serde(skip)]
+    revision: u64,
+}
+
+impl Record {
+    pub(super) async fn read(source: &LogSource) -> anyhow::Result<Record> {
+        let ArchiveRecord { revision, state, .. } = source.record().await?;
+        if revision == 0 {
+            return Ok(Record::default());
+        }
+        Ok(Record { revision, ..serde_json::from_slice(&state)? })
+    }
+
+    /// Fails if another node has written the record meanwhile. After an error, the record must be read again.
+    pub(super) async fn write(&mut self, source: &LogSource) -> anyhow::Result<()> {
+        self.revision += 1;
+        let record = ArchiveRecord {
+            revision: self.revision,
+            indexes: self.stored.indexes.clone(),
+            state: serde_json::to_vec(self)?.into(),
+        };
+        Ok(source.set_record(record).await?)
+    }
+
+    /// Forgets everything, as a copy of a cluster must.
+    pub(super) fn clear(&mut self) {
+        *self = Record { revision: self.revision, ..Record::default() };
+    }
+}
