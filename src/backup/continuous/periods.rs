@@ -84,7 +84,7 @@ impl Period {
     }
 
     fn last_file(&self) -> u64 {
-        self.last_moment.as_ref().map_or(self.first_base().after_file, |moment| moment.file)
+        self.last_moment.as_ref().map_or_else(|| self.first_base().after_file, |moment| moment.file)
     }
 
     /// Size of the files of the chain in this period.

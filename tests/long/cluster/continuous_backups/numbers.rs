@@ -42,7 +42,11 @@ async fn check_start_in_order(order: [u64; 3]) {
     let drive = Drive::new();
     let mut cluster = prepare_as_in_the_guide(&drive).await;
     order[..2].iter().for_each(|id| cluster.launch(*id));
-    wait_for_backups(&cluster, 1).await;
+    let backups = || {
+        let is_complete = |name: &&String| drive.path().join(name).join("SHA256SUMS").exists();
+        drive.names("scheduled").iter().filter(is_complete).count()
+    };
+    until_time(CLUSTER_LIMIT, "a backup is stored", async || backups() > 0).await;
     cluster.restart(order[2]).await;
     for id in order {
         let_schedule_run(&cluster, id).await;
@@ -51,7 +55,7 @@ async fn check_start_in_order(order: [u64; 3]) {
     printed(&drive.location.run(&["backup", "--to", &drive.location.text, &endpoint]), 0);
 
     assert_eq!(numbers(&drive).len(), 1, "{order:?}: {:?}", drive.names(""));
-    assert_eq!(count_in_logs(&cluster, STORED), 1, "{order:?}");
+    assert_eq!(backups(), 1, "{order:?}");
     let has_moment = |it: &durahub_proto::peer::StatusResponse| {
         it.continuous_backup.is_some_and(|backup| backup.moment_age.is_some())
     };
