@@ -256,7 +256,9 @@ impl Candidate {
     async fn in_period(period: &Period, wanted: i64) -> anyhow::Result<Candidate> {
         let Period { chain, bases, .. } = period;
         for base in bases[1..].iter().rev().filter(|base| base.link.millis <= wanted) {
-            if chain.millis_of(&base.link).await <= wanted {
+            let millis = chain.millis_of(&base.link).await;
+            // If the clock of a base was far behind, the base can contain moments after the wanted time.
+            if millis <= wanted && millis <= base.link.millis + CLOCK_TOLERANCE_MILLIS {
                 return Candidate::follow(chain, base, wanted).await;
             }
         }
