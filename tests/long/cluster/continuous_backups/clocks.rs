@@ -71,11 +71,16 @@ async fn clocks_that_differ_by_half_a_minute_cause_no_choice() {
         wait_for_backups(&cluster, count_in_logs(&cluster, STORED) + 1).await;
         moments.extend(earlier.last().map(|period| period.1));
     }
+    // The last backup may have begun before the last start.
+    wait_for_backups(&cluster, count_in_logs(&cluster, STORED) + 1).await;
     (1..=3).for_each(|id| cluster.kill9(id));
 
     let [(first, last)] = location.periods()[..] else { panic!("{:?}", location.periods()) };
+    // A moment of node 3 can have an earlier time than the backup of node 2 before it.
+    let mut times = [vec![first], moments, vec![last]].concat();
+    times.sort();
     let mut states = Vec::new();
-    for time in [vec![first], moments, vec![last]].concat() {
+    for time in times {
         states.push(location.restored(&["--at", &text_of(time)]).await);
     }
     assert!(states.is_sorted(), "{states:?}");
