@@ -188,6 +188,15 @@ async fn cluster_keeps_its_number_and_its_chain_while_a_node_has_the_previous_ve
     assert_eq!(drive.location.restored(&[]).await, "abc");
 }
 
+/// Restarts the nodes 2 and 3 together.
+async fn restart_two_with(cluster: &mut Cluster, program: Option<PathBuf>) {
+    for id in 2..=3 {
+        cluster.kill9(id);
+        cluster.options_mut(id).program.clone_from(&program);
+    }
+    cluster.start_nodes(2..=3).await;
+}
+
 /// Version 0.1.1 changes its number when a node with a lower id registers, and then stores backups without end.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "run it with: tests/run-with-tools previous_version"]
@@ -199,10 +208,19 @@ async fn upgrade_ends_the_endless_backups_of_the_previous_version() {
     cluster.start_nodes(2..=3).await;
     wait_for_backups(&cluster, 1).await;
     let first = drive.names("scheduled").remove(0);
+
+    // The loop needs a chain from before the registration of node 1. Version 0.1.1 begins one only when this node has
+    // connected, a moment before it registers. To win this race each time, the present version begins the chain.
+    restart_two_with(&mut cluster, None).await;
+    drive.location.next_moment_by(&cluster, 2, 0).await;
+    restart_two_with(&mut cluster, Some(previous_binary())).await;
     cluster.restart(1).await;
+    cluster.wait_for_recorded_start(1, 1, 1).await;
+    // Only a new leader of the metadata reads the number again.
+    lead_metadata(&cluster, 2).await;
     lead_metadata(&cluster, 1).await;
     cluster.client(1).start("a", "Greet", "").await;
-    wait_for_backups(&cluster, 5).await;
+    wait_for_backups(&cluster, count_in_logs(&cluster, STORED) + 5).await;
     assert_eq!(numbers(&drive).len(), 2);
 
     for id in 1..=3 {
