@@ -46,6 +46,7 @@
 
 pub(crate) mod actions;
 pub(crate) mod admission;
+mod call;
 pub(crate) mod call_spans;
 mod cancel;
 pub(crate) mod changes;
@@ -101,6 +102,7 @@ use crate::partition::state_machine::{Partition, VersionGate as _};
 use crate::policy::{MessageSizes, PolicyHandle};
 use crate::telemetry::spans::SpanRecorder;
 
+pub(crate) use self::call::Call;
 pub(crate) use crate::dispatch::outgoing_item::OutgoingItem;
 pub use crate::dispatch::{HubBacklog, NodeStopping, WorkKind, WorkerInfo, WorkerStream};
 pub(crate) use crate::dispatch::{SdkHabits, StreamRequest};

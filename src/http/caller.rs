@@ -1,6 +1,6 @@
 //! The caller of a request to the dashboard or the REST API: its identity, its permissions and its limits.
 //!
-//! Each route names a call of `auth/calls.rs`. So a role, a limit and an audit line mean the same at both ports.
+//! Each route names a [`Call`], which has a rule in `auth/calls.rs`. So a role, a limit and an audit line mean the same at both ports.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -16,14 +16,12 @@ use tokio::sync::OwnedSemaphorePermit;
 use tonic::{Code, Status};
 
 use super::{Backend, HttpState, cookies};
+use crate::api::Call;
 use crate::api::changes::{Actor, Done, Operation};
 use crate::api::model::{Cluster, HubView, TaskHub};
 use crate::auth::call_authorization::{AuditLine, credentials};
 use crate::auth::{Identity, rule_named};
 use crate::tls::ConnectionInfo;
-
-/// The call for all reads that return no payloads to a viewer.
-pub(super) const VIEW: &str = "ViewTaskHub";
 
 /// An authenticated caller, for the time of one request.
 pub(super) struct Caller {
@@ -74,15 +72,15 @@ impl Caller {
     }
 
     /// Whether the caller may make a call. Pages use this function to hide actions.
-    pub(super) fn may(&self, call: &str, hub: &str) -> bool {
-        rule_named(call).is_some_and(|rule| self.identity.is_allowed(rule, hub))
+    pub(super) fn may(&self, call: Call, hub: &str) -> bool {
+        rule_named(call.name()).is_some_and(|rule| self.identity.is_allowed(rule, hub))
     }
 
     /// Checks the role of the caller. The audit line of a change is written when the result is dropped.
-    pub(super) fn authorize(&self, call: &str, hub: &str) -> Result<AuditLine<'_>, Status> {
+    pub(super) fn authorize(&self, call: Call, hub: &str) -> Result<AuditLine<'_>, Status> {
         self.port.authorizer.authorize_request(
             &self.identity,
-            rule_named(call),
+            rule_named(call.name()),
             hub,
             self.connection.remote,
         )
@@ -96,7 +94,7 @@ impl Caller {
     }
 
     /// Opens a task hub for a read.
-    pub(super) async fn open(&self, call: &str, hub: &str) -> Result<HubView, Status> {
+    pub(super) async fn open(&self, call: Call, hub: &str) -> Result<HubView, Status> {
         self.authorize(call, hub)?;
         self.count_call(hub)?;
         self.view(hub).await
@@ -136,9 +134,9 @@ impl Caller {
     ) -> Result<T, Status> {
         // The body has been handled, so other requests can use its share of the memory during the wait.
         self.body_memory.lock().clear();
-        let call = if self.identity.may_read(hub) { "GetInstance" } else { VIEW };
+        let call = if self.identity.may_read(hub) { Call::GetInstance } else { Call::ViewTaskHub };
         let revoked = self.port.authorizer.wait_until_revoked(
-            rule_named(call),
+            rule_named(call.name()),
             hub,
             self.authorization.clone(),
             &self.connection,
@@ -151,11 +149,16 @@ impl Caller {
 
     /// Returns the task hubs that the caller may view.
     pub(super) fn hubs(&self) -> Vec<TaskHub> {
-        self.backend.api.known_hubs().into_iter().filter(|hub| self.may(VIEW, &hub.name)).collect()
+        self.backend
+            .api
+            .known_hubs()
+            .into_iter()
+            .filter(|hub| self.may(Call::ViewTaskHub, &hub.name))
+            .collect()
     }
 
     pub(super) async fn cluster(&self) -> Result<Cluster, Status> {
-        self.authorize("Status", "")?;
+        self.authorize(Call::Status, "")?;
         self.count_call("")?;
         self.backend.cluster.status().await
     }
@@ -173,5 +176,17 @@ impl Caller {
             self.port.throttle.read_http_body(&self.connection, body).await?;
         self.body_memory.lock().extend(reservations);
         Ok(bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_call_has_a_rule() {
+        for call in Call::ALL {
+            assert!(rule_named(call.name()).is_some(), "{call:?}");
+        }
     }
 }

@@ -4,6 +4,7 @@ use futures::FutureExt as _;
 use tonic::Status;
 
 use super::{Action, ActionRequest, NoEffect, TerminateOptions, no_effect_with};
+use crate::api::Call;
 use crate::api::changes::{Actor, Done, Operation, input_warnings};
 use crate::api::model::{Ending, HubView, Instance, InstanceStatus};
 
@@ -21,7 +22,7 @@ pub(crate) struct ChangedInstance {
 impl Operation for InstanceAction {
     type Output = ChangedInstance;
 
-    fn call(&self) -> (&'static str, String) {
+    fn call(&self) -> (Call, String) {
         (self.request.action().info().call, self.id.clone())
     }
 

@@ -18,6 +18,7 @@ pub(crate) use self::execute::InstanceAction;
 pub(crate) use self::options::*;
 
 use super::model::InstanceStatus;
+use crate::api::Call;
 use crate::engine::state::JobAction;
 use crate::input::choice::deserialize_by_name;
 
@@ -42,8 +43,8 @@ deserialize_by_name!(Action);
 pub(crate) struct ActionInfo {
     /// The name of its command, of its job and of its form.
     name: &'static str,
-    /// The row of `auth/calls.rs` with its role. The audit line has this name too.
-    pub(crate) call: &'static str,
+    /// Decides its role, and names its audit line.
+    pub(crate) call: Call,
     /// The method of its REST route, and the segment after the id of the instance.
     pub(crate) route: (&'static str, Option<&'static str>),
     pub(super) in_job: JobAction,
@@ -62,7 +63,7 @@ pub(crate) struct ActionInfo {
 const ACTIONS: [ActionInfo; 9] = [
     ActionInfo {
         name: "raise",
-        call: "RaiseEvent",
+        call: Call::RaiseEvent,
         route: ("POST", Some("events")),
         in_job: JobAction::RaiseEvent,
         add_options: RaiseOptions::augment_args,
@@ -73,7 +74,7 @@ const ACTIONS: [ActionInfo; 9] = [
     },
     ActionInfo {
         name: "suspend",
-        call: "SuspendInstance",
+        call: Call::SuspendInstance,
         route: ("POST", Some("suspend")),
         in_job: JobAction::Suspend,
         add_options: SuspendOptions::augment_args,
@@ -84,7 +85,7 @@ const ACTIONS: [ActionInfo; 9] = [
     },
     ActionInfo {
         name: "resume",
-        call: "ResumeInstance",
+        call: Call::ResumeInstance,
         route: ("POST", Some("resume")),
         in_job: JobAction::Resume,
         add_options: ResumeOptions::augment_args,
@@ -95,7 +96,7 @@ const ACTIONS: [ActionInfo; 9] = [
     },
     ActionInfo {
         name: "terminate",
-        call: "TerminateInstance",
+        call: Call::TerminateInstance,
         route: ("POST", Some("terminate")),
         in_job: JobAction::Terminate,
         add_options: TerminateOptions::augment_args,
@@ -107,7 +108,7 @@ const ACTIONS: [ActionInfo; 9] = [
     },
     ActionInfo {
         name: "rewind",
-        call: "RewindInstance",
+        call: Call::RewindInstance,
         route: ("POST", Some("rewind")),
         in_job: JobAction::Rewind,
         add_options: RewindOptions::augment_args,
@@ -118,7 +119,7 @@ const ACTIONS: [ActionInfo; 9] = [
     },
     ActionInfo {
         name: "restart",
-        call: "RestartInstance",
+        call: Call::RestartInstance,
         route: ("POST", Some("restart")),
         in_job: JobAction::Restart,
         add_options: RestartOptions::augment_args,
@@ -129,7 +130,7 @@ const ACTIONS: [ActionInfo; 9] = [
     },
     ActionInfo {
         name: "purge",
-        call: "PurgeInstances",
+        call: Call::PurgeInstances,
         route: ("DELETE", None),
         in_job: JobAction::Purge,
         add_options: PurgeOptions::augment_args,
@@ -140,7 +141,7 @@ const ACTIONS: [ActionInfo; 9] = [
     },
     ActionInfo {
         name: "reset",
-        call: "ResetInstance",
+        call: Call::ResetInstance,
         route: ("POST", Some("reset")),
         in_job: JobAction::Reset,
         add_options: ResetOptions::augment_args,
@@ -151,7 +152,7 @@ const ACTIONS: [ActionInfo; 9] = [
     },
     ActionInfo {
         name: "cancel",
-        call: "CancelInstance",
+        call: Call::CancelInstance,
         route: ("POST", Some("cancel")),
         in_job: JobAction::Cancel,
         add_options: CancelOptions::augment_args,

@@ -7,6 +7,7 @@ use tonic::Status;
 use utoipa::ToSchema;
 
 use super::{Actor, Done, Operation, input_warnings};
+use crate::api::Call;
 use crate::api::keyed_requests::IdempotencyKey;
 use crate::api::model::Time;
 use crate::input::payload;
@@ -47,8 +48,8 @@ pub(crate) struct QueuedCall {
 impl Operation for CallEntity {
     type Output = QueuedCall;
 
-    fn call(&self) -> (&'static str, String) {
-        ("CallEntity", format!("{}, {}", self.id, self.operation))
+    fn call(&self) -> (Call, String) {
+        (Call::CallEntity, format!("{}, {}", self.id, self.operation))
     }
 
     fn warnings(&self) -> Vec<String> {
@@ -73,8 +74,8 @@ pub(crate) struct DeleteEntity {
 impl Operation for DeleteEntity {
     type Output = own::DeleteEntityResponse;
 
-    fn call(&self) -> (&'static str, String) {
-        ("DeleteEntity", format!("{}{}", self.id, if self.waiting { ", waiting" } else { "" }))
+    fn call(&self) -> (Call, String) {
+        (Call::DeleteEntity, format!("{}{}", self.id, if self.waiting { ", waiting" } else { "" }))
     }
 
     async fn execute(self, actor: Actor<'_>) -> Result<Done<Self::Output>, Status> {

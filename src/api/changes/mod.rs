@@ -23,14 +23,15 @@ use super::model::{
     ClusterChange, ClusterView, HubView, JobRequest, JobState, LimitChange, LimitTarget,
     SCHEDULE_PREFIX, ScheduleChange,
 };
+use crate::api::Call;
 use crate::input::{duration, payload};
 use crate::policy::handlers::HandlerChange;
 
 pub(crate) trait Operation: Send + 'static {
     type Output: Send;
 
-    /// Returns the call of `auth/calls.rs` whose rule applies, and the subject of the audit line.
-    fn call(&self) -> (&'static str, String);
+    /// Returns the call whose role applies, and the subject of the audit line.
+    fn call(&self) -> (Call, String);
 
     /// The subject of the audit line, if only the result can name it.
     fn final_subject(_output: &Self::Output) -> &str {
@@ -119,7 +120,7 @@ pub(crate) enum Change {
     DeleteHub,
     /// Changes settings of a task hub. `call` is the name in the audit line.
     Settings {
-        call: &'static str,
+        call: Call,
         values: BTreeMap<String, String>,
     },
     Handlers(HandlerChange),
@@ -129,7 +130,7 @@ pub(crate) enum Change {
 impl Operation for Change {
     type Output = ();
 
-    fn call(&self) -> (&'static str, String) {
+    fn call(&self) -> (Call, String) {
         match self {
             Change::Start(it) => it.call(),
             Change::Instance(it) => it.call(),
@@ -138,19 +139,23 @@ impl Operation for Change {
             Change::DeleteEntity(it) => it.call(),
             Change::ServerSchedule(it) => it.call(),
             Change::CreateJob(it) => it.call(),
-            Change::Signal { id, .. } | Change::Schedule { id, .. } => ("SignalEntity", id.clone()),
-            Change::PurgeEntity { id } => ("PurgeInstances", id.clone()),
-            Change::Limit { target, .. } => ("SetLimit", target.name().to_owned()),
-            Change::JobState { number, state } => ("ChangeJob", format!("job {number}, {state:?}")),
-            Change::Handlers(it) => ("SetSettings", it.orchestration.clone()),
-            Change::CreateHub => ("CreateTaskHub", String::new()),
-            Change::DeleteHub => ("DeleteTaskHub", String::new()),
-            Change::Settings { call, .. } => (call, String::new()),
+            Change::Signal { id, .. } | Change::Schedule { id, .. } => {
+                (Call::SignalEntity, id.clone())
+            }
+            Change::PurgeEntity { id } => (Call::PurgeInstances, id.clone()),
+            Change::Limit { target, .. } => (Call::SetLimit, target.name().to_owned()),
+            Change::JobState { number, state } => {
+                (Call::ChangeJob, format!("job {number}, {state:?}"))
+            }
+            Change::Handlers(it) => (Call::SetSettings, it.orchestration.clone()),
+            Change::CreateHub => (Call::CreateTaskHub, String::new()),
+            Change::DeleteHub => (Call::DeleteTaskHub, String::new()),
+            Change::Settings { call, .. } => (*call, String::new()),
             Change::Cluster(ClusterChange::Drain { node, undo }) => {
-                ("Drain", format!("node {node}{}", if *undo { ", undo" } else { "" }))
+                (Call::Drain, format!("node {node}{}", if *undo { ", undo" } else { "" }))
             }
             Change::Cluster(ClusterChange::Lead { partition, node }) => {
-                ("TransferLeader", format!("partition {partition} to node {node}"))
+                (Call::TransferLeader, format!("partition {partition} to node {node}"))
             }
         }
     }

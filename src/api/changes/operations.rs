@@ -4,6 +4,7 @@ use durahub_proto::own;
 use tonic::Status;
 
 use super::{Actor, Done, Operation, input_warnings};
+use crate::api::Call;
 use crate::api::filter;
 use crate::api::keyed_requests::IdempotencyKey;
 use crate::api::model::{
@@ -23,8 +24,8 @@ pub(crate) struct StartInstance {
 impl Operation for StartInstance {
     type Output = StartedInstance;
 
-    fn call(&self) -> (&'static str, String) {
-        ("StartInstance", self.id.clone())
+    fn call(&self) -> (Call, String) {
+        (Call::StartInstance, self.id.clone())
     }
 
     fn warnings(&self) -> Vec<String> {
@@ -51,8 +52,11 @@ pub(crate) struct SendEvent {
 impl Operation for SendEvent {
     type Output = SentEvent;
 
-    fn call(&self) -> (&'static str, String) {
-        (if self.request.start.is_some() { "SendEvent" } else { "RaiseEvent" }, self.id.clone())
+    fn call(&self) -> (Call, String) {
+        (
+            if self.request.start.is_some() { Call::SendEvent } else { Call::RaiseEvent },
+            self.id.clone(),
+        )
     }
 
     fn warnings(&self) -> Vec<String> {
@@ -86,8 +90,8 @@ pub(crate) fn step_subject(id: &str, step: &str, action: &str) -> String {
 impl Operation for ControlStep {
     type Output = own::ControlStepResponse;
 
-    fn call(&self) -> (&'static str, String) {
-        ("ControlStep", step_subject(&self.id, &self.step, self.request.action.name()))
+    fn call(&self) -> (Call, String) {
+        (Call::ControlStep, step_subject(&self.id, &self.step, self.request.action.name()))
     }
 
     async fn execute(self, actor: Actor<'_>) -> Result<Done<Self::Output>, Status> {
@@ -106,14 +110,14 @@ pub(crate) struct ChangeSchedule {
 impl Operation for ChangeSchedule {
     type Output = AddedRuns;
 
-    fn call(&self) -> (&'static str, String) {
+    fn call(&self) -> (Call, String) {
         let call = match self.change {
-            ServerScheduleChange::Put { .. } => "PutSchedule",
-            ServerScheduleChange::Pause => "PauseSchedule",
-            ServerScheduleChange::Resume => "ResumeSchedule",
-            ServerScheduleChange::Trigger(_) => "TriggerSchedule",
-            ServerScheduleChange::Backfill(_) => "BackfillSchedule",
-            ServerScheduleChange::Delete => "DeleteSchedule",
+            ServerScheduleChange::Put { .. } => Call::PutSchedule,
+            ServerScheduleChange::Pause => Call::PauseSchedule,
+            ServerScheduleChange::Resume => Call::ResumeSchedule,
+            ServerScheduleChange::Trigger(_) => Call::TriggerSchedule,
+            ServerScheduleChange::Backfill(_) => Call::BackfillSchedule,
+            ServerScheduleChange::Delete => Call::DeleteSchedule,
         };
         (call, self.name.clone())
     }
@@ -132,8 +136,8 @@ impl Operation for ChangeSchedule {
 impl Operation for JobRequest {
     type Output = CreatedJob;
 
-    fn call(&self) -> (&'static str, String) {
-        ("CreateJob", self.subject())
+    fn call(&self) -> (Call, String) {
+        (Call::CreateJob, self.subject())
     }
 
     fn warnings(&self) -> Vec<String> {

@@ -19,8 +19,9 @@ use tonic::{Code, Status};
 use super::links::{Link, Links, Section};
 use super::login;
 use super::parts::{attention, frame};
+use crate::api::Call;
 use crate::api::model::{HubView, Time, allow_stale_reads};
-use crate::http::caller::{Caller, VIEW};
+use crate::http::caller::Caller;
 use crate::http::parameters::Parameters;
 use crate::http::protection::text_of;
 use crate::http::rest::{Problem, ProblemType};
@@ -59,7 +60,7 @@ impl Page {
     }
 
     /// Whether the user may make a call in the task hub of this page.
-    pub(super) fn may(&self, call: &str) -> bool {
+    pub(super) fn may(&self, call: Call) -> bool {
         self.caller.may(call, &self.links.hub)
     }
 
@@ -89,7 +90,7 @@ impl Page {
             None
         };
         let version = self
-            .may(VIEW)
+            .may(Call::ViewTaskHub)
             .then(|| self.caller.backend.api.data_version(instance.map(|id| (hub, id))));
         version.flatten().map(|version| format!("{version:x}")).unwrap_or_default()
     }
@@ -151,7 +152,7 @@ where
     F: Future<Output = PageResult> + Send + 'static,
 {
     route(MethodFilter::GET, Some(section), move |page| async move {
-        let hub = page.caller.open(VIEW, &page.links.hub).await?;
+        let hub = page.caller.open(Call::ViewTaskHub, &page.links.hub).await?;
         handler(page, hub).await
     })
 }

@@ -8,6 +8,7 @@ use utoipa_axum::routes;
 
 use super::request::{ApiRequest, invalid};
 use super::{Answer, Problem, Routes};
+use crate::api::Call;
 use crate::api::changes::Change;
 use crate::api::hub_settings::retention_values;
 use crate::api::model::{
@@ -96,7 +97,7 @@ async fn delete_hub(request: ApiRequest) -> Result<StatusCode, Problem> {
 async fn set_retention(request: ApiRequest) -> Result<StatusCode, Problem> {
     let RetentionRequest { completed, failed, terminated } = request.json()?;
     let values = retention_values([completed, failed, terminated]);
-    request.apply_without_answer(Change::Settings { call: "SetRetention", values }).await
+    request.apply_without_answer(Change::Settings { call: Call::SetRetention, values }).await
 }
 
 /// Changes settings of a task hub. The value `default` lets the setting of the server apply.
@@ -109,7 +110,7 @@ async fn set_retention(request: ApiRequest) -> Result<StatusCode, Problem> {
     responses((status = 204)))]
 async fn set_settings(request: ApiRequest) -> Result<StatusCode, Problem> {
     request
-        .apply_without_answer(Change::Settings { call: "SetSettings", values: request.json()? })
+        .apply_without_answer(Change::Settings { call: Call::SetSettings, values: request.json()? })
         .await
 }
 

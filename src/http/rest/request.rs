@@ -13,12 +13,13 @@ use serde::de::DeserializeOwned;
 use tonic::Status;
 
 use super::{DOCUMENT, Problem, unused_headers, values};
+use crate::api::Call;
 use crate::api::actions::ActionRequest;
 use crate::api::changes::{InstanceAction, Operation};
 use crate::api::keyed_requests::{IdempotencyKey, KEY_HEADER, id_from_key};
 use crate::api::model::{HubView, excerpt};
 use crate::http::HttpState;
-use crate::http::caller::{Caller, VIEW};
+use crate::http::caller::Caller;
 use crate::http::parameters::Parameters;
 use crate::input::{choice, file};
 
@@ -139,12 +140,12 @@ pub(super) fn invalid(field: &str, problem: &str) -> Problem {
 impl ApiRequest {
     /// Opens the task hub of the path. The answers contain payloads only if the caller has the role reader.
     pub(super) async fn hub(&self) -> Result<HubView, Problem> {
-        Ok(self.caller.open(VIEW, self.path.get("hub")).await?)
+        Ok(self.caller.open(Call::ViewTaskHub, self.path.get("hub")).await?)
     }
 
     /// Opens the task hub of the path for an answer that consists of payloads.
     pub(super) async fn hub_with_payloads(&self) -> Result<HubView, Problem> {
-        Ok(self.caller.open("GetInstance", self.path.get("hub")).await?)
+        Ok(self.caller.open(Call::GetInstance, self.path.get("hub")).await?)
     }
 
     /// The id of the orchestration, entity or schedule.

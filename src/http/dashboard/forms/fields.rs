@@ -4,6 +4,7 @@ use maud::{Markup, html};
 use tonic::Status;
 
 use super::{Form, action, edits, handler, job, limit, repair, schedule};
+use crate::api::Call;
 use crate::api::changes::{
     CallEntity, Change, ChangeSchedule, ControlStep, DeleteEntity, InstanceAction,
 };
@@ -11,7 +12,6 @@ use crate::api::hub_settings::{DEFAULT, FROZEN, HUB_SETTINGS};
 use crate::api::model::{
     Action, ClusterChange, HubView, ItemKind, JobState, LimitChange, ScheduleChange,
 };
-use crate::http::caller::VIEW;
 use crate::http::dashboard::page::Page;
 use crate::http::dashboard::parts::text::{bytes, capitalize, count, instances, name};
 use crate::http::parameters::Parameters;
@@ -26,7 +26,7 @@ pub(super) async fn form(
     change: &Change,
     values: &mut Parameters,
 ) -> Result<Form, Status> {
-    let hub = || page.caller.open(VIEW, page.path.get("hub"));
+    let hub = || page.caller.open(Call::ViewTaskHub, page.path.get("hub"));
     let new = |verb: &str, object: &str, body| Form {
         title: format!("{verb} {}", name(object)),
         body,

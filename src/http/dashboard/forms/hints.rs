@@ -3,11 +3,11 @@
 use maud::{Markup, html};
 use tonic::Status;
 
+use crate::api::Call;
 use crate::api::changes::{
     Change, ChangeSchedule, Operation as _, SignalRequest, StartInstance, StartRequest,
 };
 use crate::api::model::ServerScheduleChange;
-use crate::http::caller::VIEW;
 use crate::http::dashboard::page::Page;
 use crate::http::dashboard::parts::text::{
     exact_time, in_zone, instances, relative_time, sentence,
@@ -35,7 +35,7 @@ pub(super) async fn show(
 }
 
 async fn meaning(page: &Page, change: &Change, warnings: &mut Vec<String>) -> Option<Markup> {
-    let hub = async || page.caller.open(VIEW, page.path.get("hub")).await.ok();
+    let hub = async || page.caller.open(Call::ViewTaskHub, page.path.get("hub")).await.ok();
     match change {
         Change::Start(StartInstance {
             request: StartRequest { scheduled_start_at: Some(time), .. },

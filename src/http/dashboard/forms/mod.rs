@@ -26,6 +26,7 @@ use super::links::{Link, Section};
 use super::page::{Content, Page, PageResult, Reply, redirect};
 use super::parts::frame;
 use super::parts::text::sentence;
+use crate::api::Call;
 use crate::api::changes::{
     CallEntity, CallRequest, Change, ChangeSchedule, ControlStep, DeleteEntity, InstanceAction,
     Operation as _, SignalRequest, StartInstance, StartRequest,
@@ -36,7 +37,6 @@ use crate::api::model::{
     Action, ClusterChange, InstanceStatus, JobRequest, JobState, LimitChange, ScheduleChange,
     ServerScheduleChange, StepAction, StepRequest, Time,
 };
-use crate::http::caller::VIEW;
 use crate::http::parameters::Parameters;
 use crate::http::rest::ProblemType;
 use crate::input::duration;
@@ -91,7 +91,7 @@ pub(super) async fn handle(page: Arc<Page>) -> PageResult {
     let call = blank.call().0;
     if !page.caller.may(call, &hub) && !matches!(blank, Change::CreateHub) {
         return Err(problem.unwrap_or_else(|| {
-            Status::permission_denied(format!("your roles do not allow the call {call}"))
+            Status::permission_denied(format!("your roles do not allow the call {}", call.name()))
         }));
     }
     let form = match fields::form(&page, &blank, &mut values).await {
@@ -194,8 +194,9 @@ async fn apply(page: &Page, hub: &str, change: Change) -> Result<Option<Link>, S
             }
         }
         Change::Limit { target, change } => {
-            let preview =
-                async { caller.open(VIEW, hub).await?.preview_limit(&target, change).await };
+            let preview = async {
+                caller.open(Call::ViewTaskHub, hub).await?.preview_limit(&target, change).await
+            };
             // The change itself reports each error.
             let uncounted = Box::pin(preview).await.unwrap_or_default();
             caller.apply(Change::Limit { target, change }, hub).await?;
@@ -222,7 +223,7 @@ async fn requested_change(page: &Page, name: &str, values: &Parameters) -> Resul
     if !page.may(requested.call().0) {
         return Ok(requested);
     }
-    let hub = || page.caller.open(VIEW, page.path.get("hub"));
+    let hub = || page.caller.open(Call::ViewTaskHub, page.path.get("hub"));
     match &mut requested {
         Change::Limit { target, change: change @ LimitChange::Set(_) } => {
             if let Some(stored) = hub().await?.limit(target).await? {
@@ -315,7 +316,7 @@ fn change_of(name: &str, values: &Parameters, times: &TimeReader) -> Result<Chan
         "settings" | "retention" => {
             let edited = HUB_SETTINGS.iter().filter(|it| edits::is_edited(values, it.name));
             let values = edited.filter_map(|it| Some((it.name.to_owned(), optional(it.name)?)));
-            Change::Settings { call: "SetSettings", values: values.collect() }
+            Change::Settings { call: Call::SetSettings, values: values.collect() }
         }
         "drain" | "undrain" => Change::Cluster(ClusterChange::Drain {
             node: values.number("node")?,

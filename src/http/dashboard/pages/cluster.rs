@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use maud::{Markup, html};
 
+use crate::api::Call;
 use crate::api::model::{Cluster, Node, PartitionStatus, Replica, Resource};
 use crate::http::dashboard::page::{Page, PageResult};
 use crate::http::dashboard::parts::attention::cluster_problems;
@@ -17,7 +18,7 @@ const NORMAL_LAG: u64 = 100;
 pub(crate) async fn show(page: Arc<Page>) -> PageResult {
     let cluster = page.caller.cluster().await?;
     let problems = cluster_problems(&cluster, &[]);
-    let may_change = page.may("Drain")
+    let may_change = page.may(Call::Drain)
         && page.caller.check_operator_connection().is_ok()
         && cluster.nodes.len() > 1;
     let headings = [

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use maud::{Markup, html};
 
+use crate::api::Call;
 use crate::api::model::{
     CallStatus, Entity, EntityCall, EntityDetails, HubView, Lock, QueuedOperation,
 };
@@ -55,7 +56,7 @@ pub(crate) async fn list(page: Arc<Page>, hub: HubView) -> PageResult {
             nav.tabs aria-label="Views" {
                 (tab(&all, "All", !is_locked)) (tab(&all.with("locked", 1), "Locked", is_locked))
             }
-            @if page.may("SignalEntity") { div.actions { (form_button(&links.page("signal"), "Signal…")) } }
+            @if page.may(Call::SignalEntity) { div.actions { (form_button(&links.page("signal"), "Signal…")) } }
         }
         form #filter .line action=(links.section(Section::Entities)) data-keep {
             @if is_locked { input type="hidden" name="locked" value="1"; }
@@ -137,9 +138,9 @@ pub(crate) async fn show(page: Arc<Page>, hub: HubView) -> PageResult {
         div.title {
             h1 { (id) } (copy_button(id))
             div.actions {
-                @if page.may("SignalEntity") { (form_button(&links.page("signal").with("id", id), "Signal…")) }
-                @if page.may("CallEntity") { (form_button(&links.page("call").with("id", id), "Call…")) }
-                @if page.may("DeleteEntity") && owner.is_none() && (entity.state_bytes.is_some() || !operations.is_empty()) {
+                @if page.may(Call::SignalEntity) { (form_button(&links.page("signal").with("id", id), "Signal…")) }
+                @if page.may(Call::CallEntity) { (form_button(&links.page("call").with("id", id), "Call…")) }
+                @if page.may(Call::DeleteEntity) && owner.is_none() && (entity.state_bytes.is_some() || !operations.is_empty()) {
                     (form_button(&links.page("delete-entity").with("id", id), "Delete…"))
                 }
             }

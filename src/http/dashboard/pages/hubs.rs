@@ -5,6 +5,7 @@ use std::sync::Arc;
 use maud::html;
 use tonic::Status;
 
+use crate::api::Call;
 use crate::api::model::InstanceStatus;
 use crate::http::dashboard::links::Section;
 use crate::http::dashboard::page::{Page, PageResult, redirect};
@@ -74,7 +75,7 @@ pub(crate) async fn list(page: Arc<Page>) -> PageResult {
     page.live("Task hubs", html! {
         div.title {
             h1 { "Task hubs" }
-            @if page.caller.may("CreateTaskHub", "") && api.allows_hub_calls() {
+            @if page.caller.may(Call::CreateTaskHub, "") && api.allows_hub_calls() {
                 div.actions { (form_button(&page.links.root("/forms/create-hub"), "Create…")) }
             }
         }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use maud::{Markup, html};
 
+use crate::api::Call;
 use crate::api::model::{HubView, Job, JobPhase};
 use crate::http::dashboard::links::Section;
 use crate::http::dashboard::page::{Page, PageResult};
@@ -47,7 +48,7 @@ pub(crate) async fn show(page: Arc<Page>, hub: HubView) -> PageResult {
     let job = hub.job(page.path.number("job")?).await?;
     let (links, (class, word)) = (&page.links, phase(&job));
     let buttons: &[_] = match job.phase {
-        _ if !page.may("ChangeJob") => &[],
+        _ if !page.may(Call::ChangeJob) => &[],
         JobPhase::Waiting => &[("stop-job", "Undo")],
         JobPhase::Running => &[("pause-job", "Pause"), ("stop-job", "Stop")],
         JobPhase::Paused => &[("resume-job", "Resume"), ("stop-job", "Stop")],

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use maud::{Markup, html};
 
+use crate::api::Call;
 use crate::api::handlers::Handlers;
 use crate::api::limit_options::time_or_never_text;
 use crate::api::model::{HubView, Limit};
@@ -14,7 +15,7 @@ use crate::http::dashboard::parts::{badge, form_button, table, warnings};
 use crate::input::duration;
 
 pub(crate) async fn show(page: Arc<Page>, hub: HubView) -> PageResult {
-    let (limits, may_change) = (hub.limits().await?, page.may("SetLimit"));
+    let (limits, may_change) = (hub.limits().await?, page.may(Call::SetLimit));
     let handlers =
         Handlers::list(hub.settings()?.settings.into_iter().map(|(name, it)| (name, it.value)));
     let mut notes: Vec<_> = limits.iter().filter_map(|it| it.warning.clone()).collect();
@@ -49,7 +50,7 @@ pub(crate) async fn show(page: Arc<Page>, hub: HubView) -> PageResult {
 }
 
 pub(super) fn limit_table(page: &Page, limits: &[Limit]) -> Markup {
-    let may_change = page.may("SetLimit");
+    let may_change = page.may(Call::SetLimit);
     let mut headings = vec!["State", "Name", "#Waiting", "#Running", "Limit", "Kind"];
     headings.extend(may_change.then_some("Actions"));
     let rows = html! { @for limit in limits { (row(page, limit, may_change)) } };
@@ -57,7 +58,7 @@ pub(super) fn limit_table(page: &Page, limits: &[Limit]) -> Markup {
 }
 
 pub(super) fn handler_table(page: &Page, handlers: &[Handlers]) -> Markup {
-    let form = page.may("SetSettings").then(|| page.links.page("handler"));
+    let form = page.may(Call::SetSettings).then(|| page.links.page("handler"));
     let mut headings = vec!["Orchestrator", "After a cancel", "After a failure"];
     headings.extend(form.is_some().then_some("Actions"));
     let rows = html! {
@@ -78,7 +79,7 @@ fn handler_section(page: &Page, handlers: &[Handlers]) -> Markup {
     html! {
         div.title {
             h2 { "Handlers" }
-            @if page.may("SetSettings") { div.actions { (form_button(&page.links.page("handler"), "Add handlers…")) } }
+            @if page.may(Call::SetSettings) { div.actions { (form_button(&page.links.page("handler"), "Add handlers…")) } }
         }
         @if handlers.is_empty() {
             p.muted { "No orchestration starts after a cancel or a failure." }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use maud::{Markup, html};
 use tonic::Code;
 
+use crate::api::Call;
 use crate::api::filter::{self, KEYS, with_fixed_times, with_utc_times};
 use crate::api::model::{
     Action, Failure, HubView, Instance, InstancePage, InstanceStatus, Time, entity_name,
@@ -137,7 +138,7 @@ pub(crate) async fn show(page: Arc<Page>, hub: HubView) -> PageResult {
         form #selection action=(page.links.page("create-job")) autocomplete="off" data-dialog {
             input type="hidden" name="q" value=(filter);
             div.toolbar {
-                @if page.may("CreateJob") && (total > 0 || is_searching) { (actions(filter)) }
+                @if page.may(Call::CreateJob) && (total > 0 || is_searching) { (actions(filter)) }
                 @if newer > 0 {
                     a #newer .button.primary href=(page.links.list(filter)) {
                         (newer) @if newer == PAGE_ROWS { "+" } " new"
@@ -185,7 +186,7 @@ fn controls(page: &Page, filter: &str) -> Markup {
                 @for (label, view) in views { (tab(&links.list(view), label, with_utc_times(view, &page.times) == filter)) }
                 span #saved-views data-keep {}
             }
-            @if page.may("StartInstance") { div.end { (form_button(&links.page("start"), "Start…")) } }
+            @if page.may(Call::StartInstance) { div.end { (form_button(&links.page("start"), "Start…")) } }
         }
         div #filter data-keep {
             form.line action=(links.list("")) {
@@ -247,7 +248,7 @@ fn actions(filter: &str) -> Markup {
 }
 
 fn rows(page: &Page, instances: &[Instance]) -> Markup {
-    let can_select = page.may("CreateJob");
+    let can_select = page.may(Call::CreateJob);
     html! {
         table.instances hidden[instances.is_empty()] {
             thead { tr {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use maud::{Markup, html};
 
 use super::welcome::how_to_connect;
+use crate::api::Call;
 use crate::api::idle_entities;
 use crate::api::model::{
     Failures, HubCounts, HubReport, HubView, InstanceStatus, ItemKind, Point, SECOND, Series,
@@ -36,7 +37,7 @@ pub(crate) async fn show(page: Arc<Page>, hub: HubView) -> PageResult {
             a href=(page.links.section(Section::Workers)) {
                 (count(report.workers.len(), "worker is connected", "workers are connected"))
             }
-            @if page.may("StartInstance") { div.actions { (form_button(&page.links.page("start"), "Start…")) } }
+            @if page.may(Call::StartInstance) { div.actions { (form_button(&page.links.page("start"), "Start…")) } }
         }
         @if is_empty {
             section #welcome {
@@ -324,8 +325,8 @@ fn settings(page: &Page, hub: &TaskHub) -> Markup {
                     span { "Idle entities " code { (name(entities)) } " expire after " (time.value) "." }
                 }
             }
-            @if page.may("SetSettings") { a href=(page.links.page("settings")) data-dialog { "Change settings…" } }
-            @if page.may("DeleteTaskHub") && page.caller.backend.api.allows_hub_calls() {
+            @if page.may(Call::SetSettings) { a href=(page.links.page("settings")) data-dialog { "Change settings…" } }
+            @if page.may(Call::DeleteTaskHub) && page.caller.backend.api.allows_hub_calls() {
                 a href=(page.links.page("delete-hub")) data-dialog { "Delete task hub…" }
             }
         }

@@ -7,6 +7,7 @@ use futures::stream;
 use maud::html;
 use tonic::Status;
 
+use crate::api::Call;
 use crate::api::model::{Failure, HubView};
 use crate::http::dashboard::page::{Content, Page, PageResult, Reply};
 use crate::http::dashboard::parts::instance_link;
@@ -15,7 +16,7 @@ use crate::http::dashboard::parts::text::capitalize;
 use crate::http::download;
 
 pub(crate) async fn show(page: Arc<Page>, hub: HubView) -> PageResult {
-    page.caller.authorize("GetInstance", &hub.name)?;
+    page.caller.authorize(Call::GetInstance, &hub.name)?;
     let (id, field) = (page.query.get("id"), page.query.get("field"));
     let execution = page.query.get("execution");
     let payloads = match field {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use maud::{Markup, html};
 
 use super::server_schedules;
+use crate::api::Call;
 use crate::api::model::{HubView, ItemKind, SCHEDULE_PREFIX, Schedule, ScheduleState};
 use crate::http::dashboard::page::{Page, PageResult};
 use crate::http::dashboard::parts::attention::refusal;
@@ -23,7 +24,7 @@ pub(crate) async fn list(page: Arc<Page>, hub: HubView) -> PageResult {
     page.live("Schedules", html! {
         div.title {
             h1 { "Schedules" }
-            @if page.may("PutSchedule") { div.actions { (form_button(&page.links.page("schedule-create"), "Create…")) } }
+            @if page.may(Call::PutSchedule) { div.actions { (form_button(&page.links.page("schedule-create"), "Create…")) } }
         }
         section #server-schedules {
             @if !of_server.items.is_empty() { (server_schedules::list(&page, &of_server.items)) }
@@ -80,7 +81,7 @@ fn row(page: &Page, schedule: &Schedule) -> Markup {
             td.links {
                 @if let Some(orchestrator) = &schedule.orchestration_name {
                     a href=(links.list(&format!("name:{}", quote(orchestrator)))) { "Runs" }
-                    @if page.may("SignalEntity") {
+                    @if page.may(Call::SignalEntity) {
                         a href=(links.page("start").with("schedule", id)) data-dialog { "Run now…" }
                         (toggle) (action("delete-schedule", "Delete…"))
                     }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use maud::{Markup, html};
 
+use crate::api::Call;
 use crate::api::model::{HubView, ScheduleSettings, ServerSchedule};
 use crate::clock::exact_duration;
 use crate::http::dashboard::links::Section;
@@ -52,7 +53,7 @@ pub(crate) async fn show(page: Arc<Page>, hub: HubView) -> PageResult {
         div.title {
             h1 { (schedule.name) }
             div.actions {
-                @if page.may("PutSchedule") {
+                @if page.may(Call::PutSchedule) {
                     @for (verb, label) in forms {
                         (form_button(&links.page(&format!("schedule-{verb}")).with("schedule", &schedule.name), label))
                     }

@@ -4,8 +4,8 @@ use durahub_proto::peer::{HarmfulItems, Isolation};
 use maud::{Markup, html};
 
 use super::text::{bytes, count, name, number, rough_duration};
+use crate::api::Call;
 use crate::api::model::{Cluster, HubProblem, ItemKind, NameHealth, RefusedName, Time};
-use crate::http::caller::VIEW;
 use crate::http::dashboard::links::{Link, Section};
 use crate::http::dashboard::page::Page;
 use crate::telemetry::health::Phase;
@@ -28,8 +28,9 @@ struct Line {
 /// Returns the lines, the worst first. `stale` contains the partitions that the page has read without a quorum.
 pub(crate) async fn lines(page: &Page, stale: &[u32]) -> Markup {
     let (caller, mut lines) = (&page.caller, Vec::<Line>::new());
-    let to_cluster =
-        page.may("Status").then(|| ("Cluster".to_owned(), page.links.section(Section::Cluster)));
+    let to_cluster = page
+        .may(Call::Status)
+        .then(|| ("Cluster".to_owned(), page.links.section(Section::Cluster)));
     let mut of_cluster = Vec::from_iter(without_leader(stale, "data may be old"));
     let health = caller.port.health.report();
     match health.phase {
@@ -38,7 +39,7 @@ pub(crate) async fn lines(page: &Page, stale: &[u32]) -> Markup {
             .extend(health.obstacle().map(|reason| format!("This node is not ready: {reason}."))),
         Phase::Starting | Phase::Ready => {}
     }
-    if page.may("Status")
+    if page.may(Call::Status)
         && let Ok(cluster) = caller.backend.cluster.recent_status().await
     {
         of_cluster.extend(cluster_problems(&cluster, stale));
@@ -48,10 +49,10 @@ pub(crate) async fn lines(page: &Page, stale: &[u32]) -> Markup {
         link: to_cluster.clone(),
         pause: None,
     }));
-    if page.may(VIEW)
+    if page.may(Call::ViewTaskHub)
         && let Some(hub) = caller.backend.api.known_view(&page.links.hub)
     {
-        let problems = hub.problems(|name| caller.may(VIEW, name)).await;
+        let problems = hub.problems(|name| caller.may(Call::ViewTaskHub, name)).await;
         lines.extend(problems.iter().take(LINES_MAX).map(|problem| describe(page, problem)));
     }
     let show = |Line { text, link, pause }: &Line| {
@@ -166,7 +167,7 @@ pub(crate) fn pause_link(page: &Page, health: &NameHealth) -> Option<Link> {
         .page("limit-pause")
         .with("kind", health.kind.limit_name())
         .with("name", &health.name);
-    (page.may("SetLimit") && health.can_have_own_rule() && !health.is_paused).then_some(form)
+    (page.may(Call::SetLimit) && health.can_have_own_rule() && !health.is_paused).then_some(form)
 }
 
 fn harm(items: &HarmfulItems) -> String {
@@ -289,8 +290,8 @@ fn describe(page: &Page, problem: &HubProblem) -> Line {
             )
         }
         HubProblem::MissingHub { name: hub, is_worker, similar } => {
-            let may_create =
-                page.caller.may("CreateTaskHub", hub) && page.caller.backend.api.allows_hub_calls();
+            let may_create = page.caller.may(Call::CreateTaskHub, hub)
+                && page.caller.backend.api.allows_hub_calls();
             link = may_create.then(|| {
                 (format!("Create {}", name(hub)), links.root("/forms/create-hub").with("name", hub))
             });

@@ -8,6 +8,7 @@ use maud::{DOCTYPE, Markup, html};
 use tonic::{Code, Status};
 
 use super::text::{name, reveal_invisible, sentence};
+use crate::api::Call;
 use crate::http::HttpState;
 use crate::http::dashboard::forms;
 use crate::http::dashboard::links::{Links, Section};
@@ -89,7 +90,7 @@ pub(crate) fn render(
 fn navigation(page: &Page, is_live: bool) -> Markup {
     let (links, has_hub) = (&page.links, !page.links.hub.is_empty());
     let is_offered =
-        |section| if section == Section::Cluster { page.may("Status") } else { has_hub };
+        |section| if section == Section::Cluster { page.may(Call::Status) } else { has_hub };
     html! {
         header.bar {
             a.skip href="#main" { "Skip to the content" }

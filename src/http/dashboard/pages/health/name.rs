@@ -6,6 +6,7 @@ use maud::{Markup, html};
 use tonic::Status;
 
 use super::{badges, chart_of_runs, error, footnote};
+use crate::api::Call;
 use crate::api::handlers::Handlers;
 use crate::api::model::{HubView, ItemKind, NameHealth, RunPoint};
 use crate::http::dashboard::links::{Link, Links, Section};
@@ -157,7 +158,7 @@ async fn rules(page: &Page, hub: &HubView, it: &NameHealth) -> Result<Markup, St
         @if limits.is_empty() {
             p.muted {
                 "No limit applies to this name. "
-                @if page.may("SetLimit") && it.can_have_own_rule() { a href=(add) data-dialog { "Add a limit…" } }
+                @if page.may(Call::SetLimit) && it.can_have_own_rule() { a href=(add) data-dialog { "Add a limit…" } }
             }
         } @else {
             (limit_table(page, &limits))

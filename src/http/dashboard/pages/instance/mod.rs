@@ -17,6 +17,7 @@ use maud::{Markup, html};
 use tonic::Status;
 
 use super::list::display_name;
+use crate::api::Call;
 use crate::api::model::{
     Action, Execution, HubView, Instance, InstanceStatus, SECOND, Step, StepDetails, StepKind,
     StepState, Time, WaitingReason, entity_name, excerpt, is_nondeterminism, wraps_step_error,
@@ -129,7 +130,7 @@ fn title(page: &Page, instance: &Instance) -> Markup {
                 @for action in actions {
                     (form_button(&links.page(action.name()).with("id", id), &format!("{}…", action.info().label)))
                 }
-                @if instance.status.has_ended() && page.may("StartInstance") {
+                @if instance.status.has_ended() && page.may(Call::StartInstance) {
                     (form_button(&links.page("start").with("like", id), "Start similar…"))
                 }
             }
@@ -280,7 +281,7 @@ fn known_events(page: &Page, instance: &Instance, events: &[String]) -> Markup {
     html! {
         p {
             (name(&instance.name)) " has received " b { (shorten(&events.join(", "), 200)) } " before. "
-            @if page.may("RaiseEvent") {
+            @if page.may(Call::RaiseEvent) {
                 @for event in events.iter().take(3) {
                     (form_button(&raise.clone().with("event", event), &format!("Raise {}…", shorten(event, 24)))) " "
                 }

@@ -2,6 +2,7 @@
 
 use maud::{Markup, html};
 
+use crate::api::Call;
 use crate::api::model::{Execution, Instance, Step, StepAction, StepKind, StepState};
 use crate::http::dashboard::page::Page;
 use crate::http::dashboard::parts::text::relative_time;
@@ -17,10 +18,10 @@ pub(super) fn step_buttons(page: &Page, id: &str, step: &Step, has_next_attempt:
     };
     html! {
         @if !page.query.has("execution") {
-            @if let Some(label) = control && page.may("ControlStep") {
+            @if let Some(label) = control && page.may(Call::ControlStep) {
                 (form_button(&form("step").with("step", step.number), label)) " "
             }
-            @if step.state != StepState::Queued && page.may("ResetInstance") {
+            @if step.state != StepState::Queued && page.may(Call::ResetInstance) {
                 (form_button(&form("reset").with("to", step.number), "Reset here…"))
             }
         }
@@ -76,7 +77,7 @@ pub(super) fn nondeterminism_advice(page: &Page, instance: &Instance, is_held: b
             p {
                 "If the instance stays held after the rollback, it has run steps of the faulty version. Reset it to the "
                 "first of these steps. "
-                @if page.may("ResetInstance") { (form_button(&page.links.page("reset").with("id", id), "Reset…")) }
+                @if page.may(Call::ResetInstance) { (form_button(&page.links.page("reset").with("id", id), "Reset…")) }
             }
         } @else {
             p {

@@ -2,6 +2,7 @@
 
 use maud::{Markup, html};
 
+use crate::api::Call;
 use crate::http::dashboard::page::Page;
 use crate::http::dashboard::parts::{code_block, tab};
 
@@ -72,7 +73,7 @@ pub(super) fn how_to_connect(page: &Page) -> Markup {
         }
         (code_block(sample.command, program.trim_end()))
         @if !is_open { p { "This server requires credentials. Give the worker a token with the role worker." } }
-        @if page.may("StartInstance") {
+        @if page.may(Call::StartInstance) {
             @let start = page.links.page("start").with("name", "greet").with("payload", "\"Tokyo\"");
             p { a.button.primary href=(start) data-dialog { "Start greet…" } }
         }

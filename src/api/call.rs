@@ -1,0 +1,60 @@
+//! The calls that the dashboard and the REST API make in the name of a user.
+//!
+//! For example, the button "Terminate" stands for the gRPC call `TerminateInstance`. So it needs the same role, and writes the
+//! same audit line. `auth/calls.rs` has the rule of each call.
+
+macro_rules! calls {
+    ($($(#[$text:meta])* $name:ident,)*) => {
+        /// A call, by the name of its gRPC method.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub(crate) enum Call { $($(#[$text])* $name,)* }
+
+        impl Call {
+            #[cfg(test)]
+            pub(crate) const ALL: &[Call] = &[$(Call::$name),*];
+
+            pub(crate) fn name(self) -> &'static str {
+                match self { $(Call::$name => stringify!($name),)* }
+            }
+        }
+    };
+}
+
+calls! {
+    BackfillSchedule,
+    CallEntity,
+    CancelInstance,
+    ChangeJob,
+    ControlStep,
+    CreateJob,
+    CreateTaskHub,
+    DeleteEntity,
+    DeleteSchedule,
+    DeleteTaskHub,
+    Drain,
+    /// Any read of payloads.
+    GetInstance,
+    PauseSchedule,
+    PurgeInstances,
+    PutSchedule,
+    RaiseEvent,
+    ResetInstance,
+    RestartInstance,
+    ResumeInstance,
+    ResumeSchedule,
+    RewindInstance,
+    SendEvent,
+    SetLimit,
+    SetRetention,
+    SetSettings,
+    SignalEntity,
+    StartInstance,
+    /// A read of the state of the cluster.
+    Status,
+    SuspendInstance,
+    TerminateInstance,
+    TransferLeader,
+    TriggerSchedule,
+    /// Any read that returns no payloads to a viewer. It has no gRPC method.
+    ViewTaskHub,
+}
