@@ -78,7 +78,7 @@ impl Api {
             }
         }
         tracing::info!(
-            hub = %self.0.dispatch.metrics.hub_name(hub),
+            hub = %self.0.dispatch.hub_name(hub),
             instance,
             ended_operations = response.ended_operations,
             "entity deleted"
@@ -96,8 +96,7 @@ impl Api {
         let instance = self.check_entity(&request.instance_id)?;
         let (at, state) = (InstanceKey::new(hub, instance), request.include_state);
         let partition = self.0.partitions.of(hub, &at.instance).clone();
-        let executing =
-            self.0.dispatch.leader_client.leased_operation_count(hub, &at.instance).await;
+        let executing = self.0.dispatch.leaders().leased_operation_count(hub, &at.instance).await;
         let executing = executing.map_err(status::from_completion_error)?;
         let reader = open_partition(&partition).await?;
         let reserved = self.reserve_response(reservation).await?;

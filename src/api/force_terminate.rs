@@ -37,7 +37,7 @@ impl Api {
             }
         }
         let ended = ids.len() - remaining.len();
-        let hub = self.0.dispatch.metrics.hub_name(hub);
+        let hub = self.0.dispatch.hub_name(hub);
         tracing::info!(
             %hub,
             ended,

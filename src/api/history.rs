@@ -111,7 +111,7 @@ impl Api {
             // A worker receives only the events that existed when its work item was created, and no later events
             // (R2.94).
             let turn_events =
-                self.0.dispatch.leader_client.turn_history_length(hub, &at.instance).await;
+                self.0.dispatch.leaders().turn_history_length(hub, &at.instance).await;
             let turn_events = turn_events.map_err(status::from_completion_error)?;
             end = end.min(turn_events.unwrap_or(end));
             hidden = head.hidden;
@@ -229,6 +229,6 @@ impl HistoryReader {
 
     fn cache(&self) -> Option<&HistoryCache> {
         let is_cached = self.is_for_turn && self.hidden.is_empty();
-        is_cached.then_some(&self.api.0.dispatch.dispatcher.histories)
+        is_cached.then_some(self.api.0.dispatch.history_cache())
     }
 }

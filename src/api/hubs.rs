@@ -266,7 +266,7 @@ impl Api {
 
     /// Counts the work items of a task hub in the whole cluster: those that wait, and those that a worker is executing.
     pub(crate) async fn count_work_items(&self, hub: HubId) -> Result<HubBacklog, Status> {
-        self.0.dispatch.leader_client.backlog(hub).await.map_err(|error| {
+        self.0.dispatch.leaders().backlog(hub).await.map_err(|error| {
             Status::unavailable(format!(
                 "the work items of the task hub cannot be counted now: {error}; repeat the call"
             ))
@@ -275,7 +275,7 @@ impl Api {
 
     /// Waits until this node learns that a task hub was deleted.
     pub(crate) async fn hub_deleted(&self, hub: HubId) {
-        self.0.dispatch.queues.hub_deleted(hub).await;
+        self.0.dispatch.wait_until_hub_deleted(hub).await;
     }
 }
 

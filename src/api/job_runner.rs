@@ -70,7 +70,7 @@ impl Api {
             let pause = self.run_step(&clock, hub, number, &mut unfinished).boxed().await.unwrap_or_else(|status| {
                 if last_warning.is_none_or(|time| time.elapsed() > 60 * RETRY_PAUSE) {
                     last_warning = Some(Instant::now());
-                    let (hub, reason) = (self.0.dispatch.metrics.hub_name(hub), status.message());
+                    let (hub, reason) = (self.0.dispatch.hub_name(hub), status.message());
                     tracing::warn!(%hub, job = number, reason, "the job cannot continue now, and will try again");
                 }
                 RETRY_PAUSE
@@ -99,7 +99,7 @@ impl Api {
         let Some(partition) = unfinished.front().cloned() else {
             let command = SetJobState { hub, number, state: JobState::Finished.into() };
             // The command makes `run_jobs` drop this future, so the log line comes first.
-            tracing::info!(hub = %self.0.dispatch.metrics.hub_name(hub), job = number, "job finished");
+            tracing::info!(hub = %self.0.dispatch.hub_name(hub), job = number, "job finished");
             return propose(&self.0.metadata, Command::SetJobState(command))
                 .await
                 .map(|_| RETRY_PAUSE);

@@ -72,7 +72,7 @@ impl Api {
         }
         self.stored_limits(hub).await?;
         // This node obeys the limit before it answers. The other nodes follow when they apply the command.
-        self.0.dispatch.dispatcher.limiter.read_limits(&self.0.metadata);
+        self.0.dispatch.read_limits(&self.0.metadata);
         // Other changes, such as a pause, must also work while a partition has no leader.
         if changes_deadline {
             self.copy_end_rules(hub).await?;

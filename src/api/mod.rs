@@ -175,8 +175,8 @@ impl Api {
         Api(Arc::new(Shared {
             settings,
             metadata,
-            partitions: dispatch.partitions.clone(),
-            clock: dispatch.clock.clone(),
+            partitions: dispatch.partitions().clone(),
+            clock: dispatch.clock().clone(),
             dispatch,
             entropy: Box::new(entropy),
             page_slots: tokio::sync::Semaphore::new(pages::PAGES_AT_ONCE),
@@ -215,7 +215,7 @@ impl Api {
     ) -> Result<(), Status> {
         self.propose(hub, instance, command).await?;
         tracing::info!(
-            hub = %self.0.dispatch.metrics.hub_name(hub),
+            hub = %self.0.dispatch.hub_name(hub),
             partition = %self.0.partitions.of(hub, instance).id(),
             instance,
             "{log_message}"

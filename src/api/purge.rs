@@ -87,7 +87,7 @@ impl Api {
                 ));
             }
         };
-        let hub = self.0.dispatch.metrics.hub_name(hub);
+        let hub = self.0.dispatch.hub_name(hub);
         tracing::info!(%hub, count, recursive, complete, "instances purged");
         Ok(wire::PurgeInstancesResponse {
             deleted_instance_count: i32::try_from(count).unwrap_or(i32::MAX),

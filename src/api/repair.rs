@@ -77,7 +77,7 @@ impl Api {
                 "{instance} has changed since the preview; look at the new preview, and suspend the instance if it keeps changing"
             )));
         }
-        let hub_name = self.0.dispatch.metrics.hub_name(hub);
+        let hub_name = self.0.dispatch.hub_name(hub);
         if let Some(refusal) =
             repair_advice::refusal(&hub_name, &instance, step.as_ref(), &checked.preview)
         {
@@ -167,7 +167,7 @@ impl Api {
     ) -> Vec<String> {
         let mut warnings = repair_advice::warnings(&checked.preview, checked.options.shifts_timers);
         if checked.preview.refusal.is_none()
-            && let Some(view) = self.known_view(&self.0.dispatch.metrics.hub_name(hub))
+            && let Some(view) = self.known_view(&self.0.dispatch.hub_name(hub))
         {
             let of_handlers =
                 Box::pin(view.handler_warnings(&checked.preview.hazards.handlers)).await;

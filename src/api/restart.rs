@@ -29,7 +29,7 @@ impl Api {
         match self.propose(hub, &target, command).await? {
             Reply::Started { instance } => {
                 tracing::info!(
-                    hub = %self.0.dispatch.metrics.hub_name(hub),
+                    hub = %self.0.dispatch.hub_name(hub),
                     partition = %self.0.partitions.of(hub, &instance).id(),
                     instance,
                     of = instance_id,

@@ -107,7 +107,7 @@ impl Api {
         check_name_length(name)?;
         let reply = self.propose(hub, name, command).await?;
         tracing::info!(
-            hub = %self.0.dispatch.metrics.hub_name(hub),
+            hub = %self.0.dispatch.hub_name(hub),
             partition = %self.0.partitions.of(hub, name).id(),
             schedule = name,
             "{log_message}"

@@ -8,7 +8,6 @@ use tonic::Status;
 
 use super::Api;
 use super::model::SECOND;
-use crate::dispatch::idle;
 
 /// The node counts as idle if nothing has changed for this time.
 const QUIET_TIME: Duration = Duration::from_millis(5);
@@ -26,12 +25,10 @@ impl Api {
     /// also be waiting for the end of an orchestration.
     pub(crate) async fn skip_time(self, needs_waiter: bool) {
         let may_skip =
-            || self.is_alone() && (!needs_waiter || self.0.dispatch.watchers.awaits_an_end());
+            || self.is_alone() && (!needs_waiter || self.0.dispatch.watchers().awaits_an_end());
         loop {
             match self.wait_until_idle().await {
-                Some(time) if time <= LAST_TIME && may_skip() => {
-                    self.0.dispatch.dispatcher.queues.skip_to(time)
-                }
+                Some(time) if time <= LAST_TIME && may_skip() => self.0.dispatch.skip_to(time),
                 _ => tokio::time::sleep(TIMER_POLL).await,
             }
         }
@@ -64,10 +61,10 @@ impl Api {
             && time < end
             && began.elapsed() < STEPS_TIMEOUT
         {
-            self.0.dispatch.dispatcher.queues.skip_to(time);
+            self.0.dispatch.skip_to(time);
             next = self.wait_for_work(&mut has_left_work_running).await;
         }
-        self.0.dispatch.dispatcher.queues.skip_to(end);
+        self.0.dispatch.skip_to(end);
         self.wait_for_work(&mut false).await;
         tracing::info!(by = %humantime::format_duration(Duration::from_millis(request.milliseconds)), "the clock has moved forward");
         Ok(own::AdvanceTimeResponse {
@@ -80,14 +77,14 @@ impl Api {
     async fn wait_for_work(&self, is_late: &mut bool) -> Option<i64> {
         let next = timeout(WORK_TIMEOUT, self.wait_until_idle()).await;
         *is_late |= next.is_err();
-        next.unwrap_or_else(|_| idle::next_event(&self.0.dispatch.dispatcher))
+        next.unwrap_or_else(|_| self.0.dispatch.next_event())
     }
 
     /// Waits until the node has nothing to do. Returns the time of its next timer.
     async fn wait_until_idle(&self) -> Option<i64> {
         let mut last = None;
         loop {
-            match idle::idle_state(&self.0.dispatch.dispatcher) {
+            match self.0.dispatch.idle_state() {
                 Some(state) if last.as_ref() == Some(&state) => return state.next_event,
                 state => last = state,
             }

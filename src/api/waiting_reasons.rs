@@ -67,7 +67,7 @@ impl Api {
             response.has_running_descendant =
                 request.checks_descendants && self.terminates_descendants(hub, instance).await?;
         } else if request.checks_descendants
-            && let Some(view) = self.known_view(&self.0.dispatch.metrics.hub_name(hub))
+            && let Some(view) = self.known_view(&self.0.dispatch.hub_name(hub))
         {
             response
                 .termination_notes
@@ -216,7 +216,7 @@ impl Api {
         operation: &str,
     ) -> Option<String> {
         // Applications poll entities, so this function does not ask all nodes for their workers.
-        let labels = self.0.dispatch.queues.stream_registry.lock().labels();
+        let labels = self.0.dispatch.worker_labels();
         let workers = OnceCell::from(
             labels.into_iter().map(|(id, name)| (id, (name, None))).collect::<WorkerNames>(),
         );
@@ -237,9 +237,9 @@ impl Api {
         activities: Vec<ActivityItem>,
         workers: &'a OnceCell<WorkerNames>,
     ) -> WorkStates<'a> {
-        let client = &self.0.dispatch.leader_client;
+        let client = self.0.dispatch.leaders();
         let states = client.item_states(hub, instance, activities).await.unwrap_or_default();
-        let hub_name = self.0.dispatch.metrics.hub_name(hub).to_string();
+        let hub_name = self.0.dispatch.hub_name(hub).to_string();
         let is_leased = |item: &ItemState| item.phase() == ItemPhase::Leased;
         let workers = match states.items.iter().any(is_leased) {
             true => Some(workers.get_or_init(|| self.worker_names(hub)).await),
@@ -286,7 +286,7 @@ impl Api {
     async fn worker_names(&self, hub: HubId) -> WorkerNames {
         let mut names = WorkerNames::new();
         for (node, report) in
-            self.0.dispatch.leader_client.worker_reports(hub, Default::default()).await
+            self.0.dispatch.leaders().worker_reports(hub, Default::default()).await
         {
             for worker in report.into_iter().flat_map(|report| report.workers) {
                 let name = if worker.name.is_empty() { worker.address } else { worker.name };

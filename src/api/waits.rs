@@ -60,7 +60,7 @@ impl<'a> Watch<'a> {
 
     /// Registers the call, and then returns a reader. In the other order, the call could miss a change.
     async fn reader(&mut self) -> Result<PartitionReader<'a>, Error> {
-        self.registration = Some(self.api.0.dispatch.watchers.register(self.at, &self.awaited));
+        self.registration = Some(self.api.0.dispatch.watchers().register(self.at, &self.awaited));
         self.interruptions = self.partition.interruptions();
         let reader = match self.local_reader {
             Some(reader) => reader,
@@ -87,7 +87,7 @@ impl<'a> Watch<'a> {
                 partition.interrupted(self.interruptions).await;
             } else {
                 // This node has no replica that stays up to date, so the leader must report the change.
-                api.0.dispatch.leader_client.wait_at_leader(at, &self.awaited, is_known).await;
+                api.0.dispatch.leaders().wait_at_leader(at, &self.awaited, is_known).await;
             }
         };
         let Some(registration) = &mut self.registration else { return Ok(()) };

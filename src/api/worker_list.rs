@@ -27,7 +27,7 @@ impl Api {
         let reserved = self.reserve_response(reservation).await?;
         // A freeze waits for this number, and a new leader first reports none of its leases.
         let is_complete = !self.is_frozen(hub) || self.count_work_items(hub).await.is_ok();
-        let reports = self.0.dispatch.leader_client.worker_reports(hub, Default::default()).await;
+        let reports = self.0.dispatch.leaders().worker_reports(hub, Default::default()).await;
         let mut response = merge(reports);
         if !is_complete {
             response.running_items = None;

@@ -36,7 +36,7 @@ impl Drop for LogOnDrop {
 impl Api {
     pub(crate) fn work_items(&self, stream: StreamRequest) -> WorkerStream {
         let StreamRequest { hub, ref request, ref worker, .. } = stream;
-        let name = self.0.dispatch.metrics.hub_name(hub).to_string();
+        let name = self.0.dispatch.hub_name(hub).to_string();
         // A limit of 0 means that the worker has set none. The log line omits such limits.
         let limit = |stated: i32| (stated > 0).then_some(stated);
         tracing::info!(
@@ -60,11 +60,11 @@ impl Api {
                 () = api.wait_until_closing() => {}
                 // End the stream when its task hub is deleted, so that the worker reconnects. The stream is bound to
                 // the number of the task hub, and a recreated task hub gets a new number.
-                () = api.0.dispatch.queues.hub_deleted(hub) => {}
+                () = api.0.dispatch.wait_until_hub_deleted(hub) => {}
                 () = api.wait_until_hub_deleted(hub) => {}
             }
         };
-        self.0.dispatch.streams.open(stream, closing)
+        self.0.dispatch.open_stream(stream, closing)
     }
 
     /// Waits until a task hub no longer exists. The function polls the stored task hubs, because a replica that catches
@@ -88,7 +88,7 @@ impl Api {
     ) -> impl Future<Output = Result<(), Status>> {
         habits.mark_possible_repetitions(&mut response);
         response.resends_events = habits.resends_events;
-        let done = self.0.dispatch.leader_client.complete_turn(hub, response, reservation);
+        let done = self.0.dispatch.leaders().complete_turn(hub, response, reservation);
         done.map_err(status::from_completion_error)
     }
 
@@ -98,7 +98,7 @@ impl Api {
         response: wire::ActivityResponse,
         reservation: RequestReservation,
     ) -> impl Future<Output = Result<(), Status>> {
-        let done = self.0.dispatch.leader_client.complete_activity(hub, response, reservation);
+        let done = self.0.dispatch.leaders().complete_activity(hub, response, reservation);
         done.map_err(status::from_completion_error)
     }
 
@@ -108,7 +108,7 @@ impl Api {
         kind: WorkKind,
         token: &str,
     ) -> Result<(), Status> {
-        let done = self.0.dispatch.leader_client.abandon(hub, kind, token).await;
+        let done = self.0.dispatch.leaders().abandon(hub, kind, token).await;
         done.map_err(status::from_completion_error)
     }
 
@@ -118,7 +118,7 @@ impl Api {
         result: wire::EntityBatchResult,
         reservation: RequestReservation,
     ) -> impl Future<Output = Result<(), Status>> {
-        let done = self.0.dispatch.leader_client.complete_batch(hub, result, reservation);
+        let done = self.0.dispatch.leaders().complete_batch(hub, result, reservation);
         done.map_err(status::from_completion_error)
     }
 }

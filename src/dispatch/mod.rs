@@ -42,7 +42,8 @@
 //! - [`completion`]: commits results, and sends the next turn meanwhile;
 //! - [`lease_transfer`], [`lease_copies`]: leases for the next leader;
 //! - [`streams`]: worker streams and the channels between gateways and leaders;
-//! - [`requests`]: requests between nodes.
+//! - [`requests`]: requests between nodes;
+//! - [`interface`]: what the other modules of the node may ask of [`Dispatch`].
 //!
 //! Lock order: first the queues ([`WorkQueues::with_hub`]), then [`WorkQueues::stream_registry`]. Both locks are held
 //! only for short accesses to the tables, never while rows are read or while a future is awaited.
@@ -54,6 +55,7 @@ mod gathering;
 mod hidden_tokens;
 pub(crate) mod history_cache;
 pub(crate) mod idle;
+mod interface;
 pub(crate) mod leader_terms;
 mod lease_copies;
 pub(crate) mod lease_transfer;
@@ -130,16 +132,16 @@ pub struct DispatchSettings {
 /// All components of dispatch on one node. Clones share the same components.
 #[derive(Clone)]
 pub struct Dispatch {
-    pub(crate) clock: Clock,
-    pub(crate) partitions: Partitions,
-    pub(crate) watchers: InstanceWatchers,
-    pub(crate) metrics: Arc<HubMetrics>,
-    pub(crate) queues: Arc<WorkQueues>,
-    pub(crate) dispatcher: Arc<Dispatcher>,
-    pub(crate) lease_transfer: Arc<LeaseTransfer>,
-    pub(crate) streams: Arc<WorkerStreams>,
-    pub(crate) leader_service: Arc<LeaderService>,
-    pub(crate) leader_client: Arc<LeaderClient>,
+    clock: Clock,
+    partitions: Partitions,
+    watchers: InstanceWatchers,
+    metrics: Arc<HubMetrics>,
+    queues: Arc<WorkQueues>,
+    dispatcher: Arc<Dispatcher>,
+    lease_transfer: Arc<LeaseTransfer>,
+    streams: Arc<WorkerStreams>,
+    leader_service: Arc<LeaderService>,
+    leader_client: Arc<LeaderClient>,
 }
 
 impl Dispatch {
@@ -252,10 +254,6 @@ impl Dispatch {
     /// Sets the function that describes this node in its reports for operators.
     pub fn set_node_condition(&self, describe: impl Fn() -> NodeCondition + Send + Sync + 'static) {
         let _ = self.leader_service.node_condition.set(Box::new(describe));
-    }
-
-    pub(crate) fn task_queue_tag(&self) -> &TaskQueueTag {
-        &self.leader_service.completions.task_queue_tag
     }
 
     /// The handler for requests and channels from other nodes.

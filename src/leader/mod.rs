@@ -97,7 +97,7 @@ impl EffectRouter {
         let mut tasks = JoinSet::new();
         let mut effects = self.effects.into_iter();
         if let Some(mut metadata_effects) = effects.next() {
-            let dispatcher = dispatch.dispatcher.clone();
+            let dispatcher = dispatch.dispatcher().clone();
             // The metadata group emits effects on every node, but only for deleted task hubs, retention times, jobs
             // and limits.
             tasks.spawn(async move {
@@ -113,13 +113,13 @@ impl EffectRouter {
                 }
             });
         }
-        for (partition, effects) in dispatch.partitions.all().iter().zip(effects) {
+        for (partition, effects) in dispatch.partitions().all().iter().zip(effects) {
             tasks.spawn(PartitionLeader::new(dispatch, partition).run(effects));
         }
-        tasks.spawn(deadlines::run_deadlines(dispatch.dispatcher.clone()));
-        tasks.spawn(deadlines::run_overdue_checks(dispatch.dispatcher.clone()));
-        tasks.spawn(timeouts::run_checks(dispatch.dispatcher.clone()));
-        tasks.spawn(dispatch.dispatcher.clone().run_load_sampling());
+        tasks.spawn(deadlines::run_deadlines(dispatch.dispatcher().clone()));
+        tasks.spawn(deadlines::run_overdue_checks(dispatch.dispatcher().clone()));
+        tasks.spawn(timeouts::run_checks(dispatch.dispatcher().clone()));
+        tasks.spawn(dispatch.dispatcher().clone().run_load_sampling());
         tasks
     }
 }
@@ -168,8 +168,8 @@ pub(crate) struct PartitionLeader {
 impl PartitionLeader {
     pub(crate) fn new(dispatch: &Dispatch, partition: &Partition) -> PartitionLeader {
         PartitionLeader {
-            dispatcher: dispatch.dispatcher.clone(),
-            lease_transfer: dispatch.lease_transfer.clone(),
+            dispatcher: dispatch.dispatcher().clone(),
+            lease_transfer: dispatch.lease_transfer().clone(),
             partition: partition.clone(),
             term: None,
             next_due: None,

@@ -85,7 +85,7 @@ impl InProcessNode {
 
     /// Whether a worker has a lease of this node.
     pub fn has_leases(&self) -> bool {
-        self.scheduler.dispatch.queues.is_busy()
+        self.scheduler.dispatch.is_busy()
     }
 
     /// Drains and stops the node, as SIGTERM does.
@@ -93,7 +93,7 @@ impl InProcessNode {
         self.scheduler.dispatch.begin_drain();
         drain(&self.config, &self.cluster, &self.scheduler.dispatch).await;
         self.port.send_replace(PortState::Closed);
-        self.scheduler.dispatch.leader_client.announce_stop().await;
+        self.scheduler.dispatch.leaders().announce_stop().await;
         self.cluster.stop().await;
     }
 }

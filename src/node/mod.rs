@@ -284,7 +284,7 @@ pub(crate) async fn run_for(
     };
     let Scheduler { dispatch, api, policy, mut tasks } = Scheduler::start(&config, &node, inputs);
     dispatch.set_node_condition(describe_node(clock.now(), pressure.clone(), rejected));
-    let gauges = (dispatch.dispatcher.clone(), connections.clone(), throttle.clone());
+    let gauges = (dispatch.dispatcher().clone(), connections.clone(), throttle.clone());
     let update_node_gauges = node.gauge_updater();
     metrics.set_collect_hook(move || {
         update_node_gauges();
@@ -382,13 +382,13 @@ pub(crate) async fn run_for(
     drain(&config, &node, &dispatch).await;
     // Calls that wait for an instance get a grace period only if they can still succeed. For that, another node must
     // lead a partition, and this node must still belong to the cluster.
-    let mut leaders = dispatch.partitions.all().iter().map(|it| it.progress().leader);
+    let mut leaders = dispatch.partitions().all().iter().map(|it| it.progress().leader);
     let was_removed = node.removed().now_or_never().is_some();
     let others_continue =
         !was_removed && (is_leaving || leaders.any(|it| it.is_some_and(|id| id != node_id)));
     let grace = if others_continue { WAIT_GRACE } else { Duration::ZERO };
     close_port(&port, serving, grace.min(config.limits.drain_timeout)).await?;
-    dispatch.leader_client.announce_stop().await;
+    dispatch.leaders().announce_stop().await;
     node.set_serves_clients(false);
     if is_leaving {
         // The HTTP port and the peer port still tell operators that the node was removed.
@@ -422,7 +422,7 @@ pub(crate) async fn run_for(
 async fn drain(config: &Config, node: &Node, dispatch: &Dispatch) {
     node.transfer_all_leaders(LEADER_TRANSFER_TIMEOUT.min(config.limits.drain_timeout)).await;
     let drained = tokio::time::timeout(config.limits.drain_timeout, async {
-        while dispatch.queues.is_busy() {
+        while dispatch.is_busy() {
             tokio::time::sleep(CHECK_PAUSE).await;
         }
     });

@@ -57,15 +57,15 @@ impl Scheduler {
         );
         let metadata = node.group(GroupId::METADATA).clone();
         if has_task_hubs(&metadata) {
-            dispatch.queues.wait_for_names();
+            dispatch.wait_for_names();
         }
         let hub_names = metadata.clone();
         let find_hub_name = move |hub| hub_name(&hub_names, hub);
-        dispatch.metrics.set_name_lookup(find_hub_name.clone());
+        dispatch.metrics().set_name_lookup(find_hub_name.clone());
         spans.set_hub_name_lookup(find_hub_name);
 
         let changes = effect_router.metadata_changes();
-        let dispatcher = dispatch.dispatcher.clone();
+        let dispatcher = dispatch.dispatcher().clone();
         let limits = dispatcher
             .limiter
             .clone()
@@ -76,22 +76,22 @@ impl Scheduler {
         node.set_application(dispatch.application_handler());
         tasks.spawn(hub_deletion::run(metadata.clone(), partitions.clone(), changes.clone()));
         tasks.spawn(end_rules::run(metadata.clone(), partitions.clone()));
-        tasks.spawn(wrong_clock::watch(dispatch.dispatcher.clone(), metadata.clone()));
+        tasks.spawn(wrong_clock::watch(dispatch.dispatcher().clone(), metadata.clone()));
         tasks.spawn(wrong_clock::repair_schedules(
-            dispatch.dispatcher.clone(),
+            dispatch.dispatcher().clone(),
             node.clock_skew_reader(),
         ));
         let retention = RetentionTask {
             metadata: metadata.clone(),
             partitions,
             policy: policy.clone(),
-            metrics: dispatch.metrics.clone(),
+            metrics: dispatch.metrics().clone(),
             clock: clock.clone(),
             listener: purge_listener,
             entity_scans: Default::default(),
         };
         tasks.spawn(retention.run(changes.clone()));
-        tasks.spawn(halt_while_critical(dispatch.dispatcher.clone(), pressure.level()));
+        tasks.spawn(halt_while_critical(dispatch.dispatcher().clone(), pressure.level()));
 
         let entropy_source = clock.clone();
         let entropy = move || entropy_source.entropy();

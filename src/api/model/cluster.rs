@@ -123,7 +123,7 @@ impl ClusterView {
 
     pub(crate) async fn status(&self) -> Result<Cluster, Status> {
         // No task hub has the number 0, so the reports contain only the facts about the nodes.
-        let reports = self.api.0.dispatch.leader_client.worker_reports(0, Default::default());
+        let reports = self.api.0.dispatch.leaders().worker_reports(0, Default::default());
         let (status, reports) = tokio::join!(self.service.status(), reports);
         let status = status?;
         let condition =

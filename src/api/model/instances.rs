@@ -1,7 +1,6 @@
 //! Orchestrations: search, one instance, and the reasons why an instance waits.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use durahub_proto::own::WaitingFor;
@@ -212,7 +211,7 @@ impl HubView {
         }
         let after = PageToken::parse("page", Some(&page.into()), -list.order)?;
         let is_continued = after.is_some();
-        let sent_items = || self.api.0.dispatch.dispatcher.sent_items.load(Ordering::Relaxed);
+        let sent_items = || self.api.0.dispatch.sent_items();
         let (began, sent_before) = (Instant::now(), sent_items());
         let page = self.scan(&list, after, limit, StateDetail::Excerpts).await?;
         let is_busy = (sent_items() - sent_before) as f64

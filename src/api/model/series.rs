@@ -92,13 +92,8 @@ impl HubView {
     pub(crate) async fn series(&self, range: SeriesRange) -> Series {
         let period = PERIODS[range as usize];
         let from = (Time::now().0 / period + 1 - SAMPLES as i64) * period;
-        let reports = self
-            .api
-            .0
-            .dispatch
-            .leader_client
-            .worker_reports(self.id, WorkersOf { period, from })
-            .await;
+        let reports =
+            self.api.0.dispatch.leaders().worker_reports(self.id, WorkersOf { period, from }).await;
         let reports = || reports.iter().filter_map(|(_, report)| report.as_ref());
         let samples = || reports().flat_map(|report| &report.samples);
         let starts = (0..SAMPLES as i64).map(|index| from + index * period);

@@ -121,7 +121,7 @@ impl HubView {
 
     async fn running_items(&self, kind: ItemKind) -> RunningWork {
         let request = NamesOf { name: None, has_open_items: true };
-        let reports = self.api.0.dispatch.leader_client.name_reports(self.id, &request).await;
+        let reports = self.api.0.dispatch.leaders().name_reports(self.id, &request).await;
         let has_all_nodes = reports.iter().all(|(_, report)| report.is_some());
         let figures = reports.into_iter().filter_map(|(_, report)| report).flat_map(|it| it.names);
         let of_kind = figures.filter(|it| it.kind == kind as u32);

@@ -186,7 +186,7 @@ impl HubView {
     /// Like [`HubView::report`], but always asks the nodes.
     pub(crate) async fn read_report(&self) -> HubReport {
         let request = peer::WorkersOf { period: MINUTE, from: Time::now().0 - 5 * MINUTE };
-        let answers = self.api.0.dispatch.leader_client.worker_reports(self.id, request).await;
+        let answers = self.api.0.dispatch.leaders().worker_reports(self.id, request).await;
         let list = merge(answers.clone());
         let reports: Vec<_> = answers.into_iter().filter_map(|(_, report)| report).collect();
         let workers: Vec<_> = list.workers.into_iter().map(worker).collect();

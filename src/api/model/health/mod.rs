@@ -189,7 +189,7 @@ impl HubView {
     }
 
     async fn read_health(&self, request: &NamesOf, mut parts: Vec<NameFigures>) -> HubHealth {
-        let reports = self.api.0.dispatch.leader_client.name_reports(self.id, request).await;
+        let reports = self.api.0.dispatch.leaders().name_reports(self.id, request).await;
         let (now, mut complete_since, mut missing_nodes) = (Time::now().0, Time(0), Vec::new());
         for (node, report) in reports {
             missing_nodes.extend(report.is_none().then_some(node));

@@ -1,0 +1,127 @@
+//! What the other modules of the node may ask of [`Dispatch`].
+//!
+//! For example, the API logs the name of a task hub. It calls [`Dispatch::hub_name`], and need not know that the metrics keep
+//! these names. Only `leader` and `node`, which run the background tasks of dispatch, take its components.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use super::dispatcher::Dispatcher;
+use super::history_cache::HistoryCache;
+use super::idle::{self, IdleState};
+use super::lease_transfer::LeaseTransfer;
+use super::registry::GlobalStreamId;
+use super::reporting::hub_metrics::HubMetrics;
+use super::reporting::task_queue_tag::TaskQueueTag;
+use super::requests::client::LeaderClient;
+use super::{Dispatch, StreamRequest, WorkerStream};
+use crate::clock::Clock;
+use crate::engine::HubId;
+use crate::partition::Partitions;
+use crate::partition::state_machine::Partition;
+use crate::partition::watch::InstanceWatchers;
+
+/// For the API.
+impl Dispatch {
+    pub(crate) fn clock(&self) -> &Clock {
+        &self.clock
+    }
+
+    pub(crate) fn partitions(&self) -> &Partitions {
+        &self.partitions
+    }
+
+    /// Sends results and questions to the leaders of the partitions, on whichever nodes they are.
+    pub(crate) fn leaders(&self) -> &Arc<LeaderClient> {
+        &self.leader_client
+    }
+
+    /// Wakes the calls that wait for an instance.
+    pub(crate) fn watchers(&self) -> &InstanceWatchers {
+        &self.watchers
+    }
+
+    pub(crate) fn history_cache(&self) -> &HistoryCache {
+        &self.dispatcher.histories
+    }
+
+    pub(crate) fn task_queue_tag(&self) -> &TaskQueueTag {
+        &self.leader_service.completions.task_queue_tag
+    }
+
+    /// The name of a task hub for a log line. It may read rows.
+    pub(crate) fn hub_name(&self, hub: HubId) -> Arc<str> {
+        self.metrics.hub_name(hub)
+    }
+
+    /// Opens the stream of a worker. It ends with an error when `closing` completes.
+    pub(crate) fn open_stream(
+        &self,
+        request: StreamRequest,
+        closing: impl Future<Output = ()> + Send + 'static,
+    ) -> WorkerStream {
+        self.streams.open(request, closing)
+    }
+
+    /// The names of the workers that this node knows, by the ids of their streams.
+    pub(crate) fn worker_labels(&self) -> Vec<(GlobalStreamId, String)> {
+        self.queues.stream_registry.lock().labels()
+    }
+
+    /// The number of work items that this node has sent since its start.
+    pub(crate) fn sent_items(&self) -> u64 {
+        self.dispatcher.sent_items.load(Ordering::Relaxed)
+    }
+
+    pub(crate) async fn wait_until_hub_deleted(&self, hub: HubId) {
+        self.queues.hub_deleted(hub).await;
+    }
+
+    /// Applies the limits in this node's rows of the metadata group at once.
+    pub(crate) fn read_limits(&self, metadata: &Partition) {
+        self.dispatcher.limiter.read_limits(metadata);
+    }
+}
+
+/// For a server that skips time in tests.
+impl Dispatch {
+    /// See [`idle::idle_state`].
+    pub(crate) fn idle_state(&self) -> Option<IdleState> {
+        idle::idle_state(&self.dispatcher)
+    }
+
+    /// See [`idle::next_event`].
+    pub(crate) fn next_event(&self) -> Option<i64> {
+        idle::next_event(&self.dispatcher)
+    }
+
+    /// Moves the clock forward, with the leases and the pauses.
+    pub(crate) fn skip_to(&self, time: i64) {
+        self.queues.skip_to(time);
+    }
+}
+
+/// For the start and the stop of a node, and for the tasks of its leaders.
+impl Dispatch {
+    pub(crate) fn dispatcher(&self) -> &Arc<Dispatcher> {
+        &self.dispatcher
+    }
+
+    pub(crate) fn lease_transfer(&self) -> &Arc<LeaseTransfer> {
+        &self.lease_transfer
+    }
+
+    pub(crate) fn metrics(&self) -> &Arc<HubMetrics> {
+        &self.metrics
+    }
+
+    /// Gives the workers time to return and to state their names (R10.17).
+    pub(crate) fn wait_for_names(&self) {
+        self.queues.wait_for_names();
+    }
+
+    /// Whether a stop must still wait for the work of a worker.
+    pub(crate) fn is_busy(&self) -> bool {
+        self.queues.is_busy()
+    }
+}
