@@ -620,8 +620,12 @@ fn for_time(since: i64) -> String {
 /// Returns a phrase for a future time, such as "at 2030-01-31T08:00:00Z, in 3 h".
 fn at_time(time: &prost_types::Timestamp) -> String {
     let left = nanos(time).saturating_sub(clock::scheduler_now());
-    let time = prost_types::Timestamp { nanos: 0, ..*time };
-    format!("at {time}, in {}", clock::rough_duration(left))
+    format!("at {}, in {}", time_in_text(time), clock::rough_duration(left))
+}
+
+/// Writes a due time. The protocol has each reason as one text, so the dashboard finds the time again with this function.
+pub(super) fn time_in_text(time: &prost_types::Timestamp) -> String {
+    prost_types::Timestamp { nanos: 0, ..*time }.to_string()
 }
 
 /// Says why an orchestration makes no progress, whatever its steps do.

@@ -51,7 +51,7 @@ pub(crate) struct ActionInfo {
     /// Adds its options to a command.
     add_options: fn(clap::Command) -> clap::Command,
     pub(crate) label: &'static str,
-    /// `{}` stands for the targets, such as "31 instances".
+    /// `{}` stands for the targets, such as "31 instances", and `{step}` for the step of a reset.
     effect: &'static str,
     /// Empty if the page of the instance shows the result by itself.
     pub(crate) confirmation: &'static str,
@@ -146,7 +146,7 @@ const ACTIONS: [ActionInfo; 9] = [
         in_job: JobAction::Reset,
         add_options: ResetOptions::augment_args,
         label: "Reset",
-        effect: "Continues {} from just before the step. The old history stays readable.",
+        effect: "Continues {} from just before {step}. The old history stays readable.",
         confirmation: "The instance was reset.",
         is_destructive: true,
     },
@@ -192,7 +192,13 @@ impl Action {
 
     /// States what the action does to `targets`.
     pub(crate) fn effect(self, targets: &str) -> String {
-        self.info().effect.replace("{}", targets)
+        self.effect_at(targets, "the step")
+    }
+
+    /// Like [`Action::effect`], and names the step of a reset.
+    pub(crate) fn effect_at(self, targets: &str, step: &str) -> String {
+        let parts = self.info().effect.split("{step}").map(|part| part.replace("{}", targets));
+        Vec::from_iter(parts).join(step)
     }
 
     /// Whether the action changes an orchestration with this status.

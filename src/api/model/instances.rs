@@ -15,6 +15,7 @@ use utoipa::ToSchema;
 use super::{Ending, HubView, StepKind, Time, excerpt};
 use crate::api::list::{ListRow, StateDetail};
 use crate::api::pages::{Page, PageToken};
+use crate::api::waiting_reasons::time_in_text;
 use crate::api::{filter, read_partition};
 use crate::engine::read::{GetState, ListFilter, ListInstances, ListOrder, StateAnswer, TextField};
 use crate::engine::{InstanceKey, ListCursor};
@@ -186,6 +187,15 @@ pub(crate) struct WaitingReason {
     pub(crate) until: Option<Time>,
     /// The worker that executes the work.
     pub(crate) worker: Option<String>,
+}
+
+impl WaitingReason {
+    /// Returns the text before the due time, this time, and the rest. `None` if the text names no due time.
+    pub(crate) fn parts(&self) -> Option<(&str, Time, &str)> {
+        let until = self.until?;
+        let (before, after) = self.text.split_once(&time_in_text(&until.into()))?;
+        Some((before, until, after))
+    }
 }
 
 fn serialize_waiting_for<S: serde::Serializer>(

@@ -44,7 +44,8 @@ pub(super) async fn form(
     if let Some(number) = preview.step
         && let Some(step) = hub.execution(id).await?.steps().get(number as usize)
     {
-        summary = summary.replace("the step", &format!("{} (step {number})", name(&step.name)));
+        let step = format!("{} (step {number})", name(&step.name));
+        summary = action.effect_at("this instance", &step);
     }
     let body = html! {
         @if let Some(refusal) = refusal { p.problem { (sentence(refusal)) } } @else {

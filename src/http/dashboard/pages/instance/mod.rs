@@ -19,8 +19,8 @@ use tonic::Status;
 use super::list::display_name;
 use crate::api::Call;
 use crate::api::model::{
-    Action, Execution, HubView, Instance, InstanceStatus, SECOND, Step, StepDetails, StepKind,
-    StepState, Time, WaitingReason, entity_name, excerpt, is_nondeterminism, wraps_step_error,
+    Action, Execution, HubView, Instance, InstanceStatus, Step, StepDetails, StepKind, StepState,
+    Time, WaitingReason, entity_name, excerpt, is_nondeterminism, wraps_step_error,
 };
 use crate::http::dashboard::links::Section;
 use crate::http::dashboard::page::{Page, PageResult, redirect};
@@ -257,14 +257,11 @@ fn failed_step(run: &Execution) -> Option<&Step> {
 }
 
 fn waiting_reason(page: &Page, reason: &WaitingReason) -> Markup {
-    // The text contains the due time in whole seconds. The page replaces it, to show the time zone of the user.
-    let text = shorten(&reason.text, TEXT_LENGTH);
-    let due = reason
-        .until
-        .and_then(|due| Some((due, text.split_once(&Time(due.0 / SECOND * SECOND).to_string())?)));
+    let reason = WaitingReason { text: shorten(&reason.text, TEXT_LENGTH), ..reason.clone() };
     html! {
         p {
-            @if let Some((due, (before, after))) = due { (before) (exact_time(due)) (after) } @else { (text) } " "
+            // The browser shows the due time in the time zone of the user.
+            @if let Some((before, due, after)) = reason.parts() { (before) (exact_time(due)) (after) } @else { (reason.text) } " "
             @if let Some(id) = &reason.instance_id {
                 a href=(page.links.instance(id)) {
                     @if reason.kind == WaitingFor::Child { "Child" } @else { "Entity" } " ›"
@@ -376,14 +373,52 @@ fn kind_name(kind: StepKind) -> &'static str {
     }
 }
 
+/// What an open step is doing.
+#[derive(Clone, Copy)]
+enum OpenState {
+    WaitsForLimit,
+    WaitsForWorker,
+    /// A timer, or a lock that is not granted yet.
+    Waits,
+    HoldsLock,
+    Runs,
+    Unknown,
+}
+
+impl OpenState {
+    fn of(step: &Step) -> OpenState {
+        match step.kind {
+            _ if step.waits_for_limit => OpenState::WaitsForLimit,
+            _ if step.waits_for_worker => OpenState::WaitsForWorker,
+            StepKind::Lock if step.started_at.is_some() => OpenState::HoldsLock,
+            StepKind::Lock | StepKind::Timer => OpenState::Waits,
+            _ if step.started_at.is_some() => OpenState::Runs,
+            _ => OpenState::Unknown,
+        }
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            OpenState::WaitsForLimit => "waiting for a limit",
+            OpenState::WaitsForWorker => "waiting for a worker",
+            OpenState::Waits => "waiting",
+            OpenState::HoldsLock => "held",
+            OpenState::Runs => "running",
+            OpenState::Unknown => "open",
+        }
+    }
+
+    fn class(self) -> &'static str {
+        match self {
+            OpenState::WaitsForLimit | OpenState::WaitsForWorker | OpenState::Waits => "pending",
+            OpenState::HoldsLock | OpenState::Runs | OpenState::Unknown => "running",
+        }
+    }
+}
+
 fn state_name(step: &Step) -> &'static str {
     match (step.state, step.kind) {
-        (StepState::Open, _) if step.waits_for_limit => "waiting for a limit",
-        (StepState::Open, _) if step.waits_for_worker => "waiting for a worker",
-        (StepState::Open, StepKind::Lock) if step.started_at.is_some() => "held",
-        (StepState::Open, StepKind::Lock | StepKind::Timer) => "waiting",
-        (StepState::Open, _) if step.started_at.is_some() => "running",
-        (StepState::Open, _) => "open",
+        (StepState::Open, _) => OpenState::of(step).name(),
         (StepState::Queued, _) => "in the inbox",
         (StepState::Completed, StepKind::EventReceived) => "delivered",
         (StepState::Completed, _) => "completed",
@@ -401,8 +436,7 @@ fn state_class(step: &Step) -> &'static str {
     match (step.state, step.kind) {
         (_, StepKind::Suspension) => "suspended",
         (_, StepKind::Termination) => "terminated",
-        (StepState::Open, _) if state_name(step).starts_with("waiting") => "pending",
-        (StepState::Open, _) => "running",
+        (StepState::Open, _) => OpenState::of(step).class(),
         (StepState::Queued, _) => "pending",
         (StepState::Completed, _) => "completed",
         (StepState::Failed, _) => "failed",
