@@ -148,7 +148,7 @@ impl Search {
             for period in chain.periods().await? {
                 let candidate = Candidate::in_period(&period, self.wanted).await?;
                 let stretch = self.stretch(period.first_millis, period.last_millis, candidate);
-                let time_before = period.bases[0].link.time_before_run;
+                let time_before = period.bases[0].link.time_before_streak;
                 stretches.push(Stretch { time_before, ..stretch });
             }
         }
@@ -276,7 +276,7 @@ impl Candidate {
         match &reach.end {
             _ if choice.millis == wanted => {}
             End::Defect(number, defect) => problem = Some(chain.broken(*number, defect, choice.millis)),
-            End::NewRun => choice.warnings.push(format!(
+            End::NewStreak => choice.warnings.push(format!(
                 "the continuous backup has a gap after {}; `durahub backup list` shows the times that can be restored",
                 format_millis(choice.millis)
             )),

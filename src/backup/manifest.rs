@@ -123,9 +123,9 @@ pub(crate) struct ChainLink {
     /// The ends of the chains that the cluster wrote before this one, the oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) earlier_chains: Vec<LastFile>,
-    /// The latest time of the run before that of this backup. If the cluster was idle, it is later than the last moment.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) time_before_run: Option<i64>,
+    /// The latest time of the streak before that of this backup. If the cluster was idle, it is later than the last moment.
+    #[serde(rename = "time_before_run", default, skip_serializing_if = "Option::is_none")]
+    pub(super) time_before_streak: Option<i64>,
 }
 
 /// The file with which a chain ended, as far as its cluster knew.

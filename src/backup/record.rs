@@ -5,16 +5,16 @@
 use durahub_cluster::backup::log_source::{ArchiveRecord, LogSource};
 use serde::{Deserialize, Serialize};
 
-use super::continuous::file::Span;
+use super::continuous::file::FileSummary;
 use super::manifest::LastFile;
 
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Record {
     /// The last file that is surely stored. Its number is 0 before the first chain.
-    pub(super) stored: Span,
+    pub(super) stored: FileSummary,
     /// The file that may be on its way.
-    pub(super) next: Option<Span>,
+    pub(super) next: Option<FileSummary>,
     /// See `Coverage::newest_moment`. A new leader reports it until it reaches the location.
     pub(super) newest_moment: Option<i64>,
 
@@ -31,10 +31,11 @@ pub(super) struct Record {
     pub(super) missing_since: Option<i64>,
     /// The ends of the chains before this one, the oldest first.
     pub(super) earlier_chains: Vec<LastFile>,
-    /// The cluster was still idle at this time, after the last moment of its run. In milliseconds, like the next field.
+    /// The cluster was still idle at this time, after the last moment of its streak. In milliseconds, like the next field.
     pub(super) idle_until: Option<i64>,
-    /// The latest time of the run before this one.
-    pub(super) time_before_run: Option<i64>,
+    /// The latest time of the streak before this one.
+    #[serde(rename = "time_before_run")]
+    pub(super) time_before_streak: Option<i64>,
     /// The fingerprint of the keys for which the files after `keys_after_file` are encrypted.
     pub(super) keys: Option<String>,
     pub(super) keys_after_file: u64,

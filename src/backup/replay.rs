@@ -42,7 +42,7 @@ impl LogToApply {
         while let Some((number, file)) = files.try_next().await? {
             let broken = move |defect| chain.broken(number, &defect, reached);
             let file = file.map_err(broken)?;
-            let moment = file.span().own_moment().filter(|moment| moment.follows(base)).cloned();
+            let moment = file.summary().own_moment().filter(|moment| moment.follows(base)).cloned();
 
             let keys = keys.clone();
             let entries =

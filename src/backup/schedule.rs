@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use super::continuous::archiver::Archiver;
 use super::continuous::chain::Chain;
-use super::continuous::coverage::{Coverage, Run};
+use super::continuous::coverage::{Coverage, Streak};
 use super::location::Location;
 use super::manifest::{BackupKind, BaseMark, CHECKSUMS, CLOCK_TOLERANCE_MILLIS, ChainLink};
 use super::origin::Origin;
@@ -94,12 +94,12 @@ impl BackupSchedule {
         pace: &mut Pace,
         coverage: &watch::Sender<Coverage>,
     ) -> anyhow::Result<()> {
-        // Only a backup that begins after a run can be its base.
+        // Only a backup that begins after a streak can be its base.
         let mut changes = coverage.subscribe();
-        let run = changes.wait_for(|coverage| !coverage.is_starting).await?.run.clone();
+        let streak = changes.wait_for(|coverage| !coverage.is_starting).await?.streak.clone();
         let may_be_current = |chain: &str| {
             self.archiver.is_some()
-                && coverage.borrow().run.as_ref().is_none_or(|run| run.chain == chain)
+                && coverage.borrow().streak.as_ref().is_none_or(|streak| streak.chain == chain)
         };
         let kept = retention.apply(may_be_current).await?;
 
@@ -118,10 +118,10 @@ impl BackupSchedule {
 
         let mut due = regular_time;
         let mut base = None;
-        if let (Some(archiver), Some(run)) = (&self.archiver, &run) {
-            base = self.find_base(archiver, run, &kept).await;
+        if let (Some(archiver), Some(streak)) = (&self.archiver, &streak) {
+            base = self.find_base(archiver, streak, &kept).await;
             if base.is_none() {
-                // A location that is too slow for the log loses run after run, and full backups make it slower still.
+                // A location that is too slow for the log loses streak after streak, and full backups make it slower still.
                 let extras = kept.iter().take_while(|backup| backup.is_extra()).count();
                 let pause = millis(doubling_pause(archiver.interval, extras));
                 due = due.min(newest.map_or(0, |time| time + pause));
@@ -132,7 +132,7 @@ impl BackupSchedule {
         }
         let is_due = tokio::select! {
             is_due = self.wait_until(due, pace) => is_due,
-            _ = changes.wait_for(|coverage| coverage.run != run) => false,
+            _ = changes.wait_for(|coverage| coverage.streak != streak) => false,
             lost = self.wait_for_loss(base) => return lost,
         };
         if is_due {
@@ -148,13 +148,13 @@ impl BackupSchedule {
         coverage: &watch::Sender<Coverage>,
         is_extra: bool,
     ) -> anyhow::Result<()> {
-        let Coverage { run, last_file, .. } = coverage.borrow().clone();
-        let link = run.map(|run| ChainLink {
-            chain: run.chain,
+        let Coverage { streak, last_file, .. } = coverage.borrow().clone();
+        let link = streak.map(|streak| ChainLink {
+            chain: streak.chain,
             after_file: last_file,
             extra: is_extra,
-            earlier_chains: run.earlier_chains,
-            time_before_run: run.time_before,
+            earlier_chains: streak.earlier_chains,
+            time_before_streak: streak.time_before,
             ..ChainLink::default()
         });
         let options = WriteOptions { kind: BackupKind::Scheduled, keys: None, link };
@@ -210,14 +210,15 @@ impl BackupSchedule {
         }
     }
 
-    /// Returns the newest base of a run, if it can be read, has the keys of the settings, and lacks no later file.
+    /// Returns the newest base of a streak, if it can be read, has the keys of the settings, and lacks no later file.
     async fn find_base<'a>(
         &self,
         archiver: &Archiver,
-        run: &Run,
+        streak: &Streak,
         kept: &'a [KeptBackup],
     ) -> Option<&'a KeptBackup> {
-        let base = kept.iter().find(|backup| backup.mark().is_some_and(|it| run.continues(it)))?;
+        let base =
+            kept.iter().find(|backup| backup.mark().is_some_and(|it| streak.continues(it)))?;
         let has_same_keys =
             read_manifest(&base.folder).await?.encrypted_for == archiver.keys.texts();
         let lacks_file = self.lacks_file(&base.folder, base.mark()?).await.unwrap_or(true);

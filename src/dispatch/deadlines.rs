@@ -42,7 +42,7 @@ pub(crate) async fn run_overdue_checks(dispatcher: Arc<Dispatcher>) {
     }
 }
 
-/// Makes work items ready again when their lease has expired or their retry delay is over.
+/// Makes work items ready again when their lease has expired or their pause is over.
 pub(crate) async fn run_deadlines(dispatcher: Arc<Dispatcher>) {
     let queues = &dispatcher.queues;
     loop {
@@ -143,7 +143,7 @@ async fn record_lost_delivery(dispatcher: Arc<Dispatcher>, hub: HubId, delivery:
             .propose(partition.encode(command, &dispatcher.policy.get().limits.engine))
             .await;
         if !is_last || committed.is_err() {
-            end = Cause::Retry;
+            end = Cause::Resend;
         }
         match committed {
             // The engine rejects the failure if a late result was committed first.
@@ -169,7 +169,7 @@ async fn record_lost_delivery(dispatcher: Arc<Dispatcher>, hub: HubId, delivery:
             ),
         }
     }
-    dispatcher.queues.with_hub(hub, |hub| hub.end_unclaimed_attempt(&key, lease, end));
+    dispatcher.queues.with_hub(hub, |hub| hub.end_unclaimed_delivery(&key, lease, end));
     dispatcher.dispatch_ready(hub);
 }
 

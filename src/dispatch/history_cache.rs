@@ -33,12 +33,12 @@ pub(crate) struct HistoryCache {
 
 #[derive(Default)]
 struct State {
-    histories: HashMap<InstanceKey, History>,
+    histories: HashMap<InstanceKey, CachedHistory>,
     bytes: usize,
 }
 
 #[derive(Default)]
-struct History {
+struct CachedHistory {
     generation: u64,
     /// Each block with the index of its first event.
     blocks: Vec<(u32, Bytes)>,
@@ -165,7 +165,7 @@ impl HistoryCache {
     }
 }
 
-impl History {
+impl CachedHistory {
     fn extend(&mut self, mut events: &[Bytes]) {
         while !events.is_empty() {
             let last = self.blocks.pop_if(|(_, last)| last.len() < BLOCK_BYTES);

@@ -112,7 +112,7 @@ impl LeaderTerms {
     }
 
     /// Whether this node has created the lease in its current term as leader of the partition. The caller must make
-    /// sure that the lease id is from this run of the node process.
+    /// sure that the lease id is from after the start of this node.
     pub(crate) fn is_current_lease(&self, partition: &Partition, lease: LeaseId) -> bool {
         lease >= self.state(partition).first_lease.load(Ordering::Acquire)
     }

@@ -48,25 +48,25 @@ pub(super) fn send_last_copies(dispatcher: &Dispatcher) {
 fn send_copies(dispatcher: &Dispatcher, copied: &mut BTreeSet<GroupId>) -> usize {
     let queues = &dispatcher.queues;
     let mut leases = Vec::new();
-    let mut news = RunTimes { sender: queues.run(), ..Default::default() };
+    let mut news = RunTimes { sender: queues.boot_id(), ..Default::default() };
     let has_news = |it: &HubQueue| {
         it.is_busy() || it.rules.run_times.has_unshared() || it.streams.has_news(it.now.uptime)
     };
     for hub in queues.hub_ids_where(has_news) {
         queues.with_hub(hub, |queue| {
             let registry = queues.stream_registry.lock();
-            for lease in queue.copy_leases(queues.run()) {
+            for lease in queue.copy_leases(queues.boot_id()) {
                 leases.push((lease.stream.and_then(|id| registry.global_id(id)), lease));
             }
             news.times.extend(queue.rules.run_times.take_unshared(hub));
             let now = queue.now.uptime;
             for (id, of_worker) in queue.streams.take_news(&queue.leases, &queue.rules, now) {
-                let Some((run, stream)) = registry.global_id(id) else { continue };
-                news.answers.push(WorkerAnswers { hub, run, stream, ..of_worker.answers });
+                let Some((boot_id, stream)) = registry.global_id(id) else { continue };
+                news.answers.push(WorkerAnswers { hub, run: boot_id, stream, ..of_worker.answers });
                 if let Some(sent) = of_worker.oldest_answered {
                     news.progress.push(WorkerProgress {
                         hub,
-                        run,
+                        run: boot_id,
                         stream,
                         age_nanos: nanos(now.since(sent)),
                     });
@@ -153,14 +153,14 @@ pub(super) fn receive_run_times(dispatcher: &Arc<Dispatcher>, message: RunTimes)
     for news in answers {
         if let Some(id) = streams.get(&(news.run, news.stream))
             && queues.with_hub(news.hub, |hub| {
-                hub.streams.merge_answers(*id, &news, sender, queues.run(), hub.now.uptime)
+                hub.streams.merge_answers(*id, &news, sender, queues.boot_id(), hub.now.uptime)
             })
         {
             dispatcher.dispatch_ready(news.hub);
         }
     }
-    for WorkerProgress { hub, run, stream, age_nanos } in progress {
-        if let Some(id) = streams.get(&(run, stream)) {
+    for WorkerProgress { hub, run: boot_id, stream, age_nanos } in progress {
+        if let Some(id) = streams.get(&(boot_id, stream)) {
             queues.with_hub(hub, |hub| {
                 hub.streams.merge_progress(*id, duration(age_nanos), hub.now.uptime)
             });

@@ -133,7 +133,7 @@ impl LeaseTransfer {
         for (hub, keys) in leased_items {
             queues.with_hub(hub, |tables| {
                 let registry = queues.stream_registry.lock();
-                for lease in tables.export_leases(&keys, queues.run()) {
+                for lease in tables.export_leases(&keys, queues.boot_id()) {
                     let stream = lease.stream.and_then(|stream| registry.global_id(stream));
                     leases.push(encode_lease(lease, stream));
                 }
@@ -199,7 +199,7 @@ impl LeaseTransfer {
             // either the completion ends the new lease, or the check sees that the work is done.
             let is_current = partition.read_stale(|rows| is_current(&EngineView(rows), &work));
             if !is_current {
-                queues.with_hub(hub, |tables| tables.end_attempt(&key, id, Cause::Retry));
+                queues.with_hub(hub, |tables| tables.end_delivery(&key, id, Cause::Resend));
             } else {
                 changed_hubs.insert(hub);
             }
@@ -224,13 +224,13 @@ impl LeaseTransfer {
 }
 
 pub(super) fn encode_lease(transferred: TransferredLease, stream: Option<GlobalStreamId>) -> Lease {
-    let (run, lease) = transferred.original;
-    let token = CompletionToken::new(run, lease, transferred.work).to_text();
-    let (run, stream) = stream.unwrap_or_default();
+    let (boot_id, lease) = transferred.original;
+    let token = CompletionToken::new(boot_id, lease, transferred.work).to_text();
+    let (boot_id, stream) = stream.unwrap_or_default();
     let millis = |time: Duration| time.as_millis() as u64;
     Lease {
         token,
-        run,
+        run: boot_id,
         stream,
         left_ms: transferred.remaining.map(millis),
         age_ms: Some(millis(transferred.age)),
@@ -248,10 +248,11 @@ fn decode_lease(
     lease: Lease,
     streams: &crate::collections::HashMap<GlobalStreamId, StreamId>,
 ) -> Option<TransferredLease> {
-    let CompletionToken { run, lease: given, work, .. } = CompletionToken::from_text(&lease.token)?;
+    let CompletionToken { boot_id, lease: given, work, .. } =
+        CompletionToken::from_text(&lease.token)?;
     Some(TransferredLease {
         work: work?,
-        original: (run, given),
+        original: (boot_id, given),
         stream: streams.get(&(lease.run, lease.stream)).copied(),
         remaining: lease.left_ms.map(Duration::from_millis),
         remaining_if_resumed: lease.resumed_left_ms.map(Duration::from_millis),

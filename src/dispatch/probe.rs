@@ -24,8 +24,8 @@ pub(crate) struct ProbeId {
 
 impl ProbeId {
     pub(crate) fn to_text(self) -> String {
-        let ProbeId { stream: (run, stream), probe: AnsweredProbe { sender, sent } } = self;
-        format!("{PREFIX}{run:x}-{stream:x}-{sender:x}-{sent:x}")
+        let ProbeId { stream: (boot_id, stream), probe: AnsweredProbe { sender, sent } } = self;
+        format!("{PREFIX}{boot_id:x}-{stream:x}-{sender:x}-{sent:x}")
     }
 
     pub(crate) fn from_text(text: &str) -> Option<ProbeId> {

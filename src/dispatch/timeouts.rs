@@ -79,7 +79,7 @@ async fn fail_attempt(
         );
     }
     dispatcher.spans.end(hub, &key, lease, None, ItemOutcome::LeaseExpired);
-    dispatcher.queues.with_hub(hub, |it| it.end_attempt(&key, lease, Cause::TimedOut));
+    dispatcher.queues.with_hub(hub, |it| it.end_delivery(&key, lease, Cause::TimedOut));
     dispatcher.dispatch_ready(hub);
 }
 
@@ -87,7 +87,7 @@ impl Dispatcher {
     /// A probe has no lease, and needs no credit.
     fn send_probe(&self, hub: HubId, stream: StreamId) {
         let Some(global_id) = self.queues.stream_registry.lock().global_id(stream) else { return };
-        let probe = AnsweredProbe { sender: self.queues.run(), sent: self.queues.uptime().0 };
+        let probe = AnsweredProbe { sender: self.queues.boot_id(), sent: self.queues.uptime().0 };
         let id = ProbeId { stream: global_id, probe }.to_text();
         let item = OutgoingItem::from(probe::work_item(&id));
         let bytes = item.encoded_len();
@@ -103,7 +103,7 @@ impl Dispatcher {
             return;
         };
         self.queues.with_hub(hub, |it| {
-            it.streams.record_answered_probe(stream, id.probe, self.queues.run(), it.now.uptime)
+            it.streams.record_answered_probe(stream, id.probe, self.queues.boot_id(), it.now.uptime)
         });
         self.dispatch_ready(hub);
     }

@@ -12,7 +12,7 @@ use crate::clock::Clock;
 use crate::collections::HashMap;
 use crate::dispatch::queue::time::duration;
 use crate::dispatch::queue::{
-    HubQueue, LeaseTimes, Moment, RESTART_TIME, Uptime, WallTime, WorkKind,
+    ClockReading, HubQueue, LeaseTimes, RESTART_TIME, Uptime, WallTime, WorkKind,
 };
 use crate::dispatch::registry::StreamRegistry;
 use crate::engine::HubId;
@@ -21,8 +21,8 @@ use crate::engine::HubId;
 pub(crate) struct WorkQueues {
     pub(super) lease_times: LeaseTimes,
     /// Random id that the node chooses at each start. It is part of every completion token, because lease ids are
-    /// unique only within one run.
-    run: u64,
+    /// unique only until the next start.
+    boot_id: u64,
     /// When the node started, in nanoseconds since the Unix epoch.
     pub(super) node_start: i64,
     started: Instant,
@@ -46,17 +46,17 @@ pub(crate) struct WorkQueues {
 
 impl WorkQueues {
     pub(crate) fn new(lease_times: LeaseTimes, clock: Clock) -> WorkQueues {
-        let run = clock.entropy();
+        let boot_id = clock.entropy();
         WorkQueues {
             lease_times,
-            run,
+            boot_id,
             node_start: clock.now(),
             clock,
             started: Instant::now(),
             skipped: AtomicI64::new(0),
             next_id: AtomicU64::new(1),
             hubs: Mutex::default(),
-            stream_registry: Mutex::new(StreamRegistry::new(run)),
+            stream_registry: Mutex::new(StreamRegistry::new(boot_id)),
             deleted_hubs: watch::Sender::default(),
             names_awaited_until: AtomicI64::new(0),
             earlier_deadline: Notify::new(),
@@ -65,8 +65,8 @@ impl WorkQueues {
     }
 
     /// Random id that the node chooses at each start.
-    pub(crate) fn run(&self) -> u64 {
-        self.run
+    pub(crate) fn boot_id(&self) -> u64 {
+        self.boot_id
     }
 
     pub(crate) fn uptime(&self) -> Uptime {
@@ -83,8 +83,8 @@ impl WorkQueues {
         self.earlier_deadline.notify_one();
     }
 
-    fn now(&self) -> Moment {
-        Moment { uptime: self.uptime(), wall: WallTime(self.clock.now()) }
+    fn now(&self) -> ClockReading {
+        ClockReading { uptime: self.uptime(), wall: WallTime(self.clock.now()) }
     }
 
     /// Returns a new id for a lease or a worker stream.

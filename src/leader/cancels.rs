@@ -12,7 +12,7 @@ use crate::partition::state_machine::{Partition, VersionGate as _};
 /// Pause while another thread builds the message of an activity.
 const DISPATCH_PAUSE: Duration = Duration::from_millis(2);
 /// Pause after an error.
-const RETRY_PAUSE: Duration = Duration::from_millis(500);
+const REPEAT_PAUSE: Duration = Duration::from_millis(500);
 
 /// Withdraws those of the `open` activities that were never sent. The cancel is applied, so none can be sent later.
 pub(super) async fn withdraw_unsent(
@@ -42,6 +42,6 @@ pub(super) async fn withdraw_unsent(
     while dispatcher.terms.is_queue_complete(&partition)
         && partition.propose_as_leader(command.clone()).await.is_err()
     {
-        tokio::time::sleep(RETRY_PAUSE).await;
+        tokio::time::sleep(REPEAT_PAUSE).await;
     }
 }

@@ -9,7 +9,7 @@ use crate::engine::{Command, View, read};
 use crate::partition::state_machine::{EngineView, Partition};
 
 /// Pause after a failed command.
-const RETRY_PAUSE: Duration = Duration::from_millis(250);
+const REPEAT_PAUSE: Duration = Duration::from_millis(250);
 
 /// Returns when both include all orchestrations of the partition. `partitions` is the number of all partitions.
 pub(super) async fn run(partition: Partition, partitions: u32) {
@@ -29,6 +29,6 @@ async fn scan(partition: &Partition, command: Command, is_done: fn(&dyn View) ->
         let began = Instant::now();
         let is_applied = partition.propose(command.clone()).await.is_ok();
         // The pause after a command leaves most of the time to other commands.
-        tokio::time::sleep(if is_applied { began.elapsed() * 3 } else { RETRY_PAUSE }).await;
+        tokio::time::sleep(if is_applied { began.elapsed() * 3 } else { REPEAT_PAUSE }).await;
     }
 }

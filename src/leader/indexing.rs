@@ -12,7 +12,7 @@ use crate::partition::state_machine::{EngineView, Partition};
 use crate::telemetry::metrics::SEARCH_INDEX;
 
 /// Pause after a failed command, and while the index must wait.
-const RETRY_PAUSE: Duration = Duration::from_millis(250);
+const REPEAT_PAUSE: Duration = Duration::from_millis(250);
 /// Ratio of pauses to working time. All partitions build their index at the same time.
 const PAUSE_FACTOR: u32 = 7;
 /// Time before the first line about the progress, and between two further lines.
@@ -47,7 +47,7 @@ pub(super) async fn run(partition: Partition) {
             next_report = began + REPORT_INTERVAL;
             has_reported = true;
         }
-        sleep(if is_applied { began.elapsed() * PAUSE_FACTOR } else { RETRY_PAUSE }).await;
+        sleep(if is_applied { began.elapsed() * PAUSE_FACTOR } else { REPEAT_PAUSE }).await;
     }
     if has_reported {
         tracing::info!(partition = %partition.id(), "the search index is complete");

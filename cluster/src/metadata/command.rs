@@ -376,8 +376,9 @@ mod tests {
     #[test]
     fn the_start_of_a_copied_folder_is_refused() {
         let mut rows = TestRows::bootstrapped();
-        let record = |node, runs: &[u64]| {
-            let history = StartHistory { starts: runs.len() as u64, runs: runs.to_vec() };
+        let record = |node, boot_ids: &[u64]| {
+            let history =
+                StartHistory { starts: boot_ids.len() as u64, boot_ids: boot_ids.to_vec() };
             MetadataCommand::RecordStart(RecordStart { node, history: Some(history) })
         };
         rows.apply_accepted(record(2, &[1]));
@@ -395,7 +396,7 @@ mod tests {
         }
         // Other commands keep the recorded start.
         rows.apply_accepted(MetadataCommand::RegisterNode(node(2, 20)));
-        assert_eq!(Metadata::read(&rows.0).starts[&2].run, 2);
+        assert_eq!(Metadata::read(&rows.0).starts[&2].boot_id, 2);
         assert!(rows.apply(record(9, &[1])).refused.contains("not a member"));
     }
 

@@ -1,6 +1,6 @@
 //! Detects a node that runs on an outdated copy of its data folder.
 //!
-//! Each start of a node gets a sequence number and a random id, called its *run*. The data folder stores the recent
+//! Each start of a node gets a sequence number and a random id, called its *boot id*. The data folder stores the recent
 //! starts: this is its *start history*. The cluster metadata records the latest start of each node.
 //!
 //! If the recorded start is missing from a folder's history, the node has since run on another copy of the folder. The
@@ -10,7 +10,7 @@ use durahub_proto::peer::Hello;
 use prost::Message;
 
 /// Number of recent starts whose random ids a data folder keeps.
-const RUNS_LIMIT: usize = 256;
+const BOOT_IDS_LIMIT: usize = 256;
 
 /// How often a node was started with its data folder, and the random ids of the recent starts.
 #[derive(Clone, PartialEq, Message)]
@@ -18,9 +18,9 @@ pub(crate) struct StartHistory {
     /// Number of all starts. 0 if the node stores its data in memory, or if its version does not count starts.
     #[prost(uint64, tag = "1")]
     pub(crate) starts: u64,
-    /// Runs (random numbers) of the last starts, oldest first.
+    /// Boot ids of the last starts, oldest first.
     #[prost(fixed64, repeated, tag = "2")]
-    pub(crate) runs: Vec<u64>,
+    pub(crate) boot_ids: Vec<u64>,
 }
 
 /// The newest start of a node, as recorded in the metadata.
@@ -32,26 +32,30 @@ pub(crate) struct StartRecord {
     #[prost(uint64, tag = "2")]
     pub(crate) number: u64,
     #[prost(fixed64, tag = "3")]
-    pub(crate) run: u64,
+    pub(crate) boot_id: u64,
 }
 
 impl StartHistory {
-    /// Adds a start with the random number `run`.
-    pub(crate) fn add(&mut self, run: u64) {
+    /// Adds a start with its random number.
+    pub(crate) fn add(&mut self, boot_id: u64) {
         self.starts += 1;
-        self.runs.push(run);
-        let surplus = self.runs.len().saturating_sub(RUNS_LIMIT);
-        self.runs.drain(..surplus);
+        self.boot_ids.push(boot_id);
+        let surplus = self.boot_ids.len().saturating_sub(BOOT_IDS_LIMIT);
+        self.boot_ids.drain(..surplus);
     }
 
     /// Reads the sender's start history from a `Hello` message.
     pub(crate) fn of(hello: &Hello) -> Self {
-        Self { starts: hello.starts, runs: hello.runs.clone() }
+        Self { starts: hello.starts, boot_ids: hello.runs.clone() }
     }
 
     /// Returns the newest start, or `None` if the history is empty.
     pub(crate) fn newest(&self, node: u64) -> Option<StartRecord> {
-        self.runs.last().map(|run| StartRecord { node, number: self.starts, run: *run })
+        self.boot_ids.last().map(|boot_id| StartRecord {
+            node,
+            number: self.starts,
+            boot_id: *boot_id,
+        })
     }
 
     /// Whether the history contains the recorded start, and the cluster would accept the next start.
@@ -63,7 +67,10 @@ impl StartHistory {
 
     /// Replaces a lost history. The log may contain later records than `recorded`, so the new history skips numbers.
     pub(crate) fn after(recorded: Option<&StartRecord>) -> Self {
-        Self { starts: recorded.map_or(0, |it| it.number) + RUNS_LIMIT as u64, runs: Vec::new() }
+        Self {
+            starts: recorded.map_or(0, |it| it.number) + BOOT_IDS_LIMIT as u64,
+            boot_ids: Vec::new(),
+        }
     }
 
     /// Returns an error if the data folder lacks the start that the cluster has recorded for its node.
@@ -73,12 +80,14 @@ impl StartHistory {
         if self.starts == 0 {
             return Ok(());
         }
-        let Some(StartRecord { node, number, run }) = recorded else {
+        let Some(StartRecord { node, number, boot_id }) = recorded else {
             return Ok(());
         };
         let contains = match self.starts.checked_sub(*number) {
-            // If the recorded start is older than all stored runs, it cannot be checked and is accepted.
-            Some(later) => self.runs.iter().rev().nth(later as usize).is_none_or(|own| own == run),
+            // If the recorded start is older than all stored boot ids, it cannot be checked and is accepted.
+            Some(later) => {
+                self.boot_ids.iter().rev().nth(later as usize).is_none_or(|own| own == boot_id)
+            }
             None => false,
         };
         if contains {
@@ -97,17 +106,17 @@ impl StartHistory {
 mod tests {
     use super::*;
 
-    fn history(runs: &[u64]) -> StartHistory {
+    fn history(boot_ids: &[u64]) -> StartHistory {
         let mut history = StartHistory::default();
-        runs.iter().for_each(|run| history.add(*run));
+        boot_ids.iter().for_each(|boot_id| history.add(*boot_id));
         history
     }
 
     #[test]
     fn only_folders_with_the_recorded_start_are_accepted() {
         let recorded = history(&[1, 2, 3]).newest(7);
-        assert_eq!(recorded, Some(StartRecord { node: 7, number: 3, run: 3 }));
-        let check = |runs: &[u64]| history(runs).check(recorded.as_ref());
+        assert_eq!(recorded, Some(StartRecord { node: 7, number: 3, boot_id: 3 }));
+        let check = |boot_ids: &[u64]| history(boot_ids).check(recorded.as_ref());
         check(&[1, 2, 3]).unwrap();
         check(&[1, 2, 3, 4]).unwrap();
         check(&[1, 2, 3, 4, 5, 6]).unwrap();
@@ -128,11 +137,11 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_keeps_a_limited_number_of_runs() {
-        let runs: Vec<u64> = (1..=300).collect();
-        let long = history(&runs);
-        assert_eq!((long.starts, long.runs.len()), (300, RUNS_LIMIT));
-        let recorded = |number, run| StartRecord { node: 1, number, run };
+    fn a_folder_keeps_a_limited_number_of_boot_ids() {
+        let boot_ids: Vec<u64> = (1..=300).collect();
+        let long = history(&boot_ids);
+        assert_eq!((long.starts, long.boot_ids.len()), (300, BOOT_IDS_LIMIT));
+        let recorded = |number, boot_id| StartRecord { node: 1, number, boot_id };
         long.check(Some(&recorded(45, 45))).unwrap();
         long.check(Some(&recorded(45, 9))).unwrap_err();
         long.check(Some(&recorded(44, 9))).unwrap();

@@ -103,7 +103,7 @@ impl NodeIdentity {
             incarnation: self.incarnation,
             partitions: self.partitions,
             starts: history.starts,
-            runs: history.runs.clone(),
+            runs: history.boot_ids.clone(),
             command_set,
         }
     }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
 
-use super::file::{Defect, HEADER_BYTES, LogFile, Moment, Span};
+use super::file::{Defect, FileSummary, HEADER_BYTES, LogFile, Moment};
 use crate::backup::buckets::is_archived;
 use crate::backup::location::Location;
 use crate::backup::manifest::{ChainLink, LastFile, format_millis};
@@ -50,7 +50,7 @@ pub(crate) struct Reach {
 pub(crate) enum End {
     /// The chain ends, or its next moment is after the wanted time.
     NoFurtherMoment,
-    NewRun,
+    NewStreak,
     /// The file with this number is of no use.
     Defect(u64, Defect),
 }
@@ -81,7 +81,7 @@ impl Chain {
     }
 
     /// Reads only the header of a file.
-    pub(super) async fn span(&self, number: u64) -> anyhow::Result<Result<Span, Defect>> {
+    pub(super) async fn summary(&self, number: u64) -> anyhow::Result<Result<FileSummary, Defect>> {
         let read = match self.sizes.get(&number) {
             None => Ok(None),
             Some(..=HEADER_BYTES) => self.folder.read(&file_name(number)).await,
@@ -91,20 +91,22 @@ impl Chain {
             Err(error) if is_archived(&error) => return Ok(Err(Defect::Archived)),
             read => read?,
         };
-        Ok(self.parse(number, content).map(|file| file.span().clone()))
+        Ok(self.parse(number, content).map(|file| file.summary().clone()))
     }
 
     /// The time of a base in the order of this chain. A clock that is behind must not put a base before the moments that it contains.
     pub(crate) async fn millis_of(&self, base: &ChainLink) -> i64 {
         // A restore does not need this file, so it may be missing or unreadable.
-        let span = self.span(base.after_file).await.ok().and_then(Result::ok);
-        span.and_then(|span| span.moment).map_or(base.millis, |it| it.millis.max(base.millis))
+        let summary = self.summary(base.after_file).await.ok().and_then(Result::ok);
+        summary
+            .and_then(|summary| summary.moment)
+            .map_or(base.millis, |it| it.millis.max(base.millis))
     }
 
     /// Whether this is the last file of the chain. Of an archived file, only the number is known.
     pub(super) async fn ends_with(&self, file: &LastFile) -> anyhow::Result<bool> {
-        Ok(match self.span(self.last()).await? {
-            Ok(span) => span.as_last_file() == *file,
+        Ok(match self.summary(self.last()).await? {
+            Ok(summary) => summary.as_last_file() == *file,
             Err(Defect::Archived) => self.last() == file.number,
             Err(_) => false,
         })
@@ -126,7 +128,7 @@ impl Chain {
 
     fn parse(&self, number: u64, content: Option<Bytes>) -> Result<LogFile, Defect> {
         let file = LogFile::parse(&content.ok_or(Defect::Missing)?)?;
-        if file.span().number != number || file.span().chain != self.folder.name() {
+        if file.summary().number != number || file.summary().chain != self.folder.name() {
             return Err(Defect::Misplaced);
         }
         Ok(file)
@@ -142,15 +144,15 @@ impl Chain {
         };
         while reached + 1 < beyond {
             let middle = reached.midpoint(beyond);
-            end = match self.span(middle).await? {
+            end = match self.summary(middle).await? {
                 Err(defect) => End::Defect(middle, defect),
-                Ok(span) if span.run > base.after_file => End::NewRun,
-                Ok(span) if span.moment.as_ref().is_some_and(|it| it.millis > millis) => {
+                Ok(summary) if summary.streak > base.after_file => End::NewStreak,
+                Ok(summary) if summary.moment.as_ref().is_some_and(|it| it.millis > millis) => {
                     End::NoFurtherMoment
                 }
-                Ok(span) => {
+                Ok(summary) => {
                     reached = middle;
-                    moment = span.moment;
+                    moment = summary.moment;
                     continue;
                 }
             };

@@ -16,17 +16,17 @@ const REPORT_PAUSE: Duration = Duration::from_secs(1);
 
 /// A part of a chain that lacks no entry.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Run {
+pub(crate) struct Streak {
     pub(crate) chain: String,
-    /// A base must contain this file. The run begins with it, or the keys have changed after it.
+    /// A base must contain this file. The streak begins with it, or the keys have changed after it.
     pub(crate) first_file: u64,
     pub(crate) earlier_chains: Vec<LastFile>,
-    /// The latest time of the run before this one.
+    /// The latest time of the streak before this one.
     pub(crate) time_before: Option<i64>,
 }
 
-impl Run {
-    /// Whether a backup is a base of this run, which must be the last one of its chain.
+impl Streak {
+    /// Whether a backup is a base of this streak, which must be the last one of its chain.
     pub(crate) fn continues(&self, base: &BaseMark) -> bool {
         base.chain == self.chain && base.after_file >= self.first_file
     }
@@ -37,12 +37,12 @@ impl Run {
 pub(crate) struct Coverage {
     /// True during the first attempt of the archiver to continue its chain, and while it begins another.
     pub(crate) is_starting: bool,
-    /// `None` until the archiver has checked that the log of the cluster continues this run, and while the chain is missing.
-    pub(crate) run: Option<Run>,
+    /// `None` until the archiver has checked that the log of the cluster continues this streak, and while the chain is missing.
+    pub(crate) streak: Option<Streak>,
     pub(crate) last_file: u64,
     /// The newest complete base.
     base: Option<BaseMark>,
-    /// The run has all changes up to this time.
+    /// The streak has all changes up to this time.
     archived_until: Option<i64>,
     /// The newest state that can be restored was still current at this time.
     pub(super) newest_moment: Option<i64>,
@@ -64,8 +64,8 @@ impl Coverage {
     }
 
     fn update(&mut self) {
-        if let (Some(run), Some(base)) = (&self.run, &self.base)
-            && run.continues(base)
+        if let (Some(streak), Some(base)) = (&self.streak, &self.base)
+            && streak.continues(base)
         {
             self.newest_moment = self.archived_until.or(self.newest_moment);
         }

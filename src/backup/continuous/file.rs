@@ -29,7 +29,7 @@ pub(crate) type Entries = Vec<Vec<CommittedEntry>>;
 
 /// Says what a file contains. With it and the log, any node can write the file.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Span {
+pub(crate) struct FileSummary {
     pub(crate) chain: String,
     /// The number of the file, from 1.
     pub(crate) number: u64,
@@ -37,11 +37,12 @@ pub(crate) struct Span {
     pub(crate) id: u64,
     /// The command set that all nodes knew. No entry needs a newer one.
     pub(crate) command_set: u32,
-    /// The number of the first file of the run. That file has no entries.
-    pub(crate) run: u64,
+    /// The number of the first file of the streak. That file has no entries.
+    #[serde(rename = "run")]
+    pub(crate) streak: u64,
     /// The index of each group's last entry, in this file or before it.
     pub(crate) indexes: Vec<u64>,
-    /// The last moment of the run, at the end of this file or of an earlier one.
+    /// The last moment of the streak, at the end of this file or of an earlier one.
     pub(crate) moment: Option<Moment>,
 }
 
@@ -58,7 +59,7 @@ pub(crate) struct Moment {
     pub(crate) state_hashes: Vec<u64>,
 }
 
-impl Span {
+impl FileSummary {
     /// The moment at which this file ends, if it ends at one.
     pub(crate) fn own_moment(&self) -> Option<&Moment> {
         self.moment.as_ref().filter(|moment| moment.file == self.number)
@@ -72,7 +73,8 @@ impl Span {
 #[derive(Serialize, Deserialize)]
 struct Header {
     format: u32,
-    span: Span,
+    #[serde(rename = "span")]
+    summary: FileSummary,
     encrypted: bool,
     /// Covers everything after the second line.
     sha256: String,
@@ -112,14 +114,18 @@ pub(crate) enum Defect {
 }
 
 /// Returns the content of a file. Blocks the calling thread.
-pub(super) fn encode(span: Span, entries: Entries, keys: &PublicKeys) -> anyhow::Result<Vec<u8>> {
+pub(super) fn encode(
+    summary: FileSummary,
+    entries: Entries,
+    keys: &PublicKeys,
+) -> anyhow::Result<Vec<u8>> {
     let groups = entries.into_iter().map(|entries| GroupEntries { entries }).collect();
     let compressed = compress(&Body { groups }.encode_to_vec())?;
     let mut encryption = keys.begin_file()?;
     let body = [encryption.add(compressed)?, encryption.finish()?].concat();
     let line = serde_json::to_vec(&Header {
         format: FORMAT,
-        span,
+        summary,
         encrypted: !keys.texts().is_empty(),
         sha256: sha256(&body),
     })?;
@@ -146,8 +152,8 @@ impl LogFile {
         Ok(LogFile { header, body: content.slice_ref(body) })
     }
 
-    pub(crate) fn span(&self) -> &Span {
-        &self.header.span
+    pub(crate) fn summary(&self) -> &FileSummary {
+        &self.header.summary
     }
 
     /// Checks and unpacks the entries. Blocks the calling thread.
@@ -155,7 +161,7 @@ impl LogFile {
         if sha256(&self.body) != self.header.sha256 {
             return Err(Defect::WrongChecksum);
         }
-        if self.span().command_set > COMMAND_SET {
+        if self.summary().command_set > COMMAND_SET {
             return Err(Defect::Newer);
         }
         let keys = self.header.encrypted.then(|| keys.ok_or(Defect::NeedsKey)).transpose()?;
@@ -184,12 +190,13 @@ mod tests {
             indexes: numbers.clone(),
             state_hashes: numbers.clone(),
         };
-        let span = Span { indexes: numbers, moment: Some(moment), ..Span::default() };
+        let summary =
+            FileSummary { indexes: numbers, moment: Some(moment), ..FileSummary::default() };
         let keys = PublicKeys::default();
-        assert!(encode(span, Vec::new(), &keys).unwrap().len() < HEADER_BYTES as usize);
+        assert!(encode(summary, Vec::new(), &keys).unwrap().len() < HEADER_BYTES as usize);
 
         let entries = vec![vec![], vec![CommittedEntry { index: 7, batch: "a\nb".into() }]];
-        let content = encode(Span::default(), entries.clone(), &keys).unwrap();
+        let content = encode(FileSummary::default(), entries.clone(), &keys).unwrap();
         let read = |content: Vec<u8>| LogFile::parse(&content.into())?.entries(None);
         assert_eq!(read(content.clone()).unwrap(), entries);
         for place in 0..content.len() {

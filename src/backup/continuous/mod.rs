@@ -2,8 +2,8 @@
 //!
 //! - A *chain* is a folder of numbered files, which together have the log of one cluster.
 //! - A *moment* is a consistent position in the logs of all groups. Most files end at one.
-//! - A *run* is a part of a chain that lacks no entry. After an outage beyond the bound of the log, a new run begins.
-//! - A *base* is a scheduled backup from which a run leads on. Its manifest has a link to the chain.
+//! - A *streak* is a part of a chain that lacks no entry. After an outage beyond the bound of the log, a new streak begins.
+//! - A *base* is a scheduled backup from which a streak leads on. Its manifest has a link to the chain.
 //!
 //! [`file`](mod@file) has the format, [`chain`] reads and deletes files, [`periods`] lists and verifies whole chains, and
 //! [`lineage`] finds the chains that continue each other. The

@@ -102,7 +102,7 @@ impl Period {
             let check = spawn_blocking(move || {
                 let file = file?;
                 match file.entries(keys.as_ref()) {
-                    Ok(_) | Err(Defect::NeedsKey) => Ok(file.span().moment.clone()),
+                    Ok(_) | Err(Defect::NeedsKey) => Ok(file.summary().moment.clone()),
                     Err(defect) => Err(defect),
                 }
             });

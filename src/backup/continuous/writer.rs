@@ -1,6 +1,6 @@
 //! Reads the entries of all groups, and stores them as the files of a chain.
 //!
-//! A file takes three steps: the cluster records its [`Span`], the node uploads it, and the cluster records it as stored. So
+//! A file takes three steps: the cluster records its [`FileSummary`], the node uploads it, and the cluster records it as stored. So
 //! after an error or a change of the leader, the last file of the location is one of the two in the record. If it is
 //! another, a different data folder has written it, and this cluster begins a chain of its own. If there is none, the
 //! location may only be away, and the node waits for it.
@@ -17,8 +17,8 @@ use tokio::task::spawn_blocking;
 
 use super::archiver::Archiver;
 use super::chain::{Chain, chain_name, file_name};
-use super::coverage::{Coverage, Run};
-use super::file::{self, Defect, Entries, Moment, Span};
+use super::coverage::{Coverage, Streak};
+use super::file::{self, Defect, Entries, FileSummary, Moment};
 use crate::backup::buckets::is_archived;
 use crate::backup::encryption::PublicKeys;
 use crate::backup::manifest::{CLOCK_TOLERANCE_MILLIS, NANOS_PER_MILLI};
@@ -89,7 +89,7 @@ impl<'a> Writer<'a> {
     async fn continue_chain(&mut self) -> anyhow::Result<()> {
         let Record { stored, next, .. } = self.record.clone();
         let chain = Chain::open(self.schedule.location.child(&stored.chain)).await?;
-        let last = match chain.span(chain.last()).await? {
+        let last = match chain.summary(chain.last()).await? {
             Ok(last) if last == stored || Some(&last) == next.as_ref() => last,
             // The last file of an idle cluster can be old enough for a lifecycle rule.
             Err(Defect::Archived) if chain.last() == stored.number => stored,
@@ -137,7 +137,7 @@ impl<'a> Writer<'a> {
         if !is_same_location || self.has_only_earlier_chains().await? {
             return self.succeed_chain().await;
         }
-        self.coverage.send_modify(|coverage| coverage.run = None);
+        self.coverage.send_modify(|coverage| coverage.streak = None);
         let problem = format!(
             "the chain {} has disappeared; the node keeps the changes, and waits an hour for it; to begin a new chain at \
              once, set another location in backup.to",
@@ -170,20 +170,20 @@ impl<'a> Writer<'a> {
     async fn succeed_chain(&mut self) -> anyhow::Result<()> {
         let Record { stored, next, earlier_chains, .. } = &mut self.record;
         earlier_chains.push(stored.as_last_file());
-        earlier_chains.extend(next.as_ref().map(Span::as_last_file));
+        earlier_chains.extend(next.as_ref().map(FileSummary::as_last_file));
         earlier_chains.drain(..earlier_chains.len().saturating_sub(EARLIER_CHAINS));
         self.leave_chain().await
     }
 
     /// Stores a file that an earlier attempt has recorded. That upload may still arrive, so the content must be the same.
-    async fn repeat(&mut self, span: Span) -> anyhow::Result<()> {
-        let begins_run = span.run == span.number;
-        while !begins_run && self.indexes() != span.indexes {
-            if !self.read(Some(&span.indexes)).await? {
-                return self.give_up_run(PURGED).await;
+    async fn repeat(&mut self, summary: FileSummary) -> anyhow::Result<()> {
+        let begins_streak = summary.streak == summary.number;
+        while !begins_streak && self.indexes() != summary.indexes {
+            if !self.read(Some(&summary.indexes)).await? {
+                return self.give_up_streak(PURGED).await;
             }
         }
-        self.upload(span).await
+        self.upload(summary).await
     }
 
     async fn leave_chain(&mut self) -> anyhow::Result<()> {
@@ -202,41 +202,41 @@ impl<'a> Writer<'a> {
     async fn begin_chain(&mut self) -> anyhow::Result<()> {
         self.coverage.send_modify(|coverage| {
             coverage.is_starting = true;
-            coverage.run = None;
+            coverage.streak = None;
         });
         let chain = chain_name(self.origin, self.schedule.clock.entropy() as u32);
-        self.record.stored = Span { chain, ..Span::default() };
+        self.record.stored = FileSummary { chain, ..FileSummary::default() };
         self.record.next = None;
         self.record.keys_after_file = 0;
         self.note_settings();
-        let span = self.first_span_of_run().await?;
-        self.upload(span).await
+        let summary = self.first_summary_of_streak().await?;
+        self.upload(summary).await
     }
 
-    async fn give_up_run(&mut self, reason: &str) -> anyhow::Result<()> {
+    async fn give_up_streak(&mut self, reason: &str) -> anyhow::Result<()> {
         counter!(BACKUP_GAPS).increment(1);
         tracing::warn!(
             reason,
             "the continuous backup has a gap, and begins again with a full backup"
         );
-        let span = self.first_span_of_run().await?;
-        self.store(span).await
+        let summary = self.first_summary_of_streak().await?;
+        self.store(summary).await
     }
 
-    async fn first_span_of_run(&mut self) -> anyhow::Result<Span> {
+    async fn first_summary_of_streak(&mut self) -> anyhow::Result<FileSummary> {
         self.entries.clear();
-        self.record.time_before_run = self.latest_time();
+        self.record.time_before_streak = self.latest_time();
         self.record.idle_until = None;
         let indexes = self.archiver.source.begin().await?;
-        let span = self.next_span();
-        Ok(Span { run: span.number, indexes, moment: None, ..span })
+        let summary = self.next_summary();
+        Ok(FileSummary { streak: summary.number, indexes, moment: None, ..summary })
     }
 
     /// Reads the next entries, and stores them if they fill a file. Returns true if hardly any were new.
     pub(super) async fn follow(&mut self) -> anyhow::Result<bool> {
         let before = self.bytes;
         if !self.read(None).await? {
-            self.give_up_run(PURGED).await?;
+            self.give_up_streak(PURGED).await?;
             return Ok(true);
         }
         let has_caught_up = self.bytes - before < SMALL_READ_BYTES;
@@ -255,25 +255,25 @@ impl<'a> Writer<'a> {
         while self.indexes() != indexes {
             self.store_if_full().await?;
             if !self.read(Some(&indexes)).await? {
-                return self.give_up_run(PURGED).await;
+                return self.give_up_streak(PURGED).await;
             }
         }
         let millis = cut.time / NANOS_PER_MILLI;
-        // A restore searches a run by time, so its moments must be in order, also if the clocks of two leaders differ a little.
+        // A restore searches a streak by time, so its moments must be in order, also if the clocks of two leaders differ a little.
         let last_millis = self.record.stored.moment.as_ref().map(|last| last.millis);
         if self.latest_time().is_some_and(|latest| latest > millis + CLOCK_TOLERANCE_MILLIS) {
-            return self.give_up_run("the clock has gone back").await;
+            return self.give_up_streak("the clock has gone back").await;
         }
         if self.has_changes {
-            let span = self.next_span();
+            let summary = self.next_summary();
             let moment = Moment {
-                file: span.number,
+                file: summary.number,
                 millis: last_millis.map_or(millis, |last| millis.max(last + 1)),
                 command_time: positions.iter().map(|it| it.time).fold(cut.time, i64::max),
                 indexes,
                 state_hashes: positions.iter().map(|it| it.state_hash).collect(),
             };
-            self.store(Span { moment: Some(moment), ..span }).await?;
+            self.store(FileSummary { moment: Some(moment), ..summary }).await?;
         } else {
             self.check_last_file().await?;
             self.note_idle_time(millis).await?;
@@ -282,7 +282,7 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    /// The latest time that a clock has shown at a cut of this run.
+    /// The latest time that a clock has shown at a cut of this streak.
     fn latest_time(&self) -> Option<i64> {
         let of_moment = self.record.stored.moment.as_ref().map(|moment| moment.millis);
         of_moment.into_iter().chain(self.record.idle_until).max()
@@ -331,8 +331,8 @@ impl<'a> Writer<'a> {
         Ok(true)
     }
 
-    fn next_span(&self) -> Span {
-        Span {
+    fn next_summary(&self) -> FileSummary {
+        FileSummary {
             number: self.record.stored.number + 1,
             id: self.schedule.clock.entropy(),
             command_set: self.archiver.command_set(),
@@ -342,13 +342,13 @@ impl<'a> Writer<'a> {
     }
 
     async fn store_if_full(&mut self) -> anyhow::Result<()> {
-        if self.bytes < FILE_BYTES { Ok(()) } else { self.store(self.next_span()).await }
+        if self.bytes < FILE_BYTES { Ok(()) } else { self.store(self.next_summary()).await }
     }
 
-    async fn store(&mut self, span: Span) -> anyhow::Result<()> {
-        self.record.next = Some(span.clone());
+    async fn store(&mut self, summary: FileSummary) -> anyhow::Result<()> {
+        self.record.next = Some(summary.clone());
         self.write_record().await?;
-        self.upload(span).await
+        self.upload(summary).await
     }
 
     /// A write creates its folder. Without this check, an emptied location would get moments that nobody can restore.
@@ -363,25 +363,26 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    async fn upload(&mut self, span: Span) -> anyhow::Result<()> {
-        if span.number > 1 {
+    async fn upload(&mut self, summary: FileSummary) -> anyhow::Result<()> {
+        if summary.number > 1 {
             self.check_last_file().await?;
         }
-        let folder = self.schedule.location.child(&span.chain);
+        let folder = self.schedule.location.child(&summary.chain);
         let entries = std::mem::take(&mut self.entries);
-        let (header, keys) = (span.clone(), self.archiver.keys.clone());
-        let content = spawn_blocking(move || file::encode(header, entries, &keys)).await??;
+        let copy = summary.clone();
+        let keys = self.archiver.keys.clone();
+        let content = spawn_blocking(move || file::encode(copy, entries, &keys)).await??;
         let bytes = content.len() as u64;
-        folder.create(&file_name(span.number), content).await?;
+        folder.create(&file_name(summary.number), content).await?;
         counter!(BACKUP_LOG_BYTES).increment(bytes);
-        self.confirm(span).await
+        self.confirm(summary).await
     }
 
-    async fn confirm(&mut self, span: Span) -> anyhow::Result<()> {
-        self.entries = vec![Vec::new(); span.indexes.len()];
+    async fn confirm(&mut self, summary: FileSummary) -> anyhow::Result<()> {
+        self.entries = vec![Vec::new(); summary.indexes.len()];
         self.bytes = 0;
-        self.has_changes = span.own_moment().is_none();
-        self.record.stored = span;
+        self.has_changes = summary.own_moment().is_none();
+        self.record.stored = summary;
         self.record.next = None;
         self.write_record().await?;
         self.publish();
@@ -389,14 +390,14 @@ impl<'a> Writer<'a> {
     }
 
     fn publish(&self) {
-        let Span { chain, number, run, .. } = &self.record.stored;
+        let FileSummary { chain, number, streak, .. } = &self.record.stored;
         self.coverage.send_modify(|coverage| {
             coverage.is_starting = false;
-            coverage.run = Some(Run {
+            coverage.streak = Some(Streak {
                 chain: chain.clone(),
-                first_file: self.record.keys_after_file.max(*run),
+                first_file: self.record.keys_after_file.max(*streak),
                 earlier_chains: self.record.earlier_chains.clone(),
-                time_before: self.record.time_before_run,
+                time_before: self.record.time_before_streak,
             });
             coverage.last_file = *number;
             if let Some(moment) = self.record.stored.own_moment() {

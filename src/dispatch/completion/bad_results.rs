@@ -1,4 +1,4 @@
-//! Fails a work item whose result cannot be used. Another attempt would give the same result.
+//! Fails a work item whose result cannot be used. Another delivery would give the same result.
 
 use super::{CompletionError, CompletionHandler, LeaseGuard};
 use crate::dispatch::queue::Cause;
@@ -31,7 +31,7 @@ impl CompletionHandler {
                 dispatcher.queues.with_hub(target.hub, |hub| {
                     hub.single_operations.begin(instance, batch.count as usize);
                 });
-                guard.end = Some(Cause::Retry);
+                guard.end = Some(Cause::Resend);
                 return Ok(());
             }
             LeasedWork::Entity(batch) => {

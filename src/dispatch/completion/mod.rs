@@ -45,7 +45,7 @@ use crate::telemetry::spans::ItemOutcome;
 
 /// If a worker sends a completion twice, the second call waits for the outcome of the first one. It checks the outcome
 /// at this interval.
-const CLAIM_RETRY_DELAY: Duration = Duration::from_millis(20);
+const CLAIM_PAUSE: Duration = Duration::from_millis(20);
 
 /// Error of a completion. After [`Error::Unavailable`], the completion may have been committed. After all other errors
 /// nothing was committed.
@@ -72,8 +72,8 @@ struct CompletionTarget {
     work: LeasedWork,
     key: WorkKey,
     lease: LeaseId,
-    /// The run of the node that has created the lease.
-    run: u64,
+    /// The boot id of the node that has created the lease.
+    boot_id: u64,
     /// Whether this leader created the lease in its current term or received it in a leader transfer.
     ///
     /// If false, the lease predates a leader change or a restart (R3.48).
@@ -85,7 +85,7 @@ struct CompletionTarget {
 }
 
 impl CompletionTarget {
-    /// Fails if the lease is unknown but may still arrive from the previous leader. The caller must retry the
+    /// Fails if the lease is unknown but may still arrive from the previous leader. The caller must repeat the
     /// completion. Ignoring the completion would leave the item leased to a worker that has already finished it.
     fn check_queue_complete(&self) -> Result<(), Error> {
         match self.is_known || self.was_queue_complete {
@@ -111,19 +111,19 @@ struct LeaseGuard<'a> {
 
 impl Drop for LeaseGuard<'_> {
     fn drop(&mut self) {
-        let CompletionTarget { hub, key, lease, run, .. } = self.target;
+        let CompletionTarget { hub, key, lease, boot_id, .. } = self.target;
         self.dispatcher.queues.with_hub(*hub, |hub| match (self.is_current, self.end) {
             (true, Some(end)) => {
                 if let (Cause::Done, Some(turn)) = (end, self.session.take()) {
                     hub.keep_session(key, *lease, *turn);
                 }
-                hub.end_attempt(key, *lease, end);
+                hub.end_delivery(key, *lease, end);
             }
             (true, None) => hub.release_claim(key, *lease),
             (false, Some(end)) => {
                 // The lease may have arrived from the previous leader during the commit. No other completion ends it.
-                if let Some(imported) = hub.leases.imported(key, (*run, *lease)) {
-                    hub.end_unclaimed_attempt(key, imported, end);
+                if let Some(imported) = hub.leases.imported(key, (*boot_id, *lease)) {
+                    hub.end_unclaimed_delivery(key, imported, end);
                 }
                 // A run that has timed out has ended now.
                 if key.kind() == WorkKind::Activity {
@@ -454,14 +454,14 @@ impl CompletionHandler {
         let found =
             self.dispatcher.queues.with_hub(hub, |hub| hub.find_without_token(instance, task));
         if let Some((lease, work)) = found {
-            let (key, run, is_known) = (work.key(), self.dispatcher.queues.run(), true);
+            let (key, boot_id, is_known) = (work.key(), self.dispatcher.queues.boot_id(), true);
             let streams_history = false;
             let target = CompletionTarget {
                 hub,
                 work,
                 key,
                 lease,
-                run,
+                boot_id,
                 is_known,
                 was_queue_complete,
                 streams_history,
@@ -486,7 +486,8 @@ impl CompletionHandler {
         token: &str,
     ) -> Result<Option<CompletionTarget>, CompletionError> {
         let token = CompletionToken::from_text(token);
-        let Some(CompletionToken { run, lease, work: Some(work), streams_history }) = token else {
+        let Some(CompletionToken { boot_id, lease, work: Some(work), streams_history }) = token
+        else {
             return Ok(None);
         };
         if work.hub() != hub {
@@ -496,9 +497,9 @@ impl CompletionHandler {
         let key = work.key();
         let partition = self.of(hub, key.instance());
         let was_queue_complete = self.check_can_commit(partition)?;
-        let known = match run == queues.run() && terms.is_current_lease(partition, lease) {
+        let known = match boot_id == queues.boot_id() && terms.is_current_lease(partition, lease) {
             true => Some(lease),
-            false => queues.with_hub(hub, |hub| hub.leases.imported(&key, (run, lease))),
+            false => queues.with_hub(hub, |hub| hub.leases.imported(&key, (boot_id, lease))),
         };
         if known.is_none() {
             partition.confirm_leadership().await?;
@@ -509,7 +510,7 @@ impl CompletionHandler {
             work,
             key,
             lease,
-            run,
+            boot_id,
             is_known,
             was_queue_complete,
             streams_history,
@@ -549,7 +550,7 @@ impl CompletionHandler {
             session: None,
         };
         if !is_known {
-            return Ok(guard(false, Some(Cause::Retry)));
+            return Ok(guard(false, Some(Cause::Resend)));
         }
         // The order of the two checks matters. When a transfer finishes, `is_transferring` and `leads` both become
         // false. Checking `leads` first could miss a transfer that finishes between the checks.
@@ -557,12 +558,12 @@ impl CompletionHandler {
             || self.dispatcher.terms.is_transferring(partition) || !leads(partition);
         loop {
             match self.dispatcher.queues.with_hub(*hub, |hub| hub.claim(key, *lease)) {
-                ClaimResult::InProgress => tokio::time::sleep(CLAIM_RETRY_DELAY).await,
+                ClaimResult::InProgress => tokio::time::sleep(CLAIM_PAUSE).await,
                 ClaimResult::Current | ClaimResult::Unleased if may_have_moved() => {
                     drop(guard(true, None));
                     return Err(Error::NotLeader { leader: None });
                 }
-                claim => return Ok(guard(claim == ClaimResult::Current, Some(Cause::Retry))),
+                claim => return Ok(guard(claim == ClaimResult::Current, Some(Cause::Resend))),
             }
         }
     }
@@ -638,7 +639,7 @@ impl CompletionHandler {
         guard.end = Some(match &answer {
             Ok(Reply::BatchFailed | Reply::Held) => Cause::Failed,
             Ok(_) => Cause::Done,
-            Err(_) => Cause::Retry,
+            Err(_) => Cause::Resend,
         });
         let meter = &self.dispatcher.metrics.for_hub(*hub).kinds[key.kind() as usize];
         let (counter, outcome) = match answer.is_ok() {

@@ -205,7 +205,7 @@ impl Dispatcher {
                 let is_open = partition.try_read_stale(|rows| is_current(&EngineView(rows), &work));
                 if is_open != Some(true) || work.hub() != hub {
                     self.queues
-                        .with_hub(hub, |it| it.end_unclaimed_attempt(&key, id, Cause::Retry));
+                        .with_hub(hub, |it| it.end_unclaimed_delivery(&key, id, Cause::Resend));
                 }
             }
         }

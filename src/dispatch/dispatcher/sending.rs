@@ -27,7 +27,7 @@ use crate::policy::message_sizes::FRAMING_BYTES;
 pub(crate) struct HeldBack;
 
 impl Dispatcher {
-    /// Sends an assigned item, or ends its attempt. `expected` is the event of a speculative turn.
+    /// Sends an assigned item, or ends its delivery. `expected` is the event of a speculative turn.
     pub(crate) fn send_item(
         self: &Arc<Self>,
         hub: HubId,
@@ -38,7 +38,7 @@ impl Dispatcher {
         // Without a quorum, a lease expires although a gateway keeps its result.
         let may_have_result = to.has_expired && self.terms.has_recently_lacked_quorum(partition);
         if may_have_result || self.terms.is_transferring(partition) {
-            self.end_attempt(hub, &to, Cause::DEFERRED);
+            self.end_delivery(hub, &to, Cause::DEFERRED);
             return Ok(());
         }
         let options = self.item_options(&to, expected);
@@ -55,15 +55,15 @@ impl Dispatcher {
             Ok((item, limited, caller))
         });
         let (item, limited, caller) =
-            found.inspect_err(|_| self.end_attempt(hub, &to, Cause::DEFERRED))?;
+            found.inspect_err(|_| self.end_delivery(hub, &to, Cause::DEFERRED))?;
         if let Some(caller) = caller
             && !self.queues.with_hub(hub, |queue| queue.require_orchestrator(&to, &caller))
         {
             return Err(HeldBack);
         }
         match item {
-            None => self.end_attempt(hub, &to, Cause::Done),
-            Some(ReadItem::Postponed(time)) => self.end_attempt(hub, &to, Cause::Postponed(time)),
+            None => self.end_delivery(hub, &to, Cause::Done),
+            Some(ReadItem::Postponed(time)) => self.end_delivery(hub, &to, Cause::Postponed(time)),
             Some(ReadItem::TooLarge(item)) => self.handle_too_large(hub, to, item),
             Some(ReadItem::Ready(work, item)) => {
                 if limited.is_some_and(|limited| !self.limiter.use_permit(&to, limited)) {
@@ -108,7 +108,7 @@ impl Dispatcher {
         mut item: OutgoingItem,
         now: i64,
     ) {
-        let mut token = CompletionToken::new(self.queues.run(), to.lease, work);
+        let mut token = CompletionToken::new(self.queues.boot_id(), to.lease, work);
         token.streams_history = item.streams_history();
         item.message.completion_token = token.to_text();
         if to.hides_token {
@@ -122,7 +122,7 @@ impl Dispatcher {
         };
         let origin = ItemSource::Local { key: to.key.clone(), lease: to.lease };
         if !self.deliver(hub, to.stream, DispatchedItem { origin, item, bytes }, begin) {
-            return self.end_attempt(hub, to, Cause::Retry);
+            return self.end_delivery(hub, to, Cause::Resend);
         }
         self.sent_items.fetch_add(1, Ordering::Relaxed);
         let waited = now.saturating_sub(to.since.0);
@@ -166,7 +166,7 @@ impl Dispatcher {
                 Cause::DEFERRED
             }
         };
-        self.end_attempt(hub, &to, cause);
+        self.end_delivery(hub, &to, cause);
         self.dispatch_ready(hub);
     }
 
@@ -193,7 +193,7 @@ impl Dispatcher {
         }
     }
 
-    fn end_attempt(&self, hub: HubId, to: &Assignment, cause: Cause) {
-        self.queues.with_hub(hub, |queue| queue.end_attempt(&to.key, to.lease, cause));
+    fn end_delivery(&self, hub: HubId, to: &Assignment, cause: Cause) {
+        self.queues.with_hub(hub, |queue| queue.end_delivery(&to.key, to.lease, cause));
     }
 }

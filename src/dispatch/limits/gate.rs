@@ -108,7 +108,7 @@ impl Limiter {
         let (hub, kind) = (key.hub, to.key.kind());
         let partition = self.partitions.of(hub, &key.instance);
         let Some(permits) = self.permits_of(partition) else {
-            self.queues.with_hub(hub, |it| it.end_attempt(&to.key, to.lease, Cause::DEFERRED));
+            self.queues.with_hub(hub, |it| it.end_delivery(&to.key, to.lease, Cause::DEFERRED));
             return false;
         };
         // The table stays locked until the item waits in its queue. Otherwise the keeper could miss the item.

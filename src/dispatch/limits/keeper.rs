@@ -22,7 +22,7 @@ use crate::engine::{
 use crate::partition::state_machine::{EngineView, LocalRows, Partition, VersionGate as _};
 
 /// Pause after an error, and after a command that has changed no permit.
-pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(20);
+pub(super) const REPEAT_PAUSE: Duration = Duration::from_millis(20);
 /// Time between two checks of the unused and the lost permits, in nanoseconds.
 const WATCH_INTERVAL: i64 = 100_000_000;
 /// Longest time between two batches of items that need a new check, in nanoseconds.
@@ -118,7 +118,7 @@ pub(crate) async fn run(
             let partition = keeper.partition.id();
             tracing::debug!(%partition, %error, "cannot update the permits now; the leader will try again");
             keeper.owner = None;
-            tokio::time::sleep(RETRY_PAUSE).await;
+            tokio::time::sleep(REPEAT_PAUSE).await;
         }
     }
 }
@@ -145,7 +145,7 @@ impl PermitKeeper {
             // can still expect permits that the engine refuses.
             self.metadata.prepare_read().await?;
             if is_idle {
-                tokio::time::sleep(RETRY_PAUSE).await;
+                tokio::time::sleep(REPEAT_PAUSE).await;
             }
         }
         self.unpark();
@@ -436,7 +436,7 @@ impl PermitKeeper {
                     waiting.remove_first(counter, queue.priority);
                     waiting.wait_for(key.clone(), refusal.counter);
                 }
-                waiting.retry_at(&refusing, refusal.retry_at);
+                waiting.wake_at(&refusing, refusal.retry_at);
                 if refusal.has_queued {
                     // The request gets no permit, but it stores the partition's place among those that wait.
                     round.request(key, None, ledger.rank);

@@ -204,7 +204,7 @@ impl Limiter {
         async move {
             let caught_up = async {
                 while !matches!(metadata.prepare_read().await, Ok(true)) {
-                    tokio::time::sleep(keeper::RETRY_PAUSE).await;
+                    tokio::time::sleep(keeper::REPEAT_PAUSE).await;
                 }
             };
             let _ = tokio::time::timeout(FIRST_READ_TIMEOUT, caught_up).await;

@@ -29,7 +29,7 @@ pub(super) struct WaitingQueues {
     places: HashMap<QueueKey, usize>,
     due: VecDeque<Counter>,
     /// The counters that become due at a time, in nanoseconds since the Unix epoch.
-    retries: BTreeSet<(i64, Counter)>,
+    wake_times: BTreeSet<(i64, Counter)>,
     last_revisited: Option<Counter>,
 }
 
@@ -39,7 +39,7 @@ struct Line {
     /// Not empty.
     by_priority: BTreeMap<u8, Turns>,
     is_due: bool,
-    retry_at: Option<i64>,
+    wake_at: Option<i64>,
 }
 
 /// The queues of one priority, in the order in which they get permits. Not empty.
@@ -105,18 +105,18 @@ impl WaitingQueues {
     }
 
     /// Sets the time at which a counter is due without a change.
-    pub(super) fn retry_at(&mut self, counter: &Counter, time: Option<i64>) {
+    pub(super) fn wake_at(&mut self, counter: &Counter, time: Option<i64>) {
         let Some(line) = self.lines.get_mut(counter) else { return };
-        if let Some(old) = std::mem::replace(&mut line.retry_at, time) {
-            self.retries.remove(&(old, counter.clone()));
+        if let Some(old) = std::mem::replace(&mut line.wake_at, time) {
+            self.wake_times.remove(&(old, counter.clone()));
         }
-        self.retries.extend(time.map(|time| (time, counter.clone())));
+        self.wake_times.extend(time.map(|time| (time, counter.clone())));
     }
 
     /// Removes the mark of a due counter, and returns this counter.
     pub(super) fn take_due(&mut self, now: i64) -> Option<Counter> {
-        while let Some((_, counter)) = self.retries.first().filter(|it| it.0 <= now).cloned() {
-            self.retry_at(&counter, None);
+        while let Some((_, counter)) = self.wake_times.first().filter(|it| it.0 <= now).cloned() {
+            self.wake_at(&counter, None);
             self.mark_due(&counter);
         }
         let counter = self.due.pop_front()?;
@@ -126,7 +126,7 @@ impl WaitingQueues {
 
     /// The earliest time at which a counter is due, in nanoseconds since the Unix epoch.
     pub(super) fn next_due(&self, now: i64) -> Option<i64> {
-        self.due.front().map(|_| now).or_else(|| self.retries.first().map(|(time, _)| *time))
+        self.due.front().map(|_| now).or_else(|| self.wake_times.first().map(|(time, _)| *time))
     }
 
     /// Returns the queue that gets the next permit of a counter, the best priority that waits, and whether several
@@ -165,7 +165,7 @@ impl WaitingQueues {
             line.by_priority.remove(&priority);
         }
         if line.by_priority.is_empty() {
-            self.retry_at(counter, None);
+            self.wake_at(counter, None);
             self.lines.remove(counter);
         }
     }
@@ -198,7 +198,7 @@ mod tests {
 
         assert!(waiting.mark_due(&counter(7)) && waiting.mark_due(&counter(7)));
         assert!(!waiting.mark_due(&counter(1000)));
-        waiting.retry_at(&counter(8), Some(50));
+        waiting.wake_at(&counter(8), Some(50));
         assert_eq!(due(&mut waiting, 49), [counter(7)]);
         assert_eq!(waiting.next_due(49), Some(50));
         assert_eq!(due(&mut waiting, 50), [counter(8)]);

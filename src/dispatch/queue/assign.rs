@@ -1,4 +1,4 @@
-//! The beginning of an attempt: leases waiting items to worker streams.
+//! The beginning of a delivery: leases waiting items to worker streams.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -67,7 +67,7 @@ impl HubQueue {
                 Some(stream) if stream.is_free(kind) => {
                     return Some(self.lease_to(stream.id, key, item, id));
                 }
-                Some(stream) if !item.history().has_asked_for_credit => {
+                Some(stream) if !item.earlier().has_asked_for_credit => {
                     item.reserve(wait_end, stream.id)
                 }
                 _ => match self.streams.select_stream(kind, &mut item, least_busy) {
@@ -124,20 +124,20 @@ impl HubQueue {
             stream,
             lease: id,
             format,
-            turn: item.history().turn.clone(),
+            turn: item.earlier().turn.clone(),
             session: self.sessions.turn_kept_by(&key, stream).cloned().map(Box::new),
             since: item.ready_since(),
             priority: item.ready_key.class.priority,
             operations: self.batch_size(&key, item.name()),
-            // Without a token, a late result could count for the next attempt, and a change of the leader could lose one.
+            // Without a token, a late result could count for the next delivery, and a change of the leader could lose one.
             hides_token: key.kind() == WorkKind::Activity && habits.may_lack_tokens,
-            has_expired: item.history().expired_lease.is_some(),
+            has_expired: item.earlier().expired_lease.is_some(),
             key,
         };
         let mut lease = Lease::new(id, item, stream, self.now);
         if assignment.key.kind() == WorkKind::Turn
             && let Some(time) =
-                self.rules.short_turn_lease(habits, lease.item.history().lease_doublings)
+                self.rules.short_turn_lease(habits, lease.item.earlier().lease_doublings)
         {
             lease.limit(self.now.uptime + time);
         }
@@ -175,7 +175,7 @@ impl HubQueue {
             && let LeasedWork::Activity(activity) = &work
             && !self.leases.with_task_id(to.key.instance(), activity.task_id).is_empty()
         {
-            self.end_attempt(&to.key, to.lease, Cause::DEFERRED);
+            self.end_delivery(&to.key, to.lease, Cause::DEFERRED);
             return false;
         }
         // The worker's state changes with this turn, even if the turn is never committed.
@@ -189,14 +189,14 @@ impl HubQueue {
         true
     }
 
-    /// Ends the attempt of an item that was not sent, and lets the item wait for a limit.
+    /// Ends the delivery of an item that was not sent, and lets the item wait for a limit.
     pub(crate) fn hold_back(&mut self, to: &Assignment, queue: Arc<LimitQueueKey>) {
         let Some(lease) = self.leases.find_mut(&to.key, to.lease) else { return };
         if to.has_expired {
-            lease.item.history_mut().is_held_back = true;
+            lease.item.earlier_mut().is_held_back = true;
         }
         lease.item.set_limit_queue(Some(queue));
-        self.end_attempt(&to.key, to.lease, Cause::Retry);
+        self.end_delivery(&to.key, to.lease, Cause::Resend);
     }
 
     /// Makes a turn ready again, because its history is too large for the worker that leased it. From now on, the turn
@@ -219,7 +219,7 @@ impl HubQueue {
     }
 
     /// Lets an activity go only to workers that have this orchestrator (R10.19). If the worker that leased the activity is
-    /// not one of them, ends the attempt and returns false.
+    /// not one of them, ends the delivery and returns false.
     pub(crate) fn require_orchestrator(&mut self, to: &Assignment, name: &str) -> bool {
         let Some(lease) = self.leases.find_mut(&to.key, to.lease) else { return false };
         let name = name.to_lowercase();
@@ -227,7 +227,7 @@ impl HubQueue {
             self.streams.get(to.stream).is_some_and(|it| it.filter.has_orchestrator(&name));
         Arc::make_mut(&mut lease.item.ready_key).needed_orchestrator = Some(name.into());
         if !has_it {
-            self.end_attempt(&to.key, to.lease, Cause::Retry);
+            self.end_delivery(&to.key, to.lease, Cause::Resend);
         }
         has_it
     }
@@ -241,7 +241,7 @@ impl HubQueue {
             return false;
         }
         lease.item.ready_key = Arc::new(ready_key);
-        self.end_attempt(&to.key, to.lease, Cause::Retry);
+        self.end_delivery(&to.key, to.lease, Cause::Resend);
         true
     }
 

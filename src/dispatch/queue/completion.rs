@@ -3,7 +3,7 @@
 use durahub_proto::wire;
 
 use super::completion_parts::CompletionParts;
-use super::leases::{Afterwards, Lease, Phase, ResultState, TokenUse, UNKNOWN_OUTCOME_LEASE};
+use super::leases::{Afterwards, Lease, ResultState, TokenUse, UNKNOWN_OUTCOME_LEASE, WorkerState};
 use super::streams::NO_STREAM;
 use super::token::LeasedWork;
 use super::{HubQueue, KeptTurn, LeaseId, StoreResult, StreamId, WorkKey, WorkKind};
@@ -16,7 +16,7 @@ const BROKEN_HISTORIES_MAX: u8 = 5;
 pub(crate) enum ClaimResult {
     /// The lease is valid and is now reserved for the completion.
     Current,
-    /// No worker has the item. The completion token may be from an earlier run of the node.
+    /// No worker has the item. The completion token may be from before the start of the node.
     Unleased,
     /// Another completion for the same lease is being committed. Its outcome is not known yet.
     InProgress,
@@ -29,14 +29,14 @@ impl HubQueue {
     pub(crate) fn claim(&mut self, key: &WorkKey, id: LeaseId) -> ClaimResult {
         self.streams.record_late_answer(id, self.now.uptime);
         // A late result still counts while no other worker has the item (R3.50).
-        if self.item(key).is_some_and(|item| item.history().expired_lease == Some(id)) {
+        if self.item(key).is_some_and(|item| item.earlier().expired_lease == Some(id)) {
             self.restore_expired_lease(key);
         }
         let Some(lease) = self.leases.get_mut(key) else { return ClaimResult::Unleased };
         if lease.id != id {
-            // An item whose expired attempt still has the permit is not sent. It returns to its queue in a moment.
-            let history = lease.item.history();
-            let waits_for_this_result = history.is_held_back && history.expired_lease == Some(id);
+            // An item whose expired delivery still has the permit is not sent. It returns to its queue in a moment.
+            let earlier = lease.item.earlier();
+            let waits_for_this_result = earlier.is_held_back && earlier.expired_lease == Some(id);
             return match lease.delivery {
                 None if waits_for_this_result => ClaimResult::InProgress,
                 _ => ClaimResult::Stale,
@@ -72,9 +72,9 @@ impl HubQueue {
     /// Keeps a waiting item away from workers by restoring its expired lease. The restored lease has no worker stream and
     /// never expires, so the caller must end it. Returns the lease id, or `None` if the item has no expired lease.
     pub(crate) fn restore_expired_lease(&mut self, key: &WorkKey) -> Option<LeaseId> {
-        let id = self.waiting.get(key)?.history().expired_lease?;
+        let id = self.waiting.get(key)?.earlier().expired_lease?;
         let mut lease = Lease::new(id, self.waiting.remove(key)?, NO_STREAM, self.now);
-        lease.phase = Phase::Reserved;
+        lease.worker_state = WorkerState::Reserved;
         self.leases.insert(key, lease, &self.rules);
         Some(id)
     }
@@ -112,7 +112,7 @@ impl HubQueue {
     /// Records that a worker could not read the history of a turn. Returns whether the turn may be sent again.
     pub(crate) fn count_broken_history(&mut self, key: &WorkKey, id: LeaseId) -> bool {
         let Some(lease) = self.leases.find_mut(key, id) else { return true };
-        let count = &mut lease.item.history_mut().broken_histories;
+        let count = &mut lease.item.earlier_mut().broken_histories;
         *count = count.saturating_add(1);
         *count <= BROKEN_HISTORIES_MAX
     }

@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use super::leases::{Afterwards, Delivery, Lease, Phase};
+use super::leases::{Afterwards, Delivery, Lease, WorkerState};
 use super::streams::{Listing, Takeover};
 use super::suspects::Exit;
 use super::{Event, HubQueue, StreamEnd, StreamId, StreamOffer, Uptime, WorkKey, WorkKind};
@@ -90,7 +90,7 @@ impl HubQueue {
                 if !end.is_complete && now < lease.sent() + TRANSIT_TIME {
                     lease.doubt(now);
                 }
-                lease.phase = Phase::Stopping { until: kept_until };
+                lease.worker_state = WorkerState::Stopping { until: kept_until };
             });
         }
         self.streams.close(id, end, kept_until, longest_run, now);
@@ -136,7 +136,7 @@ impl HubQueue {
         for (original, work) in held.running_work() {
             let key = work.key();
             // The worker has refused the item since it made its list.
-            if self.waiting.get(&key).is_some_and(|item| item.history().was_returned()) {
+            if self.waiting.get(&key).is_some_and(|item| item.earlier().was_returned()) {
                 continue;
             }
             let Some(item) = self.waiting.remove(&key) else { continue };

@@ -86,7 +86,7 @@ impl HubQueue {
                 .all()
                 .filter(|it| self.streams.handles(it, key.kind(), &item.ready_key))
                 .count(),
-            abandoned: item.history().abandoned,
+            abandoned: item.earlier().abandoned,
             limited_name: item.ready_key.limit_queue.is_some().then(|| item.name().to_owned()),
             isolation: self.isolation(key),
             losses: item.losses().count,
@@ -119,7 +119,7 @@ impl HubQueue {
 
     /// Whether another item may have caused the last loss of an item.
     pub(crate) fn is_excused(&self, key: &WorkKey) -> bool {
-        self.item(key).is_some_and(|item| item.history().is_excused)
+        self.item(key).is_some_and(|item| item.earlier().is_excused)
     }
 
     /// Returns the names of the activities and entities that have run recently, or that run or hang now.

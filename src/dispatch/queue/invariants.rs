@@ -1,6 +1,6 @@
 //! Checks that the tables of a queue agree with each other. Only debug builds and the simulation do this.
 
-use super::leases::{Lease, Phase};
+use super::leases::{Lease, WorkerState};
 use super::streams::NO_STREAM;
 use super::{HubQueue, WorkKey, WorkKind};
 
@@ -28,22 +28,29 @@ impl HubQueue {
 
     fn check_lease(&self, key: &WorkKey, lease: &Lease) {
         assert!(self.waiting.get(key).is_none(), "{key:?} is leased, and waits too");
-        let Lease { stream, phase, .. } = *lease;
+        let Lease { stream, worker_state, .. } = *lease;
         let open = self.streams.get(stream);
         let has_ended = open.is_none() && self.streams.worker(stream).is_some();
-        let has_stream = match phase {
-            Phase::Running => open.is_some_and(|it| it.has_lease(key)),
-            Phase::Stopping { .. } => self.streams.is_stopping(stream),
-            Phase::Lost { .. } => stream == NO_STREAM || has_ended,
-            Phase::Reserved => stream == NO_STREAM,
+        let has_stream = match worker_state {
+            WorkerState::Running => open.is_some_and(|it| it.has_lease(key)),
+            WorkerState::Stopping { .. } => self.streams.is_stopping(stream),
+            WorkerState::Lost { .. } => stream == NO_STREAM || has_ended,
+            WorkerState::Reserved => stream == NO_STREAM,
         };
-        assert!(has_stream, "{key:?} in the phase {phase:?} does not fit its stream {stream}");
+        assert!(
+            has_stream,
+            "{key:?} with the worker {worker_state:?} does not fit its stream {stream}"
+        );
 
-        let may_last = lease.is_trusted() || phase == Phase::Reserved || lease.is_committing();
-        assert!(may_last || lease.expires().is_some(), "{key:?} would stay {phase:?} for ever");
+        let may_last =
+            lease.is_trusted() || worker_state == WorkerState::Reserved || lease.is_committing();
+        assert!(
+            may_last || lease.expires().is_some(),
+            "{key:?} would stay {worker_state:?} for ever"
+        );
 
         // An orchestration keeps its permit between its turns.
-        let may_have_permit = key.kind() != WorkKind::Turn && phase != Phase::Reserved;
+        let may_have_permit = key.kind() != WorkKind::Turn && worker_state != WorkerState::Reserved;
         assert!(may_have_permit || !lease.has_permit, "{key:?} must not have a permit");
         assert!(
             lease.item.ready_key.limit_queue.is_none(),

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::leases::{Afterwards, Delivery, Lease, Phase};
+use super::leases::{Afterwards, Delivery, Lease, WorkerState};
 use super::streams::{ListWait, Listing, NO_STREAM};
 use super::token::LeasedWork;
 use super::waiting::ReadyKey;
@@ -17,7 +17,7 @@ use crate::engine::WorkClass;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct TransferredLease {
     pub(crate) work: LeasedWork,
-    /// The `run` and `lease` fields of the worker's completion token. They stay the same across transfers.
+    /// The `boot_id` and `lease` fields of the worker's completion token. They stay the same across transfers.
     pub(crate) original: (u64, LeaseId),
     /// The worker stream that has the item. `None` if its worker counts as lost.
     pub(crate) stream: Option<StreamId>,
@@ -50,7 +50,7 @@ impl HubQueue {
             match self.leases.get(&key) {
                 // The message is being built. Without the lease, `begin_delivery` refuses to send it.
                 Some(Lease { id, delivery: None, .. }) => {
-                    self.end_attempt(&key, *id, Cause::Withdrawn)
+                    self.end_delivery(&key, *id, Cause::Withdrawn)
                 }
                 _ => sent.push(key),
             }
@@ -63,7 +63,7 @@ impl HubQueue {
         self.waiting.remove_where(|key, _| is_affected(key.instance()));
         for key in self.pause_partition(is_affected) {
             if let Some(lease) = self.leases.get(&key) {
-                self.end_attempt(&key, lease.id, Cause::Moved);
+                self.end_delivery(&key, lease.id, Cause::Moved);
             }
         }
     }
@@ -74,8 +74,12 @@ impl HubQueue {
         leases.any(|lease| lease.is_committing() || self.streams.is_in_transit(lease))
     }
 
-    /// Returns the leases for the next leader. `run` identifies this node.
-    pub(crate) fn export_leases(&mut self, keys: &[WorkKey], run: u64) -> Vec<TransferredLease> {
+    /// Returns the leases for the next leader. `boot_id` identifies this node.
+    pub(crate) fn export_leases(
+        &mut self,
+        keys: &[WorkKey],
+        boot_id: u64,
+    ) -> Vec<TransferredLease> {
         self.update_deadlines();
         let mut exported = Vec::new();
         for key in keys {
@@ -89,7 +93,7 @@ impl HubQueue {
             if lease.is_committing() && key.kind() == WorkKind::Entity {
                 continue;
             }
-            if let Some(transferred) = self.transferred(key, lease, run) {
+            if let Some(transferred) = self.transferred(key, lease, boot_id) {
                 exported.push(transferred);
                 self.leases.mark_exported(key);
             }
@@ -98,12 +102,12 @@ impl HubQueue {
     }
 
     /// Returns the leases of the running activities and entity batches, for a leader that follows without a transfer.
-    pub(crate) fn copy_leases(&mut self, run: u64) -> Vec<TransferredLease> {
+    pub(crate) fn copy_leases(&mut self, boot_id: u64) -> Vec<TransferredLease> {
         let mut copies = Vec::new();
         let mut names = BTreeSet::new();
         for (key, lease) in self.leases.running() {
             if lease.afterwards != Afterwards::Obsolete
-                && let Some(mut copy) = self.transferred(key, lease, run)
+                && let Some(mut copy) = self.transferred(key, lease, boot_id)
             {
                 // The result may be lost together with this leader.
                 copy.doubt_age.get_or_insert_default();
@@ -117,7 +121,7 @@ impl HubQueue {
     }
 
     /// `None` if the worker may not have received the item. The next leader would wait for a result that never comes.
-    fn transferred(&self, key: &WorkKey, lease: &Lease, run: u64) -> Option<TransferredLease> {
+    fn transferred(&self, key: &WorkKey, lease: &Lease, boot_id: u64) -> Option<TransferredLease> {
         if self.streams.is_in_transit(lease) {
             return None;
         }
@@ -129,13 +133,13 @@ impl HubQueue {
             if key.kind() == WorkKind::Turn { lease.expires() } else { lease.latest_end };
         Some(TransferredLease {
             work: delivery.work.clone(),
-            original: delivery.original.unwrap_or((run, lease.id)),
+            original: delivery.original.unwrap_or((boot_id, lease.id)),
             stream: (lease.stream != NO_STREAM).then_some(lease.stream),
             remaining: lease.expires().map(|end| end.since(now)),
             remaining_if_resumed: latest_end.map(|end| end.since(now)),
             age: now.since(lease.sent()),
             queued: lease.run.likely_start.since(lease.sent()),
-            lease_doublings: lease.item.history().lease_doublings,
+            lease_doublings: lease.item.earlier().lease_doublings,
             worker: worker.map(|it| it.name.clone()).unwrap_or_default(),
             stream_number: worker.map_or(0, |it| it.stream_number),
             doubt_age: lease.doubted_since.map(|since| now.since(since)),
@@ -185,7 +189,7 @@ impl HubQueue {
         let key = old.work.key();
         let mut item = self.new_item(key.kind(), ReadyKey::new(class), since);
         if old.lease_doublings > 0 {
-            item.history_mut().lease_doublings = old.lease_doublings;
+            item.earlier_mut().lease_doublings = old.lease_doublings;
         }
         let stream = self.streams.place_imported(&key, &old, id);
         let mut lease = Lease::new(id, item, stream, self.now.moved_to(now - old.age));
@@ -194,13 +198,13 @@ impl HubQueue {
         lease.doubted_since = old.doubt_age.map(|age| now - age);
 
         let times = self.rules.times;
-        lease.phase = if self.streams.get(stream).is_some() {
-            Phase::Running
+        lease.worker_state = if self.streams.get(stream).is_some() {
+            WorkerState::Running
         } else if self.streams.is_stopping(stream) {
-            Phase::Stopping { until: now + old.remaining.unwrap_or(times.live_worker) }
+            WorkerState::Stopping { until: now + old.remaining.unwrap_or(times.live_worker) }
         } else {
             let grace = times.grace_of(key.kind());
-            Phase::Lost { until: now + old.remaining.unwrap_or(grace).min(grace) }
+            WorkerState::Lost { until: now + old.remaining.unwrap_or(grace).min(grace) }
         };
         match self.streams.listing(stream, old.stream_number, &key, old.original.1) {
             Listing::Held => lease.doubted_since = None,

@@ -1,11 +1,11 @@
 //! The work queue of one task hub. It reads neither clocks nor rows, so it may hold items whose work is done already.
 //!
-//! An item either waits or is leased, so at most one worker has it (R3.16). One pass through these steps is an *attempt*:
+//! An item either waits or is leased, so at most one worker has it (R3.16). One pass through these steps is a *delivery*:
 //!
 //! 1. [`HubQueue::mark_ready`] adds the item.
 //! 2. [`HubQueue::assign`] leases it to a worker stream, and [`HubQueue::begin_delivery`] records that it is sent.
 //! 3. [`HubQueue::claim`] keeps the lease from expiring while the worker's result is being committed.
-//! 4. [`HubQueue::end_attempt`] ends the lease. Its [`Cause`] decides whether and when the item is sent again.
+//! 4. [`HubQueue::end_delivery`] ends the lease. Its [`Cause`] decides whether and when the item is sent again.
 //!
 //! These types own the state:
 //!
@@ -20,15 +20,15 @@
 //! | [`SingleOperations`] | the entities that get one operation per batch |
 //! | [`UnfinishedCompletions`] | the parts of completions whose last part has not arrived |
 //!
-//! [`HubQueue`] has the operations that concern several of them: [`assign`], [`completion`], [`attempt`], [`run_checks`]
+//! [`HubQueue`] has the operations that concern several of them: [`assign`], [`completion`], [`delivery_end`], [`run_checks`]
 //! for timeouts, [`connections`] for workers that come and go, and [`lease_transfer`] for a new leader.
 //! `docs/internals/dispatch.md` has the diagram.
 
 mod assign;
-mod attempt;
 mod completion;
 mod completion_parts;
 mod connections;
+mod delivery_end;
 mod inspect;
 mod invariants;
 mod lease_transfer;
@@ -43,9 +43,9 @@ pub(crate) mod token;
 mod waiting;
 
 pub(crate) use self::assign::Assignment;
-pub(crate) use self::attempt::{Cause, RunState};
 pub(crate) use self::completion::ClaimResult;
 pub(crate) use self::completion_parts::{StoreResult, index_of, is_partial};
+pub(crate) use self::delivery_end::{Cause, RunState};
 pub(crate) use self::inspect::ItemStatus;
 pub(crate) use self::lease_transfer::TransferredLease;
 pub(crate) use self::leases::LeaseId;
@@ -56,7 +56,7 @@ pub(crate) use self::streams::{
     StreamOffer, StreamOrigin, WorkItemFilter,
 };
 pub(crate) use self::suspects::{FEW_SUSPECTS, SOON};
-pub(crate) use self::time::{Moment, Uptime, WallTime};
+pub(crate) use self::time::{ClockReading, Uptime, WallTime};
 pub use self::waiting::WorkKind;
 pub(crate) use self::waiting::{COPIES_MAX, LimitQueueKey, WorkKey};
 
@@ -82,7 +82,7 @@ pub(crate) enum Event {
     UnreadStream(StreamId),
     /// The item of this tracing span has got no result.
     ExpiredSpan(Box<OpenItemSpan>),
-    /// An attempt that had a permit has ended.
+    /// A delivery that had a permit has ended.
     PermitEnded(WorkKey, RunState),
     /// A worker's list has restored this lease. It must end if its work is done.
     RestoredLease(LeaseId, LeasedWork),
@@ -91,7 +91,7 @@ pub(crate) enum Event {
 /// All work items of a task hub in the partitions that this node leads, and all worker streams that accept them.
 pub(crate) struct HubQueue {
     /// The caller sets the time before each use of the queue.
-    pub(crate) now: Moment,
+    pub(crate) now: ClockReading,
     pub(crate) rules: LeaseRules,
     /// The queue of a frozen task hub assigns no items.
     pub(crate) is_frozen: bool,
@@ -112,7 +112,7 @@ pub(crate) struct HubQueue {
 impl HubQueue {
     pub(crate) fn new(times: LeaseTimes) -> HubQueue {
         HubQueue {
-            now: Moment::default(),
+            now: ClockReading::default(),
             rules: LeaseRules::new(times),
             is_frozen: false,
             resume_at: None,
@@ -190,12 +190,12 @@ impl HubQueue {
         }
     }
 
-    /// Ends the attempt of an activity whose worker may never answer, if it would otherwise keep a permit for ever.
+    /// Ends the delivery of an activity whose worker may never answer, if it would otherwise keep a permit for ever.
     pub(crate) fn give_up(&mut self, key: &WorkKey) {
         if let Some(lease) = self.leases.get(key)
             && lease.has_permit
         {
-            self.end_unclaimed_attempt(key, lease.id, Cause::GivenUp);
+            self.end_unclaimed_delivery(key, lease.id, Cause::GivenUp);
         }
     }
 
@@ -203,7 +203,7 @@ impl HubQueue {
     pub(crate) fn give_up_batch(&mut self, key: &WorkKey) {
         self.waiting.remove(key);
         if let Some(lease) = self.leases.get(key) {
-            self.end_attempt(key, lease.id, Cause::GivenUp);
+            self.end_delivery(key, lease.id, Cause::GivenUp);
         }
     }
 

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::leases::{Phase, ResultState};
+use super::leases::{ResultState, WorkerState};
 use super::streams::Start;
 use super::{Cause, HubQueue, LeaseId, StreamId, WorkKey, WorkKind};
 
@@ -103,7 +103,7 @@ impl HubQueue {
         let (key, timeout) = hanging.into_iter().find_map(|(key, _)| {
             let item = self.waiting.get(key)?;
             let timeout = self.rules.timeout(key.kind(), item.name())?;
-            (self.now.uptime >= item.history().last_copy_sent + timeout)
+            (self.now.uptime >= item.earlier().last_copy_sent + timeout)
                 .then(|| (key.clone(), timeout))
         })?;
         let id = self.restore_expired_lease(&key)?;
@@ -121,8 +121,8 @@ impl HubQueue {
 
     /// Ends the claim of an activity whose timeout could not be stored. The next check finds it again.
     pub(crate) fn postpone_timeout(&mut self, key: &WorkKey, id: LeaseId) {
-        match self.leases.find(key, id).map(|lease| lease.phase) {
-            Some(Phase::Reserved) => self.end_attempt(key, id, Cause::Retry),
+        match self.leases.find(key, id).map(|lease| lease.worker_state) {
+            Some(WorkerState::Reserved) => self.end_delivery(key, id, Cause::Resend),
             Some(_) => self.leases.change(key, &self.rules, |it| it.result = ResultState::Awaited),
             None => {}
         }

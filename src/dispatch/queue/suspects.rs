@@ -150,9 +150,9 @@ impl Suspects {
         newest: Age,
         now: Uptime,
     ) {
-        let history = item.history_mut();
-        history.is_excused = matches!(exit.blame, Blame::OneOfSeveral | Blame::OtherSuspect);
-        let losses = &mut history.losses;
+        let earlier = item.earlier_mut();
+        earlier.is_excused = matches!(exit.blame, Blame::OneOfSeveral | Blame::OtherSuspect);
+        let losses = &mut earlier.losses;
         let first_loss =
             Losses { count: 1, newest_stream: exit.newest_stream, ..Losses::default() };
         match exit.blame {
@@ -252,7 +252,7 @@ impl Suspects {
 
 fn end_wait(waiting: &mut WaitingItems, key: &WorkKey, suspicion: Suspicion, now: Uptime) {
     waiting.change(key, |item| {
-        let losses = &mut item.history_mut().losses;
+        let losses = &mut item.earlier_mut().losses;
         losses.suspicion = suspicion;
         losses.pause_end = now;
     });

@@ -21,16 +21,16 @@ pub(crate) struct WallTime(pub(crate) i64);
 
 /// The same moment on both clocks.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Moment {
+pub(crate) struct ClockReading {
     pub(crate) uptime: Uptime,
     pub(crate) wall: WallTime,
 }
 
-impl Moment {
+impl ClockReading {
     /// Returns another moment, assuming that the wall clock does not jump in between.
-    pub(super) fn moved_to(self, uptime: Uptime) -> Moment {
+    pub(super) fn moved_to(self, uptime: Uptime) -> ClockReading {
         let distance = uptime.0.saturating_sub(self.uptime.0);
-        Moment { uptime, wall: WallTime(self.wall.0.saturating_add(distance)) }
+        ClockReading { uptime, wall: WallTime(self.wall.0.saturating_add(distance)) }
     }
 }
 

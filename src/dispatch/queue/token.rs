@@ -15,9 +15,9 @@ use crate::engine::command::{BatchId, TaskId, TurnId};
 /// Content of a completion token.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct CompletionToken {
-    /// Random number of the node process that created the lease. Lease ids are unique only within one run of a process.
+    /// Boot id of the node that created the lease. Lease ids are unique only until the node starts again.
     #[prost(fixed64, tag = "1")]
-    pub(crate) run: u64,
+    pub(crate) boot_id: u64,
     /// Id of the lease.
     #[prost(fixed64, tag = "2")]
     pub(crate) lease: u64,
@@ -81,8 +81,8 @@ impl LeasedWork {
 }
 
 impl CompletionToken {
-    pub(crate) fn new(run: u64, lease: u64, work: LeasedWork) -> CompletionToken {
-        CompletionToken { run, lease, work: Some(work), streams_history: false }
+    pub(crate) fn new(boot_id: u64, lease: u64, work: LeasedWork) -> CompletionToken {
+        CompletionToken { boot_id, lease, work: Some(work), streams_history: false }
     }
 
     /// Encodes the token as text for the worker.

@@ -160,7 +160,7 @@ struct LocalWorker {
 #[derive(Default)]
 pub(crate) struct StreamRegistry {
     /// Random id that the node chooses at each start.
-    run: u64,
+    boot_id: u64,
     all: HashMap<StreamId, RegisteredStream>,
     links: BTreeMap<LeaderNode, Arc<LeaderLink>>,
     /// Whether the node is being drained. It then grants no more credit.
@@ -168,8 +168,8 @@ pub(crate) struct StreamRegistry {
 }
 
 impl StreamRegistry {
-    pub(crate) fn new(run: u64) -> StreamRegistry {
-        StreamRegistry { run, ..StreamRegistry::default() }
+    pub(crate) fn new(boot_id: u64) -> StreamRegistry {
+        StreamRegistry { boot_id, ..StreamRegistry::default() }
     }
 
     /// Registers the stream of a local worker and announces it to all other nodes. Returns the initial credit of this
@@ -200,10 +200,10 @@ impl StreamRegistry {
         let worker =
             LocalWorker { hub, info, traits, cancelled, connected, request, credit_pools, trials };
         for (leader, link) in &self.links {
-            link.send(id, worker.announcement(self.run, *leader));
+            link.send(id, worker.announcement(self.boot_id, *leader));
         }
         let local_credit = worker.credit_of(SELF);
-        let (target, global_id) = (StreamTarget::Local(items), (self.run, id));
+        let (target, global_id) = (StreamTarget::Local(items), (self.boot_id, id));
         let (label, worker) = (worker.info.label(), Some(Box::new(worker)));
         self.all.insert(id, RegisteredStream { label, target, global_id, worker });
         local_credit
@@ -223,7 +223,7 @@ impl StreamRegistry {
 
     /// Cluster-wide id of a worker stream. `None` if the stream is unknown or if its gateway has not sent an id.
     pub(crate) fn global_id(&self, id: StreamId) -> Option<GlobalStreamId> {
-        self.all.get(&id).map(|stream| stream.global_id).filter(|(run, _)| *run != 0)
+        self.all.get(&id).map(|stream| stream.global_id).filter(|(boot_id, _)| *boot_id != 0)
     }
 
     /// All worker streams by their cluster-wide ids.
@@ -302,9 +302,9 @@ impl StreamRegistry {
         let streams =
             self.all.values().filter_map(|it| Some((it.global_id, it.worker.as_deref()?)));
         let streams = streams.filter(|(_, worker)| worker.hub == hub).take(limit);
-        let describe = |((run, stream), worker): (GlobalStreamId, &LocalWorker)| LocalStream {
+        let describe = |((boot_id, stream), worker): (GlobalStreamId, &LocalWorker)| LocalStream {
             description: ConnectedWorker {
-                run,
+                run: boot_id,
                 stream,
                 name: worker.info.name.clone(),
                 address: worker.info.address.clone(),
@@ -337,7 +337,7 @@ impl StreamRegistry {
                         pool.add_leader((link.node, kind));
                     }
                 }
-                link.send(*id, worker.announcement(self.run, link.node));
+                link.send(*id, worker.announcement(self.boot_id, link.node));
             }
         }
         self.links.insert(link.node, link);
@@ -487,10 +487,10 @@ impl LocalWorker {
     }
 
     /// The message that announces the stream of this worker to the leaders on a node.
-    fn announcement(&self, run: u64, leader: LeaderNode) -> gateway_item::Item {
+    fn announcement(&self, boot_id: u64, leader: LeaderNode) -> gateway_item::Item {
         let StreamTraits { sdk, worker_id, origin, empty_filters_accept_all } = self.traits.clone();
         gateway_item::Item::Open(OpenStream {
-            run,
+            run: boot_id,
             hub: self.hub,
             request: self.request.clone(),
             room: self.credit_of(leader).map(number).to_vec(),

@@ -25,7 +25,7 @@ use crate::engine::HubId;
 /// Maximum time for which a node repeats an incomplete count of open work items.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay before a node repeats an incomplete count of open work items.
-const RETRY_DELAY: Duration = Duration::from_millis(50);
+const REPEAT_PAUSE: Duration = Duration::from_millis(50);
 
 impl From<HubBacklog> for Work {
     fn from(HubBacklog { turns, activities, entities }: HubBacklog) -> Work {
@@ -37,12 +37,12 @@ impl LeaderClient {
     /// Counts the open work items of a task hub in the whole cluster.
     ///
     /// # Errors
-    /// If the count is still incomplete after several attempts. The error contains the reason of the last attempt.
+    /// If the count is still incomplete after several requests. The error contains the last reason.
     pub(crate) async fn backlog(&self, hub: HubId) -> Result<HubBacklog, Error> {
         let until = Instant::now() + COUNT_TIMEOUT;
         loop {
             match self.collect_backlog(hub).await {
-                Err(_) if Instant::now() < until => tokio::time::sleep(RETRY_DELAY).await,
+                Err(_) if Instant::now() < until => tokio::time::sleep(REPEAT_PAUSE).await,
                 result => return result,
             }
         }

@@ -31,8 +31,8 @@ use crate::engine::{HubId, InstanceKey};
 use crate::partition::Partitions;
 use crate::partition::watch::{Awaited, WaitCondition};
 
-/// Pause after a failed wait request to the leader, so that the caller does not retry in a busy loop.
-const WAIT_RETRY_DELAY: Duration = Duration::from_millis(200);
+/// Pause after a failed wait request to the leader, so that the caller does not ask again in a busy loop.
+const WAIT_PAUSE: Duration = Duration::from_millis(200);
 
 /// Sends requests about instances to the leaders of their partitions.
 pub(crate) struct LeaderClient {
@@ -180,7 +180,7 @@ impl LeaderClient {
         }
         let request = LeaderRequest::Wait(wait);
         if Box::pin(self.send(at.hub, request)).await.is_err() {
-            tokio::time::sleep(WAIT_RETRY_DELAY).await;
+            tokio::time::sleep(WAIT_PAUSE).await;
         }
     }
 
@@ -203,10 +203,10 @@ impl LeaderClient {
             // never sent again and needs no copy.
             return self.service.handle(hub, request).await;
         }
-        // The request can be large, so it is encoded at most once for all attempts.
+        // The request can be large, so it is encoded at most once for all nodes that get it.
         let encoded: OnceLock<Bytes> = OnceLock::new();
         let (request, encoded) = (&request, &encoded);
-        let attempt = |node| async move {
+        let ask = |node| async move {
             let outcome = if node == self.peers.node() {
                 self.service.handle(hub, request.clone()).await
             } else {
@@ -218,7 +218,7 @@ impl LeaderClient {
                 outcome => Ok(outcome),
             }
         };
-        let search = partition.call_leader(REQUEST_SEARCH_TIMEOUT, request.repetition(), attempt);
+        let search = partition.call_leader(REQUEST_SEARCH_TIMEOUT, request.repetition(), ask);
         let outcome = Box::pin(search).await.unwrap_or_else(|error| Err(error.into()));
         if outcome.as_ref().is_err_and(CompletionError::is_leader_missing) {
             self.kept.keep(partition.id(), hub, request);

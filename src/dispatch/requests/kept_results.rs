@@ -32,7 +32,7 @@ const TOTAL_BYTES: usize = 48 << 20;
 const ENTRY_BYTES: usize = 128;
 /// Number of results that one partition gets at the same time.
 const SENT_AT_ONCE: usize = 32;
-const RETRY_PAUSE: Duration = Duration::from_millis(50);
+const REPEAT_PAUSE: Duration = Duration::from_millis(50);
 
 /// The requests of workers that wait for a leader.
 #[derive(Default)]
@@ -134,13 +134,13 @@ impl KeptResults {
 pub(crate) async fn run(client: Arc<LeaderClient>, partition: Partition) {
     loop {
         client.kept.wait_for_entry(partition.id()).await;
-        // A leader without a quorum would add each attempt to its log.
+        // A leader without a quorum would add each repetition to its log.
         if has_quorum(&partition).await {
             let deliveries = stream::iter(client.kept.of(partition.id()));
             let deliver = |(token, entry)| deliver(&client, partition.id(), token, entry);
             deliveries.for_each_concurrent(SENT_AT_ONCE, deliver).await;
         }
-        tokio::time::sleep(RETRY_PAUSE).await;
+        tokio::time::sleep(REPEAT_PAUSE).await;
     }
 }
 

@@ -126,12 +126,12 @@ impl LeaderService {
                     None => ItemPhase::Waiting,
                 };
                 let stream = status.leased_to.and_then(|stream| registry.global_id(stream));
-                let (run, stream) = stream.unwrap_or_default();
+                let (boot_id, stream) = stream.unwrap_or_default();
                 ItemState {
                     phase: phase.into(),
                     since: status.since.0,
                     accepting: status.accepting.try_into().unwrap_or(u32::MAX),
-                    run,
+                    run: boot_id,
                     stream,
                     abandoned: status.abandoned,
                     sent_again_at: status.sent_again_at.map(|time| time.0),
@@ -159,8 +159,8 @@ impl LeaderService {
         let (streams, loads, unclaimed, waiting) = queues.with_hub(hub, |tables| {
             let registry = queues.stream_registry.lock();
             let loads = tables.streams.loads().filter_map(|(stream, leased, is_silent)| {
-                let (run, stream) = registry.global_id(stream)?;
-                Some(StreamLoad { run, stream, leased: leased.to_vec(), is_silent })
+                let (boot_id, stream) = registry.global_id(stream)?;
+                Some(StreamLoad { run: boot_id, stream, leased: leased.to_vec(), is_silent })
             });
             let streams = registry.connected_workers(hub, WORKERS_MAX);
             let waiting = WorkKind::ALL.map(|kind| QueueLoad {

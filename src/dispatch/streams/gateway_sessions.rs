@@ -184,10 +184,10 @@ impl GatewaySession {
             hubs.insert(hub);
         }
         let unsent = unsent.iter().filter_map(|token| CompletionToken::from_text(token));
-        for token in unsent.filter(|token| token.run == dispatcher.queues.run()) {
+        for token in unsent.filter(|token| token.boot_id == dispatcher.queues.boot_id()) {
             let Some(work) = token.work else { continue };
             dispatcher.queues.with_hub(work.hub(), |hub| {
-                hub.end_attempt(&work.key(), token.lease, Cause::Retry);
+                hub.end_delivery(&work.key(), token.lease, Cause::Resend);
             });
             hubs.insert(work.hub());
         }

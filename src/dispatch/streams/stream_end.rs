@@ -67,7 +67,7 @@ impl LocalStreamHandle {
             dispatcher.queues.stream_registry.lock().close(self.id, end, remote);
             // The stream is closed before the items are returned to the queue. Otherwise it could receive them again.
             hub.end_stream(self.id, end);
-            local.iter().for_each(|(key, id)| hub.end_attempt(key, *id, Cause::Retry));
+            local.iter().for_each(|(key, id)| hub.end_delivery(key, *id, Cause::Resend));
         });
         dispatcher.dispatch_ready(self.hub);
     }

@@ -93,7 +93,7 @@ fn a_turn_without_a_result_is_sent_again_after_a_doubling_time() {
     assign(&mut hub, 0, 1);
     assert_eq!(hub.deadline(), Some(300 * SECOND), "the worker may return no tokens");
     assert_eq!(hub.claim(&turn("a"), 1), ClaimResult::Current);
-    hub.at(0).end_attempt(&turn("a"), 1, Cause::Retry);
+    hub.at(0).end_delivery(&turn("a"), 1, Cause::Resend);
     let mut now = 0;
     for (lease, seconds) in (2..).zip([15, 30, 60, 120, 240, 300, 300]) {
         assign(&mut hub, now, lease);
@@ -113,13 +113,13 @@ fn an_item_that_is_taken_over_uses_the_capacity_of_the_new_stream() {
 }
 
 #[test]
-fn a_failure_is_no_run_time_and_each_attempt_in_doubt_gets_twice_the_time() {
+fn a_failure_is_no_run_time_and_each_delivery_in_doubt_gets_twice_the_time() {
     let mut hub = busy_hub();
     hub.mark_ready(activity(2), class(), WallTime(0));
     lease_next_item(&mut hub, 0, 8, 2);
     hub.claim(&activity(2), 8);
     hub.ignore_run_time(&activity(2), 8);
-    hub.at(SECOND).end_attempt(&activity(2), 8, Cause::Done);
+    hub.at(SECOND).end_delivery(&activity(2), 8, Cause::Done);
     hub.doubt_all(0);
     let exported = hub.at(0).export_leases(&[activity(1)], 42).remove(0);
     assert_eq!(exported.remaining, Some(duration(600 * SECOND)), "the limit for an older leader");
@@ -134,7 +134,7 @@ pub(super) fn record_run(hub: &mut HubQueue, seconds: i64) {
     hub.mark_ready(activity(99), class(), WallTime(0));
     lease_next_item(hub, 0, 99, 99);
     hub.claim(&activity(99), 99);
-    hub.at(seconds * SECOND).end_attempt(&activity(99), 99, Cause::Done);
+    hub.at(seconds * SECOND).end_delivery(&activity(99), 99, Cause::Done);
 }
 
 fn break_connection(hub: &mut HubQueue, stream: u64, second: i64) {

@@ -113,11 +113,11 @@ fn a_new_leader_gives_a_recently_listed_activity_its_lease() {
 fn an_abandon_prevents_only_the_return_of_its_own_lease() {
     for is_last_end in [true, false] {
         let mut hub = busy_hub();
-        hub.at(0).end_attempt(&activity(1), 11, Cause::Abandoned);
+        hub.at(0).end_delivery(&activity(1), 11, Cause::Abandoned);
         if !is_last_end {
             hub.at(30 * SECOND).process_deadlines();
             lease_next_item(&mut hub, 30 * SECOND, 11, 1);
-            hub.at(30 * SECOND).end_attempt(&activity(1), 11, Cause::Unanswered);
+            hub.at(30 * SECOND).end_delivery(&activity(1), 11, Cause::Unanswered);
         }
         open(&mut hub, 2, 2, &[1, 2]);
         assert_eq!(assign(&mut hub, 30 * SECOND, 20).is_some(), is_last_end);
@@ -200,7 +200,7 @@ fn the_newest_listed_batch_gets_the_lease_and_later_operations_follow_it() {
     hub.at(0)
         .open_stream(1, StreamOffer { credit: [10; WorkKind::COUNT], held, ..Default::default() });
     assert_eq!(hub.leases.imported(&key, (42, 9)), Some(9));
-    hub.at(0).end_attempt(&key, 9, Cause::Done);
+    hub.at(0).end_delivery(&key, 9, Cause::Done);
     assert_eq!(assign(&mut hub, 0, 20), Some((key, 1)));
 }
 

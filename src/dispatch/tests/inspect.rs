@@ -52,7 +52,7 @@ fn the_status_of_an_item_names_its_worker_stream() {
     assert_eq!(assign(&mut hub, 8, 1), Some((activity(1), 2)));
     let status = hub.item_status(&activity(1)).unwrap();
     assert_eq!((status.leased_to, status.since.0, status.accepting), (Some(2), 8, 1));
-    hub.at(9).end_attempt(&activity(1), 1, Cause::Abandoned);
+    hub.at(9).end_delivery(&activity(1), 1, Cause::Abandoned);
     let status = hub.item_status(&activity(1)).unwrap();
     assert_eq!((status.leased_to, status.since.0, status.abandoned), (None, 5, 1));
 }

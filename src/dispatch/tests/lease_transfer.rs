@@ -113,7 +113,7 @@ fn an_abandoned_item_keeps_its_delay_during_a_leader_transfer() {
     stream(&mut hub, 1, 10);
     hub.mark_ready(turn("a"), class(), WallTime(0));
     assert!(assign(&mut hub, 0, 1).is_some());
-    hub.at(0).end_attempt(&turn("a"), 1, Cause::Abandoned);
+    hub.at(0).end_delivery(&turn("a"), 1, Cause::Abandoned);
     assert_eq!(hub.at(0).pause_partition(|_| true), []);
     hub.mark_ready(turn("a"), class(), WallTime(0));
     assert_eq!(assign(&mut hub, 0, 2), None);
@@ -223,7 +223,7 @@ fn an_imported_lease_lasts_no_longer_than_the_old_one() {
         stream(&mut next, 9, 10);
         next.at(0).import_lease(100, class(), WallTime(0), exported(left));
         assert_eq!(next.deadline(), Some(ends * SECOND));
-        next.at(0).end_attempt(&turn("a"), 100, Cause::Done);
+        next.at(0).end_delivery(&turn("a"), 100, Cause::Done);
         assert_eq!(
             next.counts(WorkKind::Turn),
             (0, 0),

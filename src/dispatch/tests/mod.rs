@@ -18,8 +18,8 @@ mod inspect;
 mod lease_transfer;
 mod queued_activities;
 mod random;
+mod redeliveries;
 mod remote_leader;
-mod retries;
 mod sessions;
 mod streams;
 mod test_node;
@@ -33,8 +33,8 @@ use std::time::Duration;
 use self::workers::lease_next_item;
 use crate::dispatch::queue::time::duration;
 use crate::dispatch::queue::{
-    Assignment, Cause, ClaimResult, CreditChange, CreditNotice, Event, HubQueue, LeaseTimes,
-    Moment, StreamOffer, Uptime, WallTime, WorkKey, WorkKind,
+    Assignment, Cause, ClaimResult, ClockReading, CreditChange, CreditNotice, Event, HubQueue,
+    LeaseTimes, StreamOffer, Uptime, WallTime, WorkKey, WorkKind,
 };
 use crate::engine::WorkClass;
 
@@ -43,7 +43,7 @@ const SECOND: i64 = 1_000_000_000;
 impl HubQueue {
     /// Sets both clocks, in nanoseconds.
     fn at(&mut self, time: i64) -> &mut HubQueue {
-        self.now = Moment { uptime: Uptime(time), wall: WallTime(time) };
+        self.now = ClockReading { uptime: Uptime(time), wall: WallTime(time) };
         self
     }
 
@@ -113,9 +113,9 @@ fn new_work_for_a_leased_item_waits_for_the_end_of_the_lease() {
         ClaimResult::InProgress,
         "a repeated completion must wait"
     );
-    hub.at(0).end_attempt(&turn("a"), 7, Cause::Done);
+    hub.at(0).end_delivery(&turn("a"), 7, Cause::Done);
     assert_eq!(assign(&mut hub, 0, 9), Some((turn("a"), 1)), "the new work is not lost");
-    hub.at(0).end_attempt(&turn("a"), 9, Cause::Done);
+    hub.at(0).end_delivery(&turn("a"), 9, Cause::Done);
     assert_eq!(assign(&mut hub, 0, 10), None);
     assert_eq!(hub.claim(&turn("a"), 9), ClaimResult::Unleased);
 }
@@ -136,7 +136,7 @@ fn the_stream_with_the_fewest_unfinished_items_comes_first() {
     let streams: Vec<u64> =
         (2..7).filter_map(|lease| Some(assign(&mut hub, 0, lease)?.1)).collect();
     assert_eq!(streams, [1, 2, 1, 2, 1], "stream 2 accepts only 2 activities");
-    hub.at(0).end_attempt(&activity(2), 3, Cause::Done);
+    hub.at(0).end_delivery(&activity(2), 3, Cause::Done);
     assert_eq!(assign(&mut hub, 0, 7), Some((activity(6), 2)));
     assert_eq!(hub.counts(WorkKind::Activity), (0, 6));
 }
@@ -159,7 +159,7 @@ fn items_of_a_closed_stream_are_ready_after_the_grace_period() {
     );
     assert_eq!(assign(&mut hub, 5 * SECOND, 3), Some((activity(1), 2)));
     assert_eq!(hub.claim(&activity(1), 2), ClaimResult::Stale, "R3.54");
-    hub.at(5 * SECOND).end_attempt(&turn("a"), 1, Cause::Done);
+    hub.at(5 * SECOND).end_delivery(&turn("a"), 1, Cause::Done);
     assert_eq!(
         hub.deadline(),
         None,
@@ -206,7 +206,7 @@ fn a_lease_remains_for_a_limited_time_after_an_unknown_outcome() {
         ClaimResult::Current,
         "a late completion is accepted, because no other worker has the item"
     );
-    hub.at(15 * SECOND).end_attempt(&activity(1), 1, Cause::Done);
+    hub.at(15 * SECOND).end_delivery(&activity(1), 1, Cause::Done);
     assert_eq!(hub.deadline(), None);
     // The time limit does not extend a lease that expires earlier.
     hub.mark_ready(turn("a"), class(), WallTime(0));
@@ -224,7 +224,7 @@ fn the_delay_of_an_abandoned_item_grows() {
     let mut now = 0;
     for (lease, delay) in [(1, 1), (2, 2), (3, 4), (4, 8), (5, 16), (6, 32), (7, 60), (8, 60)] {
         assert!(assign(&mut hub, now, lease).is_some());
-        hub.at(now).end_attempt(&turn("a"), lease, Cause::Abandoned);
+        hub.at(now).end_delivery(&turn("a"), lease, Cause::Abandoned);
         hub.mark_ready(turn("a"), class(), WallTime(0));
         assert_eq!(assign(&mut hub, now, 99), None, "new work does not shorten the delay (R3.62)");
         assert_eq!(hub.deadline(), Some(now + delay * SECOND));
@@ -288,10 +288,10 @@ fn a_leader_requests_credit_and_returns_revoked_credit() {
     hub.streams.revoke_credit(1, WorkKind::Activity, 0, 1);
     assert!(assign(&mut hub, 0, 3).is_some() && assign(&mut hub, 0, 4).is_none());
     assert_eq!(credit_changes(&mut hub), [], "the request for 2 more credits is still open");
-    hub.at(0).end_attempt(&activity(0), 1, Cause::Done);
+    hub.at(0).end_delivery(&activity(0), 1, Cause::Done);
     assert!(assign(&mut hub, 0, 5).is_none(), "its credit must be returned");
     assert_eq!(credit_changes(&mut hub), [Returned(1)]);
-    hub.at(0).end_attempt(&activity(1), 3, Cause::Done);
+    hub.at(0).end_delivery(&activity(1), 3, Cause::Done);
     assert!(assign(&mut hub, 0, 6).is_some(), "the next credit can be used again");
     // The leader returns unused credit that the gateway wants back.
     hub.streams.revoke_credit(1, WorkKind::Activity, 5, 0);
@@ -336,11 +336,11 @@ fn an_entity_batch_is_slow_after_one_lease_and_sent_again_after_five() {
     assert!(hub.at(300 * SECOND).assign(9).is_some_and(|again| again.operations == 1));
     assert_eq!(hub.claim(&entity("@a@1"), 7), ClaimResult::Stale);
     assert_eq!(hub.claim(&entity("@a@1"), 9), ClaimResult::Current);
-    hub.at(300 * SECOND).end_attempt(&entity("@a@1"), 9, Cause::Done);
+    hub.at(300 * SECOND).end_delivery(&entity("@a@1"), 9, Cause::Done);
     assert_eq!(assign(&mut hub, 300 * SECOND, 10), None);
 }
 
-/// R3.62, R3.73: after each failed batch, the entity waits longer for the next attempt, from one second up to one
+/// R3.62, R3.73: after each failed batch, the entity waits longer for the next delivery, from one second up to one
 /// minute. New operations do not shorten the delay. After a successful batch, the delay starts at one second again.
 #[test]
 fn a_batch_that_fails_as_a_whole_waits_longer_each_time() {
@@ -353,7 +353,7 @@ fn a_batch_that_fails_as_a_whole_waits_longer_each_time() {
             lease += 1;
             assert!(assign(&mut hub, now, lease).is_some(), "round {round}, {seconds} s");
             hub.mark_ready(entity("@a@1"), class(), WallTime(now));
-            hub.at(now).end_attempt(&entity("@a@1"), lease, Cause::Abandoned);
+            hub.at(now).end_delivery(&entity("@a@1"), lease, Cause::Abandoned);
             hub.mark_ready(entity("@a@1"), class(), WallTime(now));
             hub.at(now + seconds * SECOND - 1).process_deadlines();
             assert_eq!(assign(&mut hub, now, lease), None, "round {round}, {seconds} s");
@@ -362,7 +362,7 @@ fn a_batch_that_fails_as_a_whole_waits_longer_each_time() {
         }
         lease += 1;
         assert!(assign(&mut hub, now, lease).is_some());
-        hub.at(now).end_attempt(&entity("@a@1"), lease, Cause::Done);
+        hub.at(now).end_delivery(&entity("@a@1"), lease, Cause::Done);
         hub.mark_ready(entity("@a@1"), class(), WallTime(now));
     }
 }
@@ -386,8 +386,8 @@ fn leases_and_pauses_keep_their_length_when_the_wall_clock_jumps() {
             hub.mark_ready(turn(instance), class(), WallTime(0));
             hub.assign(lease).unwrap();
         }
-        hub.end_attempt(&turn("abandoned"), 2, Cause::Abandoned);
-        hub.end_attempt(&turn("deferred"), 3, Cause::DEFERRED);
+        hub.end_delivery(&turn("abandoned"), 2, Cause::Abandoned);
+        hub.end_delivery(&turn("deferred"), 3, Cause::DEFERRED);
 
         for (time, expired, sent) in [
             (SECOND - 1, vec![], 0),
@@ -414,7 +414,7 @@ fn the_tokens_of_another_worker_do_not_shorten_a_running_turn_of_java() {
     }
     assert_eq!(hub.deadline(), Some(15 * SECOND));
     hub.claim(&turn("b"), 2);
-    hub.end_attempt(&turn("b"), 2, Cause::Done);
+    hub.end_delivery(&turn("b"), 2, Cause::Done);
     hub.update_deadlines();
     assert_eq!(hub.deadline(), Some(300 * SECOND));
 }

@@ -19,7 +19,7 @@ fn send(hub: &mut HubQueue, number: u64, now: i64) {
 
 fn complete(hub: &mut HubQueue, number: u64, second: i64) {
     assert_eq!(hub.at(second * SECOND).claim(&activity(number), number), ClaimResult::Current);
-    hub.end_attempt(&activity(number), number, Cause::Done);
+    hub.end_delivery(&activity(number), number, Cause::Done);
 }
 
 #[test]

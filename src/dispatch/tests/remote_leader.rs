@@ -333,13 +333,13 @@ async fn a_late_leader_transfer_does_not_replace_the_leases() {
 }
 
 /// A request follows the leader hint in a `NotLeader` error, even to a node that has already refused the request.
-/// Without a hint, the request is retried at the known leader.
+/// Without a hint, the request is repeated at the known leader.
 #[tokio::test]
 async fn a_request_follows_the_named_leader() {
     let (leader, other) = start_two_nodes().await;
     for (names_leader, second) in [(true, other.number), (false, leader.number)] {
         let asked = Mutex::new(Vec::new());
-        let attempt = |node| {
+        let ask = |node| {
             asked.lock().push(node);
             let is_last = asked.lock().len() == 3;
             let named = if node == leader.number { other.number } else { leader.number };
@@ -348,7 +348,7 @@ async fn a_request_follows_the_named_leader() {
         };
         let partition = &leader.dispatch.partitions.all()[0];
         let answer =
-            partition.call_leader(REQUEST_SEARCH_TIMEOUT, Repetition::Forbidden, attempt).await;
+            partition.call_leader(REQUEST_SEARCH_TIMEOUT, Repetition::Forbidden, ask).await;
         answer.expect("an answer");
         assert_eq!(*asked.lock(), [leader.number, second, leader.number]);
     }

@@ -21,7 +21,7 @@ fn with_full_worker() -> HubQueue {
     hub.mark_ready(turn("a"), class(), WallTime(0));
     assert_eq!(assign(&mut hub, 0, 10), Some((turn("a"), 1)));
     hub.keep_session(&turn("a"), 10, kept_turn(10));
-    hub.end_attempt(&turn("a"), 10, Cause::Done);
+    hub.end_delivery(&turn("a"), 10, Cause::Done);
     hub.mark_ready(turn("b"), class(), WallTime(0));
     assert_eq!(assign(&mut hub, 0, 11), Some((turn("b"), 1)));
     hub.open_stream(2, StreamOffer { credit: [9; WorkKind::COUNT], format, ..Default::default() });
@@ -39,7 +39,7 @@ fn a_turn_asks_for_the_credit_of_its_worker_and_delays_no_other() {
     assert_eq!(hub.credit_notices(true), [request]);
     hub.mark_ready(turn("c"), class(), WallTime(1));
     assert_eq!(assign(&mut hub, 0, 13), Some((turn("c"), 2)));
-    hub.end_attempt(&turn("c"), 13, Cause::Done);
+    hub.end_delivery(&turn("c"), 13, Cause::Done);
 
     hub.streams.grant_credit(1, WorkKind::Turn, 1);
     let to = hub.assign(14).unwrap();
@@ -47,7 +47,7 @@ fn a_turn_asks_for_the_credit_of_its_worker_and_delays_no_other() {
 
     // The worker may have run this turn, so its old state is gone.
     assert!(hub.begin_delivery(&to, work(&to.key, 1), None, 0));
-    hub.end_attempt(&turn("a"), 14, Cause::Retry);
+    hub.end_delivery(&turn("a"), 14, Cause::Resend);
     assert_eq!(hub.assign(15).unwrap().session, None);
 }
 

@@ -46,7 +46,7 @@ fn only_the_result_of_a_later_item_ends_the_doubt() {
     open(&mut hub, 2, ("c", 1), 0);
     for (number, is_doubted) in [(1, true), (2, false)] {
         hub.claim(&activity(number), number);
-        hub.at(2 * SECOND).end_attempt(&activity(number), number, Cause::Done);
+        hub.at(2 * SECOND).end_delivery(&activity(number), number, Cause::Done);
         send(&mut hub, number + 1, 2);
         assert_eq!(hub.deadline().is_some(), is_doubted);
     }

@@ -55,7 +55,7 @@ fn a_completion_without_a_token_belongs_to_the_only_leased_item() {
     assert_eq!(hub.find_without_token("a", Some(7)), None, "two activities have this task id");
     assert_eq!(hub.find_without_token("a", Some(8)), None);
     assert_eq!(hub.find_without_token("a", None), Some((1, work(&turn("a"), 0))), "R3.44");
-    hub.at(0).end_attempt(&activity(1), 2, Cause::Done);
+    hub.at(0).end_delivery(&activity(1), 2, Cause::Done);
     assert_eq!(hub.find_without_token("a", Some(7)), Some((3, work(&activity(2), 7))));
 }
 
@@ -78,7 +78,7 @@ fn a_worker_without_tokens_never_has_two_activities_with_equal_ids() {
         "the second activity must wait"
     );
     assert_eq!(hub.counts(WorkKind::Activity), (1, 1));
-    hub.at(0).end_attempt(&activity(1), 2, Cause::Done);
+    hub.at(0).end_delivery(&activity(1), 2, Cause::Done);
     assert!(hub.at(SECOND).process_deadlines().is_empty());
     assert_eq!(lease_next_item(&mut hub, SECOND, 4, 7), Some((activity(2), true)));
 }
@@ -114,13 +114,13 @@ fn a_late_completion_is_accepted_until_another_worker_gets_the_item() {
     assert_eq!(hub.claim(&turn("a"), 9), ClaimResult::Unleased, "this lease never existed");
     assert_eq!(hub.claim(&turn("a"), 1), ClaimResult::Current, "R3.50");
     assert_eq!(hub.counts(WorkKind::Turn), (0, 1));
-    hub.at(5 * SECOND).end_attempt(&turn("a"), 1, Cause::Done);
+    hub.at(5 * SECOND).end_delivery(&turn("a"), 1, Cause::Done);
     assert_eq!(hub.counts(WorkKind::Turn), (0, 0));
 
     hub.mark_ready(turn("b"), class(), WallTime(0));
     stream(&mut hub, 2, 10);
     assert!(assign(&mut hub, 0, 3).is_some());
-    hub.at(0).end_attempt(&turn("b"), 3, Cause::Abandoned);
+    hub.at(0).end_delivery(&turn("b"), 3, Cause::Abandoned);
     hub.at(SECOND).process_deadlines();
     assert_eq!(
         hub.claim(&turn("b"), 3),
@@ -147,7 +147,7 @@ fn a_restored_lease_accepts_a_late_completion() {
     assert_eq!(assign(&mut hub, 5 * SECOND, 3), None);
     assert_eq!(hub.claim(&activity(1), 1), ClaimResult::Current);
     for (number, lease) in [(1, 1), (2, 2)] {
-        hub.at(5 * SECOND).end_unclaimed_attempt(&activity(number), lease, Cause::Retry);
+        hub.at(5 * SECOND).end_unclaimed_delivery(&activity(number), lease, Cause::Resend);
     }
     assert_eq!(assign(&mut hub, 5 * SECOND, 4), Some((activity(2), 2)));
     assert_eq!(assign(&mut hub, 5 * SECOND, 5), None, "the completion ends the other lease");
@@ -160,10 +160,10 @@ fn an_abandoned_item_goes_to_another_stream_if_possible() {
     stream(&mut hub, 1, 10);
     hub.mark_ready(turn("a"), class(), WallTime(0));
     assert_eq!(assign(&mut hub, 0, 1), Some((turn("a"), 1)));
-    hub.at(0).end_attempt(&turn("a"), 1, Cause::Abandoned);
+    hub.at(0).end_delivery(&turn("a"), 1, Cause::Abandoned);
     hub.at(SECOND).process_deadlines();
     assert_eq!(assign(&mut hub, SECOND, 2), Some((turn("a"), 1)), "there is no other stream");
-    hub.at(SECOND).end_attempt(&turn("a"), 2, Cause::Abandoned);
+    hub.at(SECOND).end_delivery(&turn("a"), 2, Cause::Abandoned);
     stream(&mut hub, 2, 1);
     hub.at(3 * SECOND).process_deadlines();
     assert_eq!(assign(&mut hub, 3 * SECOND, 3), Some((turn("a"), 2)), "R3.63");
@@ -178,7 +178,7 @@ fn a_new_stream_gets_an_abandoned_item_without_delay() {
     stream(&mut hub, 2, 10);
     hub.mark_ready(turn("a"), class(), WallTime(0));
     assert!(assign(&mut hub, 0, 1).is_some());
-    hub.at(0).end_attempt(&turn("a"), 1, Cause::Abandoned);
+    hub.at(0).end_delivery(&turn("a"), 1, Cause::Abandoned);
     assert_eq!(assign(&mut hub, 0, 2), None);
     assert_eq!(hub.counts(WorkKind::Turn), (1, 0));
     // The gateway of the new stream has not granted any credit yet.
@@ -191,13 +191,13 @@ fn a_new_stream_gets_an_abandoned_item_without_delay() {
     assert_eq!(assign(&mut hub, 0, 2), Some((turn("a"), 3)));
     assert_eq!(hub.deadline(), Some(300 * SECOND), "only the lease has a time limit");
 
-    hub.at(0).end_attempt(&turn("a"), 2, Cause::Abandoned);
+    hub.at(0).end_delivery(&turn("a"), 2, Cause::Abandoned);
     assert_eq!(assign(&mut hub, 0, 3), None);
     hub.at(SECOND - 1).process_deadlines();
     assert_eq!(assign(&mut hub, 0, 3), None);
     hub.at(SECOND).process_deadlines();
     assert_eq!(assign(&mut hub, SECOND, 3), Some((turn("a"), 2)), "R3.63");
-    hub.at(0).end_attempt(&turn("a"), 3, Cause::Retry);
+    hub.at(0).end_delivery(&turn("a"), 3, Cause::Resend);
     assert!(assign(&mut hub, 2 * SECOND, 4).is_some(), "all streams accept the item again");
 }
 
@@ -245,7 +245,7 @@ fn a_new_version_moves_a_waiting_item_to_the_workers_of_that_version() {
     hub.mark_ready(turn("a"), version("1"), WallTime(0));
     assert_eq!(assign(&mut hub, 0, 1), Some((turn("a"), 1)));
     hub.mark_ready(turn("a"), version("2"), WallTime(0));
-    hub.at(0).end_attempt(&turn("a"), 1, Cause::Done);
+    hub.at(0).end_delivery(&turn("a"), 1, Cause::Done);
     assert_eq!(
         assign(&mut hub, 0, 2),
         Some((turn("a"), 2)),
@@ -336,7 +336,7 @@ fn parts_of_a_completion_have_a_size_limit_and_are_dropped_with_the_lease() {
     hub.mark_ready(turn("a"), class(), WallTime(0));
     hub.at(0).assign(1).expect("the item is sent");
     assert_eq!(hub.store_part(&turn("a"), 1, part(0, 0..2, ""), 1_000), StoreResult::Stored);
-    hub.at(0).end_attempt(&turn("a"), 1, Cause::Abandoned);
+    hub.at(0).end_delivery(&turn("a"), 1, Cause::Abandoned);
     hub.at(SECOND).process_deadlines();
     hub.at(SECOND).assign(2).expect("the item is sent again");
     assert!(hub.parts(&turn("a"), 2).assemble(part(1, 2..3, "")).is_none(), "R3.68");
@@ -371,7 +371,7 @@ fn each_java_worker_gets_hidden_tokens_until_it_has_returned_a_real_one() {
         hub.mark_ready(key.clone(), class(), WallTime(0));
         let to = hub.assign(7).unwrap();
         hub.claim(&key, 7);
-        hub.end_attempt(&key, 7, Cause::Done);
+        hub.end_delivery(&key, 7, Cause::Done);
         to.hides_token
     };
     for id in [1, 2] {

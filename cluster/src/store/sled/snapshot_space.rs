@@ -11,7 +11,7 @@ use super::compaction::CopyOptions;
 use super::database::Sharing;
 use super::folders::shard_of;
 use super::space::rows_of;
-use super::usage::{History, Usage, copy_bytes};
+use super::usage::{SizeHistory, Usage, copy_bytes};
 use crate::store::space::{RowTotals, SnapshotSpace};
 use crate::store::{KeySpace, KeyValueEngine as _, keys};
 
@@ -77,7 +77,7 @@ impl SnapshotSpace for SledEngine {
             Ok(()) => {
                 let (groups, histories) = &mut *self.space.rows.lock();
                 groups[group as usize] = RowTotals::default();
-                histories[shard] = History::default();
+                histories[shard] = SizeHistory::default();
             }
             Err(reason) => tracing::info!(shard, %reason, "stopped the compaction of the database"),
         }

@@ -12,7 +12,7 @@ use super::SledEngine;
 use super::compaction::CopyOptions;
 use super::database::Sharing;
 use super::folders::{Folders, shard_count, shard_of};
-use super::usage::{History, Usage, split_bytes};
+use super::usage::{SizeHistory, Usage, split_bytes};
 use crate::store::closed;
 use crate::store::reserve::Disk;
 use crate::store::space::{
@@ -36,7 +36,7 @@ const MEMORY_PER_KEY: u64 = 48;
 
 pub(super) struct SpaceState {
     /// The stored rows of each group, and the history of each shard.
-    pub(super) rows: Mutex<(Vec<RowTotals>, Vec<History>)>,
+    pub(super) rows: Mutex<(Vec<RowTotals>, Vec<SizeHistory>)>,
     /// The size of the file of the received snapshot, and its rows.
     pub(super) snapshot: Mutex<(u64, RowTotals)>,
     /// Bytes of log entries that a follower may accept before it measures the disk again.
@@ -63,7 +63,7 @@ impl SpaceState {
     pub(super) fn new(groups: u32) -> Self {
         let totals = vec![RowTotals::default(); groups as usize];
         Self {
-            rows: Mutex::new((totals, vec![History::default(); shard_count(groups)])),
+            rows: Mutex::new((totals, vec![SizeHistory::default(); shard_count(groups)])),
             snapshot: Mutex::default(),
             admitted_entries: AtomicU64::new(0),
             unreserved: AtomicU64::new(0),

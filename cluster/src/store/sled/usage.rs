@@ -23,12 +23,12 @@ pub(super) fn split_bytes(rows: RowTotals) -> u64 {
 pub(super) struct Usage {
     pub(super) file_bytes: u64,
     pub(super) rows: RowTotals,
-    pub(super) history: History,
+    pub(super) history: SizeHistory,
 }
 
 /// The sizes that a shard has had since the start of the node or since its last compaction.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct History {
+pub(super) struct SizeHistory {
     /// Largest size of the rows.
     pub(super) peak_bytes: u64,
     /// Bytes that looked unused after the last compaction. Another compaction would not free them.
@@ -59,9 +59,9 @@ impl Usage {
     }
 
     /// The history of a shard that was just compacted.
-    pub(super) fn new_history(&self) -> History {
+    pub(super) fn new_history(&self) -> SizeHistory {
         let remaining_bytes = self.file_bytes.saturating_sub(copy_bytes(self.rows));
-        History { peak_bytes: self.rows.bytes, remaining_bytes }
+        SizeHistory { peak_bytes: self.rows.bytes, remaining_bytes }
     }
 
     fn unused_bytes(&self) -> u64 {
@@ -75,7 +75,7 @@ mod tests {
 
     /// Returns the urgencies at which a shard is compacted. All sizes are in MiB.
     fn compacted_at(file: u64, rows: u64, peak: u64) -> Vec<Urgency> {
-        let history = History { peak_bytes: peak << 20, remaining_bytes: 0 };
+        let history = SizeHistory { peak_bytes: peak << 20, remaining_bytes: 0 };
         let rows = RowTotals { keys: 0, bytes: rows << 20 };
         let usage = Usage { file_bytes: file << 20, rows, history };
         let all = [Urgency::Busy, Urgency::Idle, Urgency::Short, Urgency::Full];

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 
-use super::scratch::{Scratch, Span};
+use super::scratch::{Extent, Scratch};
 use crate::store::KeyValueEngine;
 
 /// Default for [`Scratch::memory_limit`].
@@ -24,7 +24,7 @@ const HEADER_BYTES: u32 = 8 + 4 + 4;
 
 /// The first unread key of a run.
 struct RunHead {
-    value: Span,
+    value: Extent,
     /// The end of the run.
     end: u64,
 }
@@ -32,7 +32,7 @@ struct RunHead {
 /// In all fields, an empty span stands for a row that did not exist.
 pub(super) struct OldValues {
     pub(super) scratch: Scratch,
-    recent: BTreeMap<Vec<u8>, Span>,
+    recent: BTreeMap<Vec<u8>, Extent>,
     recent_bytes: usize,
     /// By key, and by the position at which the run continues. So older runs come first.
     runs: BTreeMap<(Vec<u8>, u64), RunHead>,
@@ -53,7 +53,7 @@ impl OldValues {
     pub(super) fn save(&mut self, key: &[u8], value: Option<&[u8]>) -> io::Result<()> {
         let span = match value {
             Some(value) => self.scratch.append(&lz4_flex::block::compress_prepend_size(value))?,
-            None => Span::default(),
+            None => Extent::default(),
         };
         if self.recent.insert(key.to_vec(), span).is_none() {
             self.recent_bytes += KEY_OVERHEAD + key.len();
@@ -79,10 +79,10 @@ impl OldValues {
 
     fn read_head(&mut self, start: u64, end: u64) -> io::Result<()> {
         if start < end {
-            let header = Span { start, length: HEADER_BYTES };
+            let header = Extent { start, length: HEADER_BYTES };
             let mut fields = Bytes::from(self.scratch.read(header)?);
-            let value = Span { start: fields.get_u64(), length: fields.get_u32() };
-            let key = Span { start: header.end(), length: fields.get_u32() };
+            let value = Extent { start: fields.get_u64(), length: fields.get_u32() };
+            let key = Extent { start: header.end(), length: fields.get_u32() };
             self.runs.insert((self.scratch.read(key)?, key.end()), RunHead { value, end });
         }
         Ok(())

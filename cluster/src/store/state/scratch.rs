@@ -13,12 +13,12 @@ const WRITE_BYTES: usize = 1 << 20;
 
 /// The bytes of one append.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Span {
+pub(super) struct Extent {
     pub(super) start: u64,
     pub(super) length: u32,
 }
 
-impl Span {
+impl Extent {
     pub(super) fn end(self) -> u64 {
         self.start + u64::from(self.length)
     }
@@ -45,9 +45,9 @@ impl Scratch {
         self.file_bytes > self.memory_limit as u64 / 16
     }
 
-    pub(super) fn append(&mut self, bytes: &[u8]) -> io::Result<Span> {
+    pub(super) fn append(&mut self, bytes: &[u8]) -> io::Result<Extent> {
         let before = self.tail.len();
-        let span = Span { start: self.file_bytes + before as u64, length: bytes.len() as u32 };
+        let span = Extent { start: self.file_bytes + before as u64, length: bytes.len() as u32 };
         self.tail.extend_from_slice(bytes);
         let step = WRITE_BYTES.min(self.memory_limit).max(1);
         if self.tail.len() / step > before / step {
@@ -70,7 +70,7 @@ impl Scratch {
     }
 
     /// Reads the bytes of one append, or a part of them.
-    pub(super) fn read(&self, span: Span) -> io::Result<Vec<u8>> {
+    pub(super) fn read(&self, span: Extent) -> io::Result<Vec<u8>> {
         let length = span.length as usize;
         let file = if span.start < self.file_bytes { self.file.as_ref() } else { None };
         let Some(file) = file else {

@@ -1,18 +1,18 @@
-//! What the leader knows about one attempt. [`super::rules`] computes its deadline from this.
+//! What the leader knows about one delivery. [`super::rules`] computes its deadline from this.
 
 use crate::dispatch::queue::streams::{NO_STREAM, Run, Trial};
 use crate::dispatch::queue::suspects::Exit;
 use crate::dispatch::queue::token::LeasedWork;
 use crate::dispatch::queue::waiting::QueuedItem;
-use crate::dispatch::queue::{Moment, StreamId, Uptime};
+use crate::dispatch::queue::{ClockReading, StreamId, Uptime};
 use crate::telemetry::spans::OpenItemSpan;
 
-/// Id of a lease. Unique within one run of the node process.
+/// Id of a lease. Unique until the node starts again.
 pub(crate) type LeaseId = u64;
 
 /// The state of the worker that has the item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Phase {
+pub(crate) enum WorkerState {
     /// Its stream is open.
     Running,
     /// Its stream has ended, but its connection is open. It may finish the item until `until`.
@@ -52,7 +52,7 @@ pub(crate) struct Delivery {
     pub(crate) work: LeasedWork,
     /// 1 for the first item that this leader has sent on the stream, and so on. 0 if the item came another way.
     pub(crate) number: u64,
-    /// The `run` and `lease` fields of the worker's completion token, if the item was sent under an earlier lease.
+    /// The `boot_id` and `lease` fields of the worker's completion token, if the item was sent under an earlier lease.
     pub(crate) original: Option<(u64, LeaseId)>,
     /// Whether the next leader knows of this delivery.
     pub(crate) is_exported: bool,
@@ -71,12 +71,12 @@ pub(crate) struct Lease {
     /// `None` until the message is built.
     pub(crate) delivery: Option<Delivery>,
     pub(crate) run: Run,
-    pub(crate) phase: Phase,
+    pub(crate) worker_state: WorkerState,
     /// Since when the item or its result may have been lost, with a connection or a node.
     pub(crate) doubted_since: Option<Uptime>,
     pub(crate) result: ResultState,
     pub(crate) afterwards: Afterwards,
-    /// A time limit that holds in all phases.
+    /// A time limit that holds in each state of the worker.
     pub(crate) latest_end: Option<Uptime>,
     /// The last result of [`LeaseRules::deadline`](super::LeaseRules::deadline).
     pub(super) expires: Option<Uptime>,
@@ -88,7 +88,12 @@ pub(crate) struct Lease {
 }
 
 impl Lease {
-    pub(crate) fn new(id: LeaseId, mut item: QueuedItem, stream: StreamId, sent: Moment) -> Lease {
+    pub(crate) fn new(
+        id: LeaseId,
+        mut item: QueuedItem,
+        stream: StreamId,
+        sent: ClockReading,
+    ) -> Lease {
         item.end_pause();
         Lease {
             id,
@@ -96,7 +101,7 @@ impl Lease {
             item,
             delivery: None,
             run: Run::new(sent),
-            phase: Phase::Running,
+            worker_state: WorkerState::Running,
             doubted_since: None,
             result: ResultState::Awaited,
             afterwards: Afterwards::Nothing,
@@ -135,7 +140,7 @@ impl Lease {
 
     /// Whether nothing suggests that the worker has lost the item.
     pub(crate) fn is_trusted(&self) -> bool {
-        self.phase == Phase::Running && self.doubted_since.is_none()
+        self.worker_state == WorkerState::Running && self.doubted_since.is_none()
     }
 
     /// The first doubt counts, so that repeated faults do not prolong a lease.
@@ -150,13 +155,13 @@ impl Lease {
 
     /// Lets the lease end at the time `until`, unless its worker comes back.
     pub(crate) fn lose_worker(&mut self, until: Uptime) {
-        let until = match self.phase {
-            Phase::Stopping { until: earlier } | Phase::Lost { until: earlier } => {
+        let until = match self.worker_state {
+            WorkerState::Stopping { until: earlier } | WorkerState::Lost { until: earlier } => {
                 until.min(earlier)
             }
-            Phase::Running | Phase::Reserved => until,
+            WorkerState::Running | WorkerState::Reserved => until,
         };
-        self.phase = Phase::Lost { until };
+        self.worker_state = WorkerState::Lost { until };
     }
 
     /// Lets the lease end at the time `until`, even if its worker comes back.
@@ -168,7 +173,7 @@ impl Lease {
     /// Moves the lease to a new stream of its worker.
     pub(crate) fn resume_on(&mut self, stream: StreamId) {
         self.stream = stream;
-        self.phase = Phase::Running;
+        self.worker_state = WorkerState::Running;
         if let Some(delivery) = &mut self.delivery {
             delivery.number = 0;
         }

@@ -6,7 +6,7 @@ mod run_times;
 
 use std::sync::Arc;
 
-pub(crate) use self::lease::{Afterwards, Delivery, Lease, LeaseId, Phase, ResultState};
+pub(crate) use self::lease::{Afterwards, Delivery, Lease, LeaseId, ResultState, WorkerState};
 pub use self::rules::LeaseTimes;
 pub(super) use self::rules::{LeaseRules, TokenUse, UNKNOWN_OUTCOME_LEASE};
 
@@ -31,7 +31,7 @@ pub(crate) struct Leases {
 impl Leases {
     /// Adds a lease without a delivery. The caller handles the credit of its stream.
     pub(super) fn insert(&mut self, key: &WorkKey, mut lease: Lease, rules: &LeaseRules) {
-        if key.kind() == WorkKind::Entity && lease.phase != Phase::Reserved {
+        if key.kind() == WorkKind::Entity && lease.worker_state != WorkerState::Reserved {
             self.batches.add(Some(lease.sent()), key);
         }
         lease.expires = rules.deadline(key.kind(), &lease);
@@ -55,7 +55,7 @@ impl Leases {
         lease.span = span;
     }
 
-    /// Only [`HubQueue::end_attempt`](super::HubQueue::end_attempt) removes a lease.
+    /// Only [`HubQueue::end_delivery`](super::HubQueue::end_delivery) removes a lease.
     pub(super) fn remove(&mut self, key: &WorkKey, id: LeaseId) -> Option<Box<Lease>> {
         self.find(key, id)?;
         let lease = self.by_key.remove(key)?;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use durahub_proto::own::Limit;
 
 use super::run_times::RunTimes;
-use super::{Lease, Phase, ResultState};
+use super::{Lease, ResultState, WorkerState};
 use crate::dispatch::queue::WorkKind;
 use crate::dispatch::queue::time::{Uptime, doubled};
 use crate::dispatch::sdk_habits::SdkHabits;
@@ -94,10 +94,12 @@ impl LeaseRules {
     pub(super) fn deadline(&self, kind: WorkKind, lease: &Lease) -> Option<Uptime> {
         let limit = || self.end_of_time_limit(kind, lease);
         let doubt = || self.end_of_doubt(kind, lease);
-        let ends = match lease.phase {
-            Phase::Running => [limit(), doubt(), None],
-            Phase::Stopping { until } | Phase::Lost { until } => [limit(), doubt(), Some(until)],
-            Phase::Reserved => [None; 3],
+        let ends = match lease.worker_state {
+            WorkerState::Running => [limit(), doubt(), None],
+            WorkerState::Stopping { until } | WorkerState::Lost { until } => {
+                [limit(), doubt(), Some(until)]
+            }
+            WorkerState::Reserved => [None; 3],
         };
         let end = ends.into_iter().flatten().chain(lease.latest_end).min()?;
         match lease.result {
@@ -109,7 +111,7 @@ impl LeaseRules {
     }
 
     fn end_of_time_limit(&self, kind: WorkKind, lease: &Lease) -> Option<Uptime> {
-        let doublings = lease.item.history().lease_doublings;
+        let doublings = lease.item.earlier().lease_doublings;
         Some(match kind {
             WorkKind::Turn => lease.sent() + self.times.turn,
             WorkKind::Entity => lease.sent() + self.times.entity.saturating_mul(ENTITY_LEASES),
@@ -143,7 +145,7 @@ impl LeaseRules {
             return None;
         }
         // Each copy gets twice the time, because the work may be slow.
-        let for_copy = |time| doubled(time, lease.item.history().lease_doublings);
+        let for_copy = |time| doubled(time, lease.item.earlier().lease_doublings);
         let LeaseTimes { overdue, live_worker, .. } = self.times;
         Some(match self.overdue_age(kind, lease.item.name()) {
             // An item that is overdue at the time of the fault still gets a moment.

@@ -107,12 +107,12 @@ impl StreamTable {
         &mut self,
         id: StreamId,
         probe: AnsweredProbe,
-        run: u64,
+        boot_id: u64,
         now: Uptime,
     ) {
         self.free_only_thread(id);
         if let Some(worker) = self.worker_mut(id) {
-            worker.record_answered_probe(probe, run, now);
+            worker.record_answered_probe(probe, boot_id, now);
         }
     }
 
@@ -155,7 +155,7 @@ impl StreamTable {
         id: StreamId,
         news: &WorkerAnswers,
         sender: u64,
-        run: u64,
+        boot_id: u64,
         now: Uptime,
     ) -> bool {
         let has_answered_probe = !news.probes.is_empty();
@@ -164,7 +164,7 @@ impl StreamTable {
         }
         let Some(worker) = self.worker_mut(id) else { return false };
         let was_silent = worker.is_silent();
-        worker.merge_answers(news, sender, run, now);
+        worker.merge_answers(news, sender, boot_id, now);
         has_answered_probe || was_silent != worker.is_silent()
     }
 

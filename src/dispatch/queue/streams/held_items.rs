@@ -26,7 +26,7 @@ pub(crate) struct HeldItems {
     /// Whether the worker opens a new stream after it has handed back a listed item. Otherwise a restored lease is in doubt,
     /// because the item may have come back since the worker made its list.
     pub(crate) is_renewed: bool,
-    /// The `run` and the work of each token, by the item and the `lease` of the token.
+    /// The `boot_id` and the work of each token, by the item and the `lease` of the token.
     tokens: HashMap<(WorkKey, LeaseId), (u64, LeasedWork)>,
 }
 
@@ -44,8 +44,8 @@ impl HeldItems {
             return HeldItems::default();
         }
         let tokens = tokens.iter().filter_map(|text| {
-            let CompletionToken { run, lease, work, .. } = CompletionToken::from_text(text)?;
-            work.map(|work| ((work.key(), lease), (run, work)))
+            let CompletionToken { boot_id, lease, work, .. } = CompletionToken::from_text(text)?;
+            work.map(|work| ((work.key(), lease), (boot_id, work)))
         });
         HeldItems { stream_number, is_renewed: false, tokens: tokens.collect() }
     }
@@ -61,11 +61,11 @@ impl HeldItems {
         }
     }
 
-    /// The activities and entity batches, each with the `run` and the `lease` of its token.
+    /// The activities and entity batches, each with the `boot_id` and the `lease` of its token.
     pub(crate) fn running_work(&self) -> Vec<((u64, LeaseId), &LeasedWork)> {
         let running = self.tokens.iter().filter(|((key, _), _)| key.kind() != WorkKind::Turn);
         let mut running: Vec<_> =
-            running.map(|((_, lease), (run, work))| ((*run, *lease), work)).collect();
+            running.map(|((_, lease), (boot_id, work))| ((*boot_id, *lease), work)).collect();
         // A worker also lists the previous batch of an entity, if the answer to its result was lost. The newest comes first.
         running.sort_by_key(|(_, work)| match work {
             LeasedWork::Entity(batch) => Reverse(batch.version),

@@ -37,7 +37,7 @@ use super::{LeaseId, Uptime, WorkKey, WorkKind};
 use crate::collections::HashSet;
 use crate::dispatch::sdk_habits::{SdkHabits, WorkerSdk};
 
-/// Id of a worker stream. Unique within one run of the node process.
+/// Id of a worker stream. Unique until the node starts again.
 pub(crate) type StreamId = u64;
 /// Stands for a worker stream that is gone. Ids of real streams begin at 1.
 pub(super) const NO_STREAM: StreamId = 0;

@@ -121,19 +121,20 @@ impl StreamTable {
         item: &mut QueuedItem,
         least_busy: StreamId,
     ) -> Option<StreamId> {
-        let history = item.history();
+        let earlier = item.earlier();
         let free = || self.free_for(kind, &item.ready_key).map(|stream| stream.id);
         let mut selected = least_busy;
         // The successor of a lost worker comes first. A rolling update does not end it, and a bad item spares the others.
-        if history.losses.count > 0 {
-            selected = free().find(|id| *id > history.losses.newest_stream).unwrap_or(selected);
+        if earlier.losses.count > 0 {
+            selected = free().find(|id| *id > earlier.losses.newest_stream).unwrap_or(selected);
         }
         // Prefer a stream that has not had the item, and else the one that had it first.
-        if history.tried.contains(&selected) {
-            let last_attempt = |stream: &StreamId| history.tried.iter().position(|id| id == stream);
-            selected = free().min_by_key(last_attempt).unwrap_or(selected);
+        if earlier.tried.contains(&selected) {
+            let last_delivery =
+                |stream: &StreamId| earlier.tried.iter().position(|id| id == stream);
+            selected = free().min_by_key(last_delivery).unwrap_or(selected);
         }
-        if !history.tried.contains(&selected) || history.has_asked_for_credit {
+        if !earlier.tried.contains(&selected) || earlier.has_asked_for_credit {
             return Some(selected);
         }
         // A worker may have free capacity although its credit is with another leader or kind of work.
@@ -141,25 +142,25 @@ impl StreamTable {
         if untried.is_empty() {
             return Some(selected);
         }
-        item.history_mut().has_asked_for_credit = true;
+        item.earlier_mut().has_asked_for_credit = true;
         self.credit.wanted.extend(untried.into_iter().map(|id| (id, kind)));
         None
     }
 
     /// Records that the stream of a lease has had the item. Returns whether all workers with free capacity have had it.
     pub(crate) fn mark_tried(&self, kind: WorkKind, lease: &mut Lease) -> bool {
-        let history = lease.item.history_mut();
+        let earlier = lease.item.earlier_mut();
         // A stream gets an item twice only if the other workers are full.
-        let is_repetition = history.tried.contains(&lease.stream);
-        history.tried.retain(|id| *id != lease.stream && self.get(*id).is_some());
-        history.tried.push(lease.stream);
-        history.has_asked_for_credit = false;
+        let is_repetition = earlier.tried.contains(&lease.stream);
+        earlier.tried.retain(|id| *id != lease.stream && self.get(*id).is_some());
+        earlier.tried.push(lease.stream);
+        earlier.has_asked_for_credit = false;
         is_repetition || self.untried_streams(kind, &lease.item).is_empty()
     }
 
     fn untried_streams(&self, kind: WorkKind, item: &QueuedItem) -> Vec<StreamId> {
         let handling = self.all().filter(|it| self.handles(it, kind, &item.ready_key));
-        handling.map(|it| it.id).filter(|id| !item.history().tried.contains(id)).collect()
+        handling.map(|it| it.id).filter(|id| !item.earlier().tried.contains(id)).collect()
     }
 
     /// Whether workers accept an activity, but each of them has the maximum number of unanswered copies.

@@ -15,7 +15,7 @@ use std::time::Duration;
 use durahub_proto::peer::{AnsweredProbe, UnansweredItem, WorkerAnswers};
 
 use crate::dispatch::probe;
-use crate::dispatch::queue::time::{Moment, Uptime, doubled, duration, nanos};
+use crate::dispatch::queue::time::{ClockReading, Uptime, doubled, duration, nanos};
 use crate::dispatch::sdk_habits::SdkHabits;
 
 /// Items that are sent within this time can begin in any order, if they come from two nodes or are of two kinds.
@@ -31,7 +31,7 @@ const PROBES_MAX: usize = 16;
 
 /// The times of one leased item.
 pub(crate) struct Run {
-    pub(crate) sent: Moment,
+    pub(crate) sent: ClockReading,
     /// The worker's last answer to an earlier item, or else the delivery.
     pub(crate) likely_start: Uptime,
     /// No timeout begins before this time. It is the delivery, unless a test has skipped time since.
@@ -42,7 +42,7 @@ pub(crate) struct Run {
 }
 
 impl Run {
-    pub(crate) fn new(sent: Moment) -> Run {
+    pub(crate) fn new(sent: ClockReading) -> Run {
         Run {
             sent,
             likely_start: sent.uptime,
@@ -245,10 +245,15 @@ impl Worker {
         true
     }
 
-    /// The answer to a probe can arrive at any node. `run` identifies this one.
-    pub(super) fn record_answered_probe(&mut self, probe: AnsweredProbe, run: u64, now: Uptime) {
+    /// The answer to a probe can arrive at any node. `boot_id` identifies this one.
+    pub(super) fn record_answered_probe(
+        &mut self,
+        probe: AnsweredProbe,
+        boot_id: u64,
+        now: Uptime,
+    ) {
         self.record_any_answer(now);
-        if probe.sender == run {
+        if probe.sender == boot_id {
             self.record_own_probe(probe, now);
         } else {
             self.news.answers.probes.insert(0, probe);
@@ -291,19 +296,19 @@ impl Worker {
         std::mem::take(&mut self.news)
     }
 
-    /// Adds what the node `sender` has seen. `run` identifies this node.
+    /// Adds what the node `sender` has seen. `boot_id` identifies this node.
     pub(super) fn merge_answers(
         &mut self,
         news: &WorkerAnswers,
         sender: u64,
-        run: u64,
+        boot_id: u64,
         now: Uptime,
     ) {
         if news.has_answered {
             self.end_silence(now);
         }
         self.is_silent |= news.fell_silent;
-        for probe in news.probes.iter().filter(|it| it.sender == run) {
+        for probe in news.probes.iter().filter(|it| it.sender == boot_id) {
             self.record_own_probe(*probe, now);
         }
         let decode = |it: &UnansweredItem| Unanswered {
@@ -387,7 +392,7 @@ mod tests {
 
     fn python_with_item() -> (Worker, Run) {
         let habits = SdkHabits { has_few_threads: true, ..Default::default() };
-        (Worker::new(String::new(), 0, habits, second(0)), Run::new(Moment::default()))
+        (Worker::new(String::new(), 0, habits, second(0)), Run::new(ClockReading::default()))
     }
 
     #[test]

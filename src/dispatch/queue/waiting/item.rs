@@ -70,7 +70,7 @@ pub(crate) struct QueuedItem {
     pub(crate) ready_key: Arc<ReadyKey>,
     pub(crate) age: Age,
     /// Most items have none.
-    history: Option<Box<History>>,
+    earlier: Option<Box<EarlierDeliveries>>,
     /// Whether this leader has sent the item, or an earlier leader may have.
     pub(crate) may_have_run: bool,
 }
@@ -83,9 +83,9 @@ struct Pause {
     except: Option<StreamId>,
 }
 
-/// What the earlier attempts of a work item mean for the next one.
+/// What the earlier deliveries of a work item mean for the next one.
 #[derive(Default)]
-pub(crate) struct History {
+pub(crate) struct EarlierDeliveries {
     pause: Option<Pause>,
     pub(crate) pause_doublings: u32,
     /// How often the time for the item has doubled, because a worker that was alive has not returned it.
@@ -96,7 +96,7 @@ pub(crate) struct History {
     pub(crate) broken_histories: u8,
     /// The worker streams that have had the item without a result, the most recent last.
     pub(crate) tried: Vec<StreamId>,
-    /// Whether the item has waited for the credit of other streams since its last attempt.
+    /// Whether the item has waited for the credit of other streams since its last delivery.
     pub(crate) has_asked_for_credit: bool,
     /// Id of the last lease, if that lease has expired. Its result still counts (R3.50).
     pub(crate) expired_lease: Option<LeaseId>,
@@ -112,7 +112,7 @@ pub(crate) struct History {
     pub(crate) is_excused: bool,
 }
 
-impl History {
+impl EarlierDeliveries {
     /// Whether the last worker has handed the item back.
     pub(crate) fn was_returned(&self) -> bool {
         self.abandoned > 0 && self.expired_lease.is_none()
@@ -121,7 +121,7 @@ impl History {
 
 impl QueuedItem {
     pub(crate) fn new(ready_key: ReadyKey, age: Age) -> QueuedItem {
-        QueuedItem { ready_key: Arc::new(ready_key), age, history: None, may_have_run: false }
+        QueuedItem { ready_key: Arc::new(ready_key), age, earlier: None, may_have_run: false }
     }
 
     /// In lower case.
@@ -133,17 +133,17 @@ impl QueuedItem {
         self.age.0
     }
 
-    pub(crate) fn history(&self) -> &History {
-        static EMPTY: LazyLock<History> = LazyLock::new(History::default);
-        self.history.as_deref().unwrap_or(&EMPTY)
+    pub(crate) fn earlier(&self) -> &EarlierDeliveries {
+        static EMPTY: LazyLock<EarlierDeliveries> = LazyLock::new(EarlierDeliveries::default);
+        self.earlier.as_deref().unwrap_or(&EMPTY)
     }
 
-    pub(crate) fn history_mut(&mut self) -> &mut History {
-        self.history.get_or_insert_default()
+    pub(crate) fn earlier_mut(&mut self) -> &mut EarlierDeliveries {
+        self.earlier.get_or_insert_default()
     }
 
     pub(crate) fn losses(&self) -> Losses {
-        self.history().losses
+        self.earlier().losses
     }
 
     pub(crate) fn is_suspect(&self) -> bool {
@@ -152,31 +152,31 @@ impl QueuedItem {
 
     /// Withholds the item from the streams with ids up to `newest_stream`.
     pub(crate) fn pause(&mut self, until: Uptime, newest_stream: StreamId) {
-        self.history_mut().pause = Some(Pause { until, newest_stream, except: None });
+        self.earlier_mut().pause = Some(Pause { until, newest_stream, except: None });
     }
 
     /// Withholds the item from all streams but one.
     pub(crate) fn reserve(&mut self, until: Uptime, stream: StreamId) {
-        let history = self.history_mut();
-        history.pause = Some(Pause { until, newest_stream: ALL_STREAMS, except: Some(stream) });
-        history.has_asked_for_credit = true;
+        let earlier = self.earlier_mut();
+        earlier.pause = Some(Pause { until, newest_stream: ALL_STREAMS, except: Some(stream) });
+        earlier.has_asked_for_credit = true;
     }
 
     pub(crate) fn paused_until(&self) -> Option<Uptime> {
-        self.history().pause.map(|pause| pause.until)
+        self.earlier().pause.map(|pause| pause.until)
     }
 
     pub(crate) fn end_pause(&mut self) {
-        if let Some(history) = &mut self.history {
-            history.pause = None;
+        if let Some(earlier) = &mut self.earlier {
+            earlier.pause = None;
             self.update_ready_key();
         }
     }
 
     pub(crate) fn mark_sent(&mut self) {
         self.may_have_run = true;
-        if let Some(history) = &mut self.history {
-            history.turn = None;
+        if let Some(earlier) = &mut self.earlier {
+            earlier.turn = None;
         }
     }
 
@@ -186,26 +186,26 @@ impl QueuedItem {
         self.end_pause();
     }
 
-    /// Lets the earlier attempts decide which workers may get the item.
+    /// Lets the earlier deliveries decide which workers may get the item.
     pub(super) fn update_ready_key(&mut self) {
-        let Some(history) = &self.history else { return };
+        let Some(earlier) = &self.earlier else { return };
         let full =
-            history.copies.chunk_by(StreamId::eq).filter(|copies| copies.len() >= COPIES_MAX);
+            earlier.copies.chunk_by(StreamId::eq).filter(|copies| copies.len() >= COPIES_MAX);
         let key = Arc::make_mut(&mut self.ready_key);
         key.excluded_streams = full.map(|copies| copies[0]).collect();
-        key.suspicion = history.losses.suspicion;
-        key.paused_up_to = history.pause.map_or(0, |pause| pause.newest_stream);
-        key.reserved_for = history.pause.and_then(|pause| pause.except);
+        key.suspicion = earlier.losses.suspicion;
+        key.paused_up_to = earlier.pause.map_or(0, |pause| pause.newest_stream);
+        key.reserved_for = earlier.pause.and_then(|pause| pause.except);
     }
 
-    /// Forgets the earlier attempts, because they do not apply to the new work of the item.
+    /// Forgets the earlier deliveries, because they do not apply to the new work of the item.
     pub(crate) fn reset(&mut self, age: Age) {
         self.age = age;
-        let had_attempts = self.history.take().is_some();
+        let had_deliveries = self.earlier.take().is_some();
         let key = &self.ready_key;
         let was_large = key.needs_history_streaming || key.needed_bytes > 0;
         // Most turns come here, and can keep their key without an allocation.
-        if had_attempts || was_large || key.may_be_listed {
+        if had_deliveries || was_large || key.may_be_listed {
             self.ready_key = Arc::new(ReadyKey::new(key.class.clone()));
         }
     }

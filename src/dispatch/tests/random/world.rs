@@ -237,7 +237,7 @@ impl World {
         let checks = self.nodes[node].check_runs();
         for (key, lease, _) in checks.timed_out {
             self.job(&key).timed_out = Some(self.now);
-            self.nodes[node].end_attempt(&key, lease, Cause::TimedOut);
+            self.nodes[node].end_delivery(&key, lease, Cause::TimedOut);
         }
         for stream in checks.probes {
             let probe = Item::Probe(AnsweredProbe { sender: node as u64, sent: self.now });
@@ -310,8 +310,8 @@ impl World {
         let is_activity = key.kind() == WorkKind::Activity;
         let is_accepted = done.or(*timed_out).is_none() && (is_current || is_activity);
         if is_current {
-            let cause = if is_accepted { Cause::Done } else { Cause::Retry };
-            self.nodes[*node].end_attempt(key, lease, cause);
+            let cause = if is_accepted { Cause::Done } else { Cause::Resend };
+            self.nodes[*node].end_delivery(key, lease, cause);
         }
         if is_accepted {
             *done = Some(self.now);

@@ -1,8 +1,8 @@
-//! The end of an attempt. Every lease ends in [`HubQueue::end_attempt`], and [`Cause::consequences`] says what follows.
+//! The end of a delivery. Every lease ends in [`HubQueue::end_delivery`], and [`Cause::consequences`] says what follows.
 
 use std::time::Duration;
 
-use super::leases::{Afterwards, Lease, Phase, ResultState, TokenUse};
+use super::leases::{Afterwards, Lease, ResultState, TokenUse, WorkerState};
 use super::time::doubled;
 use super::token::LeasedWork;
 use super::waiting::ALL_STREAMS;
@@ -16,13 +16,13 @@ const TIMED_OUT_RUN: Duration = Duration::from_secs(600);
 /// The next leader needs this time to read its rows, and to claim the credit of the leases that it has received.
 const HANDOVER_TIME: Duration = Duration::from_secs(2);
 
-/// Why an attempt ends.
+/// Why a delivery ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Cause {
     /// The result is committed, or the item had no open work.
     Done,
     /// The item has not reached its worker, or the engine has rejected an outdated result.
-    Retry,
+    Resend,
     /// The item was not sent, and cannot be sent for this time.
     Postponed(Duration),
     /// The worker has refused the item, for example because of its version.
@@ -61,7 +61,7 @@ pub(crate) enum RunState {
 /// When and how an item is sent again.
 enum NextDelivery {
     Never,
-    /// Only if new work has arrived during the attempt, such as an event for a turn.
+    /// Only if new work has arrived during the delivery, such as an event for a turn.
     ForNewWork,
     AtOnce,
     After(Duration),
@@ -82,7 +82,7 @@ impl Cause {
     fn consequences(self) -> (RunState, NextDelivery) {
         match self {
             Cause::Done => (RunState::Over, NextDelivery::ForNewWork),
-            Cause::Retry => (RunState::Over, NextDelivery::AtOnce),
+            Cause::Resend => (RunState::Over, NextDelivery::AtOnce),
             Cause::Postponed(time) => (RunState::Over, NextDelivery::After(time)),
             Cause::Abandoned => (RunState::Over, NextDelivery::ToEachWorker),
             Cause::Failed => (RunState::Over, NextDelivery::WithBackoff),
@@ -97,17 +97,17 @@ impl Cause {
     }
 
     fn of_expiry(lease: &Lease) -> Cause {
-        match (lease.result, lease.phase) {
+        match (lease.result, lease.worker_state) {
             (ResultState::Unknown { .. }, _) => Cause::ResultLost,
-            (_, Phase::Running | Phase::Stopping { .. }) => Cause::Unanswered,
-            (_, Phase::Lost { .. } | Phase::Reserved) => Cause::WorkerLost,
+            (_, WorkerState::Running | WorkerState::Stopping { .. }) => Cause::Unanswered,
+            (_, WorkerState::Lost { .. } | WorkerState::Reserved) => Cause::WorkerLost,
         }
     }
 }
 
 impl HubQueue {
     /// Ends the lease `id` of an item. Does nothing if the item has another lease or none.
-    pub(crate) fn end_attempt(&mut self, key: &WorkKey, id: LeaseId, cause: Cause) {
+    pub(crate) fn end_delivery(&mut self, key: &WorkKey, id: LeaseId, cause: Cause) {
         let Some(mut lease) = self.leases.remove(key, id) else { return };
         let (run_state, next_delivery) = cause.consequences();
         self.release_resources(key, &mut lease, run_state);
@@ -122,14 +122,14 @@ impl HubQueue {
         }
     }
 
-    /// Like [`HubQueue::end_attempt`], but does nothing while a worker's result for this lease is being committed.
-    pub(crate) fn end_unclaimed_attempt(&mut self, key: &WorkKey, id: LeaseId, cause: Cause) {
+    /// Like [`HubQueue::end_delivery`], but does nothing while a worker's result for this lease is being committed.
+    pub(crate) fn end_unclaimed_delivery(&mut self, key: &WorkKey, id: LeaseId, cause: Cause) {
         if self.leases.find(key, id).is_some_and(|lease| !lease.is_committing()) {
-            self.end_attempt(key, id, cause);
+            self.end_delivery(key, id, cause);
         }
     }
 
-    /// Ends the attempts whose deadlines have passed, and returns their items.
+    /// Ends the deliveries whose deadlines have passed, and returns their items.
     pub(super) fn expire_leases(&mut self) -> Vec<WorkKey> {
         let now = self.now.uptime;
         let mut expired = Vec::new();
@@ -149,7 +149,7 @@ impl HubQueue {
                 self.events.push(Event::UnreadStream(lease.stream));
             }
             let id = lease.id;
-            self.end_attempt(&key, id, cause);
+            self.end_delivery(&key, id, cause);
             expired.push(key);
         }
         expired
@@ -199,11 +199,11 @@ impl HubQueue {
         if self.rules.token_use == TokenUse::Missing
             && let Some(LeasedWork::Turn(turn)) = lease.work()
         {
-            lease.item.history_mut().turn = Some(turn.clone());
+            lease.item.earlier_mut().turn = Some(turn.clone());
         }
-        let history = lease.item.history_mut();
-        history.expired_lease = Some(lease.id);
-        history.is_excused = false;
+        let earlier = lease.item.earlier_mut();
+        earlier.expired_lease = Some(lease.id);
+        earlier.is_excused = false;
     }
 
     fn queue_again(&mut self, key: &WorkKey, mut lease: Lease, next: NextDelivery) {
@@ -215,7 +215,7 @@ impl HubQueue {
             NextDelivery::AtOnce => {}
             NextDelivery::After(time) => {
                 // The worker of a session may lose its credit during the pause.
-                lease.item.history_mut().has_asked_for_credit = false;
+                lease.item.earlier_mut().has_asked_for_credit = false;
                 lease.item.pause(self.now.uptime + time, ALL_STREAMS);
             }
             NextDelivery::ToEachWorker => {
@@ -242,13 +242,13 @@ impl HubQueue {
     }
 
     fn pause_returned_item(&self, lease: &mut Lease, doubles_next_pause: bool) {
-        let history = lease.item.history_mut();
-        let pause = doubled(FIRST_PAUSE, history.pause_doublings).min(LONGEST_PAUSE);
+        let earlier = lease.item.earlier_mut();
+        let pause = doubled(FIRST_PAUSE, earlier.pause_doublings).min(LONGEST_PAUSE);
         if doubles_next_pause {
-            history.pause_doublings = history.pause_doublings.saturating_add(1);
+            earlier.pause_doublings = earlier.pause_doublings.saturating_add(1);
         }
-        history.abandoned = history.abandoned.saturating_add(1);
-        history.expired_lease = None;
+        earlier.abandoned = earlier.abandoned.saturating_add(1);
+        earlier.expired_lease = None;
         // A worker that connects later may run another version of the code. So the pause does not apply to it.
         lease.item.pause(self.now.uptime + pause, self.streams.newest());
     }
@@ -256,16 +256,16 @@ impl HubQueue {
     fn prepare_copy(&self, kind: WorkKind, lease: &mut Lease) {
         let had_all_workers = self.streams.mark_tried(kind, lease);
         let sent = lease.sent();
-        let history = lease.item.history_mut();
+        let earlier = lease.item.earlier_mut();
         // Turns are quick. So their worker is more likely at fault, until all workers have been too slow.
         if had_all_workers || kind != WorkKind::Turn {
-            history.lease_doublings = history.lease_doublings.saturating_add(1);
+            earlier.lease_doublings = earlier.lease_doublings.saturating_add(1);
         }
         if kind == WorkKind::Activity {
-            history.last_copy_sent = sent;
-            history.copies.push(lease.stream);
-            history.copies.retain(|id| self.streams.get(*id).is_some());
-            history.copies.sort_unstable();
+            earlier.last_copy_sent = sent;
+            earlier.copies.push(lease.stream);
+            earlier.copies.retain(|id| self.streams.get(*id).is_some());
+            earlier.copies.sort_unstable();
         }
     }
 }

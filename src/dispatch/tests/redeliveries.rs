@@ -13,24 +13,24 @@ fn hub_with_a_busy_worker() -> HubQueue {
     }
     // Only workers with tokens get a turn again early.
     hub.claim(&activity(2), 102);
-    hub.at(0).end_attempt(&activity(2), 102, Cause::Done);
+    hub.at(0).end_delivery(&activity(2), 102, Cause::Done);
     (1..=3).for_each(|id| stream(&mut hub, id, 10));
     hub.mark_ready(turn("a"), class(), WallTime(0));
     hub
 }
 
-/// Returns the streams of six attempts, and the second of each. Without `end`, the leases expire.
-fn attempts(hub: &mut HubQueue, end: Option<Cause>) -> (Vec<u64>, Vec<i64>) {
+/// Returns the streams of six deliveries, and the second of each. Without `end`, the leases expire.
+fn deliveries(hub: &mut HubQueue, end: Option<Cause>) -> (Vec<u64>, Vec<i64>) {
     let mut now = 0;
-    let attempt = |lease| {
+    let delivery = |lease| {
         let (sent, stream) = (now, assign(hub, now, lease).expect("the turn is ready").1);
-        end.into_iter().for_each(|end| hub.at(now).end_attempt(&turn("a"), lease, end));
+        end.into_iter().for_each(|end| hub.at(now).end_delivery(&turn("a"), lease, end));
         now = hub.deadline().expect("the turn is sent again");
         hub.at(now).process_deadlines();
         hub.check_invariants();
         (stream, sent / SECOND)
     };
-    (1..=6).map(attempt).unzip()
+    (1..=6).map(delivery).unzip()
 }
 
 #[test]
@@ -42,7 +42,7 @@ fn each_worker_gets_a_turn_before_any_gets_it_twice_and_only_then_the_pause_grow
         (Some(Cause::Failed), [0, 1, 3, 7, 15, 31]),
     ] {
         let expected = (vec![1, 2, 3, 4, 1, 2], seconds.to_vec());
-        assert_eq!(attempts(&mut hub_with_a_busy_worker(), end), expected, "{end:?}");
+        assert_eq!(deliveries(&mut hub_with_a_busy_worker(), end), expected, "{end:?}");
     }
 }
 
@@ -54,7 +54,7 @@ fn a_refused_turn_asks_for_the_credit_of_other_workers_and_does_not_wait_for_a_f
         stream(&mut hub, 2, 10);
         hub.mark_ready(turn("a"), class(), WallTime(0));
         assert_eq!(assign(&mut hub, 0, 1), Some((turn("a"), 2)));
-        hub.at(0).end_attempt(&turn("a"), 1, Cause::Abandoned);
+        hub.at(0).end_delivery(&turn("a"), 1, Cause::Abandoned);
         hub.at(SECOND).process_deadlines();
         assert_eq!(assign(&mut hub, SECOND, 2), None);
         assert_eq!(credit_changes(&mut hub), [CreditChange::Requested(1)]);
