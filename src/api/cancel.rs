@@ -78,19 +78,6 @@ impl Api {
 }
 
 impl HubView {
-    /// Returns warnings about effects that the user may not expect.
-    pub(super) async fn cancel(
-        &self,
-        id: &str,
-        options: CancelOptions,
-    ) -> Result<Vec<String>, Status> {
-        let CancelOptions { reason, grace_milliseconds } = options;
-        let grace = self.api.check_cancel(reason.as_deref(), grace_milliseconds)?;
-        let warnings = self.cancel_warnings(id).await?;
-        let command = Command::Cancel(Cancel { at: InstanceKey::new(self.id, id), reason, grace });
-        self.api.change(self.id, id, command, "instance cancelled").await.map(|()| warnings)
-    }
-
     /// Returns what a user should know before the cancel of an instance.
     pub(crate) async fn cancel_warnings(&self, id: &str) -> Result<Vec<String>, Status> {
         let query = GetHead { at: InstanceKey::new(self.id, id), steps: false };
@@ -145,5 +132,21 @@ impl HubView {
     /// The rules in this node's copy of the metadata.
     pub(super) fn end_rules(&self) -> EndRules {
         read::end_rules_of(&LocalRows(&self.api.0.metadata), self.id).unwrap_or_default()
+    }
+}
+
+impl Api {
+    /// Returns warnings about effects that the user may not expect.
+    pub(super) async fn cancel(
+        &self,
+        hub: &HubView,
+        id: &str,
+        options: CancelOptions,
+    ) -> Result<Vec<String>, Status> {
+        let CancelOptions { reason, grace_milliseconds } = options;
+        let grace = self.check_cancel(reason.as_deref(), grace_milliseconds)?;
+        let warnings = hub.cancel_warnings(id).await?;
+        let command = Command::Cancel(Cancel { at: InstanceKey::new(hub.id, id), reason, grace });
+        self.change(hub.id, id, command, "instance cancelled").await.map(|()| warnings)
     }
 }

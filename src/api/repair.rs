@@ -232,7 +232,7 @@ impl Api {
         Ok(results)
     }
 
-    pub(super) async fn control_step(&self, command: ControlStep) -> Result<(), Status> {
+    pub(super) async fn propose_step_control(&self, command: ControlStep) -> Result<(), Status> {
         let (hub, instance) = (command.hub, command.instance.clone());
         self.change(hub, &instance, Command::ControlStep(command), "step changed by an operator")
             .await

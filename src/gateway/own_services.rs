@@ -272,7 +272,8 @@ impl InstanceService for OwnServices {
     ) -> RpcResult<own::ResetInstanceResponse> {
         audit_subject(&request, |it| &it.instance_id);
         let (hub, request, _reservation) = self.view(request).await?;
-        hub.reset(request.instance_id.clone(), ResetOptions::from_wire(request))
+        hub.api
+            .reset(&hub, request.instance_id.clone(), ResetOptions::from_wire(request))
             .await
             .map(drop)
             .map(empty_response)
@@ -371,7 +372,7 @@ impl EntityService for OwnServices {
         let (hub, queued, reservation) = self.apply(request, describe).await?;
         reservation.release_message();
         let call = hub.accepted_call(&entity, &queued.output.call_id, time).await?;
-        self.respond_with_json(&reservation, async { Ok(hub.deliver(call)) }).await
+        self.respond_with_json(&reservation, async { Ok(hub.api.deliver_answer(call)) }).await
     }
 
     async fn list_entity_locks(

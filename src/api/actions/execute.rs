@@ -58,7 +58,7 @@ impl Operation for InstanceAction {
                 api.resume(hub.id, options.into_wire(id), None).await?;
             }
             ActionRequest::Cancel(options) => {
-                done.warnings = hub.cancel(&id, options).boxed().await?;
+                done.warnings = api.cancel(&hub, &id, options).boxed().await?;
                 if status.has_ended() && ending.has_unawaited_activities {
                     let text =
                         "the instance has ended, so the cancel only drops its unawaited activities";
@@ -74,7 +74,7 @@ impl Operation for InstanceAction {
             ActionRequest::Rewind(options) => {
                 done.warnings = api.rewind(hub.id, options.into_wire(id)).await?
             }
-            ActionRequest::Reset(options) => done.warnings = hub.reset(id, options).await?,
+            ActionRequest::Reset(options) => done.warnings = api.reset(&hub, id, options).await?,
             ActionRequest::Restart(options) => {
                 done.output.instance_id =
                     api.restart(hub.id, options.into_wire(id)).await?.instance_id;

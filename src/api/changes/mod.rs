@@ -216,10 +216,11 @@ impl Operation for Change {
                 }
             }
             Change::JobState { number, state } => {
-                actor.view().await?.set_job_state(number, state).await?
+                api.set_job_state(&actor.view().await?, number, state).await?
             }
             Change::Limit { target, change } => {
-                done.warnings = actor.view().await?.change_limit(target, change).boxed().await?
+                let view = actor.view().await?;
+                done.warnings = api.change_limit(&view, target, change).boxed().await?
             }
             Change::CreateHub => api.create_task_hub(hub, &Default::default()).await?,
             Change::DeleteHub => api.delete_task_hub(hub).await?,

@@ -95,7 +95,8 @@ impl Operation for ControlStep {
     }
 
     async fn execute(self, actor: Actor<'_>) -> Result<Done<Self::Output>, Status> {
-        let changed = actor.view().await?.control_step(&self.id, &self.step, self.request).await?;
+        let hub = actor.view().await?;
+        let changed = actor.api.control_step(&hub, &self.id, &self.step, self.request).await?;
         Ok(Done { warnings: changed.notes.clone(), ..Done::new(changed) })
     }
 }
@@ -129,7 +130,8 @@ impl Operation for ChangeSchedule {
     }
 
     async fn execute(self, actor: Actor<'_>) -> Result<Done<AddedRuns>, Status> {
-        actor.view().await?.change_server_schedule(self.name, self.change).await.map(Done::new)
+        let hub = actor.view().await?;
+        actor.api.change_server_schedule(&hub, self.name, self.change).await.map(Done::new)
     }
 }
 
@@ -145,7 +147,8 @@ impl Operation for JobRequest {
     }
 
     async fn execute(self, actor: Actor<'_>) -> Result<Done<CreatedJob>, Status> {
-        let number = actor.view().await?.create_job(self, actor.name).await?;
+        let hub = actor.view().await?;
+        let number = actor.api.create_job(&hub, self, actor.name).await?;
         Ok(Done::new(CreatedJob { number }))
     }
 }

@@ -10,6 +10,7 @@ use utoipa::ToSchema;
 
 use super::{Failure, HubView, Instance, excerpt};
 use crate::admission::throttle::RequestReservation;
+use crate::api::Api;
 use crate::api::started_run::StartedRun;
 use crate::api::{PortState, WaitCondition, read_partition};
 use crate::engine::InstanceKey;
@@ -145,14 +146,6 @@ impl HubView {
         }
     }
 
-    /// Notes that the caller gets this answer now.
-    pub(crate) fn deliver(&self, mut call: EntityCall) -> EntityCall {
-        if let Some(answer) = call.evictable.take() {
-            self.api.add_delivered_answer(answer);
-        }
-        call
-    }
-
     fn query_call(&self, entity: &str, id: &str) -> Result<GetRequestKey, Status> {
         let at = InstanceKey::new(self.id, self.api.check_entity(entity)?);
         Ok(GetRequestKey { at, id: id.to_owned() })
@@ -197,5 +190,15 @@ impl HubView {
             output: self.visible(record.output),
             failure: record.failure.map(|failure| self.failure_of(failure)),
         }
+    }
+}
+
+impl Api {
+    /// Notes that the caller gets this answer now.
+    pub(crate) fn deliver_answer(&self, mut call: EntityCall) -> EntityCall {
+        if let Some(answer) = call.evictable.take() {
+            self.add_delivered_answer(answer);
+        }
+        call
     }
 }

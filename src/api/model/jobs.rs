@@ -12,6 +12,7 @@ use super::repairs::affected_steps;
 use super::{
     Action, AffectedSteps, DEFAULT_RATE, HubView, Instance, JobRequest, StatusCounts, Time,
 };
+use crate::api::Api;
 use crate::api::job_runner::UNDO_TIME;
 use crate::api::list::StateDetail;
 use crate::api::pages::PAGE_MAX;
@@ -225,55 +226,6 @@ impl HubView {
         Ok(ListFilter { as_of: Some(as_of.0), ..self.parse_filter(query, as_of)? })
     }
 
-    /// Creates a job and returns its number.
-    pub(crate) async fn create_job(
-        &self,
-        request: JobRequest,
-        creator: &str,
-    ) -> Result<u32, Status> {
-        self.check_job(&request)?;
-        // A wrong option must not cost a search.
-        request.stored_options()?;
-        let metadata = &self.api.0.metadata;
-        let (found, _) = self.count_matches(&request).await?;
-        let job = JobRecord {
-            spec: self.job_spec(&request, self.job_filter(&request.q, found.as_of)?)?,
-            query: filter::with_fixed_times(&request.q, found.as_of.0),
-            creator: creator.to_owned(),
-            rate: request.rate.unwrap_or(DEFAULT_RATE),
-            matches: found.matches.total(),
-            is_exact: found.is_exact,
-            ..Default::default()
-        };
-        match propose(metadata, Command::CreateJob(CreateJob { hub_name: self.name.clone(), job }))
-            .await?
-        {
-            Reply::Job { number } => {
-                tracing::info!(
-                    hub = self.name,
-                    job = number,
-                    action = request.action.name(),
-                    creator,
-                    "job created"
-                );
-                Ok(number)
-            }
-            other => Err(Status::internal(format!("unexpected reply: {other:?}"))),
-        }
-    }
-
-    /// Pauses, resumes or stops a job. One group of instances that the job has already sent can still change.
-    pub(crate) async fn set_job_state(&self, number: u32, state: JobState) -> Result<(), Status> {
-        let job = self.api.job_record(self.id, number).await?.ok_or_else(|| self.no_job(number))?;
-        if job.state().has_ended() && job.state() != state {
-            return Err(Status::failed_precondition(format!("job {number} has already ended")));
-        }
-        let command = SetJobState { hub: self.id, number, state: state.into() };
-        propose(&self.api.0.metadata, Command::SetJobState(command)).await?;
-        tracing::info!(hub = self.name, job = number, ?state, "state of the job changed");
-        Ok(())
-    }
-
     /// Returns the last 100 jobs, newest first.
     pub(crate) async fn jobs(&self) -> Result<Vec<Job>, Status> {
         self.read_jobs(None).await
@@ -301,6 +253,63 @@ impl HubView {
             job_of(record, &progress)
         });
         Ok(jobs.collect())
+    }
+}
+
+impl Api {
+    /// Creates a job and returns its number.
+    pub(crate) async fn create_job(
+        &self,
+        hub: &HubView,
+        request: JobRequest,
+        creator: &str,
+    ) -> Result<u32, Status> {
+        hub.check_job(&request)?;
+        // A wrong option must not cost a search.
+        request.stored_options()?;
+        let metadata = &self.0.metadata;
+        let (found, _) = hub.count_matches(&request).await?;
+        let job = JobRecord {
+            spec: hub.job_spec(&request, hub.job_filter(&request.q, found.as_of)?)?,
+            query: filter::with_fixed_times(&request.q, found.as_of.0),
+            creator: creator.to_owned(),
+            rate: request.rate.unwrap_or(DEFAULT_RATE),
+            matches: found.matches.total(),
+            is_exact: found.is_exact,
+            ..Default::default()
+        };
+        match propose(metadata, Command::CreateJob(CreateJob { hub_name: hub.name.clone(), job }))
+            .await?
+        {
+            Reply::Job { number } => {
+                tracing::info!(
+                    hub = hub.name,
+                    job = number,
+                    action = request.action.name(),
+                    creator,
+                    "job created"
+                );
+                Ok(number)
+            }
+            other => Err(Status::internal(format!("unexpected reply: {other:?}"))),
+        }
+    }
+
+    /// Pauses, resumes or stops a job. One group of instances that the job has already sent can still change.
+    pub(crate) async fn set_job_state(
+        &self,
+        hub: &HubView,
+        number: u32,
+        state: JobState,
+    ) -> Result<(), Status> {
+        let job = self.job_record(hub.id, number).await?.ok_or_else(|| hub.no_job(number))?;
+        if job.state().has_ended() && job.state() != state {
+            return Err(Status::failed_precondition(format!("job {number} has already ended")));
+        }
+        let command = SetJobState { hub: hub.id, number, state: state.into() };
+        propose(&self.0.metadata, Command::SetJobState(command)).await?;
+        tracing::info!(hub = hub.name, job = number, ?state, "state of the job changed");
+        Ok(())
     }
 }
 

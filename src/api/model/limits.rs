@@ -6,6 +6,7 @@ use tonic::Status;
 use utoipa::ToSchema;
 
 use super::{HubView, UncountedWork, excerpt};
+use crate::api::Api;
 use crate::input::choice;
 
 /// The work to which a limit applies.
@@ -200,16 +201,19 @@ impl HubView {
         let limit = self.changed_limit(target.clone(), change, old)?;
         Ok(self.uncounted_work(&[limit]).await?.pop())
     }
+}
 
+impl Api {
     /// Returns warnings about effects that the user may not expect.
     pub(crate) async fn change_limit(
         &self,
+        hub: &HubView,
         LimitTarget(target): LimitTarget,
         change: LimitChange,
     ) -> Result<Vec<String>, Status> {
-        let old = self.api.stored_limit(self.id, &target).await?;
+        let old = self.stored_limit(hub.id, &target).await?;
         let was_paused = old.as_ref().is_some_and(own::Limit::is_paused);
-        let limit = self.changed_limit(target, change, old)?;
+        let limit = hub.changed_limit(target, change, old)?;
         let ends_pause = was_paused && !limit.is_paused() && matches!(change, LimitChange::Set(_));
         let mut warnings = Vec::from_iter(ends_pause.then(|| {
             format!(
@@ -218,8 +222,8 @@ impl HubView {
             )
         }));
         let all = match change {
-            LimitChange::SetPaused(_) => self.api.store_limit(&self.name, limit.clone()).await?,
-            _ => self.api.set_limit(&self.name, limit.clone()).await?,
+            LimitChange::SetPaused(_) => self.store_limit(&hub.name, limit.clone()).await?,
+            _ => self.set_limit(&hub.name, limit.clone()).await?,
         };
         let changed =
             all.limits.into_iter().find(|it| it.limit.iter().any(|it| it.has_same_target(&limit)));

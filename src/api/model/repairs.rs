@@ -6,6 +6,7 @@ use tonic::Status;
 use utoipa::ToSchema;
 
 use super::{HubView, StepKind};
+use crate::api::Api;
 use crate::api::actions::ResetOptions;
 use crate::api::repair::RepairRequest;
 use crate::api::repair_advice::{self, step_name};
@@ -192,10 +193,13 @@ impl HubView {
             step: checked.step,
         })
     }
+}
 
+impl Api {
     /// Returns the warnings of the reset's preview.
     pub(crate) async fn reset(
         &self,
+        hub: &HubView,
         id: String,
         options: ResetOptions,
     ) -> Result<Vec<String>, Status> {
@@ -206,6 +210,6 @@ impl HubView {
             token: options.revision,
             completes: None,
         };
-        self.api.repair(self.id, id, request).await
+        self.repair(hub.id, id, request).await
     }
 }

@@ -8,6 +8,7 @@ use tonic::Status;
 use utoipa::ToSchema;
 
 use super::{HubView, InstanceStatus, Items, Time};
+use crate::api::Api;
 use crate::engine::calendar::Calendar;
 use crate::input::choice::deserialize_by_name;
 use crate::input::{cron, payload};
@@ -187,47 +188,6 @@ impl HubView {
         Ok(self.describe_schedule(self.api.get_schedule(self.id, name).await?))
     }
 
-    /// Only a trigger and a backfill return runs.
-    pub(crate) async fn change_server_schedule(
-        &self,
-        name: String,
-        change: ServerScheduleChange,
-    ) -> Result<AddedRuns, Status> {
-        let (api, hub) = (&self.api, self.id);
-        let mut runs = own::AddedRuns::default();
-        match change {
-            ServerScheduleChange::Put { settings, revision } => {
-                let spec = Some((*settings).into());
-                let request = own::PutScheduleRequest { name, spec, revision, is_paused: false };
-                api.put_schedule(hub, request).await?;
-            }
-            ServerScheduleChange::Pause => {
-                api.pause_schedule(hub, &name, true).await?;
-            }
-            ServerScheduleChange::Resume => {
-                api.pause_schedule(hub, &name, false).await?;
-            }
-            ServerScheduleChange::Delete => api.delete_schedule(hub, &name).await?,
-            ServerScheduleChange::Trigger(overlap) => {
-                let overlap = overlap.map(|overlap| overlap as i32);
-                let request = own::TriggerScheduleRequest { name, overlap };
-                runs = api.trigger_schedule(hub, request).await?;
-            }
-            ServerScheduleChange::Backfill(BackfillRequest { from, to, at_once }) => {
-                let (from, to) = (from.0, to.unwrap_or_else(Time::now).0);
-                let request = own::BackfillScheduleRequest { name, from, to, at_once };
-                runs = api.backfill_schedule(hub, request).await?;
-            }
-        }
-        let own::AddedRuns { started, waiting, skipped, instance_id } = runs;
-        Ok(AddedRuns {
-            started,
-            waiting,
-            skipped,
-            instance_id: Some(instance_id).filter(|id| !id.is_empty()),
-        })
-    }
-
     fn describe_schedule(&self, schedule: own::Schedule) -> ServerSchedule {
         let (spec, omitted) =
             (schedule.spec.unwrap_or_default(), schedule.omitted.unwrap_or_default());
@@ -268,6 +228,49 @@ impl HubView {
             missed: omitted.missed,
             existing: omitted.existing,
         }
+    }
+}
+
+impl Api {
+    /// Only a trigger and a backfill return runs.
+    pub(crate) async fn change_server_schedule(
+        &self,
+        hub: &HubView,
+        name: String,
+        change: ServerScheduleChange,
+    ) -> Result<AddedRuns, Status> {
+        let mut runs = own::AddedRuns::default();
+        match change {
+            ServerScheduleChange::Put { settings, revision } => {
+                let spec = Some((*settings).into());
+                let request = own::PutScheduleRequest { name, spec, revision, is_paused: false };
+                self.put_schedule(hub.id, request).await?;
+            }
+            ServerScheduleChange::Pause => {
+                self.pause_schedule(hub.id, &name, true).await?;
+            }
+            ServerScheduleChange::Resume => {
+                self.pause_schedule(hub.id, &name, false).await?;
+            }
+            ServerScheduleChange::Delete => self.delete_schedule(hub.id, &name).await?,
+            ServerScheduleChange::Trigger(overlap) => {
+                let overlap = overlap.map(|overlap| overlap as i32);
+                let request = own::TriggerScheduleRequest { name, overlap };
+                runs = self.trigger_schedule(hub.id, request).await?;
+            }
+            ServerScheduleChange::Backfill(BackfillRequest { from, to, at_once }) => {
+                let (from, to) = (from.0, to.unwrap_or_else(Time::now).0);
+                let request = own::BackfillScheduleRequest { name, from, to, at_once };
+                runs = self.backfill_schedule(hub.id, request).await?;
+            }
+        }
+        let own::AddedRuns { started, waiting, skipped, instance_id } = runs;
+        Ok(AddedRuns {
+            started,
+            waiting,
+            skipped,
+            instance_id: Some(instance_id).filter(|id| !id.is_empty()),
+        })
     }
 }
 

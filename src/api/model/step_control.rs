@@ -12,6 +12,7 @@ use super::{
     Execution, HubView, InstanceStatus, RepairOptions, RepairPreview, Step, StepKind, StepState,
     excerpt,
 };
+use crate::api::Api;
 use crate::api::read_partition;
 use crate::api::repair::RepairRequest;
 use crate::engine::InstanceKey;
@@ -238,15 +239,18 @@ impl HubView {
         }
         Ok(RepairPreview { step: Some(number), ..preview })
     }
+}
 
+impl Api {
     /// Changes a step. `step` is a number, or a name that only one open step has.
     pub(crate) async fn control_step(
         &self,
+        hub: &HubView,
         id: &str,
         step: &str,
         request: StepRequest,
     ) -> Result<own::ControlStepResponse, Status> {
-        let CheckedStep { run, number, retry_note } = self.check_step(id, step, &request).await?;
+        let CheckedStep { run, number, retry_note } = hub.check_step(id, step, &request).await?;
         let StepRequest { action, result, error, no_retry, .. } = request;
         let result = result.map(Text::from);
         let mut response = own::ControlStepResponse {
@@ -262,7 +266,7 @@ impl HubView {
                 ..Default::default()
             };
             response.notes.push("the instance had failed, so it was rewound; its other failed and unfinished steps run again".to_owned());
-            response.notes.extend(self.api.repair(self.id, id.to_owned(), request).await?);
+            response.notes.extend(self.repair(hub.id, id.to_owned(), request).await?);
             return Ok(response);
         }
         let failure = (action == StepAction::Fail).then(|| wire::TaskFailureDetails {
@@ -273,7 +277,7 @@ impl HubView {
             ..Default::default()
         });
         let command = ControlStep {
-            hub: self.id,
+            hub: hub.id,
             instance: id.to_owned(),
             generation: run.generation,
             step: number,
@@ -281,6 +285,6 @@ impl HubView {
             result,
             failure,
         };
-        self.api.control_step(command).await.map(|()| response)
+        self.propose_step_control(command).await.map(|()| response)
     }
 }

@@ -104,7 +104,7 @@ impl ApiRequest {
 
     pub(super) fn answer_call(&self, hub: &HubView, call: EntityCall) -> Response {
         if call.status != CallStatus::Waiting {
-            return self.body_of(hub.deliver(call));
+            return self.body_of(hub.api.deliver_answer(call));
         }
         self.accepted(
             self.link("entities", &call.entity_id).join("answers").join(&call.call_id),
