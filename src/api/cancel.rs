@@ -34,7 +34,7 @@ impl Api {
                 "reason: its length is {length} characters, the limit is {REASON_LENGTH}; write a shorter one"
             )));
         }
-        if grace_milliseconds > Some(GRACE_MAX) {
+        if grace_milliseconds.is_some_and(|grace| grace > GRACE_MAX) {
             return Err(Status::invalid_argument("grace: is out of range; use 0 to seven days"));
         }
         Ok(grace_milliseconds.map_or(DEFAULT_GRACE, |it| it as i64 * 1_000_000))

@@ -38,7 +38,7 @@ fn pace(limit: &Limit) -> Option<Problem> {
         Some(
             "perSecond: is out of range; use 0.00001 to 1000000, or set concurrent to 0 to stop the work",
         )
-    } else if limit.grace_milliseconds > Some(DAY) {
+    } else if limit.grace_milliseconds.is_some_and(|grace| grace > DAY) {
         Some("grace: is out of range; use at most one day")
     } else {
         None

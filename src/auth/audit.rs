@@ -103,8 +103,13 @@ impl AuditLog {
     ) -> (AuditLog, Receiver<WriterMessage>, Arc<AtomicBool>) {
         let (lines, queue) = sync_channel(capacity);
         let reopen = Arc::<AtomicBool>::default();
-        let (lost, unauthenticated) = Default::default();
-        let shared = Shared { lines, reopen: reopen.clone(), lost, clock, unauthenticated };
+        let shared = Shared {
+            lines,
+            reopen: reopen.clone(),
+            lost: Default::default(),
+            clock,
+            unauthenticated: Default::default(),
+        };
         (AuditLog(Some(Arc::new(shared))), queue, reopen)
     }
 

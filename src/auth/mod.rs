@@ -365,7 +365,7 @@ impl Authorizer {
             }));
         }
         if let Some(identity) = state.valid_tokens.lock().get(&hash)
-            && identity.expires > Some(now)
+            && identity.expires.is_some_and(|expires| expires > now)
         {
             return Ok(identity.clone());
         }

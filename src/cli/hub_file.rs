@@ -99,10 +99,12 @@ pub(super) async fn apply(
 ) -> anyhow::Result<()> {
     let mut input = Input::read(server, flag, args.file)?;
     input.file.allows_deletion = args.yes;
-    let (started, mut last_error) = (Instant::now(), String::new());
+    let started = Instant::now();
+    let may_wait = || args.wait.is_some_and(|wait| started.elapsed() < wait);
+    let mut last_error = String::new();
     loop {
         match input.apply(server).await {
-            Err(error) if can_pass(&error) && Some(started.elapsed()) < args.wait => {
+            Err(error) if can_pass(&error) && may_wait() => {
                 if last_error != error.to_string() {
                     last_error = error.to_string();
                     output::note(&format!("trying again: {last_error}"));

@@ -249,7 +249,9 @@ impl ReportCollector {
         }
         self.collect_from_others(&metadata, REPORT_TIMEOUT, |_| Vec::new()).await;
         let formats = self.other_formats.lock();
-        metadata.other_members(node).all(|other| formats.get(&other.node) >= Some(&format))
+        metadata
+            .other_members(node)
+            .all(|other| formats.get(&other.node).is_some_and(|known| *known >= format))
     }
 
     /// Determines the newest command set that all nodes know.

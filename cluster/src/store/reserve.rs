@@ -53,8 +53,12 @@ pub(crate) struct Reserve {
 
 impl Reserve {
     pub(crate) fn new(folder: &Path) -> Self {
-        let (resizing, kept, borrowed) = Default::default();
-        Self { folder: folder.to_owned(), resizing, kept, borrowed }
+        Self {
+            folder: folder.to_owned(),
+            resizing: Default::default(),
+            kept: Default::default(),
+            borrowed: Default::default(),
+        }
     }
 
     pub(crate) fn disk(&self) -> io::Result<Disk> {

@@ -142,8 +142,13 @@ async fn receive_and_install(
     // The channel holds only a few frames. If the disk is slow, the channel is full, and the sending node must wait.
     let (received, to_write) = mpsc::channel(FRAMES_AHEAD);
     let writing = tokio::task::spawn_blocking(move || {
-        let (data, length, crc, has_ended) = Default::default();
-        let mut source = FrameReader { frames: to_write, data, length, crc, has_ended };
+        let mut source = FrameReader {
+            frames: to_write,
+            data: Default::default(),
+            length: 0,
+            crc: Default::default(),
+            has_ended: false,
+        };
         incoming.receive(&mut source).map(|body| (body, incoming))
     });
     loop {

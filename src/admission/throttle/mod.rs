@@ -365,7 +365,8 @@ impl Throttle {
         connection: &ConnectionState,
     ) -> Result<[Option<CallGuard>; 2], Status> {
         let (limits, now) = (self.0.node.read().limits, self.0.clock.now());
-        let (mut own, mut shared) = Default::default();
+        let mut own = None;
+        let mut shared = None;
         if limits.connection != CallThrottle::default() {
             let name = ("this connection", "connection_calls");
             own = Some(connection.calls.lock().begin_call(name, limits.connection, now)?);
@@ -410,11 +411,10 @@ fn retry_later(text: impl Into<String>, retry_ms: u64) -> Status {
 #[cfg(test)]
 impl Default for ThrottleSettings {
     fn default() -> Self {
-        let (hub, connection) = Default::default();
         let bytes = 64 << 20;
         ThrottleSettings {
-            hub,
-            connection,
+            hub: CallThrottle::default(),
+            connection: CallThrottle::default(),
             unread_bytes: 0,
             request_bytes: bytes,
             connection_request_bytes: bytes / 8,

@@ -53,8 +53,16 @@ pub(crate) struct RequestBody {
 impl RequestBody {
     pub(crate) fn new(body: DrainOnDrop, time_limit: Duration) -> RequestBody {
         let next_check = Instant::now() + time_limit;
-        let (progress, first, length, unread, permits) = Default::default();
-        RequestBody { body, time_limit, progress, next_check, first, length, unread, permits }
+        RequestBody {
+            body,
+            time_limit,
+            progress: Default::default(),
+            next_check,
+            first: Default::default(),
+            length: Default::default(),
+            unread: Default::default(),
+            permits: Default::default(),
+        }
     }
 
     /// Waits for the first bytes of the request. Returns the length of the message, or 0 if the request ends before its

@@ -192,8 +192,10 @@ impl Api {
             }
             warnings.extend(uncounted.iter().map(ToString::to_string));
             warnings.extend(limits.into_iter().map(|it| it.warning).filter(|it| !it.is_empty()));
-            let deadlines =
-                plan.limits.iter().filter(|it| it.deadline_milliseconds > Some(own::Limit::NEVER));
+            let deadlines = plan
+                .limits
+                .iter()
+                .filter(|it| it.deadline_milliseconds.is_some_and(|time| time > own::Limit::NEVER));
             warnings.extend(deadlines.filter_map(|it| hub.missing_handler(&it.name)));
         }
         for (name, spec) in plan.schedules.iter().cloned() {

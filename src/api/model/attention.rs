@@ -227,20 +227,19 @@ mod tests {
             slots_total: 2,
             limited: 0,
         };
-        let (workers, unclaimed, refused, rejected, missing_nodes) = Default::default();
         let last_five_minutes = Point { completed, failed, ..Point::sum(0, [].iter()) };
         HubReport {
             backlog: ItemKind::ALL.map(backlog),
             last_five_minutes,
-            workers,
-            unclaimed,
-            refused,
+            workers: Default::default(),
+            unclaimed: Default::default(),
+            refused: Default::default(),
             overdue: Vec::new(),
             harmful: Vec::new(),
             limited: Default::default(),
             known_names: Vec::new(),
-            rejected,
-            missing_nodes,
+            rejected: Default::default(),
+            missing_nodes: Default::default(),
         }
     }
 

@@ -127,17 +127,16 @@ fn grace_of(limits: &WorkLimits, counters: &[CounterKey]) -> Option<i64> {
 
 impl Limiter {
     pub(super) fn new(clock: Clock, partitions: Partitions, queues: Arc<WorkQueues>) -> Limiter {
-        let (metadata, limits, is_used, is_loading, limits_changed, permits) = Default::default();
         Limiter {
             clock,
             partitions,
             queues,
-            metadata,
-            limits,
-            is_used,
-            is_loading,
-            limits_changed,
-            permits,
+            metadata: Default::default(),
+            limits: Default::default(),
+            is_used: Default::default(),
+            is_loading: Default::default(),
+            limits_changed: Default::default(),
+            permits: Default::default(),
         }
     }
 

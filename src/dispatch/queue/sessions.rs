@@ -72,7 +72,7 @@ impl Sessions {
         }
     }
 
-    /// The stream may have ended.
+    /// The stream whose worker has the session of an item. This stream may have ended.
     pub(super) fn stream_of(&self, key: &WorkKey) -> Option<StreamId> {
         self.waiting.get(key).map(|session| session.stream)
     }

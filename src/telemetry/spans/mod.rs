@@ -110,8 +110,14 @@ impl SpanRecorder {
         let sampling = Sampling::new(settings.sampling_ratio);
         let exporter = ExporterHandle::start(settings, finished)?;
         let full = counter!(names::SPANS_DROPPED, "reason" => "full");
-        let (hub_name, hubs) = Default::default();
-        let shared = Shared { queue, sampling, clock, full, hub_name, hubs };
+        let shared = Shared {
+            queue,
+            sampling,
+            clock,
+            full,
+            hub_name: Default::default(),
+            hubs: Default::default(),
+        };
         Ok((SpanRecorder(Some(Arc::new(shared))), exporter))
     }
 

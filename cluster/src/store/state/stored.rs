@@ -55,8 +55,13 @@ pub(super) struct StoredRows {
 
 impl StoredRows {
     pub(super) fn empty(group: u32) -> Self {
-        let (checksum, surplus) = Default::default();
-        Self { group, checksum, bytes: 0, surplus, batch: WriteBatch::new() }
+        Self {
+            group,
+            checksum: Default::default(),
+            bytes: 0,
+            surplus: Default::default(),
+            batch: WriteBatch::new(),
+        }
     }
 
     /// Reads all stored rows. See [`StateRows::verify`](super::rows::StateRows::verify).

@@ -150,7 +150,8 @@ impl Worker {
         }
         // Nothing has freed a thread since then. So an item that runs now was running then.
         let last_change = run.earliest_start.max(self.last_sign_of_life());
-        let has_answered_later_item = self.newest_answered >= Some(run.earliest_probe());
+        let has_answered_later_item =
+            self.newest_answered.is_some_and(|sent| sent >= run.earliest_probe());
         let start = match longest_wait {
             _ if has_answered_later_item => last_change,
             Some(wait) => {
@@ -170,8 +171,8 @@ impl Worker {
     /// The latest time at which an item can have got its thread. Some answers do not say which item they belong to, such as that
     /// of a run that has timed out.
     pub(crate) fn latest_start(&self, run: &Run) -> Uptime {
-        let may_have_waited =
-            self.habits.has_few_threads && self.newest_answered <= Some(run.sent.uptime);
+        let may_have_waited = self.habits.has_few_threads
+            && self.newest_answered.is_none_or(|sent| sent <= run.sent.uptime);
         match self.last_answer {
             Some(answer) if may_have_waited => answer.max(run.likely_start),
             _ => run.likely_start,
@@ -197,7 +198,7 @@ impl Worker {
     }
 
     pub(super) fn has_answered_since(&self, time: Uptime) -> bool {
-        self.last_answer > Some(time)
+        self.last_answer.is_some_and(|answer| answer > time)
     }
 
     fn last_sign_of_life(&self) -> Uptime {

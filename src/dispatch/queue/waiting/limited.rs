@@ -28,8 +28,14 @@ pub(crate) struct LimitQueueKey {
 impl LimitQueueKey {
     /// The queue of parked items. It is the first queue of its partition and kind.
     pub(crate) fn parked(partition: u32, kind: WorkKind) -> LimitQueueKey {
-        let (counters, name) = Default::default();
-        LimitQueueKey { partition, kind, revision: 0, counters, name, priority: 0 }
+        LimitQueueKey {
+            partition,
+            kind,
+            revision: 0,
+            counters: Default::default(),
+            name: Default::default(),
+            priority: 0,
+        }
     }
 }
 

@@ -201,8 +201,10 @@ impl Tree<'_> {
         // The id can now belong to another instance, or to a later attempt of the same parent.
         let child =
             child.filter(|it| it.parent_instance_id.as_deref() == Some(owner.run.instance_id()));
-        let child = child
-            .filter(|it| step.state != StepState::Failed || Some(it.created_at) <= step.ended_at);
+        let child = child.filter(|it| {
+            step.state != StepState::Failed
+                || step.ended_at.is_some_and(|ended| it.created_at <= ended)
+        });
         if let Some(child) = &child {
             row.class = child.status.name();
         }
