@@ -10,6 +10,7 @@
 //! - [`long_keys`] uses ids and tags that do not fit into a key.
 //! - [`backlogs`] sends an orchestration more events than fit into its history.
 //! - [`cancels`] checks cancels, deadlines and the inputs of handlers.
+//! - [`endings`] mixes all ways to end at random, and guards the results of the released command sets.
 //! - [`counts`] compares the stored counts with the instances. [`jobs`] repeats and reorders the steps of jobs.
 //! - [`permits`] checks the limits of task hubs.
 //! - [`repairs`] rewinds and resets random programs.
@@ -24,6 +25,7 @@ pub(crate) mod builders;
 mod cancels;
 pub(crate) mod counting_partition;
 mod counts;
+mod endings;
 mod golden;
 mod history_rows;
 mod index_checks;

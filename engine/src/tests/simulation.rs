@@ -1,7 +1,7 @@
 //! Simulates several partitions and the outbox delivery between them. The delivery delays and repeats messages and
 //! loses acknowledgements.
 //!
-//! The message simulation and the lock simulation add their own instances and checks. A run depends only on its seed.
+//! The simulations of messages, locks and endings add their own instances and checks. A run depends only on its seed.
 
 use std::collections::BTreeSet;
 
@@ -11,14 +11,15 @@ use durahub_proto::wire::orchestrator_action::OrchestratorActionType as Action;
 use super::HUB;
 use super::builders::{action, key, rewind};
 use super::index_checks::check_index;
-use super::partition::{Rows, TestPartition, outbox};
+use super::partition::{Outcome, Rows, TestPartition, outbox};
 use super::repartition::{metadata, placement, repartition};
 use super::seeds::{Counts, Random, command_set_of};
 use crate::command::{
     Deliver, Delivery, IndexTerms, Repair, RepairOptions, Revision, TruncateOutbox,
 };
+use crate::decide::start::hash_seed;
 use crate::state::Position;
-use crate::{Command, CommandResult, read};
+use crate::{Changes, Command, CommandResult, read, reply};
 
 /// A partition and the state of its outbox delivery.
 #[derive(Default)]
@@ -28,6 +29,26 @@ struct Sender {
     delivered: BTreeSet<Position>,
     /// All commands that the outbox delivery has sent, each with the number of the receiving partition.
     sent: Vec<(u32, Command)>,
+}
+
+/// Hashes of all that the commands of a simulation have caused.
+#[derive(Default)]
+pub(crate) struct Hashes {
+    /// Covers the changed rows and the replies.
+    pub(crate) results: u64,
+    pub(crate) effects: u64,
+}
+
+impl Hashes {
+    fn add(&mut self, outcome: &Outcome, changes: &Changes) {
+        let add = |hash: &mut u64, bytes: &[u8]| *hash = hash_seed(*hash ^ read::hash_event(bytes));
+        for (key, value) in changes {
+            add(&mut self.results, key);
+            add(&mut self.results, value.as_deref().unwrap_or(b"deleted"));
+        }
+        add(&mut self.results, &reply::encode(&outcome.result));
+        add(&mut self.effects, format!("{:?}", outcome.effects).as_bytes());
+    }
 }
 
 /// Several partitions, and the state `S` of a specific simulation.
@@ -44,6 +65,8 @@ pub(crate) struct Simulation<S> {
     pub(crate) is_draining: bool,
     /// The command set of all commands.
     pub(crate) command_set: u32,
+    /// Set if the simulation computes its hashes.
+    pub(crate) hashes: Option<Hashes>,
     /// Function that checks a partition after each command.
     check: fn(&Simulation<S>, u32),
 }
@@ -64,6 +87,7 @@ impl<S> Simulation<S> {
             next_number: 1,
             is_draining: false,
             command_set: command_set_of(seed),
+            hashes: None,
             check,
         }
     }
@@ -126,6 +150,9 @@ impl<S> Simulation<S> {
             command.into_bytes_for(self.command_set, &this.limits),
             Some(self.random.next()),
         );
+        if let (Some(hashes), Some((_, _, changes))) = (&mut self.hashes, this.log.last()) {
+            hashes.add(&outcome, changes);
+        }
         (self.check)(self, partition);
         outcome.result
     }

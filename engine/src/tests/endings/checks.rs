@@ -1,0 +1,61 @@
+//! What must hold between two states of an orchestration.
+
+use std::collections::BTreeSet;
+
+use super::EndingSimulation;
+use crate::InstanceRecord;
+
+impl EndingSimulation {
+    /// Compares each record with that of the last check.
+    pub(super) fn check_changes(&mut self) {
+        let records = self.all_records();
+        let earlier = std::mem::take(&mut self.state.records);
+        for (instance, new) in &records {
+            let is_replaced = earlier.get(instance).is_some_and(|old| old.created != new.created);
+            if new.is_terminal() || is_replaced {
+                self.state.have_ended.insert(instance.clone());
+            }
+        }
+        for (instance, new) in &records {
+            let Some(old) = earlier.get(instance).filter(|old| *old != new) else { continue };
+            if old.generation == new.generation {
+                check_generation(instance, old, new, &self.state.have_ended);
+                self.count_changes(old, new);
+            } else if new.is_rewound() {
+                self.counts.add("repair", 1);
+            }
+        }
+        self.state.records = records;
+    }
+
+    fn count_changes(&mut self, old: &InstanceRecord, new: &InstanceRecord) {
+        if let (None, Some(cancel)) = (&old.cancel, new.requested_cancel()) {
+            self.counts.add(if cancel.request.is_deadline { "deadline" } else { "cancel" }, 1);
+        }
+        if let (None, Some(handler)) = (&old.handler, &new.handler) {
+            self.counts.add(if handler.undoes { "undoing" } else { "handler" }, 1);
+        }
+    }
+}
+
+fn check_generation(
+    instance: &str,
+    old: &InstanceRecord,
+    new: &InstanceRecord,
+    have_ended: &BTreeSet<String>,
+) {
+    if let Some(handler) = &old.handler {
+        let now = new.handler.as_ref().map(|it| &it.instance);
+        assert_eq!(now, Some(&handler.instance), "{instance} has started a second handler");
+    }
+    if old.cancel.is_some() {
+        assert_eq!(
+            old.next_number, new.next_number,
+            "{instance} has begun a step after its cancel"
+        );
+    }
+    if let Some(handler) = new.handler.as_ref().filter(|it| it.undoes && new.is_terminal()) {
+        let is_undone = have_ended.contains(&handler.instance);
+        assert!(is_undone, "{instance} has ended before its undoing (S21)");
+    }
+}

@@ -1,0 +1,172 @@
+//! The requests of operators. Each goes to a random orchestration, whatever its state.
+
+use durahub_proto::wire::{self, OrchestrationStatus};
+
+use super::{EndingSimulation, HUB, SECOND};
+use crate::Command;
+use crate::command::{
+    AdvanceJob, Cancel, ControlStep, Feature, ForceTerminate, Purge, PurgeTarget, Repair,
+    RepairOptions, Restart, Revision, SendEvent, Terminate,
+};
+use crate::event::failure;
+use crate::read::{self, ListFilter, ListOrder};
+use crate::repair::StepRef;
+use crate::state::{JobAction, JobSpec};
+use crate::tests::builders::{key, raise_event, resume, rewind, start, start_request, suspend};
+
+impl EndingSimulation {
+    pub(super) fn act_as_operator(&mut self) {
+        let instance = self.random_instance();
+        let command = self.random_request(&instance);
+        let _ = self.request(&instance, command);
+    }
+
+    fn random_request(&mut self, instance: &str) -> Command {
+        match self.random.below(32) {
+            0..4 if self.has(Feature::Cancels) => {
+                let grace = *self.random.pick(&[0, 30, 300]) * SECOND;
+                Command::Cancel(Cancel { at: key(instance), reason: None, grace })
+            }
+            4..7 => self.termination(instance),
+            7 => Command::ForceTerminate(ForceTerminate {
+                hub: HUB,
+                instances: vec![instance.into()],
+                ..Default::default()
+            }),
+            8..10 => suspend(instance, None),
+            10..13 => resume(instance, None),
+            13..15 => start(self.start_with_policy(instance)),
+            15 => Command::Restart(Restart { hub: HUB, instance: instance.into() }),
+            16..19 => self.repair(instance, None),
+            19..21 if self.has(Feature::Repairs) => {
+                let step = self.random.below(3) as u32;
+                self.repair(instance, Some(step))
+            }
+            21..23 if self.has(Feature::Repairs) => self.step_control(instance),
+            23 => {
+                let targets = vec![PurgeTarget { instance: instance.into(), generation: 0 }];
+                let ended_before = self.random.one_in(2).then_some(self.now);
+                Command::Purge(Purge { hub: HUB, targets, ended_before, ..Default::default() })
+            }
+            24..28 if self.has(Feature::RequestKeys) => self.event_with_start(instance),
+            28 if self.has(Feature::Jobs) => self.job(instance),
+            _ => raise_event(instance, "note", None),
+        }
+    }
+
+    fn termination(&mut self, instance: &str) -> Command {
+        let request = wire::TerminateRequest {
+            instance_id: instance.into(),
+            output: None,
+            recursive: self.random.one_in(2),
+            no_handler: self.has(Feature::Undoing) && self.random.one_in(5),
+        };
+        Command::Terminate(Terminate { hub: HUB, request })
+    }
+
+    /// Half of the starts may replace an orchestration with any status.
+    fn start_with_policy(&mut self, instance: &str) -> wire::CreateInstanceRequest {
+        use OrchestrationStatus::{Completed, Failed, Pending, Running, Suspended, Terminated};
+        let statuses = [Pending, Running, Suspended, Completed, Failed, Terminated];
+        let policy = wire::OrchestrationIdReusePolicy {
+            replaceable_status: statuses.map(i32::from).into(),
+            ..Default::default()
+        };
+        wire::CreateInstanceRequest {
+            orchestration_id_reuse_policy: self.random.one_in(2).then_some(policy),
+            ..start_request(instance)
+        }
+    }
+
+    /// A reset to `step`, or without it a rewind. Nobody checks the descendants.
+    fn repair(&mut self, instance: &str, step: Option<u32>) -> Command {
+        if !self.has(Feature::Repairs) {
+            return rewind(instance, None);
+        }
+        Command::Repair(Repair {
+            hub: HUB,
+            instance: instance.into(),
+            step: step.map(|number| StepRef { number: Some(number), ..Default::default() }),
+            revision: Revision::of(&self.record(instance).unwrap_or_default()),
+            options: Some(RepairOptions {
+                repeats_failed: self.random.one_in(2),
+                defers_children: self.random.one_in(2),
+                ..Default::default()
+            }),
+            ..Default::default()
+        })
+    }
+
+    fn step_control(&mut self, instance: &str) -> Command {
+        let mut command = ControlStep {
+            hub: HUB,
+            instance: instance.into(),
+            generation: self.record(instance).unwrap_or_default().generation,
+            step: self.random.below(3) as u32,
+            control: self.random.below(4) as i32,
+            ..Default::default()
+        };
+        if command.control() == crate::command::StepControl::Fail {
+            command.failure = Some(failure("Oops", "an operator has failed the step"));
+        }
+        Command::ControlStep(command)
+    }
+
+    fn event_with_start(&mut self, instance: &str) -> Command {
+        let request = wire::RaiseEventRequest {
+            instance_id: instance.into(),
+            name: "add".into(),
+            input: None,
+        };
+        let start = (!self.random.one_in(3)).then(|| Box::new(self.start_with_policy(instance)));
+        let only_if_missing = self.has(Feature::SeparateRuns) && self.random.one_in(4);
+        Command::SendEvent(SendEvent {
+            hub: HUB,
+            request,
+            start,
+            only_if_missing,
+            ..Default::default()
+        })
+    }
+
+    /// A job for the first orchestrations in the partition of `instance`.
+    fn job(&mut self, instance: &str) -> Command {
+        let mut actions = vec![
+            JobAction::Suspend,
+            JobAction::Resume,
+            JobAction::Terminate,
+            JobAction::RaiseEvent,
+            JobAction::Rewind,
+            JobAction::Reset,
+            JobAction::Restart,
+            JobAction::Purge,
+        ];
+        actions.extend(self.has(Feature::Cancels).then_some(JobAction::Cancel));
+        let filter = ListFilter {
+            hub: HUB,
+            order: ListOrder::Created.into(),
+            as_of: Some(self.now),
+            ..Default::default()
+        };
+        let targets = read::list(self.rows_of(instance), &filter, None, 4).cursors;
+        let action = *self.random.pick(&actions);
+        let spec = JobSpec {
+            filter,
+            action: action.into(),
+            event: "note".into(),
+            step: "A".into(),
+            grace: 30 * SECOND,
+            options: Some(RepairOptions::default()),
+            ..Default::default()
+        };
+        self.next_number += 1;
+        Command::AdvanceJob(AdvanceJob {
+            number: self.next_number as u32,
+            spec,
+            targets,
+            repairs: true,
+            marks_instances: true,
+            ..Default::default()
+        })
+    }
+}
