@@ -84,10 +84,14 @@ fn is_external(event: &Bytes) -> bool {
     EventCategory::of(event) == EventCategory::Raised
 }
 
-/// Decodes only external events, because the others can be many and large.
+/// Returns the name and the input by which an external event is recognized. Other events can be many and large, so they are
+/// not decoded.
 fn external(event: &Bytes) -> Option<EventRaisedEvent> {
     match is_external(event).then(|| event_type(event))?? {
-        EventType::EventRaised(raised) => Some(raised),
+        // Python carries an event over with its name in lower case.
+        EventType::EventRaised(raised) => {
+            Some(EventRaisedEvent { name: raised.name.to_lowercase(), ..raised })
+        }
         _ => None,
     }
 }
