@@ -49,6 +49,8 @@ pub fn apply_with_clock(view: &dyn View, stamp: Stamp, clock: i64, command: &Byt
             finish(plan, &answer)
         }
     };
+    #[cfg(any(test, feature = "testing"))]
+    check_phases(&applied.changes);
     // Many events delete activities. The changed rows show all of them. A result counts too, because another copy of its
     // activity may still wait or run.
     let deleted = applied.changes.iter().filter(|(_, row)| row.is_none());
@@ -59,6 +61,21 @@ pub fn apply_with_clock(view: &dyn View, stamp: Stamp, clock: i64, command: &Byt
         _ => None,
     }));
     applied
+}
+
+/// Panics if a command has written a record with an illegal combination of fields.
+#[cfg(any(test, feature = "testing"))]
+fn check_phases(changes: &Changes) {
+    use super::state::tables::INSTANCES;
+    for (key, row) in changes {
+        if let (Some(at), Some(row)) = (INSTANCES.parse(key), row) {
+            let record: super::InstanceRecord =
+                prost::Message::decode(row.clone()).unwrap_or_default();
+            if let Err(rule) = record.check_phase() {
+                panic!("{} is {:?}, and breaks the rule: {rule}", at.instance, record.phase());
+            }
+        }
+    }
 }
 
 fn finish(mut plan: Plan<'_>, answer: &CommandResult) -> Applied {

@@ -184,7 +184,7 @@ impl Effect {
     pub(crate) fn turn_ready(at: &InstanceKey, record: &InstanceRecord) -> Option<Effect> {
         record.is_dispatchable().then(|| {
             let class = WorkClass::of_turn(record);
-            Effect::TurnReady { at: at.clone(), class, terminating: record.terminating }
+            Effect::TurnReady { at: at.clone(), class, terminating: record.is_terminating() }
         })
     }
 

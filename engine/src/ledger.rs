@@ -53,15 +53,14 @@ pub struct PermitRefusal {
 impl<'a> PermitLedger<'a> {
     /// Opens the rows of the metadata group for one partition. `now` is in nanoseconds since the Unix epoch.
     pub fn new(view: &'a dyn View, partition: u32, now: i64) -> PermitLedger<'a> {
-        let (limits, counters) = Default::default();
         PermitLedger {
             view,
             partition,
             now,
             rank: None,
             forgets_wrong_times: false,
-            limits,
-            counters,
+            limits: Default::default(),
+            counters: Default::default(),
         }
     }
 

@@ -89,12 +89,12 @@ impl HubView {
     }
 
     fn warnings_for(&self, record: &InstanceRecord) -> Vec<String> {
-        if record.undoing.is_some() {
+        if record.phase().is_being_undone() {
             return vec![
                 "the instance is already being undone, so no further handler starts".to_owned(),
             ];
         }
-        if record.cancel.is_some() {
+        if record.is_cancelling() {
             return vec![
                 "the instance is already being cancelled, so only a shorter grace counts"
                     .to_owned(),

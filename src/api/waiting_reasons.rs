@@ -644,7 +644,7 @@ fn standstill_reason(
     }
     // A termination passes a suspension.
     if let Some(since) = steps.suspended_since
-        && !record.terminating
+        && !record.is_terminating()
     {
         return Some(suspension_reason(since, &steps.suspension_reason, record.raised_events));
     }

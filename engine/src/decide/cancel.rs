@@ -11,7 +11,7 @@ use durahub_proto::wire;
 use durahub_proto::wire::history_event::EventType;
 
 use super::Plan;
-use super::send_event::ended_rejection;
+use super::refusals::refusal;
 use super::turn::TurnCommit;
 use crate::command::{Cancel, Feature, WithdrawActivities};
 use crate::event::{event_type, is_call_result};
@@ -19,8 +19,8 @@ use crate::repair::ChildNeed;
 use crate::reply::{CommandResult, Rejection, Reply};
 use crate::state::tables::TASKS;
 use crate::state::{
-    ActionKey, CancelRecord, CancelRequest, ChildRecord, InstanceKey, InstanceRecord, Receipt,
-    TaskRecord, TerminationCascade,
+    ActionKey, CancelRecord, CancelRequest, ChildRecord, InstanceKey, InstanceRecord, Phase,
+    Receipt, Request, TaskRecord, TerminationCascade, Verdict,
 };
 use crate::{Effect, Event, View, read};
 
@@ -30,19 +30,14 @@ const WAIT_FOR_CHILDREN: i64 = 60 * 1_000_000_000;
 pub(super) fn cancel(plan: &mut Plan<'_>, command: Cancel) -> CommandResult {
     let Cancel { at, reason, grace } = command;
     let mut record = plan.existing(&at)?;
-    if record.is_terminal() {
-        if plan.drop_unawaited(&at, &mut record) {
-            plan.write(&at, record);
-            return Ok(Reply::Done);
-        }
-        return record
-            .cancel
-            .is_some()
-            .then_some(Reply::Done)
-            .ok_or_else(|| ended_rejection(&at, &record));
+    if record.is_terminal() && plan.drop_unawaited(&at, &mut record) {
+        plan.write(&at, record);
+        return Ok(Reply::Done);
     }
-    if record.terminating {
-        return Err(Rejection::Terminating { instance: at.instance });
+    match record.phase().verdict(Request::Cancel) {
+        Verdict::Refused => return Err(refusal(&at, record.phase())),
+        Verdict::Ignored => return Ok(Reply::Done),
+        Verdict::Accepted => {}
     }
     let until = plan.clock.saturating_add(grace);
     plan.begin_cancel(&at, record, CancelRequest { reason, until, ..Default::default() });
@@ -75,13 +70,12 @@ impl Plan<'_> {
         mut record: InstanceRecord,
         request: CancelRequest,
     ) {
-        if record.terminating
-            || record.awaits_handler()
-            || record.cancel.as_ref().is_some_and(|it| it.request.until <= request.until)
-        {
+        let ends_earlier =
+            record.cancel.as_ref().is_some_and(|it| it.request.until <= request.until);
+        if !record.accepts(Request::Cancel) || ends_earlier {
             return;
         }
-        if record.cancel.is_none() {
+        if record.phase() == Phase::Active {
             self.drop_unawaited(at, &mut record);
             self.stop_activities(at, record.generation);
         }
@@ -229,7 +223,7 @@ fn finish_if_ready(plan: &mut Plan<'_>, at: InstanceKey) {
         }
         return;
     }
-    if record.undoing.is_some() {
+    if record.phase() == Phase::Stopping {
         return plan.advance_undoing(at, record);
     }
     // The SDKs read an output as JSON.
@@ -241,15 +235,6 @@ fn finish_if_ready(plan: &mut Plan<'_>, at: InstanceKey) {
         record,
         wire::ExecutionTerminatedEvent { input, recurse: false },
     );
-}
-
-/// Returns the rejection for a change that must wait for the end of a cancel or an undoing.
-pub(super) fn cancelling_rejection(at: &InstanceKey, record: &InstanceRecord) -> Rejection {
-    let instance = at.instance.clone();
-    match record.undoing {
-        Some(_) => Rejection::Undoing { instance },
-        None => Rejection::Cancelling { instance },
-    }
 }
 
 /// An entity call has no row in the partition of its caller, so only the events show it.

@@ -43,7 +43,7 @@ pub(crate) fn receive_child_result(
         cancel.open_children = cancel.open_children.saturating_sub(1);
         cancel.open_handlers += u32::from(child.has_running_handler());
     }
-    if record.cancel.is_some() || child.report.is_some() {
+    if record.is_cancelling() || child.report.is_some() {
         plan.write(at, record);
     }
     plan.push(Event::ChildWritten { item, child });

@@ -45,7 +45,7 @@ impl TurnCommit {
             next_custom_status: self.next_custom_status,
             ..inherited
         };
-        if record.suspension.is_some() {
+        if record.is_suspended() {
             record.status = OrchestrationStatus::Suspended.into();
         }
         add_execution_started(plan, &at, &mut record, now, action.result);

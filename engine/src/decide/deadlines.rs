@@ -5,7 +5,7 @@
 
 use super::Plan;
 use crate::state::tables::{DUE_ENDS, END_RULES};
-use crate::state::{CancelRequest, DEFAULT_GRACE, Deadline, InstanceKey, InstanceRecord};
+use crate::state::{CancelRequest, DEFAULT_GRACE, Deadline, InstanceKey, InstanceRecord, Request};
 use crate::{Effect, read};
 
 /// One command handles at most this many orchestrations, and no further ones after histories of this size in bytes.
@@ -51,7 +51,7 @@ impl Plan<'_> {
     }
 
     fn handle_due_end(&mut self, at: &InstanceKey, record: InstanceRecord) {
-        if record.cancel.is_some() {
+        if record.is_cancelling() {
             self.end_grace(at, record);
         } else if !self.cancel_if_overdue(at, &record) {
             let deadline =
@@ -62,10 +62,10 @@ impl Plan<'_> {
 
     /// Cancels an orchestration whose deadline has passed. Returns whether it did.
     pub(super) fn cancel_if_overdue(&mut self, at: &InstanceKey, record: &InstanceRecord) -> bool {
-        let is_overdue = record.end_due().is_some_and(|due| due <= self.clock)
+        let is_overdue = record.accepts(Request::Deadline)
+            && record.end_due().is_some_and(|due| due <= self.clock)
             && read::current_deadline(self.view, at.hub, record)
                 .is_some_and(|it| it.due <= self.clock)
-            && !record.terminating
             && !read::hub_frozen(self.view, at.hub);
         if is_overdue {
             let until = self.clock.saturating_add(DEFAULT_GRACE);

@@ -47,7 +47,7 @@ impl Plan<'_> {
         let activities = self.end_activities(at, &mut record, ending);
         self.end_open_work(at, &mut record, ending);
         self.release_locks(at, &mut record);
-        self.emit(record.hold.is_some().then(|| Effect::HoldEnded { at: at.clone() }));
+        self.emit(record.is_held().then(|| Effect::HoldEnded { at: at.clone() }));
         self.discard_history(at, &mut record, ending);
         for (item, task) in activities {
             self.push(Event::TaskOpened { item, task: Box::new(task) });

@@ -85,7 +85,7 @@ impl Plan<'_> {
 
     fn report(&self, history: &History, record: &InstanceRecord) -> Report {
         let mut report = report::collect(history, record);
-        if !self.predates(Feature::AllDescendants) || record.undoing.is_some() {
+        if !self.predates(Feature::AllDescendants) || record.phase().is_being_undone() {
             report.count_unreported(history, record);
         }
         report
@@ -116,7 +116,7 @@ impl Plan<'_> {
             match event {
                 Event::HistoryAppended { at: owner, first, events, .. } if owner == at => {
                     // The end after an undoing replaces the last row.
-                    if record.undoing.is_some() {
+                    if record.phase().is_being_undone() {
                         encoded.truncate(*first as usize);
                     }
                     encoded.extend_from_slice(events)

@@ -35,6 +35,7 @@ mod plan;
 mod purge;
 mod raise_event;
 mod receipts;
+mod refusals;
 mod repair;
 mod repaired_handlers;
 mod request_keys;

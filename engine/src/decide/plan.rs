@@ -76,10 +76,16 @@ impl<'a> Plan<'a> {
     pub(super) fn afterwards(&mut self, step: impl FnOnce(&mut Plan<'_>)) {
         let changes = self.changes();
         let view = &Overlay::new(self.view, &changes);
-        let (events, effects, changed_cancels) = Default::default();
-        let mut next = Plan { view, events, effects, changed_cancels, ..*self };
+        let mut next = Plan {
+            view,
+            events: Vec::new(),
+            effects: Vec::new(),
+            changed_cancels: BTreeSet::new(),
+            ..*self
+        };
         step(&mut next);
-        (self.positions, self.budget) = (next.positions, next.budget);
+        self.positions = next.positions;
+        self.budget = next.budget;
         self.events.extend(next.events);
         self.effects.extend(next.effects);
         self.changed_cancels.extend(next.changed_cancels);

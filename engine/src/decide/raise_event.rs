@@ -9,14 +9,14 @@ use crate::command::RaiseEvent;
 use crate::event::{NO_ID, SenderExtension, history};
 use crate::reply::{CommandResult, Rejection, Reply};
 use crate::sizes::InstanceSizes;
-use crate::state::{InstanceKey, InstanceRecord};
+use crate::state::{InstanceKey, InstanceRecord, Request};
 use crate::{Event, read};
 
 pub(crate) fn raise_event(plan: &mut Plan<'_>, command: RaiseEvent) -> CommandResult {
     let wire::RaiseEventRequest { instance_id, name, input } = command.request;
     let at = InstanceKey::new(command.hub, instance_id);
     let mut record = plan.existing(&at)?;
-    if !record.is_terminal() {
+    if record.accepts(Request::Event) {
         check_room(plan, &at, &record)?;
         let event = EventType::EventRaised(wire::EventRaisedEvent { name, input });
         plan.add_event(&at, &mut record, event);
@@ -51,7 +51,7 @@ pub(crate) fn raise_by_message(
     let Some(mut record) = read::head(plan.view, at) else { return };
     let event = history(NO_ID, plan.stamp.now, EventType::EventRaised(raised));
     let event = [&event[..], &SenderExtension { sender }.encode_to_vec()].concat().into();
-    if !record.is_terminal() {
+    if record.accepts(Request::Event) {
         // The limit for waiting external events applies only to events from clients. A client can repeat a rejected
         // event later, but an orchestration cannot.
         plan.add_to_inbox(at, &mut record, event);

@@ -22,8 +22,8 @@ use crate::repair::{ChildNeed, History, RESET_TAG, Rewrite, StepKind, StepRef, t
 use crate::reply::{CommandResult, Rejection, Reply};
 use crate::state::message::{ChildRef, MessageBody, Parent, RewindMessage};
 use crate::state::{
-    ActionKey, ChildRecord, FORMAT, InstanceKey, InstanceRecord, NextAttempt, SkipReason,
-    TimerKind, TimerRecord,
+    ActionKey, ChildRecord, FORMAT, InstanceKey, InstanceRecord, NextAttempt, Phase, Request,
+    SkipReason, TimerKind, TimerRecord,
 };
 use crate::time::{nanos, timestamp};
 use crate::{Event, read};
@@ -50,7 +50,6 @@ pub(super) fn repair(plan: &mut Plan<'_>, command: Repair) -> CommandResult {
 
 /// Handles the message of a repaired parent that needs a result from its child (R4.77).
 pub(super) fn repair_by_parent(plan: &mut Plan<'_>, at: &InstanceKey, message: RewindMessage) {
-    use OrchestrationStatus::{Canceled, Failed, Terminated};
     let need = message.need();
     let RewindMessage { start, previous_link, reason, options, .. } = message;
     let Some(Parent { info, link }) = start.parent.clone() else { return };
@@ -63,7 +62,7 @@ pub(super) fn repair_by_parent(plan: &mut Plan<'_>, at: &InstanceKey, message: R
     let has_ended_later = deferred_at.is_some_and(|time| old.completed > Some(time));
     let is_repeated =
         need == ChildNeed::NewResult && !has_ended_later && !old.has_running_handler();
-    if is_repeated && matches!(old.status(), Terminated | Canceled) {
+    if is_repeated && matches!(old.phase(), Phase::Terminated | Phase::Cancelled) {
         return start_by_message(plan, at, start);
     }
     // The ancestors continue, so they were not undone, or a reset has accepted that.
@@ -71,7 +70,9 @@ pub(super) fn repair_by_parent(plan: &mut Plan<'_>, at: &InstanceKey, message: R
         InstanceRecord { parent: Some(info), link: Some(link), undone_with: String::new(), ..old };
     // A child can fail after its parent was checked. If its rewind is not safe, the parent gets the failure.
     let request = RepairRequest { reason, options: options.as_ref(), ..Default::default() };
-    if is_repeated && record.status() == Failed && apply(plan, at, record.clone(), request).is_ok()
+    if is_repeated
+        && record.accepts(Request::Rewind)
+        && apply(plan, at, record.clone(), request).is_ok()
     {
         return;
     }
@@ -139,7 +140,7 @@ pub(super) fn apply(
         ..Default::default()
     };
     let rewound = history(NO_ID, plan.stamp.now, EventType::ExecutionRewound(rewound));
-    if record.suspension.is_some() {
+    if record.is_suspended() {
         record.status = OrchestrationStatus::Suspended.into();
         reserve_suspension(plan, &mut record, false);
     }

@@ -8,16 +8,18 @@ use durahub_proto::wire::history_event::EventType;
 use durahub_proto::wire::{self, OrchestrationStatus};
 
 use super::Plan;
-use super::cancel::cancelling_rejection;
 use super::continue_as_new::reserve_suspension;
 use super::raise_event::check_room;
+use super::refusals::refusal;
 use super::start::next_run;
 use crate::command::{Feature, SendEvent};
 use crate::event::{EventCategory, NO_ID, history, start_of, with_start};
 use crate::reply::{CommandResult, Rejection, Reply};
 use crate::state::keys::Raw;
 use crate::state::tables::{KEPT_EVENTS, TASKS};
-use crate::state::{Backlog, InstanceKey, InstanceRecord, KeyRecord, Position, Suspension};
+use crate::state::{
+    Backlog, InstanceKey, InstanceRecord, KeyRecord, Phase, Position, Request, Suspension,
+};
 use crate::{Effect, Event, read};
 
 /// Raises an event, and starts its orchestration first if the command has a start and no run is active.
@@ -46,15 +48,12 @@ pub(super) fn send_event(plan: &mut Plan<'_>, command: SendEvent) -> CommandResu
         (None, None) => return Err(Rejection::NotFound { instance: at.instance }),
         (None, Some(record)) => raise(plan, &at, record, event)?,
         _ if read::hub_closed(plan.view, hub) => return Err(Rejection::HubDeleted),
-        // No run would see the event, because a termination starts no next run.
-        (_, Some(record)) if record.terminating => {
-            return Err(Rejection::Terminating { instance: at.instance });
-        }
-        (_, Some(record)) if record.is_cancelling() => {
-            return Err(cancelling_rejection(&at, &record));
-        }
-        (_, Some(record)) if record.cancel.is_some() => {
-            return Err(Rejection::Cancelled { instance: at.instance });
+        // No run would see the event, because a termination and a cancel start no next run.
+        (_, Some(record)) if !record.accepts(Request::StartingEvent) => {
+            return Err(match record.phase() {
+                Phase::Cancelled => Rejection::Cancelled { instance: at.instance },
+                phase => refusal(&at, phase),
+            });
         }
         // The orchestration is active, or the request does not allow a next run after this end.
         (Some(start), Some(record)) if only_if_missing || !is_replaced(&record, &start) => {
@@ -113,7 +112,7 @@ fn undelivered_events(plan: &Plan<'_>, at: &InstanceKey, ended: &InstanceRecord)
 fn is_replaced(record: &InstanceRecord, start: &wire::CreateInstanceRequest) -> bool {
     let policy = start.orchestration_id_reuse_policy.as_ref();
     let is_listed = policy.is_some_and(|it| it.replaceable_status.contains(&record.status));
-    record.status() == OrchestrationStatus::Completed || (record.is_terminal() && is_listed)
+    record.phase() == Phase::Completed || (record.is_terminal() && is_listed)
 }
 
 fn raise(
@@ -122,25 +121,13 @@ fn raise(
     mut record: InstanceRecord,
     event: Bytes,
 ) -> Result<(), Rejection> {
-    if record.is_terminal() {
-        return Err(ended_rejection(at, &record));
-    }
-    if record.awaits_handler() {
-        return Err(cancelling_rejection(at, &record));
+    if !record.accepts(Request::CheckedEvent) {
+        return Err(refusal(at, record.phase()));
     }
     check_room(plan, at, &record)?;
     plan.add_to_inbox(at, &mut record, event);
     plan.push(Event::InstanceWritten { at: at.clone(), record: Box::new(record) });
     Ok(())
-}
-
-pub(super) fn ended_rejection(at: &InstanceKey, record: &InstanceRecord) -> Rejection {
-    let status = match record.status() {
-        OrchestrationStatus::Completed => "Completed",
-        OrchestrationStatus::Failed => "Failed",
-        _ => "Terminated",
-    };
-    Rejection::Ended { instance: at.instance.clone(), status: status.into() }
 }
 
 /// The run that follows a completed one. It takes over the external events of the inbox, from the first starting event on.
@@ -206,7 +193,7 @@ impl NextRun {
             suspension: self.suspension,
             ..next_run(plan, at, Some(completed), self.request, self.received)
         };
-        if record.suspension.is_some() {
+        if record.is_suspended() {
             record.status = OrchestrationStatus::Suspended.into();
             reserve_suspension(plan, &mut record, false);
         }

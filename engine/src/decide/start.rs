@@ -7,14 +7,14 @@ use durahub_proto::wire::history_event::EventType;
 use durahub_proto::wire::{self, OrchestrationStatus};
 
 use super::Plan;
-use super::cancel::cancelling_rejection;
 use super::generation_end::Ending;
+use super::refusals::refusal;
 use crate::command::{Restart, Start};
 use crate::event::{START_ID, failure, history};
 use crate::reply::{CommandResult, Rejection, Reply};
 use crate::state::message::{Parent, StartMessage, StartRunMessage};
 use crate::state::{
-    ActionKey, FORMAT, InstanceKey, InstanceRecord, Position, TimerKind, TimerRecord,
+    ActionKey, FORMAT, InstanceKey, InstanceRecord, Position, Request, TimerKind, TimerRecord,
 };
 use crate::time::nanos;
 use crate::{Effect, read};
@@ -49,8 +49,8 @@ pub(crate) fn start(plan: &mut Plan<'_>, command: Start) -> CommandResult {
     }
     // A replacement would cut a cancel short, or run beside the undoing of the old orchestration.
     match &existing {
-        Some(old) if old.is_cancelling() => return Err(cancelling_rejection(&at, old)),
-        Some(old) if old.terminating && plan.needs_undoing(&at, old) => {
+        Some(old) if !old.accepts(Request::Replace) => return Err(refusal(&at, old.phase())),
+        Some(old) if old.is_terminating() && plan.needs_undoing(&at, old) => {
             return Err(Rejection::Undoing { instance: at.instance });
         }
         _ => {}
@@ -69,7 +69,7 @@ pub(crate) fn start(plan: &mut Plan<'_>, command: Start) -> CommandResult {
 pub(crate) fn restart(plan: &mut Plan<'_>, command: Restart) -> CommandResult {
     let at = InstanceKey::new(command.hub, command.instance);
     let record = plan.existing(&at)?;
-    if !record.is_terminal() {
+    if !record.accepts(Request::Restart) {
         return Err(Rejection::NotEnded { instance: at.instance });
     }
     let request = restart_request(plan, &at, &record);

@@ -8,24 +8,28 @@ use durahub_proto::wire::history_event::EventType;
 use durahub_proto::{Text, wire};
 
 use super::Plan;
-use super::cancel::cancelling_rejection;
+use super::refusals::refusal;
 use super::turn::TurnCommit;
 use crate::command::{CompleteActivity, ControlStep, Feature, StepControl};
 use crate::event::event_type;
 use crate::repair::{History, Step, StepKind};
 use crate::reply::{CommandResult, Rejection, Reply};
 use crate::state::tables::{TASKS, TIMERS};
-use crate::state::{InstanceKey, InstanceRecord, Intervention, NextAttempt, TaskRecord, TimerKind};
+use crate::state::{
+    InstanceKey, InstanceRecord, Intervention, NextAttempt, Request, TaskRecord, TimerKind,
+};
 use crate::{Effect, Event, WorkClass, read};
 
 pub(super) fn control_step(plan: &mut Plan<'_>, command: ControlStep) -> CommandResult {
     let at = InstanceKey::new(command.hub, command.instance.clone());
     let changed = || Rejection::InstanceChanged { instance: command.instance.clone() };
     let mut record = read::active(plan.view, &at, command.generation).ok_or_else(changed)?;
-    if record.is_cancelling()
-        && matches!(command.control(), StepControl::Resend | StepControl::Fire)
-    {
-        return Err(cancelling_rejection(&at, &record));
+    let request = match command.control() {
+        StepControl::Resend | StepControl::Fire => Request::RunStep,
+        StepControl::Complete | StepControl::Fail => Request::AnswerStep,
+    };
+    if !record.accepts(request) {
+        return Err(refusal(&at, record.phase()));
     }
     change_step(plan, &at, &mut record, &command).ok_or_else(changed)?;
     plan.write(&at, record);

@@ -15,13 +15,13 @@ use crate::command::{Resume, Suspend};
 use crate::event::{NO_ID, history};
 use crate::read;
 use crate::reply::{CommandResult, Reply};
-use crate::state::{InstanceKey, Suspension};
+use crate::state::{InstanceKey, Request, Suspension};
 
 pub(crate) fn suspend(plan: &mut Plan<'_>, command: Suspend) -> CommandResult {
     let wire::SuspendRequest { instance_id, reason } = command.request;
     let at = InstanceKey::new(command.hub, instance_id);
     let mut record = plan.existing(&at)?;
-    if record.is_terminal() || record.undoing.is_some() || record.suspension.is_some() {
+    if !record.accepts(Request::Suspend) || record.is_suspended() {
         return Ok(Reply::Done);
     }
     let event = EventType::ExecutionSuspended(wire::ExecutionSuspendedEvent { input: reason });
@@ -44,6 +44,9 @@ pub(crate) fn resume(plan: &mut Plan<'_>, command: Resume) -> CommandResult {
     let wire::ResumeRequest { instance_id, reason } = command.request;
     let at = InstanceKey::new(command.hub, instance_id);
     let mut record = plan.existing(&at)?;
+    if !record.accepts(Request::Resume) {
+        return Ok(Reply::Done);
+    }
     let Some(suspension) = record.suspension.take() else { return Ok(Reply::Done) };
 
     record.status =

@@ -23,7 +23,7 @@ use crate::read;
 use crate::reply::{CommandResult, Reply};
 use crate::state::message::TerminateMessage;
 use crate::state::tables::END_RULES;
-use crate::state::{InstanceKey, InstanceRecord, Receipt, TerminationCascade};
+use crate::state::{InstanceKey, InstanceRecord, Phase, Receipt, Request, TerminationCascade};
 
 pub(crate) fn terminate(plan: &mut Plan<'_>, command: Terminate) -> CommandResult {
     let wire::TerminateRequest { instance_id, output, recursive, no_handler } = command.request;
@@ -58,10 +58,11 @@ pub(crate) fn force_terminate(plan: &mut Plan<'_>, command: ForceTerminate) -> C
             not_terminated.push(at.instance);
             continue;
         };
-        if record.undoing.is_some() || plan.needs_undoing(&at, &record) {
+        let is_being_undone = record.phase().is_being_undone();
+        if is_being_undone || plan.needs_undoing(&at, &record) {
             not_terminated.push(at.instance.clone());
         }
-        if record.undoing.is_some() {
+        if is_being_undone {
             plan.cut_cancel_short(&at, record);
             continue;
         }
@@ -112,7 +113,7 @@ fn terminate_or_cancel(
     // These changes count even if the orchestration has already accepted its end.
     let mut record = old.clone();
     if let Some(request) = cancel.as_ref().filter(|it| !it.undone_with.is_empty())
-        && record.status() != OrchestrationStatus::Completed
+        && record.phase() != Phase::Completed
     {
         record.undone_with.clone_from(&request.undone_with);
     }
@@ -133,27 +134,22 @@ fn terminate_or_cancel(
         plan.terminate_children(at, &record, &children, &cascade, &mut None);
     }
 
-    if let Some(request) = &cancel
-        && !record.is_terminal()
-    {
-        plan.begin_cancel(at, record, request.clone());
-    } else if record.is_cancelling() {
-        // A schedule repeats its termination for each planned time, which must not start an undoing beside a running step.
-        if requester == Requester::Client || !plan.needs_undoing(at, &record) {
-            plan.cut_cancel_short(at, record);
+    if record.is_terminal() {
+        // The children may still run.
+        if recurse && !(plan.predates(Feature::Families) && from.is_none()) {
+            let children = read::children(plan.view, at, record.generation);
+            let record = InstanceRecord { starts_no_handler: no_handler, ..record };
+            let cascade = TerminationCascade { output, cancel };
+            plan.terminate_children(at, &record, &children, &cascade, &mut receipt);
         }
-    } else if !record.is_terminal() {
+    } else if let Some(request) = cancel {
+        plan.begin_cancel(at, record, request);
+    } else if record.accepts(Request::Turn) {
         let event = wire::ExecutionTerminatedEvent { input: output, recurse };
         request_termination(plan, at, record, event);
-    } else if recurse {
-        if plan.predates(Feature::Families) && from.is_none() {
-            return receipt;
-        }
-        // The orchestration has ended, but its children may still run.
-        let children = read::children(plan.view, at, record.generation);
-        let record = InstanceRecord { starts_no_handler: no_handler, ..record };
-        let cascade = TerminationCascade { output, cancel };
-        plan.terminate_children(at, &record, &children, &cascade, &mut receipt);
+    } else if requester == Requester::Client || !plan.needs_undoing(at, &record) {
+        // A schedule repeats its termination for each planned time, which must not start an undoing beside a running step.
+        plan.cut_cancel_short(at, record);
     }
     receipt
 }
@@ -165,11 +161,11 @@ fn request_termination(
     mut record: InstanceRecord,
     event: wire::ExecutionTerminatedEvent,
 ) {
-    if record.hold.is_some() {
+    if record.is_held() {
         record.termination_cascade =
             event.recurse.then(|| TerminationCascade { output: event.input.clone(), cancel: None });
     }
-    if !record.has_run || record.hold.is_some() {
+    if !record.has_run || record.is_held() {
         return TurnCommit::terminate_without_worker(plan, at.clone(), record, event);
     }
     record.terminating = true;
@@ -197,7 +193,7 @@ impl Plan<'_> {
     ) {
         match existing {
             Some(old)
-                if old.terminating
+                if old.is_terminating()
                     && !self.predates(Feature::TerminationBeforeReplacement)
                     && !self.needs_undoing(at, &old) =>
             {
@@ -232,7 +228,7 @@ impl TurnCommit {
         if plan.predates(Feature::FinalTerminations) {
             return answer;
         }
-        if !self.record.terminating {
+        if !self.record.is_terminating() {
             return answer;
         }
         let status =

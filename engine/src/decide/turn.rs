@@ -150,7 +150,7 @@ impl TurnCommit {
             }
             appended.push(without_start(&event).unwrap_or(event));
         }
-        if record.terminating {
+        if record.is_terminating() {
             // If the termination also applies to the children, they are terminated when this orchestration ends
             // (R2.51).
             record.termination_cascade = cascade_in(&appended).or(record.termination_cascade);
@@ -363,7 +363,7 @@ impl TurnCommit {
         }
         plan.send_deferred_messages(&self.at, &mut self.record);
         let remaining = read::first_position(plan.view, &self.at, self.processed);
-        if self.record.suspension.is_none() {
+        if !self.record.is_suspended() {
             self.record.status = OrchestrationStatus::Running.into();
         }
         plan.record_suspension(&self.at, &mut self.record, remaining);
@@ -413,7 +413,7 @@ impl TurnCommit {
 
     /// Only a completion has a next run, and not after a request to terminate.
     fn next_run(&self, plan: &Plan<'_>, status: OrchestrationStatus) -> Option<NextRun> {
-        let may_follow = status == OrchestrationStatus::Completed && !self.record.terminating;
+        let may_follow = status == OrchestrationStatus::Completed && !self.record.is_terminating();
         if !may_follow || self.record.raised_events == 0 {
             return None;
         }
@@ -428,7 +428,7 @@ impl TurnCommit {
         mut next_run: Option<&mut NextRun>,
     ) {
         let (view, at) = (plan.view, self.at.clone());
-        if plan.predates(Feature::KeptEvents) && next_run.is_none() && self.record.cancel.is_none()
+        if plan.predates(Feature::KeptEvents) && next_run.is_none() && !self.record.is_cancelling()
         {
             return plan.clear_inbox(&at);
         }
@@ -441,7 +441,7 @@ impl TurnCommit {
                 continue;
             }
             plan.push(Event::EventTaken { at: at.clone(), position });
-            if self.record.terminating && self.record.termination_cascade.is_none() {
+            if self.record.is_terminating() && self.record.termination_cascade.is_none() {
                 self.record.termination_cascade = cascade_in([&event]);
             }
             plan.keep_event(&at, &mut self.record, event);

@@ -9,7 +9,7 @@ use super::generation_end::Ending;
 use crate::command::Feature;
 use crate::sizes::InstanceSizes;
 use crate::state::tables::TASKS;
-use crate::state::{ActionKey, InstanceKey, InstanceRecord, TaskRecord};
+use crate::state::{ActionKey, InstanceKey, InstanceRecord, Phase, TaskRecord};
 use crate::{Effect, Event, read};
 
 type Activities = Vec<(ActionKey, TaskRecord)>;
@@ -158,5 +158,5 @@ impl Plan<'_> {
 
 /// Whether the orchestration has completed without closing its activities.
 fn has_left_activities(record: &InstanceRecord) -> bool {
-    record.keeps_activities && record.status() == Completed
+    record.keeps_activities && record.phase() == Phase::Completed
 }

@@ -54,7 +54,7 @@ impl TurnCommit {
     ) {
         let appended = std::mem::take(&mut self.appended);
         plan.append(&self.at, &mut self.record, appended);
-        let is_cancelled = self.record.cancel.is_some();
+        let is_cancelled = self.record.is_cancelling();
         let undoing = Undoing { end: end.clone(), event_id, since: self.now, is_cancelled };
         self.record = InstanceRecord {
             status: OrchestrationStatus::Running.into(),

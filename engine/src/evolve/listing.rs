@@ -21,7 +21,7 @@ pub(super) fn write_record(
     record: &InstanceRecord,
     changes: &mut Changes,
 ) {
-    let is_held = record.hold.is_some();
+    let is_held = record.is_held();
     if record.indexed_status == Some(record.status) && record.is_counted_as_held == is_held {
         return INSTANCES.put(changes, at, record);
     }
@@ -99,8 +99,7 @@ pub(super) fn replace_parent_and_hold(
             CHILDREN_BY_PARENT.put(changes, child_key(parent, at), &());
         }
     }
-    let [was_held, is_held] =
-        [old, new].map(|it| u64::from(it.is_some_and(|it| it.hold.is_some())));
+    let [was_held, is_held] = [old, new].map(|it| u64::from(it.is_some_and(|it| it.is_held())));
     if was_held != is_held {
         let count = HELD_COUNTS.get(&Overlay::new(view, changes), at.hub).unwrap_or(0);
         match (count + is_held).saturating_sub(was_held) {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::{has_unawaited_activities, hub_closed, hub_frozen};
 use crate::state::tables::{DUE_ENDS, END_RULES, UNDOINGS};
 use crate::state::{
-    CancelRecord, Deadline, EndRules, HandlerRef, HubId, InstanceKey, InstanceRecord,
+    CancelRecord, Deadline, EndRules, HandlerRef, HubId, InstanceKey, InstanceRecord, Phase,
 };
 use crate::view::View;
 
@@ -84,7 +84,8 @@ pub(crate) fn current_deadline(
     hub: HubId,
     record: &InstanceRecord,
 ) -> Option<Deadline> {
-    if record.deadline.is_none() || record.cancel.is_some() || record.is_terminal() {
+    // Users still see the deadline while a termination waits for its turn.
+    if record.deadline.is_none() || record.phase() > Phase::Terminating {
         return None;
     }
     END_RULES.get(view, hub)?.current_deadline(record)

@@ -102,7 +102,8 @@ pub(crate) fn completion(
 }
 
 /// Maximum length of an excerpt, in characters.
-const EXCERPT_LENGTH: usize = 200;
+#[doc(hidden)]
+pub const EXCERPT_LENGTH: usize = 200;
 
 /// Number of events at the end of a history that can contain the cause of a failure.
 const CAUSE_EVENTS: usize = 16;

@@ -62,6 +62,8 @@ pub use idle_entities::{Idleness, entities_changed_before, idleness};
 pub(crate) use inbox::{
     first_event, first_position, inbox, inbox_one_by_one, inbox_positions, unprocessed_events,
 };
+#[doc(hidden)]
+pub use instance::EXCERPT_LENGTH;
 pub(crate) use instance::{active, completion, input, root_cause};
 pub use instance::{excerpt, head, short_error_type, state, wraps_step_error};
 pub use jobs::{GetJobs, JobsAnswer, running_jobs};

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use super::{active, task};
 use crate::command::CompleteActivity;
 use crate::decide::start::hash_seed;
+use crate::state::Request;
 use crate::{InstanceRecord, View, WorkClass};
 
 /// An event that a proposed command will put into the inbox of an orchestration.
@@ -30,7 +31,7 @@ impl ExpectedEvent {
     pub fn of(view: &dyn View, command: &CompleteActivity, now: i64) -> Option<ExpectedEvent> {
         let item = command.task.key();
         let record = active(view, &item.at, item.generation)?;
-        if record.pending != 1 || record.suspension.is_some() || record.cancel.is_some() {
+        if record.pending != 1 || record.is_suspended() || !record.accepts(Request::Turn) {
             return None;
         }
         let time = now.max(record.updated);

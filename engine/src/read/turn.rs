@@ -15,7 +15,7 @@ use crate::event::{
     EventCategory, NO_ID, event_type, orchestrator_started, time_of, without_start,
 };
 use crate::state::keys::Raw;
-use crate::state::{ChunkEvents, HistoryRows, InstanceKey, InstanceRecord, Position};
+use crate::state::{ChunkEvents, HistoryRows, InstanceKey, InstanceRecord, Position, Request};
 use crate::view::{View, continue_if};
 
 /// A turn: the work item with which a worker continues an orchestration.
@@ -140,7 +140,7 @@ pub fn turn_without_history(
         // A starting event comes first in its turn. Otherwise an earlier event could complete the orchestration, and the
         // event would count as seen. Only the first turn of a run has it after `executionStarted`, so each run takes one.
         let starting = without_start(&event);
-        if starting.is_some() && taken > u32::from(!record.has_run) && !record.terminating {
+        if starting.is_some() && taken > u32::from(!record.has_run) && !record.is_terminating() {
             return ControlFlow::Break(());
         }
         let event = starting.unwrap_or(event);
@@ -218,7 +218,7 @@ pub fn turn_without_history(
 /// Returns `None` if no termination was requested, or if too many events are ahead of it. A worker must process those
 /// events first.
 pub fn termination(view: &dyn View, at: &InstanceKey, now: i64) -> Option<Command> {
-    let record = head(view, at).filter(|record| record.terminating)?;
+    let record = head(view, at).filter(InstanceRecord::is_terminating)?;
     // No worker will replay this turn, so do not load the history.
     let budget = TurnBudget { bytes: TERMINATION_BYTES, history_bytes: Some(0) };
     if let Some(Ok(Turn { id, new_events, .. })) = turn(view, at, now, budget, TurnEvents::Inbox)
@@ -238,7 +238,7 @@ pub fn termination(view: &dyn View, at: &InstanceKey, now: i64) -> Option<Comman
     }
     // The termination may already be in the history. While an orchestration is suspended, a Go worker consumes the
     // termination event but does not end the orchestration (R4.65).
-    if record.suspension.is_none() || record.critical_section.is_some() {
+    if !record.is_suspended() || record.critical_section.is_some() {
         return None;
     }
     let last_turn = HistoryRows::of(at, record.generation).row(view, record.last_chunk)?;
@@ -264,7 +264,7 @@ pub fn turn_is_current(view: &dyn View, id: &TurnId) -> bool {
 /// Returns the orchestration of a turn and the inbox events of the turn. Returns `None` if the history or these events
 /// have changed since the turn was created, and after a cancel.
 pub(crate) fn current_turn(view: &dyn View, id: &TurnId) -> Option<(InstanceRecord, InboxEvents)> {
-    let record = active(view, &id.at(), id.generation).filter(|it| it.cancel.is_none())?;
+    let record = active(view, &id.at(), id.generation).filter(|it| it.accepts(Request::Turn))?;
     #[cfg(feature = "testing")]
     if durahub_proto::mistakes::Mistake::AcceptStaleTurn.is_on()
         && record.history_events != id.history_events

@@ -116,7 +116,7 @@ pub fn misplaced_action(
     actions: &[OrchestratorAction],
 ) -> Option<TaskFailureDetails> {
     let at = turn.at();
-    let record = read::active(view, &at, turn.generation).filter(|it| !it.terminating)?;
+    let record = read::active(view, &at, turn.generation).filter(|it| !it.is_terminating())?;
     if is_renumbered(actions) || has_only_new_ids(view, &at, &record, actions) {
         return None;
     }

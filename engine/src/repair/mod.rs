@@ -22,10 +22,8 @@ mod steps;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use durahub_proto::wire::OrchestrationStatus;
-
 use crate::command::RepairOptions;
-use crate::state::{InstanceRecord, SkipReason};
+use crate::state::{InstanceRecord, Request, SkipReason};
 
 pub use failures::{is_nondeterminism, nondeterminism_in};
 pub use family::{Preview, PreviewRefusal};
@@ -121,7 +119,7 @@ impl Rewrite {
         if record.is_cancelling() {
             return Err((SkipReason::Cancelling, Vec::new()));
         }
-        if step.is_none() && record.status() == OrchestrationStatus::Failed {
+        if step.is_none() && record.accepts(Request::Rewind) {
             if !record.undone_with.is_empty() {
                 return Err((SkipReason::UndoneAncestor, Vec::new()));
             }

@@ -10,7 +10,7 @@ use super::{
     ChildNeed, History, Refusal, Rewrite, Step, StepEffect, StepKind, StepRef, knows_open_calls,
 };
 use crate::command::RepairOptions;
-use crate::state::{InstanceRecord, SkipReason};
+use crate::state::{InstanceRecord, Request, SkipReason};
 
 /// Decides what a reset to the step `wanted` does to each step. For example, a reset to `charge`:
 ///
@@ -27,7 +27,8 @@ pub(super) fn reset(
     options: Option<&RepairOptions>,
 ) -> Result<Rewrite, Refusal> {
     let target = find(history, wanted).ok_or((SkipReason::NoSuchStep, Vec::new()))?;
-    if record.terminating {
+    // `Rewrite::of` has refused the phases of a cancel.
+    if !record.accepts(Request::Reset) {
         return Err((SkipReason::Terminating, Vec::new()));
     }
     let end = history.steps[target].first;

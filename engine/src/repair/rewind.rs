@@ -15,14 +15,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use durahub_proto::wire::TaskFailureDetails;
 use durahub_proto::wire::history_event::EventType;
-use durahub_proto::wire::{OrchestrationStatus, TaskFailureDetails};
 
 use super::failures::{is_nondeterminism, is_step_error, quotes, quotes_a_step};
 use super::retry_timers::{PendingRetries, closing_timers};
 use super::{ChildNeed, History, Refusal, Rewrite, Step, StepEffect, StepKind, knows_open_calls};
 use crate::command::RepairOptions;
-use crate::state::{InstanceRecord, SkipReason};
+use crate::state::{InstanceRecord, Request, SkipReason};
 
 pub(super) fn rewind(
     history: &History,
@@ -30,9 +30,8 @@ pub(super) fn rewind(
     options: Option<&RepairOptions>,
 ) -> Result<Rewrite, Refusal> {
     let end = history.stored.saturating_sub(1);
-    let (OrchestrationStatus::Failed, Some(EventType::ExecutionCompleted(completed))) =
-        (record.status(), history.event(end))
-    else {
+    let last_event = history.event(end).filter(|_| record.accepts(Request::Rewind));
+    let Some(EventType::ExecutionCompleted(completed)) = last_event else {
         return Err((SkipReason::WrongStatus, Vec::new()));
     };
     check_allowed(history, end, options)?;

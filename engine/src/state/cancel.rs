@@ -127,24 +127,7 @@ impl HandlerRef {
 }
 
 impl InstanceRecord {
-    /// Whether a cancel waits for the open steps of the orchestration, or for its undoing.
-    #[doc(hidden)]
-    pub fn is_cancelling(&self) -> bool {
-        self.cancel.is_some() && !self.is_terminal()
-    }
-
     pub(crate) fn has_running_handler(&self) -> bool {
         self.handler.as_deref().is_some_and(HandlerRef::is_running)
-    }
-
-    /// The end of the grace, or else the deadline. A deadline waits for the end of a suspension.
-    pub(crate) fn end_due(&self) -> Option<i64> {
-        let due = match &self.cancel {
-            Some(cancel) if cancel.has_no_time_limit || self.awaits_handler() => return None,
-            Some(cancel) => cancel.children_until.unwrap_or(cancel.request.until),
-            None if self.suspension.is_some() => return None,
-            None => self.deadline?.due,
-        };
-        (!self.is_terminal()).then_some(due)
     }
 }

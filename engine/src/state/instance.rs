@@ -300,22 +300,6 @@ impl Suspension {
 }
 
 impl InstanceRecord {
-    /// Whether the orchestration has ended.
-    pub fn is_terminal(&self) -> bool {
-        is_terminal(self.status())
-    }
-
-    /// Whether a worker may receive the waiting events. A scheduled start, a suspension or a cancel prevents it (R2.6, R4.64).
-    pub fn is_dispatchable(&self) -> bool {
-        let held = (self.suspension.is_some() || self.awaits_consent) && !self.terminating;
-        !self.is_terminal() && self.start_timer.is_none() && !held && self.cancel.is_none()
-    }
-
-    /// Whether a rewind has begun the current generation.
-    pub fn is_rewound(&self) -> bool {
-        self.rewinding || !self.hidden.is_empty()
-    }
-
     /// The parent that waits for the result of this orchestration, if there is one.
     pub fn parent(&self) -> Option<Parent> {
         Some(Parent { info: self.parent.clone()?, link: self.link? })
@@ -353,10 +337,4 @@ impl InstanceRecord {
     pub fn filter_version(&self) -> &str {
         self.version.as_ref().map_or("", Text::as_str)
     }
-}
-
-/// Whether a status is terminal. Only a restart, id reuse, rewind or reset changes a terminal status.
-pub fn is_terminal(status: OrchestrationStatus) -> bool {
-    use OrchestrationStatus::{Canceled, Completed, Failed, Terminated};
-    matches!(status, Completed | Failed | Terminated | Canceled)
 }

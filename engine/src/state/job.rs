@@ -6,7 +6,7 @@
 use durahub_proto::Text;
 use durahub_proto::wire::OrchestrationStatus;
 
-use super::ListCursor;
+use super::{ListCursor, Phase, Request};
 use crate::command::RepairOptions;
 use crate::read::ListFilter;
 
@@ -151,18 +151,30 @@ impl JobAction {
 
     /// Whether the action changes an orchestration with this status.
     pub fn applies_to(self, status: OrchestrationStatus) -> bool {
-        use OrchestrationStatus::{Failed, Pending, Running, Suspended};
-        match self {
+        use OrchestrationStatus::{Pending, Running, Suspended};
+        let fits_flags = match self {
             JobAction::Suspend => matches!(status, Pending | Running),
             JobAction::Resume => status == Suspended,
-            JobAction::Terminate | JobAction::Cancel | JobAction::RaiseEvent => {
-                !super::is_terminal(status)
-            }
-            JobAction::Rewind => status == Failed,
+            // A pending orchestration has no step.
             JobAction::Reset => status != Pending,
-            JobAction::Restart | JobAction::RestartWithNewId | JobAction::Purge => {
-                super::is_terminal(status)
-            }
+            _ => true,
+        };
+        fits_flags && Phase::of_status(status).accepts(self.request())
+    }
+
+    /// The row of the action in the table of [`Phase::verdict`].
+    #[doc(hidden)]
+    pub fn request(self) -> Request {
+        match self {
+            JobAction::Suspend => Request::Suspend,
+            JobAction::Resume => Request::Resume,
+            JobAction::Terminate => Request::Terminate,
+            JobAction::Cancel => Request::Cancel,
+            JobAction::RaiseEvent => Request::CheckedEvent,
+            JobAction::Rewind => Request::Rewind,
+            JobAction::Reset => Request::Reset,
+            JobAction::Restart | JobAction::RestartWithNewId => Request::Restart,
+            JobAction::Purge => Request::Purge,
         }
     }
 }

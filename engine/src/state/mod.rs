@@ -22,6 +22,7 @@ pub(crate) mod long_keys;
 pub mod message;
 mod name_pattern;
 mod permit;
+mod phase;
 mod repair;
 mod request_key;
 mod schedule;
@@ -55,7 +56,7 @@ pub use entity::{
 pub(crate) use history::HistoryRows;
 pub(crate) use history_chunk::{ChunkEvents, encode_chunk};
 pub use hub::{DeletedHubRecord, HubId, HubRecord, RetentionRecord};
-pub use instance::{InstanceRecord, Suspension, TerminationCascade, is_terminal};
+pub use instance::{InstanceRecord, Suspension, TerminationCascade};
 pub use job::{
     EarlierProgress, JOBS_KEPT, JobAction, JobProgress, JobRecord, JobSpec, JobState, SKIPPED_KEPT,
     SkipReason, SkippedInstance,
@@ -70,6 +71,9 @@ pub use permit::{
     CounterKey, LIMITS_MAX, LimitCounter, PermitKey, PermitRank, PermitRecord, PermitWaiter,
     WorkLimit, WorkLimits,
 };
+pub use phase::is_terminal;
+#[doc(hidden)]
+pub use phase::{Phase, Request, Verdict};
 pub use repair::{
     EARLIER_EXECUTIONS_MAX, EarlierExecution, Hold, INTERVENTIONS_MAX, Intervention, NextAttempt,
 };

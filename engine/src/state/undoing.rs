@@ -1,9 +1,8 @@
-//! The parts of an instance record for a handler that undoes. `decide/undoing.rs` explains its phases.
+//! The parts of an instance record for a handler that undoes. `decide/undoing.rs` explains its steps.
 
 use durahub_proto::wire;
 
-use super::NamePattern;
-use super::{CancelRecord, InstanceRecord};
+use super::{InstanceRecord, NamePattern};
 
 /// Each descendant stores the names of its ancestors. Above this number, they count as unknown.
 const NAMES_MAX: usize = 32;
@@ -60,29 +59,6 @@ impl Ancestors {
 }
 
 impl InstanceRecord {
-    /// The cancel that a user, a deadline or an ancestor has requested.
-    #[doc(hidden)]
-    pub fn requested_cancel(&self) -> Option<&CancelRecord> {
-        match &self.undoing {
-            Some(undoing) if !undoing.is_cancelled => None,
-            _ => self.cancel.as_deref(),
-        }
-    }
-
-    /// Whether the handler has its input, and the orchestration only waits for the end of this handler.
-    #[doc(hidden)]
-    pub fn awaits_handler(&self) -> bool {
-        self.undoing.is_some() && self.handler.is_some()
-    }
-
-    /// Whether the orchestration is active, but will end as terminated.
-    #[doc(hidden)]
-    pub fn is_being_terminated(&self) -> bool {
-        let end = self.undoing.as_ref().map(|it| it.end.orchestration_status());
-        (self.terminating && !self.is_terminal())
-            || end == Some(wire::OrchestrationStatus::Terminated)
-    }
-
     /// Whether the own handler may have undone a step of this generation.
     pub(crate) fn is_undone(&self) -> bool {
         self.handler.as_ref().is_some_and(|it| it.undoes && it.has_begun_step)

@@ -13,6 +13,7 @@
 //! - [`endings`] mixes all ways to end at random, and guards the results of the released command sets.
 //! - [`counts`] compares the stored counts with the instances. [`jobs`] repeats and reorders the steps of jobs.
 //! - [`permits`] checks the limits of task hubs.
+//! - [`phases`] plants illegal combinations of fields.
 //! - [`repairs`] rewinds and resets random programs.
 //! - [`repartition`] moves rows into other partitions, and freezes task hubs.
 //! - [`requests`] repeats events and calls with keys, and starts orchestrations with events.
@@ -37,6 +38,7 @@ mod message_simulation;
 pub(crate) mod partition;
 mod payloads;
 mod permits;
+mod phases;
 mod random;
 mod repairs;
 mod repartition;

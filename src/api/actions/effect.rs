@@ -29,12 +29,15 @@ pub(crate) fn no_effect_with(
     {
         return None;
     }
+    let phase = ending.phase(status);
+    if !phase.is_being_undone() || phase.accepts(action.info().in_job.request()) {
+        return no_effect(action, status);
+    }
     let reason = match (action, &ending.handler_instance_id) {
-        _ if ending.undoing_since.is_none() => return no_effect(action, status),
         (Action::Terminate, Some(handler)) => {
             format!("is being undone; to end this wait, terminate its handler {handler}")
         }
-        (Action::Raise, Some(_)) | (Action::Suspend, _) => {
+        (Action::Raise | Action::Suspend, _) => {
             "is being undone, and its code runs no more".to_owned()
         }
         _ => return no_effect(action, status),

@@ -5,6 +5,7 @@ use utoipa::ToSchema;
 
 use super::{InstanceStatus, Time};
 use crate::engine::read::EndState;
+use crate::engine::state::Phase;
 
 /// The cancel, the deadline and the handler of an orchestration.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
@@ -69,6 +70,19 @@ impl Ending {
             handler_status: handler.as_ref().map(|it| it.status().into()),
             handler_instance_id: handler.map(|it| it.instance),
             handler_of,
+        }
+    }
+
+    /// The phase as far as a client sees it. A termination that waits for its turn looks like [`Phase::Active`].
+    pub(crate) fn phase(&self, status: InstanceStatus) -> Phase {
+        match Phase::of_status(status.wire()) {
+            _ if self.undoing_since.is_some() && self.handler_instance_id.is_some() => {
+                Phase::Undoing
+            }
+            _ if self.undoing_since.is_some() => Phase::Stopping,
+            Phase::Active if self.cause.is_some() => Phase::Cancelling,
+            Phase::Terminated if self.cause.is_some() => Phase::Cancelled,
+            phase => phase,
         }
     }
 

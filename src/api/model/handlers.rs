@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tonic::Status;
 
 use super::{Action, HubView, InstanceStatus, StepKind, StepState, excerpt};
-use crate::engine::state::{EndRules, HANDLER_TAG, HandlerRule};
+use crate::engine::state::{EndRules, HANDLER_TAG, HandlerRule, Request};
 use crate::input::choice::most_similar;
 use crate::input::words::exactly;
 use crate::policy::handlers;
@@ -44,7 +44,7 @@ impl HubView {
             return Ok(None);
         }
         let record = self.details(id).await?.record;
-        let Some(mut record) = record.filter(|it| !it.is_terminal() && !it.awaits_handler()) else {
+        let Some(mut record) = record.filter(|it| it.accepts(Request::Terminate)) else {
             return Ok(None);
         };
         if action == Action::Cancel {

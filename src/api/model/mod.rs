@@ -166,12 +166,8 @@ impl Api {
                     record.history_events,
                     record.status,
                     record.raised_events,
-                    (
-                        record.terminating,
-                        record.cancel.is_some(),
-                        record.handler.as_ref().map(|it| it.status),
-                    ),
-                    (record.hold.is_some(), record.interventions.last().map(|it| it.time)),
+                    (record.phase() as u8, record.handler.as_ref().map(|it| it.status)),
+                    (record.is_held(), record.interventions.last().map(|it| it.time)),
                 ));
                 if record.pending > 0 {
                     let newest = record.next_number.saturating_sub(VERSIONED_INSTANCES as u64);

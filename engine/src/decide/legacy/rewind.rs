@@ -15,7 +15,7 @@ use crate::event::{NO_ID, history};
 use crate::reply::{CommandResult, Rejection, Reply};
 use crate::state::message::{ChildRef, MessageBody, Parent, RewindMessage};
 use crate::state::{
-    ActionKey, ChildRecord, FORMAT, InstanceKey, InstanceRecord, TimerKind, TimerRecord,
+    ActionKey, ChildRecord, FORMAT, InstanceKey, InstanceRecord, Request, TimerKind, TimerRecord,
 };
 use crate::time::nanos;
 use crate::{Event, read};
@@ -24,7 +24,7 @@ pub(crate) fn rewind(plan: &mut Plan<'_>, command: Rewind) -> CommandResult {
     let wire::RewindInstanceRequest { instance_id, reason, .. } = command.request;
     let at = InstanceKey::new(command.hub, instance_id);
     let record = plan.existing(&at)?;
-    if record.status() != OrchestrationStatus::Failed {
+    if !record.accepts(Request::Rewind) {
         return Err(Rejection::NotFailed { instance: at.instance });
     }
     // Only a node that has not yet learned the cluster's command set sends this command for such an orchestration.

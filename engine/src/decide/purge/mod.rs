@@ -13,7 +13,7 @@ use super::entity_queue::EntityUpdate;
 use crate::command::{ExpireEntities, Purge, PurgeEntities};
 use crate::read::Idleness;
 use crate::reply::{CommandResult, Reply};
-use crate::state::{InstanceKey, InstanceRecord};
+use crate::state::{InstanceKey, InstanceRecord, Request};
 use crate::{Effect, Event, read};
 
 /// Maximum number of rows that one command deletes. Instance records, inbox events and index rows do not count.
@@ -55,7 +55,7 @@ impl DeletionBudget {
 impl Purge {
     /// Whether an instance may be purged. It must have ended, have the requested generation, and match the filter.
     fn matches(&self, generation: u64, record: &InstanceRecord) -> bool {
-        record.is_terminal()
+        record.accepts(Request::Purge)
             && (generation == 0 || generation == record.generation)
             && (self.statuses.is_empty() || self.statuses.contains(&record.status))
             && self.created_from.is_none_or(|from| record.created >= from)

@@ -244,7 +244,7 @@ impl ListFilter {
 
     fn includes_state(&self, record: &InstanceRecord) -> bool {
         self.includes_status(record.status())
-            && self.is_held.is_none_or(|is_held| is_held == record.hold.is_some())
+            && self.is_held.is_none_or(|is_held| is_held == record.is_held())
             && (self.jobs.is_empty() || self.jobs.contains(&record.last_job))
             && self.includes_cause(notes::end_cause(record))
     }

@@ -5,7 +5,7 @@ use durahub_proto::wire::{self, OrchestrationStatus};
 use super::{ListFilter, listed_record};
 use crate::read::instance::{completion, excerpt, root_cause, state_of};
 use crate::read::{RetriedStep, StateAnswer};
-use crate::state::{InstanceRecord, ListCursor};
+use crate::state::{InstanceRecord, ListCursor, Phase};
 use crate::view::View;
 
 /// The values of [`ListNotes::cause`]. Filters of jobs store them.
@@ -46,7 +46,8 @@ pub(in crate::read) fn listed_excerpt(
         None => cause.and_then(|_| completion(view, &at, &record)?.result).map(String::from),
     };
     // A cancelled orchestration gets no further attempt.
-    let retry = if record.cancel.is_none() { list.retried_step(view, &at, &record) } else { None };
+    let is_cancelled = record.is_cancelling() || record.phase() == Phase::Cancelled;
+    let retry = if is_cancelled { None } else { list.retried_step(view, &at, &record) };
     let notes = ListNotes {
         cause: cause.map(str::to_owned),
         reason: reason.map(|it| excerpt(&it).to_owned()),

@@ -44,6 +44,7 @@ fn check_generation(
     new: &InstanceRecord,
     have_ended: &BTreeSet<String>,
 ) {
+    assert!(old.phase() <= new.phase(), "{instance} is {:?} after {:?}", new.phase(), old.phase());
     if let Some(handler) = &old.handler {
         let now = new.handler.as_ref().map(|it| &it.instance);
         assert_eq!(now, Some(&handler.instance), "{instance} has started a second handler");

@@ -23,6 +23,7 @@ mod arguments;
 mod entities;
 mod schedules;
 mod show;
+mod tables;
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -41,7 +42,7 @@ use super::partition::{Rows, TestPartition, encoded_history, outbox};
 use super::{HUB, SECOND};
 use crate::command::{self, BatchId, TurnId};
 use crate::state::history::KEYED_BY_GENERATION;
-use crate::state::{ActionKey, ChildRecord, InstanceKey};
+use crate::state::{ActionKey, ChildRecord, EndRules, InstanceKey};
 use crate::{Command, Effect, View, read, time};
 
 type ScriptResult<T> = Result<T, Box<dyn Error>>;
@@ -139,6 +140,11 @@ impl goldenscript::Runner for ScriptPartition {
                     generation: None,
                 })))
             }
+            "cancel" => {
+                let grace = args.number::<i64>("grace")?.unwrap_or_default() * SECOND;
+                let cancel = command::Cancel { at: key(&args.next()?), reason: None, grace };
+                Ok(self.propose(Command::Cancel(cancel)))
+            }
             "suspend" => Ok(self.propose(suspend(&args.next()?, args.text("reason")))),
             "resume" => Ok(self.propose(resume(&args.next()?, args.text("reason")))),
             "rewind" => Ok(self.rewind(&args.next()?, args.text("reason"))),
@@ -154,6 +160,11 @@ impl goldenscript::Runner for ScriptPartition {
             "turn" => {
                 let instance = args.next()?;
                 Ok(self.take(&instance)? + &self.commit(&instance, &args)?)
+            }
+            "turn-of-handler" => {
+                let record = read::head(&self.partition.rows, &key(&args.next()?));
+                let handler = record.and_then(|it| it.handler).ok_or("no handler")?.instance;
+                Ok(self.take(&handler)? + &self.commit(&handler, &args)?)
             }
             "fail-turn" => {
                 let turn = self.turns.get(&args.next()?).ok_or("no turn was taken")?.clone();
@@ -224,6 +235,14 @@ impl goldenscript::Runner for ScriptPartition {
                 failed: args.retention("failed")?,
                 terminated: args.retention("terminated")?,
             }))),
+            "on-cancel" => {
+                let name = args.next()?.to_lowercase();
+                let mut rules = EndRules { revision: 1, ..Default::default() };
+                let setting = format!("{}{name}", EndRules::ON_CANCEL);
+                rules.undoing.extend(args.value("undoes").map(|_| setting));
+                rules.on_cancel.insert(name, args.next()?);
+                Ok(self.propose(Command::CopyEndRules(command::CopyEndRules { hub: HUB, rules })))
+            }
             "delete-hub" => {
                 let delete = command::DeleteHub { name: args.next()? };
                 Ok(self.propose(Command::DeleteHub(delete)))
@@ -255,6 +274,7 @@ impl goldenscript::Runner for ScriptPartition {
                 Ok(lines(open.iter().map(|open| show_effect(&open.effect))))
             }
             "rows" => Ok(self.count_rows()),
+            "tables" => Ok(tables::show_tables(&self.partition.rows)),
             "counts" => Ok(lines(self.counted.drain(..).map(|effect| show_effect(&effect)))),
             _ => self.run_entity_command(&command.name, &mut args),
         }

@@ -16,7 +16,7 @@ use crate::tests::builders::decode_event;
 use crate::tests::partition::Rows;
 use crate::{Effect, Event, WorkClass, read, time};
 
-fn status_name(status: OrchestrationStatus) -> &'static str {
+pub(super) fn status_name(status: OrchestrationStatus) -> &'static str {
     status.as_str_name().trim_start_matches("ORCHESTRATION_STATUS_")
 }
 
@@ -225,7 +225,7 @@ pub(crate) fn is_for_counting(effect: &Effect) -> bool {
     )
 }
 
-fn show_message(message: &MessageRecord) -> String {
+pub(super) fn show_message(message: &MessageRecord) -> String {
     let text = |text: &Option<Text>| format!("{:?}", text.as_ref().map(|text| text.as_str()));
     let body = match message.body.as_ref().expect("a message has a body") {
         MessageBody::Start(it) => format!("start {}", it.request.name),

@@ -17,6 +17,7 @@ use super::{HubView, InstanceStatus, ItemKind, MINUTE, Percentiles, Time, excerp
 use crate::dispatch::reporting::names::figures::{self, first_minute};
 use crate::dispatch::reporting::time_series::SAMPLES;
 use crate::engine::read;
+use crate::engine::read::EXCERPT_LENGTH;
 use crate::engine::state::{NamePattern, WorkLimit};
 use crate::partition::state_machine::EngineView;
 
@@ -114,7 +115,7 @@ impl NameHealth {
 
     /// Whether this is the whole name of one kind of work. A long name may have been cut.
     pub(crate) fn is_exact(&self) -> bool {
-        let is_short = excerpt(&format!("{} ", self.name)).len() > self.name.len();
+        let is_short = self.name.chars().count() < EXCERPT_LENGTH;
         is_short && !["", OTHER_NAMES].contains(&self.name.as_str())
     }
 
