@@ -173,7 +173,12 @@ public sealed partial class DurahubOrchestrationService : IEntityOrchestrationSe
     // Durable Functions stops by force unless the app opts out. Without a drain, each deploy would repeat activities.
     Task IOrchestrationService.StopAsync(bool isForced) => worker?.StopAsync() ?? Task.CompletedTask;
 
-    bool IOrchestrationService.IsMaxMessageCountExceeded(int currentMessageCount, OrchestrationRuntimeState runtimeState) => false;
+    // DTFx asks after each action. No other call shows the generations between the first and the last one of a work item.
+    bool IOrchestrationService.IsMaxMessageCountExceeded(int currentMessageCount, OrchestrationRuntimeState runtimeState)
+    {
+        Generations.Observe(runtimeState);
+        return false;
+    }
 
     // A pause would delay all instances. The server delays only the one whose item has failed (R3.62).
     int IOrchestrationService.GetDelayInSecondsAfterOnProcessException(Exception exception) => 0;

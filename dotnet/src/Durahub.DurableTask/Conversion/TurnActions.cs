@@ -46,6 +46,15 @@ internal static class TurnActions
         return actions;
     }
 
+    /// <summary>The other messages are results for the parent, which the server sends itself.</summary>
+    public static bool IsRequest(TaskMessage message) => message.Event is ExecutionStartedEvent or EventRaisedEvent;
+
+    /// <summary>Whether the event has an entry in <see cref="TurnOutcome.Activities"/>.</summary>
+    public static bool HasActivity(HistoryEvent written) => written is TaskScheduledEvent;
+
+    /// <summary>Whether the event has a request in <see cref="TurnOutcome.Messages"/>.</summary>
+    public static bool HasMessage(HistoryEvent written) => written is SubOrchestrationInstanceCreatedEvent or EventSentEvent;
+
     /// <summary>The requests of the first generation. Its messages are the first ones in each list.</summary>
     private static List<P.OrchestratorAction> Requests(TurnOutcome outcome)
     {
@@ -80,9 +89,8 @@ internal static class TurnActions
         (IList<HistoryEvent> first, IList<HistoryEvent> last) = (outcome.First.NewEvents, outcome.Last.NewEvents);
         IEnumerable<TaskMessage> Between(IEnumerable<TaskMessage> all, Func<HistoryEvent, bool> hasMessage) =>
             all.Skip(first.Count(hasMessage)).SkipLast(last.Count(hasMessage));
-        IEnumerable<TaskMessage> activities = Between(outcome.Activities, it => it is TaskScheduledEvent);
-        IEnumerable<TaskMessage> messages =
-            Between(outcome.Messages.Where(IsRequest), it => it is SubOrchestrationInstanceCreatedEvent or EventSentEvent);
+        IEnumerable<TaskMessage> activities = Between(outcome.Activities, HasActivity);
+        IEnumerable<TaskMessage> messages = Between(outcome.Messages.Where(IsRequest), HasMessage);
 
         var later = activities.Concat(messages).Select(ToAction).ToList();
         IEnumerable<P.HistoryEvent> carried = last.TakeWhile(it => it is not OrchestratorCompletedEvent)
@@ -115,9 +123,6 @@ internal static class TurnActions
         // The end of a generation withdraws its timers and its lock request. The server accepts only one lock request in a turn.
         return [.. Requests(outcome).Concat(later).Where(it => it.CreateTimer is null && it.SendEntityMessage?.EntityLockRequested is null)];
     }
-
-    /// <summary>The other messages are results for the parent, which the server sends itself.</summary>
-    private static bool IsRequest(TaskMessage message) => message.Event is ExecutionStartedEvent or EventRaisedEvent;
 
     private static P.OrchestratorAction ToAction(TaskMessage message)
     {

@@ -50,6 +50,7 @@ internal class TurnItem : InstanceItem
                 + "package Durahub.DurableTask, or use the version of Microsoft.Azure.DurableTask.Core that it depends on.");
         }
 
+        outcome = Generations.InOrder(outcome);
         var response = new P.OrchestratorResponse
         {
             InstanceId = InstanceId,
