@@ -3,11 +3,12 @@
 use bytes::Bytes;
 
 use super::command::Feature;
-use super::decide::{Plan, decide, deliver, freeze};
+use super::decide::{Plan, decide, deliver};
 use super::reply::{self, CommandResult, Rejection};
 use super::state::tables::TASKS;
 use super::view::{Changes, View};
 use super::{Command, Effect, Event, Stamp, evolve};
+use crate::decide::hubs::freeze;
 
 /// Result of a command: events, row changes, reply and effects.
 #[derive(Debug)]

@@ -6,10 +6,11 @@
 
 use prost::Message as _;
 
-use super::{
-    Plan, children, descendants, entity_calls, entity_queue, handlers, legacy, raise_event,
-    receipts, repair, repaired_handlers, schedules, start, terminate,
-};
+use super::endings::{descendants, handlers, receipts, terminate};
+use super::entities::{entity_calls, entity_queue};
+use super::instances::{children, raise_event, start};
+use super::repairs::{repair, repaired_handlers};
+use super::{Plan, legacy, schedules};
 use crate::apply::Applied;
 use crate::command::{Deliver, TruncateOutbox};
 use crate::reply::{self, CommandResult, Reply};

@@ -1,64 +1,38 @@
-//! Turns commands into events. Each file handles one command or a few related commands.
+//! Turns commands into events.
 //!
-//! Each function reads the rows as they were before the command and adds its events and effects to a [`Plan`]. If it
-//! rejects the command, the plan is dropped, so a rejected command changes nothing.
+//! A client suspends `order-7`. [`decide`] passes the command to `instances/suspend.rs`, which reads the record, and adds the
+//! changed record to a [`Plan`]. Each function reads the rows as they were before the command. If it rejects the command, the
+//! plan is dropped, so a rejected command changes nothing.
+//!
+//! Each feature has a folder, and `src/api` of the server has the same ones: [`instances`], [`endings`], [`repairs`],
+//! [`entities`], [`schedules`], [`hubs`] and [`jobs`]. They share [`plan`] and [`refusals`]. [`deliver`](mod@deliver) applies the
+//! messages between instances, and [`legacy`] has what only old logs need.
 
-mod actions;
-mod activity;
-mod backlog;
-mod call_entity;
-mod cancel;
-mod children;
-mod continue_as_new;
-mod counts;
-mod deadlines;
-mod delete_entity;
 mod deliver;
-mod descendants;
-mod earlier_runs;
-mod end_rules;
-mod entity_batch;
-mod entity_calls;
-mod entity_queue;
-pub(super) mod freeze;
-mod generation_end;
-mod handlers;
-mod hubs;
+mod endings;
+mod entities;
+pub(super) mod hubs;
+pub(super) mod instances;
 mod jobs;
-mod kept;
-mod key_room;
 mod legacy;
-mod new_history;
-mod outgoing;
-mod permits;
 mod plan;
-mod purge;
-mod raise_event;
-mod receipts;
 mod refusals;
-mod repair;
-mod repaired_handlers;
-mod request_keys;
+mod repairs;
 mod schedules;
-mod send_event;
-mod signal_entity;
-mod sizes;
-pub(super) mod start;
-mod step_control;
-mod suspend;
-mod terminate;
-mod terms;
-mod timers;
-mod turn;
-mod unawaited;
-mod undoing;
-mod unread_events;
 
-pub(super) use deliver::deliver;
-pub(super) use plan::Plan;
-pub(super) use request_keys::expiry_timer;
-pub(super) use signal_entity::request_ids_timer;
+pub(super) use self::deliver::deliver;
+pub(super) use self::entities::signal_entity::request_ids_timer;
+pub(super) use self::instances::request_keys::expiry_timer;
+pub(super) use self::plan::Plan;
 
+use self::endings::{cancel, descendants, end_rules, purge, terminate};
+use self::entities::{call_entity, delete_entity, entity_batch, signal_entity};
+use self::hubs::{counts, freeze, permits, records, terms};
+use self::instances::{
+    activity, earlier_runs, key_room, raise_event, request_keys, send_event, start, suspend,
+    timers, turn,
+};
+use self::repairs::{repair, step_control};
 use super::Command;
 use super::reply::{CommandResult, Reply};
 
@@ -89,12 +63,12 @@ pub(super) fn decide(plan: &mut Plan<'_>, command: Command) -> CommandResult {
         Command::Purge(command) => purge::purge(plan, command),
         Command::Sweep(_) => purge::sweep(plan),
         Command::ForceTerminate(command) => terminate::force_terminate(plan, command),
-        Command::CreateHub(command) => hubs::create_hub(plan, command),
-        Command::DeleteHub(command) => hubs::delete_hub(plan, command),
-        Command::ClearHub(command) => hubs::clear_hub(plan, command),
-        Command::ForgetHub(command) => hubs::forget_hub(plan, command),
-        Command::SetRetention(command) => hubs::set_settings(plan, command, Default::default()),
-        Command::SetHubSettings(it) => hubs::set_settings(plan, it.retention, it.values),
+        Command::CreateHub(command) => records::create_hub(plan, command),
+        Command::DeleteHub(command) => records::delete_hub(plan, command),
+        Command::ClearHub(command) => records::clear_hub(plan, command),
+        Command::ForgetHub(command) => records::forget_hub(plan, command),
+        Command::SetRetention(command) => records::set_settings(plan, command, Default::default()),
+        Command::SetHubSettings(it) => records::set_settings(plan, it.retention, it.values),
         Command::SetFrozen(command) => freeze::set_frozen(plan, command),
         Command::CountInstances(_) => counts::count_instances(plan),
         Command::CreateJob(command) => jobs::create_job(plan, command),

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use durahub_proto::wire::history_event::EventType;
 
-use super::purge::DeletionBudget;
+use super::endings::purge::DeletionBudget;
 use crate::command::Feature;
 use crate::event::{EventCategory, NO_ID, history, orchestrator_started};
 use crate::reply::Rejection;

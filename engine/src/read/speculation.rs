@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::{active, task};
 use crate::command::CompleteActivity;
-use crate::decide::start::hash_seed;
+use crate::decide::instances::start::hash_seed;
 use crate::state::Request;
 use crate::{InstanceRecord, View, WorkClass};
 

@@ -30,7 +30,7 @@ pub struct CancelRequest {
     pub undone_with: String,
 }
 
-/// Travels with a cancel to the descendants, and returns when they have ended (`decide/receipts.rs`).
+/// Travels with a cancel to the descendants, and returns when they have ended (`decide/endings/receipts.rs`).
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Receipt {
     /// Id of the orchestration that waits.

@@ -1,4 +1,4 @@
-//! The parts of an instance record for a handler that undoes. `decide/undoing.rs` explains its steps.
+//! The parts of an instance record for a handler that undoes. `decide/endings/undoing.rs` explains its steps.
 
 use durahub_proto::wire;
 

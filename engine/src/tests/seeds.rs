@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::panic::{catch_unwind, resume_unwind};
 
-use crate::decide::start::hash_seed;
+use crate::decide::instances::start::hash_seed;
 
 /// A random number generator whose numbers depend only on the seed (SplitMix64).
 pub(crate) struct Random(pub(crate) u64);

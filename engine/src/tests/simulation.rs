@@ -17,7 +17,7 @@ use super::seeds::{Counts, Random, command_set_of};
 use crate::command::{
     Deliver, Delivery, IndexTerms, Repair, RepairOptions, Revision, TruncateOutbox,
 };
-use crate::decide::start::hash_seed;
+use crate::decide::instances::start::hash_seed;
 use crate::state::Position;
 use crate::{Changes, Command, CommandResult, read, reply};
 

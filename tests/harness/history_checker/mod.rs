@@ -28,7 +28,7 @@
 //! - S13: every server returns the same history of an instance, byte by byte;
 //! - L1, L3: after the last fault every instance ends, although work was lost with a server.
 //!
-//! A client cannot see whether a purge leaves rows in the database. `engine/src/decide/purge/tests.rs` checks that.
+//! A client cannot see whether a purge leaves rows in the database. `engine/src/decide/endings/purge/tests.rs` checks that.
 //!
 //! `tests/server/harness_checks/mod.rs` tests that the checker detects each violation.
 

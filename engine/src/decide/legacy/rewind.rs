@@ -7,10 +7,11 @@ use durahub_proto::wire::{self, OrchestrationStatus};
 
 use super::rewrite::{Rewritten, rewrite};
 use crate::command::Rewind;
-use crate::decide::new_history::{ExecutionIds, append_all};
-use crate::decide::outgoing::start_child;
-use crate::decide::start::{create, new_execution_id, start_by_message};
-use crate::decide::{Plan, entity_calls};
+use crate::decide::Plan;
+use crate::decide::entities::entity_calls;
+use crate::decide::instances::outgoing::start_child;
+use crate::decide::instances::start::{create, new_execution_id, start_by_message};
+use crate::decide::repairs::new_history::{ExecutionIds, append_all};
 use crate::event::{NO_ID, history};
 use crate::reply::{CommandResult, Rejection, Reply};
 use crate::state::message::{ChildRef, MessageBody, Parent, RewindMessage};

@@ -18,7 +18,7 @@ use durahub_proto::wire::{HistoryEvent, SubOrchestrationInstanceCreatedEvent};
 use prost::Message as _;
 use prost_types::Timestamp;
 
-use crate::decide::new_history::{ExecutionIds, replace_execution_ids};
+use crate::decide::repairs::new_history::{ExecutionIds, replace_execution_ids};
 use crate::state::{ActionKey, ChildRecord};
 
 /// The data with which the new generation begins.

@@ -1,0 +1,250 @@
+//! `Cancel` ends an orchestration after its running steps, so that its handler can undo them.
+//!
+//! 1. The command marks the record and the open activities. No worker gets them any more, and a running turn is stale.
+//!    The descendants are cancelled too.
+//! 2. Results still arrive in the inbox. The leader withdraws the activities that it has never sent.
+//! 3. The command after which nothing is open terminates the orchestration. So does the end of the grace.
+//!
+//! If the handler undoes, the end then waits for it too (`undoing.rs`).
+
+use durahub_proto::wire;
+use durahub_proto::wire::history_event::EventType;
+
+use crate::command::{Cancel, Feature, WithdrawActivities};
+use crate::decide::Plan;
+use crate::decide::instances::turn::TurnCommit;
+use crate::decide::refusals::refusal;
+use crate::event::{event_type, is_call_result};
+use crate::repair::ChildNeed;
+use crate::reply::{CommandResult, Rejection, Reply};
+use crate::state::tables::TASKS;
+use crate::state::{
+    ActionKey, CancelRecord, CancelRequest, ChildRecord, InstanceKey, InstanceRecord, Phase,
+    Receipt, Request, TaskRecord, TerminationCascade, Verdict,
+};
+use crate::{Effect, Event, View, read};
+
+/// See [`CancelRecord::children_until`]. In nanoseconds.
+const WAIT_FOR_CHILDREN: i64 = 60 * 1_000_000_000;
+
+pub(crate) fn cancel(plan: &mut Plan<'_>, command: Cancel) -> CommandResult {
+    let Cancel { at, reason, grace } = command;
+    let mut record = plan.existing(&at)?;
+    if record.is_terminal() && plan.drop_unawaited(&at, &mut record) {
+        plan.write(&at, record);
+        return Ok(Reply::Done);
+    }
+    match record.phase().verdict(Request::Cancel) {
+        Verdict::Refused => return Err(refusal(&at, record.phase())),
+        Verdict::Ignored => return Ok(Reply::Done),
+        Verdict::Accepted => {}
+    }
+    let until = plan.clock.saturating_add(grace);
+    plan.begin_cancel(&at, record, CancelRequest { reason, until, ..Default::default() });
+    Ok(Reply::Done)
+}
+
+pub(crate) fn withdraw_activities(
+    plan: &mut Plan<'_>,
+    command: WithdrawActivities,
+) -> CommandResult {
+    let WithdrawActivities { at, generation, activities } = command;
+    let mut record = read::active(plan.view, &at, generation).ok_or(Rejection::TaskNotOpen)?;
+    let cancel = record.cancel.as_mut().ok_or(Rejection::TaskNotOpen)?;
+    for number in activities {
+        let item = ActionKey { at: at.clone(), generation, number };
+        if let Some(task) = read::task(plan.view, &item) {
+            cancel.unsent.push(task.task_id);
+            plan.push(Event::TaskClosed { item });
+        }
+    }
+    plan.write(&at, record);
+    Ok(Reply::Done)
+}
+
+impl Plan<'_> {
+    /// Cancels an active orchestration. If it is already being cancelled, only a shorter grace counts.
+    pub(crate) fn begin_cancel(
+        &mut self,
+        at: &InstanceKey,
+        mut record: InstanceRecord,
+        request: CancelRequest,
+    ) {
+        let ends_earlier =
+            record.cancel.as_ref().is_some_and(|it| it.request.until <= request.until);
+        if !record.accepts(Request::Cancel) || ends_earlier {
+            return;
+        }
+        if record.phase() == Phase::Active {
+            self.drop_unawaited(at, &mut record);
+            self.stop_activities(at, record.generation);
+        }
+        self.await_steps(at, record, request);
+    }
+
+    /// Cancels the descendants, and writes the record with all that it waits for.
+    pub(crate) fn await_steps(
+        &mut self,
+        at: &InstanceKey,
+        mut record: InstanceRecord,
+        request: CancelRequest,
+    ) {
+        let mut receipt = (record.cancel.is_none() && !self.predates(Feature::AllDescendants))
+            .then(|| Receipt {
+                instance: at.instance.clone(),
+                generation: record.generation,
+                ..Default::default()
+            });
+        let children = self.attach_deferred_children(at, &mut record);
+        let count = |is_open: fn(&ChildRecord) -> bool| {
+            children.iter().filter(|(_, it)| is_open(it)).count() as u32
+        };
+        let cancel = match record.cancel.take() {
+            Some(earlier) => CancelRecord {
+                request: CancelRequest { until: request.until, ..earlier.request },
+                ..*earlier
+            },
+            None => CancelRecord {
+                request,
+                since: self.stamp.now,
+                open_children: count(|child| !child.has_result),
+                open_handlers: count(ChildRecord::has_running_handler),
+                open_calls: count_open_calls(self.view, at, &record),
+                ..Default::default()
+            },
+        };
+        let mut request = cancel.request.clone();
+        record.cancel = Some(Box::new(cancel));
+        if request.undone_with.is_empty() && self.needs_undoing(at, &record) {
+            request.undone_with.clone_from(&at.instance);
+        }
+        let cascade = TerminationCascade { output: None, cancel: Some(request) };
+        self.terminate_children(at, &record, &children, &cascade, &mut receipt);
+        if let (Some(cancel), Some(receipt)) = (&mut record.cancel, receipt) {
+            cancel.open_receipts = receipt.share;
+        }
+        self.write_with_new_end(at, InstanceRecord { hold: None, ..record });
+    }
+
+    /// Returns all children. Those that wait for the first turn after a repair now report to this generation, without a rewind.
+    fn attach_deferred_children(
+        &mut self,
+        at: &InstanceKey,
+        record: &mut InstanceRecord,
+    ) -> Vec<(ActionKey, ChildRecord)> {
+        record.has_deferred_children = false;
+        let mut children = read::children(self.view, at, record.generation);
+        for (item, child) in &mut children {
+            if let Some(message) = &mut child.deferred {
+                message.need = Some(ChildNeed::AnyResult.into());
+                self.continue_child(item.clone(), child.clone());
+                child.previous_link = None;
+            }
+        }
+        children
+    }
+
+    pub(crate) fn stop_activities(&mut self, at: &InstanceKey, generation: u64) {
+        let mut activities = Vec::new();
+        for (item, task) in TASKS.with((at, generation)).rows(self.view) {
+            activities.push(item.number);
+            self.push(Event::TaskOpened {
+                item,
+                task: Box::new(TaskRecord { is_cancelled: true, ..task }),
+            });
+        }
+        if !activities.is_empty() {
+            self.emit(Effect::CancelBegan { at: at.clone(), generation, activities });
+        }
+    }
+
+    /// Handles a cancel whose [`InstanceRecord::end_due`] has passed.
+    pub(crate) fn end_grace(&mut self, at: &InstanceKey, mut record: InstanceRecord) {
+        let Some(cancel) = &mut record.cancel else { return };
+        if cancel.children_until.replace(self.clock.saturating_add(WAIT_FOR_CHILDREN)).is_some() {
+            cancel.unreported += u32::from(std::mem::take(&mut cancel.open_receipts) != 0);
+            cancel.has_no_time_limit = self.has_undoing_rule(at);
+            if !cancel.has_no_time_limit {
+                cancel.open_children = 0;
+            }
+        }
+        self.write_with_new_end(at, record);
+    }
+
+    /// Handles a termination during a cancel. It ends the grace, or else the wait for children that has followed it.
+    pub(crate) fn cut_cancel_short(&mut self, at: &InstanceKey, mut record: InstanceRecord) {
+        match record.cancel.as_mut().filter(|it| it.has_no_time_limit) {
+            Some(cancel) => {
+                cancel.open_children = 0;
+                self.write(at, record);
+            }
+            None => self.begin_cancel(
+                at,
+                record,
+                CancelRequest { until: self.clock, ..Default::default() },
+            ),
+        }
+    }
+
+    /// Terminates the orchestrations whose cancels have nothing to wait for after this command.
+    pub(crate) fn finish_cancels(&mut self) {
+        let changed = std::mem::take(&mut self.changed_cancels);
+        if !changed.is_empty() {
+            self.afterwards(|plan| changed.into_iter().for_each(|at| finish_if_ready(plan, at)));
+        }
+    }
+}
+
+fn finish_if_ready(plan: &mut Plan<'_>, at: InstanceKey) {
+    let Some(mut record) = read::head(plan.view, &at).filter(InstanceRecord::is_cancelling) else {
+        return;
+    };
+    let Some(cancel) = &record.cancel else { return };
+    if record.awaits_handler() {
+        if !record.has_running_handler() {
+            plan.advance_undoing(at, record);
+        }
+        return;
+    }
+    let has_grace = cancel.children_until.is_none();
+    if has_grace
+        && (cancel.open_calls > 0 || !TASKS.with((&at, record.generation)).is_empty(plan.view))
+    {
+        return;
+    }
+    if cancel.open_children > 0
+        || cancel.open_receipts != 0
+        || (has_grace && cancel.open_handlers > 0)
+    {
+        // The undoing of a descendant may need the same entities.
+        if record.critical_section.is_some() && plan.has_undoing_rule(&at) {
+            plan.release_locks(&at, &mut record);
+            plan.write(&at, record);
+        }
+        return;
+    }
+    if record.phase() == Phase::Stopping {
+        return plan.advance_undoing(at, record);
+    }
+    // The SDKs read an output as JSON.
+    let reason = cancel.request.reason.as_deref().unwrap_or_else(|| cancel.request.cause());
+    let input = Some(serde_json::Value::from(reason).to_string().into());
+    TurnCommit::terminate_without_worker(
+        plan,
+        at,
+        record,
+        wire::ExecutionTerminatedEvent { input, recurse: false },
+    );
+}
+
+/// An entity call has no row in the partition of its caller, so only the events show it.
+fn count_open_calls(view: &dyn View, at: &InstanceKey, record: &InstanceRecord) -> u32 {
+    let history = read::events(view, at, record.generation, record.history_events);
+    let calls = history
+        .iter()
+        .filter(|it| matches!(event_type(it), Some(EventType::EntityOperationCalled(_))))
+        .count();
+    let inbox = read::inbox_one_by_one(view, at, None).map(|(_, event)| event);
+    let results = history.into_iter().chain(inbox).filter(is_call_result).take(calls).count();
+    (calls - results) as u32
+}

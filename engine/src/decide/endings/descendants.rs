@@ -1,0 +1,147 @@
+//! Reaches the children of earlier generations (R2.51).
+//!
+//! A parent has records only for the children of its current generation, so that an eternal orchestration does not grow.
+//! Instead, the partition of each child has an index by parent. `IndexChildren` builds this index. A partition has none
+//! before the first of these commands, so replicas of older versions have the same rows until all nodes are upgraded.
+
+use super::terminate::terminate_by_message;
+use crate::Event;
+use crate::command::{Feature, IndexChildren};
+use crate::decide::Plan;
+use crate::read::{self, GetChildren, Query as _};
+use crate::reply::{CommandResult, Reply};
+use crate::state::message::{
+    ChildRef, MessageBody, ParentRef, TerminateChildrenMessage, TerminateMessage,
+};
+use crate::state::tables::{CHILD_INDEX, INSTANCES};
+use crate::state::{
+    ChildIndex, EarlierChildren, InstanceKey, InstanceRecord, Receipt, TerminationCascade,
+};
+use crate::view::{MeteredView, continue_if};
+
+/// Maximum number of records that one command reads.
+const RECORDS: usize = 128;
+
+pub(crate) fn index_children(plan: &mut Plan<'_>, command: IndexChildren) -> CommandResult {
+    let after = match CHILD_INDEX.get(plan.view, ()) {
+        Some(ChildIndex { through: None, .. }) => return Ok(Reply::Progress { done: true }),
+        index => index.and_then(|index| index.through),
+    };
+    let mut records = Vec::new();
+    INSTANCES.with(()).after(after).visit(plan.view, |at, record| {
+        records.push((at, record));
+        continue_if(records.len() < RECORDS)
+    });
+    let mut through = records.get(RECORDS - 1).map(|(at, _)| at.clone());
+    let (mut children, metered) = (Vec::new(), MeteredView::new(plan.view));
+    for (at, record) in records {
+        children.extend(record.parent_instance().map(|parent| (parent.to_owned(), at.clone())));
+        if record.first_generation.is_none()
+            && read::has_earlier_generations(&metered, &at, &record)
+        {
+            let record = Box::new(InstanceRecord { first_generation: Some(0), ..record });
+            plan.push(Event::InstanceWritten { at: at.clone(), record });
+        }
+        if metered.is_exhausted() {
+            through = Some(at);
+            break;
+        }
+    }
+    let done = through.is_none();
+    let index = ChildIndex { through, partitions: command.partitions };
+    plan.push(Event::ChildrenIndexed { children, index });
+    Ok(Reply::Progress { done })
+}
+
+/// Terminates the first matching children in this partition, and leaves the others to a further message.
+pub(crate) fn terminate_children(
+    plan: &mut Plan<'_>,
+    partition: u32,
+    message: TerminateChildrenMessage,
+) {
+    let TerminateChildrenMessage { children, output, cancel, mut receipt, no_handler } = message;
+    let (hub, found) = (children.hub, children.run(plan.view));
+    for child in found.children {
+        let from = Some(ParentRef { instance: children.parent.instance.clone(), link: child.link });
+        let message = TerminateMessage {
+            output: output.clone(),
+            recurse: true,
+            from,
+            cancel: cancel.clone(),
+            receipt: plan.split_receipt(&mut receipt),
+            no_handler,
+        };
+        let unused = terminate_by_message(plan, &InstanceKey::new(hub, child.instance), message);
+        if let (Some(receipt), Some(unused)) = (&mut receipt, unused) {
+            receipt.share ^= unused.share;
+        }
+    }
+    if let Some(after) = found.next {
+        let message = TerminateChildrenMessage {
+            children: GetChildren { after, ..children },
+            output,
+            cancel,
+            receipt,
+            no_handler,
+        };
+        plan.send_to_partition(hub, partition, MessageBody::TerminateChildren(message));
+    } else {
+        plan.return_receipts(hub, receipt);
+    }
+}
+
+impl Plan<'_> {
+    /// Terminates the children that the earlier generations of an orchestration have started.
+    pub(crate) fn terminate_earlier_children(
+        &mut self,
+        at: &InstanceKey,
+        record: &InstanceRecord,
+        cascade: &TerminationCascade,
+        receipt: &mut Option<Receipt>,
+    ) {
+        let Some(parent) = read::earlier_generations(self.view, at, record) else { return };
+        for partition in 1..=CHILD_INDEX.get(self.view, ()).map_or(0, |index| index.partitions) {
+            let message = TerminateChildrenMessage {
+                children: GetChildren { hub: at.hub, parent: parent.clone(), after: String::new() },
+                output: cascade.output.clone(),
+                cancel: cascade.cancel.clone(),
+                receipt: self.split_receipt(receipt),
+                no_handler: record.starts_no_handler,
+            };
+            self.send_to_partition(at.hub, partition, MessageBody::TerminateChildren(message));
+        }
+    }
+
+    /// Counts the children that outlast a continue-as-new. `of_last_turn` of them have no rows.
+    pub(crate) fn carry_children(
+        &self,
+        at: &InstanceKey,
+        record: &mut InstanceRecord,
+        of_last_turn: usize,
+    ) {
+        if self.predates(Feature::AllDescendants) && record.earlier_children.is_none() {
+            return;
+        }
+        let mut open = of_last_turn as u32;
+        if record.pending > 0 {
+            let children = read::children(self.view, at, record.generation);
+            open += children.iter().filter(|(_, it)| !it.has_result).count() as u32;
+        }
+        let older = record.earlier_children.filter(|it| it.open > 0);
+        let since = older.map_or(record.generation, |it| it.since);
+        let open = open.saturating_add(older.map_or(0, |it| it.open));
+        record.earlier_children =
+            (open > 0).then_some(EarlierChildren { since, carried: open, open });
+    }
+
+    /// Counts the result of a child that has outlasted a continue-as-new.
+    pub(crate) fn close_earlier_child(&mut self, at: &InstanceKey, link: ChildRef) {
+        let Some(mut record) = read::head(self.view, at) else { return };
+        if let Some(children) = &mut record.earlier_children
+            && (children.since..record.generation).contains(&link.generation)
+        {
+            children.open = children.open.saturating_sub(1);
+            self.push(Event::InstanceWritten { at: at.clone(), record: Box::new(record) });
+        }
+    }
+}

@@ -1,0 +1,240 @@
+//! Starts the handler of an orchestration that has not completed, and follows the status of this handler.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use durahub_proto::wire::orchestrator_action::OrchestratorActionType as Action;
+use durahub_proto::wire::{self, OrchestrationStatus};
+
+use crate::command::Feature;
+use crate::decide::Plan;
+use crate::decide::instances::start::hash_seed;
+use crate::repair::History;
+use crate::report::{self, INPUT_BYTES, Report};
+use crate::state::keys::Raw;
+use crate::state::message::{ChildRef, HandlerMessage, MessageBody, StartMessage};
+use crate::state::tables::{CHILDREN, END_RULES, KEPT_EVENTS};
+use crate::state::{
+    Ancestors, EndRules, HANDLER_TAG, HandlerRef, HandlerRule, InstanceKey, InstanceRecord,
+};
+use crate::work_class::inherit_tags;
+use crate::{Effect, Event, read};
+
+/// The id of a handler begins with this many characters of its instance's id. The ids of its children need room too.
+const ID_PREFIX_LENGTH: usize = 48;
+
+impl Plan<'_> {
+    /// Starts the handler of an orchestration that ends, unless it has none or has started it. Returns the report for its parent.
+    pub(crate) fn start_handler(
+        &mut self,
+        at: &InstanceKey,
+        record: &mut InstanceRecord,
+        end: &wire::ExecutionCompletedEvent,
+    ) -> Option<Box<Report>> {
+        let rules = self.rules_for_end(at, record, end.orchestration_status())?;
+        let has_completed = end.orchestration_status() == OrchestrationStatus::Completed;
+        let needs_handler = !has_completed && !record.awaits_handler();
+        let rule = if needs_handler { rules.handler_at_end(record) } else { None };
+        if rule.is_none() && record.parent.is_none() {
+            return None;
+        }
+        let history = self.final_history(at, record);
+        let mut report = self.report(&history, record);
+        if let Some(HandlerRule { name, undoes }) = rule {
+            let mut tags = BTreeMap::from([(HANDLER_TAG.to_owned(), at.instance.clone())]);
+            inherit_tags(&mut tags, &record.tags);
+            let request = wire::CreateInstanceRequest {
+                name: name.to_owned(),
+                version: record.version.clone(),
+                input: Some(
+                    report.clone().into_input(report::summary(&history, record, end)).into(),
+                ),
+                tags,
+                parent_trace_context: record.parent_trace.clone(),
+                ..Default::default()
+            };
+            let instance = handler_id(at, record.generation, self.stamp.seed);
+            let ancestors = undoes
+                .then(|| Box::new(Ancestors { await_undoing: true, ..Ancestors::below(record) }));
+            self.send(
+                at.hub,
+                &instance,
+                MessageBody::Start(StartMessage { request, ancestors, ..Default::default() }),
+            );
+            let status = OrchestrationStatus::Running.into();
+            record.handler =
+                Some(Box::new(HandlerRef { instance, status, undoes, has_begun_step: false }));
+        }
+        report.handler = record.handler.as_deref().cloned();
+        report.shrink(None, INPUT_BYTES);
+        Some(Box::new(report))
+    }
+
+    /// Returns the report of a child that has ended earlier, for its repaired parent.
+    pub(crate) fn stored_report(
+        &self,
+        at: &InstanceKey,
+        record: &InstanceRecord,
+    ) -> Option<Box<Report>> {
+        self.rules_for_end(at, record, record.status())?;
+        let mut report = self.report(&History::read(self.view, at, record), record);
+        report.handler = record.handler.as_deref().cloned();
+        report.shrink(None, INPUT_BYTES);
+        Some(Box::new(report))
+    }
+
+    fn report(&self, history: &History, record: &InstanceRecord) -> Report {
+        let mut report = report::collect(history, record);
+        if !self.predates(Feature::AllDescendants) || record.phase().is_being_undone() {
+            report.count_unreported(history, record);
+        }
+        report
+    }
+
+    /// Returns `None` if no handler can need a report of this end.
+    fn rules_for_end(
+        &self,
+        at: &InstanceKey,
+        record: &InstanceRecord,
+        status: OrchestrationStatus,
+    ) -> Option<EndRules> {
+        let is_completed_root = status == OrchestrationStatus::Completed && record.parent.is_none();
+        if is_completed_root || record.handler_of.is_some() {
+            return None;
+        }
+        END_RULES.get(self.view, at.hub).filter(|it| it.on_cancel.len() + it.on_failure.len() > 0)
+    }
+
+    /// Returns the history with the last turn and the kept events, which have no rows yet.
+    fn final_history(&self, at: &InstanceKey, record: &InstanceRecord) -> History {
+        let mut encoded = read::events(self.view, at, record.generation, record.history_events);
+        let mut kept = Vec::<Bytes>::new();
+        if record.awaits_handler() {
+            kept.extend(KEPT_EVENTS.with(at).values(self.view).into_iter().map(|Raw(event)| event));
+        }
+        for event in &self.events {
+            match event {
+                Event::HistoryAppended { at: owner, first, events, .. } if owner == at => {
+                    // The end after an undoing replaces the last row.
+                    if record.phase().is_being_undone() {
+                        encoded.truncate(*first as usize);
+                    }
+                    encoded.extend_from_slice(events)
+                }
+                Event::EventKept { at: owner, event, .. } if owner == at => {
+                    kept.push(event.clone())
+                }
+                _ => {}
+            }
+        }
+        let stored = encoded.len();
+        encoded.extend(kept);
+        History::of(at, encoded, stored, read::children(self.view, at, record.generation))
+    }
+
+    /// Returns [`InstanceRecord::handler_of`] for a new orchestration. The tag also survives the restart of a handler.
+    pub(crate) fn handled_instance(
+        &self,
+        at: &InstanceKey,
+        record: &InstanceRecord,
+    ) -> Option<String> {
+        let instance = record.tags.get(HANDLER_TAG)?;
+        if self.predates(Feature::Cancels) && !END_RULES.contains(self.view, at.hub) {
+            return None;
+        }
+        Some(instance.clone())
+    }
+
+    /// Sets [`InstanceRecord::has_begun_step`] for an action of a turn.
+    pub(crate) fn note_step_of_handler(&self, record: &mut InstanceRecord, action: &Action) {
+        let is_known = !self.predates(Feature::Undoing) || record.ancestors.is_some();
+        if is_known && record.handler_of.is_some() && !matches!(action, Action::CreateTimer(_)) {
+            record.has_begun_step = true;
+        }
+    }
+
+    /// If the orchestration is a handler, tells its new status to the instance that it handles.
+    pub(crate) fn report_handler_status(
+        &mut self,
+        at: &InstanceKey,
+        record: &InstanceRecord,
+        status: OrchestrationStatus,
+    ) {
+        let Some(handled) = &record.handler_of else { return };
+        if record.parent.is_some() {
+            return;
+        }
+        let handler = HandlerRef {
+            instance: at.instance.clone(),
+            status: status.into(),
+            has_begun_step: record.has_begun_step,
+            ..Default::default()
+        };
+        self.send(
+            at.hub,
+            handled,
+            MessageBody::HandlerChanged(HandlerMessage { handler, child: None }),
+        );
+        if status == OrchestrationStatus::Failed {
+            self.emit(Effect::HandlerFailed { at: at.clone() });
+        }
+    }
+}
+
+fn handler_id(at: &InstanceKey, generation: u64, seed: u64) -> String {
+    // One command can end several orchestrations with the same seed.
+    let hash = hash_seed(hash_seed(seed) ^ generation) ^ read::hash_event(at.instance.as_bytes());
+    format!("{:.ID_PREFIX_LENGTH$}:handler:{hash:016x}", at.instance)
+}
+
+pub(crate) fn receive_handler_status(
+    plan: &mut Plan<'_>,
+    at: &InstanceKey,
+    message: HandlerMessage,
+) {
+    let HandlerMessage { mut handler, child } = message;
+    let Some(mut record) = read::head(plan.view, at) else { return };
+    if let Some(link) = child {
+        return update_child(plan, at, record, link, handler);
+    }
+    let Some(known) = record.handler.as_deref().filter(|known| is_news(known, &handler)) else {
+        return;
+    };
+    handler.undoes = known.undoes;
+    // A restarted handler has forgotten its steps.
+    handler.has_begun_step |= known.has_begun_step;
+    if let Some(parent) = record.parent_ref() {
+        let message = HandlerMessage { handler: handler.clone(), child: Some(parent.link) };
+        plan.send(at.hub, parent.instance, MessageBody::HandlerChanged(message));
+    }
+    record.handler = Some(Box::new(handler));
+    plan.changed_cancels.extend(record.awaits_handler().then(|| at.clone()));
+    plan.push(Event::InstanceWritten { at: at.clone(), record: Box::new(record) });
+}
+
+fn update_child(
+    plan: &mut Plan<'_>,
+    at: &InstanceKey,
+    mut record: InstanceRecord,
+    link: ChildRef,
+    handler: HandlerRef,
+) {
+    // A repair moves the record of a child to the new generation, but keeps its number.
+    let item = ChildRef { generation: record.generation, ..link }.item(at.clone());
+    let Some(mut child) = CHILDREN.get(plan.view, &item) else { return };
+    let known = child.report.as_mut().and_then(|report| report.handler.as_mut());
+    let Some(known) = known.filter(|known| is_news(known, &handler)) else { return };
+    if record.is_cancelling()
+        && let Some(cancel) = &mut record.cancel
+    {
+        cancel.open_handlers += u32::from(handler.is_running());
+        cancel.open_handlers = cancel.open_handlers.saturating_sub(known.is_running().into());
+        plan.write(at, record);
+    }
+    *known = handler;
+    plan.push(Event::ChildWritten { item, child });
+}
+
+fn is_news(known: &HandlerRef, reported: &HandlerRef) -> bool {
+    known.instance == reported.instance && known.status != reported.status
+}

@@ -1,0 +1,118 @@
+//! If the handler of an orchestration undoes, the orchestration ends only after this handler (invariant S21).
+//!
+//! 1. The last turn goes into the history, but `executionCompleted` waits in the record.
+//! 2. After a failure or a termination, a cancel stops the descendants and awaits the running steps. A cancelled
+//!    orchestration has done this before its last turn.
+//! 3. The locks are released, and the handler starts.
+//! 4. The handler ends in any way, and then the orchestration ends.
+//!
+//! Until then, the orchestration is active. So its parent, its permit, its schedule and its clients wait without a rule of their own.
+//!
+//! A rule can say that its handler undoes only when all nodes know `Feature::Undoing`. So the rows decide here, and not `Plan::has`.
+
+use bytes::Bytes;
+use durahub_proto::wire::{self, OrchestrationStatus};
+
+use crate::decide::Plan;
+use crate::decide::instances::turn::TurnCommit;
+use crate::state::{
+    CancelRequest, ChunkEvents, DEFAULT_GRACE, HistoryRows, InstanceKey, InstanceRecord, Undoing,
+};
+use crate::{Event, read};
+
+impl Plan<'_> {
+    /// Whether a handler that undoes would start, if the orchestration ended now without completing.
+    pub(crate) fn needs_undoing(&self, at: &InstanceKey, record: &InstanceRecord) -> bool {
+        let rules = read::end_rules_of(self.view, at.hub).unwrap_or_default();
+        record.handler.is_none() && rules.handler_at_end(record).is_some_and(|it| it.undoes)
+    }
+
+    /// Whether any rule of a task hub has a handler that undoes.
+    pub(crate) fn has_undoing_rule(&self, at: &InstanceKey) -> bool {
+        read::end_rules_of(self.view, at.hub).is_some_and(|it| !it.undoing.is_empty())
+    }
+
+    /// Takes the next step for an orchestration that has had its last turn, and has nothing to wait for now.
+    pub(crate) fn advance_undoing(&mut self, at: InstanceKey, record: InstanceRecord) {
+        let Some(undoing) = record.undoing.clone() else { return };
+        let turn = TurnCommit::without_events(at, record, self.stamp.now);
+        if self.needs_undoing(&turn.at, &turn.record) {
+            turn.start_undoing(self, &undoing.end);
+        } else {
+            turn.end_after_undoing(self, *undoing);
+        }
+    }
+}
+
+impl TurnCommit {
+    /// Commits the last turn without its end.
+    pub(crate) fn postpone_end(
+        mut self,
+        plan: &mut Plan<'_>,
+        event_id: i32,
+        end: wire::ExecutionCompletedEvent,
+    ) {
+        let appended = std::mem::take(&mut self.appended);
+        plan.append(&self.at, &mut self.record, appended);
+        let is_cancelled = self.record.is_cancelling();
+        let undoing = Undoing { end: end.clone(), event_id, since: self.now, is_cancelled };
+        self.record = InstanceRecord {
+            status: OrchestrationStatus::Running.into(),
+            undoing: Some(Box::new(undoing)),
+            suspension: None,
+            terminating: false,
+            termination_cascade: None,
+            ..self.record
+        };
+        if is_cancelled {
+            self.start_undoing(plan, &end);
+        } else {
+            self.stop_steps(plan, end.orchestration_status());
+        }
+    }
+
+    fn stop_steps(self, plan: &mut Plan<'_>, status: OrchestrationStatus) {
+        let TurnCommit { at, mut record, children, results, to_self, .. } = self;
+        // The activities of this turn have no rows yet, so they still run (R4.26).
+        plan.stop_activities(&at, record.generation);
+        if status == OrchestrationStatus::Terminated {
+            plan.drop_unawaited(&at, &mut record);
+        }
+        for (item, child) in children {
+            plan.push(Event::ChildWritten { item, child });
+        }
+        for event in results.into_iter().chain(to_self) {
+            plan.add_to_inbox(&at, &mut record, event);
+        }
+        let cause =
+            if status == OrchestrationStatus::Failed { "has failed" } else { "was terminated" };
+        let request = CancelRequest {
+            reason: Some(format!("its ancestor {} {cause}", at.instance)),
+            until: plan.clock.saturating_add(DEFAULT_GRACE),
+            follows_failure: true,
+            ..Default::default()
+        };
+        plan.afterwards(|plan| plan.await_steps(&at, record, request));
+    }
+
+    fn start_undoing(mut self, plan: &mut Plan<'_>, end: &wire::ExecutionCompletedEvent) {
+        self.close_inbox(plan, end.orchestration_status(), None);
+        let (at, mut record) =
+            (self.at, InstanceRecord { raised_events: 0, backlog: None, ..self.record });
+        plan.give_up_activities(&at, &mut record);
+        plan.clear_timers(&at, &record);
+        plan.release_locks(&at, &mut record);
+        plan.start_handler(&at, &mut record, end);
+        plan.write_with_new_end(&at, record);
+    }
+
+    /// Writes the last row of the history again, with the end. Reads look for the cause of an end in this row.
+    fn end_after_undoing(mut self, plan: &mut Plan<'_>, undoing: Undoing) {
+        let record = &mut self.record;
+        let row = HistoryRows::of(&self.at, record.generation).row(plan.view, record.last_chunk);
+        self.appended = row.into_iter().flat_map(ChunkEvents::of).collect();
+        record.history_events = record.last_chunk;
+        record.history_bytes -= self.appended.iter().map(Bytes::len).sum::<usize>() as u64;
+        self.end(plan, undoing.event_id, undoing.end);
+    }
+}

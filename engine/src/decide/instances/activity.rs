@@ -1,0 +1,71 @@
+//! `CompleteActivity` stores the first result of an activity. Later results are rejected. `RecordLostDelivery` stores
+//! how many deliveries of the activity have ended without a result.
+
+use bytes::Bytes;
+use durahub_proto::wire::history_event::EventType;
+use durahub_proto::wire::{self};
+
+use crate::command::{CompleteActivity, RecordLostDelivery, TaskId};
+use crate::decide::Plan;
+use crate::event::{EventExtension, activity_result};
+use crate::reply::{CommandResult, Rejection, Reply};
+use crate::state::{ActionKey, InstanceKey, TaskRecord};
+use crate::{EndedRuns, Event, read};
+
+pub(crate) fn complete_activity(plan: &mut Plan<'_>, command: CompleteActivity) -> CommandResult {
+    let item = command.task.key();
+    let task = read::task(plan.view, &item).ok_or(Rejection::TaskNotOpen)?;
+    let (at, generation) = (item.at.clone(), item.generation);
+    if task.is_carried {
+        plan.close_carried(&item);
+    }
+    plan.push(Event::TaskClosed { item });
+
+    // The result of an activity can arrive after the end of the generation that scheduled the activity (R4.29).
+    if let Some(record) = read::head(plan.view, &at).filter(|it| it.generation == generation) {
+        plan.receive_result(&at, record, command.event(task.task_id, plan.stamp.now));
+    }
+    plan.emit(EndedRuns::of_activity(at, task.name, command.run_micros, command.failure.as_ref()));
+    Ok(Reply::Done)
+}
+
+pub(crate) fn record_lost_delivery(
+    plan: &mut Plan<'_>,
+    command: RecordLostDelivery,
+) -> CommandResult {
+    let item = command.task.key();
+    let task = read::task(plan.view, &item).ok_or(Rejection::TaskNotOpen)?;
+    let task = TaskRecord { lost_deliveries: command.lost_deliveries, ..task };
+    plan.push(Event::DeliveryLost { item, task: Box::new(task) });
+    Ok(Reply::Done)
+}
+
+impl CompleteActivity {
+    /// Encodes the history event of the result. `now` is the time of the command.
+    pub(crate) fn event(&self, task_scheduled_id: i32, now: i64) -> Bytes {
+        let event = match self.failure.clone() {
+            None => EventType::TaskCompleted(wire::TaskCompletedEvent {
+                task_scheduled_id,
+                result: self.result.clone(),
+            }),
+            failure_details => {
+                EventType::TaskFailed(wire::TaskFailedEvent { task_scheduled_id, failure_details })
+            }
+        };
+        activity_result(
+            self.time.unwrap_or(now),
+            event,
+            EventExtension { run_micros: self.run_micros },
+        )
+    }
+}
+
+impl TaskId {
+    pub(crate) fn key(&self) -> ActionKey {
+        ActionKey {
+            at: InstanceKey::new(self.hub, self.instance.clone()),
+            generation: self.generation,
+            number: self.number,
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! Handles the results of child orchestrations (invariant S9), and terminates all children of an orchestration (R2.51).
+
+use durahub_proto::Text;
+use durahub_proto::wire::history_event::EventType;
+use durahub_proto::wire::{self, OrchestrationStatus, TaskFailureDetails};
+
+use crate::decide::Plan;
+use crate::event::failure;
+use crate::report::Report;
+use crate::state::message::{ChildResultMessage, MessageBody, Parent, ParentRef, TerminateMessage};
+use crate::state::tables::CHILDREN;
+use crate::state::{
+    ActionKey, ChildRecord, InstanceKey, InstanceRecord, Receipt, TerminationCascade,
+};
+use crate::{Event, read};
+
+/// A generation stores reports of its children up to this size in bytes, because some commands read all its children.
+const REPORT_BYTES: u64 = 16 << 20;
+
+/// Puts the result of a child into the inbox of its parent. The result is dropped if the parent's generation has
+/// ended or already has a result of this child (R4.40).
+pub(crate) fn receive_child_result(
+    plan: &mut Plan<'_>,
+    at: &InstanceKey,
+    ended: ChildResultMessage,
+) {
+    let Some(mut record) = read::active(plan.view, at, ended.link.generation) else {
+        return plan.close_earlier_child(at, ended.link);
+    };
+    let item = ended.link.item(at.clone());
+    let child = CHILDREN.get(plan.view, &item).filter(|child| !child.has_result);
+    let Some(mut child) = child else { return };
+
+    plan.add_event(at, &mut record, answer(child.task_id, ended.result, ended.failure));
+    child.has_result = true;
+    child.report = ended.report;
+    if let Some(report) = &mut child.report {
+        // Each report leaves most of the remaining room to later ones.
+        let room = REPORT_BYTES.saturating_sub(record.report_bytes) / 16;
+        record.report_bytes += report.shrink(None, room as usize) as u64;
+    }
+    if let Some(cancel) = &mut record.cancel {
+        cancel.open_children = cancel.open_children.saturating_sub(1);
+        cancel.open_handlers += u32::from(child.has_running_handler());
+    }
+    if record.is_cancelling() || child.report.is_some() {
+        plan.write(at, record);
+    }
+    plan.push(Event::ChildWritten { item, child });
+}
+
+/// Creates the history event that contains the result of a child (R4.39).
+pub(crate) fn answer(
+    task_id: i32,
+    result: Option<Text>,
+    failure: Option<TaskFailureDetails>,
+) -> EventType {
+    match failure {
+        Some(failure) => {
+            EventType::SubOrchestrationInstanceFailed(wire::SubOrchestrationInstanceFailedEvent {
+                task_scheduled_id: task_id,
+                failure_details: Some(failure),
+            })
+        }
+        None => EventType::SubOrchestrationInstanceCompleted(
+            wire::SubOrchestrationInstanceCompletedEvent { task_scheduled_id: task_id, result },
+        ),
+    }
+}
+
+impl Plan<'_> {
+    /// Sends the result of an orchestration to its parent, if it has one.
+    pub(crate) fn send_result_to_parent(
+        &mut self,
+        at: &InstanceKey,
+        record: &InstanceRecord,
+        end: wire::ExecutionCompletedEvent,
+        report: Option<Box<Report>>,
+    ) {
+        let Some(parent) = record.parent() else { return };
+        let status = end.orchestration_status();
+        let wire::ExecutionCompletedEvent { result, failure_details, .. } = end;
+        if status == OrchestrationStatus::Completed {
+            let ended = ChildResultMessage { link: parent.link, result, failure: None, report };
+            return self.send(at.hub, parent.instance(), MessageBody::ChildEnded(ended));
+        }
+        // Two SDKs expect failure details for each child that did not complete (R4.39).
+        let details = failure_details.unwrap_or_else(|| {
+            let (kind, what) = match status {
+                OrchestrationStatus::Terminated => ("SubOrchestrationTerminated", "was terminated"),
+                _ => ("SubOrchestrationFailed", "failed and gave no details"),
+            };
+            let text = result.as_ref().map(Text::as_str).filter(|text| !text.is_empty());
+            let made_up = || format!("sub-orchestration {} {what}", at.instance);
+            failure(kind, text.map_or_else(made_up, str::to_owned))
+        });
+        let ended =
+            ChildResultMessage { link: parent.link, result: None, failure: Some(details), report };
+        self.send(at.hub, parent.instance(), MessageBody::ChildEnded(ended));
+    }
+
+    /// Sends the result of a child to its parent.
+    pub(crate) fn answer(
+        &mut self,
+        hub: u32,
+        parent: &Parent,
+        result: Option<Text>,
+        failure: Option<TaskFailureDetails>,
+    ) {
+        let ended = ChildResultMessage { link: parent.link, result, failure, report: None };
+        self.send(hub, parent.instance(), MessageBody::ChildEnded(ended));
+    }
+
+    /// Terminates or cancels children and all their descendants (R2.51). An unrelated orchestration may have reused the
+    /// id of a child. Each message therefore names the parent, and only a child of that parent obeys it.
+    /// Each message takes a part of `receipt`.
+    pub(crate) fn terminate_children<'a>(
+        &mut self,
+        at: &InstanceKey,
+        record: &InstanceRecord,
+        children: impl IntoIterator<Item = &'a (ActionKey, ChildRecord)>,
+        cascade: &TerminationCascade,
+        receipt: &mut Option<Receipt>,
+    ) {
+        self.terminate_earlier_children(at, record, cascade, receipt);
+        // A child that a repair has moved still refers to an earlier generation.
+        let is_reached = |child: &ChildRecord| {
+            child.previous_link.is_some() && record.first_generation > Some(0)
+        };
+        for (item, child) in children.into_iter().filter(|(_, child)| !is_reached(child)) {
+            let from = ParentRef { instance: at.instance.clone(), link: child.link(item) };
+            let is_for_open_child = !record.is_terminal() && !child.has_result;
+            let message = TerminateMessage {
+                output: cascade.output.clone(),
+                recurse: true,
+                from: Some(from),
+                cancel: cascade.cancel.clone(),
+                receipt: self.split_receipt(receipt).map(|it| Receipt { is_for_open_child, ..it }),
+                no_handler: record.starts_no_handler,
+            };
+            self.send(at.hub, child.instance.clone(), MessageBody::Terminate(message));
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! Ends a generation of an orchestration, and begins the next one (contract section 4.8).
+
+use bytes::Bytes;
+use durahub_proto::wire::history_event::EventType;
+use durahub_proto::wire::{self, OrchestrationStatus};
+
+use super::start::{add_execution_started, new_execution_id};
+use super::turn::TurnCommit;
+use crate::decide::Plan;
+use crate::decide::endings::generation_end::Ending;
+use crate::event::event_type;
+use crate::state::{InstanceKey, InstanceRecord, Position, Suspension};
+use crate::work_class::inherit_tags;
+use crate::{Event, read};
+
+impl TurnCommit {
+    /// Starts a new generation with an empty history (contract section 4.8). Its inbox contains `executionStarted`,
+    /// the events that the turn passes on, the events that arrived during the turn, and the backlog. Results that belong to
+    /// the old generation are dropped.
+    pub(crate) fn continue_as_new(
+        mut self,
+        plan: &mut Plan<'_>,
+        mut action: wire::CompleteOrchestrationAction,
+        carried: Vec<Bytes>,
+    ) {
+        if self.inherits_tags && !action.tags.is_empty() {
+            inherit_tags(&mut action.tags, &self.record.tags);
+        }
+        let passed_on = self.events_to_pass_on(plan, carried);
+        let TurnCommit { at, record: mut old, processed, terminates_self, now, .. } = self;
+        plan.carry_children(&at, &mut old, self.children.len());
+        let remaining = read::inbox(plan.view, &at, processed);
+        for (position, _) in &remaining {
+            plan.push(Event::EventTaken { at: at.clone(), position: *position });
+        }
+        let backlog = old.backlog.take();
+        let inherited = plan.end_generation(&at, old, &Ending::ContinueAsNew);
+        let mut record = InstanceRecord {
+            version: action.new_version.or(inherited.version),
+            tags: if action.tags.is_empty() { inherited.tags } else { action.tags },
+            status: OrchestrationStatus::Running.into(),
+            updated: now,
+            execution_id: new_execution_id(plan.stamp.seed),
+            generation: plan.new_generation(),
+            next_custom_status: self.next_custom_status,
+            ..inherited
+        };
+        if record.is_suspended() {
+            record.status = OrchestrationStatus::Suspended.into();
+        }
+        add_execution_started(plan, &at, &mut record, now, action.result);
+        record.terminating |= terminates_self;
+        for event in passed_on {
+            plan.add_before_backlog(&at, &mut record, event);
+        }
+        carry_over(plan, &at, &mut record, remaining);
+        if let Some(backlog) = &backlog {
+            plan.inherit_backlog(&at, &mut record, backlog);
+        }
+        plan.write(&at, record);
+    }
+}
+
+/// Moves events that arrived during the turn into the inbox of the new generation, in the same order. If the
+/// orchestration is suspended, the suspension keeps its position among these events. The history of the new generation
+/// will contain `executionSuspended` too.
+fn carry_over(
+    plan: &mut Plan<'_>,
+    at: &InstanceKey,
+    record: &mut InstanceRecord,
+    remaining: Vec<(Position, Bytes)>,
+) {
+    let mut suspension_position = record.suspension.as_ref().map(Suspension::position);
+    for (position, event) in remaining {
+        if let Some(old) = suspension_position.filter(|suspended| *suspended <= position) {
+            suspension_position = None;
+            let new = reserve_suspension(plan, record, old == position);
+            if old == position {
+                plan.insert_into_inbox(at, record, new, event);
+                continue;
+            }
+        }
+        match event_type(&event) {
+            None
+            | Some(
+                EventType::TaskCompleted(_)
+                | EventType::TaskFailed(_)
+                | EventType::TimerFired(_)
+                | EventType::SubOrchestrationInstanceCompleted(_)
+                | EventType::SubOrchestrationInstanceFailed(_)
+                | EventType::EntityOperationCompleted(_)
+                | EventType::EntityOperationFailed(_)
+                | EventType::EntityLockGranted(_),
+            ) => continue,
+            Some(EventType::ExecutionTerminated(_)) => record.terminating = true,
+            Some(_) => {}
+        }
+        plan.add_before_backlog(at, record, event);
+    }
+    if suspension_position.is_some() {
+        reserve_suspension(plan, record, false);
+    }
+}
+
+/// Reserves two inbox positions in the new generation: one for `executionSuspended` and one for `executionResumed`.
+pub(crate) fn reserve_suspension(
+    plan: &mut Plan<'_>,
+    record: &mut InstanceRecord,
+    recorded: bool,
+) -> Position {
+    let (position, _for_the_resumption) = (plan.next_position(), plan.next_position());
+    if let Some(suspension) = &mut record.suspension {
+        (suspension.sequence, suspension.sub) = (position.sequence, position.sub);
+        suspension.recorded = recorded;
+    }
+    position
+}

@@ -1,0 +1,326 @@
+//! `Start` creates an orchestration. It can replace an existing one with the same id (contract section 2.1). `Restart`
+//! starts an ended orchestration again, with the same id and input (contract section 2.8).
+
+use bytes::Bytes;
+use durahub_proto::Text;
+use durahub_proto::wire::history_event::EventType;
+use durahub_proto::wire::{self, OrchestrationStatus};
+
+use crate::command::{Restart, Start};
+use crate::decide::Plan;
+use crate::decide::endings::generation_end::Ending;
+use crate::decide::refusals::refusal;
+use crate::event::{START_ID, failure, history};
+use crate::reply::{CommandResult, Rejection, Reply};
+use crate::state::message::{Parent, StartMessage, StartRunMessage};
+use crate::state::{
+    ActionKey, FORMAT, InstanceKey, InstanceRecord, Position, Request, TimerKind, TimerRecord,
+};
+use crate::time::nanos;
+use crate::{Effect, read};
+
+/// Starts an orchestration, whose id may be in use.
+///
+/// For example, a client sends the start of `order-7` again, because the answer was lost. That must neither fail nor replace the
+/// order. For any other start of this id, the reuse policy of the request decides.
+pub(crate) fn start(plan: &mut Plan<'_>, command: Start) -> CommandResult {
+    let request = command.request;
+    let at = InstanceKey::new(command.hub, request.instance_id.clone());
+    if read::hub_closed(plan.view, at.hub) {
+        return Err(Rejection::HubDeleted);
+    }
+    let existing = read::head(plan.view, &at);
+    let start_id =
+        request.execution_id.clone().filter(|id| command.is_repeatable && !id.is_empty());
+    let start_id = start_id.map(String::from);
+    // The client has given its start an id, so a repetition is certain.
+    if start_id.is_some() && existing.as_ref().is_some_and(|it| it.start_id == start_id) {
+        return Ok(Reply::Started { instance: at.instance });
+    }
+    // Without such an id, equal values are taken for a repetition, but only where the start would be refused.
+    let start_hash = command.value_hash;
+    let is_repeated =
+        !start_hash.is_empty() && existing.as_ref().is_some_and(|it| it.start_hash == start_hash);
+    match decide_reuse(request.orchestration_id_reuse_policy.as_ref(), existing.as_ref())? {
+        ReuseDecision::Keep => return Ok(Reply::Started { instance: at.instance }),
+        ReuseDecision::Reject if is_repeated => return Ok(Reply::Repeated { id: at.instance }),
+        ReuseDecision::Reject => return Err(Rejection::AlreadyExists { instance: at.instance }),
+        ReuseDecision::Create => {}
+    }
+    // A replacement would cut a cancel short, or run beside the undoing of the old orchestration.
+    match &existing {
+        Some(old) if !old.accepts(Request::Replace) => return Err(refusal(&at, old.phase())),
+        Some(old) if old.is_terminating() && plan.needs_undoing(&at, old) => {
+            return Err(Rejection::Undoing { instance: at.instance });
+        }
+        _ => {}
+    }
+    plan.after_accepted_termination(&at, existing, |plan, existing| {
+        if let Some(old) = existing {
+            plan.end_generation(&at, old, &Ending::Replacement);
+        }
+        let mut record = new_record(plan, &at, request, None);
+        plan.ask_handled_instance(&at, &mut record);
+        plan.write(&at, InstanceRecord { start_id, start_hash, ..record });
+    });
+    Ok(Reply::Started { instance: at.instance })
+}
+
+pub(crate) fn restart(plan: &mut Plan<'_>, command: Restart) -> CommandResult {
+    let at = InstanceKey::new(command.hub, command.instance);
+    let record = plan.existing(&at)?;
+    if !record.accepts(Request::Restart) {
+        return Err(Rejection::NotEnded { instance: at.instance });
+    }
+    let request = restart_request(plan, &at, &record);
+    create(plan, &at, Some(&record), request, None);
+    Ok(Reply::Started { instance: at.instance })
+}
+
+/// Returns the request that starts an orchestration again. Only clients and their jobs restart orchestrations, so the
+/// new generation has no parent and no trace context (R4.44, R6.8).
+pub(crate) fn restart_request(
+    plan: &Plan<'_>,
+    at: &InstanceKey,
+    record: &InstanceRecord,
+) -> wire::CreateInstanceRequest {
+    wire::CreateInstanceRequest {
+        name: record.name.clone(),
+        version: record.version.clone(),
+        input: read::input(plan.view, at, record),
+        tags: record.tags.clone(),
+        ..Default::default()
+    }
+}
+
+/// Handles a message that starts an orchestration. The sender is an orchestration (the parent) or an entity. If an
+/// active orchestration has the same id, the parent receives a failure (R4.38). An ended orchestration is replaced
+/// (R4.37), and so is one that is being terminated: the next run of a terminated parent often uses the same ids for its children.
+pub(crate) fn start_by_message(plan: &mut Plan<'_>, at: &InstanceKey, message: StartMessage) {
+    plan.after_accepted_termination(at, read::head(plan.view, at), |plan, existing| {
+        start_unless_active(plan, at, existing, message);
+    });
+}
+
+fn start_unless_active(
+    plan: &mut Plan<'_>,
+    at: &InstanceKey,
+    existing: Option<InstanceRecord>,
+    message: StartMessage,
+) {
+    let StartMessage { request, parent, repaired_generations, ancestors } = message;
+    if existing.as_ref().is_some_and(|existing| !existing.is_terminal()) {
+        if let Some(parent) = parent {
+            let text = format!(
+                "orchestration instance already exists: {}; it has not ended, so no child can have its id",
+                at.instance
+            );
+            let mut details = failure("SubOrchestrationAlreadyExists", text);
+            // A retry can succeed once the orchestration that occupies the child's id has ended.
+            details.is_non_retriable = false;
+            plan.answer(at.hub, &parent, None, Some(details));
+        }
+        return;
+    }
+    let is_repeated = |old: &InstanceRecord| {
+        old.parent_instance() == parent.as_ref().map(Parent::instance)
+            && old.link.is_some_and(|link| repaired_generations.contains(&link.generation))
+    };
+    let earlier = existing.map(|old| {
+        let ending = if is_repeated(&old) { Ending::RepeatedChild } else { Ending::Replacement };
+        plan.end_generation(at, old, &ending).earlier
+    });
+    let record = new_record(plan, at, request, parent);
+    plan.write(at, InstanceRecord { earlier: earlier.unwrap_or_default(), ancestors, ..record });
+}
+
+/// Begins the run of a starting event, with `executionStarted` at `position`. The caller must write the returned record.
+pub(crate) fn next_run(
+    plan: &mut Plan<'_>,
+    at: &InstanceKey,
+    ended: Option<InstanceRecord>,
+    request: wire::CreateInstanceRequest,
+    position: Position,
+) -> InstanceRecord {
+    let earlier = ended.map(|old| plan.end_generation(at, old, &Ending::NextRun).earlier);
+    let record = new_record_at(plan, at, request, None, position);
+    InstanceRecord { earlier: earlier.unwrap_or_default(), ..record }
+}
+
+/// Starts the orchestration of a schedule's run. The run replaces no instance, so that a planned time runs only once.
+pub(crate) fn start_run(plan: &mut Plan<'_>, at: &InstanceKey, message: StartRunMessage) {
+    if read::head(plan.view, at).is_some() {
+        return plan.report_run_end(at.hub, Some(&message.run), None);
+    }
+    let record = new_record(plan, at, message.request, None);
+    plan.write(at, InstanceRecord { run: Some(Box::new(message.run)), ..record });
+}
+
+/// Creates an orchestration. It replaces the orchestration `existing`, if there is one.
+pub(crate) fn create(
+    plan: &mut Plan<'_>,
+    at: &InstanceKey,
+    existing: Option<&InstanceRecord>,
+    request: wire::CreateInstanceRequest,
+    parent: Option<Parent>,
+) {
+    if let Some(old) = existing {
+        plan.end_generation(at, old.clone(), &Ending::Replacement);
+    }
+    let mut record = new_record(plan, at, request, parent);
+    plan.ask_handled_instance(at, &mut record);
+    plan.write(at, record);
+}
+
+/// Fills the inbox of a new orchestration, and returns its record. The caller must write the record.
+fn new_record(
+    plan: &mut Plan<'_>,
+    at: &InstanceKey,
+    request: wire::CreateInstanceRequest,
+    parent: Option<Parent>,
+) -> InstanceRecord {
+    let position = plan.next_position();
+    new_record_at(plan, at, request, parent, position)
+}
+
+fn new_record_at(
+    plan: &mut Plan<'_>,
+    at: &InstanceKey,
+    request: wire::CreateInstanceRequest,
+    parent: Option<Parent>,
+    position: Position,
+) -> InstanceRecord {
+    let (parent, link) = parent.map(|Parent { info, link }| (info, link)).unzip();
+    let now = plan.stamp.now;
+    let execution_id = match request.execution_id {
+        Some(id) if !id.is_empty() => id.into(),
+        _ => new_execution_id(plan.stamp.seed),
+    };
+    // One SDK sends the Unix epoch as start time if the client has not requested a start time (R2.5).
+    let requested = request.scheduled_start_timestamp.filter(|start| nanos(start) != 0);
+    let due = requested.as_ref().map(nanos).filter(|due| *due > plan.clock);
+
+    let mut record = InstanceRecord {
+        format: FORMAT,
+        name: request.name,
+        version: request.version,
+        status: OrchestrationStatus::Pending.into(),
+        created: now,
+        updated: now,
+        execution_id,
+        generation: plan.new_generation(),
+        scheduled_start: requested,
+        start_timer: due.map(|_| 0),
+        next_number: u64::from(due.is_some()),
+        tags: request.tags,
+        parent_trace: request.parent_trace_context,
+        parent,
+        link,
+        ..Default::default()
+    };
+    record.handler_of = plan.handled_instance(at, &record);
+    record.deadline = plan.new_deadline(at, &record, due.unwrap_or(plan.clock));
+    plan.report_handler_status(at, &record, OrchestrationStatus::Running);
+    if let Some(due) = due {
+        let item = ActionKey { at: at.clone(), generation: record.generation, number: 0 };
+        let kind = TimerKind::Start.into();
+        plan.store_timer(item, TimerRecord { format: FORMAT, kind, due, ..Default::default() });
+    }
+    let started = execution_started(at, &record, now, request.input);
+    plan.insert_into_inbox(at, &mut record, position, started);
+    plan.emit(Effect::InstanceStarted { hub: at.hub });
+    record
+}
+
+/// Puts `executionStarted` into the inbox of an orchestration. Each generation begins with this event.
+pub(crate) fn add_execution_started(
+    plan: &mut Plan<'_>,
+    at: &InstanceKey,
+    record: &mut InstanceRecord,
+    now: i64,
+    input: Option<Text>,
+) {
+    let started = execution_started(at, record, now, input);
+    plan.add_to_inbox(at, record, started);
+}
+
+fn execution_started(
+    at: &InstanceKey,
+    record: &InstanceRecord,
+    now: i64,
+    input: Option<Text>,
+) -> Bytes {
+    let started = wire::ExecutionStartedEvent {
+        name: record.name.clone(),
+        version: record.version.clone(),
+        input,
+        orchestration_instance: Some(orchestration_instance(at, record)),
+        parent_instance: record.parent.clone(),
+        scheduled_start_timestamp: record.scheduled_start,
+        parent_trace_context: record.parent_trace.clone(),
+        tags: record.tags.clone(),
+        ..Default::default()
+    };
+    history(START_ID, now, EventType::ExecutionStarted(started))
+}
+
+pub(crate) fn orchestration_instance(
+    at: &InstanceKey,
+    record: &InstanceRecord,
+) -> wire::OrchestrationInstance {
+    wire::OrchestrationInstance {
+        instance_id: at.instance.clone(),
+        execution_id: Some(record.execution_id.as_str().into()),
+    }
+}
+
+enum ReuseDecision {
+    Create,
+    Keep,
+    Reject,
+}
+
+/// Decides whether a start request creates an orchestration, keeps the existing one or is rejected (R2.14 to R2.21).
+fn decide_reuse(
+    policy: Option<&wire::OrchestrationIdReusePolicy>,
+    existing: Option<&InstanceRecord>,
+) -> Result<ReuseDecision, Rejection> {
+    use OrchestrationStatus::{Pending, Running, Suspended, Terminated};
+    const IGNORE: i32 = 1;
+
+    if let Some(policy) = policy {
+        let allows = |status| policy.replaceable_status().any(|allowed| allowed == status);
+        let allows_live = [Pending, Running, Suspended].into_iter().any(allows);
+        // A reuse policy that lists an active status must also list `Terminated` (R2.19). Policies of older SDKs, which
+        // set `legacy_action`, are exempt.
+        if policy.legacy_action == 0 && allows_live && !allows(Terminated) {
+            return Err(Rejection::InvalidReusePolicy);
+        }
+    }
+    let Some(existing) = existing else { return Ok(ReuseDecision::Create) };
+    Ok(match policy {
+        None if existing.is_terminal() => ReuseDecision::Create,
+        None => ReuseDecision::Reject,
+        Some(policy) => {
+            let listed = policy.replaceable_status().any(|status| status == existing.status());
+            match (listed, policy.legacy_action) {
+                (true, IGNORE) => ReuseDecision::Keep,
+                (true, _) => ReuseDecision::Create,
+                (false, _) => ReuseDecision::Reject,
+            }
+        }
+    })
+}
+
+/// Creates an execution id of 32 hex digits (R2.11, R2.12).
+pub(crate) fn new_execution_id(seed: u64) -> String {
+    format!("{:016x}{:016x}", hash_seed(seed), hash_seed(seed ^ 0x9e37_79b9_7f4a_7c15))
+}
+
+/// Hashes a seed, so that similar seeds result in different ids.
+pub(crate) fn hash_seed(seed: u64) -> u64 {
+    let mut bits = seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
+    bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    bits ^ (bits >> 31)
+}

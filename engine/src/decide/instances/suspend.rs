@@ -1,0 +1,65 @@
+//! `Suspend` and `Resume` (contract sections 2.6 and 4.9).
+//!
+//! A suspension takes effect immediately and needs no worker. It reserves two positions in the inbox. Workers can still
+//! process events before these positions. Later events must wait until the orchestration is resumed.
+//!
+//! The first position is for `executionSuspended`. The engine adds this event to the history as soon as all earlier
+//! inbox events have been processed. The second position is for `executionResumed`. The next turn after the resume
+//! contains this event and then all events that had to wait.
+
+use durahub_proto::wire::history_event::EventType;
+use durahub_proto::wire::{self, OrchestrationStatus};
+
+use crate::command::{Resume, Suspend};
+use crate::decide::Plan;
+use crate::event::{NO_ID, history};
+use crate::read;
+use crate::reply::{CommandResult, Reply};
+use crate::state::{InstanceKey, Request, Suspension};
+
+pub(crate) fn suspend(plan: &mut Plan<'_>, command: Suspend) -> CommandResult {
+    let wire::SuspendRequest { instance_id, reason } = command.request;
+    let at = InstanceKey::new(command.hub, instance_id);
+    let mut record = plan.existing(&at)?;
+    if !record.accepts(Request::Suspend) || record.is_suspended() {
+        return Ok(Reply::Done);
+    }
+    let event = EventType::ExecutionSuspended(wire::ExecutionSuspendedEvent { input: reason });
+    let position = plan.next_position();
+    record.status = OrchestrationStatus::Suspended.into();
+    record.updated = plan.stamp.now;
+    record.suspension = Some(Suspension {
+        sequence: position.sequence,
+        sub: position.sub,
+        recorded: false,
+        event: history(NO_ID, plan.stamp.now, event),
+    });
+    let first_position = read::first_position(plan.view, &at, None);
+    plan.record_suspension(&at, &mut record, first_position);
+    plan.write(&at, record);
+    Ok(Reply::Done)
+}
+
+pub(crate) fn resume(plan: &mut Plan<'_>, command: Resume) -> CommandResult {
+    let wire::ResumeRequest { instance_id, reason } = command.request;
+    let at = InstanceKey::new(command.hub, instance_id);
+    let mut record = plan.existing(&at)?;
+    if !record.accepts(Request::Resume) {
+        return Ok(Reply::Done);
+    }
+    let Some(suspension) = record.suspension.take() else { return Ok(Reply::Done) };
+
+    record.status =
+        if record.has_run { OrchestrationStatus::Running } else { OrchestrationStatus::Pending }
+            .into();
+    record.updated = plan.stamp.now;
+    if !suspension.recorded {
+        let position = suspension.position();
+        plan.insert_into_inbox(&at, &mut record, position, suspension.event.clone());
+    }
+    let event = EventType::ExecutionResumed(wire::ExecutionResumedEvent { input: reason });
+    let event = history(NO_ID, plan.stamp.now, event);
+    plan.insert_into_inbox(&at, &mut record, suspension.resume_position(), event);
+    plan.write(&at, record);
+    Ok(Reply::Done)
+}

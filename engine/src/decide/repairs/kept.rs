@@ -1,0 +1,74 @@
+//! The events that an ended orchestration keeps, so that a rewind or a reset can deliver them (R4.52).
+//!
+//! Every end keeps the external events and the results in the inbox. After a failure or a termination, the orchestration
+//! also keeps what arrives later and would not come a second time: results, and the events of other orchestrations.
+//!
+//! A repair can use no more than fits into a history. Further external events are only counted, so that a preview can name them.
+
+use bytes::Bytes;
+use durahub_proto::wire::history_event::EventType;
+
+use crate::Event;
+use crate::decide::Plan;
+use crate::event::{EventCategory, event_type, is_call_result};
+use crate::sizes::InstanceSizes;
+use crate::state::tables::KEPT_EVENTS;
+use crate::state::{InstanceKey, InstanceRecord};
+
+impl Plan<'_> {
+    /// Keeps an event if a repair can use it. The caller must store `record`.
+    pub(crate) fn keep_event(
+        &mut self,
+        at: &InstanceKey,
+        record: &mut InstanceRecord,
+        event: Bytes,
+    ) {
+        if EventCategory::of(&event) == EventCategory::Other && !is_call_result(&event) {
+            return;
+        }
+        let bytes = record.kept_bytes + event.len() as u64;
+        let is_full = record.dropped_events > 0
+            || InstanceSizes::exceeds(
+                self.limits.history_events,
+                u64::from(record.kept_events) + 1,
+            )
+            || InstanceSizes::exceeds(self.limits.history_bytes, bytes);
+        if !is_full {
+            self.push(Event::EventKept { at: at.clone(), number: record.kept_events, event });
+            (record.kept_events, record.kept_bytes) = (record.kept_events + 1, bytes);
+        } else if matches!(event_type(&event), Some(EventType::EventRaised(_))) {
+            record.dropped_events = record.dropped_events.saturating_add(1);
+        } else {
+            // A repair then sends each step without a result again.
+            record.keeps_results = false;
+        }
+    }
+
+    /// Puts a result into the inbox. An ended orchestration keeps or drops it.
+    pub(crate) fn receive_result(
+        &mut self,
+        at: &InstanceKey,
+        mut record: InstanceRecord,
+        event: Bytes,
+    ) {
+        if !record.is_terminal() {
+            self.add_to_inbox(at, &mut record, event);
+        } else if record.keeps_results {
+            self.keep_event(at, &mut record, event);
+            self.push(Event::InstanceWritten { at: at.clone(), record: Box::new(record) });
+        }
+    }
+
+    /// Deletes the inbox and the kept events of an orchestration that is deleted, replaced or repaired.
+    pub(crate) fn clear_events(&mut self, at: &InstanceKey, record: &InstanceRecord) {
+        self.clear_inbox(at);
+        self.clear_kept_events(at, record);
+    }
+
+    pub(crate) fn clear_kept_events(&mut self, at: &InstanceKey, record: &InstanceRecord) {
+        if record.kept_events > 0 {
+            let keys = (0..record.kept_events).map(|number| KEPT_EVENTS.key((at, number)));
+            self.push(Event::RowsDeleted { keys: keys.collect() });
+        }
+    }
+}

@@ -1,0 +1,336 @@
+//! `Repair` continues an orchestration in a new generation, with the history that [`crate::repair`] computes. The old
+//! history stays readable.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use durahub_proto::Text;
+use durahub_proto::wire::history_event::EventType;
+use durahub_proto::wire::{self, OrchestrationStatus};
+use prost::Message as _;
+
+use super::new_history::{ExecutionIds, append_all, replace_execution_ids};
+use super::step_control::next_attempt;
+use crate::command::{Feature, Repair, RepairOptions, Revision, StepResult};
+use crate::decide::Plan;
+use crate::decide::endings::generation_end::Ending;
+use crate::decide::instances::continue_as_new::reserve_suspension;
+use crate::decide::instances::outgoing::start_child;
+use crate::decide::instances::start::{new_execution_id, start_by_message};
+use crate::event::{EventCategory, EventExtension, NO_ID, history};
+use crate::repair::{ChildNeed, History, RESET_TAG, Rewrite, StepKind, StepRef, timer_shift};
+use crate::reply::{CommandResult, Rejection, Reply};
+use crate::state::message::{ChildRef, MessageBody, Parent, RewindMessage};
+use crate::state::{
+    ActionKey, ChildRecord, FORMAT, InstanceKey, InstanceRecord, NextAttempt, Phase, Request,
+    SkipReason, TimerKind, TimerRecord,
+};
+use crate::time::{nanos, timestamp};
+use crate::{Event, read};
+
+/// The parts of a repair that its command, its job or its parent chooses.
+#[derive(Default)]
+pub(crate) struct RepairRequest<'a> {
+    /// The step of a reset. `None` for a rewind.
+    pub(crate) step: Option<&'a StepRef>,
+    pub(crate) reason: Option<Text>,
+    pub(crate) options: Option<&'a RepairOptions>,
+    pub(crate) completes: Option<StepResult>,
+}
+
+pub(crate) fn repair(plan: &mut Plan<'_>, command: Repair) -> CommandResult {
+    let Repair { hub, instance, step, reason, revision, options, completes } = command;
+    let at = InstanceKey::new(hub, instance);
+    let record = plan.existing(&at)?;
+    let request =
+        RepairRequest { step: step.as_ref(), reason, options: options.as_ref(), completes };
+    let is_done = Revision::of(&record) == revision && apply(plan, &at, record, request).is_ok();
+    is_done.then_some(Reply::Done).ok_or(Rejection::InstanceChanged { instance: at.instance })
+}
+
+/// Handles the message of a repaired parent that needs a result from its child (R4.77).
+pub(crate) fn repair_by_parent(plan: &mut Plan<'_>, at: &InstanceKey, message: RewindMessage) {
+    let need = message.need();
+    let RewindMessage { start, previous_link, reason, options, .. } = message;
+    let Some(Parent { info, link }) = start.parent.clone() else { return };
+    let parent = start.parent.as_ref().map_or("", Parent::instance);
+    let Some(old) = read::head(plan.view, at).filter(|it| it.is_child(parent, previous_link))
+    else {
+        return start_by_message(plan, at, start);
+    };
+    let deferred_at = options.as_ref().and_then(|it| it.deferred_at);
+    let has_ended_later = deferred_at.is_some_and(|time| old.completed > Some(time));
+    let is_repeated =
+        need == ChildNeed::NewResult && !has_ended_later && !old.has_running_handler();
+    if is_repeated && matches!(old.phase(), Phase::Terminated | Phase::Cancelled) {
+        return start_by_message(plan, at, start);
+    }
+    // The ancestors continue, so they were not undone, or a reset has accepted that.
+    let record =
+        InstanceRecord { parent: Some(info), link: Some(link), undone_with: String::new(), ..old };
+    // A child can fail after its parent was checked. If its rewind is not safe, the parent gets the failure.
+    let request = RepairRequest { reason, options: options.as_ref(), ..Default::default() };
+    if is_repeated
+        && record.accepts(Request::Rewind)
+        && apply(plan, at, record.clone(), request).is_ok()
+    {
+        return;
+    }
+    if let Some(end) = read::completion(plan.view, at, &record)
+        && record.is_terminal()
+    {
+        let report = plan.stored_report(at, &record);
+        plan.send_result_to_parent(at, &record, end, report);
+    }
+    plan.write(at, record);
+}
+
+/// Resets or rewinds an orchestration. A refusal adds nothing to `plan`.
+///
+/// The SDKs know no repair, so the engine writes the history that they should replay. For example, `reserve` has completed and
+/// `charge` has failed. The new generation has the events of `reserve` only, so the orchestrator calls `charge` again.
+pub(crate) fn apply(
+    plan: &mut Plan<'_>,
+    at: &InstanceKey,
+    old: InstanceRecord,
+    request: RepairRequest<'_>,
+) -> Result<(), SkipReason> {
+    let mut past = History::read(plan.view, at, &old);
+    let rewrite =
+        Rewrite::of(&past, &old, request.step, request.options).map_err(|(reason, _)| reason)?;
+    move_timers(&mut past, timer_shift(&old, request.options, plan.stamp.now));
+    let renewed_timers = renew_timers(&mut past, &rewrite, plan.stamp.now);
+    renumber(&mut past, &rewrite);
+    // The result of an open entity call still names an old generation, and must be accepted.
+    let has_open_call =
+        past.steps.iter().any(|it| it.kind == StepKind::EntityCall && it.last.is_none());
+    let calls_since = old.calls_since.unwrap_or(old.generation);
+    let mut record = InstanceRecord {
+        status: OrchestrationStatus::Running.into(),
+        updated: plan.stamp.now,
+        execution_id: new_execution_id(plan.stamp.seed),
+        generation: plan.new_generation(),
+        calls_since: (rewrite.keeps_calls && has_open_call).then_some(calls_since),
+        renewed_timers,
+        ..plan.end_generation(at, old, &Ending::Repair)
+    };
+    plan.ask_handled_instance(at, &mut record);
+    if let Some(StepResult { step, result }) = request.completes.clone()
+        && let Some(attempt) = past.steps.get(step as usize).and_then(|it| next_attempt(&past, it))
+    {
+        // The operator has given the result, so the repeated step goes to no worker.
+        record.next_attempts.push(NextAttempt { result, ..attempt });
+    }
+    let parent = record.parent.as_ref().and_then(|it| it.orchestration_instance.as_ref());
+    let parent_execution = parent.and_then(|it| it.execution_id.clone());
+    let events = kept_events(&past, &rewrite, &mut record, parent_execution.as_ref());
+    let external = events.iter().filter(|it| EventCategory::of(it) == EventCategory::Raised);
+    record.event_bytes = external.map(|it| it.len() as u64).sum();
+    if plan.predates(Feature::Backlogs) {
+        record.event_bytes = 0;
+    }
+    append_all(plan, at, &mut record, events);
+    continue_steps(plan, at, &mut record, &past, &rewrite, &request);
+
+    let rewound = wire::ExecutionRewoundEvent {
+        reason: request.reason,
+        parent_execution_id: parent_execution,
+        instance_id: Some(at.instance.as_str().into()),
+        tags: rewrite.step.iter().map(|step| (RESET_TAG.to_owned(), step.to_string())).collect(),
+        ..Default::default()
+    };
+    let rewound = history(NO_ID, plan.stamp.now, EventType::ExecutionRewound(rewound));
+    if record.is_suspended() {
+        record.status = OrchestrationStatus::Suspended.into();
+        reserve_suspension(plan, &mut record, false);
+    }
+    if rewrite.only_waits {
+        // The orchestrator would have nothing to do in a turn, so the event goes straight into the history.
+        record.hidden.push(record.history_events);
+        plan.append(at, &mut record, vec![rewound]);
+    } else {
+        record.rewinding = true;
+        plan.add_to_inbox(at, &mut record, rewound);
+    }
+    for event in rewrite.inbox.iter().map(|index| past.encoded[*index].clone()) {
+        record.pending += u32::from(EventCategory::of(&event) == EventCategory::Answer);
+        plan.add_to_inbox(at, &mut record, event);
+    }
+    match plan.new_deadline(at, &record, plan.clock) {
+        None => plan.write(at, record),
+        deadline => plan.write_with_new_end(at, InstanceRecord { deadline, ..record }),
+    }
+    Ok(())
+}
+
+/// Returns the history of the new generation, and notes in `record` which of its events no worker may see.
+fn kept_events(
+    past: &History,
+    rewrite: &Rewrite,
+    record: &mut InstanceRecord,
+    parent_execution: Option<&Text>,
+) -> Vec<bytes::Bytes> {
+    let ids = ExecutionIds {
+        execution: &record.execution_id,
+        parent: parent_execution.map(Text::as_str),
+    };
+    let mut events = Vec::with_capacity(rewrite.end);
+    for (index, event) in past.events.iter().enumerate() {
+        if !rewrite.keeps(index) {
+            continue;
+        }
+        if let Some(EventType::ExecutionRewound(_)) = event.event_type {
+            record.hidden.push(events.len() as u32);
+        }
+        events.push(match &event.event_type {
+            Some(EventType::ExecutionStarted(started)) => {
+                replace_execution_ids(event.event_id, event.timestamp, started.clone(), &ids)
+            }
+            _ => past.encoded[index].clone(),
+        });
+    }
+    events
+}
+
+/// Adds `shift` nanoseconds to the due times of the open timers.
+fn move_timers(past: &mut History, shift: i64) {
+    for number in 0..past.steps.len() {
+        if shift > 0 && past.steps[number].last.is_none() {
+            change_due(past, number, |due| due.saturating_add(shift));
+        }
+    }
+}
+
+/// Opens the renewed timers that the history keeps. Returns the others, for [`InstanceRecord::renewed_timers`].
+fn renew_timers(past: &mut History, rewrite: &Rewrite, now: i64) -> BTreeMap<i32, i64> {
+    let mut forgotten = BTreeMap::new();
+    for (&number, &time) in &rewrite.renewed_timers {
+        let created = past.steps[number].first;
+        if rewrite.keeps(created) {
+            past.steps[number].last = None;
+            change_due(past, number, |_| now.saturating_add(time));
+        } else {
+            forgotten.insert(past.events[created].event_id, time);
+        }
+    }
+    forgotten
+}
+
+/// Changes a step if it is a timer. The history shows the new time, so it also holds after a further repair.
+fn change_due(past: &mut History, step: usize, change: impl FnOnce(i64) -> i64) {
+    let index = past.steps[step].first;
+    let event = &mut past.events[index];
+    if let Some(EventType::TimerCreated(wire::TimerCreatedEvent { fire_at: Some(due) })) =
+        &mut event.event_type
+    {
+        *due = timestamp(change(nanos(due)));
+        past.encoded[index] = event.encode_to_vec().into();
+    }
+}
+
+/// Gives the requests and their results the ids that the orchestrator will use ([`Rewrite::unused_ids`]).
+fn renumber(past: &mut History, rewrite: &Rewrite) {
+    for (event, encoded) in past.events.iter_mut().zip(&mut past.encoded) {
+        let id = match &mut event.event_type {
+            Some(EventType::TaskCompleted(it)) => &mut it.task_scheduled_id,
+            Some(EventType::TaskFailed(it)) => &mut it.task_scheduled_id,
+            Some(EventType::SubOrchestrationInstanceCompleted(it)) => &mut it.task_scheduled_id,
+            Some(EventType::SubOrchestrationInstanceFailed(it)) => &mut it.task_scheduled_id,
+            Some(EventType::TimerFired(it)) => &mut it.timer_id,
+            _ => &mut event.event_id,
+        };
+        if rewrite.new_id(*id) != *id {
+            *id = rewrite.new_id(*id);
+            let extension = EventExtension::decode(&encoded[..]).unwrap_or_default();
+            *encoded = Bytes::from([event.encode_to_vec(), extension.encode_to_vec()].concat());
+        }
+    }
+}
+
+/// Moves the children and the open timers of the new history to the new generation.
+fn continue_steps(
+    plan: &mut Plan<'_>,
+    at: &InstanceKey,
+    record: &mut InstanceRecord,
+    past: &History,
+    rewrite: &Rewrite,
+    request: &RepairRequest<'_>,
+) {
+    let needs: BTreeMap<_, _> = rewrite.children.iter().copied().collect();
+    let options = request.options.map(|it| RepairOptions {
+        deferred_at: it.deferred_at.or_else(|| it.defers_children.then_some(plan.stamp.now)),
+        ..it.of_child()
+    });
+    for (number, step) in past.steps.iter().enumerate().filter(|(_, it)| rewrite.keeps(it.first)) {
+        match (past.event(step.first), &step.child) {
+            (Some(EventType::TimerCreated(created)), _) if step.last.is_none() => {
+                let timer = TimerRecord {
+                    format: FORMAT,
+                    kind: TimerKind::Timer.into(),
+                    due: created.fire_at.as_ref().map_or(plan.stamp.now, nanos),
+                    timer_id: past.events[step.first].event_id,
+                    fire_at: created.fire_at,
+                    ..Default::default()
+                };
+                plan.store_timer(record.next_key(at), timer);
+                record.pending += 1;
+            }
+            (Some(EventType::SubOrchestrationInstanceCreated(created)), Some((old, child))) => {
+                let item = ActionKey { generation: record.generation, ..old.clone() };
+                let task_id = past.events[step.first].event_id;
+                let message = needs.get(&number).map(|need| RewindMessage {
+                    start: start_child(
+                        plan,
+                        at,
+                        record,
+                        task_id,
+                        ChildRef::of(&item),
+                        created.clone(),
+                    ),
+                    previous_link: child.link(old),
+                    reason: request.reason.clone(),
+                    need: Some(child.need(*need).into()),
+                    options: options.clone(),
+                });
+                record.pending += u32::from(message.is_some());
+                let child = ChildRecord {
+                    task_id,
+                    has_result: message.is_none(),
+                    report: if message.is_none() { child.report.clone() } else { None },
+                    previous_link: Some(child.link(old)),
+                    deferred: message.map(Box::new),
+                    ..child.clone()
+                };
+                if child.deferred.is_some() && request.options.is_some_and(|it| it.defers_children)
+                {
+                    record.has_deferred_children = true;
+                    plan.push(Event::ChildWritten { item, child });
+                } else {
+                    plan.continue_child(item, child);
+                }
+            }
+            _ => {}
+        }
+    }
+}
+
+impl Plan<'_> {
+    /// Stores the record of a child, and sends its deferred message. The message gives the child its new reference.
+    pub(crate) fn continue_child(&mut self, item: ActionKey, mut child: ChildRecord) {
+        if let Some(message) = child.deferred.take() {
+            self.send(item.at.hub, child.instance.clone(), MessageBody::Rewind(*message));
+            child.previous_link = None;
+        }
+        self.push(Event::ChildWritten { item, child });
+    }
+
+    /// Lets the children continue that have waited for the first turn after a repair.
+    pub(crate) fn send_deferred_messages(&mut self, at: &InstanceKey, record: &mut InstanceRecord) {
+        if std::mem::take(&mut record.has_deferred_children) {
+            let children = read::children(self.view, at, record.generation).into_iter();
+            for (item, child) in children.filter(|(_, child)| child.deferred.is_some()) {
+                self.continue_child(item, child);
+            }
+        }
+    }
+}

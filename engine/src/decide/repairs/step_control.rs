@@ -1,0 +1,170 @@
+//! `ControlStep` lets an operator change one open activity or timer.
+//!
+//! An activity that waits for its retry has no open attempt. So the command stores the result for the attempt that the
+//! orchestrator requests when the timer of the retry fires. It never fires this timer, because a history cannot tell it from
+//! any other timer that follows a caught error.
+
+use durahub_proto::wire::history_event::EventType;
+use durahub_proto::{Text, wire};
+
+use crate::command::{CompleteActivity, ControlStep, Feature, StepControl};
+use crate::decide::Plan;
+use crate::decide::instances::turn::TurnCommit;
+use crate::decide::refusals::refusal;
+use crate::event::event_type;
+use crate::repair::{History, Step, StepKind};
+use crate::reply::{CommandResult, Rejection, Reply};
+use crate::state::tables::{TASKS, TIMERS};
+use crate::state::{
+    InstanceKey, InstanceRecord, Intervention, NextAttempt, Request, TaskRecord, TimerKind,
+};
+use crate::{Effect, Event, WorkClass, read};
+
+pub(crate) fn control_step(plan: &mut Plan<'_>, command: ControlStep) -> CommandResult {
+    let at = InstanceKey::new(command.hub, command.instance.clone());
+    let changed = || Rejection::InstanceChanged { instance: command.instance.clone() };
+    let mut record = read::active(plan.view, &at, command.generation).ok_or_else(changed)?;
+    let request = match command.control() {
+        StepControl::Resend | StepControl::Fire => Request::RunStep,
+        StepControl::Complete | StepControl::Fail => Request::AnswerStep,
+    };
+    if !record.accepts(request) {
+        return Err(refusal(&at, record.phase()));
+    }
+    change_step(plan, &at, &mut record, &command).ok_or_else(changed)?;
+    plan.write(&at, record);
+    Ok(Reply::Done)
+}
+
+/// Returns `None` if the step does not allow the change.
+fn change_step(
+    plan: &mut Plan<'_>,
+    at: &InstanceKey,
+    record: &mut InstanceRecord,
+    command: &ControlStep,
+) -> Option<()> {
+    let history = History::read(plan.view, at, record);
+    let step = history.steps.get(command.step as usize)?;
+    let id_of = |step: &Step| history.events[step.first].event_id;
+    match (command.control(), step.kind, step.last) {
+        (StepControl::Fire, StepKind::Timer, None) => fire_timer(plan, at, record, id_of(step))?,
+        (StepControl::Fire, ..) => return None,
+        (_, StepKind::Activity, None) => change_activity(plan, at, record, id_of(step), command)?,
+        (StepControl::Complete | StepControl::Fail, StepKind::Activity, Some(_)) => {
+            if plan.predates(Feature::Retries) {
+                return None;
+            }
+            let timer = *history.waiting_retries().get(&(command.step as usize))?;
+            let timer_id = Some(id_of(&history.steps[timer]));
+            let (result, failure) = (command.result.clone(), command.failure.clone());
+            let attempt =
+                NextAttempt { result, failure, timer_id, ..next_attempt(&history, step)? };
+            record.next_attempts.retain(|earlier| earlier.timer_id != timer_id);
+            record.next_attempts.push(attempt);
+            return Some(());
+        }
+        _ => return None,
+    }
+    let (step, control, time) = (command.step, command.control, plan.stamp.now);
+    record.remember_intervention(Intervention { step, control, time });
+    Some(())
+}
+
+fn fire_timer(
+    plan: &mut Plan<'_>,
+    at: &InstanceKey,
+    record: &mut InstanceRecord,
+    id: i32,
+) -> Option<()> {
+    let mut timers = TIMERS.with((at, record.generation)).rows(plan.view).into_iter();
+    let (item, timer) =
+        timers.find(|(_, it)| it.kind() == TimerKind::Timer && it.timer_id == id)?;
+    plan.push(Event::TimerCleared { item, due: timer.due });
+    let fired = wire::TimerFiredEvent { fire_at: timer.fire_at, timer_id: id };
+    plan.add_event(at, record, EventType::TimerFired(fired));
+    Some(())
+}
+
+fn change_activity(
+    plan: &mut Plan<'_>,
+    at: &InstanceKey,
+    record: &mut InstanceRecord,
+    id: i32,
+    command: &ControlStep,
+) -> Option<()> {
+    let mut tasks = TASKS.with((at, record.generation)).rows(plan.view).into_iter();
+    let (item, task) = tasks.find(|(_, task)| task.task_id == id)?;
+    plan.emit(Effect::ActivityGivenUp { item: item.clone() });
+    plan.push(Event::TaskClosed { item });
+    if command.control() == StepControl::Resend {
+        // With a new key, the activity is a new work item, to which no lease and no pause applies.
+        let (item, class) = (record.next_key(at), WorkClass::of_activity(&task, &record.tags));
+        let task = TaskRecord { scheduled: plan.stamp.now, lost_deliveries: 0, ..task };
+        plan.push(Event::TaskOpened { item: item.clone(), task: Box::new(task) });
+        plan.emit(Effect::ActivityReady { item, class });
+    } else {
+        let (result, failure) = (command.result.clone(), command.failure.clone());
+        let result = CompleteActivity { result, failure, ..Default::default() };
+        plan.add_to_inbox(at, record, result.event(id, plan.stamp.now));
+    }
+    Some(())
+}
+
+/// Identifies the next attempt of an activity. Returns `None` for another kind of step.
+pub(crate) fn next_attempt(history: &History, step: &Step) -> Option<NextAttempt> {
+    let EventType::TaskScheduled(task) = history.event(step.first)? else { return None };
+    let (name, input_hash) = (task.name.clone(), hash_input(task.input.as_ref()));
+    Some(NextAttempt {
+        name,
+        input_hash,
+        task_id: history.events[step.first].event_id,
+        ..Default::default()
+    })
+}
+
+/// Python repeats an unset input as an empty one.
+fn hash_input(input: Option<&Text>) -> u64 {
+    read::hash_event(input.map_or("", Text::as_str).as_bytes())
+}
+
+impl TurnCommit {
+    /// Takes the results that this turn can use. Those that it does not use are dropped.
+    pub(crate) fn take_due_attempts(&mut self) {
+        let has_fired = |id| {
+            let mut events = self.appended.iter().filter_map(event_type);
+            events.any(|event| matches!(event, EventType::TimerFired(it) if it.timer_id == id))
+        };
+        let all = std::mem::take(&mut self.record.next_attempts).into_iter();
+        (self.due_attempts, self.record.next_attempts) =
+            all.partition(|it| it.timer_id.is_none_or(has_fired));
+    }
+
+    /// Answers the activity that the turn has just appended, if an operator has given it a result. Returns whether it did.
+    pub(crate) fn answer_attempt(
+        &mut self,
+        plan: &Plan<'_>,
+        id: i32,
+        task: &wire::ScheduleTaskAction,
+    ) -> bool {
+        let is_meant = |it: &NextAttempt| {
+            it.name == task.name
+                && (it.task_id == id || it.input_hash == hash_input(task.input.as_ref()))
+        };
+        let Some(index) = self.due_attempts.iter().position(is_meant) else { return false };
+        let NextAttempt { result, failure, .. } = self.due_attempts.remove(index);
+        let control = if failure.is_some() { StepControl::Fail } else { StepControl::Complete };
+        self.results
+            .push(CompleteActivity { result, failure, ..Default::default() }.event(id, self.now));
+
+        let stored =
+            read::events(plan.view, &self.at, self.record.generation, self.record.history_events);
+        let events = stored.iter().chain(&self.appended).filter_map(event_type);
+        let step = events.filter(|event| StepKind::of(event).is_some()).count() as u32 - 1;
+        self.record.remember_intervention(Intervention {
+            step,
+            control: control.into(),
+            time: self.now,
+        });
+        true
+    }
+}
