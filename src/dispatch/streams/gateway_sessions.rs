@@ -52,6 +52,8 @@ impl GatewaySessions {
     pub(crate) fn serve_gateway(&self, from: LeaderNode, channel: MessageChannel) {
         let MessageChannel { sender, mut receiver } = channel;
         let dispatcher = self.dispatcher.clone();
+        // The workers of this gateway may have lost it for long, and return only after their next pause.
+        dispatcher.queues.wait_for_names();
         let is_stopping = Arc::<AtomicBool>::default();
         let mut session = GatewaySession {
             dispatcher,

@@ -46,16 +46,14 @@ async fn after_a_restart_a_name_waits_for_more_than_ten_seconds() {
     expect_that_the_order_waits_for_its_worker(&client, &mut other, Duration::from_secs(12)).await;
 }
 
-/// R10.17
-#[tokio::test(flavor = "multi_thread")]
-#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
-async fn under_a_new_leader_a_name_waits_again() {
+/// Returns a cluster that waits for no name any more, and a worker at node 1.
+async fn cluster_that_knows_all_names() -> (Cluster, Worker) {
     let options = ClusterOptions { partitions: 1, ..Default::default() };
     let cluster = Cluster::start_with_options(options).await;
     let client = cluster.client(1);
     let mut other = Worker::connect(&client, knowing("Report")).await;
     client.start("misspelt", "Reprot", "").await;
-    // The first election can take several terms, and then the wait lasts a minute.
+    // A new cluster waits a minute too.
     let item = other.next_within(Duration::from_secs(60) + CLUSTER_LIMIT).await.unwrap().unwrap();
     let response = wire::OrchestratorResponse {
         instance_id: "misspelt".into(),
@@ -63,12 +61,38 @@ async fn under_a_new_leader_a_name_waits_again() {
         ..Default::default()
     };
     client.rpc().complete_orchestrator_task(response).await.unwrap();
+    (cluster, other)
+}
 
+/// R10.17
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
+async fn in_a_cluster_a_name_waits_again_under_a_new_leader() {
+    let (cluster, mut other) = cluster_that_knows_all_names().await;
     let next = cluster.leader(1, 1).unwrap() % 3 + 1;
     let moved = cluster.run_command(1, &["transfer-leader", "1", &next.to_string()]);
     assert!(moved.status.success(), "{moved:?}");
     until_time(CLUSTER_LIMIT, "the leader moves", async || cluster.leader(1, 1) == Some(next))
         .await;
+    let client = cluster.client(1);
+    client.start("order", "Order", "").await;
+    expect_that_the_order_waits_for_its_worker(&client, &mut other, Duration::from_secs(2)).await;
+}
+
+/// R10.17
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
+async fn in_a_cluster_a_name_waits_again_when_a_follower_returns() {
+    let (mut cluster, mut other) = cluster_that_knows_all_names().await;
+    let follower = if cluster.leader(1, 1) == Some(2) { 3 } else { 2 };
+    cluster.kill9(follower);
+    cluster.restart(follower).await;
+    // A worker at this node gets work only after its gateway has connected to the leader.
+    let client = cluster.client(follower);
+    let mut returned = Worker::connect(&client, filtering("Ping")).await;
+    client.start("ping", "Ping", "").await;
+    returned.next_turn_of("ping").await;
+
     client.start("order", "Order", "").await;
     expect_that_the_order_waits_for_its_worker(&client, &mut other, Duration::from_secs(2)).await;
 }
