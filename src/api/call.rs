@@ -7,6 +7,7 @@ macro_rules! calls {
     ($($(#[$text:meta])* $name:ident,)*) => {
         /// A call, by the name of its gRPC method.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        #[allow(clippy::enum_variant_names, reason = "the protocol has chosen the name `CallEntity`")]
         pub(crate) enum Call { $($(#[$text])* $name,)* }
 
         impl Call {

@@ -1,85 +1,43 @@
 //! The operations that clients, workers and operators can request.
 //!
-//! Each operation is a method of [`Api`]. The gRPC services in [`crate::gateway`] read the headers of a call and then
-//! call the method. Requests, responses and errors have the types of the gRPC protocol.
+//! An operator cancels `order-7` in the dashboard. The page reads the order through a [`HubView`](model::HubView), which hides
+//! the payloads that this operator may not see. The button calls a method of [`Api`]. It checks the request, and proposes a
+//! command to the partition that stores the order.
 //!
-//! A method checks the request before it changes anything. An error names the field, the limit and what to do. A write
-//! becomes a command for the partition that stores the instance. A read of an instance includes everything that was
-//! committed before the call.
+//! - **Each write is a method of [`Api`].** So are the reads of the gRPC services in [`crate::gateway`], which have the types of
+//!   the protocol. An error names the field, the limit and what to do.
+//! - **A `HubView` only reads.** Its answers are the JSON of the REST API. A read of an instance includes everything that was
+//!   committed before the call.
 //!
-//! - [`instances`]: starts, reads, terminates, suspends and resumes orchestrations, and raises events;
-//! - [`cancel`]: cancels orchestrations, and gives the rules for handlers and deadlines to the partitions;
-//! - [`waits`]: waits for an orchestration, for a change, or for the answer of an entity;
-//! - [`keyed_requests`]: events, calls of entities and changes that count once;
-//! - [`starts`]: the starts of the REST API, also those by an event, and their repetitions;
-//! - [`started_run`]: tells the orchestration of one start from later ones with the same id;
-//! - [`delivered_answers`]: tells the partitions which answers they may evict;
-//! - [`changes`]: the changes that the dashboard, the REST API and Durahub's own gRPC services share;
-//! - [`list`]: lists orchestrations and the ids of ended ones;
-//! - [`pages`]: builds the pages of lists whose entries are spread over all partitions;
-//! - [`history`]: streams the history of an orchestration;
-//! - [`restart`]: restarts ended orchestrations;
-//! - [`repair`]: rewinds and resets orchestrations, and changes single steps;
-//! - [`repair_advice`]: says why a repair is refused, and what its user should know;
-//! - [`purge`]: deletes ended instances;
-//! - [`retention`]: explains why retention keeps an ended child;
-//! - [`force_terminate`]: terminates running orchestrations without a worker;
-//! - [`entities`]: signals, reads, lists and deletes entities;
-//! - [`entity_locks`]: lists locked entities;
-//! - [`lock_owners`]: hides the lock owners that have ended;
-//! - [`hubs`]: creates, deletes and lists task hubs, changes their settings, and counts their work items;
-//! - [`hub_file`]: compares a task hub with its file, applies the file, and exports it;
-//! - [`limits`]: shows and changes the limits of a task hub;
-//! - [`limit_checks`]: the allowed values of a limit;
-//! - [`schedules`]: creates, shows and controls the schedules that the server runs;
-//! - [`time`]: moves the clock of a server for tests;
-//! - [`workers`]: opens worker streams and accepts results of work items;
-//! - [`worker_list`]: lists the connected workers, and work that none of them accepts;
-//! - [`waiting_reasons`]: explains what an orchestration waits for;
-//! - [`model`]: the typed answers of the dashboard and the REST API;
-//! - [`filter`]: the filter language for lists and jobs;
-//! - [`actions`]: the actions on an orchestration, with their options and texts;
-//! - [`job_runner`]: applies the action of a job to all matching orchestrations;
-//! - [`admission`]: decides which commands a node refuses when it is short of disk space or memory;
-//! - [`status`]: converts errors to gRPC status codes;
-//! - [`call_spans`]: creates tracing spans for calls.
+//! Each feature has a folder, and the engine's `decide` has the same ones: [`instances`], [`endings`], [`repairs`], [`entities`],
+//! [`schedules`], [`hubs`] and [`jobs`]. The calls of [`workers`] have one too. These modules serve all of them:
+//!
+//! - [`changes`], [`actions`], [`call`]: the changes that the ports share, their options and texts, and their roles;
+//! - [`model`]: `HubView`, and all its answers under one name;
+//! - [`pages`]: the pages of lists whose entries are spread over all partitions;
+//! - [`admission`]: which commands a node refuses when it is short of disk space or memory;
+//! - [`status`], [`call_spans`]: the status codes of errors, and the tracing spans of calls;
+//! - [`time`]: the clock of a server for tests.
+//!
+//! Users filter the log by the target of a line, such as `durahub::api::waits`. A file whose path differs from its released target
+//! has the constant `LOG_TARGET`.
 
 pub(crate) mod actions;
 pub(crate) mod admission;
 mod call;
 pub(crate) mod call_spans;
-mod cancel;
 pub(crate) mod changes;
-mod delivered_answers;
+pub(crate) mod endings;
 mod entities;
-mod entity_locks;
-pub(crate) mod filter;
-pub(crate) mod force_terminate;
-mod history;
-pub(crate) mod hub_file;
-mod hubs;
+pub(crate) mod hubs;
 pub(crate) mod instances;
-mod job_runner;
-pub(crate) mod keyed_requests;
-mod limit_checks;
-mod limits;
-pub(crate) mod list;
-mod lock_owners;
+mod jobs;
 pub(crate) mod model;
 mod pages;
-mod purge;
-mod repair;
-mod repair_advice;
-pub(crate) mod restart;
-mod retention;
+pub(crate) mod repairs;
 mod schedules;
-pub(crate) mod started_run;
-mod starts;
 mod status;
 mod time;
-mod waiting_reasons;
-mod waits;
-mod worker_list;
 pub(crate) mod workers;
 
 use std::sync::Arc;
@@ -157,7 +115,7 @@ struct Shared {
     page_slots: tokio::sync::Semaphore,
     /// Limits the number of purges by filter that run at the same time.
     purge_slots: tokio::sync::Semaphore,
-    delivered_answers: delivered_answers::DeliveredAnswers,
+    delivered_answers: entities::delivered_answers::DeliveredAnswers,
     reads: model::SharedReads,
     port: watch::Receiver<PortState>,
 }
@@ -180,7 +138,7 @@ impl Api {
             dispatch,
             entropy: Box::new(entropy),
             page_slots: tokio::sync::Semaphore::new(pages::PAGES_AT_ONCE),
-            purge_slots: tokio::sync::Semaphore::new(purge::FILTERS_AT_ONCE),
+            purge_slots: tokio::sync::Semaphore::new(endings::purge::FILTERS_AT_ONCE),
             delivered_answers: Default::default(),
             reads: Default::default(),
             port,

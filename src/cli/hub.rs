@@ -12,7 +12,7 @@ use super::connect::{Output, ServerArgs};
 use super::failure::{EXIT_CODES, Failure, Reason};
 use super::hub_name::HubFlag;
 use super::{confirm, freeze, handler, hub_file, hub_health, limit, output};
-use crate::api::hub_file::json_schema;
+use crate::api::hubs::hub_file::json_schema;
 use crate::input::choice::most_similar;
 use crate::input::duration;
 use crate::policy::hub_settings::{FROZEN, HUB_SETTINGS, retention_values};

@@ -15,7 +15,7 @@ use super::failure::{Failure, Reason};
 use super::hub_name::HubFlag;
 use super::values::parse_duration;
 use super::{confirm, json, output};
-use crate::api::hub_file::{Report, task_hub_in};
+use crate::api::hubs::hub_file::{Report, task_hub_in};
 use crate::input::file;
 use crate::telemetry::logs;
 

@@ -21,7 +21,7 @@ use tempfile::TempDir;
 pub use calls::{grpc, peer_frames};
 pub use fuzz::snapshots;
 
-use crate::api::filter as language;
+use crate::api::instances::filter as language;
 use crate::auth::jwt::{self, KeySet};
 use crate::auth::roles::GrantRule;
 use crate::auth::{JwtSettings, KeySource, signatures, tokens as token_file};

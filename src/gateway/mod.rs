@@ -37,7 +37,7 @@ use tonic::{Request, Response, Status};
 
 use crate::admission::throttle::RequestReservation;
 use crate::api::Api;
-use crate::api::keyed_requests::IdempotencyKey;
+use crate::api::instances::keyed_requests::IdempotencyKey;
 use crate::auth::DEFAULT_HUB;
 use crate::engine::HubId;
 use crate::engine::command::RequestKey;

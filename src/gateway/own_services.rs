@@ -27,9 +27,9 @@ use crate::api::changes::{
     Actor, CallEntity, CallRequest, ControlStep, DeleteEntity, Done, InstanceAction, Operation,
     SendEvent, step_subject,
 };
-use crate::api::hub_file::NewSchedules;
 use crate::api::hub_settings::retention_values;
-use crate::api::keyed_requests::IdempotencyKey;
+use crate::api::hubs::hub_file::NewSchedules;
+use crate::api::instances::keyed_requests::IdempotencyKey;
 use crate::api::model::{EntityDetails, HubView, Items, StepAction, StepRequest, excerpt};
 use crate::auth::{AuditSubject, Identity};
 

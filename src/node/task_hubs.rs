@@ -8,7 +8,7 @@ use tonic::{Code, Status};
 
 use super::CHECK_PAUSE;
 use crate::api::Api;
-use crate::api::hub_file::{NewSchedules, task_hub_in};
+use crate::api::hubs::hub_file::{NewSchedules, task_hub_in};
 use crate::config::Config;
 use crate::input::file;
 

@@ -8,7 +8,7 @@ use utoipa::ToSchema;
 
 use super::{Actor, Done, Operation, input_warnings};
 use crate::api::Call;
-use crate::api::keyed_requests::IdempotencyKey;
+use crate::api::instances::keyed_requests::IdempotencyKey;
 use crate::api::model::Time;
 use crate::input::payload;
 

@@ -15,7 +15,7 @@ use tonic::Status;
 pub(crate) use self::entities::*;
 pub(crate) use self::operations::*;
 pub(crate) use super::actions::InstanceAction;
-pub(crate) use super::starts::{EventRequest, StartRequest};
+pub(crate) use super::instances::starts::{EventRequest, StartRequest};
 
 use super::Api;
 use super::actions::PurgeOptions;

@@ -5,12 +5,14 @@ use tonic::Status;
 
 use super::{Actor, Done, Operation, input_warnings};
 use crate::api::Call;
-use crate::api::filter;
-use crate::api::keyed_requests::IdempotencyKey;
+use crate::api::instances::filter;
+use crate::api::instances::keyed_requests::IdempotencyKey;
+use crate::api::instances::starts::{
+    EventRequest, StartRequest, StartedInstance, send_event, start,
+};
 use crate::api::model::{
     AddedRuns, CreatedJob, JobRequest, SentEvent, ServerScheduleChange, StepRequest,
 };
-use crate::api::starts::{EventRequest, StartRequest, StartedInstance, send_event, start};
 use crate::input::payload;
 
 #[derive(Clone, Debug)]

@@ -15,7 +15,7 @@ const VALUES_MAX: usize = 64;
 /// A value and the time at which it expires. The lock makes other callers wait while one caller reads the value.
 type Slot<T> = tokio::sync::Mutex<Option<(Arc<T>, Instant)>>;
 
-pub(super) struct Cache<K, T>(Mutex<HashMap<K, Arc<Slot<T>>>>);
+pub(crate) struct Cache<K, T>(Mutex<HashMap<K, Arc<Slot<T>>>>);
 
 impl<K, T> Default for Cache<K, T> {
     fn default() -> Self {
@@ -25,7 +25,7 @@ impl<K, T> Default for Cache<K, T> {
 
 impl<K: Hash + Eq, T> Cache<K, T> {
     /// Returns the stored value, or awaits `read`. `read` returns a value and the time for which the value is valid.
-    pub(super) async fn get(
+    pub(crate) async fn get(
         &self,
         key: K,
         read: impl Future<Output = Result<(T, Duration), Status>>,
@@ -50,7 +50,7 @@ impl<K: Hash + Eq, T> Cache<K, T> {
 const STALE_MAX: Duration = Duration::from_secs(30);
 
 /// A cache for reads that can take seconds. No caller waits for them.
-pub(super) struct BackgroundCache<K, T>(Arc<Mutex<HashMap<K, BackgroundSlot<T>>>>);
+pub(crate) struct BackgroundCache<K, T>(Arc<Mutex<HashMap<K, BackgroundSlot<T>>>>);
 
 struct BackgroundSlot<T> {
     value: Option<Arc<T>>,
@@ -66,7 +66,7 @@ impl<K, T> Default for BackgroundCache<K, T> {
 
 impl<K: Hash + Eq + Copy + Send + 'static, T: Send + Sync + 'static> BackgroundCache<K, T> {
     /// Returns the last value. If it is missing or has expired, a new task runs `read` for later callers.
-    pub(super) fn get(
+    pub(crate) fn get(
         &self,
         key: K,
         read: impl Future<Output = Result<(T, Duration), Status>> + Send + 'static,

@@ -1,31 +1,13 @@
 //! The read model of the dashboard and the REST API: typed answers, and the reads that create them.
 //!
+//! For example, `hub.instance("order-7")` returns an [`Instance`]. Each feature defines its answers in its own folder, and this
+//! module exports them all.
+//!
 //! The REST API returns these types as JSON, and their comments become the OpenAPI document. So fields may be added,
 //! but never renamed or removed. Every read has a limit, and most reads are methods of [`HubView`].
 
-mod answers;
-mod attention;
-mod cache;
+pub(super) mod cache;
 mod cluster;
-mod endings;
-mod entities;
-mod handlers;
-mod health;
-mod hubs;
-mod instances;
-mod job_request;
-mod jobs;
-mod limits;
-mod matches;
-mod progress;
-mod repairs;
-mod schedules;
-mod series;
-mod server_schedules;
-mod step_control;
-mod steps;
-mod uncounted;
-mod workers;
 
 use std::fmt;
 use std::hash::{BuildHasher as _, RandomState};
@@ -45,31 +27,31 @@ use crate::input::time::TimeReader;
 use crate::partition::state_machine::EngineView;
 use cache::{BackgroundCache, Cache};
 
+pub(crate) use super::endings::view::*;
+pub(crate) use super::entities::view::*;
+pub(crate) use super::hubs::attention::*;
+pub(crate) use super::hubs::health::*;
+pub(crate) use super::hubs::limits_view::*;
+pub(crate) use super::hubs::series::*;
+pub(crate) use super::hubs::uncounted::*;
+pub(crate) use super::hubs::view::*;
+pub(crate) use super::instances::answers::*;
+pub(crate) use super::instances::matches::*;
+pub(crate) use super::instances::progress::*;
+pub(crate) use super::instances::steps::*;
+pub(crate) use super::instances::view::*;
+pub(crate) use super::jobs::job_request::*;
+pub(crate) use super::jobs::view::*;
+pub(crate) use super::repairs::step_control::*;
+pub(crate) use super::repairs::view::*;
+pub(crate) use super::schedules::of_sdks::*;
+pub(crate) use super::schedules::view::*;
+pub(crate) use super::workers::view::*;
 pub(crate) use crate::api::actions::Action;
 pub(crate) use crate::engine::read::{excerpt, short_error_type, wraps_step_error};
 pub(crate) use crate::engine::repair::is_nondeterminism;
 pub(crate) use crate::partition::reader::allow_stale_reads;
-pub(crate) use answers::*;
-pub(crate) use attention::*;
 pub(crate) use cluster::*;
-pub(crate) use endings::*;
-pub(crate) use entities::*;
-pub(crate) use health::*;
-pub(crate) use hubs::*;
-pub(crate) use instances::*;
-pub(crate) use job_request::*;
-pub(crate) use jobs::*;
-pub(crate) use limits::*;
-pub(crate) use matches::*;
-pub(crate) use progress::*;
-pub(crate) use repairs::*;
-pub(crate) use schedules::*;
-pub(crate) use series::*;
-pub(crate) use server_schedules::*;
-pub(crate) use step_control::*;
-pub(crate) use steps::*;
-pub(crate) use uncounted::*;
-pub(crate) use workers::*;
 
 /// Nanoseconds in a second.
 pub(crate) const SECOND: i64 = 1_000_000_000;
@@ -94,16 +76,16 @@ pub(crate) struct HubView {
 /// State that the reads of all callers share.
 pub(super) struct SharedReads {
     /// Limits the searches that run at the same time. The lists of the SDKs keep the other half of the page slots.
-    searches: Semaphore,
-    steps: StepCache,
-    reports: Cache<HubId, HubReport>,
-    troubled_names: Cache<HubId, Vec<NameHealth>>,
-    newest_failures: Cache<HubId, Failures>,
-    all_failures: BackgroundCache<HubId, Failures>,
-    old_locks: Cache<HubId, Vec<Lock>>,
-    held: Cache<HubId, u64>,
-    event_names: Cache<(HubId, String), Vec<String>>,
-    match_counts: Cache<(HubId, String), Count>,
+    pub(super) searches: Semaphore,
+    pub(super) steps: StepCache,
+    pub(super) reports: Cache<HubId, HubReport>,
+    pub(super) troubled_names: Cache<HubId, Vec<NameHealth>>,
+    pub(super) newest_failures: Cache<HubId, Failures>,
+    pub(super) all_failures: BackgroundCache<HubId, Failures>,
+    pub(super) old_locks: Cache<HubId, Vec<Lock>>,
+    pub(super) held: Cache<HubId, u64>,
+    pub(super) event_names: Cache<(HubId, String), Vec<String>>,
+    pub(super) match_counts: Cache<(HubId, String), Count>,
     /// Hashes versions, so that they do not reveal the activity of other task hubs.
     hasher: RandomState,
 }
@@ -184,17 +166,17 @@ impl Api {
 }
 
 impl HubView {
-    fn shared(&self) -> &SharedReads {
+    pub(super) fn shared(&self) -> &SharedReads {
         &self.api.0.reads
     }
 
     /// Returns a payload only if the caller may see it.
-    fn visible(&self, payload: Option<impl Into<String>>) -> Option<String> {
+    pub(super) fn visible(&self, payload: Option<impl Into<String>>) -> Option<String> {
         if self.shows_payloads { payload.map(Into::into) } else { None }
     }
 
     /// Reads an orchestration or an entity, and the events that wait for it.
-    async fn details(&self, id: &str) -> Result<read::DetailsAnswer, Status> {
+    pub(super) async fn details(&self, id: &str) -> Result<read::DetailsAnswer, Status> {
         let query = read::GetDetails { at: InstanceKey::new(self.id, id) };
         super::read_partition(self.api.0.partitions.of(self.id, id), query).await
     }
@@ -277,7 +259,10 @@ impl<'de> Deserialize<'de> for Time {
 }
 
 /// Returns the name in `known` that `name` most likely misspells.
-fn similar_name<'a>(name: &str, known: impl IntoIterator<Item = &'a String>) -> Option<String> {
+pub(super) fn similar_name<'a>(
+    name: &str,
+    known: impl IntoIterator<Item = &'a String>,
+) -> Option<String> {
     /// The comparison takes quadratic time, so the function limits the number and the length of the names.
     const NAMES_MAX: usize = 200;
     let short = |name: &str| name.chars().take(64).collect::<String>().to_lowercase();

@@ -16,7 +16,7 @@ use super::{DOCUMENT, Problem, unused_headers, values};
 use crate::api::Call;
 use crate::api::actions::ActionRequest;
 use crate::api::changes::{InstanceAction, Operation};
-use crate::api::keyed_requests::{IdempotencyKey, KEY_HEADER, id_from_key};
+use crate::api::instances::keyed_requests::{IdempotencyKey, KEY_HEADER, id_from_key};
 use crate::api::model::{HubView, excerpt};
 use crate::http::HttpState;
 use crate::http::caller::Caller;

@@ -3,7 +3,7 @@
 use axum::http::{HeaderMap, Method};
 use serde_json::Value;
 
-use crate::api::keyed_requests::KEY_HEADER;
+use crate::api::instances::keyed_requests::KEY_HEADER;
 use crate::input::prefer;
 
 /// `operation` is the part of the OpenAPI document for the request.

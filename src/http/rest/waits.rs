@@ -11,8 +11,8 @@ use utoipa::ToSchema;
 
 use super::Problem;
 use super::request::ApiRequest;
+use crate::api::instances::started_run::StartedRun;
 use crate::api::model::{CallStatus, EntityCall, Failure, HubView, Instance, InstanceStatus};
-use crate::api::started_run::StartedRun;
 use crate::http::dashboard::{Link, Links};
 use crate::input::prefer;
 

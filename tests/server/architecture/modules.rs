@@ -72,7 +72,7 @@ pub(crate) const RULES: &[ModuleRule] = &[
         except: &[
             "crate::api::actions",
             "crate::api::changes",
-            "crate::api::hub_file",
+            "crate::api::hubs::hub_file",
             "crate::api::model",
             "crate::engine::repair::Pairing",
             "crate::engine::repair::StepChange",

@@ -6,7 +6,8 @@ use maud::{Markup, html};
 use tonic::Code;
 
 use crate::api::Call;
-use crate::api::filter::{self, KEYS, with_fixed_times, with_utc_times};
+use crate::api::instances::filter;
+use crate::api::instances::filter::{KEYS, with_fixed_times, with_utc_times};
 use crate::api::model::{
     Action, Failure, HubView, Instance, InstancePage, InstanceStatus, Time, entity_name,
 };

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use maud::{Markup, html};
 use serde_json::Value;
 
-use crate::api::filter::KEYS;
+use crate::api::instances::filter::KEYS;
 use crate::http::dashboard::links::Link;
 use crate::http::dashboard::page::{Content, Page, PageResult};
 use crate::http::dashboard::parts::table;

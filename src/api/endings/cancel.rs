@@ -1,0 +1,152 @@
+//! Cancels orchestrations, and gives the rules for handlers and deadlines to the partitions.
+
+use std::collections::BTreeMap;
+
+use durahub_proto::ErrorReason;
+use futures::future::join_all;
+use tonic::Status;
+
+use crate::api::actions::CancelOptions;
+use crate::api::model::{HubView, excerpt};
+use crate::api::{Api, propose, read_partition, status};
+use crate::engine::command::{Cancel, CopyEndRules};
+use crate::engine::read::{self, GetHead};
+use crate::engine::state::{DEFAULT_GRACE, EndRules};
+use crate::engine::{Command, HubId, InstanceKey, InstanceRecord};
+use crate::partition::state_machine::{EngineView, LocalRows};
+use crate::policy::handlers::{self, HANDLERS_MAX};
+
+/// Seven days, in milliseconds.
+const GRACE_MAX: u64 = 7 * 86_400_000;
+/// In characters. The record of each descendant stores the reason.
+const REASON_LENGTH: usize = 1000;
+
+impl Api {
+    /// Checks the options of a cancel. Returns its grace in nanoseconds.
+    pub(crate) fn check_cancel(
+        &self,
+        reason: Option<&str>,
+        grace_milliseconds: Option<u64>,
+    ) -> Result<i64, Status> {
+        let length = reason.map_or(0, |it| it.chars().count());
+        if length > REASON_LENGTH {
+            return Err(Status::invalid_argument(format!(
+                "reason: its length is {length} characters, the limit is {REASON_LENGTH}; write a shorter one"
+            )));
+        }
+        if grace_milliseconds.is_some_and(|grace| grace > GRACE_MAX) {
+            return Err(Status::invalid_argument("grace: is out of range; use 0 to seven days"));
+        }
+        Ok(grace_milliseconds.map_or(DEFAULT_GRACE, |it| it as i64 * 1_000_000))
+    }
+
+    /// Checks and completes a change of the handlers in the `settings` of a task hub. Returns warnings.
+    pub(crate) fn check_handlers(
+        mut settings: BTreeMap<String, String>,
+        changes: &mut BTreeMap<String, String>,
+    ) -> Result<Vec<String>, Status> {
+        let warnings =
+            handlers::update_marks(&settings, changes).map_err(Status::invalid_argument)?;
+        settings.extend(changes.clone());
+        if settings
+            .iter()
+            .filter(|(name, value)| handlers::split(name).is_some() && !value.is_empty())
+            .count()
+            > HANDLERS_MAX
+        {
+            return Err(ErrorReason::LimitReached.error(format!(
+                "a task hub has at most {HANDLERS_MAX} handlers; remove one with the value default, or combine names with *"
+            )));
+        }
+        Ok(warnings)
+    }
+
+    /// Returns when all partitions follow the current handlers and deadlines of a task hub.
+    pub(crate) async fn copy_end_rules(&self, hub: HubId) -> Result<(), Status> {
+        let rules = self.0.metadata.read(|rows| read::end_rules_of(&EngineView(rows), hub)).await;
+        let Some(rules) = rules.map_err(status::from_cluster_error)? else { return Ok(()) };
+        let command = || Command::CopyEndRules(CopyEndRules { hub, rules: rules.clone() });
+        let replies =
+            join_all(self.0.partitions.all().iter().map(|it| propose(it, command()))).await;
+        replies.into_iter().find_map(Result::err).map_or(Ok(()), |error| {
+            Err(ErrorReason::OutcomeUnknown.error(format!(
+                "the change is stored, but a partition follows it only when it has a leader again: {}",
+                error.message()
+            )))
+        })
+    }
+}
+
+impl HubView {
+    /// Returns what a user should know before the cancel of an instance.
+    pub(crate) async fn cancel_warnings(&self, id: &str) -> Result<Vec<String>, Status> {
+        let query = GetHead { at: InstanceKey::new(self.id, id), steps: false };
+        let record = read_partition(self.api.0.partitions.of(self.id, id), query).await?.record;
+        Ok(record
+            .filter(|it| !it.is_terminal())
+            .map(|it| self.warnings_for(&it))
+            .unwrap_or_default())
+    }
+
+    fn warnings_for(&self, record: &InstanceRecord) -> Vec<String> {
+        if record.phase().is_being_undone() {
+            return vec![
+                "the instance is already being undone, so no further handler starts".to_owned(),
+            ];
+        }
+        if record.is_cancelling() {
+            return vec![
+                "the instance is already being cancelled, so only a shorter grace counts"
+                    .to_owned(),
+            ];
+        }
+        let mut warnings = Vec::from_iter(match &record.handler_of {
+            Some(handled) => Some(format!(
+                "the instance handles the end of {handled}, and starts no handler itself"
+            )),
+            None => self.missing_handler(&record.name),
+        });
+        if let Some(section) = record.critical_section.as_ref().filter(|it| it.granted) {
+            warnings.push(format!(
+                "the cancel releases the locks of {}, so others can see unfinished work before a handler locks them again",
+                excerpt(&section.set.join(", "))
+            ));
+        }
+        if let Some(parent) = record.parent_instance() {
+            warnings.push(format!("its parent {parent} is not cancelled, and gets a failure"));
+        }
+        warnings
+    }
+
+    /// Returns a warning if a cancel of orchestrations with this name starts no handler.
+    pub(crate) fn missing_handler(&self, name: &str) -> Option<String> {
+        self.end_rules().handler_for(name, true).is_none().then(|| {
+            format!(
+                "the name {} has no handler for a cancel, so nothing is undone; `durahub hub handler {}` shows and sets handlers",
+                excerpt(name),
+                self.name
+            )
+        })
+    }
+
+    /// The rules in this node's copy of the metadata.
+    pub(crate) fn end_rules(&self) -> EndRules {
+        read::end_rules_of(&LocalRows(&self.api.0.metadata), self.id).unwrap_or_default()
+    }
+}
+
+impl Api {
+    /// Returns warnings about effects that the user may not expect.
+    pub(crate) async fn cancel(
+        &self,
+        hub: &HubView,
+        id: &str,
+        options: CancelOptions,
+    ) -> Result<Vec<String>, Status> {
+        let CancelOptions { reason, grace_milliseconds } = options;
+        let grace = self.check_cancel(reason.as_deref(), grace_milliseconds)?;
+        let warnings = hub.cancel_warnings(id).await?;
+        let command = Command::Cancel(Cancel { at: InstanceKey::new(hub.id, id), reason, grace });
+        self.change(hub.id, id, command, "instance cancelled").await.map(|()| warnings)
+    }
+}

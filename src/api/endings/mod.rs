@@ -1,0 +1,14 @@
+//! Ends orchestrations, and deletes those that have ended.
+//!
+//! An operator cancels `order-7`, and is told which handler will undo its steps. A month later, retention deletes the order.
+//!
+//! - [`cancel`], [`force_terminate`]: cancels, the rules for handlers and deadlines, and terminations without a worker;
+//! - [`view`], [`handlers`]: what users see of a cancel, a deadline and a handler;
+//! - [`purge`], [`retention`]: deletions, and why retention keeps a child.
+
+pub(crate) mod cancel;
+pub(crate) mod force_terminate;
+pub(crate) mod handlers;
+pub(crate) mod purge;
+pub(crate) mod retention;
+pub(crate) mod view;

@@ -1,0 +1,113 @@
+//! The cancel, the deadline and the handler of an orchestration.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::api::model::{InstanceStatus, Time};
+use crate::engine::read::EndState;
+use crate::engine::state::Phase;
+
+/// The cancel, the deadline and the handler of an orchestration.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Ending {
+    /// `cancelled` or `deadline`, from the beginning of a cancel on.
+    pub(crate) cause: Option<String>,
+    /// The reason of the cancel.
+    pub(crate) reason: Option<String>,
+    pub(crate) cancelled_at: Option<Time>,
+    pub(crate) grace_ends_at: Option<Time>,
+    /// The orchestration is cancelled at this time, unless it ends earlier.
+    pub(crate) deadline_at: Option<Time>,
+    /// Whether the server's clock has passed the deadline, for example during a suspension.
+    pub(crate) is_overdue: bool,
+    /// The handler that the end has started.
+    pub(crate) handler_instance_id: Option<String>,
+    /// `running` until the handler has ended.
+    pub(crate) handler_status: Option<InstanceStatus>,
+    /// For a handler and its descendants: the instance that has ended.
+    pub(crate) handler_of: Option<String>,
+    /// Whether the rule has marked the handler as one that undoes.
+    #[serde(default)]
+    pub(crate) handler_undoes: bool,
+    /// Set while the orchestration waits for its undoing: the time of its last turn.
+    pub(crate) undoing_since: Option<Time>,
+    /// Whether an undoing has begun a step, or includes this child. The server then refuses a rewind.
+    #[serde(default)]
+    pub(crate) is_undone: bool,
+    /// The ancestor whose undoing includes this child.
+    pub(crate) undone_with: Option<String>,
+    /// The handlers from before a rewind or a reset, the newest first.
+    #[serde(default)]
+    pub(crate) earlier_handler_instance_ids: Vec<String>,
+    /// Whether activities still wait or run, although their execution has ended.
+    #[serde(default)]
+    pub(crate) has_unawaited_activities: bool,
+    /// Number of such activities that were dropped.
+    #[serde(default)]
+    pub(crate) dropped_activities: u64,
+}
+
+impl Ending {
+    pub(crate) fn of(state: EndState, shows_payloads: bool) -> Ending {
+        let EndState { cancel, deadline, handler, handler_of, undone_with, .. } = state;
+        let undoing_handler = handler.as_ref().filter(|it| it.undoes);
+        Ending {
+            handler_undoes: undoing_handler.is_some(),
+            undoing_since: state.undoing_since.map(Time),
+            is_undone: undoing_handler.is_some_and(|it| it.has_begun_step)
+                || !undone_with.is_empty(),
+            undone_with: Some(undone_with).filter(|it| !it.is_empty()),
+            earlier_handler_instance_ids: state.earlier_handlers,
+            has_unawaited_activities: state.has_unawaited_activities,
+            dropped_activities: state.dropped_activities,
+            cause: cancel.as_ref().map(|it| it.request.cause().to_owned()),
+            cancelled_at: cancel.as_ref().map(|it| Time(it.since)),
+            grace_ends_at: cancel.as_ref().map(|it| Time(it.request.until)),
+            reason: if shows_payloads { cancel.and_then(|it| it.request.reason) } else { None },
+            deadline_at: deadline.map(|it| Time(it.due)),
+            is_overdue: deadline.is_some_and(|it| Time(it.due) <= Time::now()),
+            handler_status: handler.as_ref().map(|it| it.status().into()),
+            handler_instance_id: handler.map(|it| it.instance),
+            handler_of,
+        }
+    }
+
+    /// The phase as far as a client sees it. A termination that waits for its turn looks like [`Phase::Active`].
+    pub(crate) fn phase(&self, status: InstanceStatus) -> Phase {
+        match Phase::of_status(status.wire()) {
+            _ if self.undoing_since.is_some() && self.handler_instance_id.is_some() => {
+                Phase::Undoing
+            }
+            _ if self.undoing_since.is_some() => Phase::Stopping,
+            Phase::Active if self.cause.is_some() => Phase::Cancelling,
+            Phase::Terminated if self.cause.is_some() => Phase::Cancelled,
+            phase => phase,
+        }
+    }
+
+    /// The reason of a cancel, for people.
+    pub(crate) fn explanation(&self) -> Option<&str> {
+        match self.cause.as_deref()? {
+            "deadline" => Some("the deadline has passed"),
+            _ => self.reason.as_deref(),
+        }
+    }
+
+    /// Describes the activities that the orchestration has not awaited, for people.
+    pub(crate) fn unawaited_text(&self) -> Option<String> {
+        let open = self.has_unawaited_activities.then(|| "some still wait or run".to_owned());
+        let dropped =
+            (self.dropped_activities > 0).then(|| format!("{} dropped", self.dropped_activities));
+        open.into_iter().chain(dropped).reduce(|open, dropped| format!("{open}, {dropped}"))
+    }
+
+    /// Returns a warning for the resume of the orchestration.
+    pub(crate) fn resume_warning(&self) -> Option<&'static str> {
+        if self.cause.is_some() {
+            return Some("a resume does not end the cancel of the instance");
+        }
+        self.is_overdue
+            .then_some("the deadline of the instance has passed, so the resume cancels it")
+    }
+}

@@ -1,0 +1,100 @@
+//! The allowed values of a limit, and which option fits which kind of work.
+
+use std::ops::RangeInclusive;
+
+use durahub_proto::own::{Limit, WorkKind};
+
+use crate::dispatch::queue::BATCH_OPERATIONS;
+
+/// Allowed rates: about one start per day to a million per second.
+const RATES: RangeInclusive<f64> = 0.000_01..=1_000_000.0;
+/// In milliseconds, like the ranges below.
+const DAY: u64 = 86_400_000;
+/// Allowed leases and timeouts.
+const LEASES: RangeInclusive<u64> = 1000..=7 * DAY;
+const DEADLINES: RangeInclusive<u64> = 1000..=3653 * DAY;
+
+/// The field, what is wrong with it, and the remedy.
+type Problem = &'static str;
+
+pub(crate) fn first_problem(limit: &Limit) -> Option<Problem> {
+    [target, pace, lease, timeout, batch, deadline].iter().find_map(|check| check(limit))
+}
+
+fn target(limit: &Limit) -> Option<Problem> {
+    if WorkKind::try_from(limit.kind).is_err() {
+        Some("kind: is unknown; use orchestrator, activity or entity")
+    } else if limit.name.is_empty() {
+        Some("name: is empty; set it to a name, or to a pattern such as charge-*")
+    } else if limit.kind() == WorkKind::Entity && !limit.per_tag.is_empty() {
+        Some("perTag: entities have no tags; remove this setting")
+    } else {
+        None
+    }
+}
+
+fn pace(limit: &Limit) -> Option<Problem> {
+    if limit.per_second.is_some_and(|rate| !RATES.contains(&rate)) {
+        Some(
+            "perSecond: is out of range; use 0.00001 to 1000000, or set concurrent to 0 to stop the work",
+        )
+    } else if limit.grace_milliseconds.is_some_and(|grace| grace > DAY) {
+        Some("grace: is out of range; use at most one day")
+    } else {
+        None
+    }
+}
+
+fn lease(limit: &Limit) -> Option<Problem> {
+    let time = limit.lease_milliseconds?;
+    if limit.kind() != WorkKind::Activity {
+        Some(
+            "lease: only activities have one; use limits.orchestrator_lease or limits.entity_lease for other work",
+        )
+    } else if !limit.per_tag.is_empty() {
+        Some("lease: is the same for all values of a tag; set it without perTag")
+    } else if !LEASES.contains(&time) {
+        Some("lease: is out of range; use one second to seven days")
+    } else {
+        None
+    }
+}
+
+fn timeout(limit: &Limit) -> Option<Problem> {
+    let time = limit.timeout_milliseconds?;
+    if limit.kind() == WorkKind::Orchestrator {
+        Some("timeout: only activities have one; give an orchestration a deadline (--deadline)")
+    } else if limit.kind() != WorkKind::Activity {
+        Some("timeout: only activities have one; remove this setting")
+    } else if !limit.per_tag.is_empty() {
+        Some("timeout: is the same for all values of a tag; set it without perTag")
+    } else if time != Limit::NEVER && !LEASES.contains(&time) {
+        Some("timeout: is out of range; use one second to seven days")
+    } else {
+        None
+    }
+}
+
+fn batch(limit: &Limit) -> Option<Problem> {
+    let size = limit.batch? as usize;
+    if limit.kind() != WorkKind::Entity {
+        Some("batch: only entities have batches; remove this setting")
+    } else if !(1..=BATCH_OPERATIONS).contains(&size) {
+        Some("batch: is out of range; use 1 to 100")
+    } else {
+        None
+    }
+}
+
+fn deadline(limit: &Limit) -> Option<Problem> {
+    let time = limit.deadline_milliseconds?;
+    if limit.kind() != WorkKind::Orchestrator {
+        Some("deadline: only orchestrations have one; give an activity a timeout")
+    } else if !limit.per_tag.is_empty() {
+        Some("deadline: is the same for all values of a tag; set it without perTag")
+    } else if time != Limit::NEVER && !DEADLINES.contains(&time) {
+        Some("deadline: is out of range; use one second to ten years")
+    } else {
+        None
+    }
+}

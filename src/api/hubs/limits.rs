@@ -1,0 +1,203 @@
+//! Shows and changes the limits of a task hub.
+
+use std::time::Duration;
+
+use durahub_proto::own;
+use futures::FutureExt as _;
+use tokio::time::timeout;
+use tonic::Status;
+
+use crate::api::model::UncountedWork;
+use crate::api::{Api, propose, status};
+use crate::engine::command::SetLimit;
+use crate::engine::state::{NamePattern, WorkLimit};
+use crate::engine::{Command, HubId, read};
+use crate::input::choice::most_similar;
+use crate::partition::state_machine::EngineView;
+
+const LOG_TARGET: &str = "durahub::api::limits";
+
+/// Maximum time that a list of limits waits for a read of other nodes.
+pub(crate) const REPORT_TIME: Duration = Duration::from_secs(3);
+/// Number of counters that one read adds up. The metadata group applies no commands during a read.
+const COUNTERS_AT_ONCE: usize = 1000;
+
+impl Api {
+    /// Adds, replaces or removes a limit. Returns all limits of the task hub.
+    pub(crate) async fn set_limit(
+        &self,
+        hub_name: &str,
+        mut limit: own::Limit,
+    ) -> Result<own::ListLimitsResponse, Status> {
+        // A limit that is set to 0 is paused too, so a later resume must not remove its number.
+        if limit.is_paused() && limit.resumes_with.is_none() {
+            let old = self.stored_limit(self.view(hub_name, false).await?.id, &limit).await?;
+            limit.resumes_with = old.and_then(|old| old.with_pause(true).resumes_with);
+        }
+        self.store_limit(hub_name, limit).await
+    }
+
+    /// Like [`Api::set_limit`], but takes nothing from the old limit.
+    pub(crate) async fn store_limit(
+        &self,
+        hub_name: &str,
+        mut limit: own::Limit,
+    ) -> Result<own::ListLimitsResponse, Status> {
+        self.check_limit(&limit).map_err(Status::invalid_argument)?;
+        let hub = self.view(hub_name, false).await?;
+        limit.resumes_with = limit.resumes_with.filter(|count| *count > 0 && limit.is_paused());
+        let command =
+            SetLimit { hub_name: hub_name.to_owned(), limit: limit.clone(), ..Default::default() };
+        let uncounted = hub.uncounted_work(std::slice::from_ref(&limit)).boxed().await?;
+        self.propose_limits(hub.id, command).await?;
+        self.describe_limits(hub_name, Some(&limit), uncounted.first()).await
+    }
+
+    /// Stores limits that have passed their checks.
+    pub(crate) async fn propose_limits(&self, hub: HubId, command: SetLimit) -> Result<(), Status> {
+        let (hub_name, old) = (&command.hub_name, self.stored_limits(hub).await?);
+        propose(&self.0.metadata, Command::SetLimit(command.clone())).await?;
+        let mut changes_deadline = false;
+        for limit in [&command.limit].into_iter().chain(&command.further_limits) {
+            let old = old.iter().find(|it| it.settings.has_same_target(limit));
+            changes_deadline |= limit.deadline() != old.and_then(|it| it.settings.deadline());
+            tracing::info!(
+                target: LOG_TARGET,
+                hub = hub_name,
+                kind = limit.kind_name(),
+                %limit,
+                lease_ms = limit.lease_milliseconds,
+                timeout_ms = limit.timeout_milliseconds,
+                batch = limit.batch,
+                deadline_ms = limit.deadline_milliseconds,
+                "a limit of the task hub changed"
+            );
+        }
+        self.stored_limits(hub).await?;
+        // This node obeys the limit before it answers. The other nodes follow when they apply the command.
+        self.0.dispatch.read_limits(&self.0.metadata);
+        // Other changes, such as a pause, must also work while a partition has no leader.
+        if changes_deadline {
+            self.copy_end_rules(hub).await?;
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn stored_limits(&self, hub: HubId) -> Result<Vec<WorkLimit>, Status> {
+        let stored =
+            self.0.metadata.read(|rows| read::work_limits(&EngineView(rows)).remove(&hub)).await;
+        Ok(stored.map_err(status::from_cluster_error)?.unwrap_or_default().limits)
+    }
+
+    pub(crate) async fn stored_limit(
+        &self,
+        hub: HubId,
+        target: &own::Limit,
+    ) -> Result<Option<own::Limit>, Status> {
+        let mut all = self.stored_limits(hub).await?.into_iter().map(|it| it.settings);
+        Ok(all.find(|it| it.has_same_target(target)))
+    }
+
+    /// Returns the limits in the order of their kinds and names.
+    pub(crate) async fn list_limits(
+        &self,
+        hub_name: &str,
+    ) -> Result<own::ListLimitsResponse, Status> {
+        self.describe_limits(hub_name, None, None).await
+    }
+
+    /// Counts the permits of a limit. One with `per_tag` has a counter for each value, so they are read in parts.
+    pub(crate) async fn count_running(&self, hub: HubId, limit: &WorkLimit) -> u64 {
+        let (mut running, mut last) = (0, None::<String>);
+        loop {
+            let mut counts = self.0.metadata.read_stale(|rows| {
+                read::running_counts(
+                    &EngineView(rows),
+                    (hub, limit.id),
+                    last.as_deref(),
+                    COUNTERS_AT_ONCE,
+                )
+            });
+            running += counts.iter().map(|(_, count)| u64::from(*count)).sum::<u64>();
+            let Some((value, _)) = counts.pop() else { return running };
+            last = Some(value);
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Lists the limits with their running and waiting items, and warns of probable mistakes, such as a limit for `chrage`.
+    /// `changed` is the limit that the caller has just set, and `uncounted` is the work that was running then.
+    async fn describe_limits(
+        &self,
+        hub_name: &str,
+        changed: Option<&own::Limit>,
+        uncounted: Option<&UncountedWork>,
+    ) -> Result<own::ListLimitsResponse, Status> {
+        let view = self.view(hub_name, false).await?;
+        let mut stored = self.stored_limits(view.id).await?;
+        stored.sort_by_key(|it| {
+            (it.settings.kind_name(), it.settings.name.clone(), it.settings.per_tag.clone())
+        });
+        // A partition without a leader must not hide the limits in an incident.
+        let (report, counts) = tokio::join!(
+            timeout(REPORT_TIME, view.read_report().boxed()),
+            timeout(REPORT_TIME, view.counts().boxed())
+        );
+        let (report, counts) = (report.ok(), counts.ok().and_then(Result::ok));
+        let orchestrators: Vec<_> = counts.unwrap_or_default().by_name.into_keys().collect();
+        let mut limits = Vec::new();
+        for limit in stored {
+            let running = self.count_running(view.id, &limit).await;
+            let waiting =
+                report.as_ref().and_then(|it| it.limited.get(&limit.id).copied()).unwrap_or(0);
+            let known = match limit.settings.kind() {
+                own::WorkKind::Orchestrator => &orchestrators[..],
+                _ => report.as_ref().map_or(&[][..], |it| &it.known_names),
+            };
+            let is_changed = changed.is_some_and(|it| it.has_same_target(&limit.settings));
+            let mut warnings = Vec::new();
+            // An item that the limit counts proves that the name exists.
+            if running + waiting == 0 {
+                warnings.extend(unknown_name(&limit.settings.name, known, is_changed));
+            }
+            warnings.extend(uncounted.filter(|_| is_changed).map(UncountedWork::to_string));
+            // Without a handler, a deadline ends an order and undoes nothing.
+            let deadline = limit.settings.deadline_milliseconds;
+            if is_changed && deadline.is_some_and(|time| time != own::Limit::NEVER) {
+                warnings.extend(view.missing_handler(&limit.settings.name));
+            }
+            let warning = warnings.join("; also, ");
+            limits.push(own::LimitStatus {
+                limit: Some(limit.settings),
+                running,
+                waiting,
+                warning,
+            });
+        }
+        Ok(own::ListLimitsResponse { limits })
+    }
+
+    /// Refuses an option that is out of range, or that would have no effect, such as the timeout of an entity.
+    pub(crate) fn check_limit(&self, limit: &own::Limit) -> Result<(), String> {
+        self.limits().check_name("name", &limit.name)?;
+        self.limits().check_name("perTag", &limit.per_tag)?;
+        super::limit_checks::first_problem(limit).map_or(Ok(()), |problem| Err(problem.to_owned()))
+    }
+}
+
+/// Returns a warning if the name of a limit matches no known name. Rare work can have a limit too, so without a sign of a
+/// mistake, only the user who has changed the limit gets the warning.
+fn unknown_name(name: &str, known: &[String], is_changed: bool) -> Option<String> {
+    if known.iter().any(|it| NamePattern(name).matches(&it.to_lowercase())) {
+        return None;
+    }
+    let advice = match most_similar(name, known.iter().map(String::as_str)) {
+        _ if name.contains(',') => {
+            "a limit has one name or pattern, so set one limit for each name".to_owned()
+        }
+        Some(similar) => format!("did you mean {similar}?"),
+        None if is_changed => "check its spelling".to_owned(),
+        None => return None,
+    };
+    Some(format!("no recent work has the name {name}; {advice}"))
+}

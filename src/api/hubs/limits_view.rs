@@ -1,0 +1,233 @@
+//! The limits of a task hub, with the work that runs and waits.
+
+use durahub_proto::own;
+use serde::{Deserialize, Serialize};
+use tonic::Status;
+use utoipa::ToSchema;
+
+use crate::api::Api;
+use crate::api::model::{HubView, UncountedWork, excerpt};
+use crate::input::choice;
+
+/// The work to which a limit applies.
+#[derive(Clone, Debug)]
+pub(crate) struct LimitTarget(own::Limit);
+
+impl LimitTarget {
+    pub(crate) const KINDS: [&str; 3] = ["activity", "orchestration", "entity"];
+
+    pub(crate) fn new(kind: &str, name: &str, per_tag: &str) -> Result<LimitTarget, Status> {
+        let kinds = [own::WorkKind::Activity, own::WorkKind::Orchestrator, own::WorkKind::Entity];
+        let index = choice::one_of(kind, &[0, 1, 2], |index| Self::KINDS[index]);
+        let kind = kinds
+            [index.map_err(|remedy| Status::invalid_argument(format!("kind: {remedy}")))?]
+        .into();
+        Ok(LimitTarget(own::Limit {
+            kind,
+            name: name.to_owned(),
+            per_tag: per_tag.to_owned(),
+            ..Default::default()
+        }))
+    }
+
+    pub(crate) fn kind(&self) -> &'static str {
+        self.0.kind_name()
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        &self.0.name
+    }
+
+    pub(crate) fn per_tag(&self) -> Option<&str> {
+        Some(self.0.per_tag.as_str()).filter(|tag| !tag.is_empty())
+    }
+}
+
+/// The numbers of a limit. It needs `concurrent`, `perSecond`, `batch`, a lease, a timeout or a deadline.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub(crate) struct LimitSettings {
+    /// How many may run at the same time. With 0, the limit is paused.
+    #[schema(example = 5)]
+    pub(crate) concurrent: Option<u32>,
+    /// How many may start per second.
+    pub(crate) per_second: Option<f64>,
+    /// Time for which work counts as running after its worker or its leader is lost. Default: 30 seconds.
+    pub(crate) grace_milliseconds: Option<u64>,
+    /// An activity without a result is sent again after this time.
+    pub(crate) lease_milliseconds: Option<u64>,
+    /// An attempt of an activity fails with `DurahubTimeout` after this time. The activity then has no lease. 0 means never,
+    /// even if a pattern has a timeout.
+    pub(crate) timeout_milliseconds: Option<u64>,
+    /// How many operations of an entity a worker gets at once. Default: 100.
+    pub(crate) batch: Option<u32>,
+    /// An orchestration is cancelled this long after its planned start. 0 means never, even if a pattern has a deadline.
+    pub(crate) deadline_milliseconds: Option<u64>,
+}
+
+impl LimitSettings {
+    /// Whether these numbers are enough for a limit.
+    pub(crate) fn is_set(self) -> bool {
+        self.of(own::Limit::default()).is_set()
+    }
+
+    /// Returns the limit `target` with these numbers.
+    pub(crate) fn of(self, target: own::Limit) -> own::Limit {
+        own::Limit {
+            concurrent: self.concurrent,
+            per_second: self.per_second,
+            grace_milliseconds: self.grace_milliseconds,
+            lease_milliseconds: self.lease_milliseconds,
+            timeout_milliseconds: self.timeout_milliseconds,
+            batch: self.batch,
+            deadline_milliseconds: self.deadline_milliseconds,
+            ..target
+        }
+    }
+}
+
+impl From<&own::Limit> for LimitSettings {
+    fn from(limit: &own::Limit) -> LimitSettings {
+        LimitSettings {
+            concurrent: limit.concurrent,
+            per_second: limit.per_second,
+            grace_milliseconds: limit.grace_milliseconds,
+            lease_milliseconds: limit.lease_milliseconds,
+            timeout_milliseconds: limit.timeout_milliseconds,
+            batch: limit.batch,
+            deadline_milliseconds: limit.deadline_milliseconds,
+        }
+    }
+}
+
+/// A limit for the work with certain names, in the whole cluster.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Limit {
+    /// `activity`, `orchestration` or `entity`.
+    pub(crate) kind: &'static str,
+    /// In lower case. `*` stands for any text.
+    pub(crate) name: String,
+    /// Each value of this tag has its own limit.
+    pub(crate) per_tag: Option<String>,
+    pub(crate) settings: LimitSettings,
+    pub(crate) is_paused: bool,
+    /// For a paused limit: the value of `concurrent` after a resume. Null means any number.
+    pub(crate) resumes_with: Option<u32>,
+    /// Null for a limit without `concurrent`, which does not count its running work.
+    pub(crate) running: Option<u64>,
+    /// Number of work items that wait, and to which the limit applies.
+    pub(crate) waiting: u64,
+    /// A sentence for people if the name is probably misspelt.
+    pub(crate) warning: Option<String>,
+}
+
+impl From<own::LimitStatus> for Limit {
+    fn from(own::LimitStatus { limit, running, waiting, warning }: own::LimitStatus) -> Limit {
+        let limit = limit.unwrap_or_default();
+        Limit {
+            kind: limit.kind_name(),
+            is_paused: limit.is_paused(),
+            settings: LimitSettings::from(&limit),
+            name: limit.name,
+            per_tag: Some(limit.per_tag).filter(|tag| !tag.is_empty()),
+            resumes_with: limit.resumes_with,
+            running: limit.concurrent.map(|_| running),
+            waiting,
+            warning: Some(warning).filter(|text| !text.is_empty()),
+        }
+    }
+}
+
+/// A change of a limit.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum LimitChange {
+    /// Ends a pause, unless `concurrent` is 0.
+    Set(LimitSettings),
+    /// Sets the numbers that apply after the next resume.
+    SetPaused(LimitSettings),
+    /// Creates the limit if it does not exist.
+    Pause,
+    Resume,
+    Lift,
+}
+
+impl HubView {
+    pub(crate) async fn limits(&self) -> Result<Vec<Limit>, Status> {
+        Ok(self.api.list_limits(&self.name).await?.limits.into_iter().map(Limit::from).collect())
+    }
+
+    pub(crate) async fn limit(&self, target: &LimitTarget) -> Result<Option<Limit>, Status> {
+        let mut all = self.api.list_limits(&self.name).await?.limits.into_iter();
+        Ok(all.find(|it| it.limit.iter().any(|it| it.has_same_target(&target.0))).map(Limit::from))
+    }
+
+    /// Returns the limit that a change makes of `old`.
+    fn changed_limit(
+        &self,
+        target: own::Limit,
+        change: LimitChange,
+        old: Option<own::Limit>,
+    ) -> Result<own::Limit, Status> {
+        Ok(match (change, old) {
+            (LimitChange::SetPaused(settings), _) => settings.of(target).with_pause(true),
+            (LimitChange::Set(settings), _) => {
+                let limit = settings.of(target);
+                let remedy = "concurrent: a limit needs this number, perSecond, a lease, a timeout, a deadline or batch; to remove a limit, lift it";
+                Some(limit)
+                    .filter(own::Limit::is_set)
+                    .ok_or_else(|| Status::invalid_argument(remedy))?
+            }
+            (LimitChange::Pause, old) => old.unwrap_or(target).with_pause(true),
+            (LimitChange::Resume, Some(old)) => old.with_pause(false),
+            (LimitChange::Lift, Some(_)) => target,
+            (LimitChange::Resume | LimitChange::Lift, None) => {
+                let (kind, name) = (target.kind_name(), excerpt(&target.name));
+                return Err(Status::not_found(format!(
+                    "task hub {} has no such limit for the {kind} {name}",
+                    self.name
+                )));
+            }
+        })
+    }
+
+    /// Returns the running work that the limit would not count after this change.
+    pub(crate) async fn preview_limit(
+        &self,
+        LimitTarget(target): &LimitTarget,
+        change: LimitChange,
+    ) -> Result<Option<UncountedWork>, Status> {
+        let old = self.api.stored_limit(self.id, target).await?;
+        let limit = self.changed_limit(target.clone(), change, old)?;
+        Ok(self.uncounted_work(&[limit]).await?.pop())
+    }
+}
+
+impl Api {
+    /// Returns warnings about effects that the user may not expect.
+    pub(crate) async fn change_limit(
+        &self,
+        hub: &HubView,
+        LimitTarget(target): LimitTarget,
+        change: LimitChange,
+    ) -> Result<Vec<String>, Status> {
+        let old = self.stored_limit(hub.id, &target).await?;
+        let was_paused = old.as_ref().is_some_and(own::Limit::is_paused);
+        let limit = hub.changed_limit(target, change, old)?;
+        let ends_pause = was_paused && !limit.is_paused() && matches!(change, LimitChange::Set(_));
+        let mut warnings = Vec::from_iter(ends_pause.then(|| {
+            format!(
+                "the pause of {} has ended, so its work starts again; paused=true keeps a pause",
+                excerpt(&limit.name)
+            )
+        }));
+        let all = match change {
+            LimitChange::SetPaused(_) => self.store_limit(&hub.name, limit.clone()).await?,
+            _ => self.set_limit(&hub.name, limit.clone()).await?,
+        };
+        let changed =
+            all.limits.into_iter().find(|it| it.limit.iter().any(|it| it.has_same_target(&limit)));
+        warnings.extend(changed.and_then(|it| Limit::from(it).warning));
+        Ok(warnings)
+    }
+}

@@ -1,0 +1,111 @@
+//! The data of the charts: recent measurements of a task hub, added up over all nodes.
+
+use durahub_proto::peer::{Sample, WorkersOf};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::api::model::{HubView, SECOND, Time};
+use crate::dispatch::reporting::time_series::{PERIODS, SAMPLES, add_sample, percentile};
+
+/// Time that a chart covers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SeriesRange {
+    Hour,
+    Day,
+}
+
+/// Measurements in 60 periods of equal length. The nodes keep them in memory, for their first 200 active task hubs.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Series {
+    pub(crate) period_seconds: i64,
+    /// The last start of a node. Earlier periods lack the measurements of this node.
+    pub(crate) complete_since: Time,
+    /// The oldest period comes first.
+    pub(crate) points: Vec<Point>,
+    /// All periods together.
+    #[serde(skip)]
+    pub(crate) whole: Point,
+}
+
+/// Measurements of one period. Percentiles are up to 10 % wrong.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Point {
+    pub(crate) start: Time,
+    pub(crate) completed: u64,
+    pub(crate) failed: u64,
+    pub(crate) terminated: u64,
+    /// Time for which work items have waited for a worker.
+    pub(crate) wait: Option<Percentiles>,
+    /// Time from the creation to the end of the orchestrations that have ended.
+    pub(crate) duration: Option<Percentiles>,
+    /// Highest number of waiting turns. The nodes measure this number and the next three every ten seconds.
+    pub(crate) waiting_orchestrators: u64,
+    pub(crate) waiting_activities: u64,
+    pub(crate) waiting_entities: u64,
+    pub(crate) slots_used: u64,
+}
+
+/// The median and the 95th percentile of a duration.
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema, Copy)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Percentiles {
+    pub(crate) p50_nanos: i64,
+    pub(crate) p95_nanos: i64,
+}
+
+impl Percentiles {
+    pub(crate) fn of(histogram: &[u64]) -> Option<Percentiles> {
+        Some(Percentiles {
+            p50_nanos: percentile(histogram, 50)?,
+            p95_nanos: percentile(histogram, 95)?,
+        })
+    }
+}
+
+impl Point {
+    pub(crate) fn ended(&self) -> u64 {
+        self.completed + self.failed + self.terminated
+    }
+
+    pub(crate) fn sum<'a>(start: i64, samples: impl Iterator<Item = &'a Sample>) -> Point {
+        let mut sum = Sample::default();
+        samples.for_each(|sample| add_sample(&mut sum, sample));
+        let at = |counts: &[u64], index: usize| counts.get(index).copied().unwrap_or(0);
+        Point {
+            start: Time(start),
+            completed: at(&sum.ended, 0),
+            failed: at(&sum.ended, 1),
+            terminated: at(&sum.ended, 2),
+            wait: Percentiles::of(&sum.waits),
+            duration: Percentiles::of(&sum.durations),
+            waiting_orchestrators: at(&sum.waiting, 0),
+            waiting_activities: at(&sum.waiting, 1),
+            waiting_entities: at(&sum.waiting, 2),
+            slots_used: sum.leased,
+        }
+    }
+}
+
+impl HubView {
+    pub(crate) async fn series(&self, range: SeriesRange) -> Series {
+        let period = PERIODS[range as usize];
+        let from = (Time::now().0 / period + 1 - SAMPLES as i64) * period;
+        let reports =
+            self.api.0.dispatch.leaders().worker_reports(self.id, WorkersOf { period, from }).await;
+        let reports = || reports.iter().filter_map(|(_, report)| report.as_ref());
+        let samples = || reports().flat_map(|report| &report.samples);
+        let starts = (0..SAMPLES as i64).map(|index| from + index * period);
+        Series {
+            period_seconds: period / SECOND,
+            complete_since: Time(
+                reports().filter_map(|it| Some(it.node.as_ref()?.started)).max().unwrap_or(0),
+            ),
+            points: starts
+                .map(|start| Point::sum(start, samples().filter(|it| it.start == start)))
+                .collect(),
+            whole: Point::sum(from, samples()),
+        }
+    }
+}

@@ -1,0 +1,279 @@
+//! Task hubs: their settings, their numbers of orchestrations, and their recent failures.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use durahub_proto::{ErrorReason, own};
+use futures::future::try_join_all;
+use serde::{Deserialize, Serialize};
+use tonic::Status;
+use utoipa::ToSchema;
+
+use super::requests::hub_response;
+use crate::api::instances::list::StateDetail;
+use crate::api::model::{HubView, InstanceStatus, Time};
+use crate::api::pages::PAGE_MAX;
+use crate::api::{Api, read_partition};
+use crate::engine::read::{self, COUNTED_NAMES_MAX, GetCounts, ListFilter};
+use crate::engine::state::CountsRecord;
+use crate::partition::state_machine::EngineView;
+
+/// Maximum number of pages that the node reads to group failures.
+const FAILURE_PAGES: usize = 10;
+
+/// The overview waits for this many failures.
+const NEWEST_FAILURES: usize = 200;
+
+/// Each grouped failure extends the time for which the node reuses the result. So the cost per second is constant.
+const LIFETIME_PER_FAILURE: Duration = Duration::from_millis(3);
+
+/// A task hub.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct TaskHub {
+    pub(crate) name: String,
+    pub(crate) created_at: Time,
+    /// Retention of ended instances, by status.
+    pub(crate) retention: BTreeMap<InstanceStatus, Retention>,
+    /// All settings by name, including the retention.
+    pub(crate) settings: BTreeMap<String, HubSetting>,
+}
+
+/// The value of a setting in one task hub.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct HubSetting {
+    pub(crate) value: String,
+    /// Whether the value comes from the settings of the server.
+    pub(crate) is_default: bool,
+}
+
+/// Time for which a task hub keeps ended instances.
+#[derive(Clone, Debug, Serialize, ToSchema, Copy)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Retention {
+    /// 0 means forever.
+    pub(crate) milliseconds: u64,
+    /// Whether the time comes from the settings of the server, because the task hub has no time of its own.
+    pub(crate) is_default: bool,
+}
+
+impl From<own::TaskHub> for TaskHub {
+    fn from(hub: own::TaskHub) -> TaskHub {
+        use InstanceStatus::{Completed, Failed, Terminated};
+        let retention =
+            [(Completed, hub.completed), (Failed, hub.failed), (Terminated, hub.terminated)].map(
+                |(status, time)| {
+                    let own::Retention { milliseconds, configured } = time.unwrap_or_default();
+                    (status, Retention { milliseconds, is_default: configured })
+                },
+            );
+        let setting =
+            |own::HubSetting { name, value, is_default }| (name, HubSetting { value, is_default });
+        let settings = hub.settings.into_iter().map(setting).collect();
+        TaskHub {
+            name: hub.name,
+            created_at: Time(hub.created),
+            retention: retention.into(),
+            settings,
+        }
+    }
+}
+
+/// Numbers of orchestrations by status. A missing status means 0.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub(crate) struct StatusCounts(BTreeMap<InstanceStatus, u64>);
+
+impl StatusCounts {
+    pub(crate) fn of(&self, status: InstanceStatus) -> u64 {
+        self.0.get(&status).copied().unwrap_or(0)
+    }
+
+    pub(crate) fn total(&self) -> u64 {
+        self.0.values().sum()
+    }
+
+    /// Number of orchestrations that have not ended.
+    pub(crate) fn active(&self) -> u64 {
+        self.0.iter().filter(|(status, _)| !status.has_ended()).map(|(_, count)| count).sum()
+    }
+
+    pub(crate) fn add(&mut self, status: InstanceStatus, count: u64) {
+        *self.0.entry(status).or_default() += count;
+    }
+
+    fn add_record(&mut self, record: CountsRecord) {
+        let CountsRecord { pending, running, suspended, completed, failed, terminated } = record;
+        let counts = [pending, running, suspended, completed, failed, terminated];
+        InstanceStatus::ALL
+            .into_iter()
+            .zip(counts)
+            .for_each(|(status, count)| self.add(status, count));
+    }
+}
+
+/// The numbers of the orchestrations in a task hub, including child orchestrations.
+#[derive(Clone, Debug, Serialize, ToSchema, Default)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct HubCounts {
+    pub(crate) total: StatusCounts,
+    /// Counts for the first 250 orchestrator names.
+    pub(crate) by_name: BTreeMap<String, StatusCounts>,
+    /// Number of orchestrations that wait for a worker whose code fits their history.
+    pub(crate) held: u64,
+    /// False after an upgrade, until the server has counted the instances that the older version has stored.
+    pub(crate) is_complete: bool,
+}
+
+/// Failed and terminated orchestrations, grouped by error type and name.
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Failures {
+    /// The largest group comes first.
+    pub(crate) groups: Vec<FailureGroup>,
+    /// False if the groups contain only the newest instances, because more than 10,000 have failed.
+    pub(crate) is_complete: bool,
+}
+
+/// Orchestrations with the same name that have ended with the same error type.
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct FailureGroup {
+    pub(crate) status: InstanceStatus,
+    /// Null for terminated instances.
+    pub(crate) error_type: Option<String>,
+    pub(crate) name: String,
+    pub(crate) count: u64,
+    pub(crate) last_at: Time,
+    pub(crate) last_instance_id: String,
+}
+
+impl Api {
+    /// Returns the task hubs that this node knows, in the order of their names. Needs no quorum.
+    pub(crate) fn known_hubs(&self) -> Vec<TaskHub> {
+        let policy = self.0.settings.policy.get();
+        let hubs = self.0.metadata.read_stale(|rows| read::hubs(&EngineView(rows)));
+        hubs.iter().map(|(name, hub)| hub_response(name, hub, &policy).into()).collect()
+    }
+
+    /// Whether clients may create and delete task hubs.
+    pub(crate) fn allows_hub_calls(&self) -> bool {
+        self.0.settings.hub_calls
+    }
+}
+
+impl HubView {
+    pub(crate) fn settings(&self) -> Result<TaskHub, Status> {
+        let record =
+            self.api.0.metadata.read_stale(|rows| read::hub(&EngineView(rows), &self.name));
+        let record = record.ok_or_else(|| {
+            ErrorReason::HubNotFound.error(format!("task hub {} was deleted", self.name))
+        })?;
+        Ok(hub_response(&self.name, &record, &self.api.0.settings.policy.get()).into())
+    }
+
+    pub(crate) async fn counts(&self) -> Result<HubCounts, Status> {
+        let reads = self
+            .api
+            .0
+            .partitions
+            .all()
+            .iter()
+            .map(|it| read_partition(it, GetCounts { hub: self.id }));
+        let mut counts = HubCounts { is_complete: true, ..Default::default() };
+        for answer in try_join_all(reads).await? {
+            counts.is_complete &= answer.is_complete;
+            counts.held += answer.held;
+            counts.total.add_record(answer.total);
+            answer.names.into_iter().for_each(|(name, record)| {
+                counts.by_name.entry(name).or_default().add_record(record)
+            });
+        }
+        // A later name can be missing from the answers of some partitions, so its sum would be wrong.
+        counts.by_name = counts.by_name.into_iter().take(COUNTED_NAMES_MAX).collect();
+        Ok(counts)
+    }
+
+    /// Groups the failed instances of the last hour. Reading thousands takes seconds, so a first call then gets only the
+    /// newest ones, and later calls get a result that can be a minute old.
+    pub(crate) async fn recent_failures(&self) -> Result<Arc<Failures>, Status> {
+        let newest = self.clone().read_recent_failures(1, NEWEST_FAILURES);
+        let newest = self.shared().newest_failures.get(self.id, newest).await?;
+        if newest.is_complete {
+            return Ok(newest);
+        }
+        let all = self.clone().read_recent_failures(FAILURE_PAGES, PAGE_MAX);
+        Ok(self.shared().all_failures.get(self.id, Box::pin(all)).unwrap_or(newest))
+    }
+
+    async fn read_recent_failures(
+        self,
+        pages: usize,
+        page_size: usize,
+    ) -> Result<(Failures, Duration), Status> {
+        let list = self.parse_filter("status:failed ended:-1h", Time::now())?;
+        let failures = self.group_failures(&list, pages, page_size).await?;
+        let count: u64 = failures.groups.iter().map(|group| group.count).sum();
+        Ok((failures, LIFETIME_PER_FAILURE * count as u32))
+    }
+
+    /// Groups the failed and terminated instances that match a filter, and have ended after `since`.
+    pub(crate) async fn failures(
+        &self,
+        query: &str,
+        since: Option<Time>,
+    ) -> Result<Failures, Status> {
+        let since = since.map(|since| format!(" ended:{since}..")).unwrap_or_default();
+        let mut list = self.parse_filter(&format!("{query}{since}"), Time::now())?;
+        let bad =
+            [InstanceStatus::Failed, InstanceStatus::Terminated].map(|it| i32::from(it.wire()));
+        if list.is_retrying != Some(true) {
+            list.statuses = bad
+                .into_iter()
+                .filter(|it| list.statuses.is_empty() || list.statuses.contains(it))
+                .collect();
+        }
+        if list.statuses.is_empty() {
+            return Ok(Failures { groups: Vec::new(), is_complete: true });
+        }
+        self.group_failures(&list, FAILURE_PAGES, PAGE_MAX).await
+    }
+
+    async fn group_failures(
+        &self,
+        list: &ListFilter,
+        pages: usize,
+        page_size: usize,
+    ) -> Result<Failures, Status> {
+        let (mut groups, mut after) = (BTreeMap::new(), None);
+        for _ in 0..pages {
+            let page = self.scan(list, after, page_size, StateDetail::Excerpts).await?;
+            for instance in page.entries.into_iter().map(|row| self.listed_instance(row)) {
+                let key = (
+                    instance.status,
+                    instance.failure.map(|failure| failure.error_type),
+                    instance.name,
+                );
+                let (count, last) =
+                    groups.entry(key).or_insert((0, (Time(i64::MIN), String::new())));
+                *count += 1;
+                *last = std::mem::take(last).max((
+                    instance.completed_at.unwrap_or(instance.last_updated_at),
+                    instance.instance_id,
+                ));
+            }
+            after = page.next;
+            if after.is_none() {
+                break;
+            }
+        }
+        let group = |((status, error_type, name), (count, (last_at, last_instance_id)))| {
+            FailureGroup { status, error_type, name, count, last_at, last_instance_id }
+        };
+        let mut groups: Vec<_> = groups.into_iter().map(group).collect();
+        groups.sort_by_key(|group| Reverse(group.count));
+        Ok(Failures { groups, is_complete: after.is_none() })
+    }
+}

@@ -1,0 +1,310 @@
+//! Lists of orchestrations: `QueryInstances` (contract section 2.9), `ListInstanceIds` (contract section 2.10), and
+//! `ListInstances`, which Durahub adds to the protocol for its command line.
+
+use durahub_proto::{Text, own, wire};
+use futures::FutureExt as _;
+use prost::Message;
+use tonic::{Response, Status};
+
+use super::filter;
+use crate::admission::throttle::RequestReservation;
+use crate::api::model::HubView;
+use crate::api::pages::{PAGE_MAX, Page, PageToken, Slice, SliceQuery, own_page_size, page_size};
+use crate::api::{Api, read_partition};
+use crate::clock;
+use crate::engine::read::{
+    GetListedStates, ListFilter, ListInstances, ListNotes, ListOrder, ListSlice,
+};
+use crate::engine::time::nanos;
+use crate::engine::{HubId, ListCursor};
+
+/// Maximum number of instance states that one read requests: 64 without payloads, 4 with payloads.
+const STATES: [usize; 2] = [64, 4];
+/// Number of the newest field of `InstanceFilter` that this server knows.
+const NEWEST_FILTER_FIELD: u32 = 12;
+
+/// The payloads that the states in a list contain.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum StateDetail {
+    NoPayloads,
+    /// The beginnings of the custom status and of the error, and the notes.
+    Excerpts,
+    /// Input, output, custom status and failure details.
+    Payloads,
+}
+
+impl StateDetail {
+    fn requested(payloads: bool) -> StateDetail {
+        if payloads { StateDetail::Payloads } else { StateDetail::NoPayloads }
+    }
+}
+
+/// An orchestration in a list. It is a message, because a page is limited by the size of its entries.
+#[derive(Clone, prost::Message)]
+pub(crate) struct ListRow {
+    #[prost(message, required, tag = "1")]
+    pub(crate) state: wire::OrchestrationState,
+    /// Only with [`StateDetail::Excerpts`].
+    #[prost(message, optional, boxed, tag = "2")]
+    pub(crate) notes: Option<Box<ListNotes>>,
+}
+
+impl From<ListRow> for wire::OrchestrationState {
+    fn from(row: ListRow) -> Self {
+        row.state
+    }
+}
+
+impl From<ListRow> for own::Instance {
+    fn from(row: ListRow) -> Self {
+        let ListNotes { cause, reason, retry } = *row.notes.unwrap_or_default();
+        let (retried_step, retried_failure) = retry.map(|it| (it.name, it.failure.into())).unzip();
+        own::Instance {
+            end_cause: cause,
+            end_reason: reason,
+            retried_step,
+            retried_failure,
+            ..row.state.into()
+        }
+    }
+}
+
+impl Api {
+    /// Returns a page of orchestrations with their states.
+    pub(crate) async fn query(
+        &self,
+        hub: HubId,
+        request: wire::QueryInstancesRequest,
+        reservation: &RequestReservation,
+    ) -> Result<Response<wire::QueryInstancesResponse>, Status> {
+        let query = request.query.unwrap_or_default();
+        let count = page_size("query.maxInstanceCount", query.max_instance_count)?;
+        let prefix = query.instance_id_prefix.map_or_else(String::new, String::from);
+        let list = ListFilter {
+            hub,
+            order: if prefix.is_empty() { ListOrder::Created } else { ListOrder::Id }.into(),
+            statuses: statuses("query.runtimeStatus", &query.runtime_status)?,
+            from: query.created_time_from.as_ref().map(nanos),
+            before: query.created_time_to.as_ref().map(exclusive_end),
+            prefix,
+            ..Default::default()
+        };
+        let order = list.order;
+        let token = query.continuation_token.as_ref();
+        let after = PageToken::parse("query.continuationToken", token, order)?;
+        let reserved = self.reserve_response(reservation).await?;
+        let detail = StateDetail::requested(query.fetch_inputs_and_outputs);
+        let page =
+            self.read_states::<wire::OrchestrationState>(list, false, after, count, detail).await?;
+        page.check_size(self.send_limit(reservation), |it| &it.instance_id)?;
+        Ok(reserved.respond(wire::QueryInstancesResponse {
+            orchestration_state: page.entries,
+            continuation_token: PageToken::encode_next(order, page.next).map(Text::from),
+        }))
+    }
+
+    /// Returns a page of orchestrations for the command line.
+    pub(crate) async fn list_instances(
+        &self,
+        hub: HubId,
+        request: own::ListInstancesRequest,
+        reservation: &RequestReservation,
+    ) -> Result<Response<own::ListInstancesResponse>, Status> {
+        let count = own_page_size(request.page_size, PAGE_MAX)?;
+        let filter = request.filter.unwrap_or_default();
+        let list = conditions_in_fields(hub, &filter)?;
+        let list = filter::parse("filter.query", &filter.query, list, clock::scheduler_now())?;
+        let newest_first = filter.newest_first && list.order() != ListOrder::Id;
+        // A page token is valid for one direction only.
+        let token_order = if newest_first { -list.order } else { list.order };
+        let after = PageToken::parse("after", Some(&request.after.into()), token_order)?;
+        let reserved = self.reserve_response(reservation).await?;
+        let detail = match request.causes && !request.payloads {
+            true => StateDetail::Excerpts,
+            false => StateDetail::requested(request.payloads),
+        };
+        let is_first = after.is_none();
+        let mut page =
+            self.read_states::<own::Instance>(list, newest_first, after, count, detail).await?;
+        page.check_size(self.send_limit(reservation), |it| &it.instance_id)?;
+        if !request.payloads {
+            page.entries.iter_mut().for_each(|it| it.custom_status = None);
+        }
+        let view =
+            HubView { api: self.clone(), id: hub, name: String::new(), shows_payloads: true };
+        // If the filter finds nothing at all, the notes suggest why.
+        let notes =
+            view.filter_notes(&filter.query, is_first && page.entries.is_empty()).boxed().await;
+        Ok(reserved.respond(own::ListInstancesResponse {
+            instances: page.entries,
+            next_after: PageToken::encode_next(token_order, page.next).unwrap_or_default(),
+            newest_filter_field: NEWEST_FILTER_FIELD,
+            notes,
+        }))
+    }
+
+    /// Returns a page with the ids of ended orchestrations, in the order in which they ended (R2.83).
+    pub(crate) async fn list_ids(
+        &self,
+        hub: HubId,
+        request: wire::ListInstanceIdsRequest,
+        reservation: &RequestReservation,
+    ) -> Result<Response<wire::ListInstanceIdsResponse>, Status> {
+        let count = page_size("pageSize", request.page_size)?;
+        let list = ListFilter {
+            hub,
+            order: ListOrder::Ended.into(),
+            statuses: statuses("runtimeStatus", &request.runtime_status)?,
+            from: request.completed_time_from.as_ref().map(nanos),
+            before: request.completed_time_to.as_ref().map(nanos),
+            ..Default::default()
+        };
+        let order = list.order;
+        let after = PageToken::parse("lastInstanceKey", request.last_instance_key.as_ref(), order)?;
+        let reserved = self.reserve_response(reservation).await?;
+        let page =
+            self.read_page(ListInstances { list, ..Default::default() }, after, count).await?;
+        Ok(reserved.respond(wire::ListInstanceIdsResponse {
+            instance_ids: page.entries,
+            last_instance_key: PageToken::encode_next(order, page.next).map(Text::from),
+        }))
+    }
+
+    /// Reads a page of orchestrations with their states.
+    pub(in crate::api) async fn read_states<T: Message + From<ListRow>>(
+        &self,
+        list: ListFilter,
+        newest_first: bool,
+        after: Option<ListCursor>,
+        count: usize,
+        detail: StateDetail,
+    ) -> Result<Page<T>, Status> {
+        let (payloads, excerpts) =
+            (detail == StateDetail::Payloads, detail == StateDetail::Excerpts);
+        let list = &list;
+        let load = async |entries: Vec<(ListCursor, String)>| {
+            let cursors = entries.into_iter().map(|(cursor, _)| merge_key(cursor, newest_first));
+            let mut states = Vec::new();
+            for (partition, mut cursors) in
+                self.group_by_partition(list.hub, cursors, |cursor| &cursor.instance)
+            {
+                // One response contains as many states as fit into it, so several reads can be necessary.
+                while !cursors.is_empty() {
+                    let query = GetListedStates {
+                        list: list.clone(),
+                        cursors: cursors.clone(),
+                        payloads,
+                        excerpts,
+                    };
+                    let answer = read_partition(&partition, query).await?.states;
+                    if answer.is_empty() {
+                        return Err(Status::internal("the partition returned no instance states"));
+                    }
+                    // A partition returns no state for an instance that has changed and no longer belongs to the list.
+                    let read = cursors.drain(..answer.len().min(cursors.len())).zip(answer);
+                    let read = read.filter_map(|(cursor, it)| {
+                        Some((cursor, ListRow { state: it.state?, notes: it.notes }))
+                    });
+                    states.extend(read.map(|(at, state)| (merge_key(at, newest_first), state)));
+                }
+            }
+            states.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
+            Ok(states.into_iter().map(|(cursor, state)| (cursor, T::from(state))).collect())
+        };
+        let query = ListInstances { list: list.clone(), newest_first, ..Default::default() };
+        self.read_and_load_page(query, after, count, STATES[usize::from(payloads)], load).await
+    }
+}
+
+impl SliceQuery for ListInstances {
+    /// The id of the orchestration.
+    type Entry = String;
+
+    fn next(&self, after: Option<ListCursor>, limit: u32) -> ListInstances {
+        let newest_first = self.newest_first;
+        let after = after.map(|cursor| merge_key(cursor, newest_first));
+        ListInstances { list: self.list.clone(), after, limit, newest_first }
+    }
+
+    fn slice(answer: ListSlice) -> Slice<String> {
+        let key = |cursor| merge_key(cursor, answer.newest_first);
+        let entry = |cursor: ListCursor| (key(cursor.clone()), cursor.instance);
+        let entries = answer.cursors.into_iter().map(entry).collect();
+        Slice { entries, reached: answer.reached.map(key), rows: answer.rows }
+    }
+}
+
+/// Converts a partition's cursor to a sort key for the merge. The merge always sorts in ascending order, so
+/// `newest_first` inverts the time. Calling the function on a sort key restores the cursor.
+fn merge_key(cursor: ListCursor, newest_first: bool) -> ListCursor {
+    ListCursor { time: if newest_first { !cursor.time } else { cursor.time }, ..cursor }
+}
+
+/// Converts the end of a time range. The requested range includes its end (R2.74), but [`ListFilter::before`] is
+/// exclusive.
+pub(crate) fn exclusive_end(time: &prost_types::Timestamp) -> i64 {
+    nanos(time).saturating_add(1)
+}
+
+/// Checks the statuses of a filter. An unknown status is an error. If unknown statuses were ignored, a filter that
+/// contains only such a status would match all instances.
+pub(crate) fn statuses(field: &str, numbers: &[i32]) -> Result<Vec<i32>, Status> {
+    match numbers.iter().find(|number| !wire::OrchestrationStatus::is_valid(**number)) {
+        Some(number) => Err(Status::invalid_argument(format!(
+            "{field}: {number} is not an orchestration status; see OrchestrationStatus in the protocol"
+        ))),
+        None => Ok(numbers.to_vec()),
+    }
+}
+
+/// Reads all fields of a filter but its query. They select one index, so a range of ends excludes a prefix of ids, for example.
+fn conditions_in_fields(hub: HubId, filter: &own::InstanceFilter) -> Result<ListFilter, Status> {
+    let is_by_end = filter.ended_from.or(filter.ended_to).is_some();
+    let is_by_creation = filter.created_from.or(filter.created_to).is_some();
+    let is_by_id = !filter.id_prefix.is_empty();
+    if is_by_end && (is_by_creation || is_by_id) {
+        return Err(Status::invalid_argument(
+            "filter: ended_from and ended_to cannot be combined with id_prefix, created_from or created_to",
+        ));
+    }
+    if filter.newest_first && is_by_id {
+        return Err(Status::invalid_argument(
+            "filter: newest_first cannot be combined with id_prefix, because that list is sorted by id",
+        ));
+    }
+    let order = if is_by_end {
+        ListOrder::Ended
+    } else if is_by_id {
+        ListOrder::Id
+    } else {
+        ListOrder::Created
+    };
+    Ok(ListFilter {
+        hub,
+        order: order.into(),
+        statuses: statuses("filter.statuses", &filter.statuses)?,
+        from: filter.ended_from.or(filter.created_from).as_ref().map(nanos),
+        before: filter.ended_to.or(filter.created_to).as_ref().map(exclusive_end),
+        prefix: filter.id_prefix.clone(),
+        name: filter.name.clone(),
+        tags: filter.tags.clone(),
+        parent: filter.parent_instance_id.clone(),
+        updated_before: filter.updated_to.as_ref().map(exclusive_end),
+        ..Default::default()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn responses_name_the_newest_field_of_the_filter() {
+        let set = prost_types::FileDescriptorSet::decode(durahub_proto::OWN_DESCRIPTORS);
+        let messages = set.unwrap().file.into_iter().flat_map(|file| file.message_type);
+        let mut filters = messages.filter(|message| message.name() == "InstanceFilter");
+        let fields = filters.next().unwrap().field;
+        let newest = fields.iter().map(|field| field.number()).max();
+        assert_eq!(newest, Some(NEWEST_FILTER_FIELD as i32));
+    }
+}

@@ -1,0 +1,23 @@
+//! Starts orchestrations, sends them events, and reads them.
+//!
+//! A shop starts `order-7` and waits for its end. Later an operator searches for the order, and asks why it took so long.
+//!
+//! - [`requests`], [`starts`], [`keyed_requests`]: starts, events, suspensions and terminations, also those that count once;
+//! - [`waits`], [`started_run`], [`answers`], [`progress`]: the wait for an end, an answer or a change;
+//! - [`list`], [`filter`], [`matches`](mod@matches): lists, their filter language, and their counts;
+//! - [`view`], [`history`], [`steps`], [`waiting_reasons`]: one orchestration, what it has done, and what it waits for.
+
+pub(crate) mod answers;
+pub(crate) mod filter;
+pub(crate) mod history;
+pub(crate) mod keyed_requests;
+pub(crate) mod list;
+pub(crate) mod matches;
+pub(crate) mod progress;
+pub(crate) mod requests;
+pub(crate) mod started_run;
+pub(crate) mod starts;
+pub(crate) mod steps;
+pub(crate) mod view;
+pub(crate) mod waiting_reasons;
+pub(crate) mod waits;

@@ -1,0 +1,431 @@
+//! Orchestrations: search, one instance, and the reasons why an instance waits.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use durahub_proto::own::WaitingFor;
+use durahub_proto::wire::{self, OrchestrationStatus};
+use durahub_proto::{ErrorReason, Text};
+use futures::FutureExt as _;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+use tonic::Status;
+use utoipa::ToSchema;
+
+use super::filter;
+use super::list::{ListRow, StateDetail};
+use super::waiting_reasons::time_in_text;
+use crate::api::model::{Ending, HubView, StepKind, Time, excerpt};
+use crate::api::pages::{Page, PageToken};
+use crate::api::read_partition;
+use crate::engine::read::{GetState, ListFilter, ListInstances, ListOrder, StateAnswer, TextField};
+use crate::engine::{InstanceKey, ListCursor};
+use crate::input::choice::deserialize_by_name;
+use crate::input::words::exactly;
+
+/// A page that reads more rows belongs to a long search.
+const LONG_SCAN_ROWS: u64 = 2000;
+
+/// A long search pauses this many times as long as it has read, but at most for [`PAUSE_MAX`].
+const PAUSE_FACTOR: u32 = 3;
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+
+/// A node is busy if it sends more than this number of work items per second.
+const BUSY_ITEMS_PER_SECOND: f64 = 1000.0;
+/// On a busy node, a long search without a match pauses this long for each row that it has read. The first
+/// page has no such pause.
+const BUSY_PAUSE_PER_ROW: Duration = Duration::from_micros(200);
+
+/// Number of completed instances whose histories supply the names of events.
+const EXAMPLE_INSTANCES: usize = 3;
+
+/// Maximum number of suggested event names.
+const EVENT_NAMES_MAX: usize = 10;
+
+/// Status of an orchestration.
+#[derive(Clone, Debug, Serialize, ToSchema, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum InstanceStatus {
+    Pending,
+    Running,
+    Suspended,
+    Completed,
+    Failed,
+    Terminated,
+}
+
+deserialize_by_name!(InstanceStatus);
+
+impl InstanceStatus {
+    pub(crate) const ALL: [Self; 6] = [
+        Self::Pending,
+        Self::Running,
+        Self::Suspended,
+        Self::Completed,
+        Self::Failed,
+        Self::Terminated,
+    ];
+
+    pub(crate) fn name(self) -> &'static str {
+        ["pending", "running", "suspended", "completed", "failed", "terminated"][self as usize]
+    }
+
+    pub(crate) fn from_name(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|status| status.name().eq_ignore_ascii_case(name))
+    }
+
+    pub(crate) fn has_ended(self) -> bool {
+        self >= Self::Completed
+    }
+
+    pub(crate) fn wire(self) -> OrchestrationStatus {
+        use OrchestrationStatus::{Completed, Failed, Pending, Running, Suspended, Terminated};
+        [Pending, Running, Suspended, Completed, Failed, Terminated][self as usize]
+    }
+}
+
+impl From<OrchestrationStatus> for InstanceStatus {
+    fn from(status: OrchestrationStatus) -> Self {
+        // The engine never stores the two other statuses of the protocol (R2.31).
+        Self::ALL.into_iter().find(|own| own.wire() == status).unwrap_or(Self::Terminated)
+    }
+}
+
+/// An orchestration. A list contains no input and no output, and only the beginnings of the other payloads. In a
+/// list, `failure` is the error of the failed step if the SDK has only wrapped that error.
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Instance {
+    pub(crate) instance_id: String,
+    /// Name of the orchestrator.
+    pub(crate) name: String,
+    pub(crate) version: Option<String>,
+    pub(crate) status: InstanceStatus,
+    /// Changes with each restart, rewind, reset and continue-as-new.
+    pub(crate) execution_id: String,
+    pub(crate) parent_instance_id: Option<String>,
+    pub(crate) tags: BTreeMap<String, String>,
+    pub(crate) scheduled_start_at: Option<Time>,
+    pub(crate) created_at: Time,
+    pub(crate) last_updated_at: Time,
+    pub(crate) completed_at: Option<Time>,
+    pub(crate) input: Option<String>,
+    pub(crate) output: Option<String>,
+    pub(crate) custom_status: Option<String>,
+    pub(crate) failure: Option<Failure>,
+    /// Missing in a list, and for an orchestration without a cancel, a deadline and a handler.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) ending: Option<Box<Ending>>,
+    /// Only in a list: `cancelled`, `deadline` or `terminated`. A cancel counts from its request on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) end_cause: Option<String>,
+    /// Only in a list: the reason of the cancel, or the output of the termination.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) end_reason: Option<String>,
+    /// Only in a list.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) retrying: Option<Box<Retrying>>,
+    /// Sizes of the input, the output and the custom status in bytes, also if they are hidden.
+    #[serde(skip)]
+    pub(crate) sizes: [Option<usize>; 3],
+}
+
+/// A failed step that waits for its next attempt, or whose next attempt is running.
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
+pub(crate) struct Retrying {
+    /// Name of the activity, orchestrator or operation.
+    pub(crate) step: String,
+    /// The innermost error of the last failed attempt.
+    pub(crate) failure: Failure,
+}
+
+/// An error of an orchestration or of a step. The role viewer sees only the types.
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Failure {
+    pub(crate) error_type: String,
+    pub(crate) error_message: Option<String>,
+    pub(crate) stack_trace: Option<String>,
+    pub(crate) is_non_retriable: bool,
+    /// The error that has caused this error.
+    #[schema(no_recursion)]
+    pub(crate) inner_failure: Option<Box<Failure>>,
+}
+
+/// A page of a search.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct InstancePage {
+    /// If few instances match, a page can be short or empty although further pages follow.
+    pub(crate) items: Vec<Instance>,
+    /// Value of the parameter `page` for the next page. Null after the last page.
+    pub(crate) next: Option<String>,
+    /// The search has covered all instances back to this time. Null after the last page, and in a list by id.
+    pub(crate) looked_back_to: Option<Time>,
+    /// Sentences for people about the words of the filter. An empty first page names near matches.
+    pub(crate) notes: Vec<String>,
+    /// Time by which the first item is sorted. `None` in a list by id.
+    #[serde(skip)]
+    pub(crate) newest: Option<Time>,
+}
+
+/// Something that an orchestration waits for.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct WaitingReason {
+    /// One of `start_time`, `resume`, `lock`, `worker`, `result`, `child`, `timer`, `event`, `limit`, `rollback`,
+    /// `unfreeze`, `cancel` and `unspecified`.
+    #[schema(value_type = String)]
+    #[serde(serialize_with = "serialize_waiting_for")]
+    pub(crate) kind: WaitingFor,
+    /// Explanation for people. The wording can change.
+    pub(crate) text: String,
+    /// Name of the orchestrator, activity or operation.
+    pub(crate) name: Option<String>,
+    /// Id of the child or entity.
+    pub(crate) instance_id: Option<String>,
+    pub(crate) since: Option<Time>,
+    pub(crate) until: Option<Time>,
+    /// The worker that executes the work.
+    pub(crate) worker: Option<String>,
+}
+
+impl WaitingReason {
+    /// Returns the text before the due time, this time, and the rest. `None` if the text names no due time.
+    pub(crate) fn parts(&self) -> Option<(&str, Time, &str)> {
+        let until = self.until?;
+        let (before, after) = self.text.split_once(&time_in_text(&until.into()))?;
+        Some((before, until, after))
+    }
+}
+
+fn serialize_waiting_for<S: serde::Serializer>(
+    kind: &WaitingFor,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(&kind.as_str_name().trim_start_matches("WAITING_FOR_").to_lowercase())
+}
+
+impl HubView {
+    /// Returns the orchestrations that match a filter, newest first. With `newest`, the page omits newer instances.
+    pub(crate) async fn search(
+        &self,
+        query: &str,
+        page: &str,
+        limit: usize,
+        newest: Option<Time>,
+    ) -> Result<InstancePage, Status> {
+        let mut list = self.parse_filter(query, Time::now())?;
+        let order = list.order();
+        if let Some(newest) = newest {
+            list.before = Some(list.before.unwrap_or(i64::MAX).min(newest.0.saturating_add(1)));
+        }
+        let after = PageToken::parse("page", Some(&page.into()), -list.order)?;
+        let is_continued = after.is_some();
+        let sent_items = || self.api.0.dispatch.sent_items();
+        let (began, sent_before) = (Instant::now(), sent_items());
+        let page = self.scan(&list, after, limit, StateDetail::Excerpts).await?;
+        let is_busy = (sent_items() - sent_before) as f64
+            > BUSY_ITEMS_PER_SECOND * began.elapsed().as_secs_f64();
+        if is_busy && is_continued && page.entries.is_empty() && page.next.is_some() {
+            tokio::time::sleep(BUSY_PAUSE_PER_ROW * page.rows as u32).await;
+        }
+        let items: Vec<_> = page.entries.into_iter().map(|row| self.listed_instance(row)).collect();
+        Ok(InstancePage {
+            newest: items.first().and_then(|first| match order {
+                ListOrder::Created => Some(first.created_at),
+                ListOrder::Ended => first.completed_at,
+                ListOrder::Id => None,
+            }),
+            // The cursors of a list with the newest first contain inverted times.
+            looked_back_to: match order {
+                ListOrder::Id => None,
+                _ => page.next.as_ref().map(|next| Time(!next.time)),
+            },
+            next: PageToken::encode_next(-list.order, page.next),
+            notes: Vec::new(),
+            items,
+        })
+    }
+
+    /// Counts the matching orchestrations that are newer than `newest`, up to `limit`.
+    pub(crate) async fn count_newer(
+        &self,
+        query: &str,
+        newest: Time,
+        limit: usize,
+    ) -> Result<usize, Status> {
+        let mut list = self.parse_filter(query, Time::now())?;
+        list.from = list.from.max(Some(newest.0.saturating_add(1)));
+        let _search = self.shared().searches.acquire().await;
+        Ok(self
+            .api
+            .read_page(ListInstances { list, ..Default::default() }, None, limit)
+            .boxed()
+            .await?
+            .entries
+            .len())
+    }
+
+    pub(crate) fn parse_filter(&self, query: &str, now: Time) -> Result<ListFilter, Status> {
+        let list =
+            filter::parse("q", query, ListFilter { hub: self.id, ..Default::default() }, now.0)?;
+        // The matches of a search would reveal these texts.
+        for (field, word) in
+            [(TextField::ErrorMessage, "message"), (TextField::CustomStatus, "custom")]
+        {
+            if !self.shows_payloads && list.texts.iter().any(|it| it.field() == field) {
+                let text = format!("the word {word}: needs the role reader in this task hub");
+                return Err(Status::permission_denied(text));
+            }
+        }
+        Ok(list)
+    }
+
+    /// Reads one page of a search. A page that has read many rows is followed by a pause, so that a long search leaves
+    /// most of the time to the dispatch of work.
+    pub(in crate::api) async fn scan(
+        &self,
+        list: &ListFilter,
+        after: Option<ListCursor>,
+        limit: usize,
+        detail: StateDetail,
+    ) -> Result<Page<ListRow>, Status> {
+        let search = self.shared().searches.acquire().await;
+        let (began, newest_first) = (Instant::now(), list.order() != ListOrder::Id);
+        let page =
+            self.api.read_states(list.clone(), newest_first, after, limit, detail).boxed().await?;
+        drop(search);
+        if page.rows > LONG_SCAN_ROWS && page.next.is_some() {
+            tokio::time::sleep((began.elapsed() * PAUSE_FACTOR).min(PAUSE_MAX)).await;
+        }
+        Ok(page)
+    }
+
+    /// Returns an orchestration with its payloads.
+    pub(crate) async fn instance(&self, id: &str) -> Result<Instance, Status> {
+        self.read_instance(id, true).await?.ok_or_else(|| self.no_instance(id))
+    }
+
+    /// Returns an orchestration without payloads and without its error.
+    pub(crate) async fn find_instance(&self, id: &str) -> Result<Option<Instance>, Status> {
+        self.read_instance(id, false).await
+    }
+
+    async fn read_instance(&self, id: &str, payloads: bool) -> Result<Option<Instance>, Status> {
+        let query = GetState { at: InstanceKey::new(self.id, id), payloads, limit: 0 };
+        let answer = read_partition(self.api.0.partitions.of(self.id, id), query).await?;
+        Ok(self.answered_instance(answer))
+    }
+
+    pub(crate) fn answered_instance(&self, answer: StateAnswer) -> Option<Instance> {
+        let ending = answer.end.map(|end| Box::new(Ending::of(*end, self.shows_payloads)));
+        Some(Instance { ending, ..self.instance_of(answer.state?) })
+    }
+
+    pub(crate) fn no_instance(&self, id: &str) -> Status {
+        ErrorReason::InstanceNotFound.error(format!(
+            "instance {} does not exist in task hub {}",
+            excerpt(id),
+            self.name
+        ))
+    }
+
+    /// Explains why an orchestration waits, the most important reason first. Empty if the orchestration has ended.
+    pub(crate) async fn waiting_reasons(&self, id: &str) -> Result<Vec<WaitingReason>, Status> {
+        let reasons = self.api.explain_wait(self.id, id, self.shows_payloads).boxed().await?;
+        let filled = |text: String| Some(text).filter(|text| !text.is_empty());
+        let reasons = reasons.into_iter().map(|reason| WaitingReason {
+            kind: reason.kind(),
+            text: reason.text,
+            name: filled(reason.name),
+            instance_id: filled(reason.instance_id),
+            since: reason.since.map(Time::from),
+            until: reason.until.map(Time::from),
+            worker: filled(reason.worker),
+        });
+        Ok(reasons.collect())
+    }
+
+    /// Says why retention keeps an ended orchestration for its parent.
+    pub(crate) async fn retention_note(&self, id: &str) -> Option<String> {
+        self.api.explain_retention(self.id, id).await.ok()?
+    }
+
+    /// Returns the names of events that an instance, and the last completed instances of its orchestrator, have
+    /// received. The protocol does not say for which event an orchestration waits, so these names are the best guess.
+    pub(crate) async fn event_names(&self, instance: &Instance) -> Result<Vec<String>, Status> {
+        let of_others = async {
+            let query = format!("status:completed name:{}", exactly(&instance.name));
+            let list = self.parse_filter(&query, Time::now())?;
+            let page = self.scan(&list, None, EXAMPLE_INSTANCES, StateDetail::NoPayloads).await?;
+            let mut names = Vec::new();
+            for other in &page.entries {
+                names.extend(self.received_events(&other.state.instance_id).await);
+            }
+            Ok((names, Duration::from_millis(5 * page.rows)))
+        };
+        let of_others =
+            self.shared().event_names.get((self.id, instance.name.clone()), of_others).await?;
+        let mut names = self.received_events(&instance.instance_id).await;
+        names.extend(of_others.iter().cloned());
+        Ok(names.into_iter().take(EVENT_NAMES_MAX).collect())
+    }
+
+    async fn received_events(&self, id: &str) -> BTreeSet<String> {
+        let Ok(run) = self.execution(id).await else { return BTreeSet::new() };
+        let events = run.steps().iter().rev().filter(|step| step.kind == StepKind::EventReceived);
+        // An event that no step has followed may have a misspelt name.
+        let last = run.steps().iter().rev().take_while(|it| it.kind == StepKind::EventReceived);
+        let events = events.skip(if run.status.has_ended() { 0 } else { last.count() });
+        events.take(EVENT_NAMES_MAX).map(|step| step.name.clone()).collect()
+    }
+
+    pub(crate) fn listed_instance(&self, row: ListRow) -> Instance {
+        let notes = *row.notes.unwrap_or_default();
+        let retrying =
+            notes.retry.map(|it| Retrying { step: it.name, failure: self.failure_of(it.failure) });
+        Instance {
+            end_cause: notes.cause,
+            end_reason: self.visible(notes.reason),
+            retrying: retrying.map(Box::new),
+            ..self.instance_of(row.state)
+        }
+    }
+
+    fn instance_of(&self, state: wire::OrchestrationState) -> Instance {
+        Instance {
+            status: state.orchestration_status().into(),
+            sizes: [&state.input, &state.output, &state.custom_status]
+                .map(|it| it.as_ref().map(Text::len)),
+            instance_id: state.instance_id,
+            name: state.name,
+            version: state.version.filter(|version| !version.is_empty()).map(String::from),
+            execution_id: state.execution_id.map(String::from).unwrap_or_default(),
+            parent_instance_id: state.parent_instance_id.map(String::from),
+            tags: state.tags,
+            ending: None,
+            end_cause: None,
+            end_reason: None,
+            retrying: None,
+            scheduled_start_at: state.scheduled_start_timestamp.map(Time::from),
+            created_at: state.created_timestamp.unwrap_or_default().into(),
+            last_updated_at: state.last_updated_timestamp.unwrap_or_default().into(),
+            completed_at: state.completed_timestamp.map(Time::from),
+            input: self.visible(state.input),
+            output: self.visible(state.output),
+            custom_status: self.visible(state.custom_status),
+            failure: state.failure_details.map(|failure| self.failure_of(failure)),
+        }
+    }
+
+    pub(crate) fn failure_of(&self, failure: wire::TaskFailureDetails) -> Failure {
+        Failure {
+            error_type: failure.error_type,
+            error_message: self.visible(Some(failure.error_message)),
+            stack_trace: self.visible(failure.stack_trace),
+            is_non_retriable: failure.is_non_retriable,
+            inner_failure: failure.inner_failure.map(|inner| Box::new(self.failure_of(*inner))),
+        }
+    }
+}

@@ -1,0 +1,400 @@
+//! Jobs as callers see them: dry run, creation, progress, and changes of their state. `api::job_runner` executes them.
+
+use std::collections::BTreeSet;
+
+use durahub_proto::ErrorReason;
+use futures::future::try_join_all;
+use serde::{Deserialize, Serialize};
+use tonic::Status;
+use utoipa::ToSchema;
+
+use super::runner::UNDO_TIME;
+use crate::api::instances::filter;
+use crate::api::instances::list::StateDetail;
+use crate::api::model::{
+    Action, AffectedSteps, DEFAULT_RATE, HubView, Instance, JobRequest, StatusCounts, Time,
+};
+use crate::api::pages::PAGE_MAX;
+use crate::api::repairs::advice;
+use crate::api::repairs::view::affected_steps;
+use crate::api::{Api, propose, read_partition};
+use crate::engine::command::{CreateJob, SetJobState};
+use crate::engine::read::{GetJobs, ListFilter};
+use crate::engine::repair::Preview;
+use crate::engine::state::{
+    HANDLER_TAG, JobAction, JobProgress, JobRecord, SKIPPED_KEPT, SkipReason,
+};
+use crate::engine::{Command, Reply};
+
+pub(crate) use crate::engine::state::JobState;
+
+const LOG_TARGET: &str = "durahub::api::model::jobs";
+
+/// A dry run stops counting after this many pages, so that the user does not wait long.
+const COUNTED_PAGES: usize = 20;
+
+/// Number of matching instances that a dry run lists.
+const EXAMPLES: usize = 10;
+
+/// Maximum number of instances whose repair a dry run checks. Each check reads a whole history.
+const CHECKED_MAX: usize = 2000;
+
+/// A job that was created.
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct CreatedJob {
+    pub(crate) number: u32,
+}
+
+/// The instances that a job would visit.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct DryRun {
+    pub(crate) as_of: Time,
+    pub(crate) matches: StatusCounts,
+    /// False if counting has stopped early. The numbers are then lower bounds.
+    pub(crate) is_exact: bool,
+    /// Number of matches that the job would change.
+    pub(crate) affected: u64,
+    /// Number of child orchestrations that a restart, a rewind or a cancel leaves to their parents. A filter
+    /// with `root:no` or `parent:` skips none.
+    pub(crate) skipped_children: u64,
+    /// Number of handlers, and of their descendants, that a cancel skips.
+    #[serde(default)]
+    pub(crate) skipped_handlers: u64,
+    /// For `rewind` and `reset`: number of instances for which the dry run has made a preview. At most 2,000.
+    pub(crate) checked: u64,
+    /// Number of checked instances whose repair is not safe. The job skips them, and `affected` omits them.
+    pub(crate) refused: u64,
+    /// The first ten of them.
+    pub(crate) refused_instances: Vec<Skipped>,
+    /// What the job would do to the steps of the checked instances.
+    pub(crate) steps: Vec<AffectedSteps>,
+    /// The first ten matches.
+    pub(crate) examples: Vec<Instance>,
+    /// Sentences for people about the words of the filter. Without matches, they name near matches. They also warn of
+    /// harm that a repair can do.
+    pub(crate) notes: Vec<String>,
+}
+
+/// One action on all orchestrations that match a filter. A job acts on each orchestration at most once.
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Job {
+    pub(crate) number: u32,
+    pub(crate) action: Action,
+    /// The filter, with fixed times.
+    pub(crate) q: String,
+    pub(crate) recursive: bool,
+    pub(crate) new_id: bool,
+    pub(crate) event: Option<String>,
+    /// Name of the step of a reset.
+    pub(crate) step: Option<String>,
+    pub(crate) rate: u32,
+    pub(crate) phase: JobPhase,
+    pub(crate) created_by: String,
+    pub(crate) created_at: Time,
+    /// A job that is stopped before this time has changed nothing.
+    pub(crate) starts_at: Time,
+    pub(crate) ended_at: Option<Time>,
+    /// Number of matches at the creation of the job. The job omits instances that no longer match.
+    pub(crate) matches: u64,
+    /// False if `matches` is a lower bound.
+    pub(crate) is_exact: bool,
+    pub(crate) changed: u64,
+    pub(crate) skipped: u64,
+    /// Up to 100 skipped instances. Empty in a list of jobs.
+    pub(crate) skipped_instances: Vec<Skipped>,
+    /// The filter for the instances that the job has changed or started. Null after a purge.
+    pub(crate) result_filter: Option<String>,
+}
+
+/// Phase of a job. `waiting`: the job is younger than ten seconds, and has changed nothing.
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema, Copy, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum JobPhase {
+    Waiting,
+    Running,
+    Paused,
+    Stopped,
+    Finished,
+}
+
+/// An instance that a job could not change.
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Skipped {
+    pub(crate) instance_id: String,
+    pub(crate) reason: String,
+}
+
+impl HubView {
+    /// Shows what a job would do.
+    pub(crate) async fn dry_run(&self, request: &JobRequest) -> Result<DryRun, Status> {
+        let (mut found, mut targets) = self.count_matches(request).await?;
+        found.notes.splice(..0, self.filter_notes(&request.q, found.matches.total() == 0).await);
+        let options = self.api.complete_options(self.id, request.stored_options()?).await?;
+        if !matches!(request.action, Action::Reset | Action::Rewind) {
+            return Ok(found);
+        }
+        // Only its history shows whether an instance can be repaired, and which of its steps would run again.
+        targets.truncate(CHECKED_MAX);
+        let checks = self.api.check_repairs(self.id, targets, request.step_of_reset(), &options);
+        let mut all = Preview::default();
+        for (instance_id, checked) in checks.await? {
+            found.checked += 1;
+            match checked {
+                Ok(checked) => all.include(&checked.preview),
+                Err(reason) => {
+                    let reason = skip_text(reason).to_owned();
+                    found.refused_instances.push(Skipped { instance_id, reason });
+                    found.refused += 1;
+                    found.affected -= 1;
+                }
+            }
+        }
+        found.refused_instances.truncate(EXAMPLES);
+        found.notes.extend(Box::pin(self.handler_warnings(&all.hazards.handlers)).await);
+        found.notes.extend(advice::warnings(&all, request.shift_timers));
+        found.steps = affected_steps("", all.steps());
+        Ok(found)
+    }
+
+    /// Counts the instances that a job would visit. Also returns the ids of those that it would change.
+    ///
+    /// These can be far fewer. A cancel of `name:order*` matches an order, its child and its handler, but changes only the order.
+    async fn count_matches(&self, request: &JobRequest) -> Result<(DryRun, Vec<String>), Status> {
+        let action = request.action;
+        let as_of = request.as_of.unwrap_or(Time(i64::MAX)).min(Time::now());
+        let list = self.job_filter(&request.q, as_of)?;
+        let skips_children = action.info().in_job.skips_children(&list);
+        let mut found = DryRun { as_of, ..DryRun::default() };
+        let mut targets = Vec::new();
+        let mut names = BTreeSet::new();
+        let mut after = None;
+        for _ in 0..COUNTED_PAGES {
+            let missing_examples = EXAMPLES - found.examples.len();
+            let detail =
+                if missing_examples > 0 { StateDetail::Excerpts } else { StateDetail::NoPayloads };
+            let page = self.scan(&list, after, PAGE_MAX, detail).await?;
+            for state in page.entries.iter().map(|row| &row.state) {
+                let status = state.orchestration_status().into();
+                found.matches.add(status, 1);
+                if !action.applies_to(status) {
+                    continue;
+                }
+                let belongs_to_handler = state.tags.contains_key(HANDLER_TAG);
+                if action == Action::Cancel && belongs_to_handler {
+                    // The job would stop the undoing that it has caused itself.
+                    found.skipped_handlers += 1;
+                } else if skips_children && state.parent_instance_id.is_some() {
+                    found.skipped_children += 1;
+                } else {
+                    targets.push(state.instance_id.clone());
+                    // The end of a handler starts no further one.
+                    if !belongs_to_handler {
+                        names.insert(state.name.clone());
+                    }
+                }
+            }
+            let examples = page.entries.into_iter().take(missing_examples);
+            found.examples.extend(examples.map(|it| self.listed_instance(it)));
+            after = page.next;
+            if after.is_none() {
+                break;
+            }
+        }
+        found.affected = targets.len() as u64;
+        found.is_exact = after.is_none();
+        found.notes = self.handler_notes(request, &names);
+        Ok((found, targets))
+    }
+
+    /// Says which handlers a job would start for orchestrations with these names.
+    fn handler_notes(&self, request: &JobRequest, names: &BTreeSet<String>) -> Vec<String> {
+        let starts_handlers = match request.action {
+            Action::Cancel => true,
+            Action::Terminate => !request.no_handler,
+            _ => false,
+        };
+        if !starts_handlers || names.is_empty() {
+            return Vec::new();
+        }
+        let notes =
+            names.iter().filter_map(|name| self.coming_handler_of_name(name, request.action));
+        notes.take(EXAMPLES).chain(self.handlers_of_descendants(names)).collect()
+    }
+
+    fn job_filter(&self, query: &str, as_of: Time) -> Result<ListFilter, Status> {
+        Ok(ListFilter { as_of: Some(as_of.0), ..self.parse_filter(query, as_of)? })
+    }
+
+    /// Returns the last 100 jobs, newest first.
+    pub(crate) async fn jobs(&self) -> Result<Vec<Job>, Status> {
+        self.read_jobs(None).await
+    }
+
+    pub(crate) async fn job(&self, number: u32) -> Result<Job, Status> {
+        self.read_jobs(Some(number)).await?.pop().ok_or_else(|| self.no_job(number))
+    }
+
+    fn no_job(&self, number: u32) -> Status {
+        ErrorReason::JobNotFound
+            .error(format!("job {number} does not exist in task hub {}", self.name))
+    }
+
+    async fn read_jobs(&self, number: Option<u32>) -> Result<Vec<Job>, Status> {
+        let query = GetJobs { hub: self.id, number };
+        // The records come first, so that a finished job always has its final progress.
+        let records = read_partition(&self.api.0.metadata, query).await?.jobs;
+        let parts =
+            try_join_all(self.api.0.partitions.all().iter().map(|it| read_partition(it, query)))
+                .await?;
+        let jobs = records.into_iter().rev().map(|record| {
+            let progress: Vec<_> =
+                parts.iter().filter_map(|part| part.progress.get(&record.number)).collect();
+            job_of(record, &progress)
+        });
+        Ok(jobs.collect())
+    }
+}
+
+impl Api {
+    /// Creates a job and returns its number.
+    pub(crate) async fn create_job(
+        &self,
+        hub: &HubView,
+        request: JobRequest,
+        creator: &str,
+    ) -> Result<u32, Status> {
+        hub.check_job(&request)?;
+        // A wrong option must not cost a search.
+        request.stored_options()?;
+        let metadata = &self.0.metadata;
+        let (found, _) = hub.count_matches(&request).await?;
+        let job = JobRecord {
+            spec: hub.job_spec(&request, hub.job_filter(&request.q, found.as_of)?)?,
+            query: filter::with_fixed_times(&request.q, found.as_of.0),
+            creator: creator.to_owned(),
+            rate: request.rate.unwrap_or(DEFAULT_RATE),
+            matches: found.matches.total(),
+            is_exact: found.is_exact,
+            ..Default::default()
+        };
+        match propose(metadata, Command::CreateJob(CreateJob { hub_name: hub.name.clone(), job }))
+            .await?
+        {
+            Reply::Job { number } => {
+                tracing::info!(
+                    target: LOG_TARGET,
+                    hub = hub.name,
+                    job = number,
+                    action = request.action.name(),
+                    creator,
+                    "job created"
+                );
+                Ok(number)
+            }
+            other => Err(Status::internal(format!("unexpected reply: {other:?}"))),
+        }
+    }
+
+    /// Pauses, resumes or stops a job. One group of instances that the job has already sent can still change.
+    pub(crate) async fn set_job_state(
+        &self,
+        hub: &HubView,
+        number: u32,
+        state: JobState,
+    ) -> Result<(), Status> {
+        let job = self.job_record(hub.id, number).await?.ok_or_else(|| hub.no_job(number))?;
+        if job.state().has_ended() && job.state() != state {
+            return Err(Status::failed_precondition(format!("job {number} has already ended")));
+        }
+        let command = SetJobState { hub: hub.id, number, state: state.into() };
+        propose(&self.0.metadata, Command::SetJobState(command)).await?;
+        tracing::info!(target: LOG_TARGET, hub = hub.name, job = number, ?state, "state of the job changed");
+        Ok(())
+    }
+}
+
+fn job_of(record: JobRecord, progress: &[&JobProgress]) -> Job {
+    let (stored, starts_at) = (record.spec.action(), Time(record.created + UNDO_TIME));
+    let skipped =
+        progress.iter().flat_map(|part| &part.first_skipped).take(SKIPPED_KEPT).map(|it| Skipped {
+            instance_id: it.instance.clone(),
+            reason: skip_text(it.reason()).to_owned(),
+        });
+    Job {
+        number: record.number,
+        result_filter: match stored {
+            JobAction::Purge => None,
+            JobAction::RestartWithNewId => Some(format!("id:*-job{}", record.number)),
+            _ => Some(format!("job:{}", record.number)),
+        },
+        action: Action::ALL
+            .into_iter()
+            .find(|action| action.info().in_job == stored)
+            .unwrap_or(Action::Restart),
+        phase: match record.state() {
+            JobState::Running if Time::now() < starts_at => JobPhase::Waiting,
+            JobState::Running => JobPhase::Running,
+            JobState::Paused => JobPhase::Paused,
+            JobState::Stopped => JobPhase::Stopped,
+            JobState::Finished => JobPhase::Finished,
+        },
+        ended_at: record.state().has_ended().then_some(Time(record.updated)),
+        q: record.query,
+        recursive: record.spec.recursive,
+        new_id: stored == JobAction::RestartWithNewId,
+        event: (stored == JobAction::RaiseEvent).then_some(record.spec.event),
+        step: (stored == JobAction::Reset).then_some(record.spec.step),
+        rate: record.rate,
+        created_by: record.creator,
+        created_at: Time(record.created),
+        starts_at,
+        matches: record.matches,
+        is_exact: record.is_exact,
+        changed: progress.iter().map(|part| part.changed).sum(),
+        skipped: progress.iter().map(|part| part.skipped).sum(),
+        skipped_instances: skipped.collect(),
+    }
+}
+
+fn skip_text(reason: SkipReason) -> &'static str {
+    match reason {
+        SkipReason::WrongStatus => "The status of the instance does not allow this action.",
+        SkipReason::InboxFull => {
+            "Too many events wait for the instance (limits.max_waiting_events)."
+        }
+        SkipReason::LocksLost => {
+            "The instance failed inside a critical section. Restart it instead."
+        }
+        SkipReason::Child => "The instance is a child. Its parent runs it again, or cancels it.",
+        SkipReason::Cancelling => "The instance is being cancelled or undone.",
+        SkipReason::Undone => "A handler has undone steps of the instance, or of a descendant.",
+        SkipReason::UndoneAncestor => {
+            "The undoing of an ancestor includes the steps of the instance."
+        }
+        SkipReason::RunningHandler => {
+            "The handler of the instance, or of a descendant, has not ended."
+        }
+        SkipReason::Handler => "The instance is a handler, or a descendant of one.",
+        SkipReason::ActiveDescendant => "A descendant of the instance has not ended.",
+        SkipReason::NewSteps => "New steps have followed the failure. Reset the instance instead.",
+        SkipReason::NoSuchStep => "The history has no step with this name.",
+        SkipReason::InCriticalSection => "The step is inside a critical section.",
+        SkipReason::OpenEntityCall => "An entity has not answered a call of the instance yet.",
+        SkipReason::Terminating => "The termination of the instance was requested.",
+        SkipReason::RunningChild => {
+            "A child would start from its beginning while it or its descendant is still running."
+        }
+        SkipReason::Terminated => "The instance was terminated, although its status is Failed.",
+        SkipReason::ChildReplaced => {
+            "A new start has replaced a child, and the repair would overwrite that instance."
+        }
+        SkipReason::NoSuchEvent => {
+            "An event to drop is not among the external events from the step on."
+        }
+        SkipReason::UnsafeDescendant => "A failed descendant cannot be rewound safely.",
+    }
+}

@@ -1,0 +1,15 @@
+//! Continues orchestrations that have gone wrong.
+//!
+//! `order-7` has failed at `charge`. The operator first sees a preview of the steps that would run again, and then rewinds the order.
+//! Only this module can check the descendants, because they are in other partitions.
+//!
+//! - [`repair`], [`view`]: rewinds and resets, and their previews;
+//! - [`advice`]: why a repair is refused, and what its user should know;
+//! - [`step_control`]: the change of one step;
+//! - [`restart`]: a new start with the same input.
+
+pub(crate) mod advice;
+pub(crate) mod repair;
+pub(crate) mod restart;
+pub(crate) mod step_control;
+pub(crate) mod view;

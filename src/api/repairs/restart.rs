@@ -1,0 +1,79 @@
+//! Restarts ended orchestrations (contract section 2.8).
+
+use durahub_proto::{ErrorReason, wire};
+use tonic::Status;
+
+use crate::api::{Api, read_partition};
+use crate::engine::command::{Restart, Start};
+use crate::engine::read::GetState;
+use crate::engine::state::is_entity;
+use crate::engine::{Command, HubId, InstanceKey, Reply};
+
+const LOG_TARGET: &str = "durahub::api::restart";
+
+impl Api {
+    pub(crate) async fn restart(
+        &self,
+        hub: HubId,
+        request: wire::RestartInstanceRequest,
+    ) -> Result<wire::RestartInstanceResponse, Status> {
+        let wire::RestartInstanceRequest { instance_id, restart_with_new_instance_id } = request;
+        let (target, command) = if restart_with_new_instance_id {
+            let request = self.build_copy_request(hub, &instance_id).await?;
+            (
+                request.instance_id.clone(),
+                Command::Start(Start { hub, request, ..Default::default() }),
+            )
+        } else {
+            let instance = instance_id.clone();
+            (instance.clone(), Command::Restart(Restart { hub, instance }))
+        };
+        match self.propose(hub, &target, command).await? {
+            Reply::Started { instance } => {
+                tracing::info!(
+                    target: LOG_TARGET,
+                    hub = %self.0.dispatch.hub_name(hub),
+                    partition = %self.0.partitions.of(hub, &instance).id(),
+                    instance,
+                    of = instance_id,
+                    "instance restarted"
+                );
+                Ok(wire::RestartInstanceResponse { instance_id: instance })
+            }
+            other => Err(Status::internal(format!("unexpected reply: {other:?}"))),
+        }
+    }
+
+    /// Creates a request that starts a copy of an existing instance. The copy has a new id, but the same name, version,
+    /// input and tags. The existing instance may have any status (R2.69, R2.70).
+    async fn build_copy_request(
+        &self,
+        hub: HubId,
+        instance: &str,
+    ) -> Result<wire::CreateInstanceRequest, Status> {
+        let at = InstanceKey::new(hub, instance);
+        let partition = self.0.partitions.of(hub, instance);
+        let limit = self.0.settings.message_bytes;
+        let answer =
+            read_partition(partition, GetState { at, payloads: true, limit: limit as u64 }).await?;
+        if let Some(bytes) = answer.too_large {
+            return Err(Status::resource_exhausted(format!(
+                "the state of this instance takes {bytes} bytes, the limit is {limit} (limits.max_message_bytes); \
+                 restart it with its own id, or start a new instance with the same input"
+            )));
+        }
+        let state = if is_entity(instance) { None } else { answer.state };
+        let Some(state) = state else {
+            return Err(ErrorReason::InstanceNotFound
+                .error(format!("orchestration instance not found: {instance}")));
+        };
+        Ok(wire::CreateInstanceRequest {
+            instance_id: self.new_id(),
+            name: state.name,
+            version: state.version,
+            input: state.input,
+            tags: state.tags,
+            ..Default::default()
+        })
+    }
+}

@@ -1,0 +1,289 @@
+//! The control of one step, as callers see it.
+
+use std::collections::BTreeMap;
+
+use durahub_proto::{ErrorReason, Text, own, wire};
+use serde::{Deserialize, Serialize};
+use tonic::Status;
+use utoipa::ToSchema;
+
+use super::repair::RepairRequest;
+use super::view::step_ref;
+use crate::api::model::{
+    Execution, HubView, InstanceStatus, RepairOptions, RepairPreview, Step, StepKind, StepState,
+    excerpt,
+};
+use crate::api::{Api, read_partition};
+use crate::engine::InstanceKey;
+use crate::engine::command::{self, ControlStep, StepControl, StepResult};
+use crate::engine::repair::GetNextAttempts;
+use crate::input::choice::{deserialize_by_name, one_of};
+use crate::input::payload;
+
+/// Maximum size of the message with which an operator fails a step, in bytes.
+const ERROR_BYTES: usize = 4096;
+
+/// A change of an open step. `resend`, `complete` and `fail` are for activities, and `fire` is for timers.
+#[derive(Clone, Copy, Debug, Serialize, ToSchema, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum StepAction {
+    Resend,
+    Complete,
+    Fail,
+    Fire,
+}
+
+deserialize_by_name!(StepAction);
+
+impl StepAction {
+    pub(crate) const ALL: [Self; 4] = [Self::Resend, Self::Complete, Self::Fail, Self::Fire];
+
+    pub(crate) fn name(self) -> &'static str {
+        ["resend", "complete", "fail", "fire"][self as usize]
+    }
+
+    pub(crate) fn from_name(name: &str) -> Result<Self, Status> {
+        one_of(name, &Self::ALL, Self::name)
+            .map_err(|remedy| Status::invalid_argument(format!("action: {remedy}")))
+    }
+
+    /// The kind of the steps to which the action applies.
+    pub(crate) fn kind(self) -> StepKind {
+        if self == Self::Fire { StepKind::Timer } else { StepKind::Activity }
+    }
+
+    pub(crate) fn stored(self) -> StepControl {
+        [StepControl::Resend, StepControl::Complete, StepControl::Fail, StepControl::Fire]
+            [self as usize]
+    }
+}
+
+/// A request to change an open activity or timer.
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schema(example = json!({ "action": "fire", "dryRun": true }))]
+pub(crate) struct StepRequest {
+    pub(crate) action: StepAction,
+    /// For `complete`: the result as text. The SDKs expect JSON in this text. A value that is no string stands for its own JSON.
+    #[serde(default, deserialize_with = "payload::text_or_json")]
+    pub(crate) result: Option<String>,
+    /// For `fail`: the error message. At most 4 KiB.
+    pub(crate) error: Option<String>,
+    /// For `fail`: tells the retry policy of the activity not to try again.
+    #[serde(default)]
+    pub(crate) no_retry: bool,
+    /// The request fails if the instance has another execution, in which the number may mean another step.
+    pub(crate) execution_id: Option<String>,
+    /// Changes nothing, and returns a preview.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) dry_run: bool,
+}
+
+impl StepRequest {
+    /// A request without a result or an error.
+    pub(crate) fn of(action: StepAction) -> StepRequest {
+        StepRequest {
+            action,
+            result: None,
+            error: None,
+            no_retry: false,
+            execution_id: None,
+            dry_run: false,
+        }
+    }
+}
+
+/// The step that a request means.
+struct CheckedStep {
+    run: Execution,
+    number: u32,
+    /// Set if the action applies to the next attempt: the sentence that says so.
+    retry_note: Option<String>,
+}
+
+pub(crate) type NextAttempts = BTreeMap<usize, Option<u32>>;
+
+impl HubView {
+    /// Returns the failed activities whose next attempt an operator can control. Each has the number of its timer, unless the
+    /// instance has failed.
+    pub(crate) async fn next_attempts(&self, run: &Execution) -> Result<NextAttempts, Status> {
+        let has_failure = run.steps().iter().any(|it| it.state == StepState::Failed);
+        if !has_failure {
+            return Ok(NextAttempts::new());
+        }
+        let query = GetNextAttempts { at: InstanceKey::new(self.id, run.instance_id()) };
+        let answer =
+            read_partition(self.api.0.partitions.of(self.id, run.instance_id()), query).await?;
+        Ok(answer
+            .steps
+            .iter()
+            .map(|step| (*step as usize, answer.timers.get(step).copied()))
+            .collect())
+    }
+
+    /// Returns the one step that `text` means, among the open steps and those with a next attempt.
+    ///
+    /// For example, `charge` means the open call, even if three earlier ones have completed. With two open calls, the user must choose.
+    fn find_step<'a>(
+        run: &'a Execution,
+        retried: &NextAttempts,
+        text: &str,
+        action: StepAction,
+    ) -> Result<&'a Step, Status> {
+        let wanted = step_ref("step", text)?;
+        let is_meant = |it: &&Step| match wanted.number {
+            Some(number) => it.number == number as usize,
+            None => it.name.eq_ignore_ascii_case(excerpt(&wanted.name)),
+        };
+        let can_change =
+            |it: &&Step| it.state == StepState::Open || retried.contains_key(&it.number);
+        let mut steps: Vec<_> = run.steps().iter().filter(is_meant).filter(can_change).collect();
+        // Upper and lower case matter only if they tell two names apart.
+        if steps.iter().any(|it| it.name == wanted.name) {
+            steps.retain(|it| it.name == wanted.name);
+        }
+        let kind = if action == StepAction::Fire { "timer" } else { "activity" };
+        let problem = match steps[..] {
+            // Only `complete` also rewinds a failed orchestration.
+            [_] if run.status == InstanceStatus::Failed && action != StepAction::Complete => {
+                "has failed; rewind it to run the step again, or use the action complete".to_owned()
+            }
+            [step] if step.kind == action.kind() => return Ok(step),
+            [a, b, ..] => format!(
+                "has several open steps with this name, such as {} and {}; pass a number",
+                a.number, b.number
+            ),
+            [] if run.status == InstanceStatus::Failed => format!(
+                "has no open {kind} as its step {}; list its steps; if further steps have followed its failure, such as a refund, preview a reset",
+                excerpt(text)
+            ),
+            _ => format!("has no open {kind} as its step {}; list its steps", excerpt(text)),
+        };
+        Err(Status::failed_precondition(format!("{} {problem}", run.instance_id())))
+    }
+
+    async fn check_step(
+        &self,
+        id: &str,
+        step: &str,
+        request: &StepRequest,
+    ) -> Result<CheckedStep, Status> {
+        let StepRequest { action, ref result, ref error, ref execution_id, .. } = *request;
+        let invalid = match (result, error) {
+            (Some(_), _) if action != StepAction::Complete => {
+                "result: only the action complete has a result"
+            }
+            (_, Some(_)) if action != StepAction::Fail => {
+                "error: only the action fail has an error"
+            }
+            (_, Some(error)) if error.len() > ERROR_BYTES => {
+                "error: has more than 4096 bytes; write less"
+            }
+            _ => "",
+        };
+        if !invalid.is_empty() {
+            return Err(Status::invalid_argument(invalid));
+        }
+        let run = self.execution(id).await?;
+        self.api.check_payload("result", result.as_deref().map(Text::from).as_ref())?;
+        if execution_id.as_ref().is_some_and(|it| *it != run.execution_id) {
+            return Err(
+                ErrorReason::ChangedMeanwhile.error(format!("{id} has begun another execution"))
+            );
+        }
+        let retried = self.next_attempts(&run).await?;
+        let number = Self::find_step(&run, &retried, step, action)?.number;
+        let mut retry_note = None;
+        // A history cannot tell the timer of a retry from a long wait after a caught error, so only the operator may fire it.
+        if let Some(timer) = retried.get(&number).copied().flatten() {
+            let advice = format!(
+                "if the timer in step {timer} is that of its retry, the action fire for step {timer} begins the attempt now"
+            );
+            if action == StepAction::Resend {
+                return Err(Status::failed_precondition(format!(
+                    "step {number} of {id} has failed, and has no open attempt; {advice}"
+                )));
+            }
+            retry_note = Some(format!(
+                "the step has failed, so the action applies to its next attempt; {advice}"
+            ));
+        }
+        Ok(CheckedStep { run, number: number as u32, retry_note })
+    }
+
+    /// Shows what [`HubView::control_step`] would do beside the change of the step itself.
+    pub(crate) async fn preview_step(
+        &self,
+        id: &str,
+        step: &str,
+        request: &StepRequest,
+    ) -> Result<RepairPreview, Status> {
+        let CheckedStep { run, number, retry_note } = self.check_step(id, step, request).await?;
+        let mut preview = RepairPreview::default();
+        if run.status == InstanceStatus::Failed {
+            let options = RepairOptions { repeat_failed: true, ..Default::default() };
+            preview = self.preview(id, None, &options).await?;
+            preview
+                .steps
+                .retain(|it| (it.instance_id.as_str(), it.step, it.count) != (id, number, 1));
+            preview.warnings.insert(
+                0,
+                "the instance has failed, so the action rewinds it, and its later steps run"
+                    .to_owned(),
+            );
+        } else if let Some(note) = retry_note {
+            preview.warnings.push(note);
+        } else if request.action != StepAction::Fire {
+            preview.warnings.push("a worker that is executing the activity is not stopped, so that run can still take effect".to_owned());
+        }
+        Ok(RepairPreview { step: Some(number), ..preview })
+    }
+}
+
+impl Api {
+    /// Changes a step. `step` is a number, or a name that only one open step has.
+    pub(crate) async fn control_step(
+        &self,
+        hub: &HubView,
+        id: &str,
+        step: &str,
+        request: StepRequest,
+    ) -> Result<own::ControlStepResponse, Status> {
+        let CheckedStep { run, number, retry_note } = hub.check_step(id, step, &request).await?;
+        let StepRequest { action, result, error, no_retry, .. } = request;
+        let result = result.map(Text::from);
+        let mut response = own::ControlStepResponse {
+            step: number,
+            is_next_attempt: retry_note.is_some(),
+            notes: Vec::from_iter(retry_note),
+        };
+        if run.status == InstanceStatus::Failed {
+            let request = RepairRequest {
+                options: command::RepairOptions { repeats_failed: true, ..Default::default() },
+                token: Some(format!("{}-{}", run.event_count, run.execution_id)),
+                completes: Some(StepResult { step: number, result }),
+                ..Default::default()
+            };
+            response.notes.push("the instance had failed, so it was rewound; its other failed and unfinished steps run again".to_owned());
+            response.notes.extend(self.repair(hub.id, id.to_owned(), request).await?);
+            return Ok(response);
+        }
+        let failure = (action == StepAction::Fail).then(|| wire::TaskFailureDetails {
+            error_type: "DurahubFailedByOperator".to_owned(),
+            error_message: error
+                .unwrap_or_else(|| "an operator has failed this activity".to_owned()),
+            is_non_retriable: no_retry,
+            ..Default::default()
+        });
+        let command = ControlStep {
+            hub: hub.id,
+            instance: id.to_owned(),
+            generation: run.generation,
+            step: number,
+            control: action.stored().into(),
+            result,
+            failure,
+        };
+        self.propose_step_control(command).await.map(|()| response)
+    }
+}

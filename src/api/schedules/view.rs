@@ -1,0 +1,294 @@
+//! The schedules that the server runs. [`super::of_sdks`] has those of the SDKs.
+
+use std::collections::BTreeMap;
+
+use durahub_proto::own;
+use serde::{Deserialize, Serialize};
+use tonic::Status;
+use utoipa::ToSchema;
+
+use crate::api::Api;
+use crate::api::model::{HubView, InstanceStatus, Items, Time};
+use crate::engine::calendar::Calendar;
+use crate::input::choice::deserialize_by_name;
+use crate::input::{cron, payload};
+
+/// Number of times in a preview.
+const PREVIEWED_TIMES: usize = 5;
+
+/// The settings of a schedule. It needs at least one cron expression or interval.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub(crate) struct ScheduleSettings {
+    /// Cron expressions with five fields, with the six fields of Azure Functions, or names such as `@daily`.
+    #[serde(default)]
+    #[schema(example = json!(["0 3 * * mon-fri"]))]
+    pub(crate) cron: Vec<String>,
+    /// Intervals. They count from `firstAt`, or else from the beginning of 1970 in UTC.
+    #[serde(default)]
+    pub(crate) every_seconds: Vec<u32>,
+    /// IANA or Windows time zone of the cron expressions. Default: UTC.
+    #[schema(example = "Europe/Berlin")]
+    pub(crate) zone: Option<String>,
+    /// Each run starts up to this time after its planned time.
+    pub(crate) jitter_seconds: Option<u32>,
+    /// The schedule plans no time before this one.
+    pub(crate) first_at: Option<Time>,
+    /// The schedule plans no time after this one.
+    pub(crate) last_at: Option<Time>,
+    pub(crate) overlap: Option<Overlap>,
+    /// After an outage, the server makes up for the planned times that are at most this old. Default: 3600.
+    pub(crate) catch_up_seconds: Option<u32>,
+    /// Name of the orchestrator to start.
+    #[schema(example = "Report", min_length = 1)]
+    pub(crate) orchestration: String,
+    pub(crate) version: Option<String>,
+    /// The input as text. Lists omit it.
+    #[serde(default, deserialize_with = "payload::text_or_json")]
+    pub(crate) input: Option<String>,
+    /// Tags of each run. Lists omit them.
+    #[serde(default)]
+    pub(crate) tags: BTreeMap<String, String>,
+}
+
+/// The rule for a run whose previous run has not ended. The default of a schedule is `skip`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum Overlap {
+    Skip,
+    Wait,
+    Allow,
+    Terminate,
+}
+
+deserialize_by_name!(Overlap);
+
+impl Overlap {
+    /// In the order of their numbers in the protocol.
+    pub(crate) const ALL: [Overlap; 4] =
+        [Overlap::Skip, Overlap::Wait, Overlap::Allow, Overlap::Terminate];
+
+    pub(crate) fn name(self) -> &'static str {
+        own::Overlap::ALL[self as usize].name()
+    }
+}
+
+/// A schedule that the server runs.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct ServerSchedule {
+    pub(crate) name: String,
+    pub(crate) settings: ScheduleSettings,
+    pub(crate) is_paused: bool,
+    #[serde(skip)]
+    pub(crate) revision: u64,
+    pub(crate) created_at: Time,
+    /// The next five planned times, without jitter. A list has only the first one.
+    pub(crate) next_times: Vec<Time>,
+    /// The last ten runs, newest first. A list has only the newest one.
+    pub(crate) runs: Vec<ScheduleRun>,
+    /// Number of runs that wait for the previous run.
+    pub(crate) waiting: u32,
+    /// Number of planned times without a run, because of an overlap or a pause.
+    pub(crate) skipped: u64,
+    /// Number of planned times without a run, because of an outage.
+    pub(crate) missed: u64,
+    /// Number of planned times without a run, because the instance existed.
+    pub(crate) existing: u64,
+    /// Sentences for people about times that are probably not meant.
+    pub(crate) warnings: Vec<String>,
+}
+
+/// When a schedule with certain settings would run.
+pub(crate) struct SchedulePreview {
+    /// The IANA name of the zone.
+    pub(crate) zone: String,
+    pub(crate) next_times: Vec<Time>,
+    pub(crate) warnings: Vec<String>,
+}
+
+impl ScheduleSettings {
+    pub(crate) fn preview(&self) -> Result<SchedulePreview, String> {
+        let (spec, now) = (cron::normalize(self.clone().into())?, Time::now().0);
+        let calendar = Calendar::new(&spec)?;
+        calendar.check_dates(now)?;
+        let next_times = calendar.times_after(now).take(PREVIEWED_TIMES).map(Time).collect();
+        Ok(SchedulePreview {
+            zone: spec.zone_name().to_owned(),
+            next_times,
+            warnings: cron::warnings(&spec),
+        })
+    }
+}
+
+/// A run of a schedule.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct ScheduleRun {
+    pub(crate) instance_id: String,
+    /// `running` until the run has ended.
+    pub(crate) status: InstanceStatus,
+    pub(crate) planned_at: Time,
+    pub(crate) started_at: Time,
+    pub(crate) ended_at: Option<Time>,
+}
+
+/// A request for the runs of a past period.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub(crate) struct BackfillRequest {
+    pub(crate) from: Time,
+    /// Default: now.
+    pub(crate) to: Option<Time>,
+    /// Starts all runs at the same time. Otherwise they run one after the other.
+    #[serde(default)]
+    pub(crate) at_once: bool,
+}
+
+/// The numbers of runs that a trigger or a backfill has started, queued or skipped.
+#[derive(Clone, Debug, Default, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct AddedRuns {
+    pub(crate) started: u32,
+    pub(crate) waiting: u32,
+    pub(crate) skipped: u32,
+    /// Id of the first run.
+    pub(crate) instance_id: Option<String>,
+}
+
+/// A change of a schedule that the server runs.
+#[derive(Clone, Debug)]
+pub(crate) enum ServerScheduleChange {
+    /// The change fails unless the schedule has the given revision. A missing schedule has the revision 0.
+    Put {
+        settings: Box<ScheduleSettings>,
+        revision: Option<u64>,
+    },
+    Pause,
+    Resume,
+    Trigger(Option<Overlap>),
+    Backfill(BackfillRequest),
+    Delete,
+}
+
+impl HubView {
+    pub(crate) async fn server_schedules(
+        &self,
+        page: &str,
+        limit: usize,
+    ) -> Result<Items<ServerSchedule>, Status> {
+        let request = own::ListSchedulesRequest { after: page.to_owned(), page_size: limit as i32 };
+        let page = self.api.list_schedules(self.id, request).await?;
+        let items =
+            page.schedules.into_iter().map(|schedule| self.describe_schedule(schedule)).collect();
+        Ok(Items { items, next: Some(page.next_after).filter(|next| !next.is_empty()) })
+    }
+
+    pub(crate) async fn server_schedule(&self, name: &str) -> Result<ServerSchedule, Status> {
+        Ok(self.describe_schedule(self.api.get_schedule(self.id, name).await?))
+    }
+
+    fn describe_schedule(&self, schedule: own::Schedule) -> ServerSchedule {
+        let (spec, omitted) =
+            (schedule.spec.unwrap_or_default(), schedule.omitted.unwrap_or_default());
+        let run = |run: own::ScheduleRun| ScheduleRun {
+            status: InstanceStatus::ALL
+                .into_iter()
+                .find(|it| it.wire() as i32 == run.status)
+                .unwrap_or(InstanceStatus::Running),
+            instance_id: run.instance_id,
+            planned_at: Time(run.planned),
+            started_at: Time(run.started),
+            ended_at: run.ended.map(Time),
+        };
+        ServerSchedule {
+            name: schedule.name,
+            warnings: cron::warnings(&spec),
+            settings: ScheduleSettings {
+                zone: Some(spec.zone_name().to_owned()),
+                overlap: Some(Overlap::ALL[spec.overlap() as usize]),
+                catch_up_seconds: Some(spec.catch_up()),
+                cron: spec.cron,
+                every_seconds: spec.every_seconds,
+                jitter_seconds: Some(spec.jitter_seconds),
+                first_at: spec.first.map(Time),
+                last_at: spec.last.map(Time),
+                orchestration: spec.orchestration,
+                version: spec.version,
+                input: self.visible(spec.input),
+                tags: spec.tags,
+            },
+            is_paused: schedule.is_paused,
+            revision: schedule.revision,
+            created_at: Time(schedule.created),
+            next_times: schedule.next_times.into_iter().map(Time).collect(),
+            runs: schedule.runs.into_iter().map(run).collect(),
+            waiting: schedule.waiting,
+            skipped: omitted.skipped,
+            missed: omitted.missed,
+            existing: omitted.existing,
+        }
+    }
+}
+
+impl Api {
+    /// Only a trigger and a backfill return runs.
+    pub(crate) async fn change_server_schedule(
+        &self,
+        hub: &HubView,
+        name: String,
+        change: ServerScheduleChange,
+    ) -> Result<AddedRuns, Status> {
+        let mut runs = own::AddedRuns::default();
+        match change {
+            ServerScheduleChange::Put { settings, revision } => {
+                let spec = Some((*settings).into());
+                let request = own::PutScheduleRequest { name, spec, revision, is_paused: false };
+                self.put_schedule(hub.id, request).await?;
+            }
+            ServerScheduleChange::Pause => {
+                self.pause_schedule(hub.id, &name, true).await?;
+            }
+            ServerScheduleChange::Resume => {
+                self.pause_schedule(hub.id, &name, false).await?;
+            }
+            ServerScheduleChange::Delete => self.delete_schedule(hub.id, &name).await?,
+            ServerScheduleChange::Trigger(overlap) => {
+                let overlap = overlap.map(|overlap| overlap as i32);
+                let request = own::TriggerScheduleRequest { name, overlap };
+                runs = self.trigger_schedule(hub.id, request).await?;
+            }
+            ServerScheduleChange::Backfill(BackfillRequest { from, to, at_once }) => {
+                let (from, to) = (from.0, to.unwrap_or_else(Time::now).0);
+                let request = own::BackfillScheduleRequest { name, from, to, at_once };
+                runs = self.backfill_schedule(hub.id, request).await?;
+            }
+        }
+        let own::AddedRuns { started, waiting, skipped, instance_id } = runs;
+        Ok(AddedRuns {
+            started,
+            waiting,
+            skipped,
+            instance_id: Some(instance_id).filter(|id| !id.is_empty()),
+        })
+    }
+}
+
+impl From<ScheduleSettings> for own::ScheduleSpec {
+    fn from(settings: ScheduleSettings) -> own::ScheduleSpec {
+        own::ScheduleSpec {
+            cron: settings.cron,
+            every_seconds: settings.every_seconds,
+            zone: settings.zone.unwrap_or_default(),
+            jitter_seconds: settings.jitter_seconds.unwrap_or(0),
+            first: settings.first_at.map(|time| time.0),
+            last: settings.last_at.map(|time| time.0),
+            overlap: settings.overlap.unwrap_or(Overlap::Skip) as i32,
+            catch_up_seconds: settings.catch_up_seconds,
+            orchestration: settings.orchestration,
+            version: settings.version.filter(|version| !version.is_empty()),
+            input: settings.input,
+            tags: settings.tags,
+        }
+    }
+}
