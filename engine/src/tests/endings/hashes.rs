@@ -3,8 +3,8 @@
 //! A node applies its log again after an upgrade, and nodes of two versions apply the same log. So a command of a released
 //! command set must keep its rows and its reply for ever. `hashes.txt` has a hash of these for each seed and each set.
 //!
-//! **Never record `hashes.txt` again to pass this test.** Put the new behaviour behind a feature. After a release, add its set to
-//! [`COMMAND_SETS`], and record the new column with `UPDATE_GOLDENFILES=1` and the feature `slow-tests`.
+//! If a hash changes, put the new behaviour behind a feature. After a release, add its set to [`COMMAND_SETS`], and record the new
+//! column with `UPDATE_GOLDENFILES=1` and the feature `slow-tests`. The test refuses to change the other columns.
 //!
 //! `hashes_of_effects.txt` covers the effects. These are only hints for the leader, so a change may record this file again.
 
@@ -15,6 +15,8 @@ use crate::command::BASELINE_COMMAND_SET;
 use crate::tests::simulation::Hashes;
 
 const COMMAND_SETS: [u32; 5] = [0, 9, 10, 11, 12];
+const RESULTS: &str = "hashes.txt";
+const EFFECTS: &str = "hashes_of_effects.txt";
 const ALL_SEEDS: u64 = 100;
 const SEEDS: u64 = if cfg!(feature = "slow-tests") { ALL_SEEDS } else { ALL_SEEDS / 10 };
 
@@ -30,8 +32,16 @@ fn released_command_sets_keep_their_results() {
         })
     };
     let all: Vec<_> = (0..SEEDS).map(hashes).collect();
-    compare("hashes.txt", &table(&all, |it| it.results));
-    compare("hashes_of_effects.txt", &table(&all, |it| it.effects));
+    let results = table(&all, |it| it.results);
+    let effects = table(&all, |it| it.effects);
+    if is_recording() {
+        assert_eq!(SEEDS, ALL_SEEDS, "record the hashes with the feature `slow-tests`");
+        compare(RESULTS, &results, |found, recorded| found.starts_with(recorded));
+        std::fs::write(path(RESULTS), &results).unwrap();
+        std::fs::write(path(EFFECTS), &effects).unwrap();
+    }
+    compare(RESULTS, &results, str::eq);
+    compare(EFFECTS, &effects, str::eq);
 }
 
 fn table(all: &[[Hashes; COMMAND_SETS.len()]], choose: fn(&Hashes) -> u64) -> String {
@@ -46,16 +56,18 @@ fn table(all: &[[Hashes; COMMAND_SETS.len()]], choose: fn(&Hashes) -> u64) -> St
     text
 }
 
-#[allow(clippy::disallowed_methods, reason = "only this test reads the variable and the file")]
-fn compare(file: &str, table: &str) {
-    let path = format!("{}/src/tests/endings/{file}", env!("CARGO_MANIFEST_DIR"));
-    if std::env::var_os("UPDATE_GOLDENFILES").is_some() {
-        assert_eq!(SEEDS, ALL_SEEDS, "record the hashes with the feature `slow-tests`");
-        return std::fs::write(path, table).unwrap();
-    }
-    let recorded = std::fs::read_to_string(path).unwrap();
+fn path(file: &str) -> String {
+    format!("{}/src/tests/endings/{file}", env!("CARGO_MANIFEST_DIR"))
+}
+
+fn is_recording() -> bool {
+    std::env::var_os("UPDATE_GOLDENFILES").is_some()
+}
+
+fn compare(file: &str, table: &str, fits: fn(&str, &str) -> bool) {
+    let recorded = std::fs::read_to_string(path(file)).unwrap();
     assert_eq!(recorded.lines().count() as u64, ALL_SEEDS, "{file}");
     for (found, recorded) in table.lines().zip(recorded.lines()) {
-        assert_eq!(found, recorded, "a released command set has another result than in {file}");
+        assert!(fits(found, recorded), "{file} has\n{recorded}\nbut the engine gives\n{found}");
     }
 }
