@@ -116,7 +116,8 @@ impl Rewrite {
         step: Option<&StepRef>,
         options: Option<&RepairOptions>,
     ) -> Result<Rewrite, Refusal> {
-        if record.is_cancelling() {
+        let request = if step.is_some() { Request::Reset } else { Request::Rewind };
+        if record.is_cancelling() && !record.accepts(request) {
             return Err((SkipReason::Cancelling, Vec::new()));
         }
         if step.is_none() && record.accepts(Request::Rewind) {

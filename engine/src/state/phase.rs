@@ -61,7 +61,8 @@ pub enum Request {
     Resume,
     /// A cancel. A further one can only shorten the grace.
     Cancel,
-    /// A termination. During a cancel, it ends the grace.
+    /// A termination. During a cancel, it ends the grace. Its command has a way of its own for each phase, so only jobs, buttons
+    /// and warnings ask this row.
     Terminate,
     /// The passing of the deadline.
     Deadline,
