@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use super::Dispatch;
 use super::dispatcher::Dispatcher;
 use super::history_cache::HistoryCache;
 use super::idle::{self, IdleState};
@@ -14,7 +15,7 @@ use super::registry::GlobalStreamId;
 use super::reporting::hub_metrics::HubMetrics;
 use super::reporting::task_queue_tag::TaskQueueTag;
 use super::requests::client::LeaderClient;
-use super::{Dispatch, StreamRequest, WorkerStream};
+use super::streams::worker_stream::{StreamRequest, WorkerStream};
 use crate::clock::Clock;
 use crate::engine::HubId;
 use crate::partition::Partitions;

@@ -1,4 +1,4 @@
-//! Splits a filter into its words and their values. `api::filter` gives the words their meaning.
+//! Splits a filter into its words and their values. `api::instances::filter` gives the words their meaning.
 //!
 //! A value with spaces or special characters stands in double quotes, with the escapes of JSON.
 

@@ -1,4 +1,4 @@
-//! Jobs as callers see them: dry run, creation, progress, and changes of their state. `api::job_runner` executes them.
+//! Jobs as callers see them: dry run, creation, progress, and changes of their state. [`super::runner`] executes them.
 
 use std::collections::BTreeSet;
 

@@ -449,7 +449,7 @@ fn is_test(path: &str) -> bool {
     path.split('/').any(|part| matches!(part, "tests" | "tests.rs" | "benches"))
 }
 
-/// `engine/src/decide/start.rs` is the module `decide::start`.
+/// `engine/src/decide/plan.rs` is the module `decide::plan`.
 pub(crate) fn module_of(path: &str) -> Vec<&str> {
     let inside = path.split_once("src/").map_or(path, |(_, inside)| inside).trim_end_matches(".rs");
     inside.split('/').filter(|part| !matches!(*part, "mod" | "lib" | "main")).collect()
