@@ -1,6 +1,6 @@
 //! Ends orchestrations, and deletes those that have ended.
 //!
-//! An operator cancels `order-7`, and is told which handler will undo its steps. A month later, retention deletes the order.
+//! An operator cancels `order-7`. The API names the handler that will undo its steps. A month later, retention deletes the order.
 //!
 //! - [`cancel`], [`force_terminate`]: cancels, the rules for handlers and deadlines, and terminations without a worker;
 //! - [`view`], [`handlers`]: what users see of a cancel, a deadline and a handler;

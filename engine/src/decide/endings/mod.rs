@@ -7,7 +7,7 @@
 //! - [`descendants`], [`receipts`]: how an end reaches all descendants, and learns that they have ended;
 //! - [`end_rules`], [`handlers`], [`undoing`]: the orchestration that starts after an end;
 //! - [`generation_end`], [`unawaited`]: the duties of each end, and the activities that outlive it;
-//! - [`purge`]: the deletion of what has ended.
+//! - [`purge`]: the deletion of ended orchestrations, and of the states of entities.
 
 pub(crate) mod cancel;
 pub(crate) mod deadlines;
