@@ -91,6 +91,7 @@ impl Partition {
             failure: None,
             run_micros: None,
             time: None,
+            retry_for: None,
         }));
     }
 }

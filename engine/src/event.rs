@@ -390,6 +390,10 @@ pub struct EventExtension {
     /// For the result of an activity: the time for which the worker had the activity, in microseconds.
     #[prost(uint64, optional, tag = "50000")]
     pub run_micros: Option<u64>,
+    /// For the result of an activity whose failures the server has held back: the number of its attempts. Otherwise 0.
+    #[doc(hidden)]
+    #[prost(uint32, tag = "50003")]
+    pub attempts: u32,
 }
 
 /// A field of `eventRaised` that only the server reads. Workers ignore it.

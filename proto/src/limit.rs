@@ -11,6 +11,9 @@ impl Limit {
     /// This timeout or deadline exempts a name from that of a more general limit.
     #[doc(hidden)]
     pub const NEVER: u64 = 0;
+    /// With this time, the retries of an activity have no end.
+    #[doc(hidden)]
+    pub const FOREVER: i64 = -1;
 
     /// Whether both limits apply to the same work, so that one replaces the other.
     pub fn has_same_target(&self, other: &Limit) -> bool {
@@ -25,6 +28,13 @@ impl Limit {
             || self.timeout_milliseconds.is_some()
             || self.batch.is_some()
             || self.deadline_milliseconds.is_some()
+            || self.has_retry_option()
+    }
+
+    /// Whether the limit says anything about retries.
+    #[doc(hidden)]
+    pub fn has_retry_option(&self) -> bool {
+        self.retry_for_milliseconds.is_some() || !self.retry_except.is_empty()
     }
 
     /// Whether the limit can delay the start of work.

@@ -29,6 +29,7 @@ pub(crate) fn admission_class(command: &Command) -> AdmissionClass {
         | Command::CallEntity(_)
         | Command::SignalEntity(_)
         | Command::Resume(_)
+        | Command::EndPauses(_)
         | Command::ControlStep(_) => AdmissionClass::Growth,
         Command::AdvanceJob(step) => match step.spec.action() {
             JobAction::Restart
@@ -54,6 +55,7 @@ pub(crate) fn admission_class(command: &Command) -> AdmissionClass {
         | Command::Terminate(_)
         | Command::Cancel(_)
         | Command::WithdrawActivities(_)
+        | Command::WithdrawAttempt(_)
         | Command::CopyEndRules(_)
         | Command::ForceTerminate(_)
         | Command::Suspend(_)

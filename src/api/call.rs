@@ -39,6 +39,7 @@ calls! {
     PurgeInstances,
     PutSchedule,
     RaiseEvent,
+    ResendActivities,
     ResetInstance,
     RestartInstance,
     ResumeInstance,

@@ -182,7 +182,6 @@ impl Api {
     }
 
     /// Fails if a node of the cluster does not know the commands of a feature yet.
-    #[allow(dead_code, reason = "it has no caller while no new request depends on the command set")]
     fn check_upgraded(&self, feature: Feature, name: &str) -> Result<(), Status> {
         match self.0.metadata.supports(feature) {
             true => Ok(()),

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::connect::{Output, ServerArgs};
 use super::failure::{EXIT_CODES, Failure, Reason};
 use super::hub_name::HubFlag;
-use super::{confirm, freeze, handler, hub_file, hub_health, limit, output};
+use super::{confirm, freeze, handler, hub_file, hub_health, limit, output, resend};
 use crate::api::hubs::hub_file::json_schema;
 use crate::input::choice::most_similar;
 use crate::input::duration;
@@ -116,6 +116,11 @@ enum HubCommand {
     /// may start per second, in the whole cluster. Other work continues. If several limits apply, the work waits for all
     /// of them. A new limit counts only work that starts afterwards. Flags that you omit keep their values.
     Limit(limit::LimitArgs),
+    /// Run all activities with a name now that wait for their next attempt.
+    ///
+    /// After an outage, the server may pause up to five minutes before it retries an activity (hub limit --retry-for). This command
+    /// ends these pauses. Limits still apply. If no such activity waits, the exit code is 9.
+    Resend(resend::ResendArgs),
     /// Show the handlers of a task hub, or change them.
     ///
     /// A handler is an orchestration that starts once when an instance is cancelled, fails or is terminated. Its input
@@ -180,6 +185,7 @@ pub(super) async fn run(args: HubArgs) -> anyhow::Result<()> {
             hub_file::export(&args.server, &flag.select(&args.server, name)?).await
         }
         HubCommand::Health(health) => hub_health::run(&args.server, flag, health).await,
+        HubCommand::Resend(resend) => resend::run(&args.server, flag, resend).await,
         HubCommand::Schema => output::print(&format!("{:#}\n", json_schema())),
         HubCommand::Create { name, recreate, yes } => {
             let name =

@@ -13,7 +13,9 @@ use super::failure::{Failure, Reason};
 use super::hub_name::HubFlag;
 use super::output;
 use crate::input::{choice, duration};
-use crate::policy::limit_options::{LIMIT_OPTIONS, NEVER, OFF, time_or_never_text};
+use crate::policy::limit_options::{
+    LIMIT_OPTIONS, NEVER, OFF, list_text, retry_time_text, time_or_never_text,
+};
 
 const EXAMPLES: &str = "Examples:
   durahub hub limit default --activity charge-card --concurrent 5 --per-second 10
@@ -21,6 +23,8 @@ const EXAMPLES: &str = "Examples:
   durahub hub limit default --activity charge-card --pause
   durahub hub limit default --activity send-mail --lease 2m
   durahub hub limit default --activity charge-card --timeout 2m
+  durahub hub limit default --activity '*' --retry-for 1d
+  durahub hub limit default --activity charge-card --retry-except CardDeclined
   durahub hub limit default --orchestration order --deadline 3d
   durahub hub limit default --entity chat --batch 1
   durahub hub limit default --activity charge-card --lift";
@@ -166,9 +170,11 @@ fn ignored_flag(typed: &OptionArgs, stored: &own::Limit) -> Option<&'static str>
     sent.find(|it| (it.get)(stored).is_none()).map(|it| it.name)
 }
 
-/// Says so if a name has lost its own timeout or deadline, but a pattern gives it one.
+/// Says so if a name has lost its own timeout, deadline or retries, but a pattern gives it one.
 fn note_inherited(target: &own::Limit, options: &OptionArgs, stored: &[own::LimitStatus]) {
-    for option in LIMIT_OPTIONS.iter().filter(|it| matches!(it.name, "timeout" | "deadline")) {
+    for option in
+        LIMIT_OPTIONS.iter().filter(|it| matches!(it.name, "timeout" | "deadline" | "retry-for"))
+    {
         let inherited = option.inherited(target, stored.iter().flat_map(|it| &it.limit));
         if let Some((pattern, time)) =
             inherited.filter(|(_, time)| options.is_off(option.name) && time != NEVER)
@@ -232,6 +238,8 @@ pub(super) async fn run(
                 "lease": limit.lease().map(|it| humantime::format_duration(it).to_string()),
                 "timeout": limit.timeout().map(time_or_never),
                 "deadline": limit.deadline().map(time_or_never),
+                "retryFor": limit.retry_for_milliseconds.map(retry_time_text),
+                "retryExcept": limit.retry_except,
                 "batch": limit.batch,
                 "running": limit.concurrent.map(|_| running),
                 "waiting": waiting,
@@ -255,7 +263,7 @@ pub(super) async fn run(
         "BATCH",
         "WAITING",
     ];
-    output::print(&output::list(head, &limits, |(limit, running, waiting)| {
+    let table = output::list(head, &limits, |(limit, running, waiting)| {
         let has_grace = limit.concurrent.is_some() && limit.kind() != WorkKind::Orchestrator;
         [
             Some(limit.kind_name().to_owned()),
@@ -276,5 +284,20 @@ pub(super) async fn run(
             Some(waiting.to_string()),
         ]
         .map(|cell| cell.unwrap_or_else(|| "-".to_owned()))
-    }))
+    });
+    output::print(&(table + &retry_table(limits.iter().map(|(limit, ..)| limit))))
+}
+
+/// The rules for retries have a table of their own, because their errors can be long texts.
+fn retry_table<'a>(limits: impl Iterator<Item = &'a own::Limit>) -> String {
+    let rules: Vec<_> = limits.filter(|it| it.has_retry_option()).collect();
+    if rules.is_empty() {
+        return String::new();
+    }
+    let table = output::list(["ACTIVITY", "RETRY FOR", "RETRY EXCEPT"], &rules, |limit| {
+        let time = limit.retry_for_milliseconds.map(retry_time_text);
+        [Some(limit.name.clone()), time, list_text(&limit.retry_except)]
+            .map(|cell| output::escape_controls(cell.as_deref().unwrap_or("-")))
+    });
+    format!("\n{table}")
 }

@@ -40,6 +40,7 @@ mod json;
 mod limit;
 pub(crate) mod output;
 mod replay;
+mod resend;
 mod scale_in;
 mod schedule;
 mod stored_backups;

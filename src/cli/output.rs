@@ -154,6 +154,12 @@ pub(crate) fn instances(instances: &[Instance]) -> String {
     });
     add_column("RETRYING", |it| it.retried_step.clone());
     add_column("ERROR", |it| it.retried_failure.as_ref().or(it.failure.as_ref()).map(failure_text));
+    if instances.iter().any(|it| it.server_retries.is_some()) {
+        // An excerpt would lack the next attempt.
+        let texts = instances.iter().map(|it| it.server_retries.as_ref().map_or("", |it| &it.text));
+        let cells = std::iter::once("ATTEMPTS").chain(texts).map(escape_controls);
+        rows.iter_mut().zip(cells).for_each(|(row, cell)| row.push(cell));
+    }
     table(&rows)
 }
 
@@ -245,6 +251,7 @@ pub(crate) fn waiting_json(reason: &WaitingReason) -> Value {
         WaitingFor::Limit => "limit",
         WaitingFor::Rollback => "rollback",
         WaitingFor::Cancel => "cancel",
+        WaitingFor::Retry => "retry",
         WaitingFor::Unfreeze => "unfreeze",
     };
     let mut json = json!({ "kind": kind, "text": reason.text });
@@ -299,6 +306,15 @@ pub(crate) fn instance_json(instance: &Instance) -> Value {
     }
     if let (Some(step), Some(failure)) = (&instance.retried_step, &instance.retried_failure) {
         json["retrying"] = json!({ "step": step, "failure": failure_json(failure) });
+        if let Some(retries) = &instance.server_retries {
+            json["retrying"]["serverRetries"] = json!({
+                "failures": retries.failures,
+                "since": retries.since.map(|it| it.to_string()),
+                "nextAttemptAt": retries.next_attempt.map(|it| it.to_string()),
+                "errorType": failure.error_type,
+                "text": retries.text,
+            });
+        }
     }
     if !instance.tags.is_empty() {
         json["tags"] = json!(instance.tags);

@@ -200,9 +200,7 @@ fn lost_delivery(view: &dyn View, hub: HubId, delivery: &LostDelivery) -> Option
     };
     Some(Command::CompleteActivity(CompleteActivity {
         task,
-        result: None,
         failure: Some(failure),
-        run_micros: None,
-        time: None,
+        ..Default::default()
     }))
 }

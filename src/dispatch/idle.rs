@@ -39,7 +39,7 @@ pub(crate) fn next_event(dispatcher: &Dispatcher) -> Option<i64> {
     let of_partitions = dispatcher.partitions.all().iter().filter_map(|partition| {
         partition.try_read_stale(|rows| {
             [
-                read::next_due_of_instances(&EngineView(rows)),
+                read::next_skip(&EngineView(rows), dispatcher.clock.now()),
                 read::next_schedule_due(&EngineView(rows)),
             ]
         })

@@ -56,8 +56,10 @@ async fn fail_attempt(
         ..Default::default()
     };
     let task = TaskId { hub, instance: instance.to_string(), generation, number };
+    let retry_for = dispatcher.retry_for(hub, &key, &failure).await;
     let command = Command::CompleteActivity(CompleteActivity {
         task,
+        retry_for,
         failure: Some(failure),
         ..Default::default()
     });
@@ -79,7 +81,12 @@ async fn fail_attempt(
         );
     }
     dispatcher.spans.end(hub, &key, lease, None, ItemOutcome::LeaseExpired);
-    dispatcher.queues.with_hub(hub, |it| it.end_delivery(&key, lease, Cause::TimedOut));
+    dispatcher.queues.with_hub(hub, |it| {
+        if retry_for.is_some() {
+            it.remember_timed_out_run(&key, lease);
+        }
+        it.end_delivery(&key, lease, Cause::TimedOut);
+    });
     dispatcher.dispatch_ready(hub);
 }
 

@@ -13,7 +13,7 @@ use crate::dispatch::history_cache::HistoryCache;
 use crate::dispatch::outgoing_item::OutgoingItem;
 use crate::dispatch::queue::token::{LeasedActivity, LeasedWork};
 use crate::dispatch::queue::{KeptTurn, WorkKey};
-use crate::engine::command::{CompleteActivity, FailBatch, FailTurn, TaskId};
+use crate::engine::command::{CompleteActivity, FailBatch, FailTurn, TaskId, WithdrawAttempt};
 use crate::engine::state::entity_name;
 use crate::engine::{ActionKey, Command, HubId, InstanceKey, InstanceRecord, read};
 use crate::partition::Partitions;
@@ -44,6 +44,8 @@ pub(crate) enum ReadItem {
     /// It lets the item wait for this time.
     Postponed(Duration),
     TooLarge(TooLargeItem),
+    /// It proposes this command instead, because the orchestration may no longer want the item.
+    Withdrawn(Box<Command>),
 }
 
 /// A work item that does not fit into a message (R1.27).
@@ -204,6 +206,10 @@ fn read_activity(
     let orchestration =
         options.has_orchestration_tags.then(|| read_caller(view, &at, generation)).flatten();
     let id = TaskId { hub: at.hub, instance: at.instance.clone(), generation, number };
+    if task.has_ended_retries() {
+        let command = Command::WithdrawAttempt(WithdrawAttempt { task: id });
+        return Some(ReadItem::Withdrawn(Box::new(command)));
+    }
     let request = wire::ActivityRequest {
         name: task.name,
         version: task.version,
@@ -225,8 +231,7 @@ fn read_activity(
             request.name
         );
         let failure = Some(too_large(reason.clone()));
-        let command =
-            CompleteActivity { task: id, result: None, failure, run_micros: None, time: None };
+        let command = CompleteActivity { task: id, failure, ..Default::default() };
         let command = Box::new(Command::CompleteActivity(command));
         return Some(ReadItem::TooLarge(TooLargeItem {
             command,

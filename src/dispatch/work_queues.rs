@@ -174,6 +174,7 @@ impl WorkQueues {
         let load = |queue: &HubQueue| HubLoad {
             held: 0,
             longest_undoing: 0,
+            longest_retry: 0,
             items: WorkKind::ALL.map(|kind| queue.counts(kind)),
             limited: WorkKind::ALL.map(|kind| queue.waiting.count_limited(kind)),
             oldest: WorkKind::ALL
@@ -241,12 +242,15 @@ pub(crate) struct HubLoad {
     pub(crate) held: u64,
     /// The longest time for which an orchestration has waited for its undoing, in nanoseconds.
     pub(crate) longest_undoing: i64,
+    /// The longest time for which the server has retried an activity, in nanoseconds.
+    pub(crate) longest_retry: i64,
 }
 
 impl HubLoad {
     /// Whether there are waiting items, leased items or worker streams.
     pub(crate) fn has_any(&self) -> bool {
         self.longest_undoing > 0
+            || self.longest_retry > 0
             || self.streams > 0
             || self.items != HubLoad::default().items
             || self.limited != [0; WorkKind::COUNT]
@@ -260,6 +264,7 @@ impl HubLoad {
         self.overdue += other.overdue;
         self.held += other.held;
         self.longest_undoing = self.longest_undoing.max(other.longest_undoing);
+        self.longest_retry = self.longest_retry.max(other.longest_retry);
         for kind in 0..WorkKind::COUNT {
             let (waiting, leased) = other.items[kind];
             self.items[kind].0 += waiting;

@@ -8,6 +8,7 @@ use durahub_proto::own::entity_repair_service_server::EntityRepairService;
 use durahub_proto::own::entity_service_server::EntityService;
 use durahub_proto::own::instance_control_service_server::InstanceControlService;
 use durahub_proto::own::instance_service_server::InstanceService;
+use durahub_proto::own::retry_service_server::RetryService;
 use durahub_proto::own::schedule_service_server::ScheduleService;
 use durahub_proto::own::task_hub_file_service_server::TaskHubFileService;
 use durahub_proto::own::task_hub_health_service_server::TaskHubHealthService;
@@ -25,7 +26,7 @@ use crate::api::Api;
 use crate::api::actions::{ActionRequest, CancelOptions, ResetOptions};
 use crate::api::changes::{
     Actor, CallEntity, CallRequest, ControlStep, DeleteEntity, Done, InstanceAction, Operation,
-    SendEvent, step_subject,
+    ResendActivities, SendEvent, step_subject,
 };
 use crate::api::hub_settings::retention_values;
 use crate::api::hubs::hub_file::NewSchedules;
@@ -381,6 +382,18 @@ impl EntityService for OwnServices {
     ) -> RpcResult<own::ListEntityLocksResponse> {
         let (hub, request, reservation) = open_call(&self.0, request).await?;
         self.0.list_entity_locks(hub, request, &reservation).await
+    }
+}
+
+#[tonic::async_trait]
+impl RetryService for OwnServices {
+    async fn resend_activities(
+        &self,
+        request: Request<own::ResendActivitiesRequest>,
+    ) -> RpcResult<own::ResendActivitiesResponse> {
+        let describe = |it: own::ResendActivitiesRequest| Ok(ResendActivities { name: it.name });
+        let count = self.apply(request, describe).await?.1.output.count;
+        Ok(Response::new(own::ResendActivitiesResponse { count }))
     }
 }
 

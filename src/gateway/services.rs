@@ -12,6 +12,7 @@ use durahub_proto::own::entity_service_server::EntityServiceServer;
 use durahub_proto::own::instance_control_service_server::InstanceControlServiceServer;
 use durahub_proto::own::instance_service_server::InstanceServiceServer;
 use durahub_proto::own::job_service_server::JobServiceServer;
+use durahub_proto::own::retry_service_server::RetryServiceServer;
 use durahub_proto::own::schedule_service_server::ScheduleServiceServer;
 use durahub_proto::own::task_hub_file_service_server::TaskHubFileServiceServer;
 use durahub_proto::own::task_hub_health_service_server::TaskHubHealthServiceServer;
@@ -116,6 +117,7 @@ pub(crate) fn routes(api: Api) -> Routes {
     let control =
         InstanceControlServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
     let repairs = EntityRepairServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
+    let retries = RetryServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
     let entities = EntityServiceServer::new(own).max_decoding_message_size(usize::MAX);
     let scaler =
         ExternalScalerServer::new(ScalerService(api.clone())).max_decoding_message_size(usize::MAX);
@@ -123,6 +125,7 @@ pub(crate) fn routes(api: Api) -> Routes {
         .add_service(task_hubs)
         .add_service(files)
         .add_service(health)
+        .add_service(retries)
         .add_service(instances)
         .add_service(entities)
         .add_service(control)

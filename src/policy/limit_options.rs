@@ -10,11 +10,13 @@ use crate::input::{choice, duration};
 
 /// The value that removes an option.
 pub(crate) const OFF: &str = "off";
-/// The value that exempts a name from the timeout or the deadline of a pattern.
+/// The value that exempts a name from the timeout, the deadline or the retries of a pattern.
 pub(crate) const NEVER: &str = "never";
+const FOREVER: &str = "forever";
 
 pub(crate) const COUNT: &str = "COUNT";
 pub(crate) const RATE: &str = "RATE";
+pub(crate) const TEXTS: &str = "TEXTS";
 const DURATION: &str = "DURATION";
 const ALL_KINDS: &[WorkKind] = &[WorkKind::Orchestrator, WorkKind::Activity, WorkKind::Entity];
 
@@ -98,6 +100,27 @@ pub(crate) const LIMIT_OPTIONS: &[LimitOption] = &[
         set: |limit, text| time_or_never(text).map(|it| limit.timeout_milliseconds = it),
     },
     LimitOption {
+        name: "retry-for",
+        value_name: DURATION,
+        help: "Run a failed activity again for this long after its first failure, or forever. The orchestrator sees a failure only \
+               after this time, or when one of its timers fires. off: only the time of a pattern such as * applies. \
+               never: not even that one",
+        kinds: &[WorkKind::Activity],
+        is_per_tag: false,
+        get: |limit| limit.retry_for_milliseconds.map(retry_time_text),
+        set: |limit, text| retry_time(text).map(|it| limit.retry_for_milliseconds = it),
+    },
+    LimitOption {
+        name: "retry-except",
+        value_name: TEXTS,
+        help: "Do not retry an error whose type or message contains one of these texts, such as CardDeclined,InvalidAddress. \
+               Upper and lower case count. The texts of a pattern apply too. off: none",
+        kinds: &[WorkKind::Activity],
+        is_per_tag: false,
+        get: |limit| list_text(&limit.retry_except),
+        set: |limit, text| list(text).map(|it| limit.retry_except = it),
+    },
+    LimitOption {
         name: "deadline",
         value_name: DURATION,
         help: "Cancel an orchestration this long after its planned start. A new or shorter deadline applies only to new \
@@ -140,6 +163,41 @@ fn time_or_never(text: &str) -> Result<Option<u64>, &'static str> {
     // `0s` must not mean never. One millisecond is out of range, so the server refuses it.
     let time = time(text).map_err(|_| "write a duration such as 2m, or off, or never")?;
     Ok(time.map(|time| time.max(1)))
+}
+
+fn retry_time(text: &str) -> Result<Option<i64>, &'static str> {
+    if choice::is(text, FOREVER) {
+        return Ok(Some(Limit::FOREVER));
+    }
+    let time =
+        time_or_never(text).map_err(|_| "write a duration such as 1d, or forever, never or off")?;
+    Ok(time.map(|time| i64::try_from(time).unwrap_or(i64::MAX)))
+}
+
+pub(crate) fn retry_time_text(milliseconds: i64) -> String {
+    u64::try_from(milliseconds).map_or_else(|_| FOREVER.to_owned(), time_or_never_text)
+}
+
+/// Reads texts with commas between them. A text that has a comma needs the form `["a, b"]`.
+pub(crate) fn list(text: &str) -> Result<Vec<String>, &'static str> {
+    if choice::is(text, OFF) {
+        return Ok(Vec::new());
+    }
+    if text.trim_start().starts_with('[') {
+        return serde_json::from_str(text).map_err(
+            |_| r#"write texts with commas between them, or a list such as ["a, b", "c"]"#,
+        );
+    }
+    let texts = text.split(',').map(str::trim).filter(|it| !it.is_empty());
+    let texts: Vec<_> = texts.map(str::to_owned).collect();
+    if texts.is_empty() { Err("write at least one text, or off") } else { Ok(texts) }
+}
+
+/// The reverse of [`list`]. `None` for an empty list.
+pub(crate) fn list_text(texts: &[String]) -> Option<String> {
+    let plain = texts.first().map(|_| texts.join(", "))?;
+    let is_exact = list(&plain).is_ok_and(|read| read == texts);
+    Some(if is_exact { plain } else { serde_json::json!(texts).to_string() })
 }
 
 fn time_text(milliseconds: u64) -> String {

@@ -7,6 +7,7 @@ pub(crate) mod idle_entities;
 pub(crate) mod limit_options;
 pub(crate) mod message_sizes;
 pub(crate) mod retention;
+pub(crate) mod retries;
 
 use std::sync::Arc;
 use std::time::Duration;

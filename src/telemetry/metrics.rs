@@ -103,6 +103,8 @@ table! {
         "Handlers of cancels and failures that have failed, in partitions that this node leads.";
     LONGEST_UNDOING = "durahub_longest_undoing_seconds", Gauge, ["hub"],
         "The longest time for which an active instance has waited for its undoing, in partitions that this node leads.";
+    LONGEST_RETRY = "durahub_longest_retry_seconds", Gauge, ["hub"],
+        "The longest time since the first failure of an activity that the server still retries, in partitions that this node leads.";
     ACTIVITIES_DROPPED = "durahub_unawaited_activities_dropped_total", Counter, ["hub"],
         "Activities that their orchestration has not awaited, and that were dropped without a result, in partitions that this node leads.";
     ENTITIES_EXPIRED = "durahub_entities_expired_total", Counter, ["hub"],

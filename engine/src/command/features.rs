@@ -168,4 +168,7 @@ features! {
     /// Continue-as-new restores the order of the unread events. Also the field `CompleteTurn::resends_events`.
     #[doc(hidden)]
     EventOrder = 13;
+    /// A limit can let the server retry an activity. A record says which activities a timer has overtaken.
+    #[doc(hidden)]
+    ServerRetries = 13;
 }

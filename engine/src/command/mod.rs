@@ -3,6 +3,7 @@
 //! Commands are stored in the replicated log, so every later version must be able to read them. Fields and variants are
 //! only added. If the meaning of a command changes, the `version` that is stored with each command must change too.
 
+mod activities;
 mod cancels;
 mod features;
 mod hubs;
@@ -19,6 +20,9 @@ use prost::Message as _;
 use super::sizes::InstanceSizes;
 use super::state::{InstanceKey, Position};
 
+pub use activities::{CompleteActivity, RecordLostDelivery, TaskId};
+#[doc(hidden)]
+pub use activities::{EndPauses, WithdrawAttempt};
 #[doc(hidden)]
 pub use cancels::{Cancel, CopyEndRules, WithdrawActivities};
 #[doc(hidden)]
@@ -64,7 +68,7 @@ struct Envelope {
     version: u32,
     #[prost(
         oneof = "Command",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 27, 28, 40, 41, 42, 43, 44, 45, 70, 80, 81, 82, 83, 90, 91, 100, 101, 102, 103, 104, 105, 110, 111, 112, 113, 120, 121, 122, 123, 124, 130, 140, 141, 142"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 27, 28, 40, 41, 42, 43, 44, 45, 70, 80, 81, 82, 83, 90, 91, 100, 101, 102, 103, 104, 105, 110, 111, 112, 113, 120, 121, 122, 123, 124, 130, 140, 141, 142, 150, 151"
     )]
     command: Option<Command>,
     /// Instance limits for this command. Unset means [`InstanceSizes::DEFAULT`].
@@ -256,6 +260,14 @@ pub enum Command {
     #[doc(hidden)]
     #[prost(message, tag = "142")]
     CopyEndRules(CopyEndRules),
+    /// Begins the next attempts of retried activities now.
+    #[doc(hidden)]
+    #[prost(message, tag = "150")]
+    EndPauses(EndPauses),
+    /// Ends a retried activity without a further attempt.
+    #[doc(hidden)]
+    #[prost(message, tag = "151")]
+    WithdrawAttempt(WithdrawAttempt),
 }
 
 impl Command {
@@ -414,56 +426,6 @@ impl TurnId {
     pub fn through(&self) -> Position {
         Position { sequence: self.through_sequence, sub: self.through_sub }
     }
-}
-
-/// Stores the result of an activity, unless the activity already has a result.
-#[derive(Clone, PartialEq, prost::Message)]
-pub struct CompleteActivity {
-    /// The activity.
-    #[prost(message, required, tag = "1")]
-    pub task: TaskId,
-    /// Result of the activity. An unset result differs from an empty one (R3.59).
-    #[prost(message, optional, tag = "2")]
-    pub result: Option<Text>,
-    /// Failure details. They are set only if the activity failed.
-    #[prost(message, optional, tag = "3")]
-    pub failure: Option<wire::TaskFailureDetails>,
-    /// Time for which the worker had the activity, in microseconds. Unset if another leader sent the activity.
-    #[prost(uint64, optional, tag = "4")]
-    pub run_micros: Option<u64>,
-    /// Time of the result's event, in nanoseconds since the Unix epoch, if a speculative turn already contains the event.
-    /// Otherwise the event gets the time of the command.
-    #[prost(int64, optional, tag = "5")]
-    pub time: Option<i64>,
-}
-
-/// Records how often an activity was sent to a worker that returned no result. Changes nothing once the activity has a
-/// result. A leader proposes this command only if `limits.max_deliveries` is set.
-#[derive(Clone, Eq, PartialEq, prost::Message)]
-pub struct RecordLostDelivery {
-    /// The activity.
-    #[prost(message, required, tag = "1")]
-    pub task: TaskId,
-    /// Total number of lost deliveries. It is a total, not an increment, so that the command is idempotent.
-    #[prost(uint32, tag = "2")]
-    pub lost_deliveries: u32,
-}
-
-/// Identifies a scheduled activity.
-#[derive(Clone, Eq, PartialEq, prost::Message)]
-pub struct TaskId {
-    /// Number of the task hub.
-    #[prost(uint32, tag = "1")]
-    pub hub: u32,
-    /// Id of the instance that scheduled the activity.
-    #[prost(string, tag = "2")]
-    pub instance: String,
-    /// Generation of the instance that scheduled the activity.
-    #[prost(uint64, tag = "3")]
-    pub generation: u64,
-    /// Number of the activity within its generation.
-    #[prost(uint64, tag = "4")]
-    pub number: u64,
 }
 
 /// Fires the timers of the partition that are due.

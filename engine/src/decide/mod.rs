@@ -29,8 +29,8 @@ use self::endings::{cancel, descendants, end_rules, purge, terminate};
 use self::entities::{call_entity, delete_entity, entity_batch, signal_entity};
 use self::hubs::{counts, freeze, permits, records, terms};
 use self::instances::{
-    activity, earlier_runs, key_room, raise_event, request_keys, send_event, start, suspend,
-    timers, turn,
+    activity, earlier_runs, key_room, raise_event, request_keys, retries, send_event, start,
+    suspend, timers, turn,
 };
 use self::repairs::{repair, step_control};
 use super::Command;
@@ -44,6 +44,8 @@ pub(super) fn decide(plan: &mut Plan<'_>, command: Command) -> CommandResult {
         Command::FailTurn(command) => turn::fail_turn(plan, command),
         Command::CompleteActivity(command) => activity::complete_activity(plan, command),
         Command::RecordLostDelivery(command) => activity::record_lost_delivery(plan, command),
+        Command::EndPauses(command) => retries::end_pauses(plan, &command),
+        Command::WithdrawAttempt(command) => retries::withdraw_attempt(plan, &command),
         Command::FireTimers(command) => timers::fire_timers(plan, command),
         Command::RaiseEvent(command) => raise_event::raise_event(plan, command),
         Command::Terminate(command) => terminate::terminate(plan, command),

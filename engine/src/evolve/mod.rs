@@ -5,6 +5,7 @@ mod entities;
 pub(super) mod listing;
 mod removal;
 mod request_keys;
+mod tasks;
 
 use std::ops::ControlFlow;
 
@@ -16,7 +17,7 @@ use super::state::tables::{
     CHILD_INDEX, CHILDREN, CHILDREN_BY_PARENT, CLOSED_HUBS, COUNT_CURSOR, COUNTER_CURSOR,
     DELETED_HUBS, DELIVERED, DUE_SCHEDULES, DUE_TIMERS, END_RULES, ENTITY_QUEUES, ENTITY_STATES,
     FROZEN_HUBS, HUBS, INBOX, INSTANCES, JOB_PROGRESS, JOBS, KEPT_EVENTS, LAST_HUB, LIMIT_COUNTERS,
-    LOCK_REQUESTS, OUTBOX, PERMIT_OWNERS, PERMITS, REQUEST_IDS, RUNNING_JOBS, SCHEDULES, TASKS,
+    LOCK_REQUESTS, OUTBOX, PERMIT_OWNERS, PERMITS, REQUEST_IDS, RUNNING_JOBS, SCHEDULES,
     TERM_INDEX, TIMERS, TOMBSTONES, WORK_LIMITS,
 };
 use super::state::{
@@ -67,9 +68,9 @@ pub(crate) fn evolve(view: &dyn View, event: &Event, changes: &mut Changes) {
         }
         Event::HistoryMerged { at, generation } => merge_history(view, at, *generation, changes),
         Event::TaskOpened { item, task } | Event::DeliveryLost { item, task } => {
-            TASKS.put(changes, item, task);
+            tasks::write(item, task, changes);
         }
-        Event::TaskClosed { item } => TASKS.delete(changes, item),
+        Event::TaskClosed { item } => tasks::delete(view, item, changes),
         Event::TimerArmed { item, timer } => {
             TIMERS.put(changes, item, timer);
             DUE_TIMERS.put(changes, (timer.due, item), &());

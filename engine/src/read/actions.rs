@@ -1,7 +1,9 @@
 //! Reads the activities, timers and children of orchestrations.
 
+use std::ops::ControlFlow;
+
 use crate::state::tables::{CHILDREN, DUE_TIMERS, TASKS};
-use crate::state::{ActionKey, ChildRecord, InstanceKey, InstanceRecord, TaskRecord};
+use crate::state::{ActionKey, ChildRecord, InstanceKey, InstanceRecord, Retry, TaskRecord};
 use crate::view::View;
 
 /// Returns the record of an activity. `None` if the activity has a result or is no longer needed.
@@ -32,6 +34,24 @@ pub fn next_due_of_instances(view: &dyn View) -> Option<i64> {
         crate::view::continue_if(next.is_none())
     });
     or_next_end(view, next)
+}
+
+/// Like [`next_due_of_instances`], for a server that skips time. It takes several pauses of retries in one step, because their jitter
+/// gives each a time of its own. No attempt is later by more than this jitter.
+#[doc(hidden)]
+pub fn next_skip(view: &dyn View, now: i64) -> Option<i64> {
+    let first = next_due_of_instances(view)?;
+    let (mut last, mut latest) = (first, i64::MAX);
+    DUE_TIMERS.with(()).from(first).visit(view, |(time, item), ()| {
+        let failures = TASKS.get(view, &item).map_or(0, |task| task.failures());
+        if first <= now || time > latest {
+            return ControlFlow::Break(());
+        }
+        last = time;
+        latest = latest.min(time.saturating_add(Retry::longest_jitter(failures)));
+        crate::view::continue_if(failures > 0)
+    });
+    or_next_end(view, Some(last))
 }
 
 fn or_next_end(view: &dyn View, timer: Option<i64>) -> Option<i64> {

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use durahub_proto::wire;
 
+use super::retries::{RetriedActivity, visit_retried};
 use super::{entity, head, metadata};
 use crate::state::keys::Raw;
 use crate::state::tables::{ENTITY_QUEUES, INBOX, KEPT_EVENTS, TIMERS};
@@ -41,6 +42,10 @@ pub struct DetailsAnswer {
     /// The failed signals of the entity.
     #[prost(message, optional, boxed, tag = "4")]
     pub failed_signals: Option<Box<FailedSignals>>,
+    /// The activities of the orchestration that the server retries, up to a limit.
+    #[doc(hidden)]
+    #[prost(message, repeated, tag = "5")]
+    pub retries: Vec<RetriedActivity>,
 }
 
 impl DetailsAnswer {
@@ -64,7 +69,14 @@ impl GetDetails {
             let mut rows_left = EVENTS_MAX;
             INBOX.with(at).visit(view, |_, Raw(event)| add(Some(event), &mut rows_left));
             KEPT_EVENTS.with(at).visit(view, |_, Raw(event)| add(Some(event), &mut rows_left));
-            return DetailsAnswer { record: head(view, at), waiting, ..Default::default() };
+            let (record, mut retries) = (head(view, at), Vec::new());
+            if let Some(record) = &record {
+                visit_retried(view, at, record, |item, task| {
+                    retries.extend(RetriedActivity::of(view, &item, &task));
+                    true
+                });
+            }
+            return DetailsAnswer { record, waiting, retries, ..Default::default() };
         }
         for lane in [QueueLane::Priority, QueueLane::Main] {
             let mut rows_left = OPERATIONS_MAX;
@@ -82,6 +94,6 @@ impl GetDetails {
         let record = entity(view, at);
         let entity = record.as_ref().map(|record| metadata(view, at, record, true));
         let failed_signals = record.and_then(|record| record.failed_signals);
-        DetailsAnswer { record: None, entity, waiting, failed_signals }
+        DetailsAnswer { record: None, entity, waiting, failed_signals, retries: Vec::new() }
     }
 }

@@ -22,6 +22,7 @@ mod outbox;
 mod parent;
 mod permits;
 pub(crate) mod query;
+mod retries;
 mod retrying;
 mod schedules;
 mod speculation;
@@ -30,6 +31,8 @@ mod tree;
 mod turn;
 
 pub(crate) use actions::has_unawaited_activities;
+#[doc(hidden)]
+pub use actions::next_skip;
 pub use actions::{children, next_due, next_due_of_instances, task};
 #[doc(hidden)]
 pub use answers::oldest_run;
@@ -84,6 +87,11 @@ pub use query::{
     ListEntities, ListInstances, ListLocks, LocksAnswer, Query, StateAnswer, TreeNodesAnswer,
     answer,
 };
+#[doc(hidden)]
+pub use retries::{
+    ListRetries, ListedRetry, RetriedActivity, RetriesAnswer, RetryProgress, oldest_retries,
+};
+pub(crate) use retries::{is_paused, retried_tasks};
 #[doc(hidden)]
 pub use retrying::RetriedStep;
 #[doc(hidden)]

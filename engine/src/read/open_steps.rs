@@ -11,10 +11,11 @@ use durahub_proto::wire::{self};
 use prost::Message as _;
 
 use super::inbox::first_event;
+use super::retries::{RetriedActivity, later_attempts};
 use super::{retrying::retried_step, root_cause};
 use crate::event::{event_type, time_of};
 use crate::state::tables::{CHILDREN, TASKS, TIMERS};
-use crate::state::{HistoryRows, InstanceKey, InstanceRecord, TimerKind};
+use crate::state::{ActionKey, HistoryRows, InstanceKey, InstanceRecord, TimerKind};
 use crate::view::{View, continue_if};
 
 /// Maximum number of steps of each kind in the result.
@@ -34,7 +35,7 @@ const TEXT_MAX: usize = 500;
 /// The unfinished steps of an orchestration.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct OpenSteps {
-    /// Activities without a result, in the order in which they were scheduled.
+    /// Activities without a result. The retried ones come first, and then the others in the order in which they were scheduled.
     #[prost(message, repeated, tag = "1")]
     pub activities: Vec<OpenActivity>,
     /// Due times of the timers in nanoseconds since the Unix epoch, the earliest first.
@@ -66,6 +67,10 @@ pub struct OpenSteps {
     #[doc(hidden)]
     #[prost(string, tag = "10")]
     pub event_without_step: String,
+    /// Those of the activities that the server retries.
+    #[doc(hidden)]
+    #[prost(message, repeated, tag = "11")]
+    pub retries: Vec<RetriedActivity>,
 }
 
 /// An activity without a result.
@@ -129,12 +134,21 @@ pub(super) fn open_steps(view: &dyn View, at: &InstanceKey, record: &InstanceRec
     }
     let generation = record.generation;
     let mut bytes = 0;
-    TASKS.with((at, generation)).visit(view, |item, task| {
-        bytes += task.encoded_len();
-        let (number, name, since) = (item.number, task.name, task.scheduled);
-        steps.activities.push(OpenActivity { number, name, since, task_id: Some(task.task_id) });
-        continue_if(steps.activities.len() < STEPS_MAX && bytes < ACTIVITY_BYTES)
-    });
+    let first_attempts =
+        TASKS.with((at, generation)).through((at, generation, ActionKey::ATTEMPT - 1));
+    for tasks in [later_attempts(at, generation), first_attempts] {
+        tasks.visit(view, |item, task| {
+            let has_room = steps.activities.len() < STEPS_MAX && bytes < ACTIVITY_BYTES;
+            if has_room {
+                bytes += task.encoded_len();
+                steps.retries.extend(RetriedActivity::of(view, &item, &task));
+                let (number, name, since) = (item.number, task.name, task.scheduled);
+                let task_id = Some(task.task_id);
+                steps.activities.push(OpenActivity { number, name, since, task_id });
+            }
+            continue_if(has_room)
+        });
+    }
     let timers = TIMERS.with((at, generation)).limit(ROWS_MAX).values(view).into_iter();
     steps.timers =
         timers.filter(|timer| timer.kind() == TimerKind::Timer).map(|timer| timer.due).collect();
@@ -341,6 +355,7 @@ mod tests {
                 failure,
                 run_micros: None,
                 time: None,
+                retry_for: None,
             };
             partition.propose(Command::CompleteActivity(failed));
             scheduled = run_turn(&mut partition, vec![schedule_activity(attempt + 1)]);

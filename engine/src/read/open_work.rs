@@ -6,6 +6,7 @@
 use super::entity::{entity, first_operation};
 use super::inbox::first_event;
 use super::instance::head;
+use super::retries::is_paused;
 use crate::event::time_of;
 use crate::state::tables::{INBOX, QUEUED_ENTITIES, TASKS};
 use crate::state::{ActionKey, InstanceKey};
@@ -75,7 +76,9 @@ impl OpenWorkScan {
                     let more = tasks.len() == left;
                     for tasks in tasks.chunk_by(|a, b| a.0.at == b.0.at) {
                         let tags = head(view, &tasks[0].0.at).unwrap_or_default().tags;
-                        self.found.extend(tasks.iter().map(|(item, task)| {
+                        let ready =
+                            tasks.iter().filter(|(item, task)| !is_paused(view, item, task));
+                        self.found.extend(ready.map(|(item, task)| {
                             let class = WorkClass::of_activity(task, &tags);
                             let effect = Effect::ActivityReady { item: item.clone(), class };
                             OpenItem { since: task.scheduled, effect }

@@ -4,6 +4,7 @@
 use durahub_proto::wire::{OrchestrationStatus, TaskFailureDetails};
 
 use super::last_events;
+use super::retries::{RetriedActivity, RetryProgress, visit_retried};
 use crate::repair::{History, Step, StepKind};
 use crate::state::{InstanceKey, InstanceRecord};
 use crate::view::View;
@@ -17,9 +18,12 @@ pub struct RetriedStep {
     /// The error of the last failed attempt.
     #[prost(message, required, tag = "2")]
     pub failure: TaskFailureDetails,
+    /// Set if the server retries the step, and not a policy in the code.
+    #[prost(message, optional, tag = "3")]
+    pub progress: Option<RetryProgress>,
 }
 
-/// Returns the last retried step with a wanted name.
+/// Returns a retried step with a wanted name: one that the server retries, or else the last one that the code retries.
 pub(super) fn retried_step(
     view: &dyn View,
     at: &InstanceKey,
@@ -29,13 +33,32 @@ pub(super) fn retried_step(
     if record.is_terminal() || record.pending == 0 {
         return None;
     }
+    if let Some(step) = retried_by_server(view, at, record, &is_wanted) {
+        return Some(step);
+    }
     let history = end_of_history(view, at, record);
     let running = history.steps.iter().filter(|it| it.last.is_none()).filter_map(|it| it.retries);
     let failed = running.chain(history.waiting_retries().into_keys());
     let step =
         &history.steps[failed.filter(|it| is_wanted(history.name(&history.steps[*it]))).max()?];
     let failure = history.failure(step)?.cloned().unwrap_or_default();
-    Some(RetriedStep { name: history.name(step).to_owned(), failure })
+    Some(RetriedStep { name: history.name(step).to_owned(), failure, progress: None })
+}
+
+fn retried_by_server(
+    view: &dyn View,
+    at: &InstanceKey,
+    record: &InstanceRecord,
+    is_wanted: impl Fn(&str) -> bool,
+) -> Option<RetriedStep> {
+    let mut found = None;
+    visit_retried(view, at, record, |item, task| {
+        found = is_wanted(&task.name).then_some((item, task));
+        found.is_none()
+    });
+    let (item, task) = found?;
+    let progress = Some(RetriedActivity::of(view, &item, &task)?.progress);
+    Some(RetriedStep { name: task.name, failure: task.retry?.failure, progress })
 }
 
 /// Whether a call with a wanted name is open or waits for its retry. For a failed orchestration, whether the last attempt of
@@ -49,6 +72,10 @@ pub(super) fn is_at_step(
     let has_failed = record.status() == OrchestrationStatus::Failed;
     if record.is_terminal() && !has_failed {
         return false;
+    }
+    // After hours of retries, the end of the history may no longer have the call.
+    if retried_by_server(view, at, record, &is_wanted).is_some() {
+        return true;
     }
     let history = end_of_history(view, at, record);
     let waiting = history.waiting_retries();

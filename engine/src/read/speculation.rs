@@ -34,10 +34,12 @@ impl ExpectedEvent {
         if record.pending != 1 || record.is_suspended() || !record.accepts(Request::Turn) {
             return None;
         }
+        // A failure that the server retries causes no event.
+        let task = task(view, &item).filter(|_| command.retry_for.is_none())?;
         let time = now.max(record.updated);
         Some(ExpectedEvent {
             time,
-            event: command.event(task(view, &item)?.task_id, time),
+            event: command.event(task.task_id, task.attempts(), time),
             generation: record.generation,
             history_events: record.history_events,
             history_bytes: record.history_bytes,

@@ -8,9 +8,9 @@ use crate::state::keys::{KeyRange, Table, Value};
 use crate::state::tables::{
     CHILDREN, CONTENDED_ENTITIES, DUE_TIMERS, ENTITIES, ENTITIES_BY_CHANGE, ENTITY_QUEUES,
     ENTITY_STATES, EVICTABLE_KEYS, EXPIRING_KEYS, HISTORY_BY_INSTANCE, KEY_USAGE, REQUEST_IDS,
-    REQUEST_KEYS, TASKS, TIMERS, TOMBSTONES,
+    REQUEST_KEYS, RETRIES, TASKS, TIMERS, TOMBSTONES,
 };
-use crate::state::{HistoryRows, InstanceKey, TimerRecord, Tombstone};
+use crate::state::{ActionKey, HistoryRows, InstanceKey, TaskRecord, TimerRecord, Tombstone};
 use crate::view::{View, continue_if};
 
 /// Returns the first `limit` tombstones. A tombstone marks rows for deletion.
@@ -38,7 +38,7 @@ pub(crate) struct DeletableRows {
 /// about `rows` keys, or when the values of these rows have about `bytes` bytes.
 ///
 /// Each timer has two rows: its record, and a row in the index by due time. The key ranges contain only the record, but
-/// the result contains both keys.
+/// the result contains both keys. The same holds for a retried activity.
 pub(crate) fn deletable_rows(
     view: &dyn View,
     ranges: &[KeyRange],
@@ -57,6 +57,10 @@ pub(crate) fn deletable_rows(
                 if let Some(item) = TIMERS.parse(key) {
                     let timer = TimerRecord::from_row(Bytes::copy_from_slice(value));
                     found.keys.push(DUE_TIMERS.key((timer.due, item)));
+                }
+                if let Some(item) = TASKS.parse(key).filter(ActionKey::is_later_attempt) {
+                    let task = TaskRecord::from_row(Bytes::copy_from_slice(value));
+                    found.keys.extend(task.retry.map(|it| RETRIES.key(it.index_key(&item))));
                 }
                 found.keys.push(key.to_vec());
             }

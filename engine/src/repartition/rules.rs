@@ -22,6 +22,7 @@ static RULES: &[(&[u8], Rule)] = &[
     (HISTORY_BY_GENERATION.prefix(), |it, row| it.move_with(&HISTORY_BY_GENERATION.parse(&row.key)?.1, row)),
     (KEPT_EVENTS.prefix(), |it, row| it.move_with(&KEPT_EVENTS.parse(&row.key)?.0, row)),
     (TASKS.prefix(), |it, row| it.move_with(&TASKS.parse(&row.key)?.at, row)),
+    (RETRIES.prefix(), |it, row| it.move_with(&RETRIES.parse(&row.key)?.2.at, row)),
     (TIMERS.prefix(), |it, row| it.move_timer(&TIMERS.parse(&row.key)?.at, row)),
     (DUE_TIMERS.prefix(), |it, row| it.move_timer(&DUE_TIMERS.parse(&row.key)?.1.at, row)),
     (CHILDREN.prefix(), |it, row| it.move_with(&CHILDREN.parse(&row.key)?.at, row)),

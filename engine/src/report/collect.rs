@@ -5,9 +5,11 @@ use std::collections::BTreeMap;
 use durahub_proto::Text;
 use durahub_proto::wire::history_event::EventType;
 use durahub_proto::wire::{self, OrchestrationStatus};
+use prost::Message as _;
 use serde_json::Value;
 
 use super::{Report, ReportEntry};
+use crate::event::EventExtension;
 use crate::repair::{History, Step, StepKind};
 use crate::state::InstanceRecord;
 
@@ -178,8 +180,13 @@ fn step_entry(history: &History, number: usize) -> Option<ReportEntry> {
 fn status(history: &History, step: &Step) -> &'static str {
     // After a failure from the server, such as a timeout, the code of the step may still have had its effect.
     let is_from_server = |it: &str| it.starts_with("Durahub") || it == "SubOrchestrationTerminated";
+    // The last failure says nothing about the earlier attempts.
+    let was_retried = || {
+        let result = step.last.and_then(|it| EventExtension::decode(&history.encoded[it][..]).ok());
+        result.is_some_and(|it| it.attempts > 0)
+    };
     match history.failure(step) {
-        Some(Some(failure)) if is_from_server(&failure.error_type) => "unknown",
+        Some(Some(failure)) if is_from_server(&failure.error_type) || was_retried() => "unknown",
         Some(_) => "failed",
         None if step.last.is_some()
             || matches!(step.kind, StepKind::Signal | StepKind::EventSent) =>

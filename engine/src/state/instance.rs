@@ -255,6 +255,10 @@ pub struct InstanceRecord {
     #[doc(hidden)]
     #[prost(bool, tag = "116")]
     pub awaits_consent: bool,
+    /// A timer may have won a race against the activities with lower numbers, so the server does not retry them.
+    #[doc(hidden)]
+    #[prost(uint64, tag = "117")]
+    pub retries_from: u64,
 }
 
 /// A termination that also applies to the children. They receive it when their parent has ended.

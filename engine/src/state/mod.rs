@@ -25,6 +25,7 @@ mod permit;
 mod phase;
 mod repair;
 mod request_key;
+mod retry;
 mod schedule;
 pub(crate) mod tables;
 mod task;
@@ -80,6 +81,9 @@ pub use repair::{
 #[doc(hidden)]
 pub use request_key::KeyKind;
 pub use request_key::{CLIENT_CALLER, KeyRecord, KeyUsage};
+pub(crate) use retry::IndexedRetry;
+#[doc(hidden)]
+pub use retry::Retry;
 pub use schedule::{PlannedRun, RunRef, ScheduleRecord, WAITING_RUNS_MAX};
 pub use task::TaskRecord;
 #[doc(hidden)]

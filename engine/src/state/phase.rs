@@ -74,6 +74,8 @@ pub enum Request {
     Rewind,
     /// A reset. The history can refuse it too.
     Reset,
+    /// The server retries a failed activity. A refusal passes the failure on.
+    Retry,
     /// An operator sends an activity again, or fires a timer.
     RunStep,
     /// An operator completes or fails an activity.
@@ -114,6 +116,7 @@ impl Phase {
             Request::Restart =>       [NO,  NO,  NO,  NO,  NO,  YES, YES, YES, YES],
             Request::Rewind =>        [NO,  NO,  NO,  NO,  NO,  NO,  YES, NO,  NO ],
             Request::Reset =>         [YES, NO,  NO,  NO,  NO,  YES, YES, YES, YES],
+            Request::Retry =>         [YES, NO,  NO,  NO,  NO,  NO,  NO,  NO,  NO ],
             Request::RunStep =>       [YES, YES, NO,  NO,  NO,  NO,  NO,  NO,  NO ],
             Request::AnswerStep =>    [YES, YES, YES, YES, YES, NO,  NO,  NO,  NO ],
             Request::Purge =>         [IGN, IGN, IGN, IGN, IGN, YES, YES, YES, YES],

@@ -10,10 +10,10 @@ use super::keys::{Raw, Table};
 use super::tombstone::TombstoneRecord;
 use super::{
     ActionKey, ChildIndex, ChildRecord, CountCursor, CountsRecord, DeletedHubRecord,
-    DeliveredRecord, EndRules, EntityRecord, HubRecord, InstanceKey, InstanceRecord, JobProgress,
-    JobRecord, KeyRecord, KeyUsage, LimitCounter, ListCursor, LockOwner, MessageRecord, PermitKey,
-    PermitRecord, Position, QueuePosition, QueueRecord, ScheduleRecord, TaskRecord, TermIndex,
-    TimerRecord, WorkLimits,
+    DeliveredRecord, EndRules, EntityRecord, HubRecord, IndexedRetry, InstanceKey, InstanceRecord,
+    JobProgress, JobRecord, KeyRecord, KeyUsage, LimitCounter, ListCursor, LockOwner,
+    MessageRecord, PermitKey, PermitRecord, Position, QueuePosition, QueueRecord, ScheduleRecord,
+    TaskRecord, TermIndex, TimerRecord, WorkLimits,
 };
 
 /// Task hubs by name.
@@ -139,6 +139,8 @@ pub(crate) static END_RULES: Table<u32, EndRules> = Table::new(&[0x34]);
 pub(crate) static DUE_ENDS: Table<(u32, ListCursor), ()> = Table::new(&[0x35]);
 /// Index of the orchestrations that wait for their undoing, by task hub, time of the last turn, and id.
 pub(crate) static UNDOINGS: Table<(u32, ListCursor), ()> = Table::new(&[0x36]);
+/// Index of the activities that the server retries, by task hub, time of the first failure, and key of the first attempt.
+pub(crate) static RETRIES: Table<(u32, i64, ActionKey), IndexedRetry> = Table::new(&[0x37]);
 
 /// Index for lists of orchestrations: task hub, number of the status, and position in the list. A list of several
 /// statuses merges the rows of these statuses. Entities are in other indexes.

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use durahub_proto::{Text, wire};
 
+use super::Retry;
+
 /// An activity that was scheduled and has no result yet.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct TaskRecord {
@@ -35,7 +37,7 @@ pub struct TaskRecord {
     /// action has none (R3.13).
     #[prost(string, tag = "9")]
     pub filter_version: String,
-    /// Time at which the activity was scheduled, in nanoseconds since the Unix epoch.
+    /// Time at which the activity was scheduled, or at which its pause ends. In nanoseconds since the Unix epoch.
     #[prost(int64, tag = "10")]
     pub scheduled: i64,
     /// How often a worker received the activity and returned no result, because the worker was lost or its lease
@@ -50,4 +52,26 @@ pub struct TaskRecord {
     #[doc(hidden)]
     #[prost(bool, tag = "72")]
     pub is_carried: bool,
+    /// Set if an attempt has failed, and the server retries the activity.
+    #[doc(hidden)]
+    #[prost(message, optional, boxed, tag = "73")]
+    pub retry: Option<Box<Retry>>,
+}
+
+impl TaskRecord {
+    /// Number of the failed attempts that the server has held back.
+    pub(crate) fn failures(&self) -> u32 {
+        self.retry.as_ref().map_or(0, |it| it.failures)
+    }
+
+    /// The value of `EventExtension::attempts` for the result of the current attempt.
+    pub(crate) fn attempts(&self) -> u32 {
+        self.retry.as_ref().map_or(0, |it| it.failures.saturating_add(1))
+    }
+
+    /// See [`Retry::has_ended`].
+    #[doc(hidden)]
+    pub fn has_ended_retries(&self) -> bool {
+        self.retry.as_ref().is_some_and(|it| it.has_ended)
+    }
 }

@@ -49,4 +49,7 @@ pub enum TimerKind {
     /// Ends a pause of the events that wait for an open step.
     #[doc(hidden)]
     Backlog = 12,
+    /// Ends the pause of the retried activity with the same key.
+    #[doc(hidden)]
+    Retry = 13,
 }

@@ -5,14 +5,14 @@ use std::collections::BTreeSet;
 use super::partition::Rows;
 use crate::event::EventCategory;
 use crate::evolve::listing::{index_rows, run_rows};
-use crate::state::Backlog;
 use crate::state::keys::Raw;
 use crate::state::tables::{
     CONTENDED_ENTITIES, DUE_ENDS, ENTITIES, ENTITIES_BY_CHANGE, HISTORY_BY_GENERATION,
     HISTORY_BY_INSTANCE, INBOX, INSTANCES, INSTANCES_BY_CREATION, INSTANCES_BY_END,
-    INSTANCES_BY_TERM, RUNS_BY_END, TERM_INDEX, TOMBSTONES, UNDOINGS,
+    INSTANCES_BY_TERM, RETRIES, RUNS_BY_END, TASKS, TERM_INDEX, TIMERS, TOMBSTONES, UNDOINGS,
 };
 use crate::state::terms::term_rows;
+use crate::state::{Backlog, IndexedRetry, TimerKind};
 use crate::time::seconds;
 use crate::{InstanceKey, read};
 
@@ -34,10 +34,43 @@ pub(crate) fn check_index(rows: &Rows) {
     check_search_index(rows);
     check_histories(rows);
     check_backlogs(rows);
+    check_retries(rows);
     let instances = INSTANCES.with(()).rows(rows);
     let runs: BTreeSet<_> =
         instances.iter().flat_map(|(at, record)| run_rows(at, record)).collect();
     assert!(rows.range(RUNS_BY_END.with(()).range).map(|(key, _)| key).eq(&runs), "index of runs");
+}
+
+/// The index has exactly the retried activities, each pause has its activity, and no retry outlives the code's interest (S23).
+pub(crate) fn check_retries(rows: &Rows) {
+    let mut expected = Vec::new();
+    for (item, task) in TASKS.with(()).rows(rows) {
+        let Some(retry) = &task.retry else { continue };
+        expected.push((
+            retry.index_key(&item),
+            IndexedRetry { number: item.number, name: task.name.clone() },
+        ));
+        // The sweeper has not reached the rows of a deleted task hub yet.
+        if read::hub_closed(rows, item.at.hub) {
+            continue;
+        }
+        let record = read::active(rows, &item.at, item.generation);
+        let record = record.unwrap_or_else(|| panic!("{item:?} has outlived its generation"));
+        assert!(record.pending > 0, "{item:?} is no pending step");
+        assert_eq!(task.is_cancelled, record.is_cancelling(), "{item:?}");
+        if read::is_paused(rows, &item, &task) {
+            assert!(!record.is_cancelling(), "the cancel waits for the pause of {item:?}");
+            assert!(item.first_number() >= record.retries_from, "{item:?} has outlived a timer");
+        }
+    }
+    expected.sort_by(|a, b| a.0.cmp(&b.0));
+    assert_eq!(RETRIES.with(()).rows(rows), expected, "index of retries");
+    for (item, timer) in TIMERS.with(()).rows(rows) {
+        if timer.kind() == TimerKind::Retry && !read::hub_closed(rows, item.at.hub) {
+            let end_of_pause = read::task(rows, &item).map(|task| task.scheduled);
+            assert_eq!(end_of_pause, Some(timer.due), "the pause of {item:?}");
+        }
+    }
 }
 
 /// The counters of each backlog match its rows, and its first row is an external event.

@@ -178,8 +178,14 @@ impl TestPartition {
 
     pub(crate) fn complete_activity(&mut self, item: &ActionKey, result: &str) -> Outcome {
         let (task, result) = (task_id(item), Some(result.into()));
-        let complete =
-            command::CompleteActivity { task, result, failure: None, run_micros: None, time: None };
+        let complete = command::CompleteActivity {
+            task,
+            result,
+            failure: None,
+            run_micros: None,
+            time: None,
+            retry_for: None,
+        };
         self.propose(Command::CompleteActivity(complete))
     }
 

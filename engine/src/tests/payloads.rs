@@ -76,6 +76,7 @@ fn texts_pass_unchanged_everywhere() {
             failure: None,
             run_micros: None,
             time: None,
+            retry_for: None,
         };
         partition.propose(Command::CompleteActivity(result));
         partition.propose(suspend("a", text.clone()));
@@ -256,6 +257,7 @@ fn failure_details_pass_unchanged() {
         failure: Some(failure.clone()),
         run_micros: None,
         time: None,
+        retry_for: None,
     };
     partition.propose(Command::CompleteActivity(failed));
     let second = turn(&partition);

@@ -1,7 +1,9 @@
 //! Operations on orchestrations, steps, schedules and jobs that have a result.
 
 use durahub_proto::own;
+use serde::Serialize;
 use tonic::Status;
+use utoipa::ToSchema;
 
 use super::{Actor, Done, Operation, input_warnings};
 use crate::api::Call;
@@ -100,6 +102,34 @@ impl Operation for ControlStep {
         let hub = actor.view().await?;
         let changed = actor.api.control_step(&hub, &self.id, &self.step, self.request).await?;
         Ok(Done { warnings: changed.notes.clone(), ..Done::new(changed) })
+    }
+}
+
+/// Ends the pauses of all retried activities with a name.
+#[derive(Clone, Debug)]
+pub(crate) struct ResendActivities {
+    pub(crate) name: String,
+}
+
+/// The result of a resend.
+#[derive(Clone, Copy, Debug, Serialize, ToSchema)]
+pub(crate) struct ResentActivities {
+    /// Number of the activities that were in a pause.
+    pub(crate) count: u64,
+}
+
+impl Operation for ResendActivities {
+    type Output = ResentActivities;
+
+    fn call(&self) -> (Call, String) {
+        (Call::ResendActivities, format!("{:.200}", self.name))
+    }
+
+    async fn execute(self, actor: Actor<'_>) -> Result<Done<ResentActivities>, Status> {
+        let count = actor.api.resend_activities(actor.view().await?.id, &self.name).await?;
+        let no_effect = (count == 0)
+            .then(|| format!("no activity with the name {} waits for its next attempt", self.name));
+        Ok(Done { no_effect, ..Done::new(ResentActivities { count }) })
     }
 }
 

@@ -6,7 +6,7 @@ use durahub_proto::peer::{HarmfulItems, OverdueActivities};
 
 use super::health::is_paused;
 use crate::api::model::{
-    Backlog, HubReport, HubView, Lock, MINUTE, NameHealth, RefusedName, SECOND, Time,
+    Backlog, HubReport, HubView, Lock, LongRetries, MINUTE, NameHealth, RefusedName, SECOND, Time,
     UnclaimedName, similar_name,
 };
 
@@ -26,8 +26,8 @@ const LOCK_AGE: i64 = 10 * MINUTE;
 const LOCKS_CHECKED: usize = 200;
 const LOCK_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Time for which the node reuses the number of held orchestrations.
-const HELD_INTERVAL: Duration = Duration::from_secs(2);
+/// Time for which the node reuses the numbers of held orchestrations and of long retries.
+const COUNT_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Failures are a problem if at least `ENDED_MIN` instances have ended, and more than `FAILED_PERCENT` have failed.
 const ENDED_MIN: u64 = 20;
@@ -43,6 +43,8 @@ pub(crate) enum HubProblem {
     Frozen,
     /// A name fails, or has become slow.
     Troubled(Box<NameHealth>),
+    /// Activities of a name have failed for a long time, however many others succeed.
+    LongRetries(LongRetries),
     /// This node has sent no report, so workers and charts are incomplete.
     MissingNode(u64),
     /// Work waits, and no worker is connected.
@@ -91,6 +93,7 @@ impl HubView {
         let (report, troubled) = tokio::join!(self.report(), self.troubled_names());
         let Ok(report) = report else { return Vec::new() };
         let mut problems = self.problems_of_names(&report, &troubled.unwrap_or_default());
+        problems.extend(Box::pin(self.problems_of_retries()).await);
         problems.extend(Box::pin(self.problem_of_handlers()).await);
         problems.extend(self.problem_of_holds(&report).await);
         problems.extend(work_problems(&report, Time::now()));
@@ -119,6 +122,15 @@ impl HubView {
         problems
     }
 
+    async fn problems_of_retries(&self) -> Vec<HubProblem> {
+        if !self.has_retry_rule() {
+            return Vec::new();
+        }
+        let read = async { Ok((self.long_retries().await?, COUNT_INTERVAL)) };
+        let names = self.shared().long_retries.get(self.id, read).await.unwrap_or_default();
+        names.iter().take(NAMES_MAX).cloned().map(HubProblem::LongRetries).collect()
+    }
+
     async fn problem_of_handlers(&self) -> Option<HubProblem> {
         let filter = self.failed_handlers_filter().await?;
         let count = self.recent_count(&filter).await.ok()?.count;
@@ -131,7 +143,7 @@ impl HubView {
         if turns.waiting + turns.slots_used == 0 {
             return None;
         }
-        let read = async { Ok((self.counts().await?.held, HELD_INTERVAL)) };
+        let read = async { Ok((self.counts().await?.held, COUNT_INTERVAL)) };
         let held = *self.shared().held.get(self.id, read).await.ok()?;
         (held > 0).then_some(HubProblem::Held(held))
     }

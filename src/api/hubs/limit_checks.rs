@@ -12,13 +12,18 @@ const RATES: RangeInclusive<f64> = 0.000_01..=1_000_000.0;
 const DAY: u64 = 86_400_000;
 /// Allowed leases and timeouts.
 const LEASES: RangeInclusive<u64> = 1000..=7 * DAY;
+/// Maximum number of entries in `retry_except`, and of bytes in one.
+const EXCEPTIONS_MAX: usize = 50;
+const EXCEPTION_BYTES: usize = 200;
+/// Allowed deadlines, and times of retries.
 const DEADLINES: RangeInclusive<u64> = 1000..=3653 * DAY;
 
 /// The field, what is wrong with it, and the remedy.
 type Problem = &'static str;
 
 pub(crate) fn first_problem(limit: &Limit) -> Option<Problem> {
-    [target, pace, lease, timeout, batch, deadline].iter().find_map(|check| check(limit))
+    let checks = [target, pace, lease, timeout, retry_for, retry_except, batch, deadline];
+    checks.iter().find_map(|check| check(limit))
 }
 
 fn target(limit: &Limit) -> Option<Problem> {
@@ -70,6 +75,37 @@ fn timeout(limit: &Limit) -> Option<Problem> {
         Some("timeout: is the same for all values of a tag; set it without perTag")
     } else if time != Limit::NEVER && !LEASES.contains(&time) {
         Some("timeout: is out of range; use one second to seven days")
+    } else {
+        None
+    }
+}
+
+fn retry_for(limit: &Limit) -> Option<Problem> {
+    let time = limit.retry_for_milliseconds?;
+    let is_valid = |time| time == Limit::NEVER || DEADLINES.contains(&time);
+    if limit.kind() != WorkKind::Activity {
+        Some("retryFor: the server retries only activities; remove this setting")
+    } else if !limit.per_tag.is_empty() {
+        Some("retryFor: is the same for all values of a tag; set it without perTag")
+    } else if time != Limit::FOREVER && !u64::try_from(time).is_ok_and(is_valid) {
+        Some("retryFor: is out of range; use one second to ten years, or forever")
+    } else {
+        None
+    }
+}
+
+fn retry_except(limit: &Limit) -> Option<Problem> {
+    let entries = Some(&limit.retry_except).filter(|it| !it.is_empty())?;
+    if limit.kind() != WorkKind::Activity {
+        Some("retryExcept: the server retries only activities; remove this setting")
+    } else if !limit.per_tag.is_empty() {
+        Some("retryExcept: is the same for all values of a tag; set it without perTag")
+    } else if entries.len() > EXCEPTIONS_MAX {
+        Some("retryExcept: has more than 50 entries; use parts that several errors share")
+    } else if entries.iter().any(|it| it.trim().is_empty()) {
+        Some("retryExcept: an empty entry would match every error; remove it")
+    } else if entries.iter().any(|it| it.len() > EXCEPTION_BYTES) {
+        Some("retryExcept: an entry has more than 200 bytes; use a part of the message")
     } else {
         None
     }

@@ -9,11 +9,12 @@ use tonic::Status;
 
 use crate::api::model::UncountedWork;
 use crate::api::{Api, propose, status};
-use crate::engine::command::SetLimit;
-use crate::engine::state::{NamePattern, WorkLimit};
+use crate::engine::command::{Feature, SetLimit};
+use crate::engine::state::{NamePattern, WorkLimit, WorkLimits};
 use crate::engine::{Command, HubId, read};
 use crate::input::choice::most_similar;
 use crate::partition::state_machine::EngineView;
+use crate::policy::retries;
 
 const LOG_TARGET: &str = "durahub::api::limits";
 
@@ -55,6 +56,7 @@ impl Api {
 
     /// Stores limits that have passed their checks.
     pub(crate) async fn propose_limits(&self, hub: HubId, command: SetLimit) -> Result<(), Status> {
+        self.check_support([&command.limit].into_iter().chain(&command.further_limits))?;
         let (hub_name, old) = (&command.hub_name, self.stored_limits(hub).await?);
         propose(&self.0.metadata, Command::SetLimit(command.clone())).await?;
         let mut changes_deadline = false;
@@ -68,6 +70,7 @@ impl Api {
                 %limit,
                 lease_ms = limit.lease_milliseconds,
                 timeout_ms = limit.timeout_milliseconds,
+                retry_for_ms = limit.retry_for_milliseconds,
                 batch = limit.batch,
                 deadline_ms = limit.deadline_milliseconds,
                 "a limit of the task hub changed"
@@ -81,6 +84,17 @@ impl Api {
             self.copy_end_rules(hub).await?;
         }
         Ok(())
+    }
+
+    /// Refuses an option that an older node would drop.
+    pub(crate) fn check_support<'a>(
+        &self,
+        mut limits: impl Iterator<Item = &'a own::Limit>,
+    ) -> Result<(), Status> {
+        match limits.any(own::Limit::has_retry_option) {
+            true => self.check_upgraded(Feature::ServerRetries, "retry_for and retry_except"),
+            false => Ok(()),
+        }
     }
 
     pub(crate) async fn stored_limits(&self, hub: HubId) -> Result<Vec<WorkLimit>, Status> {
@@ -145,6 +159,7 @@ impl Api {
         );
         let (report, counts) = (report.ok(), counts.ok().and_then(Result::ok));
         let orchestrators: Vec<_> = counts.unwrap_or_default().by_name.into_keys().collect();
+        let rules = WorkLimits { limits: stored.clone(), ..Default::default() };
         let mut limits = Vec::new();
         for limit in stored {
             let running = self.count_running(view.id, &limit).await;
@@ -166,6 +181,7 @@ impl Api {
             if is_changed && deadline.is_some_and(|time| time != own::Limit::NEVER) {
                 warnings.extend(view.missing_handler(&limit.settings.name));
             }
+            warnings.extend(unused_exceptions(&limit.settings, &rules));
             let warning = warnings.join("; also, ");
             limits.push(own::LimitStatus {
                 limit: Some(limit.settings),
@@ -183,6 +199,20 @@ impl Api {
         self.limits().check_name("perTag", &limit.per_tag)?;
         super::limit_checks::first_problem(limit).map_or(Ok(()), |problem| Err(problem.to_owned()))
     }
+}
+
+/// Returns a warning if a limit names errors that nothing would retry anyway.
+fn unused_exceptions(limit: &own::Limit, rules: &WorkLimits) -> Option<String> {
+    let may_be_retried = match NamePattern(&limit.name).is_exact() {
+        true => retries::time_of(rules, &limit.name).is_some(),
+        false => retries::has_rule(rules),
+    };
+    (!limit.retry_except.is_empty() && !may_be_retried).then(|| {
+        format!(
+            "the server does not retry {}, so retry_except has no effect; set retry_for",
+            limit.name
+        )
+    })
 }
 
 /// Returns a warning if the name of a limit matches no known name. Rare work can have a limit too, so without a sign of a

@@ -43,8 +43,8 @@ impl LimitTarget {
     }
 }
 
-/// The numbers of a limit. It needs `concurrent`, `perSecond`, `batch`, a lease, a timeout or a deadline.
-#[derive(Clone, Copy, Debug, Default, Deserialize, Serialize, ToSchema)]
+/// The numbers of a limit. It needs `concurrent`, `perSecond`, `batch`, a lease, a timeout, a deadline or an option for retries.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(crate) struct LimitSettings {
     /// How many may run at the same time. With 0, the limit is paused.
@@ -63,16 +63,23 @@ pub(crate) struct LimitSettings {
     pub(crate) batch: Option<u32>,
     /// An orchestration is cancelled this long after its planned start. 0 means never, even if a pattern has a deadline.
     pub(crate) deadline_milliseconds: Option<u64>,
+    /// The server retries a failed activity for this time after its first failure. -1 means forever. 0 means never, even if a
+    /// pattern has a time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) retry_for_milliseconds: Option<i64>,
+    /// The server does not retry an error whose type or message contains one of these texts. Those of a pattern apply too.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) retry_except: Vec<String>,
 }
 
 impl LimitSettings {
     /// Whether these numbers are enough for a limit.
-    pub(crate) fn is_set(self) -> bool {
+    pub(crate) fn is_set(&self) -> bool {
         self.of(own::Limit::default()).is_set()
     }
 
     /// Returns the limit `target` with these numbers.
-    pub(crate) fn of(self, target: own::Limit) -> own::Limit {
+    pub(crate) fn of(&self, target: own::Limit) -> own::Limit {
         own::Limit {
             concurrent: self.concurrent,
             per_second: self.per_second,
@@ -81,6 +88,8 @@ impl LimitSettings {
             timeout_milliseconds: self.timeout_milliseconds,
             batch: self.batch,
             deadline_milliseconds: self.deadline_milliseconds,
+            retry_for_milliseconds: self.retry_for_milliseconds,
+            retry_except: self.retry_except.clone(),
             ..target
         }
     }
@@ -96,6 +105,8 @@ impl From<&own::Limit> for LimitSettings {
             timeout_milliseconds: limit.timeout_milliseconds,
             batch: limit.batch,
             deadline_milliseconds: limit.deadline_milliseconds,
+            retry_for_milliseconds: limit.retry_for_milliseconds,
+            retry_except: limit.retry_except.clone(),
         }
     }
 }
@@ -140,7 +151,7 @@ impl From<own::LimitStatus> for Limit {
 }
 
 /// A change of a limit.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) enum LimitChange {
     /// Ends a pause, unless `concurrent` is 0.
     Set(LimitSettings),
@@ -166,14 +177,14 @@ impl HubView {
     fn changed_limit(
         &self,
         target: own::Limit,
-        change: LimitChange,
+        change: &LimitChange,
         old: Option<own::Limit>,
     ) -> Result<own::Limit, Status> {
         Ok(match (change, old) {
             (LimitChange::SetPaused(settings), _) => settings.of(target).with_pause(true),
             (LimitChange::Set(settings), _) => {
                 let limit = settings.of(target);
-                let remedy = "concurrent: a limit needs this number, perSecond, a lease, a timeout, a deadline or batch; to remove a limit, lift it";
+                let remedy = "concurrent: a limit needs this number, perSecond, a lease, a timeout, retryFor, a deadline or batch; to remove a limit, lift it";
                 Some(limit)
                     .filter(own::Limit::is_set)
                     .ok_or_else(|| Status::invalid_argument(remedy))?
@@ -195,7 +206,7 @@ impl HubView {
     pub(crate) async fn preview_limit(
         &self,
         LimitTarget(target): &LimitTarget,
-        change: LimitChange,
+        change: &LimitChange,
     ) -> Result<Option<UncountedWork>, Status> {
         let old = self.api.stored_limit(self.id, target).await?;
         let limit = self.changed_limit(target.clone(), change, old)?;
@@ -213,7 +224,7 @@ impl Api {
     ) -> Result<Vec<String>, Status> {
         let old = self.stored_limit(hub.id, &target).await?;
         let was_paused = old.as_ref().is_some_and(own::Limit::is_paused);
-        let limit = hub.changed_limit(target, change, old)?;
+        let limit = hub.changed_limit(target, &change, old)?;
         let ends_pause = was_paused && !limit.is_paused() && matches!(change, LimitChange::Set(_));
         let mut warnings = Vec::from_iter(ends_pause.then(|| {
             format!(

@@ -7,6 +7,7 @@ use prost::Message;
 use tonic::{Response, Status};
 
 use super::filter;
+use super::retries::ServerRetries;
 use crate::admission::throttle::RequestReservation;
 use crate::api::model::HubView;
 use crate::api::pages::{PAGE_MAX, Page, PageToken, Slice, SliceQuery, own_page_size, page_size};
@@ -58,12 +59,14 @@ impl From<ListRow> for wire::OrchestrationState {
 impl From<ListRow> for own::Instance {
     fn from(row: ListRow) -> Self {
         let ListNotes { cause, reason, retry } = *row.notes.unwrap_or_default();
+        let server_retries = retry.as_ref().and_then(ServerRetries::of_step).map(Into::into);
         let (retried_step, retried_failure) = retry.map(|it| (it.name, it.failure.into())).unzip();
         own::Instance {
             end_cause: cause,
             end_reason: reason,
             retried_step,
             retried_failure,
+            server_retries,
             ..row.state.into()
         }
     }

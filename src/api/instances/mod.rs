@@ -5,6 +5,7 @@
 //! - [`requests`], [`starts`], [`keyed_requests`]: starts, events, suspensions and terminations, also those that count once;
 //! - [`waits`], [`started_run`], [`answers`], [`progress`]: the wait for an end, an answer or a change;
 //! - [`list`], [`filter`], [`matches`](mod@matches): lists, their filter language, and their counts;
+//! - [`retries`]: the activities that the server retries;
 //! - [`view`], [`history`], [`steps`], [`waiting_reasons`]: one orchestration, what it has done, and what it waits for.
 
 pub(crate) mod answers;
@@ -15,6 +16,7 @@ pub(crate) mod list;
 pub(crate) mod matches;
 pub(crate) mod progress;
 pub(crate) mod requests;
+pub(crate) mod retries;
 pub(crate) mod started_run;
 pub(crate) mod starts;
 pub(crate) mod steps;

@@ -14,6 +14,7 @@ use utoipa::ToSchema;
 
 use super::filter;
 use super::list::{ListRow, StateDetail};
+use super::retries::ServerRetries;
 use super::waiting_reasons::time_in_text;
 use crate::api::model::{Ending, HubView, StepKind, Time, excerpt};
 use crate::api::pages::{Page, PageToken};
@@ -132,11 +133,15 @@ pub(crate) struct Instance {
 
 /// A failed step that waits for its next attempt, or whose next attempt is running.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
 pub(crate) struct Retrying {
     /// Name of the activity, orchestrator or operation.
     pub(crate) step: String,
     /// The innermost error of the last failed attempt.
     pub(crate) failure: Failure,
+    /// Missing if a policy in the code retries the step.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) server_retries: Option<ServerRetries>,
 }
 
 /// An error of an orchestration or of a step. The role viewer sees only the types.
@@ -174,7 +179,7 @@ pub(crate) struct InstancePage {
 #[serde(rename_all = "camelCase")]
 pub(crate) struct WaitingReason {
     /// One of `start_time`, `resume`, `lock`, `worker`, `result`, `child`, `timer`, `event`, `limit`, `rollback`,
-    /// `unfreeze`, `cancel` and `unspecified`.
+    /// `unfreeze`, `cancel`, `retry` and `unspecified`.
     #[schema(value_type = String)]
     #[serde(serialize_with = "serialize_waiting_for")]
     pub(crate) kind: WaitingFor,
@@ -191,11 +196,12 @@ pub(crate) struct WaitingReason {
 }
 
 impl WaitingReason {
-    /// Returns the text before the due time, this time, and the rest. `None` if the text names no due time.
+    /// Returns the text before a time, this time, and the rest. `None` if the text names neither `until` nor `since`.
     pub(crate) fn parts(&self) -> Option<(&str, Time, &str)> {
-        let until = self.until?;
-        let (before, after) = self.text.split_once(&time_in_text(&until.into()))?;
-        Some((before, until, after))
+        self.until.into_iter().chain(self.since).find_map(|time| {
+            let (before, after) = self.text.split_once(&time_in_text(&time.into()))?;
+            Some((before, time, after))
+        })
     }
 }
 
@@ -383,8 +389,11 @@ impl HubView {
 
     pub(crate) fn listed_instance(&self, row: ListRow) -> Instance {
         let notes = *row.notes.unwrap_or_default();
-        let retrying =
-            notes.retry.map(|it| Retrying { step: it.name, failure: self.failure_of(it.failure) });
+        let retrying = notes.retry.map(|it| Retrying {
+            server_retries: ServerRetries::of_step(&it),
+            step: it.name,
+            failure: self.failure_of(it.failure),
+        });
         Instance {
             end_cause: notes.cause,
             end_reason: self.visible(notes.reason),

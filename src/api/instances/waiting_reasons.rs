@@ -12,12 +12,13 @@ use tokio::sync::OnceCell;
 use tonic::{Response, Status};
 
 use crate::admission::throttle::RequestReservation;
-use crate::api::model::{Action, Ending};
+use crate::api::model::{Action, Ending, ServerRetries};
 use crate::api::{Api, read_partition};
 use crate::clock;
 use crate::dispatch::queue::COPIES_MAX;
 use crate::engine::read::{
-    GetHead, GetState, ListLocks, LockParty, OpenCall, OpenSteps, RepeatedFailure, short_error_type,
+    GetHead, GetState, ListLocks, LockParty, OpenCall, OpenSteps, RepeatedFailure, RetriedActivity,
+    short_error_type,
 };
 use crate::engine::state::CancelRecord;
 use crate::engine::time::{nanos, timestamp};
@@ -134,6 +135,10 @@ impl Api {
                 .failures
                 .iter_mut()
                 .for_each(|failures| failures.error_message = "(hidden)".to_owned());
+            steps
+                .retries
+                .iter_mut()
+                .for_each(|it| it.failure.error_message = "(hidden)".to_owned());
         }
         // A cancel, a start time, a suspension and a hold stop the whole orchestration, so each is the only reason.
         if let Some(cancel) = &record.cancel {
@@ -172,7 +177,11 @@ impl Api {
         for (index, activity) in activities.iter().enumerate() {
             let what = format!("activity {}", activity.name);
             let mut reason = states.reason(index + 1, &what, &activity.name, activity.since);
-            if let Some(failures) = &steps.failures
+            if let Some(retried) =
+                steps.retries.iter().find(|it| Some(it.task_id) == activity.task_id)
+            {
+                reason = retry_reason(retried, reason);
+            } else if let Some(failures) = &steps.failures
                 && failures.name == activity.name
             {
                 reason.text += &failure_text(failures);
@@ -599,6 +608,24 @@ fn backlog_text(events: u32) -> String {
     format!(
         " {subject} in the backlog until no step is open, so that the history keeps room for results."
     )
+}
+
+/// Describes an activity that the server retries. `attempt` says what its next attempt waits for, unless it is in its pause.
+fn retry_reason(retried: &RetriedActivity, attempt: WaitingReason) -> WaitingReason {
+    let retries = ServerRetries::of(retried.progress, &retried.failure.error_type);
+    let error = &retried.failure.error_message;
+    let text = format!("Activity {} {}. Last error: {error}", attempt.name, retries.text);
+    match retries.next_attempt_at {
+        Some(next) => WaitingReason {
+            kind: WaitingFor::Retry.into(),
+            text,
+            name: attempt.name,
+            since: Some(retries.since.into()),
+            until: Some(next.into()),
+            ..Default::default()
+        },
+        None => WaitingReason { text: format!("{} {text}", attempt.text), ..attempt },
+    }
 }
 
 fn failure_text(failures: &RepeatedFailure) -> String {

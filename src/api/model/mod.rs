@@ -38,6 +38,7 @@ pub(crate) use super::hubs::view::*;
 pub(crate) use super::instances::answers::*;
 pub(crate) use super::instances::matches::*;
 pub(crate) use super::instances::progress::*;
+pub(crate) use super::instances::retries::*;
 pub(crate) use super::instances::steps::*;
 pub(crate) use super::instances::view::*;
 pub(crate) use super::jobs::job_request::*;
@@ -84,6 +85,7 @@ pub(super) struct SharedReads {
     pub(super) all_failures: BackgroundCache<HubId, Failures>,
     pub(super) old_locks: Cache<HubId, Vec<Lock>>,
     pub(super) held: Cache<HubId, u64>,
+    pub(super) long_retries: Cache<HubId, Vec<LongRetries>>,
     pub(super) event_names: Cache<(HubId, String), Vec<String>>,
     pub(super) match_counts: Cache<(HubId, String), Count>,
     /// Hashes versions, so that they do not reveal the activity of other task hubs.
@@ -101,6 +103,7 @@ impl Default for SharedReads {
             all_failures: BackgroundCache::default(),
             old_locks: Cache::default(),
             held: Cache::default(),
+            long_retries: Cache::default(),
             event_names: Cache::default(),
             match_counts: Cache::default(),
             hasher: RandomState::new(),

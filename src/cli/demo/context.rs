@@ -1,21 +1,12 @@
 //! The little of an SDK that the shop needs. Each turn runs an orchestrator from its beginning. A call returns its result
 //! from the history, or else ends the turn with [`Stop::Waits`].
 
-use std::time::Duration;
-
 use durahub_proto::Text;
 use durahub_proto::wire::history_event::EventType;
 use durahub_proto::wire::orchestrator_action::OrchestratorActionType as Action;
 use durahub_proto::wire::send_entity_message_action::EntityMessageType;
 use durahub_proto::wire::{self, OrchestrationStatus};
 use serde_json::Value;
-
-use crate::cli::output::nanos_to_timestamp;
-use crate::clock;
-
-/// The pauses between the attempts of [`Context::call_with_retries`].
-const RETRY_PAUSES: [Duration; 3] =
-    [Duration::from_secs(1), Duration::from_secs(3), Duration::from_secs(10)];
 
 pub(super) enum Stop {
     Waits,
@@ -84,16 +75,6 @@ impl Context<'_> {
         self.await_step(Action::ScheduleTask(task))
     }
 
-    pub(super) fn call_with_retries(&mut self, activity: &str, input: &Value) -> Outcome {
-        for pause in RETRY_PAUSES {
-            match self.call(activity, input) {
-                Err(Stop::Failed(_)) => self.sleep(pause)?,
-                outcome => return outcome,
-            };
-        }
-        self.call(activity, input)
-    }
-
     /// Calls an activity for all inputs at the same time.
     pub(super) fn call_all(&mut self, activity: &str, inputs: &[Value]) -> Outcome {
         let outcomes = Vec::from_iter(inputs.iter().map(|input| self.call(activity, input)));
@@ -138,11 +119,6 @@ impl Context<'_> {
         input.ok_or(Stop::Waits)
     }
 
-    fn sleep(&mut self, time: Duration) -> Outcome {
-        let fire_at = Some(nanos_to_timestamp(clock::scheduler_now() + time.as_nanos() as i64));
-        self.await_step(Action::CreateTimer(wire::CreateTimerAction { fire_at }))
-    }
-
     fn await_step(&mut self, action: Action) -> Outcome {
         let id = self.begin(action);
         let mut results = self.history.iter().filter_map(result_of);
@@ -165,7 +141,6 @@ fn begins_step(event: &EventType) -> bool {
     matches!(
         event,
         EventType::TaskScheduled(_)
-            | EventType::TimerCreated(_)
             | EventType::SubOrchestrationInstanceCreated(_)
             | EventType::EntityOperationSignaled(_)
     )
@@ -184,7 +159,6 @@ fn result_of(event: &EventType) -> Option<(i32, Outcome)> {
         EventType::SubOrchestrationInstanceFailed(it) => {
             (it.task_scheduled_id, failed(&it.failure_details))
         }
-        EventType::TimerFired(it) => (it.timer_id, Ok(Value::Null)),
         _ => return None,
     })
 }

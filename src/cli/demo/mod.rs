@@ -17,7 +17,7 @@ use serde_json::json;
 use tokio::sync::oneshot;
 use tonic::service::interceptor::InterceptedService;
 
-use self::shop::{HUB_FILE, PRODUCTS, Shop};
+use self::shop::{BAD_ORDER, HUB_FILE, PRODUCTS, Shop};
 use super::bench::client::Client;
 use super::bench::worker;
 use super::client_args::ClientArgs;
@@ -110,9 +110,11 @@ async fn run_shop(endpoint: &str, dashboard: &str) -> anyhow::Result<()> {
         let is_down = shop.is_carrier_down();
         match (std::mem::replace(&mut was_down, is_down), is_down) {
             (false, true) => print(
-                "The carrier is down for a minute. The dashboard will name the failing activity.\n",
+                "The carrier is down for a minute. The server retries the orders, and none fails.\n",
             )?,
-            (true, false) => print("The carrier is back. You can repair the failed orders now.\n")?,
+            (true, false) => {
+                print("The carrier is back. The waiting orders continue by themselves.\n")?
+            }
             _ => {}
         }
     }
@@ -154,14 +156,16 @@ This is a demo: a shop with made-up orders. Its data is in memory, and Ctrl-C en
   Dashboard   {dashboard}
   Commands    durahub hub health {HUB} --endpoint {endpoint}
 
-Three things to try:
+Four things to try:
 
   1. Approve an order. Choose "Raise approval", enter true as its data, and watch it ship.
      {orders}/order-1
   2. Cancel a paid order. Choose "Cancel", and open its handler to see the refund.
      {orders}/order-2
-  3. Repair failed orders. The carrier goes down in ten seconds. When it is back, choose "Rewind".
-     {orders}?q=status:failed+root:yes
+  3. Repair an order. Its address was wrong, and the customer has corrected it. Choose "Rewind".
+     {orders}/{BAD_ORDER}
+  4. Watch an outage heal itself. The carrier goes down in ten seconds, and the server retries.
+     {orders}?q=retrying:yes
 
 "#
     )

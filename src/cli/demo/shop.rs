@@ -1,6 +1,7 @@
 //! The orchestrators and activities of the shop. The activities only take time, and nothing leaves the process.
 
 use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use durahub_proto::wire::history_event::EventType;
@@ -26,6 +27,12 @@ deadline = "2h"
 on_cancel = "undo_order"
 undoes = true
 
+[activities."*"]
+retry_for = "1h"
+
+[activities.print_label]
+retry_except = ["InvalidAddress"]
+
 [activities.charge_card]
 concurrent = 5
 timeout = "30s"
@@ -36,6 +43,10 @@ start = "stock_report"
 "#;
 
 pub(super) const PRODUCTS: [&str; 5] = ["lamp", "chair", "kettle", "rug", "clock"];
+
+/// The address of this order is wrong at first. No retry helps, so it needs a repair.
+pub(super) const BAD_ORDER: &str = "order-4";
+static IS_ADDRESS_CORRECTED: AtomicBool = AtomicBool::new(false);
 
 /// The carrier is down during these seconds of each period.
 const OUTAGE: Range<i64> = 10..70;
@@ -81,12 +92,12 @@ fn large_order(context: &mut Context<'_>, order: &Value) -> Outcome {
 fn pay(context: &mut Context<'_>, order: &Value) -> Outcome {
     context.custom_status = Some(json!({ "stage": "paying" }));
     context.call_all("reserve_item", list(&order["items"]))?;
-    context.call_with_retries("charge_card", &payment(context, order))
+    context.call("charge_card", &payment(context, order))
 }
 
 fn reject(context: &mut Context<'_>, order: &Value) -> Outcome {
     context.custom_status = Some(json!({ "stage": "rejected" }));
-    context.call_with_retries("refund", &payment(context, order))?;
+    context.call("refund", &payment(context, order))?;
     context.call_all("release_item", list(&order["items"]))?;
     Ok(json!({ "refunded": order["amount"], "reason": "the data of the approval was not true" }))
 }
@@ -110,10 +121,7 @@ fn ship(context: &mut Context<'_>, order: &Value, by: &str) -> Outcome {
 
 fn shipment(context: &mut Context<'_>, parcel: &Value) -> Outcome {
     context.call("print_label", parcel)?;
-    context.call_with_retries(
-        if parcel["by"] == "van" { "book_own_van" } else { "book_carrier" },
-        parcel,
-    )
+    context.call(if parcel["by"] == "van" { "book_own_van" } else { "book_carrier" }, parcel)
 }
 
 fn undo_order(context: &mut Context<'_>, end: &Value) -> Outcome {
@@ -121,10 +129,9 @@ fn undo_order(context: &mut Context<'_>, end: &Value) -> Outcome {
         let steps = list(&end["steps"]).iter().filter(|step| step["name"] == name);
         Vec::from_iter(steps.map(|step| step["input"].clone()))
     };
-    // All attempts of the charge have the same input.
     let charge = inputs_of("charge_card").pop().unwrap_or_default();
     if !charge.is_null() {
-        context.call_with_retries("refund", &charge)?;
+        context.call("refund", &charge)?;
     }
     context.call_all("release_item", &inputs_of("reserve_item"))?;
     Ok(json!({ "refunded": charge["amount"] }))
@@ -188,7 +195,14 @@ impl Program for Shop {
             error_message: message.to_owned(),
             ..Default::default()
         };
+        let instance = request.orchestration_instance.as_ref().map_or("", |it| &it.instance_id);
+        let is_bad_order = instance.split(':').next() == Some(BAD_ORDER);
         Some(match name {
+            "print_label"
+                if is_bad_order && !IS_ADDRESS_CORRECTED.swap(true, Ordering::Relaxed) =>
+            {
+                Err(failure("InvalidAddress", "the address has no house number"))
+            }
             "book_carrier" if self.is_carrier_down() => {
                 Err(failure("ConnectionError", "the carrier's service refuses connections"))
             }

@@ -249,6 +249,10 @@ impl CompletionHandler {
         let Some(target) = target.await? else { return Ok(()) };
         let LeasedWork::Activity(activity) = &target.work else { return Ok(()) };
         let guard = self.claim_lease(&target).await?;
+        let retry_for = match &response.failure_details {
+            Some(failure) => Box::pin(self.dispatcher.retry_for(hub, &target.key, failure)).await,
+            None => None,
+        };
         let limits = self.policy.get().limits;
         let (result, failure) = limits.limit_result(response.result, response.failure_details);
         if failure.is_some() {
@@ -263,6 +267,7 @@ impl CompletionHandler {
             failure,
             run_micros,
             time: None,
+            retry_for,
         });
         self.commit(guard, command).await?;
         self.dispatcher.limiter.free_lost_permit(hub, &target.key);

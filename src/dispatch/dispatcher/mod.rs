@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use durahub_proto::wire::TaskFailureDetails;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -18,17 +19,17 @@ use crate::clock::Clock;
 use crate::dispatch::history_cache::HistoryCache;
 use crate::dispatch::leader_terms::LeaderTerms;
 use crate::dispatch::limits::Limiter;
-use crate::dispatch::queue::{Assignment, Cause, Event, HubQueue};
+use crate::dispatch::queue::{Assignment, Cause, Event, HubQueue, WorkKey};
 use crate::dispatch::reporting::hub_metrics::HubMetrics;
 use crate::dispatch::reporting::item_spans::ItemSpans;
 use crate::dispatch::reporting::time_series::LOAD_INTERVAL;
-use crate::dispatch::work_item::is_current;
+use crate::dispatch::work_item::{is_current, read_name};
 use crate::dispatch::work_queues::WorkQueues;
 use crate::engine::{HubId, read};
 use crate::partition::Partitions;
 use crate::partition::state_machine::EngineView;
 use crate::partition::watch::InstanceWatchers;
-use crate::policy::PolicyHandle;
+use crate::policy::{PolicyHandle, retries};
 use crate::telemetry::spans::ItemOutcome;
 
 /// The dispatcher pauses after it has moved this many items to limit queues. A new limit can apply to a million waiting
@@ -97,6 +98,23 @@ impl Dispatcher {
         let _ = self.halted.subscribe().wait_for(|halted| !halted).await;
     }
 
+    /// Returns for how long a rule retries this failure of an activity, in nanoseconds.
+    pub(crate) async fn retry_for(
+        &self,
+        hub: HubId,
+        key: &WorkKey,
+        failure: &TaskFailureDetails,
+    ) -> Option<i64> {
+        // After a restart, a worker may bring a failure before the node knows the rule.
+        let limits = self.limiter.loaded_limits_of(hub).await.filter(|it| retries::has_rule(it))?;
+        // The rows of a new leader may lack the activity until it has caught up.
+        let partition = self.partitions.of(hub, key.instance());
+        if !self.terms.is_queue_complete(partition) {
+            let _ = partition.prepare_read().await;
+        }
+        retries::retry_for(&limits, &read_name(&self.partitions, hub, key)?, failure)
+    }
+
     /// Sets the gauges that show how many work items and worker streams there are.
     pub(crate) fn update_gauges(&self) {
         let now = self.clock.now();
@@ -105,9 +123,10 @@ impl Dispatcher {
             self.partitions.all().iter().filter(|it| self.terms.leading_term(it).is_some())
         {
             let stored = partition.try_read_stale(|rows| {
-                (read::held_counts(&EngineView(rows)), read::oldest_undoings(&EngineView(rows)))
+                let view = &EngineView(rows);
+                (read::held_counts(view), read::oldest_undoings(view), read::oldest_retries(view))
             });
-            let (held, undoings) = stored.unwrap_or_default();
+            let (held, undoings, retries) = stored.unwrap_or_default();
             for (hub, held) in held {
                 loads.entry(hub).and_modify(|load| load.held += held);
             }
@@ -116,6 +135,11 @@ impl Dispatcher {
                 self.queues.with_hub(hub, |_| ());
                 let load = loads.entry(hub).or_default();
                 load.longest_undoing = load.longest_undoing.max(now.saturating_sub(since));
+            }
+            for (hub, since) in retries {
+                self.queues.with_hub(hub, |_| ());
+                let load = loads.entry(hub).or_default();
+                load.longest_retry = load.longest_retry.max(now.saturating_sub(since));
             }
         }
         self.metrics.update_gauges(&Vec::from_iter(loads), now);

@@ -19,7 +19,7 @@ use crate::dispatch::work_item::{
     ItemOptions, ReadItem, TooLargeItem, read_http_caller, read_work_item,
 };
 use crate::engine::read::{ExpectedEvent, TurnEvents};
-use crate::engine::{HubId, InstanceSizes, read};
+use crate::engine::{Command, HubId, InstanceSizes, read};
 use crate::partition::state_machine::{EngineView, VersionGate as _};
 use crate::policy::message_sizes::FRAMING_BYTES;
 
@@ -65,6 +65,9 @@ impl Dispatcher {
             None => self.end_delivery(hub, &to, Cause::Done),
             Some(ReadItem::Postponed(time)) => self.end_delivery(hub, &to, Cause::Postponed(time)),
             Some(ReadItem::TooLarge(item)) => self.handle_too_large(hub, to, item),
+            Some(ReadItem::Withdrawn(command)) => {
+                tokio::spawn(self.clone().end_without_worker(hub, to, *command));
+            }
             Some(ReadItem::Ready(work, item)) => {
                 if limited.is_some_and(|limited| !self.limiter.use_permit(&to, limited)) {
                     return Err(HeldBack);
@@ -155,13 +158,20 @@ impl Dispatcher {
             hub = %hub_name, partition = %partition.id(), %instance, reason = item.reason,
             "the work item is too large for every worker and will fail"
         );
-        let command = partition.encode(*item.command, &InstanceSizes::DEFAULT);
+        self.clone().end_without_worker(hub, to, *item.command).await;
+    }
+
+    /// Proposes the command that ends an item which no worker gets.
+    async fn end_without_worker(self: Arc<Self>, hub: HubId, to: Assignment, command: Command) {
+        let instance = to.key.instance();
+        let partition = self.partitions.of(hub, instance);
+        let command = partition.encode(command, &InstanceSizes::DEFAULT);
         let cause = match partition.propose(command).await {
             Ok(_) => Cause::Done,
             Err(error) => {
                 tracing::warn!(
-                    hub = %hub_name, partition = %partition.id(), %instance, %error,
-                    "could not fail the work item that is too large; it will be tried again"
+                    hub = %self.metrics.hub_name(hub), partition = %partition.id(), %instance, %error,
+                    "could not fail the work item that no worker gets; it will be tried again"
                 );
                 Cause::DEFERRED
             }

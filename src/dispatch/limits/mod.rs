@@ -149,6 +149,14 @@ impl Limiter {
         self.is_used.load(Ordering::Acquire).then(|| self.limits.read().get(&hub).cloned())?
     }
 
+    /// Like [`Limiter::limits_of`], but waits while a starting node reads the limits.
+    pub(super) async fn loaded_limits_of(&self, hub: HubId) -> Option<Arc<WorkLimits>> {
+        while self.is_loading() {
+            tokio::time::sleep(keeper::REPEAT_PAUSE).await;
+        }
+        self.limits_of(hub)
+    }
+
     fn permits_of(&self, partition: &Partition) -> Option<Arc<PartitionPermits>> {
         self.permits.read().get(&partition.id().0).cloned()
     }

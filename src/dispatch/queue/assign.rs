@@ -62,6 +62,7 @@ impl HubQueue {
             let (least_busy, key, mut item) =
                 self.streams.take_next_item(kind, &mut self.waiting)?;
             item.end_pause();
+            self.streams.rotate_attempt(&key, &mut item);
             let wait_end = self.now.uptime + CREDIT_WAIT;
             match self.stream_with_session(&key, &item) {
                 Some(stream) if stream.is_free(kind) => {

@@ -28,6 +28,7 @@ impl HubQueue {
     /// Reserves the lease `id` of an item, so that the completion of a worker can be committed.
     pub(crate) fn claim(&mut self, key: &WorkKey, id: LeaseId) -> ClaimResult {
         self.streams.record_late_answer(id, self.now.uptime);
+        self.end_timed_out_run(key, id);
         // A late result still counts while no other worker has the item (R3.50).
         if self.item(key).is_some_and(|item| item.earlier().expired_lease == Some(id)) {
             self.restore_expired_lease(key);

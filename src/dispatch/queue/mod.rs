@@ -15,6 +15,7 @@
 //! | [`Leases`] | the items that workers have, and when each lease expires |
 //! | [`StreamTable`] | the workers: what they accept, their credit, and what they have begun |
 //! | [`Suspects`] | the items that may crash their worker |
+//! | [`TimedOutRuns`] | the earlier attempts of retried activities that still use a thread |
 //! | [`Sessions`] | the workers that keep an orchestrator in memory |
 //! | [`LeaseRules`] | what the length of a lease depends on: the settings, the limits, and the run times of each name |
 //! | [`SingleOperations`] | the entities that get one operation per batch |
@@ -25,6 +26,7 @@
 //! `docs/internals/dispatch.md` has the diagram.
 
 mod assign;
+mod attempts;
 mod completion;
 mod completion_parts;
 mod connections;
@@ -60,6 +62,7 @@ pub(crate) use self::time::{ClockReading, Uptime, WallTime};
 pub use self::waiting::WorkKind;
 pub(crate) use self::waiting::{COPIES_MAX, LimitQueueKey, WorkKey};
 
+use self::attempts::TimedOutRuns;
 use self::completion_parts::UnfinishedCompletions;
 use self::leases::{Afterwards, LeaseRules, Leases};
 use self::sessions::Sessions;
@@ -101,6 +104,7 @@ pub(crate) struct HubQueue {
     pub(crate) leases: Leases,
     pub(crate) streams: StreamTable,
     suspects: Suspects,
+    timed_out: TimedOutRuns,
     sessions: Sessions,
     pub(crate) single_operations: SingleOperations,
     parts: UnfinishedCompletions,
@@ -120,6 +124,7 @@ impl HubQueue {
             leases: Leases::default(),
             streams: StreamTable::default(),
             suspects: Suspects::default(),
+            timed_out: TimedOutRuns::default(),
             sessions: Sessions::default(),
             single_operations: SingleOperations::default(),
             parts: UnfinishedCompletions::default(),
@@ -145,7 +150,8 @@ impl HubQueue {
                 self.waiting.change(&key, |item| item.change_class(ready_key));
             }
         } else {
-            let item = self.new_item(key.kind(), ready_key, since);
+            let mut item = self.new_item(key.kind(), ready_key, since);
+            self.add_timed_out_runs(&key, &mut item);
             self.waiting.insert(key, item);
         }
     }
@@ -192,6 +198,7 @@ impl HubQueue {
 
     /// Ends the delivery of an activity whose worker may never answer, if it would otherwise keep a permit for ever.
     pub(crate) fn give_up(&mut self, key: &WorkKey) {
+        self.timed_out.forget(key);
         if let Some(lease) = self.leases.get(key)
             && lease.has_permit
         {

@@ -60,6 +60,7 @@ pub(crate) struct HubMeter {
     overdue: Gauge,
     held: Gauge,
     longest_undoing: Gauge,
+    longest_retry: Gauge,
     /// Metric handles for each kind of work.
     pub(crate) kinds: [KindMeter; WorkKind::COUNT],
     /// Recent measurements, for the dashboard.
@@ -131,6 +132,7 @@ impl HubMeter {
             overdue: gauge!(names::OVERDUE_ACTIVITIES, "hub" => hub.clone()),
             dropped_activities: counter!(names::ACTIVITIES_DROPPED, "hub" => hub.clone()),
             longest_undoing: gauge!(names::LONGEST_UNDOING, "hub" => hub.clone()),
+            longest_retry: gauge!(names::LONGEST_RETRY, "hub" => hub.clone()),
             held: gauge!(names::HELD_ORCHESTRATIONS, "hub" => hub.clone()),
             completed: ended("completed"),
             failed: ended("failed"),
@@ -181,6 +183,7 @@ impl HubMeter {
         self.set_harmful(&load.harmful);
         self.overdue.set(load.overdue as f64);
         self.longest_undoing.set(seconds(load.longest_undoing));
+        self.longest_retry.set(seconds(load.longest_retry));
         self.held.set(load.held as f64);
         for (kind, meter) in self.kinds.iter().enumerate() {
             let (ready, leased) = load.items[kind];

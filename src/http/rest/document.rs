@@ -107,7 +107,7 @@ fn describe(name: &str, is_in_path: bool) -> (Value, &'static str) {
             "Name of the schedule.",
         ),
         "kind" => (one_of(&LimitTarget::KINDS), "Kind of the limited work."),
-        "name" => (text, "Name of the limited work, in any case. `*` stands for any text."),
+        "name" => (text, "Name of the work, in any case. `*` stands for any text."),
         "only" => (text, "Returns only this name, with the causes of its errors."),
         "perTag" => (text, "Each value of this tag has its own limit."),
         "format" => (one_of(&["csv", "json"]), "Default: `json`."),

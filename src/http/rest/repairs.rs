@@ -8,7 +8,7 @@ use utoipa_axum::routes;
 use super::request::ApiRequest;
 use super::{Answer, Problem, Routes};
 use crate::api::actions::{ActionRequest, ResetOptions};
-use crate::api::changes::ControlStep;
+use crate::api::changes::{ControlStep, ResendActivities, ResentActivities};
 use crate::api::model::{ExecutionInfo, Items, RepairOptions, RepairPreview, StepRequest};
 
 pub(super) fn routes() -> Routes {
@@ -16,6 +16,7 @@ pub(super) fn routes() -> Routes {
         .routes(routes!(preview_repair))
         .routes(routes!(reset_orchestration))
         .routes(routes!(control_step))
+        .routes(routes!(resend_activities))
         .routes(routes!(list_executions))
 }
 
@@ -47,7 +48,7 @@ async fn reset_orchestration(request: ApiRequest) -> Result<StatusCode, Problem>
 
 /// Sends an open activity again, completes it or fails it, or fires a timer.
 ///
-/// For an activity that waits for its retry, `complete` and `fail` apply to the next attempt. `complete` for the failed step of a failed
+/// For an activity that waits for a retry of its code, `complete` and `fail` apply to the next attempt. `complete` for the failed step of a failed
 /// orchestration also rewinds the orchestration.
 #[utoipa::path(post, path = "/hubs/{hub}/orchestrations/{id}/steps/{step}/control", tag = "Orchestrations",
     request_body = StepRequest, responses((status = 204), (status = 200, body = RepairPreview, description = "A dry run.")))]
@@ -59,6 +60,16 @@ async fn control_step(request: ApiRequest) -> Result<Response, Problem> {
         return Ok(Json(Box::pin(hub.preview_step(&id, &step, &body)).await?).into_response());
     }
     Ok(request.apply_without_answer(ControlStep { id, step, request: body }).await?.into_response())
+}
+
+/// Begins the next attempt of each activity with this name that the server retries, and that is in a pause.
+///
+/// Limits still apply.
+#[utoipa::path(post, path = "/hubs/{hub}/activities/{name}/resend", tag = "Orchestrations",
+    responses((status = 200, body = ResentActivities)))]
+async fn resend_activities(request: ApiRequest) -> Answer<ResentActivities> {
+    let resend = ResendActivities { name: request.path.get("name").to_owned() };
+    Ok(Json(request.apply(resend).await?))
 }
 
 /// Lists the executions that rewinds and resets have replaced, and then the current one.

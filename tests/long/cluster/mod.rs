@@ -56,6 +56,7 @@ mod read_errors;
 mod refusals;
 mod repartition;
 mod retention;
+mod retries;
 mod runbook;
 mod upgrade;
 

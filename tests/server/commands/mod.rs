@@ -28,6 +28,7 @@ mod moving;
 mod progress;
 mod repairs;
 mod replacements;
+mod retries;
 mod rules_by_name;
 mod sagas;
 mod side_effects;

@@ -27,6 +27,7 @@ hub unfreeze                 | set_settings                       | /settings
 hub retention                | set_retention                      | /retention
 hub handler --on-cancel      | set_settings                       | /handler
 hub limit                    | list_limits                        | /limits
+hub resend                   | resend_activities                  | /resend?name=pay
 hub limit --concurrent       | put_limit                          | /limit-set
 hub limit --pause            | pause_limit                        | /limit-pause
 hub limit --resume           | resume_limit                       | /limit-resume?name=a

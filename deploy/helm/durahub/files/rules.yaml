@@ -208,6 +208,12 @@ groups:
         annotations:
           summary: "An instance of the task hub {{ $labels.hub }} has waited for its undoing for more than five minutes."
           runbook: "docs/alerts.md#durahubundoingslow"
+      - alert: DurahubActivityKeepsFailing
+        expr: max by (namespace, job, hub) (durahub_longest_retry_seconds) > 3600
+        labels: {severity: warning}
+        annotations:
+          summary: "The server has retried an activity of the task hub {{ $labels.hub }} for more than an hour."
+          runbook: "docs/alerts.md#durahubactivitykeepsfailing"
       - alert: DurahubActivityFails
         expr: |
           (sum by (namespace, job, hub, name) (increase(durahub_runs_failed_total{kind="activity"}[5m])) >= 10)

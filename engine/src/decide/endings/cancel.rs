@@ -54,7 +54,8 @@ pub(crate) fn withdraw_activities(
     for number in activities {
         let item = ActionKey { at: at.clone(), generation, number };
         if let Some(task) = read::task(plan.view, &item) {
-            cancel.unsent.push(task.task_id);
+            // An earlier attempt may have had an effect, so the handler must learn of a retried step.
+            cancel.unsent.extend(task.retry.is_none().then_some(task.task_id));
             plan.push(Event::TaskClosed { item });
         }
     }
@@ -144,9 +145,15 @@ impl Plan<'_> {
         children
     }
 
+    /// Lets no worker get the open activities. One in its pause is closed without a result, so the handler sees it as unknown.
     pub(crate) fn stop_activities(&mut self, at: &InstanceKey, generation: u64) {
         let mut activities = Vec::new();
         for (item, task) in TASKS.with((at, generation)).rows(self.view) {
+            if read::is_paused(self.view, &item, &task) {
+                self.clear_pause(&item, &task);
+                self.push(Event::TaskClosed { item });
+                continue;
+            }
             activities.push(item.number);
             self.push(Event::TaskOpened {
                 item,

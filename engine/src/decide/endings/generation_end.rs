@@ -236,6 +236,7 @@ fn inherited(old: InstanceRecord, ending: &Ending<'_>) -> InstanceRecord {
         awaits_consent: _,
         undone_with: _,
         keeps_activities: _,
+        retries_from: _,
         status: _,
         updated: _,
         completed: _,

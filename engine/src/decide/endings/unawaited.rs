@@ -26,6 +26,8 @@ impl Plan<'_> {
     ) -> Activities {
         let (view, generation) = (self.view, record.generation);
         let open = || TASKS.with((at, generation)).rows(view);
+        // No retry outlives its generation.
+        let lasting = || open().into_iter().filter(|(_, task)| task.retry.is_none()).collect();
         match ending {
             Ending::Result { end, .. } if end.orchestration_status() != Completed => {
                 self.close_activities(at, record);
@@ -33,9 +35,10 @@ impl Plan<'_> {
                     self.drop_unawaited(at, record);
                 }
             }
-            Ending::Result { .. } if record.keeps_activities => {}
+            Ending::Result { .. } if record.keeps_activities => self.drop_retried(at, record),
             Ending::ContinueAsNew if record.keeps_activities => {
-                return self.carry_activities(at, record, open());
+                self.drop_retried(at, record);
+                return self.carry_activities(at, record, lasting());
             }
             Ending::Result { .. } | Ending::ContinueAsNew => {
                 self.drop_activities(at, record, open(), false)
@@ -43,12 +46,17 @@ impl Plan<'_> {
             Ending::Replacement | Ending::RepeatedChild | Ending::NextRun
                 if has_left_activities(record) =>
             {
-                return open();
+                return lasting();
             }
             // A repair sends the open activities again.
             Ending::Replacement | Ending::RepeatedChild | Ending::NextRun | Ending::Repair => {}
         }
         Vec::new()
+    }
+
+    fn drop_retried(&mut self, at: &InstanceKey, record: &mut InstanceRecord) {
+        let retried = read::retried_tasks(self.view, at, record);
+        self.drop_activities(at, record, retried, false);
     }
 
     /// Deletes the open activities of the current generation.

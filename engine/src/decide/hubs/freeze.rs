@@ -65,6 +65,7 @@ fn changed_hub(command: &Command) -> Option<HubId> {
         | Command::DeleteSchedule(DeleteSchedule { at })
         | Command::AddRuns(AddRuns { at, .. }) => Some(at.hub),
         Command::Cancel(command) => Some(command.at.hub),
+        Command::EndPauses(command) => Some(command.hub),
         Command::DeleteEntity(command) => Some(command.at.hub),
         Command::ExpireEntities(command) => Some(command.hub),
         Command::ExpireRuns(command) => Some(command.hub),
@@ -76,6 +77,7 @@ fn changed_hub(command: &Command) -> Option<HubId> {
         | Command::CompleteTurn(_)
         | Command::FailTurn(_)
         | Command::WithdrawActivities(_)
+        | Command::WithdrawAttempt(_)
         | Command::HoldTurn(_)
         | Command::CompleteActivity(_)
         | Command::RecordLostDelivery(_)

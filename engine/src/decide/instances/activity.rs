@@ -19,11 +19,14 @@ pub(crate) fn complete_activity(plan: &mut Plan<'_>, command: CompleteActivity) 
     if task.is_carried {
         plan.close_carried(&item);
     }
-    plan.push(Event::TaskClosed { item });
+    plan.push(Event::TaskClosed { item: item.clone() });
 
     // The result of an activity can arrive after the end of the generation that scheduled the activity (R4.29).
-    if let Some(record) = read::head(plan.view, &at).filter(|it| it.generation == generation) {
-        plan.receive_result(&at, record, command.event(task.task_id, plan.stamp.now));
+    if let Some(record) = read::head(plan.view, &at).filter(|it| it.generation == generation)
+        && !plan.hold_failure_back(&item, &task, &record, &command)
+    {
+        let event = command.event(task.task_id, task.attempts(), plan.stamp.now);
+        plan.receive_result(&at, record, event);
     }
     plan.emit(EndedRuns::of_activity(at, task.name, command.run_micros, command.failure.as_ref()));
     Ok(Reply::Done)
@@ -41,8 +44,8 @@ pub(crate) fn record_lost_delivery(
 }
 
 impl CompleteActivity {
-    /// Encodes the history event of the result. `now` is the time of the command.
-    pub(crate) fn event(&self, task_scheduled_id: i32, now: i64) -> Bytes {
+    /// Encodes the history event of the result. `now` is the time of the command. See [`EventExtension::attempts`].
+    pub(crate) fn event(&self, task_scheduled_id: i32, attempts: u32, now: i64) -> Bytes {
         let event = match self.failure.clone() {
             None => EventType::TaskCompleted(wire::TaskCompletedEvent {
                 task_scheduled_id,
@@ -55,7 +58,7 @@ impl CompleteActivity {
         activity_result(
             self.time.unwrap_or(now),
             event,
-            EventExtension { run_micros: self.run_micros },
+            EventExtension { run_micros: self.run_micros, attempts },
         )
     }
 }

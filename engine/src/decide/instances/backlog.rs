@@ -294,8 +294,8 @@ fn has_row<V: Value>(
     is_wanted: fn(V) -> bool,
 ) -> bool {
     let mut is_found = false;
-    table.with((&first.at, first.generation)).from(first).visit(rows, |_, row| {
-        is_found = is_wanted(row);
+    table.with((&first.at, first.generation)).from(first).visit(rows, |item, row| {
+        is_found = item.first_number() >= first.number && is_wanted(row);
         continue_if(!is_found)
     });
     is_found

@@ -6,6 +6,7 @@
 //! - [`start`], [`earlier_runs`]: a new orchestration, whose id may have been in use;
 //! - [`turn`], [`actions`], [`sizes`], [`outgoing`]: the commit of a turn, and what its actions do;
 //! - [`activity`], [`timers`], [`children`]: the results of steps;
+//! - [`retries`]: failed activities that the server runs again;
 //! - [`raise_event`], [`send_event`], [`backlog`]: external events;
 //! - [`request_keys`], [`key_room`]: requests that count once;
 //! - [`suspend`]: a pause that an operator asks for;
@@ -21,6 +22,7 @@ pub(crate) mod key_room;
 pub(crate) mod outgoing;
 pub(crate) mod raise_event;
 pub(crate) mod request_keys;
+pub(crate) mod retries;
 pub(crate) mod send_event;
 pub(crate) mod sizes;
 pub(crate) mod start;

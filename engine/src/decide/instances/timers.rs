@@ -1,6 +1,6 @@
 //! `FireTimers` fires the timers that are due (contract section 4.6).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use durahub_proto::wire::history_event::EventType;
 use durahub_proto::wire::{self};
@@ -12,7 +12,7 @@ use crate::decide::entities::entity_queue::EntityUpdate;
 use crate::decide::entities::signal_entity::delete_request_ids;
 use crate::event::{NO_ID, history};
 use crate::reply::{CommandResult, Reply};
-use crate::state::tables::{DUE_TIMERS, TIMERS};
+use crate::state::tables::{DUE_TIMERS, TASKS, TIMERS};
 use crate::state::{ActionKey, InstanceKey, InstanceRecord, Operation, TimerKind, is_entity};
 use crate::{Effect, Event, read};
 
@@ -28,6 +28,41 @@ pub(crate) fn fire_timers(plan: &mut Plan<'_>, command: FireTimers) -> CommandRe
         false => due,
     };
     let due = due.limit(BATCH).keys(plan.view);
+    // The failures must come before their timers, and the rest of the command must see the changed rows.
+    match end_retries(plan, &due) {
+        true => plan.afterwards(|plan| fire_all(plan, command, due)),
+        false => fire_all(plan, command, due),
+    }
+    Ok(Reply::Done)
+}
+
+/// Ends the retries in the orchestrations whose own timers are due. Returns whether that has changed a row.
+fn end_retries(plan: &mut Plan<'_>, due: &[(i64, ActionKey)]) -> bool {
+    let view = plan.view;
+    let is_of_code =
+        |item: &ActionKey| TIMERS.get(view, item).is_some_and(|it| it.kind() == TimerKind::Timer);
+    let timers = due.iter().map(|(_, item)| item).filter(|it| is_of_code(it));
+    let mut has_changed = false;
+    for (at, generation) in BTreeSet::from_iter(timers.map(|it| (&it.at, it.generation))) {
+        // The timer itself is a pending step.
+        let Some(mut record) = read::active(view, at, generation).filter(|it| it.pending > 1)
+        else {
+            continue;
+        };
+        if TASKS.with((at, generation)).is_empty(view) {
+            continue;
+        }
+        let (old, next) = (record.retries_from, record.next_number);
+        plan.end_retries(at, &mut record, next);
+        if record.retries_from != old {
+            plan.push(Event::InstanceWritten { at: at.clone(), record: Box::new(record) });
+            has_changed = true;
+        }
+    }
+    has_changed
+}
+
+fn fire_all(plan: &mut Plan<'_>, command: FireTimers, due: Vec<(i64, ActionKey)>) {
     let more = due.len() == BATCH;
     let mut signals: BTreeMap<InstanceKey, Vec<Operation>> = BTreeMap::new();
     for (time, item) in due {
@@ -62,7 +97,6 @@ pub(crate) fn fire_timers(plan: &mut Plan<'_>, command: FireTimers) -> CommandRe
     if more {
         plan.emit(Effect::TimerSet { due: plan.clock });
     }
-    Ok(Reply::Done)
 }
 
 fn fire(plan: &mut Plan<'_>, item: &ActionKey, mut record: InstanceRecord) {
@@ -90,6 +124,7 @@ fn fire(plan: &mut Plan<'_>, item: &ActionKey, mut record: InstanceRecord) {
                 false => plan.add_to_inbox(&item.at, &mut record, event),
             }
         }
+        TimerKind::Retry => plan.end_pause(item, record),
         TimerKind::Backlog => plan.end_backlog_pause(&item.at, record),
     }
 }

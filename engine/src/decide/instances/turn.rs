@@ -14,7 +14,7 @@ use durahub_proto::wire::{self, OrchestrationStatus};
 use super::actions::{self, GenerationEnd, SortedActions};
 use super::send_event::NextRun;
 use super::sizes::IdLimit;
-use super::{backlog, sizes};
+use super::{backlog, retries, sizes};
 use crate::command::{CompleteTurn, FailTurn, Feature, HoldTurn, TurnId};
 use crate::decide::Plan;
 use crate::decide::endings::generation_end::Ending;
@@ -27,7 +27,7 @@ use crate::state::{
     TaskRecord, TimerKind, TimerRecord,
 };
 use crate::time::{nanos, timestamp};
-use crate::{Effect, Event, WorkClass, read};
+use crate::{Effect, Event, read};
 
 /// A completed history up to this size in bytes becomes one row. One row needs fewer writes than one row per turn, and
 /// compresses better. The number must not change, because it decides which rows a command in the log writes.
@@ -218,11 +218,20 @@ impl TurnCommit {
         match self.apply_termination(plan, answer) {
             Ok(sorted) => {
                 let ends = sorted.outcome.is_some();
+                let (received, first_step) = (self.appended.len(), self.record.next_number);
                 self.classify_timers(plan, &sorted);
                 for (id, action) in sorted.actions {
                     self.apply_action(plan, id, action, ends);
                 }
                 self.record.renewed_timers.clear();
+                // The first event is `orchestratorStarted`.
+                let events = &self.appended[1..received];
+                if !ends
+                    && let Some(next) =
+                        retries::overtaken_by_timer(events, first_step, self.record.next_number)
+                {
+                    plan.end_retries(&self.at, &mut self.record, next);
+                }
                 self.commit(plan, sorted.outcome);
             }
             Err(problem) => self.fail(plan, problem),
@@ -294,9 +303,7 @@ impl TurnCommit {
             scheduled: self.now,
             ..Default::default()
         };
-        let class = WorkClass::of_activity(&task, &self.record.tags);
-        plan.push(Event::TaskOpened { item: item.clone(), task: Box::new(task) });
-        plan.emit(Effect::ActivityReady { item, class });
+        plan.open_attempt(item, task, &self.record);
     }
 
     fn create_timer(&mut self, id: i32, action: wire::CreateTimerAction, ends: bool) {

@@ -1,6 +1,6 @@
 //! `ControlStep` lets an operator change one open activity or timer.
 //!
-//! An activity that waits for its retry has no open attempt. So the command stores the result for the attempt that the
+//! An activity that waits for a retry of its code has no open attempt. So the command stores the result for the attempt that the
 //! orchestrator requests when the timer of the retry fires. It never fires this timer, because a history cannot tell it from
 //! any other timer that follows a caught error.
 
@@ -18,7 +18,7 @@ use crate::state::tables::{TASKS, TIMERS};
 use crate::state::{
     InstanceKey, InstanceRecord, Intervention, NextAttempt, Request, TaskRecord, TimerKind,
 };
-use crate::{Effect, Event, WorkClass, read};
+use crate::{Effect, Event, read};
 
 pub(crate) fn control_step(plan: &mut Plan<'_>, command: ControlStep) -> CommandResult {
     let at = InstanceKey::new(command.hub, command.instance.clone());
@@ -80,6 +80,7 @@ fn fire_timer(
     let (item, timer) =
         timers.find(|(_, it)| it.kind() == TimerKind::Timer && it.timer_id == id)?;
     plan.push(Event::TimerCleared { item, due: timer.due });
+    plan.end_retries(at, record, record.next_number);
     let fired = wire::TimerFiredEvent { fire_at: timer.fire_at, timer_id: id };
     plan.add_event(at, record, EventType::TimerFired(fired));
     Some(())
@@ -93,19 +94,23 @@ fn change_activity(
     command: &ControlStep,
 ) -> Option<()> {
     let mut tasks = TASKS.with((at, record.generation)).rows(plan.view).into_iter();
-    let (item, task) = tasks.find(|(_, task)| task.task_id == id)?;
+    let (item, mut task) = tasks.find(|(_, task)| task.task_id == id)?;
     plan.emit(Effect::ActivityGivenUp { item: item.clone() });
-    plan.push(Event::TaskClosed { item });
+    plan.push(Event::TaskClosed { item: item.clone() });
+    plan.clear_pause(&item, &task);
     if command.control() == StepControl::Resend {
         // With a new key, the activity is a new work item, to which no lease and no pause applies.
-        let (item, class) = (record.next_key(at), WorkClass::of_activity(&task, &record.tags));
+        let item = match plan.has(Feature::ServerRetries) || item.is_later_attempt() {
+            true => item.next_attempt(),
+            false => record.next_key(at),
+        };
+        task.retry.iter_mut().for_each(|retry| retry.has_ended = false);
         let task = TaskRecord { scheduled: plan.stamp.now, lost_deliveries: 0, ..task };
-        plan.push(Event::TaskOpened { item: item.clone(), task: Box::new(task) });
-        plan.emit(Effect::ActivityReady { item, class });
+        plan.open_attempt(item, task, record);
     } else {
         let (result, failure) = (command.result.clone(), command.failure.clone());
         let result = CompleteActivity { result, failure, ..Default::default() };
-        plan.add_to_inbox(at, record, result.event(id, plan.stamp.now));
+        plan.add_to_inbox(at, record, result.event(id, task.failures(), plan.stamp.now));
     }
     Some(())
 }
@@ -153,8 +158,9 @@ impl TurnCommit {
         let Some(index) = self.due_attempts.iter().position(is_meant) else { return false };
         let NextAttempt { result, failure, .. } = self.due_attempts.remove(index);
         let control = if failure.is_some() { StepControl::Fail } else { StepControl::Complete };
-        self.results
-            .push(CompleteActivity { result, failure, ..Default::default() }.event(id, self.now));
+        self.results.push(
+            CompleteActivity { result, failure, ..Default::default() }.event(id, 0, self.now),
+        );
 
         let stored =
             read::events(plan.view, &self.at, self.record.generation, self.record.history_events);

@@ -54,6 +54,7 @@ pub(in crate::read) fn listed_excerpt(
         retry: retry.map(|it| RetriedStep {
             name: excerpt(&it.name).to_owned(),
             failure: root_cause(&it.failure),
+            progress: it.progress,
         }),
     };
     let state = wire::OrchestrationState {

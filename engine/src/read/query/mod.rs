@@ -15,7 +15,8 @@ use super::{
     ChildrenAnswer, CountByName, CountByNameAnswer, CountsAnswer, DetailsAnswer, EndState,
     EntityListFilter, EntityLock, EntitySlice, GetChildren, GetCompletedRun, GetCounts, GetDetails,
     GetJobs, GetParent, GetRequestKey, GetSchedules, HistoryPart, JobsAnswer, ListFilter,
-    ListSlice, OpenSteps, ParentAnswer, RequestKeyAnswer, TreeNode, TreeNodeRef,
+    ListRetries, ListSlice, OpenSteps, ParentAnswer, RequestKeyAnswer, RetriesAnswer, TreeNode,
+    TreeNodeRef,
 };
 use crate::repair::{GetNextAttempts, GetRepair, NextAttemptsAnswer, RepairAnswer};
 use crate::state::{InstanceKey, InstanceRecord, ListCursor};
@@ -48,7 +49,7 @@ struct Envelope {
     version: u32,
     #[prost(
         oneof = "AnyQuery",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23"
     )]
     query: Option<AnyQuery>,
 }
@@ -111,6 +112,7 @@ queries! {
     RequestKey(GetRequestKey) => RequestKeyAnswer, "20";
     CompletedRun(GetCompletedRun) => StateAnswer, "21";
     CountByName(CountByName) => CountByNameAnswer, "22";
+    Retries(ListRetries) => RetriesAnswer, "23";
 }
 
 impl AnyQuery {

@@ -4,10 +4,15 @@ use std::collections::BTreeSet;
 
 use super::EndingSimulation;
 use crate::InstanceRecord;
+use crate::command::Feature;
+use crate::tests::index_checks::check_retries;
 
 impl EndingSimulation {
     /// Compares each record with that of the last check.
     pub(super) fn check_changes(&mut self) {
+        if self.has(Feature::ServerRetries) {
+            self.partitions().for_each(|it| check_retries(self.rows(it)));
+        }
         let records = self.all_records();
         let earlier = std::mem::take(&mut self.state.records);
         for (instance, new) in &records {

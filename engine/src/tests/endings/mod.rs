@@ -40,6 +40,7 @@ fn every_orchestration_ends_in_the_right_order() {
         ("undoing", 200),
         ("repair", 200),
         ("stale turn", 100),
+        ("retry", 100),
     ];
     run_cases("DURAHUB_ENDINGS_SEED", 400, &required, |seed| {
         let mut simulation = EndingSimulation::with_seed(seed, command_set_of(seed));

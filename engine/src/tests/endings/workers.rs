@@ -6,10 +6,10 @@ use durahub_proto::wire::orchestrator_action::OrchestratorActionType as Action;
 use durahub_proto::wire::send_entity_message_action::EntityMessageType;
 use durahub_proto::wire::{self, OrchestrationStatus};
 
-use super::{ENTITY, EndingSimulation, SECOND};
+use super::{ENTITY, EndingSimulation, HUB, SECOND};
 use crate::command::{
-    CompleteActivity, CompleteBatch, CompleteTurn, FailTurn, Feature, HoldTurn, TurnId,
-    WithdrawActivities,
+    CompleteActivity, CompleteBatch, CompleteTurn, EndPauses, FailTurn, Feature, HoldTurn, TurnId,
+    WithdrawActivities, WithdrawAttempt,
 };
 use crate::event::failure;
 use crate::state::tables::TASKS;
@@ -142,8 +142,12 @@ impl EndingSimulation {
         }
     }
 
+    /// No worker gets an activity in its pause.
     pub(super) fn open_activities(&self) -> Vec<ActionKey> {
-        self.partitions().flat_map(|it| TASKS.with(()).keys(self.rows(it))).collect()
+        let all = self.partitions().flat_map(|it| TASKS.with(()).rows(self.rows(it)));
+        all.filter(|(item, task)| !read::is_paused(self.rows_of(&item.at.instance), item, task))
+            .map(|(item, _)| item)
+            .collect()
     }
 
     /// Completes an activity, repeats an old result, or reports that no worker has received an activity.
@@ -169,7 +173,33 @@ impl EndingSimulation {
     pub(super) fn complete_activity(&mut self, item: &ActionKey) {
         let failure = self.random.one_in(4).then(|| failure("Oops", "the step has failed"));
         let result = CompleteActivity { task: task_id(item), failure, ..Default::default() };
+        if self.has(Feature::ServerRetries) && !self.is_draining && !self.random.one_in(3) {
+            return self.fail_under_rule(item);
+        }
         let _ = self.request(&item.at.instance, Command::CompleteActivity(result));
+    }
+
+    /// A rule retries the failure. The leader may withdraw the attempt instead, and an operator may end the pause.
+    fn fail_under_rule(&mut self, item: &ActionKey) {
+        let (instance, task) = (&item.at.instance, task_id(item));
+        let withdraw = Command::WithdrawAttempt(WithdrawAttempt { task: task.clone() });
+        if self.random.one_in(2) && self.request(instance, withdraw).is_ok() {
+            return;
+        }
+        let result = CompleteActivity {
+            task,
+            failure: Some(failure("ConnectionError", "the bank is down")),
+            retry_for: Some(*self.random.pick(&[30 * SECOND, i64::MAX])),
+            ..Default::default()
+        };
+        let _ = self.request(instance, Command::CompleteActivity(result));
+        if read::task(self.rows_of(instance), &item.next_attempt()).is_some() {
+            self.counts.add("retry", 1);
+        }
+        if self.random.one_in(3) {
+            let tasks = vec![task_id(&item.next_attempt())];
+            let _ = self.request(instance, Command::EndPauses(EndPauses { hub: HUB, tasks }));
+        }
     }
 
     /// Returns whether the entity had operations.

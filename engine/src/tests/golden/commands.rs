@@ -196,6 +196,7 @@ pub(crate) fn table() -> Vec<Entry> {
     entries.extend(super::requests::commands());
     entries.extend(super::search::commands());
     entries.extend(super::cancels::commands());
+    entries.extend(super::retries::commands());
     entries
 }
 

@@ -120,6 +120,7 @@ pub(crate) fn records() -> Vec<Entry> {
         ..Default::default()
     };
     let details = DetailsAnswer {
+        retries: Vec::new(),
         record: Some(Default::default()),
         entity: Some(Default::default()),
         waiting: vec!["w".into()],
@@ -145,7 +146,7 @@ pub(crate) fn records() -> Vec<Entry> {
         ),
         record(skipped, &["0a0161 1003"]),
         record(progress, &["0a050805120161 1001 1802 2003 2a050a01611003"]),
-        record(EventExtension { run_micros: Some(1500) }, &["80b518dc0b"]),
+        record(EventExtension { run_micros: Some(1500), ..Default::default() }, &["80b518dc0b"]),
         record(range, &["0801 1002"]),
         record(filter, &["1001 5a0161 620176 6a0145 7001 7a0408011002 8001959a97ece39fe7cb17"]),
         record(ListSlice { extended_filter: true, ..Default::default() }, &["2801"]),

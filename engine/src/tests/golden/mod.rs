@@ -28,6 +28,7 @@ mod records;
 mod repair_options;
 mod repairs;
 mod requests;
+mod retries;
 mod schedules;
 mod search;
 mod source;
@@ -107,6 +108,7 @@ fn tables() -> Vec<Entry> {
         search::records(),
         cancels::records(),
         undoing::records(),
+        retries::records(),
     ];
     tables.into_iter().flatten().collect()
 }

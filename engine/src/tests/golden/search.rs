@@ -41,7 +41,7 @@ pub(super) fn records() -> Vec<Entry> {
             },
             &["0a0161 120162 1a021200"],
         ),
-        record(RetriedStep { name: "a".into(), failure: Default::default() }, &["0a0161 1200"]),
+        record(RetriedStep { name: "a".into(), ..Default::default() }, &["0a0161 1200"]),
     ]
 }
 

@@ -355,6 +355,7 @@ impl Program {
             failure: None,
             run_micros: None,
             time: None,
+            retry_for: None,
         };
         self.accepted.push(Command::CompleteActivity(again));
         let is_current = self.generation(&item.at.instance) == item.generation;

@@ -79,6 +79,12 @@ pub(crate) fn parse_time(seconds: &str) -> ScriptResult<prost_types::Timestamp> 
 }
 
 /// Parses tags such as `a=1,b=2`. A tag without `=` has its name as its value.
+/// Reads the number of a step. `0.2` is the second attempt of the activity `0`.
+pub(crate) fn parse_attempt(text: &str) -> ScriptResult<u64> {
+    let (number, attempt) = text.split_once('.').unwrap_or((text, "1"));
+    Ok(number.parse::<u64>()? + (attempt.parse::<u64>()? - 1) * crate::ActionKey::ATTEMPT)
+}
+
 pub(crate) fn parse_tags(list: &str) -> BTreeMap<String, String> {
     let tags = list.split(',').map(|tag| tag.split_once('=').unwrap_or((tag, tag)));
     tags.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()

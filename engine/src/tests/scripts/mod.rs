@@ -33,7 +33,7 @@ use bytes::Bytes;
 use durahub_proto::{Text, wire};
 use goldenscript::Context;
 
-use self::arguments::{Arguments, parse_response, parse_statuses, parse_tags};
+use self::arguments::{Arguments, parse_attempt, parse_response, parse_statuses, parse_tags};
 pub(super) use self::show::show_brief;
 use self::show::{is_for_counting, show_effect, show_event, show_state};
 use super::builders::{key, raise_event, resume, rewind, start, suspend, terminate};
@@ -177,7 +177,7 @@ impl goldenscript::Runner for ScriptPartition {
                 let current = head.ok_or("no such instance")?.generation;
                 let generation =
                     args.number("generation")?.map_or(current, |it| self.generation(it));
-                let number = args.next()?.parse()?;
+                let number = parse_attempt(&args.next()?)?;
                 let failure = (command.name == "fail").then(|| {
                     crate::event::failure("Oops", args.value("message").unwrap_or_default())
                 });
@@ -189,6 +189,7 @@ impl goldenscript::Runner for ScriptPartition {
                     failure,
                     run_micros: None,
                     time: None,
+                    retry_for: args.number::<i64>("retry-for")?.map(|it| it * SECOND),
                 };
                 Ok(self.propose(Command::CompleteActivity(complete)))
             }
@@ -201,6 +202,21 @@ impl goldenscript::Runner for ScriptPartition {
                 let lost_deliveries = args.next()?.parse()?;
                 let record = command::RecordLostDelivery { task, lost_deliveries };
                 Ok(self.propose(Command::RecordLostDelivery(record)))
+            }
+
+            // Commands of operators and leaders for one attempt.
+            "end-pause" | "withdraw-attempt" => {
+                let instance = args.next()?;
+                let head = read::head(&self.partition.rows, &key(&instance));
+                let generation = head.ok_or("no such instance")?.generation;
+                let number = parse_attempt(&args.next()?)?;
+                let task = command::TaskId { hub: HUB, instance, generation, number };
+                Ok(self.propose(match command.name.as_str() {
+                    "end-pause" => {
+                        Command::EndPauses(command::EndPauses { hub: HUB, tasks: vec![task] })
+                    }
+                    _ => Command::WithdrawAttempt(command::WithdrawAttempt { task }),
+                }))
             }
 
             // Commands of the partition's leader.

@@ -134,9 +134,19 @@ fn show_retention(hub: &HubRecord) -> String {
     )
 }
 
+/// Formats the key of a step. `o1/0.2` is the second attempt of `o1/0`.
+fn item(item: &ActionKey) -> String {
+    let first = format!("{}/{}", item.at.instance, item.first_number());
+    match item.number / ActionKey::ATTEMPT {
+        // The timer of a backlog has the highest number.
+        _ if item.number == u64::MAX => format!("{}/{}", item.at.instance, item.number),
+        0 => first,
+        earlier => format!("{first}.{}", earlier + 1),
+    }
+}
+
 /// Formats an engine event. Returns `None` for events that test scripts do not show.
 pub(crate) fn show_event(event: &Event) -> Option<String> {
-    let item = |item: &ActionKey| format!("{}/{}", item.at.instance, item.number);
     let later = |later: &bool| if *later { ", its rows are swept later" } else { "" };
     Some(match event {
         Event::HubCreated { name, hub } => format!("hub {name} is {}", hub.id),
@@ -286,7 +296,7 @@ pub(crate) fn show_effect(effect: &Effect) -> String {
         }
         Effect::HoldEnded { at } => format!("hold ended: {}", at.instance),
         Effect::ActivityReady { item, class } => {
-            format!("activity ready: {}/{} {}", item.at.instance, item.number, show_class(class))
+            format!("activity ready: {} {}", self::item(item), show_class(class))
         }
         Effect::EntityReady { at, class } => {
             format!("entity ready: {} {}", at.instance, class.name)

@@ -7,11 +7,11 @@ use toml::Value;
 
 use super::entries::{Entry, EntryName, Section};
 use super::schedule_options::{SCHEDULE_OPTIONS, ScheduleOption};
-use super::values::{Shape, is_same_key, text_of};
+use super::values::{Shape, is_same_key, text_of, texts_of};
 use crate::engine::state::EndRules;
 use crate::input::choice;
 use crate::policy::hub_settings::{self, FROZEN, HUB_SETTINGS};
-use crate::policy::limit_options::{COUNT, LIMIT_OPTIONS, LimitOption, RATE};
+use crate::policy::limit_options::{COUNT, LIMIT_OPTIONS, LimitOption, RATE, TEXTS, list};
 use crate::policy::{handlers, idle_entities};
 
 pub(super) const TASK_HUB: &str = "task_hub";
@@ -56,6 +56,7 @@ pub(super) static OPTIONS: LazyLock<Vec<FileOption>> = LazyLock::new(|| {
     for option in LIMIT_OPTIONS {
         let shape = match option.value_name {
             COUNT | RATE => Shape::Number,
+            TEXTS => Shape::Texts,
             _ => Shape::Duration,
         };
         for kind in option.kinds {
@@ -105,6 +106,9 @@ impl FileOption {
         match self.place {
             Place::Limit(option) => {
                 let text = (option.get)(entry.limits.get(tag)?)?;
+                if self.shape == Shape::Texts {
+                    return list(&text).ok().map(Value::from);
+                }
                 let number =
                     text.parse().map(Value::Integer).or_else(|_| text.parse().map(Value::Float));
                 Some(number.unwrap_or(Value::String(text)))
@@ -140,7 +144,13 @@ impl FileOption {
             Place::Undoes => set_undoes(entry, at, &text_of(value)?),
             Place::Limit(option) => {
                 let limit = entry.limits.entry(tag.to_owned()).or_insert_with(|| target(at, tag));
-                (option.set)(limit, &text_of(value)?)?;
+                let text = match value {
+                    Value::Array(_) if self.shape == Shape::Texts => {
+                        serde_json::json!(texts_of(value)?).to_string()
+                    }
+                    _ => text_of(value)?,
+                };
+                (option.set)(limit, &text)?;
                 match limit.is_paused() {
                     true => {
                         Err("0 is a pause, and a file has none; use `durahub hub limit --pause`"

@@ -297,9 +297,9 @@ impl Reader<'_> {
 fn warning(option: &FileOption, entry: &Entry, text: &str) -> Option<String> {
     let key = option.key.as_str();
     match option.shape {
-        _ if matches!(key, "timeout" | "deadline") && choice::is(text, OFF) => Some(format!(
-            "with off, the {key} of a pattern still applies; for none at all, write never"
-        )),
+        _ if matches!(key, "timeout" | "deadline" | "retry_for") && choice::is(text, OFF) => Some(
+            format!("with off, the {key} of a pattern still applies; for none at all, write never"),
+        ),
         Shape::Duration | Shape::Durations => duration::warning(text),
         Shape::Time => {
             let spec = cron::normalize(entry.schedule.clone()?).ok()?;

@@ -1,4 +1,5 @@
-//! Joins the attempts of a step. In the history, each attempt and each timer between two attempts is a step of its own.
+//! Joins the attempts of a step that the code retries. In the history, each attempt and each timer between two attempts is a step of
+//! its own.
 
 use std::borrow::Cow;
 
@@ -32,7 +33,13 @@ impl<'a> JoinedStep<'a> {
     }
 
     pub(crate) fn attempts(&self) -> usize {
-        self.parts.iter().filter(|it| it.kind == self.whole.kind).count()
+        let calls = self.parts.iter().filter(|it| it.kind == self.whole.kind);
+        calls.map(|it| it.attempts.unwrap_or(1) as usize).sum()
+    }
+
+    /// Whether the code or the server has retried the step.
+    pub(crate) fn is_retried(&self) -> bool {
+        self.attempts() > 1 || self.parts.len() > 1 || self.whole.server_retries.is_some()
     }
 
     pub(crate) fn last_failure(&self) -> Option<&'a Step> {

@@ -225,6 +225,7 @@ impl HubView {
             let earlier = earlier.ok_or_else(missing)?;
             // The inbox belongs to the current execution.
             details.waiting.clear();
+            details.retries.clear();
             record = InstanceRecord {
                 generation: earlier.generation,
                 execution_id: earlier.execution_id,
@@ -264,6 +265,9 @@ impl HubView {
         // The rest comes from the inbox and the record. It can change, so it is not cached.
         if !run.inbox.is_empty() {
             Arc::make_mut(&mut run.summary).add_inbox(&run.inbox);
+        }
+        if !details.retries.is_empty() {
+            Arc::make_mut(&mut run.summary).add_retries(details.retries);
         }
         if let Some(reset_at) = run.ended_at
             && !run.status.has_ended()

@@ -1,5 +1,6 @@
 //! Turns history events into steps. A step joins the event that begins some work with the event that ends it.
 
+use std::collections::HashMap;
 use std::hash::BuildHasher as _;
 
 use bytes::Bytes;
@@ -10,9 +11,10 @@ use prost::Message as _;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::api::model::{StepAction, Time, excerpt};
+use crate::api::model::{ServerRetries, StepAction, Time, excerpt};
 use crate::dispatch::reporting::unknown_names::is_refusal;
 use crate::engine::EventExtension;
+use crate::engine::read::RetriedActivity;
 use crate::engine::repair::{self, Pairing, StepChange, StepOutline};
 
 /// Kind of a step.
@@ -99,6 +101,12 @@ pub(crate) struct Step {
     #[serde(default)]
     pub(crate) is_dropped: bool,
     pub(crate) error_type: Option<String>,
+    /// For an ended activity that the server has retried: the number of its attempts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) attempts: Option<u32>,
+    /// For an open activity that the server retries.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) server_retries: Option<Box<ServerRetries>>,
     /// Whether the step has failed because its worker did not know the name.
     #[serde(skip)]
     pub(crate) is_refused: bool,
@@ -185,6 +193,8 @@ impl HistorySummary {
                     waits_for_limit: false,
                     is_dropped: false,
                     error_type: None,
+                    attempts: None,
+                    server_retries: None,
                     is_refused: false,
                     input_bytes: bytes,
                     output_bytes: None,
@@ -210,9 +220,9 @@ impl HistorySummary {
                 step.error_type = failure.map(|failure| excerpt(&failure.error_type).to_owned());
                 (step.ended_at, step.output_bytes) = (Some(time), bytes);
                 step.last_event = Some(index);
-                if let Ok(EventExtension { run_micros: Some(micros) }) =
-                    EventExtension::decode(&encoded[..])
-                {
+                let extension = EventExtension::decode(&encoded[..]).unwrap_or_default();
+                step.attempts = Some(extension.attempts).filter(|count| *count > 0);
+                if let Some(micros) = extension.run_micros {
                     let started = Time(time.0.saturating_sub_unsigned(micros.saturating_mul(1000)));
                     step.started_at = Some(started.max(step.scheduled_at));
                 }
@@ -234,6 +244,18 @@ impl HistorySummary {
             step.state =
                 if step.started_at.is_some() { StepState::Completed } else { StepState::Unneeded };
             step.ended_at = Some(time);
+        }
+    }
+
+    /// Gives the open activities their failed attempts.
+    pub(super) fn add_retries(&mut self, retries: Vec<RetriedActivity>) {
+        let mut retries =
+            HashMap::<_, _>::from_iter(retries.into_iter().map(|it| (it.task_id, it)));
+        let is_open = |it: &&mut Step| it.kind == StepKind::Activity && it.state == StepState::Open;
+        for step in self.steps.iter_mut().filter(is_open) {
+            step.server_retries = retries
+                .remove(&step.event_id)
+                .map(|it| Box::new(ServerRetries::of(it.progress, &it.failure.error_type)));
         }
     }
 

@@ -4,7 +4,10 @@
 //! so it would be the first choice for ever. So an item that comes back goes to each worker with free capacity once, before
 //! any worker gets it again.
 
+use std::hash::BuildHasher as _;
 use std::sync::Arc;
+
+use foldhash::quality::FixedState;
 
 use super::{StreamId, StreamState, StreamTable};
 use crate::dispatch::queue::leases::Lease;
@@ -145,6 +148,23 @@ impl StreamTable {
         item.earlier_mut().has_asked_for_credit = true;
         self.credit.wanted.extend(untried.into_iter().map(|id| (id, kind)));
         None
+    }
+
+    /// Lets the attempts of a retried activity go to each worker in turn. A worker that fails them at once, for example because
+    /// it lacks the name, would always be the least busy one.
+    pub(crate) fn rotate_attempt(&self, key: &WorkKey, item: &mut QueuedItem) {
+        let attempts = key.earlier_attempts() as usize;
+        if attempts == 0 || !item.earlier().tried.is_empty() {
+            return;
+        }
+        let able = self.all().filter(|it| self.is_candidate(it, key.kind(), &item.ready_key));
+        let mut others: Vec<_> = able.map(|it| it.id).collect();
+        if others.len() > 1 {
+            // Activities that fail together begin with different workers.
+            let first = FixedState::default().hash_one(key.first_attempt()) as usize % others.len();
+            others.remove((first + attempts) % others.len());
+            item.earlier_mut().tried = others;
+        }
     }
 
     /// Records that the stream of a lease has had the item. Returns whether all workers with free capacity have had it.

@@ -168,6 +168,7 @@ fn durahub(page: &Page, hub: &str, change: &Change) -> Option<String> {
             .option("on-cancel", &it.on_cancel)
             .option("on-failure", &it.on_failure)
             .option("undoes", it.undoes.map(|undoes| if undoes { "yes" } else { "no" })),
+        Change::Resend(it) => CommandLine::new("hub resend", &[hub]).option("activity", [&it.name]),
         Change::CreateHub => CommandLine::new("hub create", &[hub]),
         Change::DeleteHub => CommandLine::new("hub delete", &[hub]).flag("yes", true),
         Change::Settings { values, .. } => {
@@ -353,6 +354,7 @@ fn rest_request(api: &Link, hub: &str, change: &Change) -> (&'static str, Link, 
             }
         }
         Change::Handlers(it) => ("PATCH", hub.join("settings"), json!(it.clone().into_settings())),
+        Change::Resend(it) => post(hub.join("activities").join(&it.name).join("resend")),
         Change::CreateHub => ("PUT", hub, Value::Null),
         Change::DeleteHub => ("DELETE", hub, Value::Null),
         Change::Settings { values, .. } => ("PATCH", hub.join("settings"), json!(values)),

@@ -89,7 +89,7 @@ pub(super) async fn form(
             )
         }
         Change::Limit { target, change } => {
-            let (verb, body) = limit::form(&hub().await?, target, *change, values).await?;
+            let (verb, body) = limit::form(&hub().await?, target, change, values).await?;
             let object = match (target.name(), change) {
                 ("", LimitChange::Pause) => "a name".to_owned(),
                 ("", _) => "a limit".to_owned(),
@@ -97,6 +97,10 @@ pub(super) async fn form(
                 (name, _) => format!("the limit of {name}"),
             };
             new(verb, &object, body)
+        }
+        Change::Resend(it) => {
+            let text = "Each activity with this name that waits for its next attempt runs now. Limits still apply.";
+            new("Resend", &it.name, effect(text))
         }
         Change::Handlers(it) => {
             let body = handler::form(&hub().await?, &it.orchestration, values).await?;

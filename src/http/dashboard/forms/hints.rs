@@ -67,7 +67,7 @@ async fn meaning(page: &Page, change: &Change, warnings: &mut Vec<String>) -> Op
             None
         }
         Change::Limit { target, change } => {
-            let uncounted = Box::pin(hub().await?.preview_limit(target, *change)).await;
+            let uncounted = Box::pin(hub().await?.preview_limit(target, change)).await;
             warnings.push(uncounted.ok()??.to_string());
             None
         }

@@ -64,7 +64,7 @@ pub(super) fn edited(stored: &Limit, values: &Parameters) -> Result<LimitChange,
 pub(super) async fn form(
     hub: &HubView,
     target: &LimitTarget,
-    change: LimitChange,
+    change: &LimitChange,
     values: &mut Parameters,
 ) -> Result<(&'static str, Markup), Status> {
     let (stored, is_new) = (hub.limit(target).await?, target.name().is_empty());
@@ -107,6 +107,10 @@ pub(super) async fn form(
                 div.columns {
                     (optional(values, "timeout", "An activity times out after", "that of a pattern, or never"))
                     (optional(values, "batch", "Operations in an entity batch", "100"))
+                }
+                div.columns {
+                    (optional(values, "retry-for", "A failed activity is retried for", "that of a pattern, or never"))
+                    (optional(values, "retry-except", "Except errors that contain", "such as CardDeclined"))
                 }
                 (optional(values, "deadline", "An orchestration is cancelled after", "that of a pattern, or never"))
             };

@@ -29,13 +29,13 @@ use super::parts::text::sentence;
 use crate::api::Call;
 use crate::api::changes::{
     CallEntity, CallRequest, Change, ChangeSchedule, ControlStep, DeleteEntity, InstanceAction,
-    Operation as _, SignalRequest, StartInstance, StartRequest,
+    Operation as _, ResendActivities, SignalRequest, StartInstance, StartRequest,
 };
 use crate::api::handlers::HandlerChange;
 use crate::api::hub_settings::HUB_SETTINGS;
 use crate::api::model::{
-    Action, ClusterChange, InstanceStatus, JobRequest, JobState, LimitChange, ScheduleChange,
-    ServerScheduleChange, StepAction, StepRequest, Time,
+    Action, ClusterChange, InstanceStatus, ItemKind, JobRequest, JobState, LimitChange,
+    ScheduleChange, ServerScheduleChange, StepAction, StepRequest, Time,
 };
 use crate::http::parameters::Parameters;
 use crate::http::rest::ProblemType;
@@ -175,6 +175,10 @@ async fn apply(page: &Page, hub: &str, change: Change) -> Result<Option<Link>, S
             let entity = links.instance(&call.id);
             entity.with("call", caller.apply(call, hub).await?.output.call_id)
         }
+        Change::Resend(resend) => match caller.apply(resend, hub).await?.no_effect {
+            Some(reason) => return Err(Status::failed_precondition(reason)),
+            None => return Ok(None),
+        },
         Change::CreateJob(job) => {
             links.section(Section::Jobs).join(caller.apply(job, hub).await?.output.number)
         }
@@ -195,7 +199,7 @@ async fn apply(page: &Page, hub: &str, change: Change) -> Result<Option<Link>, S
         }
         Change::Limit { target, change } => {
             let preview = async {
-                caller.open(Call::ViewTaskHub, hub).await?.preview_limit(&target, change).await
+                caller.open(Call::ViewTaskHub, hub).await?.preview_limit(&target, &change).await
             };
             // The change itself reports each error.
             let uncounted = Box::pin(preview).await.unwrap_or_default();
@@ -310,6 +314,7 @@ fn change_of(name: &str, values: &Parameters, times: &TimeReader) -> Result<Chan
             Change::JobState { number: values.number("job")?, state: JobState::Running }
         }
         "stop-job" => Change::JobState { number: values.number("job")?, state: JobState::Stopped },
+        "resend" => Change::Resend(ResendActivities { name: text("name") }),
         "handler" => handler::change_of(values),
         "create-hub" => Change::CreateHub,
         "delete-hub" => Change::DeleteHub,
@@ -402,6 +407,7 @@ fn origin(page: &Page, hub: &str, change: &Change) -> Link {
         Change::Limit { .. } | Change::Handlers(_) => links.section(Section::Limits),
         Change::CreateHub => links.root("/hubs"),
         Change::DeleteHub | Change::Settings { .. } => links.of_hub(hub).overview(),
+        Change::Resend(it) => links.health_of(ItemKind::Activity, &it.name),
         Change::Cluster(_) => links.section(Section::Cluster),
     }
 }
@@ -411,6 +417,7 @@ pub(super) fn confirmation(form: &str) -> &'static str {
     match form {
         "handler" => "The handlers were set.",
         "step" => "The step was changed.",
+        "resend" => "The activities run again now.",
         "delete-entity" | "purge-entity" => "The entity was deleted.",
         "signal" | "pause-schedule" | "resume-schedule" | "delete-schedule" => {
             "The signal was sent to the entity."

@@ -7,7 +7,7 @@ use maud::{Markup, html};
 
 use crate::api::Call;
 use crate::api::handlers::Handlers;
-use crate::api::limit_options::time_or_never_text;
+use crate::api::limit_options::{list_text, retry_time_text, time_or_never_text};
 use crate::api::model::{HubView, Limit};
 use crate::http::dashboard::page::{Page, PageResult};
 use crate::http::dashboard::parts::text::{count, name, number};
@@ -125,6 +125,12 @@ pub(crate) fn describe(limit: &Limit) -> String {
         limit.settings.per_second.map(|rate| format!("{rate} per second")),
         limit.settings.lease_milliseconds.map(|it| format!("lease {}", time(it))),
         limit.settings.timeout_milliseconds.map(|it| format!("timeout {}", time_or_never_text(it))),
+        limit.settings.retry_for_milliseconds.map(|it| match it {
+            1.. => format!("retried for {}", retry_time_text(it)),
+            _ => format!("retried {}", retry_time_text(it)),
+        }),
+        list_text(&limit.settings.retry_except)
+            .map(|it| format!("not retried after {}", name(&it))),
         limit
             .settings
             .deadline_milliseconds

@@ -11,8 +11,9 @@ use crate::api::instances::filter::{KEYS, with_fixed_times, with_utc_times};
 use crate::api::model::{
     Action, Failure, HubView, Instance, InstancePage, InstanceStatus, Time, entity_name,
 };
-use crate::http::dashboard::links::{Links, Section};
+use crate::http::dashboard::links::Section;
 use crate::http::dashboard::page::{Content, Page, PageResult, Reply, redirect};
+use crate::http::dashboard::parts::attention::retry_text;
 use crate::http::dashboard::parts::text::{
     capitalize, duration, error_name, exact_time, instances, name, relative_time, sentence, shorten,
 };
@@ -259,13 +260,13 @@ fn rows(page: &Page, instances: &[Instance]) -> Markup {
                 th.status { "Status" } th.name { "Name" } th.instance { "Id" } th.created { "Created" }
                 th.number { "Duration" } th { "Details" }
             } }
-            tbody { @for instance in instances { (row(&page.links, instance, can_select)) } }
+            tbody { @for instance in instances { (row(page, instance, can_select)) } }
         }
     }
 }
 
-fn row(links: &Links, instance: &Instance, can_select: bool) -> Markup {
-    let id = quote(&instance.instance_id);
+fn row(page: &Page, instance: &Instance, can_select: bool) -> Markup {
+    let (links, id) = (&page.links, quote(&instance.instance_id));
     html! {
         tr data-key=(id) {
             @if can_select {
@@ -281,12 +282,12 @@ fn row(links: &Links, instance: &Instance, can_select: bool) -> Markup {
             td.instance { (instance_link(links, &instance.instance_id)) }
             td.created { (relative_time(instance.created_at)) }
             td.number { (duration(instance.completed_at.unwrap_or_else(Time::now).since(instance.created_at))) }
-            td.details { (details(instance)) }
+            td.details { (details(page, instance)) }
         }
     }
 }
 
-fn details(instance: &Instance) -> Markup {
+fn details(page: &Page, instance: &Instance) -> Markup {
     let error = |failure: &Failure| {
         html! {
             span.bad { (error_name(&failure.error_type)) }
@@ -300,7 +301,11 @@ fn details(instance: &Instance) -> Markup {
             @if instance.custom_status.is_some() { " · " }
         }
         @if let Some(retrying) = &instance.retrying {
-            "Retrying " b { (name(&retrying.step)) } " after " (error(&retrying.failure))
+            @if let Some(retries) = &retrying.server_retries {
+                b { (name(&retrying.step)) } " " (retry_text(page, retries))
+            } @else {
+                "Retrying " b { (name(&retrying.step)) } " after " (error(&retrying.failure))
+            }
             @if let Some(status) = &instance.custom_status { span.muted { " · " (status) } }
         } @else if let Some(failure) = &instance.failure {
             (error(failure))

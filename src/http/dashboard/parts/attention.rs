@@ -5,9 +5,12 @@ use maud::{Markup, html};
 
 use super::text::{bytes, count, name, number, rough_duration};
 use crate::api::Call;
-use crate::api::model::{Cluster, HubProblem, ItemKind, NameHealth, RefusedName, Time};
+use crate::api::model::{
+    Cluster, HubProblem, ItemKind, MINUTE, NameHealth, RefusedName, ServerRetries, Time,
+};
 use crate::http::dashboard::links::{Link, Section};
 use crate::http::dashboard::page::Page;
+use crate::input::words::quote;
 use crate::telemetry::health::Phase;
 
 /// Number of lines that are visible at once, and number of lines after a click.
@@ -21,8 +24,8 @@ struct Line {
     text: String,
     /// The label and the target.
     link: Option<(String, Link)>,
-    /// The form that pauses the work.
-    pause: Option<Link>,
+    /// The labels and the links of the forms that help.
+    forms: Vec<(&'static str, Link)>,
 }
 
 /// Returns the lines, the worst first. `stale` contains the partitions that the page has read without a quorum.
@@ -47,7 +50,7 @@ pub(crate) async fn lines(page: &Page, stale: &[u32]) -> Markup {
     lines.extend(of_cluster.into_iter().map(|text| Line {
         text,
         link: to_cluster.clone(),
-        pause: None,
+        forms: Vec::new(),
     }));
     if page.may(Call::ViewTaskHub)
         && let Some(hub) = caller.backend.api.known_view(&page.links.hub)
@@ -55,12 +58,12 @@ pub(crate) async fn lines(page: &Page, stale: &[u32]) -> Markup {
         let problems = hub.problems(|name| caller.may(Call::ViewTaskHub, name)).await;
         lines.extend(problems.iter().take(LINES_MAX).map(|problem| describe(page, problem)));
     }
-    let show = |Line { text, link, pause }: &Line| {
+    let show = |Line { text, link, forms }: &Line| {
         html! {
             p data-key=(identity(&page.links.hub, text)) {
                 i.symbol.warning {} span { (text) }
                 @if let Some((label, link)) = link { a href=(link) { (label) " ›" } }
-                @if let Some(form) = pause { a href=(form) data-dialog { "Pause…" } }
+                @for (label, form) in forms { a href=(form) data-dialog { (label) } }
                 button.quiet.script-only data-dismiss title="Hide for an hour" aria-label="Hide for an hour" { "×" }
             }
         }
@@ -153,11 +156,26 @@ pub(crate) fn refusal(refused: &RefusedName) -> String {
 /// The sentence about a name that fails or has become slow.
 pub(crate) fn trouble(page: &Page, health: &NameHealth) -> Option<String> {
     let (text, since) = health.trouble()?;
-    let since = jiff::Timestamp::from_nanosecond(since.0.into())
-        .ok()?
-        .to_zoned_datetime(page.times.zone.clone());
     let paused = if health.is_paused { " It is paused." } else { "" };
-    Some(format!("{} {text} since {}.{paused}", name(&health.name), since.strftime("%H:%M %Z")))
+    Some(format!("{} {text} since {}.{paused}", name(&health.name), time_of_day(page, since)))
+}
+
+/// The rest of the sentence about an activity that the server retries.
+pub(crate) fn retry_text(page: &Page, retries: &ServerRetries) -> String {
+    retries.describe(&time_of_day(page, retries.since))
+}
+
+/// A time in the user's zone. One that is older than a day also has its date.
+fn time_of_day(page: &Page, time: Time) -> String {
+    let format = if time.age() < 24 * 60 * MINUTE { "%H:%M %Z" } else { "%Y-%m-%d %H:%M %Z" };
+    let instant = jiff::Timestamp::from_nanosecond(time.0.into()).unwrap_or_default();
+    instant.to_zoned_datetime(page.times.zone.clone()).strftime(format).to_string()
+}
+
+/// `None` if the user cannot resend exactly this name.
+pub(crate) fn resend_link(page: &Page, activity: &str) -> Option<Link> {
+    let is_allowed = page.may(Call::ResendActivities) && !activity.contains('*');
+    is_allowed.then(|| page.links.page("resend").with("name", activity))
 }
 
 /// `None` if the user cannot pause exactly this name.
@@ -189,12 +207,25 @@ fn harm(items: &HarmfulItems) -> String {
 fn describe(page: &Page, problem: &HubProblem) -> Line {
     let links = &page.links;
     let mut link = Some(("Workers".to_owned(), links.section(Section::Workers)));
-    let mut pause = None;
+    let mut forms = Vec::new();
     let text = match problem {
         HubProblem::Troubled(it) => {
             link = Some(("Details".to_owned(), links.health_of(it.kind, &it.name)));
-            pause = pause_link(page, it);
+            forms.extend(pause_link(page, it).map(|form| ("Pause…", form)));
             trouble(page, it).unwrap_or_default()
+        }
+        HubProblem::LongRetries(it) => {
+            let filter = format!("step:{} retrying:yes", quote(&it.name));
+            link = Some(("Retrying instances".to_owned(), links.list(&filter)));
+            forms.extend(resend_link(page, &it.name).map(|form| ("Resend…", form)));
+            let [one, many] = ["activity has", "activities have"]
+                .map(|words| format!("{} {words}", name(&it.name)));
+            format!(
+                "{}{} kept failing for up to {}. The server still retries.",
+                if it.has_more { "At least " } else { "" },
+                count(it.count, &one, &many),
+                rough_duration(it.since.age())
+            )
         }
         HubProblem::Frozen => {
             link = None;
@@ -301,7 +332,7 @@ fn describe(page: &Page, problem: &HubProblem) -> Line {
             format!("A {client} asked for task hub {}, which does not exist.{similar}", name(hub))
         }
     };
-    Line { text, link, pause }
+    Line { text, link, forms }
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use crate::api::model::{HubView, ItemKind, NameHealth, RunPoint};
 use crate::http::dashboard::links::{Link, Links, Section};
 use crate::http::dashboard::page::{Page, PageResult};
 use crate::http::dashboard::pages::limits::{handler_table, limit_table};
-use crate::http::dashboard::parts::attention::{pause_link, trouble};
+use crate::http::dashboard::parts::attention::{pause_link, resend_link, trouble};
 use crate::http::dashboard::parts::chart::{Chart, percentiles};
 use crate::http::dashboard::parts::text::{count, duration, minute, name, number, relative_time};
 use crate::http::dashboard::parts::{
@@ -37,12 +37,17 @@ pub(crate) async fn show(page: Arc<Page>, hub: HubView) -> PageResult {
         );
     };
     let (workers, rules) = (workers(&page, &hub, it).await, rules(&page, &hub, it).await);
+    let may_be_retried = kind == ItemKind::Activity && it.is_exact() && hub.has_retry_rule();
+    let resend = resend_link(&page, &it.name).filter(|_| may_be_retried);
     page.live(&it.name, html! {
         section #head {
             (back)
             div.title {
                 h1 { (name(&it.name)) } span.muted { (kind.limit_name()) } (badges(it))
-                @if let Some(link) = pause_link(&page, it) { div.actions { (form_button(&link, "Pause…")) } }
+                div.actions {
+                    @if let Some(link) = resend { (form_button(&link, "Resend…")) }
+                    @if let Some(link) = pause_link(&page, it) { (form_button(&link, "Pause…")) }
+                }
             }
         }
         section #headline { (headline(&page, it)) }

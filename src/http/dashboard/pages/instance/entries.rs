@@ -25,7 +25,7 @@ pub(super) fn has_filter(page: &Page) -> bool {
 
 pub(super) fn matches_filter(page: &Page, step: &JoinedStep<'_>) -> bool {
     let has_state = match page.query.get("only") {
-        "failed" => step.last_failure().is_some(),
+        "failed" => step.last_failure().is_some() || step.is_retried(),
         "open" => matches!(step.whole.state, StepState::Open | StepState::Queued),
         _ => true,
     };

@@ -24,7 +24,7 @@ use crate::api::model::{
 };
 use crate::http::dashboard::links::Section;
 use crate::http::dashboard::page::{Page, PageResult, redirect};
-use crate::http::dashboard::parts::attention::refusal;
+use crate::http::dashboard::parts::attention::{refusal, retry_text};
 use crate::http::dashboard::parts::payload::{causes, failure, payload};
 use crate::http::dashboard::parts::text::{
     bytes, count, duration, error_name, exact_time, name, relative_time, shorten,
@@ -222,7 +222,10 @@ async fn headline(
                 _ => Vec::new(),
             };
             (
-                if matches!(first, Some(WaitingFor::Worker | WaitingFor::Rollback)) {
+                if matches!(
+                    first,
+                    Some(WaitingFor::Worker | WaitingFor::Rollback | WaitingFor::Retry)
+                ) {
                     "warning"
                 } else {
                     instance.status.name()
@@ -340,12 +343,14 @@ async fn step_panel(page: &Page, hub: &HubView) -> Result<Markup, Status> {
         @if step.is_dropped { p { "The orchestration has not awaited this activity. It has run only if a worker had it before it was dropped." } }
         dl.facts {
             dt { "State" } dd { (state_name(&step)) " " (repairs::interventions(&step)) }
+            @if let Some(attempts) = step.attempts { dt { "Attempts" } dd { (attempts) } }
+            @if let Some(retries) = &step.server_retries { dt { "Retries" } dd { "It " (retry_text(page, retries)) } }
             @if let Some(worker) = &step.worker { dt { "Worker" } dd { (name(worker)) } }
             @if let Some(target) = &step.instance_id { dt { "Instance" } dd { (instance_link(&page.links, target)) } }
             (time_fact("Began", Some(step.scheduled_at)))
             (time_fact("Due", step.due_at))
             @if let Some(started) = step.started_at {
-                dt { "Waited" } dd { (duration(started.since(step.scheduled_at))) }
+                dt { @if step.attempts.is_some() || step.server_retries.is_some() { "Earlier attempts" } @else { "Waited" } } dd { (duration(started.since(step.scheduled_at))) }
                 dt { @if step.kind == StepKind::Lock { "Held" } @else { "Ran" } }
                 dd { (duration(step.ended_at.unwrap_or_else(Time::now).since(started))) }
             }
@@ -376,6 +381,7 @@ fn kind_name(kind: StepKind) -> &'static str {
 /// What an open step is doing.
 #[derive(Clone, Copy)]
 enum OpenState {
+    WaitsForRetry,
     WaitsForLimit,
     WaitsForWorker,
     /// A timer, or a lock that is not granted yet.
@@ -388,6 +394,9 @@ enum OpenState {
 impl OpenState {
     fn of(step: &Step) -> OpenState {
         match step.kind {
+            _ if step.server_retries.as_ref().is_some_and(|it| it.next_attempt_at.is_some()) => {
+                OpenState::WaitsForRetry
+            }
             _ if step.waits_for_limit => OpenState::WaitsForLimit,
             _ if step.waits_for_worker => OpenState::WaitsForWorker,
             StepKind::Lock if step.started_at.is_some() => OpenState::HoldsLock,
@@ -399,6 +408,7 @@ impl OpenState {
 
     fn name(self) -> &'static str {
         match self {
+            OpenState::WaitsForRetry => "waiting for its next attempt",
             OpenState::WaitsForLimit => "waiting for a limit",
             OpenState::WaitsForWorker => "waiting for a worker",
             OpenState::Waits => "waiting",
@@ -410,7 +420,10 @@ impl OpenState {
 
     fn class(self) -> &'static str {
         match self {
-            OpenState::WaitsForLimit | OpenState::WaitsForWorker | OpenState::Waits => "pending",
+            OpenState::WaitsForRetry
+            | OpenState::WaitsForLimit
+            | OpenState::WaitsForWorker
+            | OpenState::Waits => "pending",
             OpenState::HoldsLock | OpenState::Runs | OpenState::Unknown => "running",
         }
     }

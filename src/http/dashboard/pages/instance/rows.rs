@@ -234,7 +234,7 @@ impl Tree<'_> {
     async fn add_group(&mut self, owner: &Owner<'_>, mut group: Entry<'_>, depth: usize) {
         let (key, now) = (format!("{}.g{}", owner.key, group[0].parts[0].number), self.now);
         let mut steps: Vec<&Step> = group.iter().map(|it| &*it.whole).collect();
-        let retried = group.iter().filter(|it| it.parts.len() > 1).count();
+        let retried = group.iter().filter(|it| it.is_retried()).count();
         let time = |step: &Step| step.ended_at.unwrap_or(now).since(step.scheduled_at);
         let with_state = |state| steps.iter().filter(|step| step.state == state).count();
         let (failed, open) = (with_state(StepState::Failed), with_state(StepState::Open));
@@ -275,6 +275,7 @@ impl Tree<'_> {
             (
                 Some(whole.number) != owner.failed_step,
                 whole.state != StepState::Failed,
+                whole.server_retries.is_none(),
                 Reverse(time(whole)),
             )
         });

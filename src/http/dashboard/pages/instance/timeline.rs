@@ -8,9 +8,10 @@ use super::rows::{self, RowContent, StepRow};
 use super::{entries, kind_name, repairs, state_class, state_name};
 use crate::api::model::{Execution, HubView, Step, StepKind, StepState, Time};
 use crate::http::dashboard::page::Page;
+use crate::http::dashboard::parts::attention::retry_text;
 use crate::http::dashboard::parts::symbol;
 use crate::http::dashboard::parts::text::{
-    duration, error_name, name, relative_time, rough_duration, shorten,
+    count, duration, error_name, name, relative_time, rough_duration, shorten,
 };
 
 /// Minimum width of a bar, in percent of the axis.
@@ -172,11 +173,15 @@ fn step_row(page: &Page, row: &StepRow, indent: &Markup, axis: &Axis, now: Time)
 
 /// The most important fact about a step besides its name.
 fn note(page: &Page, step: &Step, end: Time) -> Markup {
-    let wait =
-        step.started_at.map(|started| (started.since(step.scheduled_at), end.since(started)));
+    // Before its last attempt, a retried activity has not only waited.
+    let started = step.started_at.filter(|_| step.attempts.is_none());
+    let wait = started.map(|started| (started.since(step.scheduled_at), end.since(started)));
     html! {
         @if let Some(id) = &step.instance_id { a.id href=(page.links.instance(id)) { (shorten(id, 24)) } " " }
-        @if let Some(error) = &step.error_type {
+        @if let Some(attempts @ 2..) = step.attempts { (count(attempts, "attempt", "attempts")) " " }
+        @if let Some(retries) = &step.server_retries {
+            span.bad { (retry_text(page, retries)) }
+        } @else if let Some(error) = &step.error_type {
             span.bad { (error_name(error)) }
         } @else if let Some(worker) = &step.worker {
             "on " (name(worker))

@@ -1,0 +1,73 @@
+//! What the engine stores about an activity that the server retries.
+
+use durahub_proto::wire;
+
+use super::ActionKey;
+
+/// In nanoseconds. The pauses decide the results of stored commands, so other numbers need a new `Feature`.
+const FIRST_PAUSE: i64 = 1_000_000_000;
+/// With its jitter, this pause lasts up to five minutes.
+const LONGEST_PAUSE: i64 = 240 * FIRST_PAUSE;
+
+/// The part of a task's record for its failed attempts. The orchestration has seen none of them.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Retry {
+    /// Number of the failed attempts.
+    #[prost(uint32, tag = "1")]
+    pub failures: u32,
+    /// Time of the first failure, in nanoseconds since the Unix epoch.
+    #[prost(int64, tag = "2")]
+    pub since: i64,
+    /// The error of the last failed attempt.
+    #[prost(message, required, tag = "3")]
+    pub failure: wire::TaskFailureDetails,
+    /// Whether a timer has ended the retries after this attempt became ready. No worker gets it then, but a result still counts.
+    #[prost(bool, tag = "4")]
+    pub has_ended: bool,
+}
+
+/// The value of a row in the index of retried activities.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub(crate) struct IndexedRetry {
+    /// [`ActionKey::number`] of the current attempt.
+    #[prost(uint64, tag = "1")]
+    pub(crate) number: u64,
+    #[prost(string, tag = "2")]
+    pub(crate) name: String,
+}
+
+/// Each attempt has a key of its own, so a late or repeated result cannot count for the next one. The upper half of the number
+/// counts the attempts. So the lower half names the activity, and the later attempts of a generation are its last rows.
+impl ActionKey {
+    /// What each further attempt adds to the number.
+    #[doc(hidden)]
+    pub const ATTEMPT: u64 = 1 << 32;
+
+    pub(crate) fn first_number(&self) -> u64 {
+        self.number % Self::ATTEMPT
+    }
+
+    pub(crate) fn is_later_attempt(&self) -> bool {
+        self.number >= Self::ATTEMPT
+    }
+
+    pub(crate) fn next_attempt(&self) -> ActionKey {
+        ActionKey { number: self.number.wrapping_add(Self::ATTEMPT), ..self.clone() }
+    }
+}
+
+impl Retry {
+    /// The pause after a number of failures, without its jitter. It doubles with each failure.
+    pub(crate) fn shortest_pause(failures: u32) -> i64 {
+        LONGEST_PAUSE.min(FIRST_PAUSE << failures.saturating_sub(1).min(16))
+    }
+
+    pub(crate) fn longest_jitter(failures: u32) -> i64 {
+        Retry::shortest_pause(failures) / 4
+    }
+
+    /// Returns the fields of the activity's key in the index. They are the same for all attempts.
+    pub(crate) fn index_key(&self, item: &ActionKey) -> (u32, i64, ActionKey) {
+        (item.at.hub, self.since, ActionKey { number: item.first_number(), ..item.clone() })
+    }
+}

@@ -1,0 +1,172 @@
+//! The activities that the server retries: what people see of them, and how an operator ends their pauses.
+
+use std::collections::BTreeMap;
+
+use durahub_proto::own;
+use futures::future::try_join_all;
+use serde::{Deserialize, Serialize};
+use tonic::Status;
+use utoipa::ToSchema;
+
+use super::waiting_reasons::time_in_text;
+use crate::api::model::{HubView, MINUTE, Time, short_error_type};
+use crate::api::{Api, propose, read_partition};
+use crate::clock::rough_duration;
+use crate::engine::command::{EndPauses, Feature};
+use crate::engine::read::{self, ListRetries, RetriedStep, RetryProgress};
+use crate::engine::state::NamePattern;
+use crate::engine::{Command, HubId};
+use crate::partition::state_machine::{EngineView, Partition, VersionGate as _};
+use crate::policy::retries::has_rule;
+
+/// An activity is a problem after it has failed for this time. The alert `DurahubActivityKeepsFailing` has the same time.
+const LONG_RETRY: i64 = 60 * MINUTE;
+
+/// How far the server has come with the retries of an activity.
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct ServerRetries {
+    /// Number of the failed attempts.
+    pub(crate) failures: u32,
+    /// Time of the first failure.
+    pub(crate) since: Time,
+    /// End of the pause. Null while the next attempt waits for a worker, or runs.
+    pub(crate) next_attempt_at: Option<Time>,
+    /// Type of the last attempt's innermost error.
+    pub(crate) error_type: String,
+    /// The same for people. The wording can change.
+    pub(crate) text: String,
+}
+
+impl ServerRetries {
+    pub(crate) fn of(progress: RetryProgress, error_type: &str) -> ServerRetries {
+        let mut retries = ServerRetries {
+            failures: progress.failures,
+            since: Time(progress.since),
+            next_attempt_at: progress.next_attempt.map(Time),
+            error_type: error_type.to_owned(),
+            text: String::new(),
+        };
+        retries.text = retries.describe(&time_in_text(&retries.since.into()));
+        retries
+    }
+
+    /// `None` if a policy in the code retries the step.
+    pub(crate) fn of_step(step: &RetriedStep) -> Option<ServerRetries> {
+        Some(ServerRetries::of(step.progress?, &step.failure.error_type))
+    }
+
+    /// Returns a text such as "has failed 14 times since 02:10 (ConnectionError); next attempt in 3 min".
+    pub(crate) fn describe(&self, since: &str) -> String {
+        let mut text = match self.failures {
+            1 => format!("has failed once, at {since}"),
+            count => format!("has failed {count} times since {since}"),
+        };
+        if !self.error_type.is_empty() {
+            text += &format!(" ({})", short_error_type(&self.error_type));
+        }
+        if let Some(next) = self.next_attempt_at {
+            text += &format!("; next attempt in {}", rough_duration(next.since(Time::now())));
+        }
+        text
+    }
+}
+
+impl From<ServerRetries> for own::ServerRetries {
+    fn from(it: ServerRetries) -> own::ServerRetries {
+        own::ServerRetries {
+            failures: it.failures,
+            since: Some(it.since.into()),
+            next_attempt: it.next_attempt_at.map(Into::into),
+            text: it.text,
+        }
+    }
+}
+
+/// The activities of one name that have failed for a long time.
+#[derive(Clone, Debug)]
+pub(crate) struct LongRetries {
+    pub(crate) name: String,
+    pub(crate) count: u64,
+    /// Whether there may be more than `count`.
+    pub(crate) has_more: bool,
+    /// The oldest first failure.
+    pub(crate) since: Time,
+}
+
+impl HubView {
+    /// Whether a limit of the task hub lets the server retry activities.
+    pub(crate) fn has_retry_rule(&self) -> bool {
+        let metadata = &self.api.0.metadata;
+        let limits =
+            metadata.read_stale(|rows| read::work_limits(&EngineView(rows)).remove(&self.id));
+        limits.is_some_and(|it| has_rule(&it))
+    }
+
+    /// Returns the names whose activities have failed for a long time, the oldest first. Reads one page of each partition.
+    pub(crate) async fn long_retries(&self) -> Result<Vec<LongRetries>, Status> {
+        let query = ListRetries { hub: self.id, through: Time::now().0 - LONG_RETRY, after: None };
+        let reads = self.api.0.partitions.all().iter().map(|it| read_partition(it, query.clone()));
+        let pages = try_join_all(reads).await?;
+        let has_more = pages.iter().any(|page| page.has_more);
+        let mut names = BTreeMap::<String, LongRetries>::new();
+        for activity in pages.into_iter().flat_map(|page| page.activities) {
+            let since = Time(activity.since);
+            let key = activity.name.to_lowercase();
+            let first = LongRetries { name: activity.name, count: 0, has_more, since };
+            let of_name = names.entry(key).or_insert(first);
+            of_name.count += 1;
+            of_name.since = of_name.since.min(since);
+        }
+        let mut names: Vec<_> = names.into_values().collect();
+        names.sort_by_key(|it| it.since);
+        Ok(names)
+    }
+}
+
+impl Api {
+    /// Ends the pauses of the retried activities whose name matches a pattern. Returns their number.
+    pub(crate) async fn resend_activities(&self, hub: HubId, name: &str) -> Result<u64, Status> {
+        self.limits().check_name("name", name).map_err(Status::invalid_argument)?;
+        if name.is_empty() {
+            return Err(Status::invalid_argument(
+                "name: is empty; set it to the name of an activity, or to a pattern such as *",
+            ));
+        }
+        // Until then, no activity is retried, and older nodes do not know the query.
+        if !self.0.metadata.supports(Feature::ServerRetries) {
+            return Ok(0);
+        }
+        let (pattern, partitions) = (name.to_lowercase(), self.0.partitions.all());
+        let sent = partitions.iter().map(|it| end_pauses(it, hub, NamePattern(&pattern)));
+        let count = try_join_all(sent).await?.into_iter().sum();
+        let hub = self.0.dispatch.hub_name(hub);
+        tracing::info!(%hub, name, count, "an operator has ended the pauses of retried activities");
+        Ok(count)
+    }
+}
+
+/// An activity keeps its place in the list, so one that fails again at once gets no second attempt.
+async fn end_pauses(
+    partition: &Partition,
+    hub: HubId,
+    name: NamePattern<'_>,
+) -> Result<u64, Status> {
+    let (mut count, mut after) = (0, None);
+    loop {
+        let page = read_partition(partition, ListRetries { hub, through: i64::MAX, after }).await?;
+        let paused = page
+            .activities
+            .iter()
+            .filter(|it| it.is_paused && name.matches(&it.name.to_lowercase()));
+        let tasks: Vec<_> = paused.map(|it| it.task.clone()).collect();
+        count += tasks.len() as u64;
+        if !tasks.is_empty() {
+            propose(partition, Command::EndPauses(EndPauses { hub, tasks })).await?;
+        }
+        if !page.has_more {
+            return Ok(count);
+        }
+        after = page.activities.last().cloned();
+    }
+}

@@ -1,0 +1,44 @@
+//! `durahub hub resend`: ends the pauses of the activities that the server retries.
+
+use clap::Args;
+use durahub_proto::own;
+use durahub_proto::own::retry_service_client::RetryServiceClient;
+use serde_json::json;
+
+use super::connect::{Output, ServerArgs};
+use super::failure::{Failure, Reason};
+use super::hub_name::HubFlag;
+use super::output;
+
+#[derive(Args, Debug)]
+pub(super) struct ResendArgs {
+    /// Name of the task hub.
+    hub: Option<String>,
+    /// Name of the activities. * stands for any text, and case does not matter.
+    #[arg(long, value_name = "NAME")]
+    activity: String,
+}
+
+pub(super) async fn run(
+    server: &ServerArgs,
+    flag: &HubFlag,
+    args: ResendArgs,
+) -> anyhow::Result<()> {
+    let hub = flag.select(server, args.hub)?;
+    let mut rpc = RetryServiceClient::new(server.connect(Some(&hub)).await?);
+    let request = own::ResendActivitiesRequest { name: args.activity.clone() };
+    let count = rpc.resend_activities(request).await.map_err(Failure::from)?.into_inner().count;
+    if count == 0 {
+        let text = format!(
+            "no activity with the name {} waits for its next attempt, so nothing has changed; \
+             `durahub instance list retrying:yes` lists the retries",
+            output::escape_controls(&args.activity)
+        );
+        Failure::new(Reason::Unchanged, text).unless(server.idempotent)?;
+    }
+    match server.output {
+        Output::Json => output::print_json(&json!({ "count": count })),
+        Output::Table if count == 1 => output::print("1 activity runs again now\n"),
+        Output::Table => output::print(&format!("{count} activities run again now\n")),
+    }
+}
