@@ -5,7 +5,7 @@ package main
 import (
 	"errors"
 	"fmt"
-	"sync"
+	"os"
 
 	"github.com/microsoft/durabletask-go/task"
 )
@@ -22,26 +22,19 @@ type Parcel struct {
 	Item string `json:"item"`
 }
 
-var (
-	attempts     = map[string]int{}
-	attemptsLock sync.Mutex
-)
-
-func countAttempt(key string) int {
-	attemptsLock.Lock()
-	defer attemptsLock.Unlock()
-	attempts[key]++
-	return attempts[key]
-}
+var errCardDeclined = errors.New("CardDeclined")
 
 func charge(ctx task.ActivityContext) (any, error) {
 	var payment Payment
 	if err := ctx.GetInput(&payment); err != nil {
 		return nil, err
 	}
-	if payment.Card == "flaky" && countAttempt(payment.Key) < 3 {
+	if _, err := os.Stat("bank-is-down"); err == nil {
 		fmt.Println("The bank does not answer.")
 		return nil, errors.New("the bank does not answer")
+	}
+	if payment.Card == "expired" {
+		return nil, fmt.Errorf("%w: the card has expired", errCardDeclined)
 	}
 	fmt.Printf("Charged $%d.\n", payment.Amount)
 	return nil, nil

@@ -17,15 +17,6 @@ type Purchase struct {
 	Card   string `json:"card"`
 }
 
-func callWithRetry(ctx *task.OrchestrationContext, activity string, input any) task.Task {
-	retry := task.WithActivityRetryPolicy(&task.RetryPolicy{
-		MaxAttempts:          5,
-		InitialRetryInterval: time.Second,
-		BackoffCoefficient:   2,
-	})
-	return ctx.CallActivity(activity, task.WithActivityInput(input), retry)
-}
-
 func order(ctx *task.OrchestrationContext) (any, error) {
 	var purchase Purchase
 	if err := ctx.GetInput(&purchase); err != nil {
@@ -33,15 +24,16 @@ func order(ctx *task.OrchestrationContext) (any, error) {
 	}
 	key := fmt.Sprintf("%s-%d", ctx.ID, ctx.CurrentTimeUtc.UnixMilli())
 	payment := Payment{key, purchase.Amount, purchase.Card}
-	if err := callWithRetry(ctx, "charge", payment).Await(nil); err != nil {
+	if err := ctx.CallActivity("charge", task.WithActivityInput(payment)).Await(nil); err != nil {
 		return nil, err
 	}
 
 	if purchase.Amount >= 1000 && !isApproved(ctx) {
-		return "refunded", callWithRetry(ctx, "refund", payment).Await(nil)
+		return "refunded", ctx.CallActivity("refund", task.WithActivityInput(payment)).Await(nil)
 	}
 
-	return "shipped", callWithRetry(ctx, "ship", Parcel{key, purchase.Item}).Await(nil)
+	parcel := Parcel{key, purchase.Item}
+	return "shipped", ctx.CallActivity("ship", task.WithActivityInput(parcel)).Await(nil)
 }
 
 func isApproved(ctx *task.OrchestrationContext) bool {
@@ -63,7 +55,7 @@ func undoOrder(ctx *task.OrchestrationContext) (any, error) {
 	// Even a failed attempt may have taken the money. All attempts have one key.
 	for _, step := range order.Steps {
 		if step.Name == "charge" {
-			if err := callWithRetry(ctx, "refund", step.Input).Await(nil); err != nil {
+			if err := ctx.CallActivity("refund", task.WithActivityInput(step.Input)).Await(nil); err != nil {
 				return nil, err
 			}
 			break

@@ -61,7 +61,7 @@ func notify(ctx *task.OrchestrationContext) (any, error) {
 	if err := ctx.CallActivity("send_sms", input, policy).Await(nil); err == nil {
 		return "sent by SMS", nil
 	}
-	return "sent by mail", ctx.CallActivity("send_mail", input, policy).Await(nil)
+	return "sent by mail", ctx.CallActivity("send_mail", input).Await(nil)
 }
 
 func review(ctx *task.OrchestrationContext) (any, error) {
@@ -105,7 +105,7 @@ func trip(ctx *task.OrchestrationContext) (any, error) {
 
 func releaseAll(ctx *task.OrchestrationContext, attempted []string) error {
 	for i := len(attempted) - 1; i >= 0; i-- {
-		if err := callWithRetry(ctx, "release", attempted[i]).Await(nil); err != nil {
+		if err := ctx.CallActivity("release", task.WithActivityInput(attempted[i])).Await(nil); err != nil {
 			return err
 		}
 	}
@@ -118,7 +118,7 @@ func trackParcel(ctx *task.OrchestrationContext) (any, error) {
 		return nil, err
 	}
 	var delivered bool
-	if err := callWithRetry(ctx, "is_delivered", check).Await(&delivered); err != nil {
+	if err := ctx.CallActivity("is_delivered", task.WithActivityInput(check)).Await(&delivered); err != nil {
 		return nil, err
 	}
 	if delivered {

@@ -6,16 +6,9 @@ from datetime import timedelta
 from typing import Any
 
 from durabletask.entities import DurableEntity, EntityInstanceId
-from durabletask.task import OrchestrationContext, RetryPolicy, Task
+from durabletask.task import OrchestrationContext, Task
 
 from .services import Payment, pack, pick, refund, restock, ship
-
-RETRIES = RetryPolicy(
-    first_retry_interval=timedelta(seconds=1),
-    backoff_coefficient=2,
-    max_retry_interval=timedelta(hours=1),
-    max_number_of_attempts=100,
-)
 
 
 @dataclass
@@ -94,9 +87,9 @@ def handle_payment(ctx: OrchestrationContext, payment: Payment) -> Generator[Tas
     if decision == "ship":
         for percent, step in [(25, pick), (50, pack), (75, ship)]:
             ctx.set_custom_status(percent)
-            yield ctx.call_activity(step, input=payment, retry_policy=RETRIES)
+            yield ctx.call_activity(step, input=payment)
     elif decision == "refund":
-        yield ctx.call_activity(refund, input=payment, retry_policy=RETRIES)
+        yield ctx.call_activity(refund, input=payment)
     return (yield ctx.call_entity(order, "finish", payment.id))
 
 
@@ -108,9 +101,9 @@ def undo_payment(ctx: OrchestrationContext, end: dict[str, Any]) -> Generator[Ta
     if "ship" in statuses:
         # The parcel may have left, so the cancel is too late.
         if statuses["ship"] != "completed":
-            yield ctx.call_activity(ship, input=payment, retry_policy=RETRIES)
+            yield ctx.call_activity(ship, input=payment)
     elif (yield ctx.call_entity(order, "withdraw", payment.id)) == "refund":
         if "pick" in statuses:
-            yield ctx.call_activity(restock, input=payment, retry_policy=RETRIES)
-        yield ctx.call_activity(refund, input=payment, retry_policy=RETRIES)
+            yield ctx.call_activity(restock, input=payment)
+        yield ctx.call_activity(refund, input=payment)
     return (yield ctx.call_entity(order, "finish", payment.id))

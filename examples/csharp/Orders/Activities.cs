@@ -1,4 +1,3 @@
-using System.Collections.Concurrent;
 using Microsoft.DurableTask;
 
 namespace Orders;
@@ -11,14 +10,19 @@ public record Parcel(Guid Key, string Item);
 /// <summary>The steps with side effects. They only print what a real shop would ask of its services.</summary>
 public static class Activities
 {
-    private static readonly ConcurrentDictionary<Guid, int> Attempts = new();
+    public class CardDeclinedException(string message) : Exception(message);
 
     public static void Charge(TaskActivityContext context, Payment payment)
     {
-        if (payment.Card == "flaky" && Attempts.AddOrUpdate(payment.Key, 1, (_, count) => count + 1) < 3)
+        if (File.Exists("bank-is-down"))
         {
             Console.WriteLine("The bank does not answer.");
             throw new IOException("the bank does not answer");
+        }
+
+        if (payment.Card == "expired")
+        {
+            throw new CardDeclinedException("the card has expired");
         }
 
         Console.WriteLine($"Charged ${payment.Amount}.");

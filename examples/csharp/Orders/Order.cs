@@ -8,23 +8,18 @@ public record Purchase(string Item, int Amount, string Card);
 /// <summary>The order process of the tutorial, and the handler that refunds a cancelled or failed order.</summary>
 public static class Order
 {
-    public static readonly TaskOptions Retry = TaskOptions.FromRetryPolicy(new RetryPolicy(
-        maxNumberOfAttempts: 5,
-        firstRetryInterval: TimeSpan.FromSeconds(1),
-        backoffCoefficient: 2));
-
     public static async Task<string> RunAsync(TaskOrchestrationContext context, Purchase purchase)
     {
         var payment = new Payment(context.NewGuid(), purchase.Amount, purchase.Card);
-        await context.CallActivityAsync("charge", payment, Retry);
+        await context.CallActivityAsync("charge", payment);
 
         if (purchase.Amount >= 1000 && !await IsApprovedAsync(context))
         {
-            await context.CallActivityAsync("refund", payment, Retry);
+            await context.CallActivityAsync("refund", payment);
             return "refunded";
         }
 
-        await context.CallActivityAsync("ship", new Parcel(payment.Key, purchase.Item), Retry);
+        await context.CallActivityAsync("ship", new Parcel(payment.Key, purchase.Item));
         return "shipped";
     }
 
@@ -51,7 +46,7 @@ public static class Order
         if (order.Steps.FirstOrDefault(step => step.Name == "charge") is { } charge)
         {
             JsonElement payment = charge.Input[0]; // .NET puts an activity's input into a list
-            await context.CallActivityAsync("refund", payment, Retry);
+            await context.CallActivityAsync("refund", payment);
         }
 
         if (order.IsTruncated || order.WasRepaired)

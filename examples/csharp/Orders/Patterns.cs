@@ -37,7 +37,7 @@ public static class Patterns
         }
         catch (TaskFailedException)
         {
-            await context.CallActivityAsync("send_mail", text, policy);
+            await context.CallActivityAsync("send_mail", text);
             return "sent by mail";
         }
     }
@@ -78,7 +78,7 @@ public static class Patterns
         {
             foreach (string booking in attempted)
             {
-                await context.CallActivityAsync("release", booking, Order.Retry);
+                await context.CallActivityAsync("release", booking);
             }
 
             return "not booked";
@@ -87,7 +87,7 @@ public static class Patterns
 
     static async Task<string?> TrackParcelAsync(TaskOrchestrationContext context, int check)
     {
-        if (await context.CallActivityAsync<bool>("is_delivered", check, Order.Retry))
+        if (await context.CallActivityAsync<bool>("is_delivered", check))
         {
             return $"delivered at check {check}";
         }

@@ -1,11 +1,9 @@
 """The steps with side effects. They only print what a real shop would ask of its payment and shipping services."""
 
-from collections import Counter
 from dataclasses import dataclass
+from pathlib import Path
 
 from durabletask.task import ActivityContext
-
-attempts: Counter[str] = Counter()
 
 
 @dataclass
@@ -21,12 +19,16 @@ class Parcel:
     item: str
 
 
+class CardDeclined(Exception):
+    pass
+
+
 def charge(ctx: ActivityContext, payment: Payment) -> None:
-    if payment.card == "flaky":
-        attempts[payment.key] += 1
-        if attempts[payment.key] < 3:
-            print("The bank does not answer.")
-            raise ConnectionError("the bank does not answer")
+    if Path("bank-is-down").exists():
+        print("The bank does not answer.")
+        raise ConnectionError("the bank does not answer")
+    if payment.card == "expired":
+        raise CardDeclined("the card has expired")
     print(f"Charged ${payment.amount}.")
 
 

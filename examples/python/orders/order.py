@@ -5,18 +5,12 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any
 
-from durabletask.task import OrchestrationContext, RetryPolicy, Task, when_any
+from durabletask.task import OrchestrationContext, Task, when_any
 
 from .activities import Parcel, Payment
 
 # An orchestrator is a generator: it yields each step, and gets the result of this step back.
 Steps = Generator[Task[Any], Any, Any]
-
-RETRY = RetryPolicy(
-    max_number_of_attempts=5,
-    first_retry_interval=timedelta(seconds=1),
-    backoff_coefficient=2,
-)
 
 
 @dataclass
@@ -28,14 +22,14 @@ class Purchase:
 
 def order(ctx: OrchestrationContext, purchase: Purchase) -> Steps:
     payment = Payment(ctx.new_uuid(), purchase.amount, purchase.card)
-    yield ctx.call_activity("charge", input=payment, retry_policy=RETRY)
+    yield ctx.call_activity("charge", input=payment)
 
     if purchase.amount >= 1000 and not (yield from is_approved(ctx)):
-        yield ctx.call_activity("refund", input=payment, retry_policy=RETRY)
+        yield ctx.call_activity("refund", input=payment)
         return "refunded"
 
     parcel = Parcel(payment.key, purchase.item)
-    yield ctx.call_activity("ship", input=parcel, retry_policy=RETRY)
+    yield ctx.call_activity("ship", input=parcel)
     return "shipped"
 
 

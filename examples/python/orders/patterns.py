@@ -6,7 +6,7 @@ from datetime import datetime, timedelta
 from durabletask.entities import DurableEntity, EntityInstanceId
 from durabletask.task import ActivityContext, OrchestrationContext, RetryPolicy, TaskFailedError, when_all, when_any
 
-from .order import RETRY, Steps
+from .order import Steps
 
 
 def total_price(ctx: OrchestrationContext, items: list[str]) -> Steps:
@@ -33,7 +33,7 @@ def notify(ctx: OrchestrationContext, text: str) -> Steps:
         yield ctx.call_activity("send_sms", input=text, retry_policy=policy)
         return "sent by SMS"
     except TaskFailedError:
-        yield ctx.call_activity("send_mail", input=text, retry_policy=policy)
+        yield ctx.call_activity("send_mail", input=text)
         return "sent by mail"
 
 
@@ -57,12 +57,12 @@ def trip(ctx: OrchestrationContext, parts: list[str]) -> Steps:
         return "booked"
     except TaskFailedError:
         for booking in reversed(attempted):
-            yield ctx.call_activity("release", input=booking, retry_policy=RETRY)
+            yield ctx.call_activity("release", input=booking)
         return "not booked"
 
 
 def track_parcel(ctx: OrchestrationContext, check: int) -> Steps:
-    if (yield ctx.call_activity("is_delivered", input=check, retry_policy=RETRY)):
+    if (yield ctx.call_activity("is_delivered", input=check)):
         return f"delivered at check {check}"
     yield ctx.create_timer(ctx.current_utc_datetime + timedelta(seconds=2))
     ctx.continue_as_new(check + 1, save_events=True)

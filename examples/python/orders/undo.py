@@ -3,7 +3,7 @@
 from durabletask.task import OrchestrationContext
 
 from .handler_input import HandlerInput
-from .order import RETRY, Steps
+from .order import Steps
 
 
 def undo_order(ctx: OrchestrationContext, order: HandlerInput) -> Steps:
@@ -13,7 +13,7 @@ def undo_order(ctx: OrchestrationContext, order: HandlerInput) -> Steps:
     # Even a failed attempt may have taken the money. All attempts have one key.
     charges = [step for step in order["steps"] if step["name"] == "charge"]
     if charges:
-        yield ctx.call_activity("refund", input=charges[0]["input"], retry_policy=RETRY)
+        yield ctx.call_activity("refund", input=charges[0]["input"])
 
     if order["isTruncated"] or order["wasRepaired"]:
         raise RuntimeError("steps may be missing; please check this order")

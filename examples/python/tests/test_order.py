@@ -3,9 +3,11 @@ from unittest.mock import Mock
 
 import pytest
 
+from orders.activities import CardDeclined
 from orders.order import Purchase, order
 from orders.undo import undo_order
 
+BOOK = Purchase("book", 30, "visa")
 LAPTOP = Purchase("laptop", 1200, "visa")
 
 pytestmark = pytest.mark.durahub(apply="hub.toml", skip_time="while_waiting")
@@ -53,6 +55,27 @@ def test_a_cancelled_order_is_refunded(durahub, mocks):
     state = client.wait_for_orchestration_completion(order_id, timeout=30)
     assert state.runtime_status.name == "TERMINATED"
     mocks["refund"].assert_called_once()
+
+
+def test_an_order_outlasts_an_outage(durahub, mocks):
+    mocks["charge"].side_effect = [ConnectionError("the bank is down")] * 15 + [None]
+    client = durahub.client()
+    order_id = client.schedule_new_orchestration(order, input=BOOK)
+
+    state = client.wait_for_orchestration_completion(order_id, timeout=30)
+
+    assert state.get_output() == "shipped"
+
+
+def test_a_declined_card_is_not_retried(durahub, mocks):
+    mocks["charge"].side_effect = CardDeclined("the card has expired")
+    client = durahub.client()
+    order_id = client.schedule_new_orchestration(order, input=BOOK)
+
+    state = client.wait_for_orchestration_completion(order_id, timeout=30)
+
+    assert state.runtime_status.name == "FAILED"
+    mocks["charge"].assert_called_once()
 
 
 def test_a_charge_that_hangs_is_retried(durahub, mocks):

@@ -1,5 +1,6 @@
 // The steps with side effects. They only print what a real shop would ask of its payment and shipping services.
 
+import { existsSync } from "node:fs";
 import type { ActivityContext } from "@microsoft/durabletask-js";
 
 export interface Payment {
@@ -14,16 +15,17 @@ export interface Parcel {
   item: string;
 }
 
-const attempts = new Map<string, number>();
+export class CardDeclined extends Error {
+  name = "CardDeclined";
+}
 
 export async function charge(ctx: ActivityContext, payment: Payment): Promise<void> {
-  if (payment.card === "flaky") {
-    const attempt = (attempts.get(payment.key) ?? 0) + 1;
-    attempts.set(payment.key, attempt);
-    if (attempt < 3) {
-      console.log("The bank does not answer.");
-      throw new Error("the bank does not answer");
-    }
+  if (existsSync("bank-is-down")) {
+    console.log("The bank does not answer.");
+    throw new Error("the bank does not answer");
+  }
+  if (payment.card === "expired") {
+    throw new CardDeclined("the card has expired");
   }
   console.log(`Charged $${payment.amount}.`);
 }

@@ -1,6 +1,6 @@
 // The order process of the tutorial.
 
-import { type OrchestrationContext, RetryPolicy, type Task, whenAny } from "@microsoft/durabletask-js";
+import { type OrchestrationContext, type Task, whenAny } from "@microsoft/durabletask-js";
 import type { Payment } from "./activities.js";
 
 /** An orchestrator is a generator: it yields each step, and gets the result of this step back. It never uses `await`. */
@@ -14,22 +14,16 @@ export interface Purchase {
 
 export const DAY_IN_SECONDS = 24 * 60 * 60;
 
-export const retry = new RetryPolicy({
-  maxNumberOfAttempts: 5,
-  firstRetryIntervalInMilliseconds: 1000,
-  backoffCoefficient: 2,
-});
-
 export async function* order(ctx: OrchestrationContext, purchase: Purchase): Steps<string> {
   const payment: Payment = { key: ctx.newGuid(), amount: purchase.amount, card: purchase.card };
-  yield ctx.callActivity("charge", payment, { retry });
+  yield ctx.callActivity("charge", payment);
 
   if (purchase.amount >= 1000 && !(yield* isApproved(ctx))) {
-    yield ctx.callActivity("refund", payment, { retry });
+    yield ctx.callActivity("refund", payment);
     return "refunded";
   }
 
-  yield ctx.callActivity("ship", { key: payment.key, item: purchase.item }, { retry });
+  yield ctx.callActivity("ship", { key: payment.key, item: purchase.item });
   return "shipped";
 }
 

@@ -9,7 +9,7 @@ import {
   whenAll,
   whenAny,
 } from "@microsoft/durabletask-js";
-import { DAY_IN_SECONDS, retry, type Steps } from "./order.js";
+import { DAY_IN_SECONDS, type Steps } from "./order.js";
 
 async function* totalPrice(ctx: OrchestrationContext, items: string[]): Steps<number> {
   const lookups = items.map((item) => ctx.callActivity("get_price", item));
@@ -35,7 +35,7 @@ async function* notify(ctx: OrchestrationContext, text: string): Steps<string> {
     yield ctx.callActivity("send_sms", text, { retry: policy });
     return "sent by SMS";
   } catch {
-    yield ctx.callActivity("send_mail", text, { retry: policy });
+    yield ctx.callActivity("send_mail", text);
     return "sent by mail";
   }
 }
@@ -63,14 +63,14 @@ async function* trip(ctx: OrchestrationContext, parts: string[]): Steps<string> 
     return "booked";
   } catch {
     for (const booking of attempted.toReversed()) {
-      yield ctx.callActivity("release", booking, { retry });
+      yield ctx.callActivity("release", booking);
     }
     return "not booked";
   }
 }
 
 async function* trackParcel(ctx: OrchestrationContext, check: number): Steps<string | void> {
-  if (yield ctx.callActivity("is_delivered", check, { retry })) {
+  if (yield ctx.callActivity("is_delivered", check)) {
     return `delivered at check ${check}`;
   }
   yield ctx.createTimer(new Date(ctx.currentUtcDateTime.getTime() + 2000));

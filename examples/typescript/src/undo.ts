@@ -2,7 +2,7 @@
 
 import type { OrchestrationContext } from "@microsoft/durabletask-js";
 import type { HandlerInput } from "./handler-input.js";
-import { retry, type Steps } from "./order.js";
+import type { Steps } from "./order.js";
 
 export async function* undoOrder(ctx: OrchestrationContext, order: HandlerInput): Steps<void> {
   if (order.steps.some((step) => step.name === "ship")) {
@@ -12,7 +12,7 @@ export async function* undoOrder(ctx: OrchestrationContext, order: HandlerInput)
   // Even a failed attempt may have taken the money. All attempts have one key.
   const charge = order.steps.find((step) => step.name === "charge");
   if (charge) {
-    yield ctx.callActivity("refund", charge.input, { retry });
+    yield ctx.callActivity("refund", charge.input);
   }
 
   if (order.isTruncated || order.wasRepaired) {

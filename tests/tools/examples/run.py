@@ -146,7 +146,7 @@ class Run:
         actions = Counter(effect.action for effect in set(effects))
         print(f"{len(self.orders)} orders, {sum(order.is_cancelled for order in self.orders)} cancelled")
         print(f"{len({report.payment for report in self.reports})} payments in {len(self.reports)} reports")
-        print(f"{actions['ship']} shipped, {actions['refund']} refunded")
+        print(f"{actions['ship']} shipped, {actions['refund']} refunded, {len(self.services.refused)} requests refused")
         print(f"{self.kills.total()} activities open at a kill, {len(effects) - actions.total()} repetitions")
         failures = [f"an orchestration has failed: {instance}" for instance in self.hub.instances("status:failed")]
         return [*failures, *violations(self.orders, effects, self.kills)]

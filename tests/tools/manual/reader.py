@@ -116,6 +116,8 @@ class Reader:
         self.server.command += f" --tls-plaintext=never --tls-cert-file='{CERTIFICATE}' --tls-key-file='{KEY}'"
         self.restart()
         self.worker.expect("… The worker is running.")
+        # The reader has applied the file in the tutorial, and its rules change how the patterns behave.
+        run("durahub hub apply hub.toml --task-hub shop --yes --token $ADMIN_TOKEN")
 
     def follow(self, page):
         assert any(kind == "text" for _, kind, _ in page), "the page shows no output"

@@ -1,9 +1,9 @@
 package orders;
 
 import com.microsoft.durabletask.TaskActivityContext;
-import java.util.Map;
+import java.nio.file.Files;
+import java.nio.file.Path;
 import java.util.UUID;
-import java.util.concurrent.ConcurrentHashMap;
 
 /** The steps with side effects. They only print what a real shop would ask of its payment and shipping services. */
 final class Activities {
@@ -12,13 +12,21 @@ final class Activities {
 
     record Parcel(UUID key, String item) {}
 
-    private static final Map<UUID, Integer> ATTEMPTS = new ConcurrentHashMap<>();
+    @SuppressWarnings("serial")
+    static final class CardDeclinedException extends RuntimeException {
+        CardDeclinedException(String message) {
+            super(message);
+        }
+    }
 
     static Void charge(TaskActivityContext ctx) {
         Payment payment = ctx.getInput(Payment.class);
-        if ("flaky".equals(payment.card()) && ATTEMPTS.merge(payment.key(), 1, Integer::sum) < 3) {
+        if (Files.exists(Path.of("bank-is-down"))) {
             System.out.println("The bank does not answer.");
             throw new IllegalStateException("the bank does not answer");
+        }
+        if ("expired".equals(payment.card())) {
+            throw new CardDeclinedException("the card has expired");
         }
         System.out.println("Charged $" + payment.amount() + ".");
         return null;

@@ -1,8 +1,6 @@
 package orders;
 
-import com.microsoft.durabletask.RetryPolicy;
 import com.microsoft.durabletask.TaskCanceledException;
-import com.microsoft.durabletask.TaskOptions;
 import com.microsoft.durabletask.TaskOrchestrationContext;
 import java.time.Duration;
 import orders.Activities.Parcel;
@@ -12,22 +10,18 @@ import orders.Activities.Payment;
 final class Order {
     record Purchase(String item, int amount, String card) {}
 
-    static final TaskOptions RETRY = new TaskOptions(new RetryPolicy(5, Duration.ofSeconds(1))
-        .setBackoffCoefficient(2)
-        .setMaxRetryInterval(Duration.ofMinutes(1)));
-
     static void run(TaskOrchestrationContext ctx) {
         Purchase purchase = ctx.getInput(Purchase.class);
         var payment = new Payment(ctx.newUUID(), purchase.amount(), purchase.card());
-        ctx.callActivity("charge", payment, RETRY).await();
+        ctx.callActivity("charge", payment).await();
 
         if (purchase.amount() >= 1000 && !isApproved(ctx)) {
-            ctx.callActivity("refund", payment, RETRY).await();
+            ctx.callActivity("refund", payment).await();
             ctx.complete("refunded");
             return;
         }
 
-        ctx.callActivity("ship", new Parcel(payment.key(), purchase.item()), RETRY).await();
+        ctx.callActivity("ship", new Parcel(payment.key(), purchase.item())).await();
         ctx.complete("shipped");
     }
 
@@ -49,7 +43,7 @@ final class Order {
         // Even a failed attempt may have taken the money. All attempts have one key.
         var charge = order.steps().stream().filter(step -> step.name().equals("charge")).findFirst();
         if (charge.isPresent()) {
-            ctx.callActivity("refund", charge.get().input(), RETRY).await();
+            ctx.callActivity("refund", charge.get().input()).await();
         }
 
         if (order.isTruncated() || order.wasRepaired()) {

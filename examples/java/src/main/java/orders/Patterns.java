@@ -41,7 +41,7 @@ final class Patterns {
             ctx.callActivity("send_sms", text, policy).await();
             ctx.complete("sent by SMS");
         } catch (TaskFailedException failure) {
-            ctx.callActivity("send_mail", text, policy).await();
+            ctx.callActivity("send_mail", text).await();
             ctx.complete("sent by mail");
         }
     }
@@ -70,7 +70,7 @@ final class Patterns {
             ctx.complete("booked");
         } catch (TaskFailedException failure) {
             for (String booking : attempted) {
-                ctx.callActivity("release", booking, Order.RETRY).await();
+                ctx.callActivity("release", booking).await();
             }
             ctx.complete("not booked");
         }
@@ -78,7 +78,7 @@ final class Patterns {
 
     static void trackParcel(TaskOrchestrationContext ctx) {
         int check = ctx.getInput(Integer.class);
-        if (ctx.callActivity("is_delivered", check, Order.RETRY, Boolean.class).await()) {
+        if (ctx.callActivity("is_delivered", check, Boolean.class).await()) {
             ctx.complete("delivered at check " + check);
             return;
         }
