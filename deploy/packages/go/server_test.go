@@ -2,6 +2,7 @@ package durahubtest
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"os"
@@ -95,6 +96,40 @@ func TestAdvanceFiresOnlyDueTimers(t *testing.T) {
 	expect(t, server.Run("instance", "get", "t", "--watch", "--timeout=1m"), "after 30 days")
 }
 
+func payout(ctx *task.OrchestrationContext) (any, error) {
+	return nil, ctx.CallActivity("pay").Await(nil)
+}
+
+// awaitEndlessRetries fails the test with the timeout of its wait.
+func awaitEndlessRetries(t *testing.T) {
+	server := Start(t, Options{SkipTime: Always, Apply: save(t, `activities.pay.retry_for = "forever"`)})
+	attempts := make(chan bool, 10_000)
+	pay := func(task.ActivityContext) (any, error) {
+		attempts <- true
+		return nil, errors.New("the bank is down")
+	}
+	tasks := task.NewTaskRegistry()
+	if err := errors.Join(tasks.AddOrchestrator(payout), tasks.AddActivityN("pay", pay)); err != nil {
+		t.Fatal(err)
+	}
+	server.Worker(tasks)
+	server.Run("instance", "start", "payout", "--id=p")
+
+	// In real time, the later pauses would take minutes.
+	for attempt := 1; attempt <= 20; attempt++ {
+		select {
+		case <-attempts:
+		case <-time.After(30 * time.Second):
+			t.Fatalf("attempt %d has not run", attempt)
+		}
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+	defer cancel()
+	if _, err := server.Client().WaitForOrchestrationCompletion(ctx, "p"); err != nil {
+		t.Fatal("the wait has failed:", err)
+	}
+}
+
 // TestMistake fails on purpose, in a process of its own.
 func TestMistake(t *testing.T) {
 	switch os.Getenv("MISTAKE") {
@@ -112,6 +147,8 @@ func TestMistake(t *testing.T) {
 	case "worker":
 		Start(t, Options{}).Run("instance", "start", "forgotten")
 		t.Fail()
+	case "retries":
+		awaitEndlessRetries(t)
 	case "crash":
 		t.Setenv("DURAHUB_PARTITIONS", "wrong")
 		fmt.Print(Start(t, Options{}).Endpoint)
@@ -137,6 +174,12 @@ func TestFailuresAreExplained(t *testing.T) {
 	expect(t, makeMistake(t, "command"), "durahub instance get missing: exit status")
 	expect(t, makeMistake(t, "duration"), "0 or more")
 	expect(t, makeMistake(t, "worker"), "No worker is connected")
+}
+
+func TestEndlessRetriesSkipTheirPausesAndTheReportNamesTheError(t *testing.T) {
+	printed := makeMistake(t, "retries")
+	expect(t, printed, "the wait has failed")
+	expect(t, printed, "Last error: the bank is down")
 }
 
 func TestServerIgnoresVariablesAndEndsWithACrashedTest(t *testing.T) {

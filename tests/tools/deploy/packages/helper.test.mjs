@@ -122,6 +122,25 @@ test("a stop after a wait in vain prints the steps and the waiting reason", asyn
   expect(warn.mock.calls.join()).toMatch(/has not ended.*timer.*STEP.*Timer/s);
 });
 
+test("endless retries skip their pauses, and the report names the error", async () => {
+  const warn = vi.spyOn(globalThis.console, "warn").mockImplementation(() => {});
+  onTestFinished(() => warn.mockRestore());
+  writeFileSync("forever.toml", "activities.pay.retry_for = 'forever'");
+  const server = await started({ skipTime: true, settings: { apply: "forever.toml" } });
+  const pay = vi.fn().mockRejectedValue(new RangeError("the bank is down"));
+  async function* payout(ctx) {
+    yield ctx.callActivity("pay");
+  }
+  await server.worker({ orchestrators: [payout], activities: { pay } });
+  const client = server.client();
+  const instance = await client.scheduleNewOrchestration(payout);
+  // In real time, the later pauses would take minutes.
+  await expect.poll(() => pay.mock.calls.length, { timeout: 30_000 }).toBeGreaterThan(20);
+  await expect(client.waitForOrchestrationCompletion(instance, true, 1)).rejects.toThrow();
+  await server.stop();
+  expect(warn.mock.calls.join()).toMatch(/Activity pay has failed \d+ times .*\(RangeError\).*Last error: the bank is down/);
+});
+
 test("mistakes are explained", async () => {
   expect(() => new Server({ skip_time: true })).toThrow("skipTime");
   expect(() => new Server().client()).toThrow("not running");

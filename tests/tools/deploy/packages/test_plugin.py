@@ -183,3 +183,33 @@ def test_the_report_of_a_failed_test_has_the_instances_and_the_log(pytester):
     result = pytester.runpytest_subprocess()
     result.assert_outcomes(failed=1)
     result.stdout.fnmatch_lines(["*durahub instances*", "*forgotten*", "*worker*", "*durahub log*", "*the clock has moved*"])
+
+
+def test_endless_retries_skip_their_pauses_and_the_report_names_the_error(pytester):
+    pytester.makefile(".toml", hub="activities.pay.retry_for = 'forever'")
+    pytester.makepyfile("""
+        import threading
+        import pytest
+
+        attempts = threading.Semaphore(0)
+
+        def pay(ctx, _):
+            attempts.release()
+            raise ConnectionError("the bank is down")
+
+        def payout(ctx, _):
+            yield ctx.call_activity(pay)
+
+        @pytest.mark.durahub(apply="hub.toml", skip_time=True)
+        def test_waits_in_vain(durahub):
+            durahub.worker(orchestrators=[payout], activities=[pay])
+            client = durahub.client()
+            instance = client.schedule_new_orchestration(payout)
+            # In real time, the later pauses would take minutes.
+            assert all(attempts.acquire(timeout=30) for _ in range(20))
+            client.wait_for_orchestration_completion(instance, timeout=1)
+    """)
+    result = pytester.runpytest_subprocess()
+    result.assert_outcomes(failed=1)
+    reason = "*Activity pay has failed * times * (ConnectionError)*Last error: the bank is down"
+    result.stdout.fnmatch_lines(["E *TimeoutError*", "*durahub instances*", reason])

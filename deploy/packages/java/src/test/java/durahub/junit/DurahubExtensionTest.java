@@ -7,6 +7,8 @@ import static org.junit.jupiter.api.Assertions.fail;
 import static org.junit.platform.engine.discovery.DiscoverySelectors.selectClass;
 
 import com.microsoft.durabletask.DurableTaskGrpcWorkerBuilder;
+import com.microsoft.durabletask.TaskActivity;
+import com.microsoft.durabletask.TaskActivityFactory;
 import com.microsoft.durabletask.TaskOrchestration;
 import com.microsoft.durabletask.TaskOrchestrationContext;
 import com.microsoft.durabletask.TaskOrchestrationFactory;
@@ -19,6 +21,9 @@ import java.nio.file.Files;
 import java.nio.file.Path;
 import java.time.Duration;
 import java.util.Map;
+import java.util.concurrent.Semaphore;
+import java.util.concurrent.TimeUnit;
+import java.util.concurrent.TimeoutException;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
@@ -139,6 +144,29 @@ class DurahubExtensionTest {
             System.setErr(original);
         }
         assertTrue(printed.toString().contains("No worker is connected"), printed.toString());
+    }
+
+    @Test
+    void endlessRetriesSkipTheirPausesAndTheReportNamesTheError(@TempDir Path folder) throws Exception {
+        Path file = Files.writeString(folder.resolve("hub.toml"), "activities.pay.retry_for = 'forever'");
+        durahub.apply(file.toString()).skipTime().start();
+        var attempts = new Semaphore(0);
+        record Orchestration(String getName, TaskOrchestration create) implements TaskOrchestrationFactory {}
+        record Activity(String getName, TaskActivity create) implements TaskActivityFactory {}
+        durahub.worker(new DurableTaskGrpcWorkerBuilder()
+            .addOrchestration(new Orchestration("payout", ctx -> ctx.callActivity("pay").await()))
+            .addActivity(new Activity("pay", ctx -> {
+                attempts.release();
+                throw new IllegalStateException("the bank is down");
+            })));
+        var client = durahub.client();
+        String id = client.scheduleNewOrchestrationInstance("payout");
+
+        // In real time, the later pauses would take minutes.
+        assertTrue(attempts.tryAcquire(20, PATIENCE.toSeconds(), TimeUnit.SECONDS));
+        assertThrows(TimeoutException.class, () -> client.waitForInstanceCompletion(id, Duration.ofSeconds(1), false));
+        String report = durahub.report();
+        assertTrue(report.contains("(IllegalStateException)") && report.contains("Last error: the bank is down"), report);
     }
 
     static class Crashing {
