@@ -35,6 +35,9 @@ public static class BridgedApp
         return CallAsync(nameof(Flaky), input);
     }
 
+    [FunctionName(nameof(Pay))]
+    public static Task<JToken> Pay([ActivityTrigger] string input) => CallAsync(nameof(Pay), input);
+
     /// <summary>Only the Node app has this activity.</summary>
     [FunctionName(nameof(Refuse))]
     public static Task<JToken> Refuse([ActivityTrigger] string input) => CallAsync(nameof(Refuse), input);

@@ -85,6 +85,9 @@ public static class InProcessApp
     [FunctionName(nameof(Flaky))]
     public static int Flaky([ActivityTrigger] Input input) => App.Flaky(input);
 
+    [FunctionName(nameof(Pay))]
+    public static string Pay([ActivityTrigger] string account) => Bank.Pay(account);
+
     [FunctionName(nameof(Work))]
     public static Task<string> Work([ActivityTrigger] string key) => App.WorkAsync(key);
 
@@ -204,6 +207,8 @@ public static class InProcessApp
                 return await context.CallSubOrchestratorAsync<object>(nameof(Scenario), new Input("timers"));
             case "work":
                 return await context.CallActivityAsync<string>(nameof(Work), input.Key);
+            case "payout":
+                return await Bank.ReceiptAsync(context.CallActivityAsync<string>(nameof(Pay), input.Key));
             case "newer":
                 return await context.CallActivityAsync<string>(nameof(NewerFunctions.Insure), input.Key);
             case "locked-work":

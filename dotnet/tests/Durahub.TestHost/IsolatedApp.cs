@@ -86,6 +86,10 @@ public static class IsolatedApp
     public static Task<int> Flaky([ActivityTrigger] string json) =>
         LanguageWorker.RunAsync(() => App.Flaky(JsonSerializer.Deserialize<Input>(json, Json)!));
 
+    [FunctionName(nameof(Pay))]
+    public static Task<string> Pay([ActivityTrigger] string json) =>
+        LanguageWorker.RunAsync(() => Bank.Pay(JsonSerializer.Deserialize<string>(json)!));
+
     [FunctionName(nameof(Work))]
     public static Task<string> Work([ActivityTrigger] string json) =>
         LanguageWorker.CallAsync(() => App.WorkAsync(JsonSerializer.Deserialize<string>(json)!));
@@ -230,6 +234,8 @@ public static class IsolatedApp
                     return await context.CallSubOrchestratorAsync<object>(nameof(Scenario), new Input("timers"));
                 case "work":
                     return await context.CallActivityAsync<string>(nameof(Work), input.Key);
+                case "payout":
+                    return await Bank.ReceiptAsync(context.CallActivityAsync<string>(nameof(Pay), input.Key));
                 case "newer":
                     return await context.CallActivityAsync<string>(nameof(NewerFunctions.Insure), input.Key);
                 case "locked-work":

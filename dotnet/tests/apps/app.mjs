@@ -1,5 +1,7 @@
 // The app for Node, with the real durable-functions library, and its half of the bridge to the test host.
+import { appendFileSync, existsSync } from "node:fs";
 import { createRequire } from "node:module";
+import { basename, dirname, join } from "node:path";
 import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
 import { runSteps } from "./interpreter.mjs";
@@ -27,6 +29,24 @@ df.app.activity("Flaky", {
 df.app.activity("Refuse", {
   handler: (message) => {
     throw new Error(message);
+  },
+});
+
+class CardDeclined extends Error {
+  name = "CardDeclined";
+}
+
+class CardDeclinedWithoutName extends Error {}
+
+df.app.activity("Pay", {
+  handler: ({ account }) => {
+    const seller = basename(account);
+    if (existsSync(join(dirname(account), "outage"))) throw new Error("the bank is down");
+    if (seller === "declined") throw new CardDeclined("insufficient funds");
+    if (seller === "nameless") throw new CardDeclinedWithoutName("insufficient funds");
+    if (seller === "wrapped") throw new Error("cannot pay", { cause: new CardDeclined("insufficient funds") });
+    appendFileSync(account, "paid\n");
+    return "paid";
   },
 });
 
@@ -96,6 +116,16 @@ const scenarios = {
   *flaky(context, key) {
     const first = yield context.callActivity("Flaky", { key: `${key}-first`, number: 0 });
     return [first, yield context.callActivity("Flaky", { key, number: 1 })];
+  },
+  *payout(context, account) {
+    try {
+      return yield context.callActivity("Pay", { account });
+    } catch {
+      return "refused";
+    }
+  },
+  *newer(context, key) {
+    return yield context.callActivity("Insure", key);
   },
   *timers(context) {
     const due = later(context, 200);

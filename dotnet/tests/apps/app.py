@@ -6,6 +6,7 @@ import sys
 import traceback
 from collections import Counter
 from datetime import datetime, timedelta, timezone
+from pathlib import Path
 
 import azure.durable_functions as df
 from azure.functions.durable_functions import ActivityTriggerConverter
@@ -32,6 +33,25 @@ def flaky(step):
     if attempts[step["key"]] <= step["number"]:
         raise TimeoutError("no answer from the bank")
     return attempts[step["key"]]
+
+
+class CardDeclined(Exception):
+    pass
+
+
+@app.function_name("Pay")
+@app.activity_trigger(input_name="payout")
+def pay(payout):
+    account = Path(payout["account"])
+    if account.with_name("outage").exists():
+        raise ConnectionError("the bank is down")
+    if account.name == "declined":
+        raise CardDeclined("insufficient funds")
+    if account.name == "wrapped":
+        raise RuntimeError("cannot pay") from CardDeclined("insufficient funds")
+    with account.open("a") as file:
+        file.write("paid\n")
+    return "paid"
 
 
 @app.function_name("Counter")
@@ -71,6 +91,13 @@ def run(context, name, key):
     if name == "flaky":
         first = yield context.call_activity("Flaky", {"key": key + "-first", "number": 0})
         return [first, (yield context.call_activity("Flaky", {"key": key, "number": 1}))]
+    if name == "payout":
+        try:
+            return (yield context.call_activity("Pay", {"account": key}))
+        except Exception:
+            return "refused"
+    if name == "newer":
+        return (yield context.call_activity("Insure", key))
     if name == "timers":
         due = context.current_utc_datetime + MOMENT
         late = context.create_timer(due + timedelta(days=2))

@@ -22,6 +22,7 @@ mod nginx;
 pub(crate) mod processes;
 mod proxies;
 mod relay;
+mod retries;
 mod sagas;
 mod tokens;
 

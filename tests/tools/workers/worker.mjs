@@ -105,6 +105,29 @@ async function* undo(ctx, end) {
   }
 }
 
+class CardDeclined extends Error {
+  name = "CardDeclined";
+}
+
+class CardDeclinedWithoutName extends Error {}
+
+function pay(_, seller) {
+  if (existsSync(join(process.env.SIGNALS, "outage"))) throw new Error("the bank is down");
+  if (seller === "declined") throw new CardDeclined("insufficient funds");
+  if (seller === "nameless") throw new CardDeclinedWithoutName("insufficient funds");
+  if (seller === "wrapped") throw new Error("cannot pay", { cause: new CardDeclined("insufficient funds") });
+  writeSync(1, `paid ${seller}\n`);
+  return "paid";
+}
+
+async function* payout(ctx, seller) {
+  try {
+    return yield ctx.callActivity("pay", seller);
+  } catch {
+    return "refused";
+  }
+}
+
 const worker = new TaskHubGrpcWorker({ hostAddress, metadataGenerator });
 worker.addOrchestrator(order);
 worker.addActivity(charge);
@@ -116,7 +139,8 @@ worker.addActivity(exportData);
 worker.addOrchestrator(inbox);
 worker.addActivity(handle);
 worker.addActivity(act);
-for (const orchestrator of [part, saga, undo]) worker.addOrchestrator(orchestrator);
+for (const orchestrator of [part, saga, undo, payout]) worker.addOrchestrator(orchestrator);
+if (!process.env.OLD_DEPLOY) worker.addActivity(pay);
 await worker.start();
 writeSync(1, "started\n");
 await text(process.stdin);

@@ -125,6 +125,28 @@ def undo(ctx, end):
             yield ctx.call_activity(act, input=f"{opposite} {end['input']}")
 
 
+class CardDeclined(Exception):
+    pass
+
+
+def pay(_, seller):
+    if Path(os.environ["SIGNALS"], "outage").exists():
+        raise ConnectionError("the bank is down")
+    if seller == "declined":
+        raise CardDeclined("insufficient funds")
+    if seller == "wrapped":
+        raise RuntimeError("cannot pay") from CardDeclined("insufficient funds")
+    os.write(1, f"paid {seller}\n".encode())
+    return "paid"
+
+
+def payout(ctx, seller):
+    try:
+        return (yield ctx.call_activity("pay", input=seller))
+    except TaskFailedError:
+        return "refused"
+
+
 limits = ConcurrencyOptions(maximum_concurrent_activity_work_items=100, maximum_thread_pool_workers=110)
 worker = DurableTaskSchedulerWorker(
     host_address=sys.argv[1],
@@ -145,8 +167,10 @@ worker.add_activity(handle)
 worker.add_orchestrator(ask)
 worker.add_entity(agent)
 worker.add_activity(act)
-for orchestrator in (part, saga, undo):
+for orchestrator in (part, saga, undo, payout):
     worker.add_orchestrator(orchestrator)
+if "OLD_DEPLOY" not in os.environ:
+    worker.add_activity(pay)
 worker.start()
 os.write(1, b"started\n")
 sys.stdin.read()

@@ -27,7 +27,7 @@ internal static class Worker
             return headers;
         });
         HostApplicationBuilder builder = Host.CreateEmptyApplicationBuilder(null);
-        builder.Services.AddDurableTaskWorker(worker => worker.AddTasks(AddTasks).AddTasks(Saga.AddTasks).UseGrpc(options =>
+        builder.Services.AddDurableTaskWorker(worker => worker.AddTasks(AddTasks).AddTasks(Saga.AddTasks).AddTasks(Payout.AddTasks).UseGrpc(options =>
         {
             options.CallInvoker = invoker;
             options.ConfigureForAzureManaged();

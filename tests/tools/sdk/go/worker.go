@@ -64,6 +64,7 @@ func workerTasks() *task.TaskRegistry {
 		return fmt.Sprint(ctx.CallActivity("export", task.WithActivityRetryPolicy(policy)).Await(nil)), nil
 	}))
 	addSaga(registry)
+	addPayout(registry)
 	return registry
 }
 

@@ -46,6 +46,7 @@ final class Worker {
             }
         });
         Saga.addTo(builder);
+        Payout.addTo(builder);
         var worker = builder.build();
         worker.start();
         System.out.println("started");
