@@ -10,6 +10,7 @@ import programs
 from case import STALL_SECONDS, Case
 from checker import REQUESTS, kinds, require
 from hub import Refused
+from retries import LONG_TIME
 
 HANDLER = "undo"
 HOUR = 3_600_000
@@ -22,10 +23,14 @@ class CancelCase(Case):
         self.begin()
         for _ in range(self.random.randint(1, 5)):
             self.pause()
+            if self.has_retries:
+                self.retries.await_pause()
             self.act()
         self.wait(self.keep_going, self.describe_stall)
         self.change_world(hanging=[])
         self.wait(self.is_free, lambda: (6, "a permit or a lock is left"))
+        if self.has_retries:
+            self.retries.check_end()
         self.check_handlers()
         self.check_nothing_began()
 
@@ -48,6 +53,8 @@ class CancelCase(Case):
         self.note(f"rules {rules}, limits {limits}")
         hanging = [choice(self.activities)] if chance() < 0.2 else []
         self.change_world(broken=[it for it in self.activities if chance() < 0.08], hanging=hanging, isSlow=chance() < 0.3)
+        if self.has_retries:
+            self.retries.begin(limits["activity/s*"].get("timeoutMilliseconds"))
         # A child can wait for an entity that its parent has locked.
         self.may_block = bool(hanging) or self.hub.has_kills or '"lock"' in json.dumps(self.statements)
         # Whether a cancel may have ended before its running activities.
@@ -64,6 +71,7 @@ class CancelCase(Case):
         active.sort(key=lambda it: it["name"])
         target = self.random.choice([active[0], *active])
         actions = [self.cancel] * 3 + [self.cancel_while_paused, self.stop, self.suspend] + [self.raise_one] * 4
+        actions += [self.cancel_while_paused] * 2 * self.has_retries
         action = self.random.choice(actions)
         self.note(f"{action.__name__} {target['name']} {target['instanceId']}")
         with contextlib.suppress(Refused):
@@ -90,13 +98,16 @@ class CancelCase(Case):
         self.hub.send("POST", "/limits/activity/*/pause")
         try:
             time.sleep(0.4)
+            if self.has_retries:
+                # So the cancel finds later attempts in the queue.
+                self.retries.resend()
             waiting = self.hub.call("GET", self.root, "/waiting")["items"]
             root = self.hub.find(self.root)
             queued = {it["name"]: self.count("begin")[it["name"]] for it in waiting if it["kind"] == "limit"}
             self.cancel(root)
             self.queued |= queued
         finally:
-            self.hub.send("DELETE", "/limits/activity/*")
+            self.hub.send(*(("POST", "/limits/activity/*/resume") if self.has_retries else ("DELETE", "/limits/activity/*")))
 
     def count_requests(self, instance):
         return sum(it in REQUESTS for it in kinds(self.hub.events(instance)))
@@ -110,6 +121,8 @@ class CancelCase(Case):
         active = [it for it in details if not it["completedAt"]]
         if self.world["hanging"] and not any(it.get("ending", {}).get("cause") for it in active):
             self.change_world(hanging=[])
+        if self.has_retries and self.retries.retry_for == LONG_TIME:
+            self.end_long_outages()
         for instance in active:
             with contextlib.suppress(Refused):
                 self.unblock(instance)
@@ -117,6 +130,11 @@ class CancelCase(Case):
         if not active and "running" not in handlers:
             time.sleep(0.2)
             return self.hub.instances() == instances
+
+    def end_long_outages(self):
+        failures = self.count("failed")
+        if (broken := [it for it in self.world["broken"] if failures[it] < 2]) != self.world["broken"]:
+            self.change_world(broken=broken)
 
     def unblock(self, instance):
         if not instance.get("ending", {}).get("cause"):
@@ -177,12 +195,18 @@ class CancelCase(Case):
         statuses = Counter(it["status"] for it in attempts)
         # After a kill, one attempt can run twice.
         copies = 100 if self.hub.has_kills else 1
-        require(runs <= copies * len(attempts), 9, f"{name} has run {runs} times, but its handler has {statuses}")
+        if self.has_retries and name in self.activities:
+            self.retries.check_steps(name, attempts)
+            # An attempt that has timed out can succeed too.
+            copies = 100 if self.retries.has_timeout else copies
+        else:
+            require(runs <= copies * len(attempts), 9, f"{name} has run {runs} times, but its handler has {statuses}")
         require(done <= copies * (statuses["completed"] + statuses["unknown"]), 9, f"{name} has had its effect, but is {statuses}")
         if statuses["completed"]:
             self.wait(lambda: self.count("done")[name], lambda: (9, f"{name} counts as completed without its effect"))
         if is_cancelled and not self.is_cut_short:
-            require(all(it["status"] != "unknown" or "failure" in it for it in attempts), 9, f"the cancel has not waited for {attempts}")
+            unanswered = [it for it in attempts if it["status"] == "unknown" and "failure" not in it]
+            require(all(self.has_retries and self.retries.may_be_paused(it) for it in unanswered), 9, f"the cancel has not waited for {attempts}")
 
     def clean_up(self):
         self.hub.send("PATCH", "/settings", {f"on-{end}:{name}": "default" for end in ("cancel", "failure") for name in ("*", "s*")})

@@ -9,6 +9,7 @@ import time
 import programs
 from checker import Checker, require
 from hub import Refused
+from retries import Retries
 
 # A case fails if nothing happens for this many seconds. All its timers are much shorter.
 STALL_SECONDS = 30
@@ -18,14 +19,16 @@ REWINDS_MAX = 6
 
 
 class Case:
-    def __init__(self, seed, hub, folder):
+    def __init__(self, seed, hub, folder, has_retries):
         self.random, self.hub, self.root = random.Random(seed), hub, f"p{seed}"
-        self.statements = programs.generate(self.random, self.root)
+        self.statements = programs.generate(self.random, self.root, has_races=has_retries)
         self.checker = Checker(self.statements)
         self.log_path, self.world_path = (os.path.join(folder, self.root + it) for it in (".log", ".json"))
         self.activities = [it["name"] for it, _ in programs.walk(self.statements) if it["kind"] == "activity"]
-        # The state of the user's systems and code. The workers read it in each turn and in each activity.
-        self.world = {"broken": [], "hanging": [], "throwsAt": -1, "insertsAt": -1, "isSlow": False}
+        self.racers = list(programs.racers(self.statements))
+        self.has_retries, self.retries = has_retries, Retries(self, random.Random(f"retries {seed}"))
+        # The state of the user's systems and code. The workers read it in each turn and in each activity. A flaky one fails once.
+        self.world = {"broken": [], "flaky": [], "hanging": [], "throwsAt": -1, "insertsAt": -1, "isSlow": False}
         self.activity_limit = None
         # The events that the root has accepted, and that no preview has dropped.
         self.accepted = set()
@@ -92,7 +95,7 @@ class Case:
         self.has_root_limit = chance() < 0.4
         if self.has_root_limit:
             self.hub.send("PUT", "/limits/orchestration/root", {"concurrent": 1})
-        if chance() < 0.25:
+        if chance() < (0.5 if self.has_retries else 0.25):
             self.activity_limit = self.random.choice([1, 2])
             # A run that an operator has given up keeps its permit only for the grace period, so every run must be shorter.
             self.hub.send("PUT", "/limits/activity/s*", {"concurrent": self.activity_limit, "graceMilliseconds": 4000})
@@ -100,6 +103,8 @@ class Case:
         broken = [it for it in self.activities if chance() < 0.2]
         hanging = [self.random.choice(self.activities)] if chance() < 0.15 else []
         self.change_world(broken=broken, hanging=hanging, isSlow=chance() < 0.4)
+        if self.has_retries:
+            self.retries.begin()
         self.start(self.root, "root", json.dumps({"case": self.root, "statements": self.statements}))
 
     def start(self, instance, name, text):
@@ -130,7 +135,7 @@ class Case:
         children = sorted(instances.values(), key=lambda it: it["name"])
         children += [it for it in children if it is not root and not it["completedAt"]] * 3
         target = root if self.random.random() < (0.8 if root["completedAt"] else 0.45) else self.random.choice(children)
-        actions = [self.deploy, self.deploy, self.mend_one, self.reset]
+        actions = [self.deploy, self.deploy, self.mend_one, self.reset] + [self.retries.resend, self.reset] * self.has_retries
         if target["status"] == "failed":
             actions += [self.rewind] * 8 + [self.control_step]
         if target["completedAt"]:
@@ -281,6 +286,7 @@ class Case:
         action = "fire" if step["kind"] == "timer" else self.random.choice(["resend", "complete", "fail"])
         self.note(f"{action} {step['name']}")
         self.checker.announce(step["name"])
+        self.retries.touch(step["name"])
         if action == "complete":
             self.checker.completed_by_operator.add(step["name"])
 
@@ -335,6 +341,7 @@ class Case:
             self.checker.check_rewind(preview)
         self.checker.is_family_cut |= instance != self.root or any(it["effect"] == "startsAgain" for it in preview["steps"])
         self.checker.accept_preview(preview)
+        self.retries.accept_preview(preview)
         self.repairs += [it for it in running if it[0]["instanceId"] != instance]
 
         def send():
@@ -377,6 +384,7 @@ class Case:
             if len(self.hub.executions(instance["instanceId"])) > len(executions):
                 self.repairs.remove(repair)
                 self.checker.announce(instance["name"])
+                self.retries.accept_late_rewind(instance["name"])
 
     def end_faults(self):
         self.change_world(broken=[], hanging=sorted(self.given_up), throwsAt=-1, insertsAt=-1, isSlow=False)
@@ -450,6 +458,8 @@ class Case:
         self.wait(self.is_free, lambda: (6, "a permit or a lock is left"))
         self.repeat_requests(wait=STALL_SECONDS)
         self.note_late_rewinds()
+        if self.has_retries:
+            self.retries.check_end()
         self.checker.check_runs(self.lines())
         for instance in self.hub.instances():
             self.checker.check_history(instance, self.hub.events(instance))
@@ -459,6 +469,7 @@ class Case:
 
     def clean_up(self):
         """Leaves the task hub empty for the next case."""
+        self.retries.stop_watching()
         self.change_world(broken=[], hanging=[], throwsAt=-1, insertsAt=-1, isSlow=False)
         for limit in self.hub.send("GET", "/limits")["items"]:
             self.hub.send("DELETE", f"/limits/{limit['kind']}/{limit['name']}")
@@ -473,5 +484,5 @@ class Case:
                     time.sleep(0.05)
 
     def report(self):
-        lines = (" ".join(words) for words in self.lines() if words[0] not in ("begin", "end"))
+        lines = (" ".join(words) for words in self.lines() if words[0] != "end" and (words[0] != "begin" or self.has_retries))
         return "\n".join(["The program:", *programs.show(self.statements), "The actions (>) and their effects:", *lines])

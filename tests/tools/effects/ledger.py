@@ -1,6 +1,9 @@
 """Runs random orders that reserve seats and charge money. At the end, each one is whole, or undone, or has a failed handler.
 
 A `booking` is a child with retries and a handler of its own. A `payment` is a child without both.
+
+If the server retries, a service can lose its first answer to each request. So a cancel finds a charge that has taken the money, and
+that waits for its next attempt. A handler whose refund loses its answer must complete.
 """
 
 import contextlib
@@ -87,6 +90,9 @@ class LedgerCase(Case):
 
     def begin(self):
         self.set_rules()
+        if self.has_retries:
+            self.hub.send("PUT", "/limits/activity/*", {"retryForMilliseconds": -1, "retryExcept": ["declined"]})
+            self.change_world(flaky=["charge", *self.random.sample(["reserve", "release", "refund"], 1)])
         self.numbers, self.expected = itertools.count(), []
         self.input = {"case": self.root, "stages": self.generate(0), "rounds": self.random.choice([1, 1, 1, 2]), "whole": []}
         # Orders that never overlap use the same seats.
@@ -114,7 +120,19 @@ class LedgerCase(Case):
         target = self.hub.find(self.random.choice(targets)["instanceId"])
         # A schedule does not wait for a run that a user has started or rewound.
         repairs = [] if self.order_by == "schedule" else [self.rewind, self.reuse_id, self.reuse_id]
-        self.random.choice([self.cancel, self.stop, *repairs])(target)
+        self.random.choice([self.cancel, self.stop, *repairs, *[self.cancel_queued_attempts] * 2 * self.has_retries])(target)
+
+    def cancel_queued_attempts(self, target):
+        """The next attempt of a charge is never sent, but its first one needs a refund."""
+        self.hub.send("POST", "/limits/activity/charge/pause")
+        try:
+            self.note(f"queued_{min(self.resend(), 1)}")
+            self.cancel(target)
+        finally:
+            self.hub.send("DELETE", "/limits/activity/charge")
+
+    def resend(self):
+        return self.hub.send("POST", "/activities/*/resend")["count"]
 
     def cancel(self, target):
         self.hub.call("POST", target["instanceId"], "/cancel", {"graceMilliseconds": self.random.choice([0, 3_600_000])})
@@ -150,6 +168,9 @@ class LedgerCase(Case):
     def has_settled(self):
         instances = self.hub.instances()
         active = [key for key, it in instances.items() if not it["completedAt"]]
+        if self.has_retries:
+            # An order has many steps, and would need a second for each of them.
+            self.resend()
         if self.hub.has_kills:
             for instance in active:
                 self.end_long_grace(self.hub.find(instance))

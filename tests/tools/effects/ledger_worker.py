@@ -16,7 +16,7 @@ from durabletask.azuremanaged.worker import DurableTaskSchedulerWorker
 from durabletask.entities import EntityInstanceId
 
 folder = Path(sys.argv[1])
-checks = Counter()
+checks, lost_answers = Counter(), set()
 RETRIES = task.RetryPolicy(first_retry_interval=timedelta(milliseconds=10), max_number_of_attempts=3)
 
 manual = {}
@@ -42,6 +42,10 @@ def service(name, longest_time):
         if name in world_of(case)["broken"]:
             raise RuntimeError(f"{name} is down")
         record(case, f"{name} {key}")
+        # The request has had its effect, but its answer is lost.
+        if name in world_of(case)["flaky"] and (name, key) not in lost_answers:
+            lost_answers.add((name, key))
+            raise ConnectionError(f"{name} has not answered")
 
     activity.__name__ = name
     return activity
@@ -143,6 +147,6 @@ for endpoint, hub in zip(sys.argv[2::2], sys.argv[3::2], strict=True):
         worker.add_activity(function)
     worker.add_entity(account)
     worker.start()
-print("started", flush=True)
+print("started with keys", flush=True)
 sys.stdin.read()
 os._exit(0)

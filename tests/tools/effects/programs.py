@@ -9,6 +9,7 @@ previews show instead of their names.
     compensate  like fallback, but then passes the first error on
     reword      answers the failure of its call with an error of its own
     deadline    waits for its call or for a timer
+    race        waits for the first of two activities
     timer       waits for a timer
     event       waits for an event of the operator, and then runs its call
     quote       waits for a child and for the event in which this child sends its result, and passes both to an activity
@@ -24,9 +25,9 @@ NAMES = 64
 
 
 class Generator:
-    def __init__(self, random, prefix):
+    def __init__(self, random, prefix, has_races):
         self.random, self.prefix, self.numbers = random, prefix, itertools.count()
-        self.used = 0
+        self.used, self.has_races = 0, has_races
 
     def name(self):
         self.used += 1
@@ -67,6 +68,7 @@ class Generator:
         kinds = ["all"] * 6 + ["fallback", "compensate", "reword", "deadline", "timer", "signal", "signal", "lock", "continue"]
         # A further attempt of a parent could get the event of an earlier attempt's child.
         kinds += ["event"] * 4 * (depth == 0) + ["quote"] * 3 * (not is_retried)
+        kinds += ["race", "deadline"] * 3 * self.has_races
         kind = self.random.choice(kinds)
         statement = {"kind": kind, "calls": [], "time": self.random.choice([20, 300, 1500])}
         if kind == "all":
@@ -75,6 +77,8 @@ class Generator:
             statement["calls"] = [self.call(depth, is_retried), self.activity()]
         elif kind in ("reword", "deadline", "event"):
             statement["calls"] = [self.call(depth, is_retried) if kind != "event" else self.activity()]
+        elif kind == "race":
+            statement["calls"] = [{**self.activity(), "attempts": 1} for _ in range(2)]
         elif kind == "quote":
             body = [{"kind": "all", "calls": [self.activity()]}]
             child = {"kind": "child", "name": self.name(), "attempts": 1, "pause": 50, "id": None, "statements": body}
@@ -107,6 +111,9 @@ class Generator:
         statements = [{"kind": "all", "calls": [self.activity()]}] if self.random.random() < 0.3 else []
         while len(statements) < count and self.used < NAMES // 2:
             statements.append(self.statement(depth, is_retried))
+            # The server cannot see this race, so only the end of the generation ends the retries of its loser.
+            if statements[-1]["kind"] == "race" and self.random.random() < 0.5:
+                statements.append({"kind": "continue", "calls": []})
         if self.random.random() < (0.35 if depth == 0 else 0.1):
             position = self.random.randint(0, len(statements))
             statements[position:position] = self.rounds()
@@ -114,8 +121,8 @@ class Generator:
         return [*statements, {"kind": "all", "calls": [self.activity()]}]
 
 
-def generate(random, prefix):
-    return Generator(random, prefix).statements(0, False)
+def generate(random, prefix, has_races):
+    return Generator(random, prefix, has_races).statements(0, False)
 
 
 def walk(statements, ancestors=()):
@@ -129,9 +136,18 @@ def walk(statements, ancestors=()):
 def required(statements):
     """Yields the names of the activities and entity operations without which the program cannot complete."""
     for statement in statements:
-        count = {"fallback": 0, "deadline": 0, "compensate": 1}.get(statement["kind"])
+        count = {"fallback": 0, "deadline": 0, "race": 0, "compensate": 1}.get(statement["kind"])
         for call in statement["calls"][:count]:
             yield from required(call["statements"]) if call["kind"] == "child" else [call["name"]]
+
+
+def racers(statements):
+    """Yields the names of the activities that can lose a race."""
+    for statement in statements:
+        for call in statement["calls"]:
+            if statement["kind"] in ("deadline", "race") and call["kind"] == "activity":
+                yield call["name"]
+            yield from racers(call.get("statements", []))
 
 
 def show(statements, indent="  "):

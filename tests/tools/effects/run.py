@@ -3,6 +3,7 @@
     run.py (repairs|cancels|ledger|scenes)[-with-kills] FIRST..END GRPC,HTTP [GRPC,HTTP]… -- WORKER COMMAND
 
 Each seed from FIRST up to END is one case. The worker gets a folder, and then pairs of an endpoint and a task hub.
+In each third case, the server retries activities. This needs a worker that gives each call a key, and says so in its first line.
 """
 
 import os
@@ -51,7 +52,7 @@ def main():
 
     def run_case(seed):
         hub = hubs.get()
-        case = new_case(seed, hub, folder)
+        case = new_case(seed, hub, folder, has_retries=seed % 3 == 0 and "with keys" in greeting)
         try:
             case.run()
             actions.update(words[1] for words in case.lines() if words[0] == ">")
@@ -68,7 +69,8 @@ def main():
         command = [*sys.argv[separator + 1 :], folder, *arguments]
         with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as worker:
             try:
-                assert worker.stdout.readline() == "started\n", "the worker did not start"
+                greeting = worker.stdout.readline()
+                assert greeting.startswith("started"), "the worker did not start"
                 threading.Thread(target=copy_lines, args=(worker.stdout, folder), daemon=True).start()
                 with ThreadPoolExecutor(CASES_AT_ONCE) as pool:
                     passed = sum(pool.map(run_case, seeds))

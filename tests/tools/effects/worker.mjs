@@ -17,19 +17,21 @@ const runs = new Map();
 const worldOf = (id) => JSON.parse(readFileSync(join(folder, `${id}.json`), "utf8"));
 const record = (id, line) => appendFileSync(join(folder, `${id}.log`), `${line}\n`);
 
-async function activity(_, { case: id, name, time, quote }) {
+async function activity(_, { case: id, name, time, quote, key }) {
   const run = (runs.get(`${id} ${name}`) ?? 0) + 1;
   runs.set(`${id} ${name}`, run);
-  record(id, `begin ${name}`);
+  const recordAttempt = (word) => record(id, `${word} ${name} ${key} ${Date.now() / 1000}`);
+  recordAttempt("begin");
   await sleep(time);
   record(id, `end ${name}`);
   while (run === 1 && worldOf(id).hanging.includes(name)) await sleep(100);
-  if (worldOf(id).broken.includes(name)) {
-    record(id, `failed ${name}`);
+  const { broken, flaky } = worldOf(id);
+  if (broken.includes(name) || (run === 1 && flaky.includes(name))) {
+    recordAttempt("failed");
     throw new Error(`<${name}> is down`);
   }
   if (quote) record(id, `quote ${name} ${quote}`);
-  record(id, `done ${name}`);
+  recordAttempt("done");
   return run;
 }
 
@@ -50,7 +52,8 @@ async function* orchestrator(ctx, data) {
   let result = null;
 
   function begin(call, more = {}) {
-    const input = { ...call, case: data.case, ...more };
+    // Each replay computes another key, but the history keeps that of the turn which has scheduled the call.
+    const input = { ...call, case: data.case, key: `${ctx.instanceId}@${Date.now() / 1000}`, ...more };
     if (call.kind === "entity") return ctx.entities.callEntity(entity, call.name, input);
     const policy = { firstRetryIntervalInMilliseconds: call.pause, maxNumberOfAttempts: call.attempts };
     const retry = call.attempts > 1 ? new RetryPolicy(policy) : undefined;
@@ -80,6 +83,8 @@ async function* orchestrator(ctx, data) {
       if (failure && kind === "compensate") throw failure;
     } else if (kind === "deadline") {
       yield begun(whenAny([ctx.createTimer(time / 1000), begin(calls[0])]));
+    } else if (kind === "race") {
+      yield begun(whenAny(calls.map((call) => begin(call))));
     } else if (kind === "timer") {
       yield begun(ctx.createTimer(time / 1000));
     } else if (kind === "event") {
@@ -114,6 +119,6 @@ for (let index = 0; index < hubs.length; index += 2) {
   worker.addNamedEntity("account", () => account);
   await worker.start();
 }
-writeSync(1, "started\n");
+writeSync(1, "started with keys\n");
 await text(process.stdin);
 process.exit(0);

@@ -31,17 +31,22 @@ def activity(_, call):
     case, name = call["case"], call["name"]
     runs[case, name] += 1
     run = runs[case, name]
-    record(case, f"begin {name}")
+
+    def record_attempt(word):
+        record(case, f"{word} {name} {call['key']} {time.time()}")
+
+    record_attempt("begin")
     time.sleep(call["time"] / 1000)
     record(case, f"end {name}")
     while run == 1 and name in world_of(case)["hanging"]:
         time.sleep(0.1)
-    if name in world_of(case)["broken"]:
-        record(case, f"failed {name}")
+    world = world_of(case)
+    if name in world["broken"] or (run == 1 and name in world["flaky"]):
+        record_attempt("failed")
         raise RuntimeError(f"<{name}> is down")
     if call.get("quote"):
         record(case, f"quote {name} {call['quote']}")
-    record(case, f"done {name}")
+    record_attempt("done")
     return run
 
 
@@ -65,6 +70,8 @@ def orchestrator(ctx, data):
             return ctx.call_entity(entity, call["name"], {**call, "case": case})
         pause = timedelta(milliseconds=call["pause"])
         policy = task.RetryPolicy(first_retry_interval=pause, max_number_of_attempts=call["attempts"])
+        # Each replay computes another key, but the history keeps that of the turn which has scheduled the call.
+        more["key"] = f"{ctx.instance_id}@{time.time()}"
         options = {"input": {**call, "case": case, **more}, "retry_policy": policy if call["attempts"] > 1 else None}
         if call["kind"] == "child":
             return ctx.call_sub_orchestrator(call["name"], instance_id=call["id"], **options)
@@ -100,6 +107,8 @@ def orchestrator(ctx, data):
                 raise ValueError("The order could not be paid.")
         elif kind == "deadline":
             yield begun(task.when_any([ctx.create_timer(pause), begin(calls[0])]))
+        elif kind == "race":
+            yield begun(task.when_any([begin(call) for call in calls]))
         elif kind == "timer":
             yield begun(ctx.create_timer(pause))
         elif kind == "event":
@@ -140,6 +149,6 @@ for endpoint, hub in zip(sys.argv[2::2], sys.argv[3::2], strict=True):
         worker.add_activity(named(activity, name))
     worker.add_entity(account)
     worker.start()
-print("started", flush=True)
+print("started with keys", flush=True)
 sys.stdin.read()
 os._exit(0)
