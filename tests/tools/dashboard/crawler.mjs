@@ -21,6 +21,13 @@ export async function fillAllFields(hub, id, name, text) {
   await hub.api("POST", "/jobs", { ...job, payload: text.slice(0, 1000) });
 }
 
+/** Starts an orchestration whose step 1 the server retries. The error has the type `name` and the message `text`. */
+export async function startRetried(hub, id, name, text, retryExcept = []) {
+  await hub.api("PUT", "/limits/activity/*", { retryForMilliseconds: -1, retryExcept });
+  await hub.instance(id, "PUT", "", { name, input: text, tags: { end: "retried" } });
+  await until(`${id} is retried`, async () => (await hub.instance(id, "GET", "/steps")).items[1]?.serverRetries);
+}
+
 /** Calls `visit` for `start` and for the linked pages below it. `visit` returns the HTML. Returns all routes. */
 export async function crawl(start, visit) {
   const routes = new Map([[start, start]]);

@@ -1,4 +1,4 @@
-// Follows the three suggestions of `durahub demo`.
+// Follows the four suggestions of `durahub demo`.
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
@@ -6,7 +6,7 @@ import fs from "node:fs";
 import { after, test } from "node:test";
 import { promisify } from "node:util";
 import { findings } from "./axe.mjs";
-import { button, follow, link, listedIds, shows } from "./reading.mjs";
+import { follow, link, listedIds, shows } from "./reading.mjs";
 import { DURAHUB, cleanUp, launchBrowser, startProcess, temporaryFolder, until, withPage } from "./support.mjs";
 
 after(cleanUp);
@@ -47,19 +47,27 @@ pageTest("A cancel refunds an order.", async (page) => {
   await shows(page, "#panel", /"refunded": \d+/);
 });
 
-pageTest("A rewind repairs the orders of the outage.", async (page) => {
+pageTest("A rewind repairs the order with the wrong address.", async (page) => {
+  await page.goto(await printedUrl("/order-4"));
+  await shows(page, "#headline", /^Failed .*InvalidAddress/);
+  await link(page, "Rewind…").click();
+  await follow(page.locator("#action .primary"));
+  await shows(page, "#headline", /^(?!Failed)/);
+});
+
+pageTest("The outage heals itself.", async (page) => {
+  const list = ["instance", "list", "--count", "--task-hub=demo", `--endpoint=${await printedUrl("Commands")}`];
+  const count = async (...filter) => Number((await promisify(execFile)(DURAHUB, [...list, ...filter])).stdout);
   await page.goto(await printedUrl("Dashboard"));
   await shows(page, "#attention p", /^book_carrier fails/);
   await demo.lineWith("The carrier is back");
-  await page.goto(await printedUrl("status:failed"));
-  const ids = await listedIds(page);
-  assert.ok(ids.length > 10, `${ids}`);
-  await button(page, "Rewind…").click();
-  await follow(page.locator("#action .primary"));
-  const count = ["instance", "list", "--count", "--task-hub=demo", `--endpoint=${await printedUrl("Commands")}`];
-  const completed = async (filter) => Number((await promisify(execFile)(DURAHUB, [...count, "status:completed", filter])).stdout);
-  await until("all these orders complete", async () => (await completed(`id:${ids}`)) === ids.length);
-  assert.ok((await completed("name:stock_report")) > 0);
+  await page.goto(await printedUrl("retrying:yes"));
+  await shows(page, "#instances tbody", /book_carrier has failed \d+ times since .* \(ConnectionError\)/);
+  const orders = new Set(["order-4", ...(await listedIds(page)).map((id) => id.split(":")[0])]);
+  assert.ok(orders.size > 10, `${[...orders]}`);
+  await until("all these orders complete", async () => (await count("status:completed", `id:${[...orders]}`)) === orders.size);
+  assert.equal(await count("status:failed"), 0);
+  assert.ok((await count("status:completed", "name:stock_report")) > 0);
 });
 
 test("A second demo finds free ports, and Ctrl-C leaves no file.", async () => {

@@ -108,6 +108,20 @@ const ACTIONS = {
     assert.deepEqual(await state(), []);
   },
 
+  async "A limit lets the server retry, and a resend ends a long pause."(hub, act) {
+    const rule = { "A failed activity is retried for": "1d", "Except errors that contain": "Declined, it's $HOME" };
+    await act("/limits", "Add a limit…", { Name: "BookCarrier", ...rule });
+    const { retryForMilliseconds, retryExcept } = (await hub.api("GET", "/limits")).items[0].settings;
+    assert.deepEqual([retryForMilliseconds, retryExcept], [86_400_000, ["Declined", "it's $HOME"]]);
+    await hub.start("retried", "ShipFlow", { fail: "BookCarrier" });
+    await hub.untilLongPause("retried", "BookCarrier");
+    // Now the failure of the next attempt reaches the code.
+    await hub.api("PUT", "/limits/activity/BookCarrier", { retryForMilliseconds: 1000, retryExcept: ["gateway"] });
+    await act("/health/activity?name=BookCarrier", "Resend…");
+    await hub.untilStatus("retried", "failed");
+    await hub.api("DELETE", "/limits/activity/BookCarrier");
+  },
+
   async "A purge deletes the state of an entity."(hub, act) {
     const state = async () => (await read(hub, "/entities/@account@8")).body.state;
     await hub.api("POST", "/entities/@account@8/signals/add", { input: "12" });
@@ -210,7 +224,8 @@ export function testActions(browser, newHub, way, options, command = undefined) 
     if (command) await prepareCommands(page);
     const act = async (route, label, values = {}, effect = undefined) => {
       await page.goto(hub.url + route);
-      await link(page, label).click();
+      // The line about a failing activity has a link "Pause…" too.
+      await link(page.locator("#main"), label).click();
       await fill(page, values);
       if (effect) await shows(page, "#action", effect);
       if (command) return runCommand(page, command);

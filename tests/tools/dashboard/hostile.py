@@ -1,7 +1,8 @@
 """A worker that copies the name and the input of an orchestration into every name and payload that a worker can set.
 
 The worker uses the protocol directly, because the SDK allows only JSON payloads and valid times. The tag `end` chooses
-how an orchestration ends; without it, the orchestration keeps waiting.
+how an orchestration ends; without it, the orchestration keeps waiting. With `end=retried`, it has only two activities, and the
+second one always fails.
 
 Usage: hostile.py ENDPOINT TASK_HUB [TOKEN]
 """
@@ -66,6 +67,7 @@ def run_orchestrator(request, token):
         actions = [dict(completeOrchestration=dict(orchestrationStatus=3, failureDetails=details))]
     elif not request.pastEvents:
         actions = first_actions(request.instanceId, start.name, text)
+        actions = actions[:2] if start.tags.get("end") == "retried" else actions
     actions = [dict(action, id=number) for number, action in enumerate(actions)]
     answer = dict(instanceId=request.instanceId, actions=actions, customStatus=value(text), completionToken=token)
     STUB.CompleteOrchestratorTask(pb.OrchestratorResponse(**answer), metadata=METADATA)

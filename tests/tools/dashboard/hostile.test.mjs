@@ -3,7 +3,7 @@
 
 import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
-import { crawl, fillAllFields } from "./crawler.mjs";
+import { crawl, fillAllFields, startRetried } from "./crawler.mjs";
 import { send } from "./credentials.mjs";
 import { cleanUp, launchBrowser, Server, withPage } from "./support.mjs";
 
@@ -37,7 +37,7 @@ function valuesFor(name) {
   if (name === "page") return [MIXED, ...NUMBERS, ...TOKENS];
   if (name === "open") return [MIXED, ...NUMBERS.flatMap((number) => [`:${number}`, `.4:${number}`])];
   if (/^(step|found|job|node|partition|rate|limit)$/.test(name)) return [MIXED, ...NUMBERS];
-  return /^(at|as-of|newest|since|failed)$/.test(name) ? [MIXED, ...TIMES, ...DURATIONS] : TEXTS;
+  return /^(at|as-of|newest|since|failed|retry-for)$/.test(name) ? [MIXED, ...TIMES, ...DURATIONS] : TEXTS;
 }
 
 let server, browser;
@@ -100,8 +100,9 @@ function openAll(routes) {
 test("every page shows hostile names and payloads as text", async () => {
   const hub = await hubWithWorker("markup");
   await fillAllFields(hub, MARKUP.padEnd(100, "W"), MIXED.padEnd(1000, "W"), `${MIXED}\0`);
+  await startRetried(hub, "retried", MIXED.padEnd(1000, "W"), `${MIXED}\0`, [`${MARKUP}!`.padEnd(200, "W")]);
   const routes = await crawl("/hubs/markup", wholePage);
-  for (const part of ["step=11", "tab=events", "field=error", "field=state", "schedule=", "like=", "/jobs/1"]) {
+  for (const part of ["step=11", "tab=events", "field=error", "field=state", "schedule=", "like=", "/jobs/1", "/retried?"]) {
     assert.ok(routes.some((route) => route.includes(part)), `the crawler has reached ${part}`);
   }
   const kindOf = (route) => route.replace(/(?<!tab)=[^&]*/g, "");
@@ -225,6 +226,8 @@ test("no value of a form harms the server", async () => {
     "schedule-backfill?schedule=a": "from to",
     "create-job?do=raise&event=go": "do q selected as-of rate event",
     "stop-job": "job",
+    "resend": "name",
+    "limit-set?kind=activity&name=a&concurrent=1": "retry-for retry-except",
     "settings": "keep-failed",
     "delete-hub": "confirm",
   }, visit("/hubs/forms/"));

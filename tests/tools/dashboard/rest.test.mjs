@@ -128,6 +128,25 @@ test("a limit can be set, paused, resumed and lifted", async () => {
   }
 });
 
+test("the server retries an activity, and a resend begins its next attempt", async () => {
+  const [hub, rule] = [await server.hub("retried"), { retryForMilliseconds: -1, retryExcept: ["Declined"] }];
+  await hub.worker();
+  await hub.api("PUT", "/limits/activity/*", rule);
+  assertHas((await items(hub, "/limits"))[0].settings, rule);
+  await hub.start("ship", "ShipFlow", { fail: "BookCarrier" });
+  const retries = await hub.untilLongPause("ship", "BookCarrier");
+  assertHas(retries, { failures: 9, errorType: "builtins.TimeoutError" });
+  const [{ retrying }] = await search(hub, "retrying:yes step:BookCarrier error:TimeoutError");
+  assertHas(retrying.serverRetries, { failures: 9, since: retries.since, nextAttemptAt: retries.nextAttemptAt });
+  assert.deepEqual(rows(await items(hub, "/orchestrations/ship/waiting"), "kind", "name"), ["retry BookCarrier"]);
+
+  await hub.api("PUT", "/limits/activity/*", { retryForMilliseconds: 0 });
+  assert.deepEqual(await hub.api("POST", "/activities/PrintLabel/resend"), { count: 0 });
+  assert.deepEqual(await hub.api("POST", "/activities/book*/resend"), { count: 1 });
+  await hub.untilStatus("ship", "failed");
+  assertHas((await stepsOf(hub, "ship"))[1], { state: "failed", attempts: 10, serverRetries: undefined });
+});
+
 test("a count and a download have the instances of the list", async () => {
   const listed = await items(scene, "/orchestrations?q=name:invoice");
   assert.deepEqual(await scene.api("GET", "/count?q=name:invoice"), { count: 3, next: null });
@@ -442,6 +461,8 @@ test("an error is a problem that names the field and links to its explanation", 
     [400, "rate", "POST", "/jobs", { action: "purge", q: "", rate: 0 }],
     [400, "cron", "PUT", "/server-schedules/a", { cron: ["61 * * * *"], orchestration: "Echo" }],
     [400, "zone", "PUT", "/server-schedules/a", { cron: ["@daily"], zone: "Mars", orchestration: "Echo" }],
+    [400, "retryFor", "PUT", "/limits/activity/a", { retryForMilliseconds: 999 }],
+    [400, "retryExcept", "PUT", "/limits/activity/a", { retryExcept: [""] }],
     [404, null, "GET", "/server-schedules/missing"],
     [404, null, "GET", "-missing"],
     ...["/missing", "/jobs/9", "/entities/@a@b", "/orchestrations/gallery/steps/9"].map((it) => [404, null, "GET", it]),

@@ -5,7 +5,7 @@ import { once } from "node:events";
 import fs from "node:fs";
 import http from "node:http";
 import { after, before, test } from "node:test";
-import { crawl, fillAllFields } from "./crawler.mjs";
+import { crawl, fillAllFields, startRetried } from "./crawler.mjs";
 import { listen, send, startIssuer, startWithTokens } from "./credentials.mjs";
 import { cleanUp, launchBrowser, Server, temporaryFolder, until, withPage } from "./support.mjs";
 
@@ -54,6 +54,7 @@ before(async () => {
   await hub.instance("resumed", "POST", "/resume", { reason: SECRET });
   await hub.start("done", "Flow", SECRET, { tags: { end: "completed" } });
   await hub.untilStatus("done", "completed");
+  await startRetried(hub, "retried", "Flow", SECRET);
   ({ callId } = await hub.api("POST", "/entities/@thing@unlocked/calls/set", { input: JSON.stringify(SECRET) }));
 });
 after(cleanUp);
@@ -110,7 +111,7 @@ test("each form requires its role", async () => {
   const forms = [
     ...each(CONTRIBUTE, `start raise suspend resume cancel terminate rewind reset step restart purge signal call purge-entity delete-entity pause-schedule
       resume-schedule delete-schedule create-job pause-job resume-job stop-job schedule-create schedule-update
-      schedule-pause schedule-resume schedule-trigger schedule-delete schedule-backfill`),
+      schedule-pause schedule-resume schedule-trigger schedule-delete schedule-backfill resend`),
     ...each(OPERATE, "drain undrain lead"),
     ...each(ADMINISTER, "settings retention handler limit-set limit-pause limit-resume limit-lift delete-hub"),
   ];
@@ -139,7 +140,7 @@ test("each operation of the REST API requires its role", async () => {
       signal_entity call_entity purge_entity pause_schedule resume_schedule delete_schedule
       put_server_schedule pause_server_schedule resume_server_schedule trigger_server_schedule
       delete_server_schedule backfill_server_schedule create_job pause_job resume_job stop_job
-      reset_orchestration control_step`),
+      reset_orchestration control_step resend_activities`),
     ...each(ADMINISTER, "set_retention set_settings put_limit pause_limit resume_limit delete_limit delete_hub create_hub"),
     ...each(OBSERVE, "get_cluster"),
     ...each(OPERATE, "drain_node undrain_node transfer_leader"),
@@ -176,12 +177,12 @@ test("no answer to a viewer contains a payload", async () => {
   };
   await crawl("/hubs/shop", compare);
   const steps = Array.from({ length: 15 }, (_, step) => ({ step }));
-  const targets = [{ id: "a/.." }, { id: "resumed" }, { id: "done" }, ...steps];
+  const targets = [{ id: "a/.." }, { id: "resumed" }, { id: "done" }, { id: "retried", step: 1 }, ...steps];
   for (const { route } of (await operations()).filter((it) => it.method === "get")) {
     for (const it of new Set(targets.map((target) => route({ hub: "shop", ...target })))) await compare(it);
   }
   await compare("/api/v1/hubs/shop/jobs", { body: JSON.stringify({ action: "purge", q: "", dryRun: true }) });
-  const parts = "?q= =history =events step= =error like= entities/ /a/waiting /resumed/waiting /steps/ /answers/ /schedules";
+  const parts = "?q= =history =events step= =error like= entities/ /a/waiting /resumed/waiting /retried/waiting /steps/ /answers/ /schedules";
   for (const part of [...parts.split(" "), "/schedules/yearly", "/server-schedules/yearly", "/health/", "v1/hubs/shop/health"]) {
     assert.ok(marked.some((it) => it.includes(part)), `${part} has a payload`);
   }

@@ -129,6 +129,16 @@ export class Hub {
     });
   }
 
+  /** Ends the pauses of a retried activity until one lasts for minutes. Returns its `serverRetries`. */
+  untilLongPause(id, name) {
+    return until(`${name} of ${id} is in a long pause`, async () => {
+      const retries = (await this.instance(id, "GET", "/steps")).items.find((it) => it.name === name)?.serverRetries;
+      if (!retries?.nextAttemptAt) return false;
+      if (retries.failures >= 9) return retries;
+      await this.api("POST", `/activities/${encodeURIComponent(name)}/resend`);
+    });
+  }
+
   /** Starts a Python program of this folder that prints "ready". */
   async python(file, ...flags) {
     const args = ["-B", path.join(SOURCES, file), this.server.grpc, this.name, ...flags];
