@@ -145,6 +145,17 @@ def alert_fires_for_an_outage_and_not_for_retries():
     alerts.expect(rules, [alerts.node("engine", 0), series], {30: [], 35: [("DurahubActivityFails", "engine")]})
 
 
+def alert_fires_for_one_activity_that_keeps_failing():
+    """The first node leads the activity's partition for half an hour, and then the second one does. It succeeds after 90 minutes."""
+    rules = yaml.safe_load((deploy / "prometheus/rules.yaml").read_text())
+    series = []
+    for number, hub, values in [(0, "shop", "0+60x29 0x150"), (1, "shop", "0x29 1800+60x60 0x90"), (0, "mail", "3000x180"), (1, "mail", "3000x180")]:
+        labels = f'{{namespace="work", job="engine", instance="engine-{number}", hub="{hub}"}}'
+        series.append({"series": f"durahub_longest_retry_seconds{labels}", "values": values})
+    firing = {59: [], 62: [("DurahubActivityKeepsFailing", "engine")], 92: []}
+    alerts.expect(rules, [alerts.node("engine", 0), alerts.node("engine", 1), series], firing)
+
+
 def alerts_fire_for_a_late_backup_and_for_its_gap():
     rules = yaml.safe_load((deploy / "prometheus/rules.yaml").read_text())
     labels = '{namespace="work", job="engine", instance="engine-0"}'
@@ -172,6 +183,7 @@ scaler()
 alerts_fire_for_nodes_that_are_gone()
 alert_fires_before_the_data_outgrows_the_memory()
 alert_fires_for_an_outage_and_not_for_retries()
+alert_fires_for_one_activity_that_keeps_failing()
 alerts_fire_for_a_late_backup_and_for_its_gap()
 counts = rules(), board()
 print(f"{counts[0]} rules, {counts[1]} expressions of the board: ok")
