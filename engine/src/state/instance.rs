@@ -259,6 +259,10 @@ pub struct InstanceRecord {
     #[doc(hidden)]
     #[prost(uint64, tag = "117")]
     pub retries_from: u64,
+    /// Task ids of the activities that a repair has sent again, although a timer may have won a race against them.
+    #[doc(hidden)]
+    #[prost(int32, repeated, tag = "120")]
+    pub overtaken_tasks: Vec<i32>,
 }
 
 /// A termination that also applies to the children. They receive it when their parent has ended.

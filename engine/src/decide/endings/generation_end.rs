@@ -237,6 +237,7 @@ fn inherited(old: InstanceRecord, ending: &Ending<'_>) -> InstanceRecord {
         undone_with: _,
         keeps_activities: _,
         retries_from: _,
+        overtaken_tasks: _,
         status: _,
         updated: _,
         completed: _,

@@ -13,6 +13,7 @@ use super::start::hash_seed;
 use crate::command::{CompleteActivity, EndPauses, Feature, WithdrawAttempt};
 use crate::decide::Plan;
 use crate::event::{NO_ID, is_failed_step, is_fired_timer};
+use crate::repair::{History, Rewrite, Step, StepKind};
 use crate::reply::{CommandResult, Rejection, Reply};
 use crate::state::{
     ActionKey, FORMAT, InstanceKey, InstanceRecord, Request, Retry, TaskRecord, TimerKind,
@@ -59,8 +60,9 @@ impl Plan<'_> {
         };
         let since = task.retry.as_ref().map_or(self.clock, |it| it.since);
         let time_left = since.saturating_add(retry_for).saturating_sub(self.clock);
-        let is_wanted =
-            record.accepts(Request::Retry) && item.first_number() >= record.retries_from;
+        let is_wanted = record.accepts(Request::Retry)
+            && item.first_number() >= record.retries_from
+            && !record.overtaken_tasks.contains(&task.task_id);
         if time_left <= 0 || !is_wanted {
             return false;
         }
@@ -149,6 +151,16 @@ impl Plan<'_> {
         self.add_to_inbox(&item.at, record, result.event(task.task_id, attempts, self.stamp.now));
         self.push(Event::TaskClosed { item });
     }
+}
+
+/// Returns [`InstanceRecord::overtaken_tasks`]: the activities without a result that were open when a kept timer has fired.
+pub(crate) fn overtaken_before_repair(past: &History, rewrite: &Rewrite) -> Vec<i32> {
+    let timers = past.steps.iter().filter(|it| it.kind == StepKind::Timer);
+    let last_fired = timers.filter_map(|it| it.last).filter(|it| rewrite.keeps(*it)).max();
+    let is_overtaken = |step: &&Step| {
+        step.kind == StepKind::Activity && step.last.is_none() && Some(step.first) < last_fired
+    };
+    past.steps.iter().filter(is_overtaken).map(|it| past.events[it.first].event_id).collect()
 }
 
 /// Returns the number below which the steps of a turn may have lost a race. `None` if the turn has no timer among its `events`.

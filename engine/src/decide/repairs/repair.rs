@@ -16,6 +16,7 @@ use crate::decide::Plan;
 use crate::decide::endings::generation_end::Ending;
 use crate::decide::instances::continue_as_new::reserve_suspension;
 use crate::decide::instances::outgoing::start_child;
+use crate::decide::instances::retries::overtaken_before_repair;
 use crate::decide::instances::start::{new_execution_id, start_by_message};
 use crate::event::{EventCategory, EventExtension, NO_ID, history};
 use crate::repair::{ChildNeed, History, RESET_TAG, Rewrite, StepKind, StepRef, timer_shift};
@@ -114,6 +115,9 @@ pub(crate) fn apply(
         renewed_timers,
         ..plan.end_generation(at, old, &Ending::Repair)
     };
+    if plan.has(Feature::ServerRetries) {
+        record.overtaken_tasks = overtaken_before_repair(&past, &rewrite);
+    }
     plan.ask_handled_instance(at, &mut record);
     if let Some(StepResult { step, result }) = request.completes.clone()
         && let Some(attempt) = past.steps.get(step as usize).and_then(|it| next_attempt(&past, it))
