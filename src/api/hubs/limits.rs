@@ -218,7 +218,7 @@ fn unused_exceptions(limit: &own::Limit, rules: &WorkLimits) -> Option<String> {
 /// Returns a warning if the name of a limit matches no known name. Rare work can have a limit too, so without a sign of a
 /// mistake, only the user who has changed the limit gets the warning.
 fn unknown_name(name: &str, known: &[String], is_changed: bool) -> Option<String> {
-    if known.iter().any(|it| NamePattern(name).matches(&it.to_lowercase())) {
+    if name == "*" || known.iter().any(|it| NamePattern(name).matches(&it.to_lowercase())) {
         return None;
     }
     let advice = match most_similar(name, known.iter().map(String::as_str)) {

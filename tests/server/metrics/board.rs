@@ -60,7 +60,7 @@ async fn bench(server: &TestServer, workload: &str, instances: u32) {
 }
 
 /// Causes events that do not happen in `durahub bench`: a timer, an abandoned item, a repeated completion, a failed
-/// activity, and an item that waits for a limit.
+/// activity, a retried one, and an item that waits for a limit.
 async fn cause_rare_events(server: &TestServer) {
     let client = server.client_in("mishaps");
     let mut worker = Worker::connect(&client, WorkerOptions::default()).await;
@@ -79,10 +79,18 @@ async fn cause_rare_events(server: &TestServer) {
     worker.complete_turn(&turn, vec![complete(3, "done")]).await;
     client.wait("one").await;
 
-    let mut stop = tokio::process::Command::new(harness::binary());
-    stop.args(["hub", "limit", "mishaps", "--orchestration", "Stopped", "--concurrent", "0"]);
-    let stopped = stop.args(["--endpoint", &format!("http://{}", server.addresses.grpc)]).output();
-    assert!(stopped.await.unwrap().status.success());
+    for rule in ["--orchestration Stopped --concurrent 0", "--activity Flaky --retry-for 1h"] {
+        let mut limit = tokio::process::Command::new(harness::binary());
+        limit.args(["hub", "limit", "mishaps"]).args(rule.split(' '));
+        let set = limit.args(["--endpoint", &format!("http://{}", server.addresses.grpc)]).output();
+        assert!(set.await.unwrap().status.success());
+    }
+    client.start("flaky", "Try", "").await;
+    let turn = worker.next_turn().await;
+    worker.complete_turn(&turn, vec![schedule_task(1, "Flaky", "")]).await;
+    let activity = worker.next_activity().await;
+    worker.fail_activity(&activity, Default::default()).await;
+
     client.start("two", "Stopped", "").await;
     until("an item waits for its limit", async || {
         sums(&scrape(server).await)["durahub_limited_items"] > 0.0

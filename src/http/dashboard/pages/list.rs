@@ -302,7 +302,7 @@ fn details(page: &Page, instance: &Instance) -> Markup {
         }
         @if let Some(retrying) = &instance.retrying {
             @if let Some(retries) = &retrying.server_retries {
-                b { (name(&retrying.step)) } " " (retry_text(page, retries))
+                span.wraps { b { (name(&retrying.step)) } " " (retry_text(page, retries)) }
             } @else {
                 "Retrying " b { (name(&retrying.step)) } " after " (error(&retrying.failure))
             }

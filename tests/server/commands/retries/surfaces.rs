@@ -85,7 +85,7 @@ async fn a_wrong_rule_gets_its_remedy() {
     ] {
         line(&server, &format!("hub limit default {words}")).await.code(4).says(remedy);
     }
-    hub(&server, "apply", &FILE.replace("CardDeclined", "")).await.code(4).says("every error");
+    hub(&server, "apply", &FILE.replace("CardDeclined", "")).await.code(2).says("every error");
     let put = Request::new("PUT /limits/activity/a", json!({ "retryForMilliseconds": -2 }));
     put.send(server.addresses.http).await.is_problem(400, "retryFor");
     assert_eq!(rest(&server, "/limits").await["items"], json!([]));

@@ -180,7 +180,7 @@ fn note(page: &Page, step: &Step, end: Time) -> Markup {
         @if let Some(id) = &step.instance_id { a.id href=(page.links.instance(id)) { (shorten(id, 24)) } " " }
         @if let Some(attempts @ 2..) = step.attempts { (count(attempts, "attempt", "attempts")) " " }
         @if let Some(retries) = &step.server_retries {
-            span.bad { (retry_text(page, retries)) }
+            span.bad.wraps { (retry_text(page, retries)) }
         } @else if let Some(error) = &step.error_type {
             span.bad { (error_name(error)) }
         } @else if let Some(worker) = &step.worker {
